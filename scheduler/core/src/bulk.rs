@@ -1,18 +1,21 @@
 //! Many jobs at once, when an array is created and when a snapshot is read: trees are made of what is in order, which takes much less than
 //! one job after the other.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use crate::facts::{OrderKey, cluster_of, is_startable, workspace_of};
+use crate::facts::{EndKey, cluster_of, is_startable, workspace_of};
 use crate::kept::Kept;
+use crate::ordered::merge;
+use crate::sealed::Finished;
 use crate::state::State;
 use crate::variables::Variables;
 
 /// Jobs that are in the table, and not in all indexes yet: see [`State::settle`].
 #[derive(Default)]
 pub(crate) struct Arrivals {
-    order: Vec<(OrderKey, Arc<str>)>,
+    /// Those that are over.
+    finished: Vec<(EndKey, Arc<str>)>,
     /// Those that wait for nodes and have not run yet: most of many.
     fresh: Vec<(Arc<str>, Kept)>,
 }
@@ -23,22 +26,45 @@ type Place<'a> = (&'a str, &'a str);
 impl State {
     /// Adds a job that is new, as [`State::add_job`] does, but for what [`State::settle`] does with all of them.
     pub(crate) fn arrive(&mut self, job: Kept, variables: Variables, arrivals: &mut Arrivals) {
-        let order = job.order_key();
-        let name = self.jobs.insert_unordered(job.clone(), variables);
-        arrivals.order.push((order, Arc::clone(&name)));
         let model = job.model();
         if is_startable(model) && model.attempts.is_empty() {
+            let name = self.jobs.insert_unordered(job.clone(), variables);
             arrivals.fresh.push((name, job));
         } else {
-            self.note_job(&name, job);
+            self.add_job(job, variables);
         }
+    }
+
+    /// The same for a job of a snapshot that is over.
+    pub(crate) fn arrive_finished(
+        &mut self,
+        finished: Finished,
+        variables: Variables,
+        arrivals: &mut Arrivals,
+    ) {
+        let Finished { name, end, job } = finished;
+        self.jobs.insert_sealed(Arc::clone(&name), job, variables);
+        arrivals.finished.push((end, name));
     }
 
     /// Brings the indexes up to date with jobs that have arrived, apart from what placement reads: see [`State::line_up`] and
     /// [`State::line_up_anew`].
     pub(crate) fn settle(&mut self, arrivals: Arrivals) -> Vec<(Arc<str>, Kept)> {
-        let Arrivals { order, fresh } = arrivals;
-        self.jobs.put_in_order(order);
+        let Arrivals { finished, fresh } = arrivals;
+        let open = fresh
+            .iter()
+            .map(|(name, job)| (job.order_key(), Arc::clone(name)));
+        let sealed = finished
+            .iter()
+            .map(|((.., sequence, index), name)| ((*sequence, *index), Arc::clone(name)));
+        self.jobs.put_in_order(open.collect(), sealed.collect());
+        for jobs in
+            finished.chunk_by(|(_, one), (_, other)| workspace_of(one) == workspace_of(other))
+        {
+            let workspace = jobs.first().map_or("", |(_, name)| workspace_of(name));
+            let ends = self.indexes.finished.entry(workspace.to_owned());
+            merge(ends.or_default(), jobs.iter().cloned().collect());
+        }
         let mut places: HashMap<Place<'_>, Vec<&(Arc<str>, Kept)>> = HashMap::new();
         // Jobs of an array follow each other.
         for jobs in fresh.chunk_by(|(_, one), (_, other)| std::ptr::eq(one.model(), other.model()))
@@ -60,15 +86,6 @@ impl State {
             merge(queue.or_default(), jobs.collect());
         }
         fresh
-    }
-}
-
-/// Puts everything into a map, in the way that takes less.
-pub(crate) fn merge<K: Ord, V>(into: &mut BTreeMap<K, V>, mut more: BTreeMap<K, V>) {
-    if into.len() / 8 > more.len() {
-        into.extend(more);
-    } else {
-        into.append(&mut more);
     }
 }
 

@@ -92,6 +92,22 @@ pub(crate) fn order_key(job: &Job) -> OrderKey {
     (job.sequence, job.array.as_ref().map_or(0, |a| a.index))
 }
 
+/// The segment of the output directory that all jobs get.
+pub(crate) fn derived_segment(job: &Job) -> String {
+    [&job.name, "/", &job.uid].concat()
+}
+
+/// Whether the job has that one.
+pub(crate) fn is_derived(job: &Job) -> bool {
+    is_segment_of(&job.job_output_directory_path_segment, &job.name, &job.uid)
+}
+
+/// The same by the job's name and UUID.
+pub(crate) fn is_segment_of(segment: &str, name: &str, uid: &str) -> bool {
+    let rest = segment.strip_prefix(name);
+    rest.and_then(|rest| rest.strip_prefix('/')) == Some(uid)
+}
+
 /// Length of a quota's period in seconds. Whole seconds: `validate::quota` refuses anything else.
 pub(crate) fn period(quota: &Quota) -> i64 {
     let Duration { seconds, .. } = quota.gpu_hours_period.unwrap_or(Duration {

@@ -299,6 +299,12 @@ impl Filter {
         self.terms.is_empty()
     }
 
+    /// Whether a job in this state could match.
+    pub(crate) fn admits(&self, state: ExecutionState) -> bool {
+        let mut terms = self.terms.iter().filter(|term| term.field == Field::State);
+        terms.all(|term| term.matches(Actual::Enumeration(state.into())))
+    }
+
     /// Whether the job matches.
     pub fn matches_job(&self, job: &Job) -> bool {
         let spec = job.spec.as_ref();

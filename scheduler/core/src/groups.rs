@@ -9,12 +9,13 @@
 use std::sync::Arc;
 
 use prost::Message;
-use prost::encoding::{WireType, encode_key, encode_varint};
 use trainyard_proto::store::v1::{ChangedVariable, GroupedJob, JobGroup};
 use trainyard_proto::v1::{EnvironmentVariable, Job, JobSpec};
 
-use crate::jobs::derived_segment;
+use crate::facts::derived_segment;
+use crate::fields::{append, field, without};
 use crate::kept::{Kept, Leader};
+use crate::sealed::{Finished, Sealed};
 use crate::variables::Variables;
 
 /// Fields of `JobGroup` and `GroupedJob`.
@@ -102,13 +103,6 @@ impl Group {
     }
 }
 
-/// Appends a field that has a length.
-pub(crate) fn append(tag: u32, value: &[u8], into: &mut Vec<u8>) {
-    encode_key(tag, WireType::LengthDelimited, into);
-    encode_varint(value.len() as u64, into);
-    into.extend_from_slice(value);
-}
-
 fn changed(changes: Vec<(usize, &EnvironmentVariable)>) -> Vec<ChangedVariable> {
     let changes = changes.into_iter();
     let changed = changes.map(|(place, variable)| ChangedVariable {
@@ -134,12 +128,26 @@ pub(crate) fn decode(
         (Some(_), Some(leader)) => Arc::clone(leader).into(),
         (job, None) => whole(job).into(),
     };
-    let changed = grouped.changed.into_iter().map(|changed| {
+    Ok((job, variables(first, grouped.changed)))
+}
+
+/// The same if it is over: see [`Finished::read`].
+pub(crate) fn read_finished(
+    encoded: &[u8],
+    first: &Arc<[EnvironmentVariable]>,
+    beside: Option<&Sealed>,
+) -> Option<(Finished, Variables)> {
+    let job = Finished::read(field(encoded, JOB)?, true, beside)?;
+    let rest = GroupedJob::decode(without(encoded, &[JOB]).as_slice()).ok()?;
+    Some((job, variables(first, rest.changed)))
+}
+
+fn variables(first: &Arc<[EnvironmentVariable]>, changed: Vec<ChangedVariable>) -> Variables {
+    let changed = changed.into_iter().map(|changed| {
         let place = usize::try_from(changed.place).unwrap_or(usize::MAX);
         (place, changed.variable.unwrap_or_default())
     });
-    let variables = Variables::new(Arc::clone(first), changed.collect());
-    Ok((job, variables))
+    Variables::new(Arc::clone(first), changed.collect())
 }
 
 /// The job alone, which others are told by.

@@ -1,9 +1,5 @@
-//! All jobs by resource name. A job that has not ended is kept as a message; one that has ended is sealed into its
-//! encoded bytes, so that a long history stays cheap.
-//!
-//! A sealed job costs its bytes (about one KiB for an ordinary job file), its name once, and two entries of indexes
-//! that share the name. It must never lose a field: what is left out of the bytes is what the name and the UUID give
-//! back. Only [`JobTable::seal`] seals, and only [`JobTable::edit`] changes what is sealed.
+//! All jobs by resource name. A job that may still change is kept as a message. One that is over is [`Sealed`] and kept apart, so that a long
+//! history is cheap and slows nobody who asks for the others. Only [`JobTable::edit`] changes what is sealed.
 //!
 //! Jobs are shared with captured copies of the table and copied when one of them changes. Most jobs of an array that waits are no
 //! messages yet: see [`Kept`].
@@ -13,258 +9,268 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::ops::{Bound, Range};
+use std::ops::Bound;
 use std::sync::Arc;
 
 use imbl::OrdMap;
 use prost::Message;
-use prost::encoding::{DecodeContext, decode_key, decode_varint, skip_field};
-use trainyard_proto::v1::{Job, JobSpec};
+use trainyard_proto::v1::{ExecutionState, Job, JobSpec};
 
-use crate::bulk::merge;
-use crate::facts::{OrderKey, is_over, order_key};
-use crate::groups::{Group, append};
+use crate::facts::{OrderKey, is_derived, is_over, order_key};
+use crate::fields::{append, without};
+use crate::groups::Group;
 use crate::kept::{Kept, Leader};
+use crate::ordered::{interleave, is_empty, merge};
+use crate::sealed::{SEGMENT, Sealed};
 use crate::variables::Variables;
-
-/// The output directory's segment is made of name and UUID, and is not in the bytes.
-const DERIVED_SEGMENT: u8 = 1;
-
-/// Fields of `Job`.
-const UID: u32 = 3;
-const SEGMENT: u32 = 9;
-const ARRAY: u32 = 17;
-/// Field of `JobArrayMember`.
-const ARRAY_UID: u32 = 1;
 
 /// See the module.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct JobTable {
-    by_name: OrdMap<Arc<str>, Slot>,
-    by_order: BTreeMap<OrderKey, Arc<str>>,
+    open: OrdMap<Arc<str>, (Kept, Variables)>,
+    sealed: OrdMap<Arc<str>, (Sealed, Variables)>,
+    open_order: BTreeMap<OrderKey, Arc<str>>,
+    sealed_order: BTreeMap<OrderKey, Arc<str>>,
 }
 
-#[derive(Debug, Clone, PartialEq)]
-enum Slot {
-    Open(Kept, Variables),
-    /// One byte of flags, then the encoded job without its name.
-    Sealed(Arc<[u8]>, Variables),
+/// A job as it is kept.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Slot<'a> {
+    Open(&'a Kept, &'a Variables),
+    Sealed(&'a Sealed, &'a Variables),
+}
+
+/// Which jobs a walk through the table meets, and from which end.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Scan {
+    pub(crate) only_open: bool,
+    pub(crate) descending: bool,
 }
 
 impl JobTable {
     /// All jobs as they are now, without their order of creation.
     pub(crate) fn capture(&self) -> Self {
         Self {
-            by_name: self.by_name.clone(),
-            by_order: BTreeMap::new(),
+            open: self.open.clone(),
+            sealed: self.sealed.clone(),
+            ..Self::default()
         }
     }
 
     /// How many there are.
     pub(crate) fn len(&self) -> usize {
-        self.by_name.len()
+        self.open.len() + self.sealed.len()
+    }
+
+    /// The job as it is kept, with its name as the table keeps it.
+    pub(crate) fn slot(&self, name: &str) -> Option<(&Arc<str>, Slot<'_>)> {
+        if let Some((key, (job, variables))) = self.open.get_key_value(name) {
+            return Some((key, Slot::Open(job, variables)));
+        }
+        let (key, (job, variables)) = self.sealed.get_key_value(name)?;
+        Some((key, Slot::Sealed(job, variables)))
     }
 
     /// The whole job, decoded if it is sealed.
     pub(crate) fn get(&self, name: &str) -> Option<Cow<'_, Job>> {
-        let (name, slot) = self.by_name.get_key_value(name)?;
-        slot.whole(name)
+        let (_, slot) = self.slot(name)?;
+        Some(slot.complete(slot.job(name)?))
     }
 
     /// The same without the variables that a job of an array shares.
     pub(crate) fn lean(&self, name: &str) -> Option<Cow<'_, Job>> {
-        let (name, slot) = self.by_name.get_key_value(name)?;
-        slot.job(name)
+        self.slot(name)?.1.job(name)
     }
 
     /// All that was asked for with a job that is not sealed.
     pub(crate) fn spec(&self, name: &str) -> Option<JobSpec> {
-        match self.by_name.get(name)? {
-            Slot::Open(job, variables) => {
-                let mut spec = match job.read() {
-                    Cow::Borrowed(job) => job.spec.clone(),
-                    Cow::Owned(job) => job.spec,
-                };
-                variables.restore(spec.as_mut());
-                spec
-            }
-            Slot::Sealed(..) => None,
-        }
+        let (job, variables) = self.open.get(name)?;
+        let mut spec = match job.read() {
+            Cow::Borrowed(job) => job.spec.clone(),
+            Cow::Owned(job) => job.spec,
+        };
+        variables.restore(spec.as_mut());
+        spec
     }
 
     /// A job that is not sealed: the cheap way for whoever needs only those.
     pub(crate) fn open(&self, name: &str) -> Option<&Job> {
-        match self.by_name.get(name)? {
-            Slot::Open(job, _) => Some(job),
-            Slot::Sealed(..) => None,
-        }
-    }
-
-    /// As [`JobTable::open`], for whoever looks at many that wait: a message that must be made is not kept.
-    pub(crate) fn glance(&self, name: &str) -> Option<Cow<'_, Job>> {
-        match self.by_name.get(name)? {
-            Slot::Open(job, _) => Some(job.read()),
-            Slot::Sealed(..) => None,
-        }
+        self.open.get(name).map(|(job, _)| &**job)
     }
 
     /// How many jobs hold a message that was made to be read.
     #[cfg(test)]
     pub(crate) fn made(&self) -> usize {
-        let slots = self.by_name.values();
-        slots
-            .filter(|slot| matches!(slot, Slot::Open(job, _) if job.was_made()))
-            .count()
+        self.open.values().filter(|(job, _)| job.was_made()).count()
     }
 
     /// What indexes note of a job that is not sealed: see [`Kept::model`].
     pub(crate) fn model(&self, name: &str) -> Option<&Job> {
-        match self.by_name.get(name)? {
-            Slot::Open(job, _) => Some(job.model()),
-            Slot::Sealed(..) => None,
-        }
+        self.open.get(name).map(|(job, _)| job.model())
     }
 
     /// What indexes note of all jobs that are not sealed, in order of name.
     pub(crate) fn all_models(&self) -> impl Iterator<Item = (&Arc<str>, &Job)> {
-        self.by_name.iter().filter_map(|(name, slot)| match slot {
-            Slot::Open(job, _) => Some((name, job.model())),
-            Slot::Sealed(..) => None,
-        })
+        self.open.iter().map(|(name, (job, _))| (name, job.model()))
     }
 
     /// As [`JobTable::open`], to change it.
     pub(crate) fn get_mut(&mut self, name: &str) -> Option<&mut Job> {
-        match self.by_name.get_mut(name)? {
-            Slot::Open(job, _) => Some(job.make_mut()),
-            Slot::Sealed(..) => None,
-        }
+        self.open.get_mut(name).map(|(job, _)| job.make_mut())
     }
 
     /// Changes a job, sealed or not. Name and sequence must stay.
     pub(crate) fn edit<R>(&mut self, name: &str, change: impl FnOnce(&mut Job) -> R) -> Option<R> {
-        let (key, slot) = self.by_name.get_key_value_mut(name)?;
-        if let Slot::Open(job, _) = slot {
-            return Some(change(job.make_mut()));
+        if let Some(job) = self.get_mut(name) {
+            return Some(change(job));
         }
-        let mut job = slot.job(key)?.into_owned();
+        let (sealed, _) = self.sealed.get_mut(name)?;
+        let mut job = sealed.job(name)?;
         let result = change(&mut job);
-        if let Slot::Sealed(bytes, _) = slot {
-            *bytes = seal(job);
-        }
+        *sealed = Sealed::new(job, Some(sealed));
         Some(result)
     }
 
     /// Whether there is such a job.
     pub(crate) fn contains(&self, name: &str) -> bool {
-        self.by_name.contains_key(name)
+        self.slot(name).is_some()
     }
 
     /// The name as the table keeps it, to be shared by indexes.
     pub(crate) fn key(&self, name: &str) -> Option<Arc<str>> {
-        self.by_name
-            .get_key_value(name)
-            .map(|(key, _)| Arc::clone(key))
+        self.slot(name).map(|(key, _)| Arc::clone(key))
     }
 
     /// The job as [`JobTable::lean`] gives it, with its name as the table keeps it: for indexes.
     pub(crate) fn entry(&self, name: &str) -> Option<(Arc<str>, Kept)> {
-        let (key, slot) = self.by_name.get_key_value(name)?;
+        let (key, slot) = self.slot(name)?;
         let job = match slot {
             Slot::Open(job, _) => job.clone(),
-            Slot::Sealed(..) => slot.job(key)?.into_owned().into(),
+            Slot::Sealed(job, _) => job.job(name)?.into(),
         };
         Some((Arc::clone(key), job))
     }
 
-    /// Adds a job without its variables, or replaces the one of that name. Gives the name as the table keeps it.
+    /// Adds a new job without its variables. Gives the name as the table keeps it.
     pub(crate) fn insert(&mut self, job: Kept, variables: Variables) -> Arc<str> {
         let order = job.order_key();
         let name = self.insert_unordered(job, variables);
-        self.by_order.insert(order, Arc::clone(&name));
+        self.open_order.insert(order, Arc::clone(&name));
         name
     }
 
-    /// The same for a job that [`JobTable::put_in_order`] brings into the order of creation.
+    /// The same for a job that [`JobTable::put_in_order`] brings into the order of creation, and that is not sealed before.
     pub(crate) fn insert_unordered(&mut self, job: Kept, variables: Variables) -> Arc<str> {
         let name = job.shared_name();
-        self.by_name
-            .insert(Arc::clone(&name), Slot::Open(job, variables));
+        self.open.insert(Arc::clone(&name), (job, variables));
         name
+    }
+
+    /// The same for a job that is sealed already.
+    pub(crate) fn insert_sealed(&mut self, name: Arc<str>, job: Sealed, variables: Variables) {
+        self.sealed.insert(name, (job, variables));
     }
 
     /// Brings many jobs into the order of creation.
-    pub(crate) fn put_in_order(&mut self, jobs: Vec<(OrderKey, Arc<str>)>) {
-        merge(&mut self.by_order, jobs.into_iter().collect());
+    pub(crate) fn put_in_order(
+        &mut self,
+        open: BTreeMap<OrderKey, Arc<str>>,
+        sealed: BTreeMap<OrderKey, Arc<str>>,
+    ) {
+        merge(&mut self.open_order, open);
+        merge(&mut self.sealed_order, sealed);
     }
 
     /// Takes a job out, and gives it without the variables that it shares.
     pub(crate) fn remove(&mut self, name: &str) -> Option<Job> {
-        let (key, slot) = self.by_name.remove_with_key(name)?;
-        let job = match slot {
-            Slot::Open(job, _) => job.into_job(),
-            Slot::Sealed(..) => slot.job(&key)?.into_owned(),
+        let (job, order) = match self.open.remove(name) {
+            Some((job, _)) => (job.into_job(), &mut self.open_order),
+            None => (
+                self.sealed.remove(name)?.0.job(name)?,
+                &mut self.sealed_order,
+            ),
         };
-        self.by_order.remove(&order_key(&job));
+        order.remove(&order_key(&job));
         Some(job)
     }
 
     /// Seals a job that has ended and whose attempts have; any other is left as it is.
     pub(crate) fn seal(&mut self, name: &str) {
-        let Some(slot) = self.by_name.get_mut(name) else {
-            return;
-        };
-        if let Slot::Open(job, variables) = slot
-            && is_over(job.model())
+        if self.model(name).is_some_and(is_over)
+            && let Some((key, (job, variables))) = self.open.remove_with_key(name)
         {
-            let bytes = seal(std::mem::take(job).into_job());
-            *slot = Slot::Sealed(bytes, std::mem::take(variables));
+            let order = job.order_key();
+            self.open_order.remove(&order);
+            self.sealed_order.insert(order, Arc::clone(&key));
+            let beside = self.sealed.get_prev(name);
+            let beside = beside.or_else(|| self.sealed.get_next(name));
+            let job = Sealed::new(job.into_job(), beside.map(|(_, (job, _))| job));
+            self.sealed.insert(key, (job, variables));
         }
     }
 
     /// Opens a job that was sealed, so that it may change again.
     pub(crate) fn unseal(&mut self, name: &str) {
-        let Some((key, slot)) = self.by_name.get_key_value_mut(name) else {
-            return;
-        };
-        let Some(job) = slot.job(key).map(Cow::into_owned) else {
-            return;
-        };
-        if let Slot::Sealed(_, variables) = slot {
-            let variables = std::mem::take(variables);
-            *slot = Slot::Open(job.into(), variables);
+        if let Some(job) = self.sealed.get(name).and_then(|(job, _)| job.job(name))
+            && let Some((key, (_, variables))) = self.sealed.remove_with_key(name)
+        {
+            let order = order_key(&job);
+            self.sealed_order.remove(&order);
+            self.open_order.insert(order, Arc::clone(&key));
+            self.open.insert(key, (job.into(), variables));
         }
     }
 
-    /// Names within bounds, in order; the other end gives the reverse order.
+    /// Names within bounds, in order.
     pub(crate) fn range(
         &self,
         from: Bound<&str>,
         to: Bound<&str>,
-    ) -> impl DoubleEndedIterator<Item = &Arc<str>> {
-        (!is_empty(from, to))
-            .then(|| self.by_name.range::<_, str>((from, to)))
-            .into_iter()
-            .flatten()
+    ) -> impl Iterator<Item = &Arc<str>> {
+        self.by_name(from, to, Scan::default())
             .map(|(name, _)| name)
     }
 
-    /// Order and names of jobs within bounds, in order of creation; the other end gives the reverse order.
+    /// Jobs within bounds, in order of name.
+    pub(crate) fn by_name(
+        &self,
+        from: Bound<&str>,
+        to: Bound<&str>,
+        scan: Scan,
+    ) -> impl Iterator<Item = (&Arc<str>, Slot<'_>)> {
+        let any = !is_empty(from, to);
+        let open = any.then(|| self.open.range::<_, str>((from, to)));
+        let sealed = (any && !scan.only_open).then(|| self.sealed.range::<_, str>((from, to)));
+        let (open, sealed) = (open.into_iter().flatten(), sealed.into_iter().flatten());
+        interleave(
+            open.map(|(name, (job, variables))| (name, Slot::Open(job, variables))),
+            sealed.map(|(name, (job, variables))| (name, Slot::Sealed(job, variables))),
+            scan.descending,
+        )
+    }
+
+    /// Order and names of jobs within bounds, in order of creation.
     pub(crate) fn by_creation(
         &self,
         from: Bound<OrderKey>,
         to: Bound<OrderKey>,
-    ) -> impl DoubleEndedIterator<Item = (&OrderKey, &Arc<str>)> {
-        (!is_empty(from, to))
-            .then(|| self.by_order.range((from, to)))
-            .into_iter()
-            .flatten()
+        scan: Scan,
+    ) -> impl Iterator<Item = (&OrderKey, &Arc<str>)> {
+        let any = !is_empty(from, to);
+        let open = any.then(|| self.open_order.range((from, to)));
+        let sealed = (any && !scan.only_open).then(|| self.sealed_order.range((from, to)));
+        let (open, sealed) = (open.into_iter().flatten(), sealed.into_iter().flatten());
+        interleave(open, sealed, scan.descending)
+    }
+
+    fn all(&self) -> impl Iterator<Item = (&Arc<str>, Slot<'_>)> {
+        self.by_name(Bound::Unbounded, Bound::Unbounded, Scan::default())
     }
 
     /// Appends every job as the field `tag` of a protobuf message.
     pub(crate) fn encode_all(&self, tag: u32, into: &mut Vec<u8>) {
         let mut scratch = Vec::new();
-        for (name, slot) in &self.by_name {
+        for (name, slot) in self.all() {
             scratch.clear();
             slot.encode(name, &mut scratch);
             append(tag, &scratch, into);
@@ -276,7 +282,7 @@ impl JobTable {
     pub(crate) fn encode_grouped(&self, tag: u32, groups: u32, alike: bool, into: &mut Vec<u8>) {
         let mut scratch = Vec::new();
         let mut group: Option<Group> = None;
-        for (name, slot) in &self.by_name {
+        for (name, slot) in self.all() {
             let waits = match slot {
                 Slot::Open(job, variables) if alike => Some((job, variables)),
                 Slot::Open(..) | Slot::Sealed(..) => None,
@@ -314,157 +320,56 @@ impl JobTable {
     }
 }
 
-impl Slot {
-    /// Without the variables that are kept apart. The bytes were made by [`seal`], so that they always decode.
-    fn job(&self, name: &str) -> Option<Cow<'_, Job>> {
+impl<'a> Slot<'a> {
+    /// Costs nothing.
+    pub(crate) fn state(self) -> ExecutionState {
+        match self {
+            Self::Open(job, _) => job.model().execution_state(),
+            Self::Sealed(job, _) => job.state(),
+        }
+    }
+
+    /// Without the variables that are kept apart.
+    pub(crate) fn job(self, name: &str) -> Option<Cow<'a, Job>> {
         match self {
             Self::Open(job, _) => Some(job.read()),
-            Self::Sealed(bytes, _) => {
-                let (flags, encoded) = bytes.split_first()?;
-                let mut job = Job::decode(encoded).ok()?;
-                job.name = name.to_owned();
-                if flags & DERIVED_SEGMENT != 0 {
-                    job.job_output_directory_path_segment = derived_segment(&job);
-                }
-                Some(Cow::Owned(job))
-            }
+            Self::Sealed(job, _) => job.job(name).map(Cow::Owned),
         }
     }
 
-    fn whole(&self, name: &str) -> Option<Cow<'_, Job>> {
-        let job = self.job(name)?;
+    /// Adds those to what [`Slot::job`] gave.
+    pub(crate) fn complete(self, mut job: Cow<'a, Job>) -> Cow<'a, Job> {
         let (Self::Open(_, variables) | Self::Sealed(_, variables)) = self;
-        if variables.is_empty() {
-            return Some(job);
+        if !variables.is_empty() {
+            variables.restore(job.to_mut().spec.as_mut());
         }
-        let mut job = job.into_owned();
-        variables.restore(job.spec.as_mut());
-        Some(Cow::Owned(job))
+        job
     }
 
-    /// The whole job. One that is sealed has the fields last that its bytes lack.
-    fn encode(&self, name: &str, into: &mut Vec<u8>) {
+    /// The whole job.
+    fn encode(self, name: &str, into: &mut Vec<u8>) {
         match self {
-            Self::Open(job, variables) if variables.is_empty() => encode(&job.read(), into),
-            Self::Open(job, variables) => {
-                let mut job = job.read().into_owned();
-                variables.restore(job.spec.as_mut());
-                encode(&job, into);
-            }
-            Self::Sealed(bytes, variables) => {
-                let (flags, encoded) = bytes.split_first().unwrap_or((&0, &[]));
-                if variables.is_empty() {
-                    into.extend_from_slice(encoded);
-                } else {
-                    let mut job = Job::decode(encoded).unwrap_or_default();
-                    variables.restore(job.spec.as_mut());
-                    encode(&job, into);
-                }
-                let mut rest = Job {
-                    name: name.to_owned(),
-                    ..Job::default()
-                };
-                if flags & DERIVED_SEGMENT != 0 {
-                    let uid = text(encoded, UID).unwrap_or_default();
-                    rest.job_output_directory_path_segment = format!("{name}/{uid}");
-                }
-                encode(&rest, into);
+            Self::Open(job, _) => encode(&self.complete(job.read()), into),
+            Self::Sealed(job, variables) if variables.is_empty() => job.encode(name, into),
+            Self::Sealed(..) => {
+                let whole = self.complete(self.job(name).unwrap_or_default());
+                Sealed::new(whole.into_owned(), None).encode(name, into);
             }
         }
     }
 
     /// A job of an array as it stands in a group, and what it is grouped by. `None`: it stands alone.
-    fn encode_lean(&self, name: &str, into: &mut Vec<u8>) -> Option<(String, &Variables)> {
+    fn encode_lean(self, name: &str, into: &mut Vec<u8>) -> Option<(String, &'a Variables)> {
         match self {
             Self::Open(job, variables) => {
                 let job = job.read();
-                let array = job.array.as_ref()?.uid.clone();
-                if !is_derived(&job) {
-                    return None;
-                }
-                encode(&job, into);
-                let segment = place_of(into, SEGMENT)?;
-                into.drain(segment);
-                Some((array, variables))
+                let array = job.array.as_ref().filter(|_| is_derived(&job))?;
+                into.extend(without(&job.encode_to_vec(), &[SEGMENT]));
+                Some((array.uid.clone(), variables))
             }
-            Self::Sealed(bytes, variables) => {
-                let (flags, encoded) = bytes.split_first()?;
-                let array = text(field(encoded, ARRAY)?, ARRAY_UID).unwrap_or_default();
-                if flags & DERIVED_SEGMENT == 0 {
-                    return None;
-                }
-                into.extend_from_slice(encoded);
-                let rest = Job {
-                    name: name.to_owned(),
-                    ..Job::default()
-                };
-                encode(&rest, into);
-                Some((array.to_owned(), variables))
-            }
+            Self::Sealed(job, variables) => Some((job.encode_for_group(name, into)?, variables)),
         }
     }
-}
-
-/// Whether nothing can lie within bounds; a map would panic at some of these.
-pub(crate) fn is_empty<T: PartialOrd>(from: Bound<T>, to: Bound<T>) -> bool {
-    match (from, to) {
-        (Bound::Included(a), Bound::Included(b)) => a > b,
-        (Bound::Included(a) | Bound::Excluded(a), Bound::Included(b) | Bound::Excluded(b)) => {
-            a >= b
-        }
-        _ => false,
-    }
-}
-
-/// The last field of this number in an encoded message, with its key. Decodes nothing else.
-fn place_of(encoded: &[u8], number: u32) -> Option<Range<usize>> {
-    let (mut rest, mut found) = (encoded, None);
-    while !rest.is_empty() {
-        let start = encoded.len() - rest.len();
-        let (tag, wire) = decode_key(&mut rest).ok()?;
-        skip_field(wire, tag, &mut rest, DecodeContext::default()).ok()?;
-        if tag == number {
-            found = Some(start..encoded.len() - rest.len());
-        }
-    }
-    found
-}
-
-/// What a field holds that has a length.
-fn field(encoded: &[u8], number: u32) -> Option<&[u8]> {
-    let mut whole = encoded.get(place_of(encoded, number)?)?;
-    decode_key(&mut whole).ok()?;
-    decode_varint(&mut whole).ok()?;
-    Some(whole)
-}
-
-fn text(encoded: &[u8], number: u32) -> Option<&str> {
-    std::str::from_utf8(field(encoded, number)?).ok()
-}
-
-/// The segment of the output directory that all jobs get.
-pub(crate) fn derived_segment(job: &Job) -> String {
-    format!("{}/{}", job.name, job.uid)
-}
-
-pub(crate) fn is_derived(job: &Job) -> bool {
-    let rest = job
-        .job_output_directory_path_segment
-        .strip_prefix(&job.name);
-    rest.and_then(|rest| rest.strip_prefix('/')) == Some(job.uid.as_str())
-}
-
-fn seal(mut job: Job) -> Arc<[u8]> {
-    let mut flags = 0;
-    if is_derived(&job) {
-        job.job_output_directory_path_segment = String::new();
-        flags |= DERIVED_SEGMENT;
-    }
-    job.name = String::new();
-    let mut bytes = Vec::with_capacity(job.encoded_len() + 1);
-    bytes.push(flags);
-    encode(&job, &mut bytes);
-    bytes.into()
 }
 
 /// A vector grows, so that encoding into it cannot fail.
@@ -476,7 +381,7 @@ fn encode(job: &Job, into: &mut Vec<u8>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use trainyard_proto::v1::{Attempt, AttemptPhase, ExecutionState};
+    use trainyard_proto::v1::{Attempt, AttemptPhase};
 
     fn job(name: &str, state: ExecutionState) -> Job {
         Job {

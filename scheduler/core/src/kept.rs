@@ -12,8 +12,9 @@ use std::sync::{Arc, OnceLock};
 use prost::Message;
 use trainyard_proto::v1::{ExecutionState, Job, JobSpec};
 
-use crate::facts::{OrderKey, QueueKey, member_uid, order_key, queue_key};
-use crate::jobs::{derived_segment, is_derived};
+use crate::facts::{
+    OrderKey, QueueKey, derived_segment, is_derived, member_uid, order_key, queue_key,
+};
 use crate::own;
 
 /// See the module. Read as a job, it makes its message and keeps it.

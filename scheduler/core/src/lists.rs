@@ -5,7 +5,6 @@
 //! appear, but nothing that is there all the time is left out or given twice.
 
 use imbl::OrdMap;
-use std::borrow::Cow;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -14,7 +13,8 @@ use trainyard_proto::v1::{Cluster, ExecutionState, Job, Node};
 
 use crate::facts::OrderKey;
 use crate::filter::{Filter, Order};
-use crate::jobs::is_empty;
+use crate::jobs::{Scan, Slot};
+use crate::ordered::{directed, is_empty};
 use crate::state::State;
 
 /// Which jobs, in which order.
@@ -78,42 +78,49 @@ impl State {
         scan_budget: usize,
     ) -> Listed<Job> {
         let scope = JobScope::of(&query.parent);
-        let take = |name: &str| {
-            if !scope.holds(name) {
-                return None;
-            }
-            let job = self.jobs.lean(name)?;
-            let matches = query.filter.matches_job(&job);
-            let whole = || self.jobs.get(name).map(Cow::into_owned);
-            matches.then(whole).flatten()
+        let filter = &query.filter;
+        let scan = Scan {
+            only_open: !filter.admits(ExecutionState::Succeeded)
+                && !filter.admits(ExecutionState::Failed),
+            descending: query.order.descending,
+        };
+        let take = |name: &str, slot: Slot<'_>| {
+            let job = filter.admits(slot.state()).then(|| slot.job(name))??;
+            filter
+                .matches_job(&job)
+                .then(|| slot.complete(job).into_owned())
         };
         if query.order.by_creation {
             let after_key = (!after.name.is_empty()).then_some((after.sequence, after.index));
             let (from, to) = creation_bounds(after_key, query.order.descending);
-            let found = self.jobs.by_creation(from, to);
+            let found = self.jobs.by_creation(from, to, scan);
             let cursor = |(key, name): (&OrderKey, &Arc<str>)| ListCursor {
                 sequence: key.0,
                 index: key.1,
                 name: name.to_string(),
             };
             slice(
-                directed(found, query.order.descending),
+                found,
                 limit,
                 scan_budget,
-                |(_, name)| take(name),
+                |(_, name)| {
+                    scope
+                        .holds(name)
+                        .then(|| take(name, self.jobs.slot(name)?.1))?
+                },
                 cursor,
             )
         } else {
             let upper = successor(&scope.prefix);
             let (from, to) =
                 name_bounds(&scope.prefix, &upper, &after.name, query.order.descending);
-            let found = self.jobs.range(from, to);
+            let found = self.jobs.by_name(from, to, scan);
             slice(
-                directed(found, query.order.descending),
+                found,
                 limit,
                 scan_budget,
-                |name| take(name),
-                |name| ListCursor {
+                |(name, slot)| scope.holds(name).then(|| take(name, slot))?,
+                |(name, _)| ListCursor {
                     name: name.to_string(),
                     ..ListCursor::default()
                 },
@@ -126,11 +133,14 @@ impl State {
         let scope = JobScope::of(parent);
         let upper = successor(&scope.prefix);
         let (from, to) = name_bounds(&scope.prefix, &upper, "", false);
+        let open = Scan {
+            only_open: true,
+            ..Scan::default()
+        };
         self.jobs
-            .range(from, to)
-            .filter(|name| scope.holds(name))
-            // A sealed job has ended.
-            .filter_map(|name| self.jobs.glance(name))
+            .by_name(from, to, open)
+            .filter(|(name, _)| scope.holds(name))
+            .filter_map(|(name, slot)| slot.job(name))
             .filter(|job| match job.execution_state() {
                 ExecutionState::Queued | ExecutionState::Running => filter.matches_job(job),
                 ExecutionState::Unspecified
@@ -270,19 +280,6 @@ fn slice<I: Copy, T>(
         }
     }
     Listed { items, next: None }
-}
-
-/// The same items from the other end.
-fn directed<I: DoubleEndedIterator>(items: I, descending: bool) -> impl Iterator<Item = I::Item> {
-    let (forward, backward) = if descending {
-        (None, Some(items.rev()))
-    } else {
-        (Some(items), None)
-    };
-    forward
-        .into_iter()
-        .flatten()
-        .chain(backward.into_iter().flatten())
 }
 
 /// First text after all that begin with `prefix`, which is empty or ends with an ASCII character.

@@ -2,9 +2,10 @@
 //!
 //! Bounded: the oldest ids are forgotten. It must stay large enough that no client still retries a forgotten id.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
-use imbl::{OrdMap, Vector};
+use imbl::Vector;
 
 use trainyard_proto::store::v1::RequestRecord;
 
@@ -13,24 +14,42 @@ use trainyard_proto::store::v1::RequestRecord;
 const CAPACITY: usize = 100_000;
 
 /// The remembered creates, oldest first.
-#[derive(Debug, Clone, Default, PartialEq)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Requests {
-    by_id: OrdMap<Arc<str>, Made>,
-    order: Vector<Arc<str>>,
+    made: Vector<Made>,
+    /// Place of each id among all that were ever remembered.
+    places: HashMap<Arc<str>, usize>,
+    forgotten: usize,
 }
 
-/// Resource name and UUID.
-type Made = (Arc<str>, Arc<str>);
+#[derive(Debug, Clone, PartialEq)]
+struct Made {
+    request_id: Arc<str>,
+    name: Box<str>,
+    uid: Box<str>,
+}
+
+impl PartialEq for Requests {
+    fn eq(&self, other: &Self) -> bool {
+        self.made == other.made
+    }
+}
 
 impl Requests {
+    /// All of them as they are now, for [`Requests::records`] alone.
+    pub(crate) fn capture(&self) -> Self {
+        Self {
+            made: self.made.clone(),
+            ..Self::default()
+        }
+    }
+
     /// The resource name and UUID that `request_id` made for a resource of this kind.
     pub(crate) fn get(&self, request_id: &str) -> Option<(&str, &str)> {
-        if request_id.is_empty() {
-            return None;
-        }
-        self.by_id
-            .get(request_id)
-            .map(|(name, uid)| (&**name, &**uid))
+        let made = self
+            .made
+            .get(self.places.get(request_id)? - self.forgotten)?;
+        Some((&made.name, &made.uid))
     }
 
     /// Remembers a create. An empty id is not remembered.
@@ -42,31 +61,36 @@ impl Requests {
         if trainyard_planted::is_planted(trainyard_planted::Fault::ForgetRequests) {
             return;
         }
-        let id: Arc<str> = request_id.into();
-        let made = (name.into(), uid.into());
-        if self.by_id.insert(Arc::clone(&id), made).is_none() {
-            self.order.push_back(id);
+        let made = Made {
+            request_id: request_id.into(),
+            name: name.into(),
+            uid: uid.into(),
+        };
+        let last = self.forgotten + self.made.len();
+        let place = self
+            .places
+            .entry(Arc::clone(&made.request_id))
+            .or_insert(last);
+        match self.made.get_mut(*place - self.forgotten) {
+            Some(known) => *known = made,
+            None => self.made.push_back(made),
         }
-        while self.order.len() > CAPACITY {
-            if let Some(oldest) = self.order.pop_front() {
-                self.by_id.remove(&oldest);
-            }
+        if self.made.len() > CAPACITY
+            && let Some(oldest) = self.made.pop_front()
+        {
+            self.places.remove(&oldest.request_id);
+            self.forgotten += 1;
         }
     }
 
     /// For the snapshot, oldest first.
     pub(crate) fn records(&self) -> Vec<RequestRecord> {
-        self.order
-            .iter()
-            .filter_map(|id| {
-                let (name, uid) = self.by_id.get(id)?;
-                Some(RequestRecord {
-                    request_id: id.to_string(),
-                    name: name.to_string(),
-                    uid: uid.to_string(),
-                })
-            })
-            .collect()
+        let record = |made: &Made| RequestRecord {
+            request_id: made.request_id.to_string(),
+            name: made.name.to_string(),
+            uid: made.uid.to_string(),
+        };
+        self.made.iter().map(record).collect()
     }
 }
 
@@ -82,6 +106,9 @@ mod tests {
         }
         assert_eq!(requests.get("id-0"), None);
         assert_eq!(requests.get("id-1"), Some(("name", "uid")));
+        requests.remember("id-2", "other", "uid");
+        assert_eq!(requests.get("id-2"), Some(("other", "uid")));
+        assert_eq!(requests.records()[1].name, "other");
         assert_eq!(requests.records().len(), CAPACITY);
     }
 

@@ -17,6 +17,7 @@ use crate::groups;
 use crate::kept::{Kept, leads};
 use crate::ledger::Ledger;
 use crate::levels::Level;
+use crate::sealed::Finished;
 use crate::state::State;
 use crate::variables::Variables;
 
@@ -221,15 +222,22 @@ impl State {
         })
     }
 
-    fn take_part(&mut self, jobs: Vec<Decoded>, arrivals: &mut Arrivals) {
-        for (job, variables) in jobs {
+    fn take_part(&mut self, jobs: Decoded, arrivals: &mut Arrivals) {
+        for (job, variables) in jobs.finished {
+            self.arrive_finished(job, variables, arrivals);
+        }
+        for (job, variables) in jobs.others {
             self.arrive(job, variables, arrivals);
         }
     }
 }
 
-/// A job without its variables, and those.
-type Decoded = (Kept, Variables);
+/// Jobs without their variables, and those.
+#[derive(Default)]
+struct Decoded {
+    finished: Vec<(Finished, Variables)>,
+    others: Vec<(Kept, Variables)>,
+}
 
 /// A job that is not decoded yet.
 struct Encoded<'a> {
@@ -240,7 +248,7 @@ struct Encoded<'a> {
     leader: Option<Arc<Job>>,
 }
 
-fn decode(jobs: &[Encoded<'_>]) -> Result<Vec<Decoded>, SnapshotError> {
+fn decode(jobs: &[Encoded<'_>]) -> Result<Decoded, SnapshotError> {
     let decode = |job: &Encoded<'_>| match &job.group {
         Some(first) => groups::decode(job.bytes, first, job.leader.as_ref()),
         None => {
@@ -249,8 +257,19 @@ fn decode(jobs: &[Encoded<'_>]) -> Result<Vec<Decoded>, SnapshotError> {
             Ok((job.into(), variables))
         }
     };
-    let jobs: Result<_, prost::DecodeError> = jobs.iter().map(decode).collect();
-    jobs.map_err(damaged)
+    let mut decoded = Decoded::default();
+    for job in jobs {
+        let beside = decoded.finished.last().map(|(last, _)| &last.job);
+        let finished = match &job.group {
+            Some(first) => groups::read_finished(job.bytes, first, beside),
+            None => Finished::read(job.bytes, false, beside).map(|job| (job, Variables::default())),
+        };
+        match finished {
+            Some(finished) => decoded.finished.push(finished),
+            None => decoded.others.push(decode(job).map_err(damaged)?),
+        }
+    }
+    Ok(decoded)
 }
 
 fn damaged(error: prost::DecodeError) -> SnapshotError {

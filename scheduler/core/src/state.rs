@@ -127,7 +127,7 @@ impl State {
             quotas: self.quotas.clone(),
             node_classes: self.node_classes.clone(),
             usage: self.usage.clone(),
-            requests: self.requests.clone(),
+            requests: self.requests.capture(),
             secrets: self.secrets.clone(),
             access: self.access.clone(),
             certificates: self.certificates.clone(),
@@ -188,7 +188,7 @@ impl State {
         self.note_job(&name, job);
     }
 
-    pub(crate) fn note_job(&mut self, name: &Arc<str>, kept: Kept) {
+    fn note_job(&mut self, name: &Arc<str>, kept: Kept) {
         let job = kept.model();
         let waits = job.execution_state() == ExecutionState::Queued;
         let (cluster, key) = (cluster_of(job), kept.queue_key());

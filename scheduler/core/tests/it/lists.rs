@@ -88,6 +88,25 @@ fn three() -> World {
 }
 
 #[test]
+fn a_list_of_jobs_that_have_not_ended_looks_at_no_others() {
+    let w = three();
+    let open = "state != succeeded AND state != failed";
+    for order in ["", "name desc", "creation_time", "creation_time desc"] {
+        for (filter, found) in [("state = running", 1), (open, 2)] {
+            let slice = w
+                .state
+                .list_jobs(&query(filter, order), &ListCursor::default(), 10, 2);
+            assert_eq!(
+                (slice.items.len(), slice.next),
+                (found, None),
+                "{filter} by {order}"
+            );
+        }
+        assert_eq!(all(&w.state, &query("state = failed", order), 1, 1), ["c"]);
+    }
+}
+
+#[test]
 fn orders_and_slices_leave_nothing_out() {
     let w = three();
     for (order, expected) in [
@@ -355,7 +374,7 @@ fn finished(i: u32) -> Job {
 
 /// All in all: its bytes, its share of every index, the remembered request id and the record of its usage.
 #[test]
-fn a_finished_job_costs_less_than_two_kib() {
+fn a_finished_job_costs_less_than_one_kib() {
     // So few that one thread reads them all: memory is counted for each thread.
     const JOBS: u32 = 1_000;
     let bytes = {
@@ -392,7 +411,7 @@ fn a_finished_job_costs_less_than_two_kib() {
     let before = ALLOCATED.get();
     let state = State::from_snapshot(&bytes).unwrap();
     let each = (ALLOCATED.get() - before) / isize::try_from(JOBS).unwrap();
-    assert!(each < 2048, "{each} bytes");
+    assert!(each < 1024, "{each} bytes");
     assert!(each > 500, "{each} bytes are too few to be true");
     assert_eq!(
         state.job(&finished(7).name).as_deref(),

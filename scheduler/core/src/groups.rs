@@ -12,6 +12,7 @@ use prost::Message;
 use trainyard_proto::store::v1::{ChangedVariable, GroupedJob, JobGroup};
 use trainyard_proto::v1::{EnvironmentVariable, Job, JobSpec};
 
+use crate::blocks::Blocks;
 use crate::facts::derived_segment;
 use crate::fields::{append, field, without};
 use crate::kept::{Kept, Leader};
@@ -96,9 +97,9 @@ impl Group {
     }
 
     /// Ends the group that is open, if there is one, and appends it as the field `tag`.
-    pub(crate) fn end(open: &mut Option<Self>, tag: u32, into: &mut Vec<u8>) {
+    pub(crate) fn end(open: &mut Option<Self>, tag: u32, into: &mut Blocks<'_>) {
         if let Some(group) = open.take() {
-            append(tag, &group.bytes, into);
+            into.append(tag, &group.bytes);
         }
     }
 }

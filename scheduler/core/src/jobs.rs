@@ -16,8 +16,9 @@ use imbl::OrdMap;
 use prost::Message;
 use trainyard_proto::v1::{ExecutionState, Job, JobSpec};
 
+use crate::blocks::Blocks;
 use crate::facts::{OrderKey, is_derived, is_over, order_key};
-use crate::fields::{append, without};
+use crate::fields::without;
 use crate::groups::Group;
 use crate::kept::{Kept, Leader};
 use crate::ordered::{interleave, is_empty, merge};
@@ -268,18 +269,18 @@ impl JobTable {
     }
 
     /// Appends every job as the field `tag` of a protobuf message.
-    pub(crate) fn encode_all(&self, tag: u32, into: &mut Vec<u8>) {
+    pub(crate) fn encode_all(&self, tag: u32, into: &mut Blocks<'_>) {
         let mut scratch = Vec::new();
         for (name, slot) in self.all() {
             scratch.clear();
             slot.encode(name, &mut scratch);
-            append(tag, &scratch, into);
+            into.append(tag, &scratch);
         }
     }
 
     /// The same with jobs of arrays in groups, which are the field `groups` and hold once what the jobs share; with `alike` the jobs that
     /// wait, too. Equal tables give equal bytes, however their jobs share it.
-    pub(crate) fn encode_grouped(&self, tag: u32, groups: u32, alike: bool, into: &mut Vec<u8>) {
+    pub(crate) fn encode_grouped(&self, tag: u32, groups: u32, alike: bool, into: &mut Blocks<'_>) {
         let mut scratch = Vec::new();
         let mut group: Option<Group> = None;
         for (name, slot) in self.all() {
@@ -297,7 +298,7 @@ impl JobTable {
                 Group::end(&mut group, groups, into);
                 scratch.clear();
                 slot.encode(name, &mut scratch);
-                append(tag, &scratch, into);
+                into.append(tag, &scratch);
                 continue;
             };
             let changes = group
@@ -449,7 +450,7 @@ mod tests {
             table.seal(&job.name);
         }
         let mut bytes = Vec::new();
-        table.encode_all(7, &mut bytes);
+        table.encode_all(7, &mut Blocks::new(&mut bytes, false));
         let read = trainyard_proto::store::v1::Snapshot::decode(bytes.as_slice()).unwrap();
         assert_eq!(read.jobs, jobs);
     }

@@ -83,6 +83,8 @@ impl Level {
     pub const ROLES_REGAINED: Self = Self(8);
     /// From here on a member's log may have a journal beside it.
     pub const JOURNAL: Self = Self(8);
+    /// From here on the jobs of a large snapshot are compressed.
+    pub const JOB_BLOCKS: Self = Self(9);
 
     /// The level of this number; 0, which is what an older release says, is the lowest.
     pub fn new(number: u32) -> Self {

@@ -16,6 +16,7 @@ pub mod access;
 mod admission;
 mod apply;
 mod attempt;
+mod blocks;
 mod bulk;
 mod capacity;
 mod cause;

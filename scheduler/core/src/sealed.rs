@@ -32,6 +32,7 @@ pub(crate) struct Sealed {
     state: ExecutionState,
     /// The output directory's segment is made of name and UUID, and is not in the bytes.
     is_derived: bool,
+    is_of_array: bool,
 }
 
 impl Sealed {
@@ -65,6 +66,7 @@ impl Sealed {
             compressed,
             state,
             is_derived,
+            is_of_array: field(bytes, ARRAY).is_some(),
         }
     }
 
@@ -106,8 +108,8 @@ impl Sealed {
 
     /// Appends a job of an array as it stands in a group, and gives the UUID of the array. `None`: it stands alone.
     pub(crate) fn encode_for_group(&self, name: &str, into: &mut Vec<u8>) -> Option<String> {
-        let bytes = self.bytes();
-        let array = field(&bytes, ARRAY).filter(|_| self.is_derived)?;
+        let bytes = (self.is_of_array && self.is_derived).then(|| self.bytes())?;
+        let array = field(&bytes, ARRAY)?;
         into.extend_from_slice(&bytes);
         append(NAME, name.as_bytes(), into);
         Some(text(array, ARRAY_UID).to_owned())

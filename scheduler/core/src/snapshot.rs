@@ -11,6 +11,7 @@ use trainyard_proto::store::v1::{SealedSecrets, Snapshot};
 use trainyard_proto::v1::{EnvironmentVariable, Job};
 
 use crate::access::{Access, Audit};
+use crate::blocks::{BLOCKS, Blocks, expand};
 use crate::bulk::Arrivals;
 use crate::certificates::Certificates;
 use crate::groups;
@@ -67,6 +68,7 @@ impl State {
             experiments: self.experiments.values().cloned().collect(),
             jobs: Vec::new(),
             job_groups: Vec::new(),
+            job_blocks: Vec::new(),
             nodes: self.nodes.values().cloned().collect(),
             requests: self.requests.records(),
             quotas: self.quotas.values().cloned().collect(),
@@ -93,18 +95,19 @@ impl State {
             unlimited_users: self.access.unlimited.iter().cloned().collect(),
         }
         .encode_to_vec();
+        let mut blocks = Blocks::new(&mut bytes, self.level >= Level::JOB_BLOCKS);
         if self.level >= Level::JOB_GROUPS {
             let alike = self.level >= Level::ALIKE_JOBS;
-            self.jobs.encode_grouped(JOBS, GROUPS, alike, &mut bytes);
+            self.jobs.encode_grouped(JOBS, GROUPS, alike, &mut blocks);
         } else {
-            self.jobs.encode_all(JOBS, &mut bytes);
+            self.jobs.encode_all(JOBS, &mut blocks);
         }
         bytes
     }
 
     /// The state that [`State::to_snapshot`] wrote.
     pub fn from_snapshot(bytes: &[u8]) -> Result<Self, SnapshotError> {
-        let (head, jobs) = split(bytes)?;
+        let Split { head, blocks, jobs } = split(bytes)?;
         let snapshot =
             Snapshot::decode(head.as_slice()).map_err(|e| SnapshotError::Damaged(e.to_string()))?;
         if snapshot.format == 0 {
@@ -174,7 +177,9 @@ impl State {
                 .remember(&record.request_id, &record.name, &record.uid);
         }
         state.rebuild_indexes();
-        state.take_jobs(&jobs)?;
+        let blocks = blocks.into_iter().map(Part::Block);
+        let parts: Vec<Part<'_>> = blocks.chain(jobs.chunks(PART).map(Part::Jobs)).collect();
+        state.take_jobs(&parts)?;
         // What runs has begun before.
         state.indexes.runs.take_turns();
         state.usage = Ledger::from_records(snapshot.usage, snapshot.usage_complete_since, |name| {
@@ -186,7 +191,7 @@ impl State {
     }
 
     /// A scheduler that starts again serves nobody before this is done, and decoding takes most of it.
-    fn take_jobs<'a>(&mut self, encoded: &'a [Encoded<'a>]) -> Result<(), SnapshotError> {
+    fn take_jobs<'a>(&mut self, encoded: &'a [Part<'a>]) -> Result<(), SnapshotError> {
         let mut arrivals = Arrivals::default();
         self.take_parts(encoded, &mut arrivals)?;
         self.settle(arrivals);
@@ -196,20 +201,19 @@ impl State {
 
     fn take_parts<'a>(
         &mut self,
-        encoded: &'a [Encoded<'a>],
+        encoded: &'a [Part<'a>],
         arrivals: &mut Arrivals,
     ) -> Result<(), SnapshotError> {
-        if encoded.len() <= PART {
-            self.take_part(decode(encoded)?, arrivals);
+        if let [part] = encoded {
+            self.take_part(part.decode()?, arrivals);
             return Ok(());
         }
         thread::scope(|scope| {
-            let begin = |parts: &'a [Encoded<'a>]| {
-                let parts = parts.chunks(PART);
-                let threads = parts.map(|part| scope.spawn(move || decode(part)));
+            let begin = |parts: &'a [Part<'a>]| {
+                let threads = parts.iter().map(|part| scope.spawn(move || part.decode()));
                 threads.collect::<Vec<_>>()
             };
-            let mut later = encoded.chunks(PART * PARTS);
+            let mut later = encoded.chunks(PARTS);
             let mut now = later.next().map(begin);
             while let Some(parts) = now {
                 now = later.next().map(begin);
@@ -228,6 +232,24 @@ impl State {
         }
         for (job, variables) in jobs.others {
             self.arrive(job, variables, arrivals);
+        }
+    }
+}
+
+/// What one thread decodes.
+enum Part<'a> {
+    Block(&'a [u8]),
+    Jobs(&'a [Encoded<'a>]),
+}
+
+impl Part<'_> {
+    fn decode(&self) -> Result<Decoded, SnapshotError> {
+        match self {
+            Self::Block(block) => {
+                let broken = || SnapshotError::Damaged("a block of jobs cannot be read".to_owned());
+                decode(&split(&expand(block).ok_or_else(broken)?)?.jobs)
+            }
+            Self::Jobs(jobs) => decode(jobs),
         }
     }
 }
@@ -276,16 +298,26 @@ fn damaged(error: prost::DecodeError) -> SnapshotError {
     SnapshotError::Damaged(error.to_string())
 }
 
-/// Everything but the jobs, and each job's bytes.
-fn split(bytes: &[u8]) -> Result<(Vec<u8>, Vec<Encoded<'_>>), SnapshotError> {
-    let (mut head, mut jobs) = (Vec::new(), Vec::new());
+/// A snapshot taken apart.
+struct Split<'a> {
+    /// Everything but the jobs.
+    head: Vec<u8>,
+    blocks: Vec<&'a [u8]>,
+    /// Those that are in no block.
+    jobs: Vec<Encoded<'a>>,
+}
+
+fn split(bytes: &[u8]) -> Result<Split<'_>, SnapshotError> {
+    let (mut head, mut blocks, mut jobs) = (Vec::new(), Vec::new(), Vec::new());
     let mut rest = bytes;
     while !rest.is_empty() {
         let start = rest;
         let (tag, wire) = decode_key(&mut rest).map_err(damaged)?;
-        if matches!(tag, JOBS | GROUPS) && wire == WireType::LengthDelimited {
+        if matches!(tag, JOBS | GROUPS | BLOCKS) && wire == WireType::LengthDelimited {
             let value = take_value(&mut rest)?;
-            if tag == GROUPS {
+            if tag == BLOCKS {
+                blocks.push(value);
+            } else if tag == GROUPS {
                 split_group(value, &mut jobs)?;
             } else {
                 jobs.push(Encoded {
@@ -299,7 +331,7 @@ fn split(bytes: &[u8]) -> Result<(Vec<u8>, Vec<Encoded<'_>>), SnapshotError> {
             head.extend_from_slice(&start[..start.len() - rest.len()]);
         }
     }
-    Ok((head, jobs))
+    Ok(Split { head, blocks, jobs })
 }
 
 /// The jobs of a group, behind the variables of the first.

@@ -61,7 +61,7 @@ impl SnapshotPolicy {
     /// further.
     fn is_due(self, log_bytes: u64, applying: Duration, snapshot_bytes: u64) -> bool {
         let most = self.after_log_bytes;
-        log_bytes >= (snapshot_bytes / 4).clamp(most / 8, most) || applying >= self.after_applying
+        log_bytes >= snapshot_bytes.clamp(most / 8, most) || applying >= self.after_applying
     }
 
     /// Whether one is worth its while when there is nothing else to do: it makes the next restart shorter, and costs its encoding.

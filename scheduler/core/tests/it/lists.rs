@@ -5,7 +5,9 @@
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
+use prost::Message;
 use trainyard_core::filter::{Filter, Kind, Order};
+use trainyard_core::levels::Level;
 use trainyard_core::{ClustersQuery, JobsQuery, ListCursor, NodesQuery, State};
 use trainyard_proto::store::v1 as store;
 use trainyard_proto::v1::AttemptNodePhase::Cleaned;
@@ -418,4 +420,39 @@ fn a_finished_job_costs_less_than_one_kib() {
         Some(&finished(7)),
         "nothing is lost"
     );
+}
+
+#[test]
+fn a_long_history_is_compressed_once_every_member_can_read_that() {
+    let written = |level: Level| {
+        let snapshot = store::Snapshot {
+            format: level.number(),
+            jobs: (0..3_000).map(finished).collect(),
+            ..store::Snapshot::default()
+        };
+        let state = State::from_snapshot(&snapshot.encode_to_vec()).unwrap();
+        let bytes = state.to_snapshot();
+        let read = State::from_snapshot(&bytes).unwrap();
+        assert!(read == state && read.to_snapshot() == bytes);
+        for job in &snapshot.jobs {
+            assert_eq!(read.job(&job.name).as_deref(), Some(job));
+        }
+        store::Snapshot::decode(bytes.as_slice()).unwrap()
+    };
+    let (plain, compressed) = (written(Level::JOURNAL), written(Level::JOB_BLOCKS));
+    assert_eq!(plain.jobs.len(), 3_000);
+    assert!(compressed.encoded_len() < plain.encoded_len() / 4);
+    let damages: [fn(&mut Vec<u8>); 3] = [
+        Vec::clear,
+        |block| block.truncate(500),
+        |block| block[3] = 255,
+    ];
+    for damage in damages {
+        let mut damaged = compressed.clone();
+        damage(&mut damaged.job_blocks[1]);
+        let error = State::from_snapshot(&damaged.encode_to_vec())
+            .err()
+            .unwrap();
+        assert!(error.to_string().contains("a block of jobs"), "{error}");
+    }
 }

@@ -3,8 +3,7 @@
 //! Order matters: whether the writer has ended is asked before the last read, so that no byte is missed.
 
 use std::fs::File;
-use std::io;
-use std::os::unix::fs::FileExt;
+use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -81,11 +80,12 @@ impl Reading {
             }
             while let Some(open) = &file {
                 let bytes = read(Arc::clone(open), out.offset).await?;
-                if bytes.is_empty() {
-                    break;
-                }
+                let is_at_end = bytes.len() < BLOCK;
                 if !out.send(bytes).await {
                     return Ok(());
+                }
+                if is_at_end {
+                    break;
                 }
             }
             if ended {
@@ -131,11 +131,16 @@ pub(super) async fn has_freed(spool: &Path, name: &str, offset: u64) -> bool {
     matches!(found, Ok(Ok(true)))
 }
 
+/// A whole block, or all that there is. Followers mostly get one line, for which no block is cleared.
 async fn read(file: Arc<File>, offset: u64) -> io::Result<Bytes> {
     tokio::task::spawn_blocking(move || {
-        let mut block = vec![0; BLOCK];
-        let count = file.read_at(&mut block, offset)?;
-        block.truncate(count);
+        let left = file.metadata()?.len().saturating_sub(offset);
+        let mut block =
+            Vec::with_capacity(usize::try_from(left).map_or(BLOCK, |left| left.min(BLOCK)));
+        (&*file).seek(SeekFrom::Start(offset))?;
+        let count = (&*file)
+            .take(left.min(BLOCK as u64))
+            .read_to_end(&mut block)?;
         // After the read: it may have been freed meanwhile.
         if count > 0 && is_freed(&file, offset) {
             return Err(io::ErrorKind::StaleNetworkFileHandle.into());

@@ -1,5 +1,6 @@
 //! Fills the schedulers with jobs, for the benchmarks of a large state. It must leave the state as it says, or fail.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -11,9 +12,11 @@ use crate::error::{BenchError, Context, Result};
 use crate::rig::{Rig, Target};
 
 /// Clients that create the jobs.
-const CLIENTS: usize = 32;
+const CLIENTS: usize = 64;
 /// One job of so many stays queued; the others have ended, as in an installation that has run for long.
 const QUEUED_ONE_OF: u32 = 10;
+/// Jobs that wait before they are ended: a history grows little by little.
+const AT_A_TIME: u32 = 10_000;
 /// Jobs between two lines of progress.
 const PROGRESS: u32 = 20_000;
 
@@ -33,20 +36,27 @@ pub(crate) fn job_id(number: u32) -> String {
 /// Creates `jobs` jobs, each by a call of its own, and ends nine of ten.
 pub(crate) async fn fill(rig: &Rig, jobs: u32) -> Result<()> {
     calls::prepare(&rig.client()?, 0).await?;
-    let queued = jobs / QUEUED_ONE_OF;
-    create(rig, 0..jobs - queued).await?;
-    eprintln!("ending {} jobs", jobs - queued);
-    let ended = calls::terminate_all(&rig.client()?).await?;
-    if ended != u64::from(jobs - queued) {
-        return Err(BenchError::new(format!(
-            "{ended} jobs were ended instead of {}",
-            jobs - queued
-        )));
-    }
-    create(rig, jobs - queued..jobs).await
+    let ended = jobs - jobs / QUEUED_ONE_OF;
+    add_history(rig, 0..ended).await?;
+    create(rig, ended..jobs).await
 }
 
-async fn create(rig: &Rig, numbers: std::ops::Range<u32>) -> Result<()> {
+/// Creates the jobs of these numbers and ends them, some at a time. No other may be waiting.
+pub(crate) async fn add_history(rig: &Rig, numbers: Range<u32>) -> Result<()> {
+    for first in numbers.clone().step_by(AT_A_TIME as usize) {
+        let count = AT_A_TIME.min(numbers.end - first);
+        create(rig, first..first + count).await?;
+        let ended = calls::terminate_all(&rig.client()?).await?;
+        if ended != u64::from(count) {
+            return Err(BenchError::new(format!(
+                "{ended} jobs were ended instead of {count}"
+            )));
+        }
+    }
+    Ok(())
+}
+
+async fn create(rig: &Rig, numbers: Range<u32>) -> Result<()> {
     let next = Arc::new(AtomicU32::new(numbers.start));
     let mut tasks = JoinSet::new();
     for client in rig.clients(CLIENTS, Target::Leader).await? {

@@ -30,18 +30,14 @@ pub(crate) async fn run(rig_args: &RigArgs, args: &LogsArgs) -> Result<Value> {
     calls::prepare(&client, 1).await?;
     let out = rig.task_dir().display().to_string();
     eprintln!("following {} lines", args.lines);
-    let command = format!(
-        "for ((i = 0; i < {}; i++)); do echo $EPOCHREALTIME; sleep 0.01; done",
-        args.lines
-    );
-    submit(&client, "lines", &command, &out).await?;
-    let ways = follow(&client).await?;
+    submit(&client, "lines", &chatter(args.lines), &out).await?;
+    let ways = follow(&client, "lines").await?;
     eprintln!("reading {} MB", args.megabytes);
     let bytes = u64::from(args.megabytes) * 1_000_000;
     let command = format!("yes 0123456789abcdef0123456789abcdef | head -c {bytes}");
     submit(&client, "long", &command, &out).await?;
     calls::require_success(&calls::wait_for_job(&client, "long").await?)?;
-    let took = read(&client, bytes).await?;
+    let took = read(&client, "long", bytes).await?;
     Ok(json!({
         "line_p50_ms": ways.percentile_ms(50),
         "line_p99_ms": ways.percentile_ms(99),
@@ -54,7 +50,13 @@ pub(crate) async fn run(rig_args: &RigArgs, args: &LogsArgs) -> Result<Value> {
     }))
 }
 
-async fn submit(client: &Client, id: &str, command: &str, out: &str) -> Result<()> {
+/// A command that writes the time as a line every 10 ms.
+pub(crate) fn chatter(lines: u32) -> String {
+    format!("for ((i = 0; i < {lines}; i++)); do echo $EPOCHREALTIME; sleep 0.01; done")
+}
+
+/// Creates a job that takes a whole node.
+pub(crate) async fn submit(client: &Client, id: &str, command: &str, out: &str) -> Result<()> {
     let spec = calls::job_spec(calls::BUSY, command, out, 0);
     let made = calls::create_job(client, id.to_owned(), &spec).await;
     made.map(drop)
@@ -70,8 +72,8 @@ fn request(id: &str, follow: bool) -> StreamLogsRequest {
 }
 
 /// How long each line took: it is the time at which it was written.
-async fn follow(client: &Client) -> Result<Samples> {
-    let mut stream = client.stream_logs(request("lines", true));
+pub(crate) async fn follow(client: &Client, id: &str) -> Result<Samples> {
+    let mut stream = client.stream_logs(request(id, true));
     let mut ways = Vec::new();
     let mut rest = String::new();
     while let Some(chunk) = stream.message().await.cannot("follow a log")? {
@@ -87,10 +89,10 @@ async fn follow(client: &Client) -> Result<Samples> {
     Ok(ways.into_iter().collect())
 }
 
-/// Reads the whole long log.
-async fn read(client: &Client, expected: u64) -> Result<Duration> {
+/// Reads a whole log.
+pub(crate) async fn read(client: &Client, id: &str, expected: u64) -> Result<Duration> {
     let begin = Instant::now();
-    let mut stream = client.stream_logs(request("long", false));
+    let mut stream = client.stream_logs(request(id, false));
     let mut bytes = 0;
     while let Some(chunk) = stream.message().await.cannot("read a log")? {
         bytes += chunk.data.len() as u64;

@@ -12,6 +12,7 @@ mod error;
 mod etcd;
 mod failover;
 mod fill;
+mod growth;
 mod http;
 mod idle;
 mod latency;
@@ -81,6 +82,8 @@ enum Benchmark {
     Sweep(sweep::SweepArgs),
     /// What limits on GPU-hours cost a plan, beside a month of records of usage
     Quotas(quotas::QuotasArgs),
+    /// Whether costs grow faster than the work: history, limits, watchers, followers
+    Growth(growth::GrowthArgs),
     /// What it costs to find work for a large cluster
     Placement(placement::PlacementArgs),
     /// How fast a long queue starts when nodes come, through the replicated log
@@ -108,6 +111,7 @@ impl Benchmark {
                 ("trace", apart(move || trace::run(&args)).await?)
             }
             Self::Starts(args) => ("starts", starts::run(rig, args).await?),
+            Self::Growth(args) => ("growth", growth::run(rig, args).await?),
             Self::Sweep(args) => ("sweep", sweep::run(rig, args).await?),
             Self::Submit(args) => ("submit", submit::run(rig, args).await?),
             Self::Latency(args) => ("latency", latency::run(rig, args).await?),

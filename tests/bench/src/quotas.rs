@@ -32,10 +32,10 @@ const PERIOD: i64 = 600 * 30 * 86_400;
 pub(crate) struct QuotasArgs {
     /// Workspaces with a limit each
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=1_000))]
-    limits: u32,
+    pub(crate) limits: u32,
     /// Records of usage in the present period
     #[arg(long, value_name = "N", default_value_t = 60_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
-    records: u32,
+    pub(crate) records: u32,
 }
 
 /// Runs the benchmark.
@@ -54,9 +54,12 @@ pub(crate) fn run(args: &QuotasArgs) -> Result<Value> {
     }))
 }
 
-struct Times {
-    plan: Duration,
-    apply: Duration,
+/// Medians.
+pub(crate) struct Times {
+    pub(crate) plan: Duration,
+    pub(crate) apply: Duration,
+    /// What all workspaces use, as `usage list` asks.
+    pub(crate) usages: Duration,
 }
 
 impl Times {
@@ -65,13 +68,14 @@ impl Times {
     }
 }
 
-fn measure(args: &QuotasArgs, limits: u32) -> Result<Times> {
+/// With limits for so many of the workspaces.
+pub(crate) fn measure(args: &QuotasArgs, limits: u32) -> Result<Times> {
     let bytes = snapshot(args, limits).encode_to_vec();
     let now = Timestamp {
         seconds: PERIOD + 29 * 86_400,
         nanos: 0,
     };
-    let (mut plans, mut applies) = (Vec::new(), Vec::new());
+    let (mut plans, mut applies, mut usages) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
         let mut state = State::from_snapshot(&bytes).cannot("make a state")?;
         let begun = Instant::now();
@@ -86,11 +90,15 @@ fn measure(args: &QuotasArgs, limits: u32) -> Result<Times> {
         let outcome = state.apply(2, &command);
         applies.push(begun.elapsed());
         outcome.reply.cannot("apply the plan")?;
+        let begun = Instant::now();
+        std::hint::black_box(state.usages("workspaces/-", &now));
+        usages.push(begun.elapsed());
     }
     let middle = |times: Vec<Duration>| times.into_iter().collect::<Samples>().percentile(50);
     Ok(Times {
         plan: middle(plans),
         apply: middle(applies),
+        usages: middle(usages),
     })
 }
 

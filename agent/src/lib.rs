@@ -10,6 +10,7 @@
 
 pub mod attempt;
 mod callers;
+mod condition;
 pub mod config;
 pub mod container;
 pub mod daemon;
@@ -26,7 +27,6 @@ pub mod join;
 pub mod launch;
 pub mod layout;
 pub mod metrics;
-pub mod monitoring;
 pub mod observed;
 pub mod os;
 mod permits;

@@ -11,7 +11,7 @@ use trainyard_agent::config::{
     Config, ConfigError, ContainerSettings, FileServerSettings, Settings,
 };
 use trainyard_agent::os::systemd;
-use trainyard_agent::program::fork_server;
+use trainyard_agent::program::{Role, fork_server};
 use trainyard_agent::{daemon, join};
 use trainyard_shared::manual::{DAEMONS, ManualArgs};
 use trainyard_shared::telemetry;
@@ -134,10 +134,10 @@ fn main() -> ExitCode {
         .as_deref()
         .and_then(|first| first.to_str())
     {
-        Some("shim") => return trainyard_agent::shim::main(),
-        Some("mount") => return trainyard_agent::subprocess::main(),
-        Some("share") => return trainyard_agent::share::main(),
-        Some(fork_server::SUBCOMMAND) => return fork_server::main(),
+        Some("shim") => return perform(Role::Shim),
+        Some("mount") => return perform(Role::Helper),
+        Some("share") => return perform(Role::Share),
+        Some(fork_server::SUBCOMMAND) => return fork_server::main(perform),
         Some("store") => return trainyard_agent::store::main(std::env::args_os().skip(2)),
         Some("hold") => return trainyard_agent::container::hold(),
         Some("call") => return trainyard_agent::remote::call::main(std::env::args_os().skip(2)),
@@ -285,5 +285,14 @@ impl Options {
             None => Settings::default(),
         };
         flags.over(file).finish()
+    }
+}
+
+/// What a process does that the agent has started, by an exec or by its fork server.
+fn perform(role: Role) -> ExitCode {
+    match role {
+        Role::Shim => trainyard_agent::shim::main(),
+        Role::Helper => trainyard_agent::subprocess::main(),
+        Role::Share => trainyard_agent::share::main(),
     }
 }

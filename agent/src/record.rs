@@ -21,7 +21,6 @@ use crate::layout::{Dirs, attempt_of};
 use crate::os::file::replace;
 use crate::os::removal::remove_tree;
 use crate::reconcile::AttemptKey;
-use crate::traces::Times;
 use crate::workdir::Left;
 
 const ASSIGNMENT: &str = "assignment.pb";
@@ -345,6 +344,33 @@ pub fn scan(dirs: &Dirs) -> io::Result<Scan> {
     }
     scan.found.sort_by_key(|attempt| attempt.assignment.epoch);
     Ok(scan)
+}
+
+/// What a node does for an attempt, in order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Step {
+    /// Mounts volumes and makes directories.
+    Mount,
+    /// Fetches the image and starts the container.
+    Container,
+    /// Runs the job preparation.
+    Prepare,
+    /// Waits until all nodes are prepared.
+    Barrier,
+    /// Runs the tasks.
+    Run,
+    /// Ends what runs, unmounts and removes.
+    CleanUp,
+}
+
+/// When the steps of an attempt began, in nanoseconds since 1970.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Times {
+    pub(crate) begun: u64,
+    /// The last step that was begun.
+    pub(crate) step: Step,
+    /// `None`: it is over.
+    pub(crate) since: Option<u64>,
 }
 
 #[cfg(test)]

@@ -2,31 +2,14 @@
 //!
 //! When a step began is part of the attempt's record, so that an agent that starts again sends the whole of it.
 
-use serde::{Deserialize, Serialize};
 use trainyard_proto::v1::{Assignment, AttemptNodePhase};
 use trainyard_shared::traces::otlp::Span;
 use trainyard_shared::traces::{Context, Ratio, SpanId, TraceId, Traces, now};
 
 use crate::config::Config;
 use crate::layout::last_segment;
-use crate::record::{Progress, Status};
-
-/// What a node does for an attempt, in order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum Step {
-    /// Mounts volumes and makes directories.
-    Mount,
-    /// Fetches the image and starts the container.
-    Container,
-    /// Runs the job preparation.
-    Prepare,
-    /// Waits until all nodes are prepared.
-    Barrier,
-    /// Runs the tasks.
-    Run,
-    /// Ends what runs, unmounts and removes.
-    CleanUp,
-}
+pub(crate) use crate::record::Step;
+use crate::record::{Progress, Status, Times};
 
 impl Step {
     fn name(self) -> &'static str {
@@ -51,16 +34,6 @@ pub(crate) fn start(config: &Config) -> Result<Traces, String> {
             ("host.name", &config.node),
         ],
     )
-}
-
-/// When the steps of an attempt began, in nanoseconds since 1970.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Times {
-    begun: u64,
-    /// The last step that was begun.
-    step: Step,
-    /// `None`: it is over.
-    since: Option<u64>,
 }
 
 /// The attempt begins a step, which ends the one before. One that a restarted agent only goes through again is none.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use super::runner::Runner;
+use super::runner::{Runner, Visit};
 use super::tasks::End;
 use crate::launch::{self, Purpose, SpecOptions, TaskPlan};
 use crate::layout::Layout;
@@ -17,13 +17,6 @@ use crate::visit::{Entered, Entry, GRACE_MS};
 
 /// Commands that people run at a time in one attempt on one node.
 const ENTRIES_MAX: usize = 32;
-
-/// What a runner remembers of it.
-#[derive(Debug)]
-pub(super) struct Visit {
-    user: String,
-    ended: oneshot::Sender<End>,
-}
 
 impl Runner {
     /// Starts a command for somebody.

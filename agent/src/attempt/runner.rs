@@ -9,7 +9,6 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
 use trainyard_proto::v1::{Assignment, AttemptNodePhase};
 
-use super::enter::Visit;
 use super::event::{self, Event};
 use super::log::ExecutionLog;
 use super::problem::{Killed, Problem, node_name};
@@ -27,6 +26,13 @@ use crate::share::Share;
 use crate::shim::Leftover;
 use crate::traces;
 use crate::workdir;
+
+/// What a runner remembers of a command that somebody runs in the job.
+#[derive(Debug)]
+pub(super) struct Visit {
+    pub(super) user: String,
+    pub(super) ended: tokio::sync::oneshot::Sender<End>,
+}
 
 /// Attends to one attempt.
 pub(super) struct Runner {

@@ -7,6 +7,7 @@
 mod checks;
 mod error;
 pub mod leftovers;
+pub mod monitoring;
 mod owner;
 mod prepare;
 mod registration;
@@ -38,7 +39,6 @@ use crate::health;
 use crate::host::Host;
 use crate::inside::Inside;
 use crate::metrics;
-use crate::monitoring;
 use crate::os::{clock, network, systemd};
 use crate::record;
 use crate::reload;
@@ -74,7 +74,7 @@ pub async fn run(config: Config, read: reload::Read) -> Result<Asked, DaemonErro
     let (tls, dir) = (node.tls.clone(), config.tls_dir.clone());
     let (servers, wanted) = (config.schedulers.clone(), node.trusted.renewal());
     tokio::spawn(renewal::keep(tls, dir, servers, wanted));
-    metrics::start(&node.host);
+    metrics::sampler::start(&node.host);
     let recovered = recover(&config, &node).await?;
     serve(config, node, recovered).await
 }
@@ -233,7 +233,8 @@ async fn start_services(
         node.watcher.clone(),
     )
     .with_shared(host.dirs.clone(), host.facts.clone());
-    let metrics = metrics::Service::new(Arc::clone(host), identity.cluster_id().to_owned());
+    let metrics =
+        metrics::sampler::Service::new(Arc::clone(host), identity.cluster_id().to_owned());
     let tasks = TaskService::new(host.remote.clone(), identity.cluster_id().to_owned());
     let (guarding, admitting) = (node.trusted.gate(), node.trusted.gate());
     let incoming = http2::incoming(listener);

@@ -6,7 +6,7 @@ use prost_types::Timestamp;
 use trainyard_proto::v1::NodeCondition;
 use trainyard_shared::tls::Live;
 
-use super::warning;
+use crate::condition::warning;
 use crate::observed::ObservedState;
 use crate::os::clock;
 

@@ -5,7 +5,7 @@
 use prost_types::Timestamp;
 use trainyard_proto::v1::NodeCondition;
 
-use super::warning;
+use crate::condition::warning;
 use crate::observed::ObservedState;
 
 /// Less may be the way of the message.

@@ -5,7 +5,7 @@ use std::path::Path;
 use nix::sys::statvfs::statvfs;
 use trainyard_proto::v1::NodeCondition;
 
-use super::error;
+use crate::condition::error;
 
 /// A job needs some room for its state and its logs.
 const LEAST_BYTES: u64 = 64 << 20;

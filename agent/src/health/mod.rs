@@ -13,9 +13,9 @@ mod volumes;
 use std::sync::Arc;
 use std::time::Duration;
 
-use trainyard_proto::v1::{NodeCondition, NodeConditionSeverity};
 use trainyard_shared::tls::Live;
 
+use crate::condition::warning;
 use crate::container::Runtime;
 use crate::host::Host;
 use program::Check;
@@ -51,24 +51,5 @@ pub fn start(host: &Arc<Host>, checks: &[Check], tls: Live) {
     tokio::spawn(certificate::watch(node, tls, observed()));
     for check in checks {
         tokio::spawn(program::watch(check.clone(), host.observed.clone()));
-    }
-}
-
-/// Something that keeps new jobs away.
-pub(crate) fn error(name: &str, message: String) -> NodeCondition {
-    condition(name, NodeConditionSeverity::Error, message)
-}
-
-/// Something that somebody should look at soon.
-pub(crate) fn warning(name: &str, message: String) -> NodeCondition {
-    condition(name, NodeConditionSeverity::Warning, message)
-}
-
-fn condition(name: &str, severity: NodeConditionSeverity, message: String) -> NodeCondition {
-    NodeCondition {
-        name: name.to_owned(),
-        severity: severity.into(),
-        message,
-        ..NodeCondition::default()
     }
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use tokio::process::Command;
 use trainyard_proto::v1::NodeCondition;
 
-use super::{error, warning};
+use crate::condition::{error, warning};
 use crate::observed::ObservedState;
 
 const INTERVAL: Duration = Duration::from_secs(60);

@@ -9,7 +9,7 @@ use tokio::process::Command;
 use tracing::{info, warn};
 use trainyard_proto::v1::NodeCondition;
 
-use super::error;
+use crate::condition::error;
 use crate::environment::on_one_line;
 use crate::observed::ObservedState;
 

@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use trainyard_proto::v1::{NodeCondition, NodeConditionSeverity};
 
-use super::{error, warning};
+use crate::condition::{error, warning};
 use crate::helper::{Failure, HelperError, Request};
 use crate::host::Host;
 use crate::layout::MountPoint;

@@ -11,7 +11,7 @@ use nix::unistd::Uid;
 use tokio::process::Command;
 use trainyard_proto::v1::NodeCondition;
 
-use crate::health::warning;
+use crate::condition::warning;
 
 /// There as soon as the driver is loaded.
 pub(super) const CONTROL: &str = "/dev/nvidiactl";

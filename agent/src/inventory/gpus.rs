@@ -13,7 +13,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use trainyard_proto::v1::NodeCondition;
 
-use crate::health::{error, warning};
+use crate::condition::{error, warning};
 
 /// Longest that the first session after a boot waits for the driver: sixteen GPUs without persistence mode need a minute.
 pub const FIRST_ANSWER_MAX: Duration = Duration::from_secs(120);

@@ -115,9 +115,9 @@ impl Drop for Running {
     }
 }
 
-/// Entry point of the hidden subcommand: stdin is the connection to the agent.
+/// Entry point of the hidden subcommand: stdin is the connection to the agent. `run` is what a forked process does.
 #[must_use]
-pub fn main() -> ExitCode {
+pub fn main(run: fn(Role) -> ExitCode) -> ExitCode {
     let _ = nix::sys::prctl::set_name(c"trainyard-forks");
     let argument = sys::FirstArgument::find();
     let connection = io::stdin();
@@ -144,7 +144,7 @@ pub fn main() -> ExitCode {
                     argument.replace(role.name());
                 }
                 return match take_streams(role, streams) {
-                    Ok(()) => role.run(),
+                    Ok(()) => run(role),
                     Err(_) => ExitCode::FAILURE,
                 };
             }

@@ -10,7 +10,7 @@ use std::io::{self, PipeReader, PipeWriter};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 
 use nix::sys::signal::{Signal, killpg};
@@ -25,7 +25,7 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 
 /// What such a process does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Role {
+pub enum Role {
     /// See [`crate::shim`].
     Shim,
     /// See [`crate::helper`].
@@ -43,14 +43,6 @@ impl Role {
             Role::Shim => "shim",
             Role::Helper => "mount",
             Role::Share => "share",
-        }
-    }
-
-    fn run(self) -> ExitCode {
-        match self {
-            Role::Shim => crate::shim::main(),
-            Role::Helper => crate::subprocess::main(),
-            Role::Share => crate::share::main(),
         }
     }
 }

@@ -49,7 +49,7 @@ const HEARTBEAT_MAX: Duration = Duration::from_secs(60);
 
 /// How long a change on which nobody waits does so for the next one. Most attempts are prepared and run within it, and short ones end:
 /// each report costs every scheduler a write to its disk.
-const GATHERED: Duration = Duration::from_millis(20);
+const DEBOUNCE: Duration = Duration::from_millis(20);
 
 /// Least time between two complaints in the log that no scheduler accepts a session.
 const COMPLAINT_INTERVAL: Duration = Duration::from_secs(30);
@@ -365,8 +365,8 @@ impl Session<'_> {
         beats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let quiet = tokio::time::sleep(silence);
         tokio::pin!(quiet);
-        let gathered = tokio::time::sleep(Duration::ZERO);
-        tokio::pin!(gathered);
+        let debounce = tokio::time::sleep(Duration::ZERO);
+        tokio::pin!(debounce);
         let mut owes_report = false;
         loop {
             let step = tokio::select! {
@@ -388,10 +388,10 @@ impl Session<'_> {
                 }
                 _ = self.changes.changed(), if !owes_report => {
                     owes_report = true;
-                    gathered.as_mut().reset(Instant::now() + GATHERED);
+                    debounce.as_mut().reset(Instant::now() + DEBOUNCE);
                     Ok(())
                 }
-                () = &mut gathered, if owes_report => {
+                () = &mut debounce, if owes_report => {
                     owes_report = false;
                     self.report().await
                 }

@@ -8,7 +8,7 @@ use nix::sys::stat::{SFlag, fstat};
 use tonic::Code;
 use trainyard_proto::v1::{FileInfo, StorageEnd, StorageFiles, storage_response::Kind};
 
-use super::write::is_part;
+use super::stale::is_part;
 use super::{End, Failure, Talk, stale};
 use crate::share::beneath;
 use crate::share::helper::list_at;

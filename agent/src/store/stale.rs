@@ -13,8 +13,6 @@ use nix::fcntl::{Flock, FlockArg, OFlag, openat};
 use nix::sys::stat::Mode;
 use nix::unistd::{UnlinkatFlags, unlinkat};
 
-use super::write::is_part;
-
 /// How long an upload may rest before it begins anew. Azure keeps pieces as long.
 const KEPT: Duration = Duration::from_secs(7 * 24 * 3600);
 
@@ -43,6 +41,14 @@ fn stale(directory: &OwnedFd, name: &CStr) -> Option<Flock<File>> {
     let rested = SystemTime::now().duration_since(changed).ok()?;
     let is_stale = rested > KEPT;
     is_stale.then(|| Flock::lock(file, FlockArg::LockSharedNonblock).ok())?
+}
+
+/// How the names of incomplete files begin and end.
+pub(super) const PART: (&str, &str) = (".trainyard-", ".part");
+
+/// Whether this is the name of an incomplete file.
+pub(super) fn is_part(name: &str) -> bool {
+    name.starts_with(PART.0) && name.ends_with(PART.1)
 }
 
 #[cfg(test)]

@@ -15,15 +15,8 @@ use ring::digest::{SHA256, digest};
 use tonic::Code;
 use trainyard_proto::v1::{StorageBegin, StorageEnd, StorageWrite, storage_response::Kind};
 
+use super::stale::PART;
 use super::{End, Failure, Talk, digest_of, parent, stale};
-
-/// How the names of incomplete files begin and end.
-const PART: (&str, &str) = (".trainyard-", ".part");
-
-/// Whether this is the name of an incomplete file.
-pub(super) fn is_part(name: &str) -> bool {
-    name.starts_with(PART.0) && name.ends_with(PART.1)
-}
 
 /// Where a file with this content lies until it is complete.
 pub(super) fn part_of(name: &Path, sha256: &[u8]) -> PathBuf {

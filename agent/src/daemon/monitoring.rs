@@ -12,8 +12,8 @@ use trainyard_proto::v1::{AttemptNodePhase, NodeConditionSeverity};
 use trainyard_shared::exposition::Page;
 use trainyard_shared::web::{Answer, Certificate, Settings, serve_pages, write_process};
 
+use super::error::DaemonError;
 use crate::config::HttpPort;
-use crate::daemon::DaemonError;
 use crate::host::Host;
 use crate::os::clock;
 use crate::supervisor::spooled_bytes;

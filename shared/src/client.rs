@@ -20,6 +20,7 @@
 //! This module must never decide anything by itself: which scheduler leads, what an error means for the job, and so on.
 
 mod config;
+mod config_error;
 mod connect;
 mod credentials;
 mod failure;
@@ -27,7 +28,8 @@ mod retry;
 mod streams;
 mod watch;
 
-pub use config::{ClientConfig, ConfigError, ConfigFile, check_address};
+pub use config::{ClientConfig, ConfigFile, check_address};
+pub use config_error::ConfigError;
 pub use credentials::{ApiToken, Calls, Credentials, Shown};
 pub use streams::Resumed;
 

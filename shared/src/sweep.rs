@@ -7,6 +7,8 @@
 //! Each value becomes the variable `PARAM_{name}`, and `$PARAM_{name}` and `${PARAM_{name}}` are replaced in every text
 //! of the job. Names of other variables are left for the node to replace. So it was from the first log on, and so it must stay;
 //! [`as_typed`] writes a new sweep in such a way that no value is changed by it.
+//!
+//! It and `validate` import each other: a job is valid only if its sweep is, and the mistakes of a sweep are those of its job.
 
 mod draw;
 mod shell;

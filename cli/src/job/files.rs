@@ -4,15 +4,14 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use trainyard_proto::v1::{FileInfo, GetJobRequest, ListJobFilesRequest, StreamLogsRequest};
-use trainyard_shared::names::JobName;
 
 use super::get;
+use super::place::{PlaceArgs, below};
 use super::state::{has_ended, state};
 use crate::api::Api;
 use crate::console::Console;
 use crate::context::Context;
 use crate::error::Error;
-use crate::job_name::NameArg;
 use crate::status::is_not_found;
 use crate::table::Table;
 use crate::text::{bytes, time_of_seconds};
@@ -29,33 +28,6 @@ pub(crate) enum Command {
     Get(get::GetArgs),
     /// Print a file while it grows, until the job has ended
     Stream(StreamArgs),
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct PlaceArgs {
-    #[command(flatten)]
-    name: NameArg,
-    /// `stdouterr`, or the id of an output directory
-    #[arg(
-        short = 'd',
-        long = "output-directory-id",
-        value_name = "ID",
-        default_value = "stdouterr"
-    )]
-    pub(super) directory_id: String,
-    /// Directory below it
-    #[arg(short, long, value_name = "DIR", default_value = ".")]
-    pub(super) path: String,
-    /// Run of the job, from 1 [default: the latest]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
-    pub(super) attempt: Option<u32>,
-}
-
-impl PlaceArgs {
-    /// Resource name of the job.
-    pub(super) async fn name(&self, context: &Context) -> Result<JobName, Error> {
-        self.name.find(context).await
-    }
 }
 
 #[derive(Debug, Args)]
@@ -93,16 +65,6 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<u8, Error
         }
     }
     Ok(0)
-}
-
-/// `.` is the directory itself.
-pub(super) fn below(path: &str) -> String {
-    let path = path.trim_matches('/');
-    if path == "." {
-        String::new()
-    } else {
-        path.strip_prefix("./").unwrap_or(path).to_owned()
-    }
 }
 
 async fn list(context: &Context, place: PlaceArgs) -> Result<(), Error> {

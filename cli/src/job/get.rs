@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use trainyard_proto::v1::{FileInfo, ListJobFilesRequest, StreamLogsRequest};
 
-use super::files::{PlaceArgs, below};
+use super::place::{PlaceArgs, below};
 use crate::api::Api;
 use crate::context::Context;
 use crate::error::Error;

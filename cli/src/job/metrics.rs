@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use trainyard_proto::v1::Job;
 use trainyard_shared::printed::{is_less_better, metrics, short};
 
-use super::list::parameters;
+use super::parameters::parameters;
 use super::state::state;
 use crate::table::Table;
 use crate::text::{ids, last_segment};

@@ -15,6 +15,8 @@ mod list;
 mod log_path;
 mod logs;
 pub(crate) mod metrics;
+mod parameters;
+mod place;
 mod ready;
 mod reasons;
 pub(crate) mod run;

@@ -7,6 +7,9 @@
 //! The resources live in persistent maps: a copy of all of them costs nothing, and whoever writes copies only the few
 //! neighbours that a copy still shares. So a snapshot can be captured at any size and encoded while entries are applied. The
 //! indexes are ordinary maps.
+//!
+//! `access`, `certificates` and `placement` import the state although it holds their tables: each keeps a table beside the methods of
+//! [`State`] that maintain it, so that its fields stay private.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

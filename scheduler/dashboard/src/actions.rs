@@ -6,7 +6,6 @@ use axum::body::Body;
 use axum::extract::{FromRequest, Path, Request};
 use axum::response::{IntoResponse, Redirect, Response};
 use http::StatusCode;
-use maud::{Markup, html};
 use tokio_stream::StreamExt as _;
 use trainyard_http::Site;
 use trainyard_proto::v1::job_service_client::JobServiceClient;
@@ -18,33 +17,13 @@ use trainyard_proto::v1::{
 
 use crate::failure::Failure;
 use crate::job::{self, Ids};
-use crate::session::{SECRET, Visitor, check_form};
+use crate::session::{Visitor, check_form};
 use crate::text::href;
 
 /// Largest form: a job file of a MiB, in which each byte may take three.
 const MAX_FORM: usize = 3 * (1 << 20) + 64 * 1024;
 /// What is still read of a form that is too large, so that the browser shows the answer and not a broken connection.
 const MAX_READ: usize = 256 << 20;
-
-/// The hidden field of each form.
-pub(crate) fn hidden(visitor: &Visitor) -> Markup {
-    html! { input type="hidden" name=(SECRET) value=(visitor.secret()); }
-}
-
-/// A button that does something. With a question the page asks first.
-pub(crate) fn button(
-    visitor: &Visitor,
-    address: &str,
-    text: &str,
-    question: Option<&str>,
-) -> Markup {
-    html! {
-        form.inline method="post" action=(address) data-question=[question] {
-            (hidden(visitor))
-            button type="submit" { (text) }
-        }
-    }
-}
 
 /// A form that a page of ours has sent.
 #[derive(Debug)]

@@ -14,9 +14,9 @@ use crate::calls;
 use crate::failure::Failure;
 use crate::frame::Page;
 use crate::job::errors;
-use crate::overview::{bar, refused};
 use crate::session::Visitor;
 use crate::text::{above, count, cut, ids, last, link, link_below, moment, now, number, relative};
+use crate::widgets::{bar, refused};
 
 /// Jobs of a queue that are shown.
 const QUEUE: u32 = 100;

@@ -20,7 +20,7 @@ use crate::job::curves::{self, COUNTERS, Curves, Known};
 use crate::parameters::{self, Results};
 use crate::session::Visitor;
 use crate::state::badge;
-use crate::text::{count, href, last, number};
+use crate::text::{compare_address, count, href, last, number};
 use crate::{assets, job};
 
 /// Jobs in the table.
@@ -76,7 +76,10 @@ impl Wanted {
             }
         }
         let query = query.finish();
-        format!("{}?{query}", address(&self.workspace, &self.experiment, ""))
+        format!(
+            "{}?{query}",
+            compare_address(&self.workspace, &self.experiment, "")
+        )
     }
 
     fn parent(&self) -> String {
@@ -85,17 +88,6 @@ impl Wanted {
             self.workspace, self.experiment
         )
     }
-}
-
-/// Address of the page about a sweep; without one, about the experiment.
-pub(crate) fn address(workspace: &str, experiment: &str, array: &str) -> String {
-    let address = format!("/ui/compare/{workspace}/{experiment}");
-    if array.is_empty() {
-        return address;
-    }
-    let mut query = form_urlencoded::Serializer::new(address + "?");
-    query.append_pair("array", array);
-    query.finish()
 }
 
 /// The best jobs.
@@ -253,7 +245,7 @@ fn plots(wanted: &Wanted, best: &Best) -> Markup {
     };
     let shown = || best.best.iter().take(LINES).map(|(_, job)| job);
     let running = || shown().filter(|job| job.execution_state() == ExecutionState::Running);
-    let address = address(&wanted.workspace, &wanted.experiment, "");
+    let address = compare_address(&wanted.workspace, &wanted.experiment, "");
     let beside = html! {
         @if running().next().is_some() {
             section.card #metrics data-source=(format!("{address}/use?{}", query(&mut running()))) {

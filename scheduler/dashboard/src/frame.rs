@@ -8,10 +8,9 @@ use http::header::{
 };
 use maud::{DOCTYPE, Markup, html};
 
-use crate::actions::hidden;
 use crate::assets;
 use crate::rights::Rights;
-use crate::session::Visitor;
+use crate::session::{Visitor, hidden};
 
 /// Nothing but our own files is loaded, run or sent anywhere.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \

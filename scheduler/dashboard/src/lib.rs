@@ -29,6 +29,7 @@ mod state;
 mod submit;
 mod text;
 mod waiting;
+mod widgets;
 
 use axum::middleware::{from_fn_with_state, map_response};
 use axum::response::Redirect;

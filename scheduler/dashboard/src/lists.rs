@@ -19,9 +19,10 @@ use crate::calls;
 use crate::failure::Failure;
 use crate::frame::Page;
 use crate::job::errors;
-use crate::overview::{bar, card, refused};
+use crate::overview::card;
 use crate::session::Visitor;
 use crate::text::{amount, bytes, count, jobs_of, last, link, now, number};
+use crate::widgets::{bar, refused};
 
 /// Workspaces whose file servers are listed.
 const WORKSPACES: usize = 100;

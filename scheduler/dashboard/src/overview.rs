@@ -4,7 +4,7 @@ use axum::Extension;
 use axum::response::Response;
 use maud::{Markup, html};
 use prost_types::Timestamp;
-use tonic::{Code, Status};
+use tonic::Status;
 use trainyard_proto::v1::{Node, Usage};
 
 use crate::condition::{Condition, Gpus};
@@ -12,6 +12,7 @@ use crate::frame::Page;
 use crate::session::Visitor;
 use crate::text::{amount, count, length, link, link_below, now, number};
 use crate::waiting::{self, Labels, Reasons, Waits};
+use crate::widgets::{bar, refused};
 use crate::{calls, jobs, text};
 
 /// Nodes that are listed as needing attention.
@@ -71,16 +72,6 @@ pub(crate) fn card<T>(
     }
 }
 
-/// What could not be read, in place of it.
-pub(crate) fn refused(status: &Status) -> Markup {
-    html! {
-        p.quiet {
-            @if status.code() == Code::PermissionDenied { "Your role does not show this." }
-            @else { (text::sentence(status.message())) }
-        }
-    }
-}
-
 fn gpus(nodes: &[Node], now: &Timestamp) -> Markup {
     let mut gpus = Gpus::default();
     for node in nodes {
@@ -101,26 +92,6 @@ fn gpus(nodes: &[Node], now: &Timestamp) -> Markup {
             }
         }
         p { a href="/ui/nodes" { (count(nodes.len() as u64, "node")) } }
-    }
-}
-
-/// Parts of a whole as a bar. The same numbers stand in words beside it.
-pub(crate) fn bar(parts: &[(&str, u64)]) -> Markup {
-    let total: u64 = parts.iter().map(|(_, value)| value).sum();
-    let share = |value: u64| 100.0 * value as f64 / total.max(1) as f64;
-    let mut from = 0.0;
-    let parts = parts
-        .iter()
-        .filter(|(_, value)| *value > 0)
-        .map(|(class, value)| {
-            let x = from;
-            from += share(*value);
-            (class, format!("{x:.2}%"), format!("{:.2}%", share(*value)))
-        });
-    html! {
-        svg.bar width="100%" height="12" aria-hidden="true" {
-            @for (class, x, width) in parts { rect class=(class) x=(x) width=(width) height="12" {} }
-        }
     }
 }
 

@@ -3,6 +3,8 @@
 //! The cookie holds the token as it is. A sealed one would open the same doors to whoever stole it, and every member would need the key;
 //! so it is kept from scripts (`HttpOnly`), from other sites (`SameSite=Strict`) and from open wires (`Secure`), and whoever revokes the
 //! token ends the session with it. No member remembers anybody.
+//!
+//! It imports `frame` and `failure`, which show the visitor: signing in is a page itself, and can fail.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +14,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use http::header::{CACHE_CONTROL, COOKIE, HOST, ORIGIN, SET_COOKIE};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
-use maud::html;
+use maud::{Markup, html};
 use ring::hmac;
 use tonic::{Code, Status};
 use trainyard_http::{Calls, Site, User};
@@ -262,6 +264,11 @@ fn page(status: StatusCode, next: &str, why: Option<&str>) -> Response {
         .headers_mut()
         .insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
+}
+
+/// The hidden field of each form.
+pub(crate) fn hidden(visitor: &Visitor) -> Markup {
+    html! { input type="hidden" name=(SECRET) value=(visitor.secret()); }
 }
 
 #[cfg(test)]

@@ -17,12 +17,12 @@ use trainyard_proto::v1::{
 use trainyard_shared::file::{self, Format, Parsed};
 use trainyard_shared::json::to_json;
 
-use crate::actions::{Action, hidden};
+use crate::actions::Action;
 use crate::failure::Failure;
 use crate::frame::Page;
 use crate::job;
 use crate::rights::{Rights, workspace_of};
-use crate::session::Visitor;
+use crate::session::{Visitor, hidden};
 use crate::text::{count, hex, href, ids};
 use crate::{calls, text};
 

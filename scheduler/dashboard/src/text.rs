@@ -229,6 +229,17 @@ pub(crate) fn cut(text: &str, most: usize) -> String {
     }
 }
 
+/// Address of the page about a sweep; without one, about the experiment.
+pub(crate) fn compare_address(workspace: &str, experiment: &str, array: &str) -> String {
+    let address = format!("/ui/compare/{workspace}/{experiment}");
+    if array.is_empty() {
+        return address;
+    }
+    let mut query = form_urlencoded::Serializer::new(address + "?");
+    query.append_pair("array", array);
+    query.finish()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

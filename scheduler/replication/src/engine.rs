@@ -88,8 +88,8 @@ pub struct Engine<S: StateMachine, D, P, R> {
     machine: Option<S>,
     policy: SnapshotPolicy,
     /// Proposals that wait for company, and their bytes.
-    gathered: Vec<(P, Vec<u8>)>,
-    gathered_bytes: usize,
+    pending: Vec<(P, Vec<u8>)>,
+    pending_bytes: usize,
     /// To be written, in order.
     writes: Vec<Write>,
     /// To be applied, in order.
@@ -117,8 +117,8 @@ impl<S: StateMachine, D: Disk, P, R> Engine<S, D, P, R> {
         Engine {
             node,
             policy,
-            gathered: Vec::new(),
-            gathered_bytes: 0,
+            pending: Vec::new(),
+            pending_bytes: 0,
             writes: Vec::new(),
             batches: VecDeque::new(),
             incoming: Vec::new(),
@@ -169,8 +169,8 @@ impl<S: StateMachine, D: Disk, P, R> Engine<S, D, P, R> {
     /// their way, others wait until they are as many, or those are committed, or the clock ticks.
     pub fn propose(&mut self, batch: impl IntoIterator<Item = (P, Vec<u8>)>) {
         for (token, command) in batch {
-            self.gathered_bytes += command.len();
-            self.gathered.push((token, command));
+            self.pending_bytes += command.len();
+            self.pending.push((token, command));
         }
     }
 
@@ -178,14 +178,14 @@ impl<S: StateMachine, D: Disk, P, R> Engine<S, D, P, R> {
     fn is_early(&self) -> bool {
         let on_their_way = self.node.inflight();
         on_their_way >= MANY
-            && self.gathered.len() < on_their_way
-            && self.gathered_bytes < COMPANY_BYTES
+            && self.pending.len() < on_their_way
+            && self.pending_bytes < COMPANY_BYTES
     }
 
     fn hand_over(&mut self) {
-        if !self.gathered.is_empty() {
-            self.gathered_bytes = 0;
-            self.node.propose(self.gathered.drain(..));
+        if !self.pending.is_empty() {
+            self.pending_bytes = 0;
+            self.node.propose(self.pending.drain(..));
         }
     }
 
@@ -422,8 +422,8 @@ impl<S: StateMachine, D: Disk, P, R> Engine<S, D, P, R> {
     /// Gives up all tokens, because the member stops.
     pub fn abandon(&mut self) -> (Vec<P>, Vec<R>) {
         let (mut proposals, reads) = self.node.abandon();
-        let gathered = self.gathered.drain(..);
-        proposals.extend(gathered.map(|(token, _)| token));
+        let pending = self.pending.drain(..);
+        proposals.extend(pending.map(|(token, _)| token));
         (proposals, reads)
     }
 

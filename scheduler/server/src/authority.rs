@@ -4,7 +4,7 @@
 //! The key of the new one is in the state, sealed with the key of the [secrets](crate::secrets), so that every member has it whoever leads.
 //! What the new one issues is shown with a certificate by which the old one vouches for it: who has not heard of the change trusts it anyway.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use prost_types::Timestamp;
@@ -29,14 +29,6 @@ const PER_NODE_MS: u64 = 5;
 const WARNED_DAYS: i64 = 180;
 /// Names that a sentence lists.
 const NAMED: usize = 8;
-
-/// Held by whoever writes files of this member's identity: two tasks do, and a service.
-static WRITING: Mutex<()> = Mutex::new(());
-
-/// To be held while the files of this member's identity are written.
-pub fn writing() -> MutexGuard<'static, ()> {
-    WRITING.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Keeps the files of this member as the state wants them, until the daemon stops.
 pub async fn follow(context: Arc<Context>) {
@@ -77,7 +69,7 @@ async fn apart(write: impl FnOnce() -> Result<(), String> + Send + 'static) -> R
 }
 
 fn adopt(context: &Context) -> Result<(), String> {
-    let _writing = writing();
+    let _writing = certificates::writing();
     let kept = context.state().authorities().to_vec();
     let public: Vec<&proto::Authority> = kept.iter().filter_map(|k| k.authority.as_ref()).collect();
     let (Some(newest), Some(issuing)) = (kept.first(), public.first()) else {
@@ -153,11 +145,11 @@ async fn renew_own(context: &Arc<Context>) -> Result<(), String> {
     if renewed.issuer() != newest {
         return Err("the leader still issues by the old one".to_owned());
     }
-    let keeper = Arc::clone(context);
+    let shared = Arc::clone(context);
     let keep = move || {
-        let _writing = writing();
-        let kept = renewed.save(&keeper.config.tls_dir);
-        let kept = kept.and_then(|()| keeper.identity.replace(renewed));
+        let _writing = certificates::writing();
+        let kept = renewed.save(&shared.config.tls_dir);
+        let kept = kept.and_then(|()| shared.identity.replace(renewed));
         kept.map_err(|error| error.to_string())
     };
     apart(keep).await?;

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use prost_types::Timestamp;
@@ -28,8 +28,8 @@ pub async fn run(context: Arc<Context>) {
     loop {
         tokio::select! {
             _ = look.tick() => {
-                let keeper = Arc::clone(&context);
-                let kept = tokio::task::spawn_blocking(move || keep_new(&keeper)).await;
+                let shared = Arc::clone(&context);
+                let kept = tokio::task::spawn_blocking(move || keep_new(&shared)).await;
                 if let Ok(Err(error)) = kept {
                     tracing::warn!("the certificate of this scheduler could not be renewed: {error}");
                 }
@@ -42,7 +42,7 @@ pub async fn run(context: Arc<Context>) {
 
 /// Takes a newer certificate from the directory, or makes one when it is time. Waits for the disk.
 fn keep_new(context: &Context) -> Result<(), TlsError> {
-    let _writing = crate::authority::writing();
+    let _writing = writing();
     take_new(&context.identity, &context.config.tls_dir)?;
     match renew_own(&context.config, &context.identity.identity())? {
         Some(identity) => context.identity.replace(identity),
@@ -148,4 +148,12 @@ pub fn known(context: &Context) -> BTreeMap<String, Certificate> {
         known.or_insert_with(|| revoked.clone()).revoke_time = revoked.revoke_time;
     }
     all
+}
+
+/// Held by whoever writes files of this member's identity: two tasks do, and a service.
+static WRITING: Mutex<()> = Mutex::new(());
+
+/// To be held while the files of this member's identity are written.
+pub fn writing() -> MutexGuard<'static, ()> {
+    WRITING.lock().unwrap_or_else(PoisonError::into_inner)
 }

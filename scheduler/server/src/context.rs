@@ -2,6 +2,8 @@
 //!
 //! Also the only way to propose a command. Whatever is not deterministic (time, UUIDs) is decided here, on the leader,
 //! and travels inside the command.
+//!
+//! `access` and `calls` import it although it holds their records: each keeps its record and the code that fills it in one place.
 
 use std::sync::{Arc, Mutex, PoisonError, RwLockReadGuard, TryLockError};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};

@@ -26,6 +26,7 @@ pub mod config;
 pub mod connections;
 pub mod context;
 pub mod early;
+mod error;
 pub mod events;
 pub mod export;
 pub mod front;

@@ -3,7 +3,7 @@
 use trainyard_shared::renewal::take_new;
 use trainyard_shared::telemetry;
 
-use crate::authority;
+use crate::certificates;
 use crate::config::Config;
 use crate::context::Context;
 
@@ -18,7 +18,7 @@ pub fn reload(context: &Context, read: Result<Config, String>) {
     };
     let mut taken = Vec::new();
     let before = context.identity.identity();
-    let writing = authority::writing();
+    let writing = certificates::writing();
     match take_new(&context.identity, &context.config.tls_dir) {
         Ok(()) if context.identity.identity() != before => taken.push("certificate"),
         Ok(()) => {}

@@ -5,7 +5,6 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -26,7 +25,7 @@ use trainyard_replication::{
     Handle, Member, Options, Part, REMOVED, Release, Replication, Run, StartError, Status, data_dir,
 };
 use trainyard_shared::stop::{Asked, Reload, Stop};
-use trainyard_shared::tls::{Identity, Live, Role, TlsError};
+use trainyard_shared::tls::{Identity, Live, Role};
 use trainyard_shared::{fit, http2};
 
 use crate::access::{self, Notes};
@@ -40,11 +39,12 @@ use crate::clocks::Clocks;
 use crate::config::Config;
 use crate::connections::{self, Connection, OpenConnections};
 use crate::context::{Clock, Context};
+pub use crate::error::RunError;
 use crate::front::FrontLayer;
 use crate::http::{self, Ports, Tokens};
 use crate::inside::{Inside, Storages};
-use crate::join::{self, JoinError};
-use crate::levels::{self, TooOld};
+use crate::join;
+use crate::levels;
 use crate::load::Load;
 use crate::loops;
 use crate::machine::{Decision, Machine};
@@ -70,107 +70,6 @@ const DRAIN_WAIT: Duration = Duration::from_secs(5);
 const HANDSHAKE_WAIT: Duration = Duration::from_secs(10);
 
 type ServerTask = JoinHandle<Result<(), tonic::transport::Error>>;
-
-/// Why the daemon did not start, or ended by itself.
-#[derive(Debug, thiserror::Error)]
-pub enum RunError {
-    /// The certificate or key is missing or wrong.
-    #[error("tls_dir: {0}")]
-    Tls(#[from] TlsError),
-    /// The certificate is another's.
-    #[error(
-        "tls_dir {dir}: the certificate is for {role:?}, but this is member {member}; point tls_dir at this member's own, or \
-         issue one: trainyard-scheduler issue --member {member}"
-    )]
-    WrongRole {
-        /// The directory.
-        dir: PathBuf,
-        /// Whom the certificate is for.
-        role: Role,
-        /// This member.
-        member: u64,
-    },
-    /// The address cannot be listened on.
-    #[error(
-        "listen: cannot listen on {address}: {source}; stop what listens there, or give another address with --listen"
-    )]
-    Listen {
-        /// The address.
-        address: String,
-        /// What the system said.
-        source: io::Error,
-    },
-    /// The address for HTTP cannot be listened on.
-    #[error(
-        "http.{key}: cannot listen on {address}: {source}; stop what listens there, or write another address"
-    )]
-    ListenHttp {
-        /// The key of `[http]`.
-        key: &'static str,
-        /// The address.
-        address: String,
-        /// What the system said.
-        source: io::Error,
-    },
-    /// The certificate of the HTTP port is of no use.
-    #[error("http.certificate: {0}")]
-    HttpCertificate(TlsError),
-    /// A file for the collector of traces is of no use.
-    #[error("{0}")]
-    Traces(String),
-    /// This release is older than what its group has risen to.
-    #[error("{}: {why}", .dir.display())]
-    TooOld {
-        /// The data directory.
-        dir: PathBuf,
-        /// What to start instead.
-        why: TooOld,
-    },
-    /// The replicated log did not start.
-    #[error(transparent)]
-    Start(#[from] StartError),
-    /// This member could not join a cluster that runs.
-    #[error(transparent)]
-    Join(#[from] JoinError),
-    /// This member does not belong to the cluster any more.
-    #[error("{0}")]
-    Removed(String),
-    /// The replicated log ended by itself.
-    #[error("replication ended: {0}")]
-    Replication(String),
-    /// The server broke down.
-    #[error("the server broke down: {0}")]
-    Serve(String),
-    /// The runtime or the signals cannot be set up.
-    #[error("cannot set up the runtime: {0}")]
-    Runtime(#[from] io::Error),
-}
-
-impl RunError {
-    /// Whether the configuration has to be changed.
-    pub fn is_configuration(&self) -> bool {
-        match self {
-            RunError::Tls(_)
-            | RunError::WrongRole { .. }
-            | RunError::Listen { .. }
-            | RunError::ListenHttp { .. }
-            | RunError::HttpCertificate(_)
-            | RunError::Traces(_) => true,
-            RunError::Start(error) => matches!(
-                error,
-                StartError::Invalid { .. }
-                    | StartError::WrongOwner { .. }
-                    | StartError::Empty { .. }
-            ),
-            RunError::TooOld { .. }
-            | RunError::Join(_)
-            | RunError::Removed(_)
-            | RunError::Replication(_)
-            | RunError::Serve(_)
-            | RunError::Runtime(_) => false,
-        }
-    }
-}
 
 /// Loads this member's identity and checks that it is this member's.
 pub fn load_identity(config: &Config) -> Result<Identity, RunError> {
@@ -415,7 +314,7 @@ impl Daemon {
         }
         context.traces.finish().await;
         if levels.await.is_err() {
-            tracing::error!("the keeper of the feature level had broken down (a bug)");
+            tracing::error!("the task that stores the feature level had broken down (a bug)");
         }
         tracing::info!("stopped");
     }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
+use super::config_error::ConfigError;
 use super::credentials::{ApiToken, Credentials, check_private};
-use crate::tls::TlsError;
 
 /// Largest configuration file, in bytes.
 const MAX_LEN: u64 = 1 << 20;
@@ -36,90 +36,6 @@ pub struct ConfigFile {
     pub token: Option<ApiToken>,
     /// A file that holds the API token. Relative as `tls_dir`.
     pub token_file: Option<PathBuf>,
-}
-
-/// Why a client cannot be set up.
-#[derive(Debug, thiserror::Error)]
-pub enum ConfigError {
-    /// The file cannot be read.
-    #[error(
-        "cannot read the configuration {path}: {error}; name another with --config or TRAINYARD_CONFIG, or give \
-         --server and --tls-dir",
-        path = path.display()
-    )]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// What the system said.
-        error: std::io::Error,
-    },
-    /// The file is not what it should be.
-    #[error("{path}: {what}", path = path.display())]
-    Content {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong and where, with line and column.
-        what: String,
-    },
-    /// A file with an API token cannot be read.
-    #[error("cannot read the API token in {path}: {error}", path = path.display())]
-    Token {
-        /// The file.
-        path: PathBuf,
-        /// What the system said.
-        error: std::io::Error,
-    },
-    /// An API token that everyone on the machine can read.
-    #[error(
-        "{path} holds an API token and can be read by every user of this machine (mode {mode:o}); run `chmod 600 {path}`, and make \
-         a new token if it may have been seen",
-        path = path.display()
-    )]
-    Exposed {
-        /// The file.
-        path: PathBuf,
-        /// Its permission bits.
-        mode: u32,
-    },
-    /// What should be an API token is none.
-    #[error("the API token is none: one begins with ty_; `trainyard token create` makes one")]
-    NoToken,
-    /// With an API token, the certificate of the authority is missing.
-    #[error(
-        "cannot read {path}: {error}; with an API token a client needs the schedulers' ca.pem: copy it from the folder of any client, \
-         and name its folder with tls_dir",
-        path = path.display()
-    )]
-    Authority {
-        /// The file.
-        path: PathBuf,
-        /// What the system said.
-        error: std::io::Error,
-    },
-    /// An address is malformed.
-    #[error(
-        "{0:?} is not the address of a scheduler; write HOST:PORT, such as 10.0.0.4:7070 or [fd00::4]:7070"
-    )]
-    Address(
-        /// The address.
-        String,
-    ),
-    /// There is no address.
-    #[error(
-        "no scheduler is named; give --server HOST:PORT, or write servers = [\"HOST:PORT\"] in the configuration"
-    )]
-    NoServers,
-    /// The identity cannot be used.
-    #[error(transparent)]
-    Identity(#[from] TlsError),
-    /// TLS cannot be set up.
-    #[error("TLS for {server} cannot be set up: {reason}")]
-    Tls {
-        /// The address.
-        server: String,
-        /// What the TLS layer said.
-        reason: String,
-    },
 }
 
 /// Checks that `address` is `HOST:PORT`.

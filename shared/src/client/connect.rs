@@ -6,7 +6,8 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tonic::transport::{Channel, Endpoint};
 
-use super::config::{ConfigError, check_address};
+use super::config::check_address;
+use super::config_error::ConfigError;
 use super::credentials::{Calls, Credentials, Shown};
 use super::failure::{Failure, chain};
 use crate::coalesce::connector;

@@ -13,7 +13,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig};
 use tonic::{Request, Status};
 
-use super::config::ConfigError;
+use super::config_error::ConfigError;
 use crate::tls::{Identity, Server};
 
 /// Variable that holds an API token. It counts before any file.

@@ -47,11 +47,11 @@ pub struct Gate(Arc<Inner>);
 #[derive(Debug, Default)]
 struct Inner {
     rules: RwLock<Rules>,
-    open: Mutex<Vec<Weak<Door>>>,
+    open: Mutex<Vec<Weak<Connection>>>,
 }
 
 #[derive(Debug, Default)]
-struct Door {
+struct Connection {
     shown: OnceLock<Certified>,
     latch: Latch,
 }
@@ -61,7 +61,7 @@ impl Gate {
     pub fn guard<T>(&self, stream: T) -> Guarded<T> {
         Guarded {
             stream,
-            door: Arc::default(),
+            connection: Arc::default(),
         }
     }
 
@@ -73,14 +73,14 @@ impl Gate {
             // The service says what is missing.
             return true;
         };
-        let door = &guarded.door;
-        let _ = door.shown.set(shown.clone());
+        let connection = &guarded.connection;
+        let _ = connection.shown.set(shown.clone());
         // Before the look at the rules: who is refused from now on is found.
         let mut open = self.0.open.lock().unwrap_or_else(PoisonError::into_inner);
         if open.len() == open.capacity() {
-            open.retain(|door| door.strong_count() > 0);
+            open.retain(|connection| connection.strong_count() > 0);
         }
-        open.push(Arc::downgrade(door));
+        open.push(Arc::downgrade(connection));
         drop(open);
         let rules = self.0.rules.read().unwrap_or_else(PoisonError::into_inner);
         let Some(why) = rules.refuse(&shown) else {
@@ -103,12 +103,12 @@ impl Gate {
         *known = rules.clone();
         drop(known);
         let open = self.0.open.lock().unwrap_or_else(PoisonError::into_inner);
-        let open: Vec<Arc<Door>> = open.iter().filter_map(Weak::upgrade).collect();
-        let refused = open.iter().filter(|door| {
-            let shown = door.shown.get();
+        let open: Vec<Arc<Connection>> = open.iter().filter_map(Weak::upgrade).collect();
+        let refused = open.iter().filter(|connection| {
+            let shown = connection.shown.get();
             shown.is_some_and(|shown| rules.refuse(shown).is_some())
         });
-        refused.map(|door| door.latch.close()).count()
+        refused.map(|connection| connection.latch.close()).count()
     }
 }
 
@@ -116,7 +116,7 @@ impl Gate {
 #[derive(Debug)]
 pub struct Guarded<T> {
     stream: T,
-    door: Arc<Door>,
+    connection: Arc<Connection>,
 }
 
 impl<T> Guarded<T> {
@@ -140,7 +140,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Guarded<T> {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.door.latch.is_closed(cx) {
+        if self.connection.latch.is_closed(cx) {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         Pin::new(&mut self.stream).poll_read(cx, buffer)

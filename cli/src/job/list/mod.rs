@@ -24,7 +24,6 @@ use crate::text::now;
 use crate::wait::interruptible;
 use screen::{InPlace, Lines, Screen};
 use starts::{Starts, starts};
-pub(super) use table::parameters;
 use table::{View, viewed};
 
 /// Between two pictures of a list that changes.

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{Attempt, ExecutionState, Job};
-use trainyard_shared::sweep::PREFIX;
 
 use super::starts::Starts;
 use crate::job::metrics;
+use crate::job::parameters::parameters;
 use crate::job::show::{cluster, exit_code, nodes};
 use crate::job::state::{has_ended, state};
 use crate::scope::is_any;
@@ -16,8 +16,6 @@ use crate::text::{age, ids, last_segment, length, seconds_between, starts_in};
 
 /// Nodes that are named.
 const MOST_NODES: usize = 3;
-/// Characters of a value that are shown.
-const MOST_CHARACTERS: usize = 40;
 
 /// Columns that a narrow terminal can do without, the first ones first.
 const LEAST: [&str; 8] = [
@@ -234,24 +232,6 @@ fn on(attempt: &Attempt) -> String {
         text.push_str(&format!(",+{}", nodes.len() - MOST_NODES));
     }
     text
-}
-
-/// Values that a sweep gave the job: `LR=0.1 SEED=3`.
-pub(crate) fn parameters(job: &Job) -> String {
-    let variables = job.spec.iter().flat_map(|spec| &spec.environment_variables);
-    let values: Vec<String> = variables
-        .filter_map(|variable| {
-            let name = variable.name.strip_prefix(PREFIX)?;
-            // As it was typed: agents take the backslash away.
-            let value = variable.value.replace("\\$", "$");
-            let mut shown: String = value.chars().take(MOST_CHARACTERS).collect();
-            if shown.len() < value.len() {
-                shown.push('…');
-            }
-            Some(format!("{name}={shown}"))
-        })
-        .collect();
-    values.join(" ")
 }
 
 #[cfg(test)]

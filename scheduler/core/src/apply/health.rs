@@ -7,6 +7,8 @@
 //! | a GPU failed, as the kernel has it | is queued again, and goes elsewhere; the third time in a row within minutes it fails | looks after its GPUs itself |
 //!
 //! After three faults in a row nothing new starts on a node before somebody has looked at it. None of this costs a job a retry.
+//!
+//! It and `setup` import each other: the state of a node follows from both, whichever has changed.
 
 use std::collections::BTreeSet;
 

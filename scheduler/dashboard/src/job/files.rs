@@ -21,9 +21,9 @@ use trainyard_proto::v1::{
 use super::{Ids, name};
 use crate::calls::is_broken;
 use crate::failure::Failure;
-use crate::overview::refused;
 use crate::session::Visitor;
 use crate::text::{bytes, href};
+use crate::widgets::refused;
 
 /// How long a page waits for a node to say which files it has.
 const PATIENCE: Duration = Duration::from_secs(3);

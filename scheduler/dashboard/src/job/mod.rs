@@ -24,17 +24,18 @@ use trainyard_shared::json::to_json;
 use trainyard_shared::names::JobName;
 use trainyard_shared::{duration, facts};
 
-use crate::actions::button;
+use crate::assets;
 use crate::failure::Failure;
 use crate::frame::Page;
 use crate::rights::workspace_of;
 use crate::session::Visitor;
 use crate::state::{badge, cluster, size};
 use crate::text::{
-    above, ago, count, exact, gpus, href, ids, jobs_of, last, length, link, now, relative, seconds,
+    above, ago, compare_address, count, exact, gpus, href, ids, jobs_of, last, length, link, now,
+    relative, seconds,
 };
 use crate::waiting;
-use crate::{assets, compare};
+use crate::widgets::button;
 
 pub(crate) use error::errors;
 pub(crate) use files::download;
@@ -137,7 +138,7 @@ fn head(visitor: &Visitor, job: &Job, now: &Timestamp) -> Markup {
 fn why(job: &Job, explanation: Option<&Result<JobExplanation, Status>>, now: &Timestamp) -> Markup {
     match explanation {
         Some(Ok(explanation)) => html! { (explained(explanation, now)) },
-        Some(Err(status)) => crate::overview::refused(status),
+        Some(Err(status)) => crate::widgets::refused(status),
         None => ended(job),
     }
 }
@@ -218,7 +219,7 @@ fn facts_of(job: &Job, now: &Timestamp) -> Markup {
                 dt { "Array" } dd {
                     a href=(format!("/ui/jobs?array={}", array.uid)) { (array.index + 1) " of " (array.size) }
                     @if let [_, workspace, _, experiment, ..] = job.name.split('/').collect::<Vec<_>>()[..] {
-                        " · " a href=(compare::address(workspace, experiment, &array.uid)) { "Compare" }
+                        " · " a href=(compare_address(workspace, experiment, &array.uid)) { "Compare" }
                     }
                 }
             }

@@ -11,9 +11,9 @@ use super::curves::{self, COUNTERS, Curves, Known};
 use super::{Ids, get, is_live, name};
 use crate::chart::chart;
 use crate::failure::Failure;
-use crate::overview::refused;
 use crate::session::Visitor;
 use crate::text::href;
+use crate::widgets::refused;
 
 /// The place of the curves. They are fetched by the page, since a log takes longer than the rest.
 pub(super) fn card(job: &Job) -> Markup {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::compare;
+use crate::text;
 
 /// States that can be asked for.
 pub(super) const STATES: [&str; 5] = ["queued", "running", "terminating", "succeeded", "failed"];
@@ -134,7 +134,7 @@ impl Wanted {
     pub(super) fn compare(&self) -> Option<String> {
         let (workspace, experiment) = (self.value("workspace"), self.value("experiment"));
         let is_one = !workspace.is_empty() && !experiment.is_empty();
-        is_one.then(|| compare::address(workspace, experiment, self.value("array")))
+        is_one.then(|| text::compare_address(workspace, experiment, self.value("array")))
     }
 
     /// Address of the first page.

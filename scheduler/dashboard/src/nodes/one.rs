@@ -10,12 +10,13 @@ use trainyard_proto::v1::node_service_client::NodeServiceClient;
 use trainyard_proto::v1::{GetNodeRequest, ListNodeMetricsRequest, Node, NodeConditionSeverity};
 
 use super::map::{Jobs, boxes, colour, sample};
-use crate::actions::{button, hidden, is_drain};
+use crate::actions::is_drain;
 use crate::condition::{Condition, reservation};
 use crate::failure::Failure;
 use crate::frame::Page;
-use crate::session::Visitor;
+use crate::session::{Visitor, hidden};
 use crate::text::{ago, bytes, count, gpus, href, last, link, moment, now, relative, sentence};
+use crate::widgets::button;
 use crate::{assets, calls};
 
 /// Draws it.

@@ -32,7 +32,7 @@ type Alike = (String, String, String, String, String);
 /// What is not in the log yet.
 #[derive(Debug, Default)]
 pub struct Notes {
-    gathered: Mutex<BTreeMap<Alike, AuditRecord>>,
+    pending: Mutex<BTreeMap<Alike, AuditRecord>>,
     some: Notify,
 }
 
@@ -79,13 +79,13 @@ impl Notes {
             },
         );
         {
-            let mut gathered = self.lock();
-            if let Some(known) = gathered.get_mut(&alike) {
+            let mut pending = self.lock();
+            if let Some(known) = pending.get_mut(&alike) {
                 known.count += record.count;
                 return false;
             }
-            if gathered.len() >= MOST {
-                let others = gathered
+            if pending.len() >= MOST {
+                let others = pending
                     .entry(Alike::default())
                     .or_insert_with(|| AuditRecord {
                         time: record.time,
@@ -95,7 +95,7 @@ impl Notes {
                 others.count += record.count;
                 return false;
             }
-            gathered.insert(alike, record);
+            pending.insert(alike, record);
         }
         self.some.notify_one();
         true
@@ -107,7 +107,7 @@ impl Notes {
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Alike, AuditRecord>> {
         // Nothing that holds the lock can leave the notes half-changed.
-        self.gathered.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -30,8 +30,8 @@ use trainyard_shared::web::{self, Caller, Certificate};
 
 use crate::config::Config;
 use crate::context::Context;
+use crate::error::RunError;
 use crate::request::MAX_CLIENT_BYTES;
-use crate::run::RunError;
 
 pub use sign_in::Tokens;
 

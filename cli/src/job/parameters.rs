@@ -1,0 +1,25 @@
+//! What a sweep gave a job, as a cell of a table.
+
+use trainyard_proto::v1::Job;
+use trainyard_shared::sweep::PREFIX;
+
+/// Characters of a value that are shown.
+const MOST_CHARACTERS: usize = 40;
+
+/// Values that a sweep gave the job: `LR=0.1 SEED=3`.
+pub(crate) fn parameters(job: &Job) -> String {
+    let variables = job.spec.iter().flat_map(|spec| &spec.environment_variables);
+    let values: Vec<String> = variables
+        .filter_map(|variable| {
+            let name = variable.name.strip_prefix(PREFIX)?;
+            // As it was typed: agents take the backslash away.
+            let value = variable.value.replace("\\$", "$");
+            let mut shown: String = value.chars().take(MOST_CHARACTERS).collect();
+            if shown.len() < value.len() {
+                shown.push('…');
+            }
+            Some(format!("{name}={shown}"))
+        })
+        .collect();
+    values.join(" ")
+}

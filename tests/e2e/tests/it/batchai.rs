@@ -98,7 +98,6 @@ fn write_program(folder: &Path, program: &str) {
 }
 
 #[test]
-#[ignore = "wants the SDK, which tests/setup-frameworks installs"]
 fn programs_with_the_sdk_run_as_they_are_printed() {
     let page = page();
     let folder = folder();
@@ -250,7 +249,6 @@ except requests.ConnectionError:
 "#;
 
 #[test]
-#[ignore = "wants the SDK, which tests/setup-frameworks installs"]
 fn programs_that_name_azure_send_their_files_by_the_shim() {
     let folder = folder();
     write_program(folder.path(), OF_2018);
@@ -276,7 +274,6 @@ fn programs_that_name_azure_send_their_files_by_the_shim() {
 
 /// Drives every operation of the SDK, where a copy of that program lies beside the checkout.
 #[test]
-#[ignore = "wants the SDK, which tests/setup-frameworks installs"]
 fn every_operation_of_the_sdk_works() {
     let Some(check) = original("TRAINYARD_BATCHAI_CHECK") else {
         return;
@@ -292,7 +289,7 @@ fn every_operation_of_the_sdk_works() {
 /// Runs public programs of 2018, where a copy of them lies beside the checkout: each has a folder with a script `run`, and in `dev` the flags that
 /// say what its names mean here.
 #[test]
-#[ignore = "wants the SDK, which tests/setup-frameworks installs"]
+#[ignore = "takes minutes: tests/run frameworks"]
 fn public_programs_run_as_they_are() {
     let Some(programs) = original("TRAINYARD_BATCHAI_PROGRAMS") else {
         return;

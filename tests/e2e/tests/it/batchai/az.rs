@@ -29,14 +29,12 @@ fn works(az: &Path, old: &str) {
 }
 
 #[test]
-#[ignore = "wants azure-cli, which tests/setup-frameworks installs"]
 fn az_batchai_works_as_it_is_printed() {
     works(&installed("azure-cli", "az"), "no");
 }
 
 /// The last release but few whose commands for file servers work. It wants an old Python.
 #[test]
-#[ignore = "wants azure-cli, which tests/setup-frameworks installs"]
 fn az_batchai_of_old_works_as_it_is_printed() {
     let az: PathBuf = repository().join("target/frameworks/azure-cli-old/bin/az");
     if !az.exists() {

@@ -22,7 +22,7 @@ use trainyard_proto::v1 as proto;
 use trainyard_proto::v1::peer_service_server::PeerServiceServer;
 use trainyard_replication::transport::{GrpcTransport, PeerServer};
 use trainyard_replication::{
-    Handle, Member, Options, Part, REMOVED, Release, Replication, Run, StartError, Status, data_dir,
+    Handle, Member, Options, Part, REMOVED, Release, Replication, Run, Status, data_dir,
 };
 use trainyard_shared::stop::{Asked, Reload, Stop};
 use trainyard_shared::tls::{Identity, Live, Role};

@@ -35,6 +35,7 @@ fn start(data: &Path) -> (Handle<Decision>, SharedState) {
     options.retain_log_bytes = 16 * 1024;
     // On a busy machine a snapshot would take the place of the log that is to be read.
     options.snapshot_after_applying_ms = 3_600_000;
+    options.may_journal = Arc::new(true.into());
     let runtime = tokio::runtime::Handle::current();
     let transport = GrpcTransport::new(&options, runtime, |_: &trainyard_replication::Peer| {
         Err(String::new())
@@ -66,7 +67,7 @@ fn unpack(release: &str, into: &Path) -> PathBuf {
 #[tokio::test]
 async fn the_data_of_earlier_releases_gives_the_same_state() {
     for release in [
-        "level-1", "level-3", "level-4", "level-5", "level-6", "level-7",
+        "level-1", "level-3", "level-4", "level-5", "level-6", "level-7", "level-8",
     ] {
         same_state(release).await;
     }

@@ -191,6 +191,8 @@ impl<P, R> Node<P, R> {
                 }
             }
         }
+        // Readers may have waited for the end of a round.
+        self.settle();
         Work {
             messages,
             write,

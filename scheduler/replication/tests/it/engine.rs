@@ -310,6 +310,21 @@ fn a_read_needs_a_majority_and_sees_everything_committed_before() {
 }
 
 #[test]
+fn a_reader_who_came_during_a_round_waits_for_no_tick() {
+    let mut cluster = Cluster::new(6);
+    let leader = cluster.elect();
+    cluster.deliver();
+    // One answer ends the round, and nothing comes after it.
+    let away = MEMBERS.into_iter().find(|id| *id != leader).unwrap();
+    cluster.set_cut(away, true);
+    let reads = [cluster.read(leader), cluster.read(leader)];
+    cluster.deliver();
+    for read in reads {
+        assert!(cluster.reads.get(&read).is_some_and(Result::is_ok));
+    }
+}
+
+#[test]
 fn a_member_that_missed_a_snapshot_catches_up() {
     let policy = SnapshotPolicy {
         after_log_bytes: 3_000,

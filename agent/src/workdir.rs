@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::helper::{Failure, Helper, HelperError, Request};
 use crate::layout::Layout;
-use crate::os::removal::remove_tree;
+use crate::os::removal::{remove_shallow, remove_tree};
 use crate::os::user::Credentials;
 use crate::volumes;
 
@@ -88,6 +88,12 @@ pub(crate) async fn tidy(
     layout: &Layout,
     user: &Credentials,
 ) -> Result<Left, HelperError> {
+    // Most jobs leave nothing, and need no process for it. Apart from the agent's only thread: a file may be large.
+    let (path, own) = (layout.job_root.clone(), layout.own_names());
+    let shallow = tokio::task::spawn_blocking(move || remove_shallow(&path, &own));
+    if shallow.await.unwrap_or(false) {
+        return Ok(Left::default());
+    }
     let request = TidyRequest {
         path: layout.job_root.clone(),
         own: layout.own_names(),

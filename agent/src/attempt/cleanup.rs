@@ -50,7 +50,6 @@ impl Runner {
             self.log
                 .line(&format!("the log ends here on the share: {error}"));
         }
-        self.share.rest().await;
         let mut pause = RETRY_MIN;
         while let Err(message) = self.remove().await {
             self.log.line(&format!("not clean yet: {message}"));

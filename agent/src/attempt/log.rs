@@ -153,20 +153,12 @@ impl Drop for ExecutionLog {
     }
 }
 
-/// How long a helper is kept for the next line: a task that runs for days needs none meanwhile.
-const HELPER_KEPT: Duration = Duration::from_secs(2);
 /// Lines that follow each other faster are brought together, and none while a task is being started.
 const DEBOUNCE: Duration = Duration::from_millis(100);
 
 async fn copy_each(copy: Arc<Copy>, written: Arc<Notify>) {
     loop {
-        if tokio::time::timeout(HELPER_KEPT, written.notified())
-            .await
-            .is_err()
-        {
-            copy.share.rest().await;
-            written.notified().await;
-        }
+        written.notified().await;
         tokio::time::sleep(DEBOUNCE).await;
         if let Err(error) = copy.run().await {
             warn!(to = %copy.to.display(), %error, "the execution log is not on the share");

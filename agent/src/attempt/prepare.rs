@@ -29,7 +29,6 @@ impl Runner {
             Problem::node(&self.assignment, "the directories of the job", &error)
         })?;
         if !self.progress.prepared {
-            self.share.wake().await;
             self.mount(layout).await?;
             self.make_directories(layout).await?;
         }

@@ -224,10 +224,7 @@ impl Runner {
         let layout = self.first_layout.clone();
         let layout = layout.map_err(|error| Problem::layout(&self.assignment, &error))?;
         self.layout = Some(layout.clone());
-        // What the toolkit will write is known early, so that readers can wait for it.
-        let preparation = launch::preparation(&self.assignment, &layout);
-        let tasks = launch::foreseen(&self.assignment, &layout, &self.facts);
-        self.name_files(preparation.iter().chain(&tasks));
+        self.name_foreseen_files(&layout);
         if !self.progress.launched && !self.progress.prepared {
             self.set_phase(AttemptNodePhase::Preparing);
         }
@@ -237,8 +234,17 @@ impl Runner {
         self.prepare(&layout).await?;
         self.barrier().await?;
         self.begin_step(traces::Step::Run);
-        let names = self.launch(&layout).await?;
-        self.collect(&names).await
+        let plans = self.launch(&layout).await?;
+        // What is held here stays in memory for as long as the job runs.
+        drop(layout);
+        self.collect(&plans).await
+    }
+
+    /// What the toolkit will write is known early, so that readers can wait for it.
+    fn name_foreseen_files(&mut self, layout: &Layout) {
+        let preparation = launch::preparation(&self.assignment, layout);
+        let tasks = launch::foreseen(&self.assignment, layout, &self.facts);
+        self.name_files(preparation.iter().chain(&tasks));
     }
 
     /// Tasks that run already do not need what the schedulers cannot give now.

@@ -154,10 +154,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         confinement,
         controllers,
         helper,
-        share: ShareProgram {
-            program,
-            deadline: SHARE_MAX.min(config.mount_deadline),
-        },
+        share: ShareProgram::new(program, SHARE_MAX.min(config.mount_deadline)),
         observed,
         containers,
         mounted: MountRecord::open(dirs.mounted(), &boot_id),

@@ -14,7 +14,7 @@ use trainyard_proto::v1::{
 use super::{look, times};
 use crate::callers::admit_member;
 use crate::host::Host;
-use crate::os::clock;
+use crate::os::{clock, sys};
 use crate::reconcile::AttemptKey;
 
 /// Between two looks.
@@ -91,6 +91,7 @@ pub fn start(host: &Arc<Host>) {
             let mut tally = host.metrics.tally();
             tally.take(now_ms(), look::totals(), attempts);
             tally.take_gpus(now_ms(), &loads);
+            sys::trim_heap();
         }
     });
 }

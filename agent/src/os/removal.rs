@@ -65,6 +65,27 @@ pub fn remove_tree(path: &Path) -> io::Result<Vec<PathBuf>> {
     }
 }
 
+/// Removes a directory in which there is nothing but files and empty directories of these names, without reading any.
+/// Returns whether it is gone; else some of those may be, and nothing else is touched.
+#[must_use]
+pub fn remove_shallow(path: &Path, names: &[String]) -> bool {
+    let remove = || {
+        let name = CString::new(path.file_name()?.as_bytes()).ok()?;
+        let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
+        let parent = nix::fcntl::open(path.parent()?, flags, Mode::empty()).ok()?;
+        let top = enter(&parent, &name).ok()?;
+        for name in names.iter().map(String::as_str) {
+            match unlinkat(&top, name, UnlinkatFlags::RemoveDir) {
+                Ok(()) | Err(Errno::ENOENT) => {}
+                Err(Errno::ENOTDIR) => unlinkat(&top, name, UnlinkatFlags::NoRemoveDir).ok()?,
+                Err(_) => return None,
+            }
+        }
+        unlinkat(&parent, name.as_c_str(), UnlinkatFlags::RemoveDir).ok()
+    };
+    remove().is_some()
+}
+
 struct Removal<'a> {
     top: &'a OwnedFd,
     /// Mount points.
@@ -198,6 +219,29 @@ fn at(path: &Path, error: Errno) -> io::Error {
 mod tests {
     use super::*;
     use std::fs;
+
+    #[test]
+    fn a_shallow_removal_takes_only_what_is_named_and_follows_no_link() {
+        let place = tempfile::tempdir().unwrap();
+        let at = |path: &str| place.path().join(path);
+        let names = ["empty", "file", "link", "missing"].map(str::to_owned);
+        fs::create_dir(at("other")).unwrap();
+        fs::write(at("other/file"), "").unwrap();
+        for stays in [None, Some("job/model"), Some("job/empty/model")] {
+            fs::create_dir_all(at("job/empty")).unwrap();
+            fs::write(at("job/file"), "").unwrap();
+            std::os::unix::fs::symlink(at("other"), at("job/link")).unwrap();
+            if let Some(path) = stays {
+                fs::write(at(path), "").unwrap();
+            }
+            assert_eq!(remove_shallow(&at("job"), &names), stays.is_none());
+            assert_eq!(at(stays.unwrap_or("job")).exists(), stays.is_some());
+            remove_tree(&at("job")).unwrap();
+        }
+        std::os::unix::fs::symlink(at("other"), at("job")).unwrap();
+        assert!(!remove_shallow(&at("job"), &names));
+        assert!(at("other/file").exists());
+    }
     use std::os::unix::fs::symlink;
 
     #[test]

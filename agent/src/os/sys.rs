@@ -23,6 +23,15 @@ pub(crate) fn pidfd_open(pid: i32) -> io::Result<OwnedFd> {
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
+/// Gives the host back what is free amid the heap; by itself glibc only shortens its end.
+pub(crate) fn trim_heap() {
+    // SAFETY: no pointers, and it takes the allocator's locks itself.
+    #[cfg(target_env = "gnu")]
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}
+
 /// Whether the process behind a pidfd has ended, with all its threads.
 pub(crate) fn pidfd_has_ended(pidfd: BorrowedFd<'_>) -> bool {
     let mut fds = [PollFd::new(pidfd, PollFlags::POLLIN)];

@@ -181,6 +181,12 @@ pub(crate) struct Attended {
 }
 
 impl Attended {
+    /// Whether it has ended, as when somebody killed it.
+    pub(crate) fn has_ended(&self) -> bool {
+        let pidfd = self.pidfd.as_ref();
+        pidfd.is_none_or(|pidfd| sys::pidfd_has_ended(pidfd.as_fd()))
+    }
+
     /// It has answered and ends by itself.
     pub(crate) fn leave(mut self) {
         self.is_done = true;

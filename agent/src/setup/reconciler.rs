@@ -424,7 +424,6 @@ impl Reconciler {
             let on_share = log.is_on_share();
             self.change(|progress| progress.log_on_share |= on_share);
         }
-        self.share.rest().await;
     }
 
     pub(super) fn line(&mut self, text: &str) {

@@ -8,6 +8,7 @@ mod follow;
 pub mod helper;
 
 use std::path::Path;
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -19,6 +20,9 @@ pub use helper::{Entry, MakeDirectory, main};
 
 use crate::os::user::Credentials;
 use crate::program::{Attended, Program, Role};
+
+/// Helpers that are kept for later calls. To start one costs more than most calls do.
+const IDLE_MAX: usize = 2;
 
 /// Why the share could not be used.
 #[derive(Debug, thiserror::Error)]
@@ -54,24 +58,24 @@ pub struct Root<'a> {
 /// Starts helpers.
 #[derive(Debug, Clone)]
 pub struct ShareProgram {
-    /// This program: `/proc/self/exe`, which stays the right one while an upgrade replaces the file.
-    pub program: Program,
-    /// Longest that one call may take.
-    pub deadline: Duration,
+    pub(crate) program: Program,
+    pub(crate) deadline: Duration,
+    /// Helpers that have answered and wait for the next call, whoever makes it. They hold nothing of the last one.
+    idle: Arc<std::sync::Mutex<Vec<Conversation>>>,
 }
 
-/// One attempt's helper, started when first needed. Calls are answered one after the other.
+/// What one attempt writes to its directories. Calls are answered one after the other.
 #[derive(Debug)]
 pub struct Share {
     program: ShareProgram,
     credentials: Credentials,
-    running: Mutex<Option<Conversation>>,
+    turn: Mutex<()>,
 }
 
 #[derive(Debug)]
 struct Conversation {
     // Kills the helper when dropped.
-    _process: Attended,
+    process: Attended,
     input: pipe::Sender,
     output: BufReader<pipe::Receiver>,
 }
@@ -100,16 +104,7 @@ impl Share {
         Share {
             program,
             credentials,
-            running: Mutex::new(None),
-        }
-    }
-
-    /// Starts the helper ahead of its first call, so that its start is no part of the way to the launch.
-    pub async fn wake(&self) {
-        let mut running = self.running.lock().await;
-        if running.is_none() {
-            // A failure shows at the first call.
-            *running = self.program.start().ok();
+            turn: Mutex::new(()),
         }
     }
 
@@ -147,40 +142,25 @@ impl Share {
         self.call(what, operation).await
     }
 
-    /// Ends the helper until the next call: an attempt that only runs needs none.
-    pub async fn rest(&self) {
-        *self.running.lock().await = None;
-    }
-
     async fn call(&self, what: String, operation: Operation) -> Result<(), ShareError> {
-        let mut running = self.running.lock().await;
-        // Taken out, so that a call that fails or is cancelled midway takes the helper with it: its answer would
-        // be taken for that of the next call.
-        let mut conversation = match running.take() {
-            Some(conversation) => conversation,
-            None => self.program.start()?,
-        };
-        let request = Request {
-            credentials: self.credentials.clone(),
-            operation,
-        };
-        let exchange = conversation.exchange(&request);
-        let answer = match tokio::time::timeout(self.program.deadline, exchange).await {
-            Ok(answer) => answer?,
-            Err(_) => {
-                return Err(ShareError::Deadline {
-                    what,
-                    deadline: self.program.deadline,
-                });
-            }
-        };
-        *running = Some(conversation);
-        drop(running);
+        let _turn = self.turn.lock().await;
+        let (conversation, answer) = self.program.ask(&self.credentials, operation, what).await?;
+        self.program.keep(conversation);
         done(answer).map(|_| ())
     }
 }
 
 impl ShareProgram {
+    /// `program`: `/proc/self/exe`, which stays the right one while an upgrade replaces the file. `deadline`: longest that one call may take.
+    #[must_use]
+    pub fn new(program: impl Into<Program>, deadline: Duration) -> ShareProgram {
+        ShareProgram {
+            program: program.into(),
+            deadline,
+            idle: Arc::default(),
+        }
+    }
+
     /// Lists a directory of a job.
     ///
     /// # Errors
@@ -197,7 +177,8 @@ impl ShareProgram {
             directory: directory.to_owned(),
         };
         let what = format!("listing {}", root.path.join(directory).display());
-        let (_, answer) = self.ask(credentials, operation, what).await?;
+        let (conversation, answer) = self.ask(credentials, operation, what).await?;
+        self.keep(conversation);
         done(answer)
     }
 
@@ -224,12 +205,13 @@ impl ShareProgram {
         let (conversation, answer) = self.ask(credentials, operation, what).await?;
         done(answer)?;
         Ok(Sending {
-            _process: conversation._process,
+            _process: conversation.process,
             input: Some(conversation.input),
             output: conversation.output,
         })
     }
 
+    /// A call that fails or is cancelled midway takes its helper with it: the answer would be taken for that of the next call.
     async fn ask(
         &self,
         credentials: &Credentials,
@@ -250,10 +232,27 @@ impl ShareProgram {
         }
     }
 
+    fn idle(&self) -> MutexGuard<'_, Vec<Conversation>> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn keep(&self, conversation: Conversation) {
+        let mut idle = self.idle();
+        if idle.len() < IDLE_MAX {
+            idle.push(conversation);
+        }
+    }
+
+    /// An idle helper, or a new one.
     fn start(&self) -> Result<Conversation, ShareError> {
+        while let Some(kept) = self.idle().pop() {
+            if !kept.process.has_ended() {
+                return Ok(kept);
+            }
+        }
         let started = self.program.start_helper(Role::Share)?;
         Ok(Conversation {
-            _process: started.process,
+            process: started.process,
             input: started.input,
             output: BufReader::with_capacity(64 * 1024, started.output),
         })

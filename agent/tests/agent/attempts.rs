@@ -272,8 +272,7 @@ async fn a_share_that_hangs_fails_the_job_and_not_the_node() {
     fs::write(&hung, "#!/bin/sh\nexec sleep 1000\n").unwrap();
     fs::set_permissions(&hung, fs::Permissions::from_mode(0o755)).unwrap();
     let mut slow = host(&place);
-    slow.share.program = hung.into();
-    slow.share.deadline = Duration::from_millis(200);
+    slow.share = trainyard_agent::share::ShareProgram::new(hung, Duration::from_millis(200));
     let mut agent = Agent::start_as(slow, 1 << 30);
     let job = place.job("true");
     agent.desire(&[&job]).await;

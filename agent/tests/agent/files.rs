@@ -77,10 +77,7 @@ impl Node {
             "nodes/n1".to_owned(),
             "c1".to_owned(),
             observed.clone(),
-            ShareProgram {
-                program: PathBuf::from(PROGRAM).into(),
-                deadline: Duration::from_secs(20),
-            },
+            ShareProgram::new(PathBuf::from(PROGRAM), Duration::from_secs(20)),
             Watcher::start().unwrap(),
         );
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -4,10 +4,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
+use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
 use trainyard_agent::helper::Helper;
 use trainyard_agent::os::processes;
+use trainyard_agent::os::user::Credentials;
 use trainyard_agent::program::Program;
+use trainyard_agent::share::{MakeDirectory, Share, ShareProgram};
 use trainyard_agent::{shim, workdir};
 
 use super::shim::{Scene, wait};
@@ -36,4 +39,33 @@ async fn a_fork_server_starts_shims_and_helpers_and_may_be_killed() {
         assert_eq!(removed.unwrap(), Vec::<PathBuf>::new());
         assert!(!scene.path("work").exists());
     }
+}
+
+#[tokio::test]
+async fn one_helper_serves_job_after_job_and_may_be_killed_between_them() {
+    let own = i32::try_from(std::process::id()).unwrap();
+    let program = Program::with_fork_server(PathBuf::from(env!("CARGO_BIN_EXE_trainyard-agent")));
+    let helpers = ShareProgram::new(program, Duration::from_secs(20));
+    let place = tempfile::tempdir().unwrap();
+    let make = async |name: &str| {
+        let path = place.path().join(name);
+        let wanted = MakeDirectory {
+            path: path.clone(),
+            below: None,
+        };
+        let share = Share::new(helpers.clone(), Credentials::own());
+        share.make_directories(vec![wanted]).await.unwrap();
+        assert!(path.is_dir());
+        let mut living = processes::all();
+        living.retain(|it| it.parent == own && it.state != 'Z');
+        living.retain(|it| it.name.as_str() == "trainyard-share");
+        assert_eq!(living.len(), 1);
+        living[0].pid
+    };
+    let first = make("a").await;
+    assert_eq!(make("b").await, first);
+    let killed = Pid::from_raw(first);
+    kill(killed, Signal::SIGKILL).unwrap();
+    waitid(Id::Pid(killed), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT).unwrap();
+    assert_ne!(make("c").await, first);
 }

@@ -177,10 +177,7 @@ pub(crate) fn host(place: &Place) -> Host {
         controllers: None,
         boot_id: clock::boot_id(),
         helper: Helper::new(PathBuf::from(PROGRAM), Duration::from_secs(20)),
-        share: ShareProgram {
-            program: PathBuf::from(PROGRAM).into(),
-            deadline: Duration::from_secs(20),
-        },
+        share: ShareProgram::new(PathBuf::from(PROGRAM), Duration::from_secs(20)),
         observed: ObservedState::default(),
         containers: None,
         remote: Remote::new(Watcher::start().unwrap(), None),

@@ -16,8 +16,9 @@ use trainyard_proto::v1::{
     Cluster, CreateClusterRequest, CreateExperimentRequest, CreateJobRequest, CreateTokenRequest,
     CreateWorkspaceRequest, CustomToolkitSettings, ExecutionState, Experiment, GetJobRequest, Job,
     JobSpec, ListJobsRequest, ListMembersRequest, ListMembersResponse, ListNodesRequest,
-    ManualScaleSettings, MemberRole, Node, ResourceId, ResourcesPerNode, ScaleSettings,
-    TerminateJobRequest, TerminateJobsRequest, Token, UpdateClusterRequest, Workspace,
+    ManualScaleSettings, MemberRole, Node, ResourceId, ResourcesPerNode, RetentionPolicy,
+    ScaleSettings, TerminateJobRequest, TerminateJobsRequest, Token, UpdateClusterRequest,
+    Workspace,
 };
 use trainyard_shared::client::{Calls, Client, MAX_MESSAGE_BYTES, new_request_id};
 use trainyard_shared::facts::has_ended;
@@ -38,7 +39,11 @@ pub(crate) async fn prepare(client: &Client, nodes: u64) -> Result<()> {
     call(client, "create a workspace", |channel| async move {
         let request = CreateWorkspaceRequest {
             workspace_id: "bench".into(),
-            workspace: Some(Workspace::default()),
+            // It keeps every job, however many a benchmark makes.
+            workspace: Some(Workspace {
+                retention: Some(RetentionPolicy::default()),
+                ..Workspace::default()
+            }),
             request_id: new_request_id(),
             ..CreateWorkspaceRequest::default()
         };

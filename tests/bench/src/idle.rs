@@ -11,7 +11,7 @@ use crate::calls;
 use crate::error::{BenchError, Result};
 use crate::rig::{NodeArgs, Rig, RigArgs};
 use crate::stats::round;
-use crate::usage::{CpuMeter, resident_mib};
+use crate::usage::{CpuMeter, anonymous_mib, resident_mib};
 
 /// After the start, until connections and logs have settled.
 const SETTLE: Duration = Duration::from_secs(5);
@@ -50,10 +50,11 @@ pub(crate) async fn run(rig_args: &RigArgs, args: &IdleArgs) -> Result<Value> {
         |range: std::ops::Range<usize>| range.map(|index| cpu.percent(index)).fold(0.0, f64::max);
     // Of several daemons of a kind, the one that uses most.
     Ok(json!({
-        "agent_rss_mib": largest_mib(&agents)?,
+        "agent_rss_mib": largest(&agents, resident_mib)?,
+    "agent_anonymous_mib": largest(&agents, anonymous_mib)?,
         "agent_cpu_percent": percents(first_agent..first_agent + agents.len()),
-        "fork_server_rss_mib": largest_mib(&fork_servers(&agents))?,
-        "scheduler_rss_mib": largest_mib(&members)?,
+        "fork_server_rss_mib": largest(&fork_servers(&agents), resident_mib)?,
+        "scheduler_rss_mib": largest(&members, resident_mib)?,
         "scheduler_cpu_percent": percents(0..first_agent),
         "leader_cpu_percent": cpu.percent(leader),
         "other_cpu_percent": cpu.other_percent(),
@@ -111,11 +112,7 @@ fn fork_servers(agents: &[Pid]) -> Vec<Pid> {
     servers.map(Pid::from_raw).collect()
 }
 
-fn largest_mib(pids: &[Pid]) -> Result<f64> {
-    let sizes: Vec<f64> = pids
-        .iter()
-        .copied()
-        .map(resident_mib)
-        .collect::<Result<_>>()?;
+fn largest(pids: &[Pid], mib: fn(Pid) -> Result<f64>) -> Result<f64> {
+    let sizes: Vec<f64> = pids.iter().copied().map(mib).collect::<Result<_>>()?;
     Ok(round(sizes.into_iter().fold(0.0, f64::max)))
 }

@@ -57,6 +57,12 @@ pub(crate) async fn run(rig_args: &RigArgs, args: &LatencyArgs) -> Result<Value>
     let floor: Samples = (0..FLOOR_RUNS)
         .map(|_| spawn_by_hand(&dir.join("floor")))
         .collect::<Result<_>>()?;
+    let mut rested = Vec::new();
+    for _ in 0..FLOOR_RUNS {
+        tokio::time::sleep(PAUSE).await;
+        rested.push(spawn_by_hand(&dir.join("floor"))?);
+    }
+    let rested: Samples = rested.into_iter().collect();
 
     eprintln!("running {} jobs one after another", args.jobs);
     let mut timelines = Vec::new();
@@ -82,6 +88,7 @@ pub(crate) async fn run(rig_args: &RigArgs, args: &LatencyArgs) -> Result<Value>
         "ended_p99_ms": ended.percentile_ms(99),
         "spawn_floor_ms": floor.percentile_ms(50),
         "spawn_floor_p99_ms": floor.percentile_ms(99),
+        "rested_spawn_floor_ms": rested.percentile_ms(50),
         "jobs": args.jobs,
         "schedulers": rig_args.schedulers,
         "nodes": args.nodes.nodes,

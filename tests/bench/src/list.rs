@@ -12,6 +12,7 @@ use trainyard_shared::client::Client;
 use crate::calls::{self, ListOf};
 use crate::error::{BenchError, Context, Result};
 use crate::fill::{self, JobsArgs};
+use crate::restart;
 use crate::rig::{Rig, RigArgs, Target};
 use crate::stats::{Samples, round};
 use crate::usage::resident_mib;
@@ -36,7 +37,7 @@ pub(crate) struct ListArgs {
 
 /// Runs the benchmark.
 pub(crate) async fn run(rig_args: &RigArgs, args: &ListArgs) -> Result<Value> {
-    let rig = Rig::start(rig_args, 0, 0).await?;
+    let mut rig = Rig::start(rig_args, 0, 0).await?;
     let before = leader_mib(&rig).await?;
     let jobs = args.jobs.jobs;
     fill::fill(&rig, jobs).await?;
@@ -59,6 +60,8 @@ pub(crate) async fn run(rig_args: &RigArgs, args: &ListArgs) -> Result<Value> {
     let alone = create(&writer, "alone").await?;
     let beside = create_beside_lists(&client, &writer, args.page_size).await?;
     let after = leader_mib(&rig).await?;
+    let restart = restart::once(&mut rig, "newest").await?;
+    let restarted = leader_mib(&rig).await?;
 
     let pages: Samples = pages.into_iter().collect();
     let passes: Samples = passes.into_iter().collect();
@@ -82,6 +85,9 @@ pub(crate) async fn run(rig_args: &RigArgs, args: &ListArgs) -> Result<Value> {
         "rss_before_mib": before,
         "rss_filled_mib": filled,
         "kib_per_job": round((filled - before) * 1024.0 / f64::from(jobs)),
+        "restarted_kib_per_job": round((restarted - before) * 1024.0 / f64::from(jobs)),
+        "serving_s": round(restart.serving.as_secs_f64()),
+        "lost": usize::from(restart.lost),
         "schedulers": rig_args.schedulers,
         "file_system": rig.file_system(),
     }))

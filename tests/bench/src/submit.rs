@@ -18,7 +18,7 @@ use crate::etcd::{CALM, Etcd};
 use crate::rig::{Peer, Rig, RigArgs, Target};
 use crate::stats::{Samples, round};
 use crate::usage::{CpuMeter, CpuUse};
-use crate::writer::{JobWriter, KeyWriter, Writer};
+use crate::writer::{JobWriter, KeyWriter, RefusedWriter, Writer};
 
 /// Time for connections to be made and for the first jobs, which is not measured.
 const WARM_UP: Duration = Duration::from_secs(1);
@@ -102,13 +102,15 @@ async fn measure_jobs(rig: &Rig, args: &SubmitArgs, level: &Level) -> Result<Map
         spec: calls::empty_job(),
     });
     eprintln!("creating jobs from {} clients", level.clients);
-    let (latencies, cpu) = drive(writers, level, rig.member_pids()?).await?;
+    let (latencies, cpu) = drive(writers.clone(), level, rig.member_pids()?).await?;
+    let (refused, _) = drive(writers.map(RefusedWriter), level, Vec::new()).await?;
     let leader = rig.leader().await?;
     let jobs = latencies.len();
-    let report: [(&str, Value); 13] = [
+    let report: [(&str, Value); 14] = [
         ("clients", level.clients.into()),
         ("connections", connections.into()),
         ("per_second", per_second(&latencies, level).into()),
+        ("floor_per_second", per_second(&refused, level).into()),
         ("p50_ms", latencies.percentile_ms(50).into()),
         ("p99_ms", latencies.percentile_ms(99).into()),
         ("max_ms", latencies.max_ms().into()),

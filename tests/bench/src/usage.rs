@@ -125,17 +125,24 @@ impl CpuUse {
 
 /// Resident memory of a process in MiB.
 pub(crate) fn resident_mib(pid: Pid) -> Result<f64> {
-    let path = format!("/proc/{pid}/status");
-    let status = fs::read_to_string(&path).cannot(format_args!("read {path}"))?;
-    resident_kib(&status)
-        .map(|kib| kib as f64 / 1024.0)
-        .ok_or_else(|| BenchError::new(format!("{path} has no VmRSS: the process has ended")))
+    status_mib(pid, "VmRSS:")
 }
 
-fn resident_kib(status: &str) -> Option<u64> {
-    let line = status
-        .lines()
-        .find_map(|line| line.strip_prefix("VmRSS:"))?;
+/// The part of it that is no file, which the kernel can neither share nor drop.
+pub(crate) fn anonymous_mib(pid: Pid) -> Result<f64> {
+    status_mib(pid, "RssAnon:")
+}
+
+fn status_mib(pid: Pid, field: &str) -> Result<f64> {
+    let path = format!("/proc/{pid}/status");
+    let status = fs::read_to_string(&path).cannot(format_args!("read {path}"))?;
+    status_kib(&status, field)
+        .map(|kib| kib as f64 / 1024.0)
+        .ok_or_else(|| BenchError::new(format!("{path} has no {field} the process has ended")))
+}
+
+fn status_kib(status: &str, field: &str) -> Option<u64> {
+    let line = status.lines().find_map(|line| line.strip_prefix(field))?;
     line.trim().strip_suffix("kB")?.trim().parse().ok()
 }
 
@@ -170,7 +177,7 @@ mod tests {
 
     #[test]
     fn an_ended_process_has_no_memory() {
-        assert_eq!(resident_kib("Name:\tx\nState:\tZ (zombie)\n"), None);
-        assert_eq!(resident_kib("VmRSS:\t    1904 kB\n"), Some(1904));
+        assert_eq!(status_kib("Name:\tx\nState:\tZ (zombie)\n", "VmRSS:"), None);
+        assert_eq!(status_kib("VmRSS:\t    1904 kB\n", "VmRSS:"), Some(1904));
     }
 }

@@ -37,6 +37,21 @@ impl Writer for JobWriter {
     }
 }
 
+/// Asks for jobs that the leader refuses by their name: the whole way of a create without the log, and so its floor.
+pub(crate) struct RefusedWriter(pub(crate) JobWriter);
+
+impl Writer for RefusedWriter {
+    async fn write(&mut self, name: String) -> Result<String> {
+        let JobWriter { client, spec } = &self.0;
+        match calls::create_job(client, format!("{name}!"), spec).await {
+            Err(status) if status.code() == tonic::Code::InvalidArgument => Ok(String::new()),
+            other => Err(BenchError::new(format!(
+                "a job with a wrong name was not refused for it: {other:?}"
+            ))),
+        }
+    }
+}
+
 /// Puts keys into etcd.
 pub(crate) struct KeyWriter {
     pub(crate) client: EtcdClient,

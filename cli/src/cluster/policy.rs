@@ -25,6 +25,9 @@ pub(crate) struct PolicyArgs {
     /// After this time GPU-time that a user had counts half, such as P7D [default: 7 days]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     half_life: Option<Duration>,
+    /// How much later a job may have been made that goes before a larger one, such as P14D [default: 90 days]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    max_set_back: Option<Duration>,
     /// Let running jobs give way to those of a higher priority
     #[arg(long)]
     preempt: bool,
@@ -60,6 +63,7 @@ pub(super) async fn run(context: &Context, args: &PolicyArgs) -> Result<(), Erro
         order: order.into(),
         backfill_depth: args.backfill_depth,
         half_life: args.half_life,
+        max_set_back: args.max_set_back,
         preemption: (args.preempt || args.minimum_run_time.is_some()).then_some(
             PreemptionSettings {
                 by_priority: args.preempt,

@@ -12,7 +12,7 @@ use std::fmt;
 
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::{ApplyPlan, Caller, Command, ReleaseCause, command::Kind};
-use trainyard_proto::v1::{Job, JobSpec};
+use trainyard_proto::v1::{Cluster, Job, JobSpec};
 
 use crate::outcome::{Refusal, RefusalKind};
 
@@ -85,6 +85,8 @@ impl Level {
     pub const JOURNAL: Self = Self(8);
     /// From here on the jobs of a large snapshot are compressed.
     pub const JOB_BLOCKS: Self = Self(9);
+    /// From here on a cluster may say how far its large jobs are set back.
+    pub const MAX_SET_BACK: Self = Self(9);
 
     /// The level of this number; 0, which is what an older release says, is the lowest.
     pub fn new(number: u32) -> Self {
@@ -161,6 +163,7 @@ pub fn level_of(kind: &Kind) -> Level {
             _ => Level(1),
         },
         Kind::CreateCluster(create) => match &create.cluster {
+            Some(cluster) if has_set_back(cluster) => Level::MAX_SET_BACK,
             Some(cluster) if !cluster.annotations.is_empty() => Level::ANNOTATIONS,
             Some(cluster) if cluster.scheduling_policy.is_some() => Level::SCHEDULING_POLICY,
             Some(cluster) if cluster.interconnect.is_some() => Level::JOB_FIELDS,
@@ -168,6 +171,7 @@ pub fn level_of(kind: &Kind) -> Level {
             _ => Level(1),
         },
         Kind::UpdateCluster(update) => match &update.update_mask {
+            _ if update.cluster.as_ref().is_some_and(has_set_back) => Level::MAX_SET_BACK,
             Some(mask) if mask.paths.iter().any(|path| path == POLICY) => Level::SCHEDULING_POLICY,
             _ => Level(1),
         },
@@ -200,6 +204,11 @@ pub fn level_of(kind: &Kind) -> Level {
 }
 
 /// Whether a node leaves its cluster for this cause.
+fn has_set_back(cluster: &Cluster) -> bool {
+    let policy = cluster.scheduling_policy;
+    policy.is_some_and(|policy| policy.max_set_back.is_some())
+}
+
 fn has(plan: &ApplyPlan, cause: ReleaseCause) -> bool {
     plan.releases.iter().any(|release| release.cause() == cause)
 }

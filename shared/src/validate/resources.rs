@@ -286,6 +286,11 @@ fn scheduling_policy(c: &mut Checker, policy: &SchedulingPolicy) {
     {
         c.wrong("halfLife", "must be between an hour and a year; write P7D");
     }
+    if let Some(most) = &policy.max_set_back
+        && !(within_ten_years(most, true) && most.seconds <= 366 * 86_400)
+    {
+        c.wrong("maxSetBack", "must be from PT0S to a year; write P14D");
+    }
     if let Some(preemption) = &policy.preemption
         && let Some(least) = &preemption.minimum_run_time
         && !within_ten_years(least, true)

@@ -15,7 +15,6 @@ use crate::fill::{self, JobsArgs};
 use crate::restart;
 use crate::rig::{Rig, RigArgs, Target};
 use crate::stats::{Samples, round};
-use crate::usage::resident_mib;
 
 /// Pages per kind of list that is not read to its end.
 const PAGES: usize = 100;
@@ -38,10 +37,10 @@ pub(crate) struct ListArgs {
 /// Runs the benchmark.
 pub(crate) async fn run(rig_args: &RigArgs, args: &ListArgs) -> Result<Value> {
     let mut rig = Rig::start(rig_args, 0, 0).await?;
-    let before = leader_mib(&rig).await?;
+    let before = rig.leader_mib().await?;
     let jobs = args.jobs.jobs;
     fill::fill(&rig, jobs).await?;
-    let filled = leader_mib(&rig).await?;
+    let filled = rig.leader_mib().await?;
     let client = rig.clients(1, Target::Leader).await?.remove(0);
 
     eprintln!("reading all pages {} times", args.passes);
@@ -59,9 +58,9 @@ pub(crate) async fn run(rig_args: &RigArgs, args: &ListArgs) -> Result<Value> {
     let writer = rig.clients(1, Target::Leader).await?.remove(0);
     let alone = create(&writer, "alone").await?;
     let beside = create_beside_lists(&client, &writer, args.page_size).await?;
-    let after = leader_mib(&rig).await?;
+    let after = rig.leader_mib().await?;
     let restart = restart::once(&mut rig, "newest").await?;
-    let restarted = leader_mib(&rig).await?;
+    let restarted = rig.leader_mib().await?;
 
     let pages: Samples = pages.into_iter().collect();
     let passes: Samples = passes.into_iter().collect();
@@ -91,16 +90,6 @@ pub(crate) async fn run(rig_args: &RigArgs, args: &ListArgs) -> Result<Value> {
         "schedulers": rig_args.schedulers,
         "file_system": rig.file_system(),
     }))
-}
-
-/// Resident memory of the leader.
-async fn leader_mib(rig: &Rig) -> Result<f64> {
-    let leader = rig.leader().await?;
-    let pids = rig.member_pids()?;
-    let pid = pids
-        .get(leader)
-        .ok_or_else(|| BenchError::new("the leader has no process"))?;
-    resident_mib(*pid).map(round)
 }
 
 /// Reads the whole list, and checks that it shows every job once. Returns the time of each page.

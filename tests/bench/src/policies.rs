@@ -1,6 +1,7 @@
 //! The scheduling policies that are compared, as settings of a cluster.
 
 use clap::ValueEnum;
+use prost_types::Duration;
 use trainyard_proto::v1::{QueueOrder, SchedulingPolicy};
 
 /// A policy by the name that reports give it.
@@ -16,16 +17,19 @@ pub(crate) enum Policy {
     Las,
     /// What a cluster has that says nothing
     Default,
+    /// The same, but no job is set back by more than 14 days
+    Bounded,
 }
 
 impl Policy {
     /// All of them, in the order of reports.
-    pub(crate) const ALL: [Self; 5] = [
+    pub(crate) const ALL: [Self; 6] = [
         Self::Fifo,
         Self::Easy,
         Self::Multifactor,
         Self::Las,
         Self::Default,
+        Self::Bounded,
     ];
 
     /// Its name in reports and on the command line.
@@ -36,6 +40,7 @@ impl Policy {
             Self::Multifactor => "multifactor",
             Self::Las => "las",
             Self::Default => "default",
+            Self::Bounded => "bounded",
         }
     }
 
@@ -47,10 +52,16 @@ impl Policy {
             Self::Multifactor => (QueueOrder::Multifactor, None),
             Self::Las => (QueueOrder::Leastattained, None),
             Self::Default => return None,
+            Self::Bounded => (QueueOrder::Fairshare, None),
         };
+        let max_set_back = (self == Self::Bounded).then_some(Duration {
+            seconds: 14 * 86_400,
+            nanos: 0,
+        });
         Some(SchedulingPolicy {
             order: order.into(),
             backfill_depth,
+            max_set_back,
             ..SchedulingPolicy::default()
         })
     }

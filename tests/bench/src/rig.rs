@@ -17,6 +17,8 @@ use crate::calls;
 use crate::daemon::{Daemon, end_all, end_leftovers, wait_until};
 use crate::error::{BenchError, Context, Result};
 use crate::place::{RunDir, free_addresses};
+use crate::stats::round;
+use crate::usage::resident_mib;
 
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// Entries that a member may lack under load and still count as one that has caught up.
@@ -249,6 +251,16 @@ impl Rig {
             },
         )
         .await
+    }
+
+    /// Resident memory of the leader.
+    pub(crate) async fn leader_mib(&self) -> Result<f64> {
+        let leader = self.leader().await?;
+        let pids = self.member_pids()?;
+        let pid = pids
+            .get(leader)
+            .ok_or_else(|| BenchError::new("the leader has no process"))?;
+        resident_mib(*pid).map(round)
     }
 
     /// The pids of the members, in order.

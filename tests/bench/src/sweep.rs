@@ -49,6 +49,7 @@ pub(crate) async fn run(rig_args: &RigArgs, args: &SweepArgs) -> Result<Value> {
     let (stop, stopped) = tokio::sync::watch::channel(false);
     let writer = tokio::spawn(write(other, stopped));
     let mut arrays = Vec::new();
+    let empty = rig.leader_mib().await?;
     for number in 0..args.arrays {
         eprintln!("creating array {number}");
         let begun = Instant::now();
@@ -57,6 +58,7 @@ pub(crate) async fn run(rig_args: &RigArgs, args: &SweepArgs) -> Result<Value> {
     }
     stop.send_replace(true);
     let others = writer.await.cannot("wait for a client")??;
+    let grown = rig.leader_mib().await? - empty;
     let terms = calls::term(&client).await? - before;
     tokio::time::sleep(Duration::from_secs(args.rest)).await;
     let serving = restart::once(&mut rig, "after").await?.serving;
@@ -70,6 +72,7 @@ pub(crate) async fn run(rig_args: &RigArgs, args: &SweepArgs) -> Result<Value> {
         "array_max_ms": arrays.max_ms(),
         "other_create_p50_ms": others.percentile_ms(50),
         "other_create_max_ms": others.max_ms(),
+        "kib_per_job": round(grown * 1024.0 / f64::from(args.arrays) / f64::from(args.jobs)),
         "leaders_lost": terms,
         "serving_s": round(ms(serving) / 1e3),
         "schedulers": rig_args.schedulers,

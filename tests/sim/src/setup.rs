@@ -123,6 +123,7 @@ fn cluster(workspace: &str, nodes: u32, shared: bool, uid: String) -> Cluster {
             }),
         }),
         scheduling_policy: shared.then(|| SchedulingPolicy {
+            max_set_back: Some(second),
             preemption: Some(PreemptionSettings {
                 minimum_run_time: Some(second),
                 ..PreemptionSettings::default()

@@ -2,7 +2,7 @@
 //!
 //! Each order gives a job a *place*: seconds on the clock. `fifo` has the time at which the job was made. `fairshare` sets a job back from
 //! there, by ten times the run time that such jobs of its user take, more for many GPUs, and by what the user had lately: short jobs, and
-//! users who had little, go first. A job is set back by 91 days at most, so that each job becomes the first some day whatever is made after it.
+//! users who had little, go first. The policy bounds how far a job is set back, so that each job becomes the first some day whatever is made after it.
 //!
 //! The order is worked out as far as somebody reads it. Jobs of one priority, user and experiment keep their order, so that only the first of
 //! each such stream can be the next. What its user takes grows with each job that comes up: a first job whose place has become a later one
@@ -23,17 +23,12 @@ use crate::ledger::Habit;
 use crate::state::State;
 
 const DAY_S: f64 = 86_400.0;
-/// How far a job of one GPU is set back for each second that it takes. These four were chosen by replays of a trace: see `docs/placement.md`.
+/// How far a job of one GPU is set back for each second that it takes. These three were chosen by replays of a trace: see `docs/placement.md`.
 const SET_BACK: f64 = 10.0;
 /// More GPUs count with this power: a gang that uses many for a short time holds up the others less than a job that takes long.
 const FOR_GPUS: f64 = 0.7;
-/// How far a job is set back for its size at most.
-const MOST_FOR_SIZE_S: f64 = 90.0 * DAY_S;
 /// How far a job is set back for what its user had at most: users take turns, but a short job does not wait for that.
 const MOST_FOR_USER_S: f64 = DAY_S / 10.0;
-/// `leastattained` goes by GPU-time almost alone.
-const ATTAINED_SET_BACK: f64 = 10.0;
-const MOST_ATTAINED_S: f64 = 90.0 * DAY_S;
 /// Slurm's multifactor plug-in: age counts in full from here on.
 const FULL_AGE_S: f64 = 7.0 * DAY_S;
 /// Its weights of age, fair share and size, as Slurm's documentation recommends them in proportion.
@@ -62,6 +57,8 @@ pub(crate) struct Hardware {
 #[derive(Debug)]
 pub(crate) struct InOrder<'a> {
     order: QueueOrder,
+    /// Seconds by which a job is set back for its size at most.
+    max_set_back: f64,
     hardware: Hardware,
     now: i64,
     users: Vec<User<'a>>,
@@ -163,6 +160,7 @@ impl<'a> InOrder<'a> {
         }
         let mut order = Self {
             order: policy.order,
+            max_set_back: policy.max_set_back as f64,
             hardware,
             now: now.seconds,
             all: users.iter().map(|user| user.had).sum(),
@@ -213,11 +211,9 @@ impl<'a> InOrder<'a> {
             // Age alone, by which equals go.
             QueueOrder::Fifo => 0.0,
             QueueOrder::Fairshare | QueueOrder::Unspecified => {
-                made + (seconds * size.powf(FOR_GPUS) * SET_BACK).min(MOST_FOR_SIZE_S)
+                made + (seconds * size.powf(FOR_GPUS) * SET_BACK).min(self.max_set_back)
             }
-            QueueOrder::Leastattained => {
-                made + (seconds * size * ATTAINED_SET_BACK).min(MOST_ATTAINED_S)
-            }
+            QueueOrder::Leastattained => made + (seconds * size * SET_BACK).min(self.max_set_back),
             QueueOrder::Multifactor => {
                 let age = self.now.saturating_sub(entry.made).max(0) as f64;
                 let had = self.users.get(user).map_or(0.0, |user| user.had);

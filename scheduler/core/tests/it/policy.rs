@@ -31,7 +31,7 @@ fn a_policy_changes_without_the_size_of_the_cluster() {
             seconds: 86_400,
             nanos: 0,
         }),
-        preemption: None,
+        ..SchedulingPolicy::default()
     };
     let before = w.state.cluster(C).unwrap();
     assert_eq!(before.scheduling_policy, None);
@@ -59,7 +59,13 @@ fn a_policy_needs_its_feature_level_and_all_else_does_not() {
         })
     };
     let policy = Some(SchedulingPolicy::default());
+    let bounded = Some(SchedulingPolicy {
+        max_set_back: Some(Duration::default()),
+        ..SchedulingPolicy::default()
+    });
     for (kind, level) in [
+        (create(bounded), Level::MAX_SET_BACK),
+        (update(bounded, &["scheduling_policy"]), Level::MAX_SET_BACK),
         (create(policy), Level::SCHEDULING_POLICY),
         (create(None), Level::LOWEST),
         (

@@ -59,6 +59,10 @@ fn policy(words: &[&str]) -> SchedulingPolicy {
         preemption: preempts,
         order: order.into(),
         backfill_depth: after(words, "depth").map(|depth| depth.parse().unwrap()),
+        max_set_back: after(words, "set-back").map(|most| Duration {
+            seconds: seconds(most),
+            nanos: 0,
+        }),
         ..SchedulingPolicy::default()
     }
 }

@@ -9,7 +9,9 @@ const RIGHT: f64 = 130.0;
 const TOP: f64 = 40.0;
 const BOTTOM: f64 = 52.0;
 /// Colours that people with any kind of colour vision can tell apart (Okabe and Ito).
-const COLOURS: [&str; 5] = ["#000000", "#e69f00", "#56b4e9", "#009e73", "#d55e00"];
+const COLOURS: [&str; 6] = [
+    "#000000", "#e69f00", "#56b4e9", "#009e73", "#d55e00", "#cc79a7",
+];
 /// Marks of the time axis, which is logarithmic from the first to the last.
 const MARKS: [(f64, &str); 8] = [
     (1.0, "1 s"),

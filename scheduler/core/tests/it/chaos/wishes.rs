@@ -60,6 +60,7 @@ pub(super) fn new_cluster(s: &Step, uid: String) -> Cluster {
         scheduling_policy: (s.c % 4 == 3).then(|| SchedulingPolicy {
             order: i32::from(s.a % 5),
             backfill_depth: Some(u32::from(s.b % 4)),
+            max_set_back: (s.b % 3 == 1).then(Duration::default),
             preemption: Some(PreemptionSettings {
                 by_priority: true,
                 minimum_run_time: Some(Duration::default()),

@@ -23,7 +23,7 @@ pub enum Fault {
     SnapshotOfWrongIndex,
     /// A node counts as lost as soon as the leader's count of its lease is over.
     LeaseWithoutFence,
-    /// Heartbeats of a condemned node are still acknowledged.
+    /// Heartbeats of a node that is being given up are still acknowledged.
     AcknowledgeCondemned,
     /// Whoever has a node's identity is believed, whoever else answers for the node.
     BelieveCopies,

@@ -165,7 +165,7 @@ impl Process {
         self.inbox.reads.push(reader);
     }
 
-    /// Puts a command of this moment into the door.
+    /// Puts a command of this moment into the inbox.
     pub(crate) fn propose(&mut self, waiter: Waiter, time: Timestamp, kind: Kind) {
         let command = levels::command(kind, time);
         self.inbox.proposals.push((waiter, command.encode_to_vec()));
@@ -336,7 +336,7 @@ impl Member {
         env.after(delay, Event::StartMember(self.id));
     }
 
-    /// The replication thread looks at its door soon.
+    /// The replication thread looks at its inbox soon.
     pub(crate) fn wake(&mut self, env: &mut Env) {
         let (member, life) = (self.id, self.life);
         let Some(process) = &mut self.process else {
@@ -438,7 +438,7 @@ impl Member {
         process.duties_at.take_if(|at| *at <= env.now).is_some()
     }
 
-    /// Wakes the replication thread if something waits at its door.
+    /// Wakes the replication thread if something waits in its inbox.
     pub(crate) fn wake_if_asked(&mut self, env: &mut Env) {
         let asked = self.process.as_ref().is_some_and(|process| {
             !process.inbox.proposals.is_empty() || !process.inbox.reads.is_empty()

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Union
 import grpc
 
 if TYPE_CHECKING:
+    # For annotations alone: `_jobs` raises these errors.
     from ._jobs import Known
 
 

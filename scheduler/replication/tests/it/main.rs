@@ -11,7 +11,7 @@ mod kill;
 mod membership;
 mod order;
 mod owner;
+mod rig;
 mod store;
 mod threads;
 mod transfer;
-mod yard;

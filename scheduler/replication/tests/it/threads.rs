@@ -10,61 +10,61 @@ use trainyard_replication::{
     StateMachine, TransferError,
 };
 
-use crate::yard::{Kind, Shared, Yard, until};
+use crate::rig::{Kind, Rig, Shared, until};
 
 fn numbered(range: std::ops::Range<usize>) -> Vec<String> {
     range.map(|number| format!("command {number}")).collect()
 }
 
 async fn writes_reads_and_failover(grpc: bool) {
-    let mut yard = Yard::start_all(grpc).await;
+    let mut rig = Rig::start_all(grpc).await;
     for (number, command) in numbered(0..20).iter().enumerate() {
-        assert!(yard.insist(command).await > number);
+        assert!(rig.insist(command).await > number);
     }
-    let leader = yard.leader().await;
-    let read = yard.handle(leader).read_barrier().await;
+    let leader = rig.leader().await;
+    let read = rig.handle(leader).read_barrier().await;
     assert!(read.is_ok_and(|index| index >= 20));
-    yard.all_have(&numbered(0..20)).await;
+    rig.all_have(&numbered(0..20)).await;
 
-    let leader = yard.leader().await;
-    let handle = yard.handle(leader);
+    let leader = rig.leader().await;
+    let handle = rig.handle(leader);
     let follower = (1..=3).find(|id| *id != leader).unwrap();
-    let refused = yard.handle(follower).propose(b"no".to_vec()).await;
+    let refused = rig.handle(follower).propose(b"no".to_vec()).await;
     assert_eq!(
         refused,
         Err(ProposeError::NotLeader {
             leader: Some(leader)
         })
     );
-    let refused = yard.handle(follower).read_barrier().await;
+    let refused = rig.handle(follower).read_barrier().await;
     assert!(
         matches!(refused, Err(ReadError::NotLeader { .. })),
         "{refused:?}"
     );
 
-    yard.stop(leader).await;
+    rig.stop(leader).await;
     assert_eq!(
         handle.propose(b"x".to_vec()).await,
         Err(ProposeError::Stopped)
     );
-    let next = yard.leader().await;
+    let next = rig.leader().await;
     assert_ne!(next, leader);
     for command in numbered(20..30) {
-        yard.insist(&command).await;
+        rig.insist(&command).await;
     }
-    yard.start(leader).await;
-    yard.all_have(&numbered(0..30)).await;
+    rig.start(leader).await;
+    rig.all_have(&numbered(0..30)).await;
 
     // Everybody stops and starts again from the disk alone.
     for id in 1..=3 {
-        yard.stop(id).await;
+        rig.stop(id).await;
     }
     for id in 1..=3 {
-        yard.start(id).await;
+        rig.start(id).await;
     }
-    yard.leader().await;
-    yard.all_have(&numbered(0..30)).await;
-    assert!(yard.insist("command 30").await > 30);
+    rig.leader().await;
+    rig.all_have(&numbered(0..30)).await;
+    assert!(rig.insist("command 30").await > 30);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -78,43 +78,43 @@ async fn writes_reads_and_failover_over_grpc() {
 }
 
 async fn snapshot_catch_up(grpc: bool) {
-    let mut yard = Yard::new(grpc);
-    yard.snapshot_after_log_bytes = 100_000;
+    let mut rig = Rig::new(grpc);
+    rig.snapshot_after_log_bytes = 100_000;
     for id in 1..=3 {
-        yard.start(id).await;
+        rig.start(id).await;
     }
-    let leader = yard.leader().await;
+    let leader = rig.leader().await;
     let away = (1..=3).find(|id| *id != leader).unwrap();
-    yard.insist("first").await;
-    yard.stop(away).await;
+    rig.insist("first").await;
+    rig.stop(away).await;
     let mut expected = vec!["first".to_owned()];
     for number in 0..100 {
         let command = format!("{number} {}", "x".repeat(10_000));
-        yard.insist(&command).await;
+        rig.insist(&command).await;
         expected.push(command);
     }
     until("the log was compacted", || {
-        let compacted = yard
+        let compacted = rig
             .running
             .values()
             .all(|running| running.handle.status().borrow().first_index > 30);
         compacted.then_some(())
     })
     .await;
-    yard.start(away).await;
-    yard.all_have(&expected).await;
-    let status = yard.handle(away).status();
+    rig.start(away).await;
+    rig.all_have(&expected).await;
+    let status = rig.handle(away).status();
     until("it says that it has a snapshot", || {
         (status.borrow().snapshot_index > 30).then_some(())
     })
     .await;
 
     // Writes go on, and what was restored is on the disk.
-    yard.insist("last").await;
+    rig.insist("last").await;
     expected.push("last".into());
-    yard.stop(away).await;
-    yard.start(away).await;
-    yard.all_have(&expected).await;
+    rig.stop(away).await;
+    rig.start(away).await;
+    rig.all_have(&expected).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -129,39 +129,39 @@ async fn a_member_that_was_away_gets_a_snapshot_over_grpc() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cut_off_leader_acknowledges_nothing_and_gives_up() {
-    let yard = Yard::start_all(false).await;
-    let leader = yard.leader().await;
-    let Kind::Channels(network) = &yard.kind else {
+    let rig = Rig::start_all(false).await;
+    let leader = rig.leader().await;
+    let Kind::Channels(network) = &rig.kind else {
         unreachable!()
     };
     network.0.lock().unwrap().cut.insert(leader);
-    let handle = yard.handle(leader);
+    let handle = rig.handle(leader);
     let (proposed, read) = tokio::join!(handle.propose(b"lost".to_vec()), handle.read_barrier());
     assert_eq!(proposed, Err(ProposeError::Uncertain));
     assert!(read.is_err());
     let next = until("another leader", || {
-        yard.leader_now().filter(|id| *id != leader)
+        rig.leader_now().filter(|id| *id != leader)
     })
     .await;
-    yard.handle(next).propose(b"kept".to_vec()).await.unwrap();
+    rig.handle(next).propose(b"kept".to_vec()).await.unwrap();
     network.0.lock().unwrap().cut.clear();
-    yard.all_have(&["kept".to_owned()]).await;
+    rig.all_have(&["kept".to_owned()]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_is_handed_over_quickly() {
-    let yard = Yard::start_all(true).await;
-    let leader = yard.leader().await;
-    yard.insist("x").await;
-    yard.all_have(&["x".to_owned()]).await;
+    let rig = Rig::start_all(true).await;
+    let leader = rig.leader().await;
+    rig.insist("x").await;
+    rig.all_have(&["x".to_owned()]).await;
     let to = (1..=3).find(|id| *id != leader).unwrap();
     let begun = Instant::now();
-    yard.handle(leader)
+    rig.handle(leader)
         .transfer_leadership(Some(to))
         .await
         .unwrap();
     until("the target leads", || {
-        (yard.leader_now() == Some(to)).then_some(())
+        (rig.leader_now() == Some(to)).then_some(())
     })
     .await;
     assert!(
@@ -170,17 +170,17 @@ async fn leadership_is_handed_over_quickly() {
         begun.elapsed()
     );
     assert!(matches!(
-        yard.handle(leader).transfer_leadership(None).await,
+        rig.handle(leader).transfer_leadership(None).await,
         Err(TransferError::NotLeader { .. })
     ));
-    yard.handle(to).transfer_leadership(None).await.unwrap();
+    rig.handle(to).transfer_leadership(None).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_writers_share_syncs() {
-    let yard = Yard::start_all(true).await;
-    let leader = yard.leader().await;
-    let handle = yard.handle(leader);
+    let rig = Rig::start_all(true).await;
+    let leader = rig.leader().await;
+    let handle = rig.handle(leader);
     let mut tasks = Vec::new();
     for writer in 0..32 {
         let handle = handle.clone();
@@ -194,10 +194,10 @@ async fn many_writers_share_syncs() {
     for task in tasks {
         task.await.unwrap();
     }
-    assert_eq!(yard.running[&leader].journal.texts().len(), 1_600);
+    assert_eq!(rig.running[&leader].journal.texts().len(), 1_600);
     until("everybody has the same", || {
-        let expected = yard.running[&leader].journal.texts();
-        yard.running
+        let expected = rig.running[&leader].journal.texts();
+        rig.running
             .values()
             .all(|running| running.journal.texts() == expected)
             .then_some(())
@@ -258,12 +258,12 @@ async fn a_single_member_leads_at_once_and_refuses_what_is_too_much() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_hangs_up_ends_its_peers_streams() {
-    let yard = Yard::start_all(true).await;
-    let leader = yard.leader().await;
+    let rig = Rig::start_all(true).await;
+    let leader = rig.leader().await;
     let follower = (1..=3).find(|id| *id != leader).unwrap();
     let channel = Endpoint::from_shared(format!(
         "http://{}",
-        yard.members[follower as usize - 1].address
+        rig.members[follower as usize - 1].address
     ))
     .unwrap()
     .connect()
@@ -272,13 +272,13 @@ async fn a_member_that_hangs_up_ends_its_peers_streams() {
     let mut client = trainyard_proto::v1::peer_service_client::PeerServiceClient::new(channel);
     let call = tokio::spawn(async move { client.exchange(tokio_stream::pending()).await });
     tokio::task::yield_now().await;
-    yard.handle(follower).hang_up_peers();
+    rig.handle(follower).hang_up_peers();
     tokio::time::timeout(Duration::from_secs(5), call)
         .await
         .unwrap()
         .unwrap()
         .unwrap();
-    yard.insist("the others go on").await;
+    rig.insist("the others go on").await;
 }
 
 async fn ask(address: &str, batch: trainyard_proto::v1::RaftMessages) -> tonic::Status {
@@ -295,24 +295,24 @@ async fn ask(address: &str, batch: trainyard_proto::v1::RaftMessages) -> tonic::
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn strangers_are_refused() {
-    let yard = Yard::start_all(true).await;
+    let rig = Rig::start_all(true).await;
     let batch = |cluster: &str, to| trainyard_proto::v1::RaftMessages {
         cluster_id: cluster.into(),
         from: 2,
         to,
         ..Default::default()
     };
-    let address = &yard.members[0].address;
+    let address = &rig.members[0].address;
     let status = ask(address, batch("other", 1)).await;
     assert_eq!(status.code(), tonic::Code::FailedPrecondition);
-    assert!(status.message().contains("cluster yard"), "{status}");
+    assert!(status.message().contains("cluster rig"), "{status}");
     let status = ask(address, batch("yard", 3)).await;
     assert!(status.message().contains("this is member 1"), "{status}");
     let other_disk = trainyard_replication::raft_id(5, 1);
     let status = ask(address, batch("yard", other_disk)).await;
     assert!(status.message().contains("another disk"), "{status}");
     // One that was removed hears of it, whatever it knows of the others.
-    yard.insist("an entry after which nobody joined").await;
+    rig.insist("an entry after which nobody joined").await;
     let mut removed = batch("yard", other_disk);
     removed.from = 4;
     let status = ask(address, removed).await;

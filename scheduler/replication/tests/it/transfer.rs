@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::yard::{self, Yard, until};
+use crate::rig::{self, Rig, until};
 
 /// Passes connections on, and cuts each after so many bytes.
 struct Relay {
@@ -64,22 +64,22 @@ impl Relay {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transfer_that_breaks_goes_on_where_it_was() {
     const SNAPSHOT: u64 = 20_000_000;
-    let mut yard = Yard::new(true);
-    yard.snapshot_after_log_bytes = SNAPSHOT / 2;
+    let mut rig = Rig::new(true);
+    rig.snapshot_after_log_bytes = SNAPSHOT / 2;
     for id in 1..=3 {
-        yard.start(id).await;
+        rig.start(id).await;
     }
-    let leader = yard.leader().await;
+    let leader = rig.leader().await;
     let away = (1..=3).find(|id| *id != leader).unwrap();
-    yard.stop(away).await;
+    rig.stop(away).await;
     let mut expected = Vec::new();
     for number in 0..40 {
         let command = format!("{number} {}", "x".repeat(SNAPSHOT as usize / 40));
-        yard.insist(&command).await;
+        rig.insist(&command).await;
         expected.push(command);
     }
     until("the log was compacted", || {
-        let mut running = yard.running.values();
+        let mut running = rig.running.values();
         running
             .all(|running| running.handle.status().borrow().first_index > 10)
             .then_some(())
@@ -87,16 +87,16 @@ async fn a_transfer_that_breaks_goes_on_where_it_was() {
     .await;
 
     // No connection lives long enough for half of the snapshot.
-    let address = yard.members[away as usize - 1].address.clone();
+    let address = rig.members[away as usize - 1].address.clone();
     let relay = Relay::to(address.clone(), SNAPSHOT / 4).await;
-    yard.listeners.insert(away, yard::rebind(&address).await);
-    yard.members[away as usize - 1].address = relay.address.clone();
+    rig.listeners.insert(away, rig::rebind(&address).await);
+    rig.members[away as usize - 1].address = relay.address.clone();
     for id in (1..=3).filter(|id| *id != away) {
-        yard.stop(id).await;
-        yard.start(id).await;
+        rig.stop(id).await;
+        rig.start(id).await;
     }
-    yard.start(away).await;
-    yard.all_have(&expected).await;
+    rig.start(away).await;
+    rig.all_have(&expected).await;
     assert!(relay.cuts.load(Ordering::Relaxed) >= 2);
     let passed = relay.passed.load(Ordering::Relaxed);
     assert!(

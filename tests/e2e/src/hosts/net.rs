@@ -79,8 +79,8 @@ impl Net {
     /// Adds a host, with its own network, mounts, processes and name, that sees the machine's files.
     pub fn host(&self, name: &str) -> Result<Host> {
         let port = self.attach(name)?;
-        let keeper = Keeper::start(&port.hosts_file(), name)?;
-        let pid = keeper.pid.to_string();
+        let init = Init::start(&port.hosts_file(), name)?;
+        let pid = init.pid.to_string();
         ip(&[
             "link", "add", &port.link, "type", "veth", "peer", "name", "eth0", "netns", &pid,
         ])?;
@@ -88,7 +88,7 @@ impl Net {
         let host = Host {
             name: name.to_owned(),
             port,
-            keeper,
+            init,
         };
         for arguments in [
             vec!["link", "set", "lo", "up"],
@@ -171,7 +171,7 @@ impl Port {
 pub struct Host {
     name: String,
     port: Port,
-    keeper: Keeper,
+    init: Init,
 }
 
 impl Host {
@@ -193,7 +193,7 @@ impl Host {
     /// A way onto this host that can be kept by a [`Daemon`](crate::Daemon). It leads nowhere once the host is gone.
     pub fn entrance(&self) -> Entrance {
         Entrance {
-            keeper: self.keeper.pid,
+            init: self.init.pid,
         }
     }
 
@@ -221,7 +221,7 @@ impl Host {
 /// Starts commands on a [`Host`].
 #[derive(Clone, Copy, Debug)]
 pub struct Entrance {
-    keeper: Pid,
+    init: Pid,
 }
 
 impl Entrance {
@@ -230,7 +230,7 @@ impl Entrance {
         let mut command = Command::new("nsenter");
         command.args([
             "--target",
-            &self.keeper.to_string(),
+            &self.init.to_string(),
             "--net",
             "--mount",
             "--pid",
@@ -244,12 +244,12 @@ impl Entrance {
 }
 
 /// Holds a host's namespaces: PID 1 in them, which only reaps orphans. It dies with the test, and all processes with it.
-struct Keeper {
+struct Init {
     outer: Child,
     pid: Pid,
 }
 
-impl Keeper {
+impl Init {
     fn start(hosts_file: &Path, name: &str) -> Result<Self> {
         // A PID 1 that ignores SIGCHLD never leaves a zombie: shims whose agent was killed vanish when they end, as on a host.
         // A new /sys shows the host's own network interfaces, which frameworks look for there; the groups below it stay.
@@ -310,7 +310,7 @@ impl Keeper {
     }
 }
 
-impl Drop for Keeper {
+impl Drop for Init {
     fn drop(&mut self) {
         let _ = kill(self.pid, Signal::SIGKILL);
         let _ = self.outer.wait();

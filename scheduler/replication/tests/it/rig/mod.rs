@@ -50,15 +50,15 @@ pub(crate) struct Channels(pub(crate) Arc<Mutex<Wires>>);
 
 #[derive(Default)]
 pub(crate) struct Wires {
-    pub(crate) doors: BTreeMap<u64, Inbound>,
+    pub(crate) inbounds: BTreeMap<u64, Inbound>,
     pub(crate) cut: BTreeSet<u64>,
 }
 
 impl Channels {
-    pub(crate) fn door(&self, from: u64, to: u64) -> Option<Inbound> {
+    pub(crate) fn inbound(&self, from: u64, to: u64) -> Option<Inbound> {
         let wires = self.0.lock().unwrap();
         let open = !wires.cut.contains(&from) && !wires.cut.contains(&to);
-        wires.doors.get(&to).filter(|_| open).cloned()
+        wires.inbounds.get(&to).filter(|_| open).cloned()
     }
 }
 
@@ -84,8 +84,8 @@ impl Transport for ChannelTransport {
             let (network, from, reports) = (self.network.clone(), self.from, reports.clone());
             runtime.spawn(async move {
                 while let Some(messages) = receiver.recv().await {
-                    let arrived = match network.door(from, to) {
-                        Some(door) => door.messages(from, messages).await.is_ok(),
+                    let arrived = match network.inbound(from, to) {
+                        Some(inbound) => inbound.messages(from, messages).await.is_ok(),
                         None => false,
                     };
                     if !arrived {
@@ -119,8 +119,8 @@ impl Transport for ChannelTransport {
                 .build()
                 .unwrap();
             let arrived = runtime.block_on(async {
-                match network.door(from, to) {
-                    Some(door) => door.snapshot(from, message, data.into()).await.is_ok(),
+                match network.inbound(from, to) {
+                    Some(inbound) => inbound.snapshot(from, message, data.into()).await.is_ok(),
                     None => false,
                 }
             });
@@ -130,7 +130,7 @@ impl Transport for ChannelTransport {
     }
 }
 
-pub(crate) struct Yard {
+pub(crate) struct Rig {
     pub(crate) directory: tempfile::TempDir,
     pub(crate) kind: Kind,
     pub(crate) members: Vec<Member>,
@@ -159,7 +159,7 @@ impl Drop for Running {
     }
 }
 
-impl Yard {
+impl Rig {
     pub(crate) fn new(grpc: bool) -> Self {
         let mut members = Vec::new();
         let mut listeners = BTreeMap::new();
@@ -177,7 +177,7 @@ impl Yard {
             true => Kind::Grpc,
             false => Kind::Channels(Channels::default()),
         };
-        Yard {
+        Rig {
             directory: tempfile::tempdir().unwrap(),
             kind,
             members,
@@ -214,7 +214,7 @@ impl Yard {
                 };
                 let handle = Replication::start(options, journal.clone(), transport).unwrap();
                 let mut wires = network.0.lock().unwrap();
-                wires.doors.insert(id, handle.inbound());
+                wires.inbounds.insert(id, handle.inbound());
                 (handle, None)
             }
             Kind::Grpc => {
@@ -256,17 +256,17 @@ impl Yard {
     }
 
     pub(crate) async fn start_all(grpc: bool) -> Self {
-        let mut yard = Yard::new(grpc);
+        let mut rig = Rig::new(grpc);
         for id in 1..=3 {
-            yard.start(id).await;
+            rig.start(id).await;
         }
-        yard
+        rig
     }
 
     pub(crate) async fn stop(&mut self, id: u64) {
         let mut running = self.running.remove(&id).unwrap();
         if let Kind::Channels(network) = &self.kind {
-            network.0.lock().unwrap().doors.remove(&id);
+            network.0.lock().unwrap().inbounds.remove(&id);
         }
         if let Some(server) = running.server.take() {
             server.shutdown_background();

@@ -240,7 +240,7 @@ mod tests {
         // Field 2000, which no kind has.
         unknown.extend_from_slice(&[0x82, 0x7d, 0x00]);
         for (bad, word) in [
-            (create(9, "workspaces/b"), "feature level 9"),
+            (create(999, "workspaces/b"), "feature level 999"),
             (unknown, "kind"),
             (vec![0xff], "read"),
         ] {

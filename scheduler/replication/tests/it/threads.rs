@@ -305,7 +305,7 @@ async fn strangers_are_refused() {
     let address = &rig.members[0].address;
     let status = ask(address, batch("other", 1)).await;
     assert_eq!(status.code(), tonic::Code::FailedPrecondition);
-    assert!(status.message().contains("cluster rig"), "{status}");
+    assert!(status.message().contains("cluster yard"), "{status}");
     let status = ask(address, batch("yard", 3)).await;
     assert!(status.message().contains("this is member 1"), "{status}");
     let other_disk = trainyard_replication::raft_id(5, 1);

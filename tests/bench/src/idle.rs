@@ -49,7 +49,7 @@ pub(crate) async fn run(rig_args: &RigArgs, args: &IdleArgs) -> Result<Value> {
     let percents =
         |range: std::ops::Range<usize>| range.map(|index| cpu.percent(index)).fold(0.0, f64::max);
     // Of several daemons of a kind, the one that uses most.
-    Ok(json!({
+    let report = json!({
         "agent_rss_mib": largest(&agents, resident_mib)?,
     "agent_anonymous_mib": largest(&agents, anonymous_mib)?,
         "agent_cpu_percent": percents(first_agent..first_agent + agents.len()),
@@ -63,7 +63,16 @@ pub(crate) async fn run(rig_args: &RigArgs, args: &IdleArgs) -> Result<Value> {
         "schedulers": rig_args.schedulers,
         "nodes": args.nodes.nodes,
         "file_system": rig.file_system(),
-    }))
+    });
+    if args.tasks > 0 {
+        // An agent that is killed with running jobs leaves their cgroups behind.
+        let client = rig.client()?;
+        calls::terminate_all(&client).await?;
+        for number in 0..args.tasks {
+            calls::wait_for_job(&client, &format!("sleeps-{number}")).await?;
+        }
+    }
+    Ok(report)
 }
 
 /// Starts jobs that sleep, and waits until all of them do.

@@ -214,6 +214,8 @@ fn needed(state: &State, cluster: &Cluster, maximum: u32, admission: &Admission)
         of_a_node = fitting.map(capacity::size).fold(of_a_node, Part::greatest);
     }
     let mut least = 0_u32;
+    // However small the parts of a gang are, each has a node of its own.
+    let mut widest = 0_u32;
     let mut admission = admission.clone();
     let queue = state.indexes.queues.get(&cluster.name);
     let queued = queue.into_iter().flat_map(|queue| queue.values());
@@ -242,12 +244,13 @@ fn needed(state: &State, cluster: &Cluster, maximum: u32, admission: &Admission)
         };
         if total.saturating_add(more) <= maximum {
             total += more;
+            widest = widest.max(count);
         }
         if total >= maximum {
             break;
         }
     }
-    (total, least)
+    (total.max(widest), least)
 }
 
 /// Nodes that a job of `count` parts wants beyond what is free of those in use: of GPUs, or of processors for jobs without one.

@@ -87,6 +87,8 @@ impl Level {
     pub const JOB_BLOCKS: Self = Self(9);
     /// From here on a cluster may say how far its large jobs are set back.
     pub const MAX_SET_BACK: Self = Self(9);
+    /// From here on a node that was told to end an attempt and comes back without it has cleaned up, and was not lost.
+    pub const CLEANED_UNSEEN: Self = Self(9);
 
     /// The level of this number; 0, which is what an older release says, is the lowest.
     pub fn new(number: u32) -> Self {

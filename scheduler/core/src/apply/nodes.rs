@@ -184,7 +184,14 @@ impl State {
             let there = observed.iter().any(|o| o.uid == uid && o.attempt == number);
             let begun = stopping || phase_of(mine) != AttemptNodePhase::Unspecified;
             if everything || (begun && !there) {
-                mark_lost(mine);
+                let is_cleaned = stopping && !everything && self.level >= Level::CLEANED_UNSEEN;
+                if is_cleaned && phase_of(mine) != AttemptNodePhase::Lost {
+                    // It did as it was told, and its agent was started again: the failure of the attempt is not its doing.
+                    let status = mine.status.get_or_insert_default();
+                    status.set_phase(AttemptNodePhase::Cleaned);
+                } else {
+                    mark_lost(mine);
+                }
                 advance(attempt, &context.now);
                 self.job_changed(context, &job_name);
             }

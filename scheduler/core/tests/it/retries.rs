@@ -194,6 +194,23 @@ fn a_failure_that_turns_out_to_be_a_loss_does_not_count() {
 }
 
 #[test]
+fn a_failure_stays_one_when_an_agent_restarts_after_its_clean_up() {
+    for (is_told, boot, retry) in [(false, "", 1), (true, "", 1), (false, "other", 0)] {
+        let mut w = world(3, 2, |_| ());
+        w.rise();
+        w.report("n2", "j", Preparing);
+        w.exit("n1", "j", 1);
+        if is_told {
+            w.report("n2", "j", Cleaned);
+        }
+        let same = w.state.node("nodes/n2").unwrap().boot_id;
+        w.hello("n2", 0, &(same + boot), vec![]);
+        w.report("n1", "j", Cleaned);
+        assert_eq!(retries(&w), (ExecutionState::Queued, retry));
+    }
+}
+
+#[test]
 fn terminate_and_delete_during_the_end_of_a_failure_prevent_the_retry() {
     for delete in [false, true] {
         let mut w = world(1, 1, |_| ());

@@ -210,9 +210,9 @@ struct Current {
 
 impl Client {
     /// A client; the first one sets the cluster up.
-    pub(crate) fn new(index: usize, nodes: u32, shared: bool, tended: bool) -> Self {
+    pub(crate) fn new(index: usize, nodes: u32, shared: bool, rises: bool) -> Self {
         let wishes = match index {
-            0 => setup::steps(nodes, shared, tended)
+            0 => setup::steps(nodes, shared, rises)
                 .into_iter()
                 .map(Wish::SetUp)
                 .collect(),

@@ -425,7 +425,11 @@ impl Member {
         };
         seat.number += 1;
         let (id, number) = (self.id, seat.number);
-        let member = seat.leader.take().unwrap_or_else(|| env.any_server());
+        let mut member = seat.leader.take().unwrap_or_else(|| env.any_server());
+        // A real one asks the others only.
+        while member == id && env.group.members().len() > 1 {
+            member = env.any_server();
+        }
         let ask = Step::Ask {
             member,
             request: Request {

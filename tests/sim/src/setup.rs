@@ -26,8 +26,8 @@ pub(crate) enum Step {
     Cluster(&'static str, u32, bool),
 }
 
-/// All steps, the first one last.
-pub(crate) fn steps(nodes: u32, shared: bool, tended: bool) -> Vec<Step> {
+/// All steps, the first one last. `rises`: the history needs the newest feature level, as one with shared nodes does anyway.
+pub(crate) fn steps(nodes: u32, shared: bool, rises: bool) -> Vec<Step> {
     let [first, second] = WORKSPACES;
     let of = |workspace, guaranteed| {
         [
@@ -41,7 +41,7 @@ pub(crate) fn steps(nodes: u32, shared: bool, tended: bool) -> Vec<Step> {
         steps.extend(of(second, 1));
     }
     steps.extend(of(first, 0));
-    steps.extend((shared || tended).then_some(Step::Level));
+    steps.extend((shared || rises).then_some(Step::Level));
     steps
 }
 

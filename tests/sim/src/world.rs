@@ -84,7 +84,12 @@ impl World {
         let clients = (0..conditions.clients)
             .map(|client| {
                 env.at(0, Event::Client { client, call: 0 });
-                Client::new(client, nodes, conditions.shared, conditions.tended)
+                Client::new(
+                    client,
+                    nodes,
+                    conditions.shared,
+                    conditions.tended || conditions.patient,
+                )
             })
             .collect();
         env.at(conditions.heal_at, Event::Heal);

@@ -67,6 +67,8 @@ pub(crate) enum Doom {
     BeforeAnswers,
     /// When it has just entered a new term as a follower, most often by a vote.
     AtNewTerm,
+    /// It has entered one, and dies once it has written and told that: a vote leaves only then.
+    AfterVote,
 }
 
 type SimEngine = Engine<Watched, MemoryDisk, Waiter, Reader>;

@@ -88,6 +88,7 @@ impl Member {
         };
         let term = process.engine.node().term();
         let mut out = Outgoing::default();
+        let has_worked = work.is_some();
         let turned = match work {
             Some(work) => process.engine.finish(work.done(), &mut out),
             None => {
@@ -135,8 +136,11 @@ impl Member {
         }
         let node = process.engine.node();
         let entered = node.term() > term && node.role() == Role::Follower;
+        let tells = has_worked && !out.packets.is_empty();
         let reached = self.post(env, out.packets);
         if doom == Some(Doom::AtNewTerm) && entered {
+            self.doom = Some(Doom::AfterVote);
+        } else if doom == Some(Doom::AfterVote) && tells {
             return self.flicker(env, "in a new term");
         }
         if matches!(doom, Some(Doom::AfterMessages(_) | Doom::BeforeAnswers)) {

@@ -253,12 +253,16 @@ async fn attempt(
     if let Err(error) = context.term.accept(welcome.term) {
         return error.into();
     }
+    // When all places of the queue are free, what an earlier session wanted has been begun under its own lease, and is in the view.
+    let places = context.events.reserve_many(context.events.max_capacity());
+    let Some(place) = places.await.ok().and_then(|mut places| places.next()) else {
+        return Ended::Stopping;
+    };
+    // Before the new lease, which must start nothing of an earlier view.
+    place.send(Event::Welcomed);
     let deadline = lease.welcomed(hello_sent_ns, welcome.lease_ms);
     context.publish(deadline);
     *window = Some(Duration::from_millis(welcome.return_window_ms));
-    if context.events.send(Event::Welcomed).await.is_err() {
-        return Ended::Stopping;
-    }
     info!(server, term = welcome.term, "session accepted");
     let mut session = Session {
         context,
@@ -354,7 +358,8 @@ struct Session<'a> {
 
 impl Session<'_> {
     async fn carry(&mut self, welcome: &Welcome) -> Ended {
-        if let Err(ended) = self.answer().await {
+        // The scheduler registers the node with this view, and writes off what is not in it.
+        if let Err(ended) = self.report().await {
             return ended;
         }
         let pace = Duration::from_millis(welcome.heartbeat_ms)
@@ -402,15 +407,6 @@ impl Session<'_> {
                 return ended;
             }
         }
-    }
-
-    /// Answers Welcome with what the node has now: the scheduler registers the node with this view, and writes off what is not in it.
-    async fn answer(&mut self) -> Result<(), Ended> {
-        let events = &self.context.events;
-        // When all places of the queue are free, what an earlier session wanted has been begun, and is in the view.
-        let settled = events.reserve_many(events.max_capacity()).await;
-        drop(settled.map_err(|_| Ended::Stopping)?);
-        self.report().await
     }
 
     async fn take(&mut self, message: SchedulerMessage) -> Result<(), Ended> {

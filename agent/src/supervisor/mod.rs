@@ -146,6 +146,8 @@ impl Supervisor {
                     Some(Event::Welcomed) => {
                         // A new leader's view counts from its own beginning.
                         self.revision = 0;
+                        // The node may have been lost meanwhile, and what waited for a lease may have run elsewhere.
+                        self.desired = None;
                         self.host.metrics.set_connected(true);
                         false
                     }

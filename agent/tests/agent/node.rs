@@ -296,6 +296,15 @@ impl Agent {
         self.deadline.send_replace(u64::MAX);
     }
 
+    /// Begins a new session, whose heartbeat brings such a lease, and lets the agent see both.
+    pub(crate) async fn welcome(&self) {
+        self.events.send(Event::Welcomed).await.unwrap();
+        let all = self.events.max_capacity();
+        drop(self.events.reserve_many(all).await.unwrap());
+        self.renew_lease();
+        tokio::task::yield_now().await;
+    }
+
     pub(crate) fn observed(&self, key: &AttemptKey) -> Option<ObservedAttempt> {
         self.host
             .observed

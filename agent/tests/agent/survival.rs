@@ -156,6 +156,24 @@ async fn a_job_that_came_without_a_lease_begins_with_the_next_one() {
 }
 
 #[tokio::test]
+async fn the_lease_of_a_new_session_begins_nothing_that_the_last_one_wanted() {
+    let place = Place::new();
+    let mut agent = Agent::start(&place);
+    agent.end_lease();
+    let job = place.job("true");
+    let mut unknown = job.clone().phase(AttemptPhase::Stop);
+    unknown.uid = "22222222-2222-3333-4444-555555555555".to_owned();
+    agent.desire(&[&job, &unknown]).await;
+    agent.until(&unknown, Phase::Cleaned).await;
+    agent.welcome().await;
+    assert!(agent.observed(&key(&job)).is_none());
+    // Unless this one wants it too.
+    agent.desire(&[&job]).await;
+    agent.until(&job, Phase::Exited).await;
+    agent.finish(&job).await;
+}
+
+#[tokio::test]
 async fn tasks_of_an_earlier_boot_are_lost_with_it() {
     let place = Place::new();
     let mut agent = Agent::start(&place);

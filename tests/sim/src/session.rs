@@ -248,6 +248,7 @@ impl Host {
                     if let Some(agent) = &mut self.agent {
                         self.disk.lease_ns = agent.lease.welcomed(sent_ns, welcome.lease_ms);
                         agent.revision = 0;
+                        agent.desired = None;
                         let window = Duration::from_millis(welcome.return_window_ms);
                         agent.session.search.welcomed(window);
                     }

@@ -504,9 +504,12 @@ impl<S: StateMachine, D: Disk, P, R> Engine<S, D, P, R> {
         for Outbound { to, payload } in messages {
             match payload {
                 Payload::Message(message) => out.message(to, message),
-                Payload::Snapshot(message) => match self.source.clone() {
-                    Some(source) => out.snapshot(to, message, source),
-                    None => self.node.report_snapshot(to, false),
+                Payload::Snapshot(message, index) => match self.source.clone() {
+                    Some(source) if source.position().index == index => {
+                        out.snapshot(to, message, source);
+                    }
+                    // A newer one may have taken its place while the announcement waited for the disk. It is announced anew.
+                    Some(_) | None => self.node.report_snapshot(to, false),
                 },
             }
         }

@@ -28,6 +28,14 @@ fn known_histories_hold() {
     check(1, FIXED);
 }
 
+/// A node that goes back and forth, a failure that becomes a loss, a start by an old view, and a snapshot under the index of another.
+#[test]
+fn rare_histories_hold() {
+    for seed in [279, 2226, 6878, 8541] {
+        check(seed, 1);
+    }
+}
+
 #[test]
 fn new_histories_hold() {
     let first = fastrand::u64(..1 << 48);

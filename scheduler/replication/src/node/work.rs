@@ -30,8 +30,8 @@ pub enum Payload {
     /// An ordinary message.
     Message(Bytes),
     /// The announcement of the store's snapshot, which must be streamed with it; its end must be reported with
-    /// [`Node::report_snapshot`].
-    Snapshot(Bytes),
+    /// [`Node::report_snapshot`]. With the index that it announces.
+    Snapshot(Bytes, u64),
 }
 
 /// What must be durable before [`Node::persisted`].
@@ -363,7 +363,9 @@ fn encode(message: Message) -> Option<Outbound> {
         }
     };
     let payload = match message.msg_type {
-        MessageType::MsgSnapshot => Payload::Snapshot(bytes),
+        MessageType::MsgSnapshot => {
+            Payload::Snapshot(bytes, message.get_snapshot().get_metadata().index)
+        }
         _ => Payload::Message(bytes),
     };
     Some(Outbound {

@@ -45,6 +45,12 @@ fn sign_in(browser: &Browser, site: &str, token: &str) {
     browser.click("button.main").unwrap();
 }
 
+/// Waits for the answer: the next address would cancel the request.
+fn sign_out(browser: &Browser) {
+    browser.click("form.out button").unwrap();
+    browser.wait_text("form.sign-in", "API token").unwrap();
+}
+
 /// Submits a job file as people do.
 fn submit(browser: &Browser, name: &str, file: &str) {
     browser.click("a.new").unwrap();
@@ -164,7 +170,7 @@ fn a_failed_job_is_retried_a_sweep_is_compared_and_two_hundred_pages_follow_a_lo
     let job = browser.address().unwrap();
 
     // Who may only read sees the same page without its actions, and nothing of another workspace.
-    browser.click("form.out button").unwrap();
+    sign_out(&browser);
     sign_in(&browser, &site, reader.trim());
     browser.wait_text(".who", "ann").unwrap();
     browser.go(&job).unwrap();
@@ -191,7 +197,7 @@ fn a_failed_job_is_retried_a_sweep_is_compared_and_two_hundred_pages_follow_a_lo
     }
     browser.complaints().unwrap();
 
-    browser.click("form.out button").unwrap();
+    sign_out(&browser);
     sign_in(&browser, &site, token.trim());
     browser.wait_text("#gpus", "used").unwrap();
     browser.go(&job).unwrap();

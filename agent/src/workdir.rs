@@ -2,7 +2,8 @@
 //!
 //! The directory is the attempt's scratch directory. Its clean-up removes what the agent put there; what is left is the user's and stays
 //! within a bound ([`crate::supervisor`]). Nothing is moved or copied, so that it may be of any size. Runs in a helper process, as root on
-//! a directory that a job's user wrote: no link is followed.
+//! a directory that a job's user wrote: no link is followed. Only a directory with nothing but the agent's own entries is removed by the agent
+//! itself, which reads nothing in it.
 
 use std::fs;
 use std::io;

@@ -1,6 +1,6 @@
 //! Starts processes of this program that do one thing: the shim of a task, or a helper for what can hang.
 //!
-//! To load the agent anew takes milliseconds of a processor, and a job needs four such processes. So the daemon has a small copy of itself,
+//! To load the agent anew takes milliseconds of a processor, and each task needs such a process. So the daemon has a small copy of itself,
 //! the [`fork_server`], fork them. They are the agent's own children all the same, and it may end or be killed at any time: then one process
 //! comes into being by an exec, and another fork server is started for the next.
 

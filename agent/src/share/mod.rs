@@ -1,5 +1,6 @@
 //! Client of the helper processes that read and write a job's directories. They run as the job's user, and each call has a
-//! deadline. A helper that does not answer is killed and abandoned, never waited for.
+//! deadline. A helper that does not answer is killed and abandoned, never waited for. One that has answered serves the next call,
+//! whichever job it is for.
 //!
 //! The agent itself must never touch a path of a job: see [`helper`] for the other side.
 

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::error::{Context, Result, RigError};
 use crate::hosts::Host;
-use crate::process::wait_until;
+use crate::process::{output, wait_until};
 
 const PORT: u16 = 9515;
 /// How long anything may take to appear. Tests never assert how fast a page is.
@@ -37,6 +37,11 @@ pub struct Browser {
 impl Browser {
     /// Opens one on this host.
     pub fn open(host: &Host) -> Result<Self> {
+        // The link gets its address of IPv6 a second or two after it is up, and a browser drops every request when addresses change.
+        wait_until("the network of the host has settled", PATIENCE, || {
+            let link = output(host.command("ip").args(["address", "show", "dev", "eth0"]))?;
+            Ok((link.contains("state UP") && !link.contains("tentative")).then_some(()))
+        })?;
         let mut command = host.command("chromedriver");
         command.args([
             format!("--port={PORT}"),
@@ -110,19 +115,23 @@ impl Browser {
 
     /// Waits until an element says this.
     pub fn wait_text(&self, selector: &str, wanted: &str) -> Result<()> {
-        let mut last = String::new();
         let found = wait_until("the page says it", PATIENCE, || {
             // The page may be drawn anew while it is read.
-            last = self.text(selector).unwrap_or_default();
+            let said = self.text(selector).unwrap_or_default();
             std::thread::sleep(Duration::from_millis(100));
-            Ok(last.contains(wanted).then_some(()))
+            Ok(said.contains(wanted).then_some(()))
         });
-        found.map_err(|error| {
-            let address = self.address().unwrap_or_default();
-            RigError::new(format!(
-                "{address}: {selector} never said {wanted:?}: {error}\n{last}"
-            ))
-        })
+        found.map_err(|error| self.at_page(&format!("{selector} never said {wanted:?}: {error}")))
+    }
+
+    /// An error with what a person would see instead.
+    fn at_page(&self, what: &str) -> RigError {
+        let address = self.address().unwrap_or_default();
+        let script = json!({ "script": "return document.body.innerText", "args": [] });
+        let shown = self.call("POST", "/execute/sync", &script);
+        let shown = shown.map_or_else(|error| error.to_string(), |text| text.to_string());
+        let complaints = self.complaints().unwrap_or_default();
+        RigError::new(format!("{address}: {what}\n{shown}\n{complaints:?}"))
     }
 
     /// What the page did wrong, in the browser's eyes: scripts that failed, files that its policy forbids.
@@ -139,6 +148,7 @@ impl Browser {
             let found = self.call("POST", "/element", &wanted).ok();
             Ok(found.and_then(|element| element[ELEMENT].as_str().map(str::to_owned)))
         })
+        .map_err(|error| self.at_page(&error.to_string()))
     }
 
     fn call(&self, method: &str, path: &str, body: &Value) -> Result<Value> {

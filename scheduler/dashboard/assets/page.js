@@ -44,7 +44,10 @@ const say = (text) => {
 let fetching = false;
 let again = false;
 let drawn = Date.now();
+// A page whose visitor signs out would be refused, and load itself over the answer.
+let leaving = false;
 const refresh = async () => {
+  if (leaving) return;
   if (fetching) {
     again = true;
     return;
@@ -139,6 +142,7 @@ for (const place of document.querySelectorAll("[data-load]")) {
 document.addEventListener("submit", (event) => {
   const question = event.target.dataset.question;
   if (question && !confirm(question)) event.preventDefault();
+  leaving = event.target.matches(".out");
 });
 
 // A job file from the disk goes into the text, where it can be mended.

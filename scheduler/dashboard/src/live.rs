@@ -66,7 +66,8 @@ async fn tell(
         let mut changes = client.watch(request).await?.into_inner();
         // A sign of progress comes first: what the page fetches from now on misses nothing that this watch does not tell.
         changes.message().await?;
-        let event = Event::default().event(name).data("").retry(RETRY);
+        // A browser drops an event that has no data.
+        let event = Event::default().event(name).data(name).retry(RETRY);
         if page.send(Ok(event)).await.is_err() {
             return Ok(());
         }

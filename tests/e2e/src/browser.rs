@@ -18,6 +18,8 @@ const PORT: u16 = 9515;
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Key of an element in the driver's answers.
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
+/// What the driver says of an element that is gone.
+const STALE: &str = "stale element reference";
 const FLAGS: [&str; 6] = [
     "--headless=new",
     "--no-sandbox",
@@ -87,18 +89,20 @@ impl Browser {
 
     /// Clicks on the first element that this CSS selector finds, once there is one.
     pub fn click(&self, selector: &str) -> Result<()> {
-        let element = self.find(selector)?;
-        self.call("POST", &format!("/element/{element}/click"), &json!({}))
-            .map(drop)
+        self.with(selector, |element| {
+            self.call("POST", &format!("{element}/click"), &json!({}))
+        })
+        .map(drop)
     }
 
     /// Writes into a field, in place of what it holds.
     pub fn write(&self, selector: &str, text: &str) -> Result<()> {
-        let element = self.find(selector)?;
-        self.call("POST", &format!("/element/{element}/clear"), &json!({}))?;
-        let text = json!({ "text": text });
-        self.call("POST", &format!("/element/{element}/value"), &text)
-            .map(drop)
+        self.with(selector, |element| {
+            self.call("POST", &format!("{element}/clear"), &json!({}))?;
+            let text = json!({ "text": text });
+            self.call("POST", &format!("{element}/value"), &text)
+        })
+        .map(drop)
     }
 
     /// Answers the question that a page asks with yes.
@@ -108,8 +112,9 @@ impl Browser {
 
     /// What an element says.
     pub fn text(&self, selector: &str) -> Result<String> {
-        let element = self.find(selector)?;
-        let text = self.call("GET", &format!("/element/{element}/text"), &Value::Null)?;
+        let text = self.with(selector, |element| {
+            self.call("GET", &format!("{element}/text"), &Value::Null)
+        })?;
         Ok(text.as_str().unwrap_or_default().to_owned())
     }
 
@@ -142,11 +147,18 @@ impl Browser {
         Ok(severe.map(|line| line["message"].to_string()).collect())
     }
 
-    fn find(&self, selector: &str) -> Result<String> {
+    /// Does something to the first element that a selector finds, once there is one; again if its page was drawn anew meanwhile.
+    fn with(&self, selector: &str, act: impl Fn(&str) -> Result<Value>) -> Result<Value> {
         let wanted = json!({ "using": "css selector", "value": selector });
         wait_until(&format!("the page has {selector}"), PATIENCE, || {
-            let found = self.call("POST", "/element", &wanted).ok();
-            Ok(found.and_then(|element| element[ELEMENT].as_str().map(str::to_owned)))
+            let found = self.call("POST", "/element", &wanted).unwrap_or_default();
+            let Some(element) = found[ELEMENT].as_str() else {
+                return Ok(None);
+            };
+            match act(&format!("/element/{element}")) {
+                Err(error) if error.to_string().contains(STALE) => Ok(None),
+                done => done.map(Some),
+            }
         })
         .map_err(|error| self.at_page(&error.to_string()))
     }

@@ -230,7 +230,34 @@ fn a_failed_job_is_retried_a_sweep_is_compared_and_two_hundred_pages_follow_a_lo
     assert!(complaints.is_empty(), "{complaints:?}");
 
     drop(browser);
+    hear_of_a_change(&cluster, &site, token.trim());
     follow_from_many_pages(&mut cluster, &site, token.trim());
+}
+
+/// A page also draws itself anew after a long silence, which would hide that it hears nothing.
+fn hear_of_a_change(cluster: &Cluster, site: &str, token: &str) {
+    let file = cluster.open_folder("marks").unwrap().join("signs");
+    let mut page = cluster.host("desk").command("curl");
+    page.args(["-skN", "-b", &format!("trainyard={token}"), "-o"]);
+    page.arg(&file);
+    page.arg(format!("{site}/ui/live?on=workspaces/"));
+    let mut page = page.spawn().unwrap();
+    let hears = |name: &str| {
+        // Without data a browser does not pass it on.
+        let sign = format!("event: {name}\ndata: ");
+        wait_until(&sign, Duration::from_secs(60), || {
+            let heard = std::fs::read_to_string(&file).unwrap_or_default();
+            Ok(heard.contains(&sign).then_some(()))
+        })
+        .unwrap();
+    };
+    hears("begin");
+    cluster
+        .command(["workspace", "create", "-n", "third"])
+        .unwrap();
+    hears("change");
+    page.kill().unwrap();
+    page.wait().unwrap();
 }
 
 /// Two hundred pages follow a log in bounded memory, and others go on.

@@ -1,5 +1,7 @@
 //! Starts the container of a job on this node, if its image is not bound to the host.
 
+use std::sync::Arc;
+
 use std::path::Path;
 use std::time::Instant;
 
@@ -14,7 +16,7 @@ const NVIDIA: &str = "/dev/nvidiactl";
 
 impl Runner {
     /// Starts the container, or finds it running, and lays the attempt out as it is inside.
-    pub(super) async fn contain(&mut self, layout: Layout) -> Step<Layout> {
+    pub(super) async fn contain(&mut self, layout: Arc<Layout>) -> Step<Arc<Layout>> {
         if self.assignment.image.is_empty() {
             return Ok(layout);
         }
@@ -36,7 +38,8 @@ impl Runner {
         })?;
         let layout = Layout::new(&self.host.dirs, &self.assignment, &self.facts)
             .map_err(|error| Problem::layout(&self.assignment, &error))?;
-        self.layout = Some(layout.clone());
+        let layout = Arc::new(layout);
+        self.layout = Some(Arc::clone(&layout));
         Ok(layout)
     }
 

@@ -82,15 +82,15 @@ impl Runner {
     /// The job as its processes know it, and the tasks of this node. `None`: it is at its end.
     ///
     /// What an agent finds on its disk after a restart has neither secrets nor ports. The schedulers have told them again since.
-    fn seen_from_inside(&self) -> Option<(Layout, Vec<TaskPlan>)> {
+    fn seen_from_inside(&self) -> Option<(Arc<Layout>, Arc<[TaskPlan]>)> {
         let layout = self.layout.clone()?;
         if !self.resumed {
             return Some((layout, self.launched.clone()));
         }
         let told = Arc::clone(&self.goal.borrow().assignment);
-        let layout = Layout::new(&self.host.dirs, &told, &self.facts).unwrap_or(layout);
+        let layout = Layout::new(&self.host.dirs, &told, &self.facts).map_or(layout, Arc::new);
         let tasks = match launch::plan(&told, &layout, &self.launch_facts()) {
-            Ok(plan) => plan.tasks,
+            Ok(plan) => plan.tasks.into(),
             Err(_) => self.launched.clone(),
         };
         Some((layout, tasks))

@@ -2,6 +2,7 @@
 //!
 //! Starting a task is never cancelled midway: a task that was started is known.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use prost_types::Timestamp;
@@ -37,7 +38,7 @@ const VERSION_MAX: usize = 4_096;
 
 impl Runner {
     /// Starts the tasks of this node, or finds them running. Returns their plans.
-    pub(super) async fn launch(&mut self, layout: &Layout) -> Step<Vec<TaskPlan>> {
+    pub(super) async fn launch(&mut self, layout: &Layout) -> Step<Arc<[TaskPlan]>> {
         let mut facts = self.launch_facts();
         facts.mpi = self.which_mpi(layout).await?;
         let plan = launch::plan(&self.assignment, layout, &facts)
@@ -79,8 +80,8 @@ impl Runner {
                 took(started)
             ));
         }
-        self.launched.clone_from(&plan.tasks);
-        Ok(plan.tasks)
+        self.launched = plan.tasks.into();
+        Ok(Arc::clone(&self.launched))
     }
 
     /// What the plan of the tasks depends on, as far as it is known by now.

@@ -46,9 +46,9 @@ pub(super) struct Runner {
     pub(super) tasks: Tasks,
     pub(super) share: Arc<Share>,
     /// As the assignment has it at the beginning.
-    first_layout: Result<Layout, LayoutError>,
+    first_layout: Result<Arc<Layout>, LayoutError>,
     /// As it is used, once a step needs it.
-    pub(super) layout: Option<Layout>,
+    pub(super) layout: Option<Arc<Layout>>,
     /// What tasks find: on the host, or in the job's container.
     pub(super) facts: Facts,
     /// Processes of ended tasks that SIGKILL has not ended.
@@ -60,7 +60,7 @@ pub(super) struct Runner {
     /// What processes of the job ask for, from the launch to the end.
     pub(super) orders: Option<mpsc::Receiver<Order>>,
     /// The tasks as they were launched, unless that was in an earlier life of the agent.
-    pub(super) launched: Vec<TaskPlan>,
+    pub(super) launched: Arc<[TaskPlan]>,
     /// Commands that people run in the job, by task.
     pub(super) visits: BTreeMap<String, Visit>,
     /// Where they ask on this node.
@@ -86,7 +86,7 @@ impl Runner {
             ..Progress::default()
         });
         let facts = facts_of(&host, &progress);
-        let first_layout = Layout::new(&host.dirs, &assignment, &facts);
+        let first_layout = Layout::new(&host.dirs, &assignment, &facts).map(Arc::new);
         // An attempt without a usable layout fails before it mounts anything.
         if let Ok(layout) = &first_layout {
             super::register_mounts(&host, &assignment, layout);
@@ -108,13 +108,14 @@ impl Runner {
             killed: Vec::new(),
             held_ports: Vec::new(),
             orders: None,
-            launched: Vec::new(),
+            launched: Arc::default(),
             visits: BTreeMap::new(),
             socket: None,
         }
     }
 
-    /// The whole life of the attempt.
+    /// The whole life of the attempt. What comes before and after the wait for its tasks is boxed: a future is as large as its largest step,
+    /// for as long as the job runs.
     pub(super) async fn run(mut self) {
         // What was only found to be ended takes no further step.
         let ended = self.goal.borrow().stop;
@@ -135,7 +136,7 @@ impl Runner {
         }
         self.held_ports.clear();
         self.until_stop().await;
-        self.clean_up().await;
+        Box::pin(self.clean_up()).await;
     }
 
     /// Waits for the order to end, and keeps the lease meanwhile. Parameter servers and commands of other nodes may still run.
@@ -182,6 +183,14 @@ impl Runner {
     }
 
     async fn walk(&mut self) -> Step<()> {
+        match Box::pin(self.up_to_the_launch()).await? {
+            Some(plans) => self.collect(&plans).await,
+            None => Ok(()),
+        }
+    }
+
+    /// The tasks that run then. `None`: they ended in an earlier life of the agent.
+    async fn up_to_the_launch(&mut self) -> Step<Option<Arc<[TaskPlan]>>> {
         let dir = self.host.dirs.state_dir(&self.key.uid, self.key.attempt);
         if self.resumed {
             self.log.line("agent restarted; resuming");
@@ -191,10 +200,10 @@ impl Runner {
             }
             let phase = self.progress.status.to_proto().phase();
             match phase {
-                AttemptNodePhase::Failed => return Ok(()),
+                AttemptNodePhase::Failed => return Ok(None),
                 AttemptNodePhase::Exited => {
                     self.attend_again().await;
-                    return Ok(());
+                    return Ok(None);
                 }
                 _ => {}
             }
@@ -223,7 +232,7 @@ impl Runner {
         self.check_complete()?;
         let layout = self.first_layout.clone();
         let layout = layout.map_err(|error| Problem::layout(&self.assignment, &error))?;
-        self.layout = Some(layout.clone());
+        self.layout = Some(Arc::clone(&layout));
         self.name_foreseen_files(&layout);
         if !self.progress.launched && !self.progress.prepared {
             self.set_phase(AttemptNodePhase::Preparing);
@@ -234,10 +243,7 @@ impl Runner {
         self.prepare(&layout).await?;
         self.barrier().await?;
         self.begin_step(traces::Step::Run);
-        let plans = self.launch(&layout).await?;
-        // What is held here stays in memory for as long as the job runs.
-        drop(layout);
-        self.collect(&plans).await
+        self.launch(&layout).await.map(Some)
     }
 
     /// What the toolkit will write is known early, so that readers can wait for it.

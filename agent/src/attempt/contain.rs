@@ -1,8 +1,7 @@
 //! Starts the container of a job on this node, if its image is not bound to the host.
 
-use std::sync::Arc;
-
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Instant;
 
 use super::problem::Problem;

@@ -219,6 +219,7 @@ fn at(path: &Path, error: Errno) -> io::Error {
 mod tests {
     use super::*;
     use std::fs;
+    use std::os::unix::fs::symlink;
 
     #[test]
     fn a_shallow_removal_takes_only_what_is_named_and_follows_no_link() {
@@ -230,7 +231,7 @@ mod tests {
         for stays in [None, Some("job/model"), Some("job/empty/model")] {
             fs::create_dir_all(at("job/empty")).unwrap();
             fs::write(at("job/file"), "").unwrap();
-            std::os::unix::fs::symlink(at("other"), at("job/link")).unwrap();
+            symlink(at("other"), at("job/link")).unwrap();
             if let Some(path) = stays {
                 fs::write(at(path), "").unwrap();
             }
@@ -238,11 +239,10 @@ mod tests {
             assert_eq!(at(stays.unwrap_or("job")).exists(), stays.is_some());
             remove_tree(&at("job")).unwrap();
         }
-        std::os::unix::fs::symlink(at("other"), at("job")).unwrap();
+        symlink(at("other"), at("job")).unwrap();
         assert!(!remove_shallow(&at("job"), &names));
         assert!(at("other/file").exists());
     }
-    use std::os::unix::fs::symlink;
 
     #[test]
     fn a_tree_goes_without_what_its_links_lead_to() {

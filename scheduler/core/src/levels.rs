@@ -205,12 +205,12 @@ pub fn level_of(kind: &Kind) -> Level {
     }
 }
 
-/// Whether a node leaves its cluster for this cause.
 fn has_set_back(cluster: &Cluster) -> bool {
     let policy = cluster.scheduling_policy;
     policy.is_some_and(|policy| policy.max_set_back.is_some())
 }
 
+/// Whether a node leaves its cluster for this cause.
 fn has(plan: &ApplyPlan, cause: ReleaseCause) -> bool {
     plan.releases.iter().any(|release| release.cause() == cause)
 }

@@ -48,11 +48,14 @@ impl Length {
     /// Of a job with such a time limit of its own, when such jobs of its user took so many seconds.
     pub(crate) fn after(learned: Option<i64>, own: Option<i64>) -> Self {
         if let Some(limit) = own {
-            let used = limit.saturating_mul(USED_PERCENT) / 100;
+            let used = |seconds: i64| seconds.saturating_mul(USED_PERCENT) / 100;
+            // Who asks for more than every job gets anyway plans a long run, whatever ran before.
+            let least = used(limit.saturating_sub(DEFAULT_WALL_CLOCK_S)).max(1);
+            let most = used(limit);
             return Self {
                 limit,
                 expected: limit,
-                typical: learned.map_or(used, |seconds| seconds.min(used)).max(1),
+                typical: learned.unwrap_or(most).min(most).max(least),
                 basis: EstimateBasis::Limit,
             };
         }

@@ -13,6 +13,7 @@ use tokio::task::JoinHandle;
 use tracing::{info, warn};
 use trainyard_proto::v1::Trust;
 use trainyard_shared::renewal::Wanted;
+use trainyard_shared::task;
 use trainyard_shared::tls::{self, Gate, Live, Rules};
 
 use crate::os::file::replace;
@@ -88,7 +89,7 @@ impl Trusted {
         let older = lock(&self.unkept).replace(trust.clone());
         if older.is_some() {
             // Whoever was to bring that one along takes this one. A disk that hangs must not use up all threads.
-            return tokio::spawn(async {});
+            return task::spawn(async {});
         }
         let this = Arc::clone(self);
         tokio::task::spawn_blocking(move || this.follow())

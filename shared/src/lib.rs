@@ -3,8 +3,9 @@
 //! Without features the crate is pure: names, validation and the reading and printing of files, with no clock, file
 //! system or environment, so that the command refuses exactly what the scheduler would. Behind features: `atomic-file` (files that are
 //! replaced as a whole), `tls` (identities), `client` (calls that survive the loss of a scheduler), `coalesce` (connections), `manual`
-//! (pages and completion scripts), `settings` (files of the daemons), `status` (refusals), `stop` (signals that end a daemon), `telemetry`
-//! (logging), `traces` (spans for a collector), `web` (HTTP ports). It must never hold anything that only one program needs.
+//! (pages and completion scripts), `settings` (files of the daemons), `status` (refusals), `stop` (signals that end a daemon), `task`
+//! (spawning), `telemetry` (logging), `traces` (spans for a collector), `web` (HTTP ports). It must never hold anything that only one program
+//! needs.
 
 pub mod backoff;
 pub mod brief;
@@ -53,6 +54,8 @@ pub mod renewal;
 pub mod settings;
 #[cfg(feature = "stop")]
 pub mod stop;
+#[cfg(feature = "task")]
+pub mod task;
 #[cfg(feature = "telemetry")]
 pub mod telemetry;
 #[cfg(feature = "tls")]

@@ -82,17 +82,17 @@ impl Runner {
     /// The job as its processes know it, and the tasks of this node. `None`: it is at its end.
     ///
     /// What an agent finds on its disk after a restart has neither secrets nor ports. The schedulers have told them again since.
-    fn seen_from_inside(&self) -> Option<(Arc<Layout>, Arc<[TaskPlan]>)> {
-        let layout = self.layout.clone()?;
-        if !self.resumed {
-            return Some((layout, self.launched.clone()));
+    fn seen_from_inside(&self) -> Option<(Arc<Layout>, Vec<TaskPlan>)> {
+        let mut layout = self.layout.clone()?;
+        let mut told = Arc::clone(&self.assignment);
+        if self.resumed {
+            told = Arc::clone(&self.goal.borrow().assignment);
+            layout = Layout::new(&self.host.dirs, &told, &self.facts).map_or(layout, Arc::new);
         }
-        let told = Arc::clone(&self.goal.borrow().assignment);
-        let layout = Layout::new(&self.host.dirs, &told, &self.facts).map_or(layout, Arc::new);
-        let tasks = match launch::plan(&told, &layout, &self.launch_facts()) {
-            Ok(plan) => plan.tasks.into(),
-            Err(_) => self.launched.clone(),
-        };
+        let facts = self.launch_facts();
+        let plan = launch::plan(&told, &layout, &facts)
+            .or_else(|_| launch::plan(&self.assignment, &layout, &facts));
+        let tasks = plan.map(|plan| plan.tasks).unwrap_or_default();
         Some((layout, tasks))
     }
 

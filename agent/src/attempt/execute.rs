@@ -2,7 +2,6 @@
 //!
 //! Starting a task is never cancelled midway: a task that was started is known.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use prost_types::Timestamp;
@@ -37,11 +36,12 @@ const WALL_CLOCK_S: i64 = 7 * 86_400;
 const VERSION_MAX: usize = 4_096;
 
 impl Runner {
-    /// Starts the tasks of this node, or finds them running. Returns their plans.
-    pub(super) async fn launch(&mut self, layout: &Layout) -> Step<Arc<[TaskPlan]>> {
+    /// Starts the tasks of this node, or finds them running. Returns their plans without variables, which are large, and which the
+    /// end of a task does not need.
+    pub(super) async fn launch(&mut self, layout: &Layout) -> Step<Vec<TaskPlan>> {
         let mut facts = self.launch_facts();
         facts.mpi = self.which_mpi(layout).await?;
-        let plan = launch::plan(&self.assignment, layout, &facts)
+        let mut plan = launch::plan(&self.assignment, layout, &facts)
             .map_err(|error| Problem::plan(&self.assignment, &error))?;
         // Named before on the assumption of a port; from here on by what is launched.
         let preparation = launch::preparation(&self.assignment, layout);
@@ -80,8 +80,8 @@ impl Runner {
                 took(started)
             ));
         }
-        self.launched = plan.tasks.into();
-        Ok(Arc::clone(&self.launched))
+        plan.tasks.iter_mut().for_each(|task| task.env.clear());
+        Ok(plan.tasks)
     }
 
     /// What the plan of the tasks depends on, as far as it is known by now.
@@ -233,7 +233,7 @@ impl Runner {
             };
             match interruptible(&mut self.goal, event).await? {
                 Event::GoalChanged => {}
-                Event::Ordered(order) => self.carry_out(order).await,
+                Event::Ordered(order) => Box::pin(self.carry_out(order)).await,
                 Event::FollowersOverdue => {
                     self.log
                         .line("the master has ended; ending the workers that still run");
@@ -243,7 +243,8 @@ impl Runner {
                 }
                 Event::Ended(name, end) => {
                     let purpose = self.tasks.purpose(&name);
-                    let Some((exit_code, problem)) = self.ended(plans, &name, end).await else {
+                    let ended = Box::pin(self.ended(plans, &name, end)).await;
+                    let Some((exit_code, problem)) = ended else {
                         continue;
                     };
                     let Some(problem) = problem else { continue };

@@ -15,6 +15,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tracing::{debug, warn};
+use trainyard_shared::task;
 
 use crate::os::clock;
 use crate::share::{Share, ShareError};
@@ -120,7 +121,7 @@ impl ExecutionLog {
         });
         let written = Arc::new(Notify::new());
         written.notify_one();
-        let task = tokio::spawn(copy_each(Arc::clone(&copy), Arc::clone(&written)));
+        let task = task::spawn(copy_each(Arc::clone(&copy), Arc::clone(&written)));
         self.publisher = Some(Publisher {
             copy,
             written,

@@ -29,6 +29,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use trainyard_proto::v1::{Assignment, ObservedAttempt};
+use trainyard_shared::task;
 
 use crate::host::Host;
 use crate::layout::Layout;
@@ -58,7 +59,7 @@ impl Attempt {
         let runner = runner::Runner::new(Arc::clone(host), key, goal.subscribe(), found);
         Attempt {
             goal,
-            runner: tokio::spawn(runner.run()),
+            runner: task::spawn(Box::new(runner).run()),
         }
     }
 

@@ -59,8 +59,6 @@ pub(super) struct Runner {
     pub(super) held_ports: Vec<std::net::TcpListener>,
     /// What processes of the job ask for, from the launch to the end.
     pub(super) orders: Option<mpsc::Receiver<Order>>,
-    /// The tasks as they were launched, unless that was in an earlier life of the agent.
-    pub(super) launched: Arc<[TaskPlan]>,
     /// Commands that people run in the job, by task.
     pub(super) visits: BTreeMap<String, Visit>,
     /// Where they ask on this node.
@@ -108,15 +106,14 @@ impl Runner {
             killed: Vec::new(),
             held_ports: Vec::new(),
             orders: None,
-            launched: Arc::default(),
             visits: BTreeMap::new(),
             socket: None,
         }
     }
 
-    /// The whole life of the attempt. What comes before and after the wait for its tasks is boxed: a future is as large as its largest step,
-    /// for as long as the job runs.
-    pub(super) async fn run(mut self) {
+    /// The whole life of the attempt. All but the waits for its tasks is boxed: a future is as large as its largest step, for as long as
+    /// the job runs.
+    pub(super) async fn run(mut self: Box<Self>) {
         // What was only found to be ended takes no further step.
         let ended = self.goal.borrow().stop;
         let walked = if ended { Ok(()) } else { self.walk().await };
@@ -160,8 +157,8 @@ impl Runner {
                 event = event::next(&mut self.tasks, &mut self.orders) => event,
             };
             match event {
-                Event::Ordered(order) => self.carry_out(order).await,
-                Event::Ended(name, end) => self.ended_afterwards(&name, end).await,
+                Event::Ordered(order) => Box::pin(self.carry_out(order)).await,
+                Event::Ended(name, end) => Box::pin(self.ended_afterwards(&name, end)).await,
                 Event::GoalChanged | Event::FollowersOverdue => {}
             }
         }
@@ -190,7 +187,7 @@ impl Runner {
     }
 
     /// The tasks that run then. `None`: they ended in an earlier life of the agent.
-    async fn up_to_the_launch(&mut self) -> Step<Option<Arc<[TaskPlan]>>> {
+    async fn up_to_the_launch(&mut self) -> Step<Option<Vec<TaskPlan>>> {
         let dir = self.host.dirs.state_dir(&self.key.uid, self.key.attempt);
         if self.resumed {
             self.log.line("agent restarted; resuming");

@@ -29,6 +29,7 @@ use trainyard_proto::v1::node_inside_service_server::NodeInsideServiceServer;
 use trainyard_proto::v1::node_metrics_service_server::NodeMetricsServiceServer;
 use trainyard_proto::v1::node_task_service_server::NodeTaskServiceServer;
 use trainyard_shared::stop::{Asked, Reload, Stop};
+use trainyard_shared::task;
 use trainyard_shared::tls::Guarded;
 use trainyard_shared::{fit, http2, renewal};
 
@@ -69,11 +70,11 @@ pub async fn run(config: Config, read: reload::Read) -> Result<Asked, DaemonErro
     let changed = Reload::listen()?;
     let node = prepare(&config).await?;
     let tls = node.tls.clone();
-    tokio::spawn(reload::follow(changed, config.clone(), read, tls));
+    task::spawn(reload::follow(changed, config.clone(), read, tls));
     health::start(&node.host, &config.checks, node.tls.clone());
     let (tls, dir) = (node.tls.clone(), config.tls_dir.clone());
     let (servers, wanted) = (config.schedulers.clone(), node.trusted.renewal());
-    tokio::spawn(renewal::keep(tls, dir, servers, wanted));
+    task::spawn(renewal::keep(tls, dir, servers, wanted));
     metrics::sampler::start(&node.host);
     let recovered = recover(&config, &node).await?;
     serve(config, node, recovered).await
@@ -187,9 +188,9 @@ async fn serve(config: Config, node: Prepared, recovered: Recovered) -> Result<A
     };
     if let Some(port) = monitoring {
         let (host, lease) = (Arc::clone(host), context.deadline.subscribe());
-        tokio::spawn(monitoring::serve(port, host, lease));
+        task::spawn(monitoring::serve(port, host, lease));
     }
-    let session = tokio::spawn(session::run(context, lease));
+    let session = task::spawn(session::run(context, lease));
     let on_ready = move || {
         info!("trainyard-agent ready node={} listen={listen}", config.node);
     };
@@ -246,7 +247,7 @@ async fn start_services(
     });
     let cluster_id = identity.cluster_id().to_owned();
     let inside = Inside::new(Arc::clone(host), cluster_id, config.allow_node_exec);
-    let serving = tokio::spawn(
+    let serving = task::spawn(
         http2::server(tonic::transport::Server::builder())
             // A scheduler that vanished must not keep its readers alive.
             .http2_keepalive_interval(Some(Duration::from_secs(20)))

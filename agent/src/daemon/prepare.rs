@@ -9,6 +9,7 @@ use std::time::Duration;
 use nix::fcntl::{Flock, FlockArg};
 use tracing::{info, warn};
 use trainyard_proto::v1::Inventory;
+use trainyard_shared::task;
 use trainyard_shared::tls::{Identity, Live};
 
 use super::checks::{absolute, closed, identity, kernel};
@@ -127,7 +128,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         task_users: facts.user_names(),
         can_export: export_program.is_some(),
     });
-    tokio::spawn(async {
+    task::spawn(async {
         for shortcoming in systemd::shortcomings().await {
             warn!("{shortcoming}");
         }

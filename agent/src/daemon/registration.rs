@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tracing::warn;
 use trainyard_proto::v1::{Hello, Inventory};
+use trainyard_shared::task;
 
 use crate::inventory::gpus::{self, Offer};
 use crate::inventory::{self, Gpus};
@@ -47,7 +48,7 @@ impl Registration {
             Gpus::Found(offer.as_ref().map_or_else(Vec::new, |o| o.gpus.clone()))
         };
         let (hello, receiver) = watch::channel(self.hello(now(&mut offered)));
-        tokio::spawn(async move {
+        task::spawn(async move {
             while offered.changed().await.is_ok() {
                 let new = self.hello(now(&mut offered));
                 hello.send_if_modified(|old| {

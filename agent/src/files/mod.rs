@@ -21,6 +21,7 @@ use trainyard_proto::v1::{
     FileChunk, FileInfo, ListNodeFilesRequest, ListNodeFilesResponse, ReadNodeFileRequest,
     SharedDirectory,
 };
+use trainyard_shared::task;
 
 use crate::callers::admit_member;
 use crate::layout::{Dirs, Facts};
@@ -165,7 +166,7 @@ impl Files {
             if !asked.follow && !reading.exists().await {
                 return Err(Status::not_found(format!("{} is not there", asked.file)));
             }
-            tokio::spawn(reading.run(out));
+            task::spawn(reading.run(out));
         } else {
             let helper = self.helpers.take(&key.to_string())?;
             let mut path = directory.join(&name);
@@ -195,7 +196,7 @@ impl Files {
                     Err(error) => return Err(error),
                 }
             };
-            tokio::spawn(relay(sending, files, name, helper, out));
+            task::spawn(relay(sending, files, name, helper, out));
         }
         Ok(ReceiverStream::new(receiver))
     }

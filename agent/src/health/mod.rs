@@ -13,6 +13,7 @@ mod volumes;
 use std::sync::Arc;
 use std::time::Duration;
 
+use trainyard_shared::task;
 use trainyard_shared::tls::Live;
 
 use crate::condition::warning;
@@ -29,7 +30,7 @@ pub fn start(host: &Arc<Host>, checks: &[Check], tls: Live) {
     let (observed, data) = (host.observed.clone(), host.dirs.data.clone());
     let mut found = disk::look(&data, None);
     observed.set_conditions("disk", found.clone().into_iter().collect());
-    tokio::spawn(async move {
+    task::spawn(async move {
         loop {
             tokio::time::sleep(DISK_INTERVAL).await;
             found = disk::look(&data, found.as_ref());
@@ -44,12 +45,12 @@ pub fn start(host: &Arc<Host>, checks: &[Check], tls: Live) {
     host.observed
         .set_conditions("containers", lacks.into_iter().collect());
     let observed = || host.observed.clone();
-    tokio::spawn(volumes::watch(Arc::clone(host)));
+    task::spawn(volumes::watch(Arc::clone(host)));
     let program = host.helper.program().path().to_owned();
-    tokio::spawn(processes::watch(program, observed()));
+    task::spawn(processes::watch(program, observed()));
     let node = host.node.clone();
-    tokio::spawn(certificate::watch(node, tls, observed()));
+    task::spawn(certificate::watch(node, tls, observed()));
     for check in checks {
-        tokio::spawn(program::watch(check.clone(), host.observed.clone()));
+        task::spawn(program::watch(check.clone(), host.observed.clone()));
     }
 }

@@ -26,6 +26,7 @@ use trainyard_proto::v1::{
     ExecResponse, ExecStart, ForwardResponse, ForwardStart, InsideTarget, NodeExecRequest,
     NodeForwardRequest, NodeStorageRequest, StorageResponse, exec_request, forward_request,
 };
+use trainyard_shared::task;
 
 use crate::callers::admit_member;
 use crate::host::Host;
@@ -115,7 +116,7 @@ impl NodeInsideService for Inside {
         let session = session::begin(&self.host, &target, start).await?;
         let (sender, answers) = mpsc::channel(QUEUED);
         let node = format!("nodes/{}", self.host.node);
-        tokio::spawn(async move {
+        task::spawn(async move {
             session.run(node, requests, sender).await;
             drop(permit);
         });
@@ -134,7 +135,7 @@ impl NodeInsideService for Inside {
         let connection = forward::connect(&self.host, &target, &start).await?;
         let (sender, answers) = mpsc::channel(QUEUED);
         let node = format!("nodes/{}", self.host.node);
-        tokio::spawn(async move {
+        task::spawn(async move {
             connection.run(node, requests, sender).await;
             drop(permit);
         });
@@ -154,7 +155,7 @@ impl NodeInsideService for Inside {
         let permit = self.errands.take(&place.user)?;
         let errand = storage::begin(&self.host, &place, &request).await?;
         let (sender, answers) = mpsc::channel(QUEUED);
-        tokio::spawn(async move {
+        task::spawn(async move {
             errand.run(requests, sender).await;
             drop(permit);
         });

@@ -1,6 +1,7 @@
 //! Runs commands of administrators on the host itself, as the agent's own user, in no job's name.
 
 use tokio::sync::oneshot;
+use trainyard_shared::task;
 
 use crate::environment::Environment;
 use crate::host::Host;
@@ -71,7 +72,7 @@ pub(super) async fn enter(host: &Host, entry: Entry) -> Result<Entered, String> 
         dir: dir.clone(),
         ended,
     };
-    tokio::spawn(async move {
+    task::spawn(async move {
         let end = handle.wait().await;
         let _ = remove_tree(&dir);
         let _ = sender.send(end);

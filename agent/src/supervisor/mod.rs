@@ -17,6 +17,7 @@ use tracing::{debug, info, warn};
 use trainyard_proto::v1::{
     Assignment, AttemptNodePhase, AttemptNodeStatus, Desired, ObservedAttempt,
 };
+use trainyard_shared::task;
 
 use crate::attempt::{self, Attempt};
 use crate::exports::Exports;
@@ -457,7 +458,7 @@ impl Supervisor {
         }
         if !left.is_empty() {
             let helper = self.host.helper.clone();
-            tokio::spawn(async move {
+            task::spawn(async move {
                 for directory in left {
                     info!(dir = %directory.display(), "making room");
                     if let Err(error) = workdir::remove(&helper, &directory, None).await {

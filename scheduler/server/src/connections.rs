@@ -29,6 +29,7 @@ use tonic::transport::server::{Connected, TcpIncoming};
 use trainyard_shared::coalesce::Coalesced;
 use trainyard_shared::http2;
 use trainyard_shared::room::Room;
+use trainyard_shared::task;
 use trainyard_shared::tls::{Certified, Latch, Role};
 
 use crate::status;
@@ -107,7 +108,7 @@ pub fn accept(
     }
     let (sender, accepted) = mpsc::channel(1);
     let incoming = http2::incoming(listener);
-    let listening = tokio::spawn(async move {
+    let listening = task::spawn(async move {
         tokio::select! {
             () = accept_all(incoming, limit, &open, &sender) => {}
             () = sender.closed() => {}

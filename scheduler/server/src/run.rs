@@ -25,6 +25,7 @@ use trainyard_replication::{
     Handle, Member, Options, Part, REMOVED, Release, Replication, Run, Status, data_dir,
 };
 use trainyard_shared::stop::{Asked, Reload, Stop};
+use trainyard_shared::task;
 use trainyard_shared::tls::{Identity, Live, Role};
 use trainyard_shared::{fit, http2};
 
@@ -206,17 +207,17 @@ impl Daemon {
             starting: tokio::sync::Mutex::default(),
             config,
         });
-        let supervisor = tokio::spawn(loops::supervise(Arc::clone(&context), published));
-        let levels = tokio::spawn(levels::follow(
+        let supervisor = task::spawn(loops::supervise(Arc::clone(&context), published));
+        let levels = task::spawn(levels::follow(
             context.changes.level.subscribe(),
             context.config.data_dir.clone(),
             options.may_journal.clone(),
             context.stopping.clone(),
         ));
-        let reports = tokio::spawn(access::report(Arc::clone(&context)));
+        let reports = task::spawn(access::report(Arc::clone(&context)));
         let drain = CancellationToken::new();
-        tokio::spawn(certificates::run(Arc::clone(&context)));
-        tokio::spawn(authority::follow(Arc::clone(&context)));
+        task::spawn(certificates::run(Arc::clone(&context)));
+        task::spawn(authority::follow(Arc::clone(&context)));
         let open = context.connections.clone();
         let (incoming, listening) = connections::accept(listener, max_connections(), open);
         let (server, health) = serve(&context, incoming, peers, drain.clone())?;
@@ -434,8 +435,8 @@ fn serve(
     let incoming =
         (context.identity).handshakes(incoming, HANDSHAKE_WAIT, |connection| connection.address());
     let drained = drain.cancelled_owned();
-    let server = tokio::spawn(server.serve_with_incoming_shutdown(incoming, drained));
-    let health = tokio::spawn(report_health(Arc::clone(context), reporter));
+    let server = task::spawn(server.serve_with_incoming_shutdown(incoming, drained));
+    let health = task::spawn(report_health(Arc::clone(context), reporter));
     Ok((server, health))
 }
 

@@ -33,6 +33,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_replication::ProposeError;
 use trainyard_shared::reason::{IDENTITY_IN_USE, NODE_DELETED};
+use trainyard_shared::task;
 use trainyard_shared::tls::Role;
 
 use self::check::{check_hello, check_observed};
@@ -84,7 +85,7 @@ impl AgentService for Sessions {
         let inbound = request.into_inner();
         let (outbound, stream) = mpsc::channel(OUTBOUND);
         // In a task of its own: some clients send Hello only after the answer's headers have come.
-        tokio::spawn(async move {
+        task::spawn(async move {
             let ended = serve(
                 &context,
                 &leadership,

@@ -35,6 +35,7 @@ use tower::{Service, ServiceExt as _};
 use super::identity::HANDSHAKE_TIMEOUT;
 use super::{Identity, Role, Server, TlsError, bundle, peer_role, refusal};
 use crate::coalesce::{self, Coalesced};
+use crate::task;
 
 /// HTTP/2, which is all that gRPC speaks.
 const PROTOCOL: &[u8] = b"h2";
@@ -168,7 +169,7 @@ impl Live {
     {
         let (sender, done) = mpsc::channel(1);
         let live = self.clone();
-        tokio::spawn(async move {
+        task::spawn(async move {
             let mut incoming = pin!(incoming);
             let mut under_way = JoinSet::new();
             loop {

@@ -19,6 +19,7 @@ use super::settings::Settings;
 use super::span::attribute;
 use super::transport::{Collector, chain};
 use crate::exposition::Page;
+use crate::task;
 
 /// Spans that wait.
 const QUEUE_MAX: usize = 16_384;
@@ -76,7 +77,7 @@ impl Traces {
             resource: resource(settings, daemon),
             is_well: true,
         };
-        tokio::spawn(exporter.run());
+        task::spawn(exporter.run());
         Ok(Self(Some(shared)))
     }
 

@@ -25,6 +25,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use trainyard_http::Site;
 use trainyard_shared::exposition;
+use trainyard_shared::task;
 use trainyard_shared::tls::Server;
 use trainyard_shared::web::{self, Caller, Certificate};
 
@@ -109,7 +110,7 @@ pub fn serve(context: &Arc<Context>, ports: Ports, site: Site) -> JoinHandle<()>
         tracing::info!("{scheme}://{address}/ answers browsers and monitoring");
     }
     let routes = routes(Arc::clone(context), site);
-    tokio::spawn(async move {
+    task::spawn(async move {
         let main = web::serve(ports.main, ports.certificate, routes.clone());
         match ports.plain {
             None => main.await,

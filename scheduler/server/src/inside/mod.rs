@@ -24,6 +24,7 @@ use trainyard_proto::v1::{
     NodeForwardRequest, Role, exec_request, forward_request,
 };
 use trainyard_shared::overload;
+use trainyard_shared::task;
 
 use crate::access::{Standing, noted};
 use crate::context::Context;
@@ -174,7 +175,7 @@ impl Inside {
         let (to, messages) = mpsc::channel(QUEUED);
         // There is room.
         let _ = to.send(first).await;
-        tokio::spawn(pass(rest, wrap, to));
+        task::spawn(pass(rest, wrap, to));
         let messages = ReceiverStream::new(messages);
         let answers = call(agent, messages).await;
         let mut answers = answers
@@ -182,7 +183,7 @@ impl Inside {
             .into_inner();
         let (sender, receiver) = mpsc::channel(QUEUED);
         let context = Arc::clone(&self.0);
-        tokio::spawn(async move {
+        task::spawn(async move {
             let mut look = tokio::time::interval(Standing::PAUSE);
             loop {
                 let answer = tokio::select! {

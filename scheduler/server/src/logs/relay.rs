@@ -10,6 +10,7 @@ use trainyard_core::access::Need;
 use trainyard_proto::v1::node_file_service_client::NodeFileServiceClient;
 use trainyard_proto::v1::{ReadNodeFileRequest, Role, StreamLogsRequest, StreamLogsResponse};
 use trainyard_shared::overload;
+use trainyard_shared::task;
 
 use super::locate::{self, Found, Place};
 use super::{Wanted, list_command};
@@ -58,7 +59,7 @@ pub fn stream(context: Arc<Context>, request: &StreamLogsRequest) -> Result<LogS
         failing: None,
         sender: sender.clone(),
     };
-    tokio::spawn(async move {
+    task::spawn(async move {
         let end = tokio::select! {
             end = relay.run(subscription) => end,
             () = sender.closed() => Ok(()),

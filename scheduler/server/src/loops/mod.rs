@@ -23,6 +23,7 @@ use prost_types::Timestamp;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use trainyard_replication::{ProposeError, Status};
+use trainyard_shared::task;
 
 use crate::context::Context;
 use crate::leadership::Leadership;
@@ -45,27 +46,40 @@ pub async fn supervise(context: Arc<Context>, published: watch::Sender<Option<Ar
         tracing::info!(term, "leads");
         published.send_replace(Some(Arc::clone(&leadership)));
         let mut loops = JoinSet::new();
-        loops.spawn(placement::run(
+        loops.spawn(task::boxed(placement::run(
             Arc::clone(&context),
             Arc::clone(&leadership),
-        ));
-        loops.spawn(leases::run(Arc::clone(&context), Arc::clone(&leadership)));
-        loops.spawn(proof::run(Arc::clone(&context), Arc::clone(&leadership)));
-        loops.spawn(levels::run(Arc::clone(&context)));
-        loops.spawn(access::run(Arc::clone(&context)));
-        loops.spawn(audit::run(Arc::clone(&context)));
-        loops.spawn(first_tokens::run(Arc::clone(&context)));
-        loops.spawn(deadlines::run(
+        )));
+        loops.spawn(task::boxed(leases::run(
             Arc::clone(&context),
             Arc::clone(&leadership),
-        ));
-        loops.spawn(sweep::run(Arc::clone(&context)));
-        loops.spawn(retention::jobs(Arc::clone(&context)));
-        loops.spawn(retention::usage(Arc::clone(&context)));
-        loops.spawn(traces::run(Arc::clone(&context), Arc::clone(&leadership)));
+        )));
+        loops.spawn(task::boxed(proof::run(
+            Arc::clone(&context),
+            Arc::clone(&leadership),
+        )));
+        loops.spawn(task::boxed(levels::run(Arc::clone(&context))));
+        loops.spawn(task::boxed(access::run(Arc::clone(&context))));
+        loops.spawn(task::boxed(audit::run(Arc::clone(&context))));
+        loops.spawn(task::boxed(first_tokens::run(Arc::clone(&context))));
+        loops.spawn(task::boxed(deadlines::run(
+            Arc::clone(&context),
+            Arc::clone(&leadership),
+        )));
+        loops.spawn(task::boxed(sweep::run(Arc::clone(&context))));
+        loops.spawn(task::boxed(retention::jobs(Arc::clone(&context))));
+        loops.spawn(task::boxed(retention::usage(Arc::clone(&context))));
+        loops.spawn(task::boxed(traces::run(
+            Arc::clone(&context),
+            Arc::clone(&leadership),
+        )));
         if let Some(config) = context.config.power.clone() {
             let leadership = Arc::clone(&leadership);
-            loops.spawn(power::run(Arc::clone(&context), leadership, config));
+            loops.spawn(task::boxed(power::run(
+                Arc::clone(&context),
+                leadership,
+                config,
+            )));
         }
         // An error means that replication has ended, which ends the term as well.
         tokio::select! {

@@ -11,6 +11,7 @@ use tonic::Status;
 use trainyard_core::access::Need;
 use trainyard_proto::v1::{Job, Role};
 use trainyard_shared::facts::has_ended;
+use trainyard_shared::task;
 
 use crate::access::Standing;
 use crate::changes::Subscription;
@@ -40,7 +41,7 @@ pub fn start(
         .ok_or_else(|| status::not_found(name))?;
     let (sender, receiver) = mpsc::channel(1);
     let name = name.to_owned();
-    tokio::spawn(async move {
+    task::spawn(async move {
         let term_over = async {
             match &leadership {
                 Some(leadership) => leadership.ended.cancelled().await,

@@ -13,6 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 use trainyard_proto::v1::watch_service_server::WatchService;
 use trainyard_proto::v1::{WatchEvent, WatchEventType, WatchRequest};
+use trainyard_shared::task;
 
 use crate::access::Reader;
 use crate::context::{Context, wants_stale};
@@ -51,7 +52,7 @@ impl WatchService for Watches {
         check_prefixes(&request.prefixes)?;
         let (outbound, stream) = mpsc::channel(1);
         let watch = Watch::new(Arc::clone(&self.0), request, outbound)?;
-        tokio::spawn(watch.serve(leadership));
+        task::spawn(watch.serve(leadership));
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! Shape: [`reconcile`] decides purely what to do from the desired view and what the node holds; [`supervisor`]
 //! does it with one [`attempt`] runner per attempt; [`session`] carries both views over the wire and renews the
-//! [`lease`]. Everything that can hang (mounts, the directories of a job, drivers) is touched by helper
-//! processes with a deadline, never by the agent itself.
+//! [`lease`]. Everything that can hang (mounts, the directories of a job, drivers, the user database) is touched by
+//! helper processes with a deadline, never by the agent itself.
 //!
 //! The agent never decides the outcome of a job, never keeps a task running without a valid lease, and never
 //! depends on the scheduler's crates.
@@ -42,6 +42,7 @@ pub mod shim;
 pub mod store;
 pub mod subprocess;
 pub mod supervisor;
+mod task_users;
 pub mod tools;
 pub mod traces;
 pub mod trust;

@@ -15,6 +15,7 @@ use crate::inventory::NvmlRequest;
 use crate::job_users::UsersRequest;
 use crate::launch::PreflightRequest;
 use crate::os::seclusion::SeclusionRequest;
+use crate::task_users::TaskUsersRequest;
 use crate::volumes::{InterruptRequest, MountRequest, UnmountRequest};
 use crate::workdir::{RemoveRequest, TidyRequest};
 
@@ -52,6 +53,7 @@ fn dispatch(Envelope { kind, request }: Envelope<Value>) -> Result<Value, Failur
         PreflightRequest::KIND => perform::<PreflightRequest>(request),
         NvmlRequest::KIND => perform::<NvmlRequest>(request),
         SeclusionRequest::KIND => perform::<SeclusionRequest>(request),
+        TaskUsersRequest::KIND => perform::<TaskUsersRequest>(request),
         UsersRequest::KIND => perform::<UsersRequest>(request),
         VolumeRequest::KIND => perform::<VolumeRequest>(request),
         DirectoryRequest::KIND => perform::<DirectoryRequest>(request),

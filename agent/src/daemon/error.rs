@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use trainyard_shared::tls::{Role, TlsError};
 
 use super::owner::OwnerError;
+use crate::helper::HelperError;
 use crate::os::user::UserError;
 
 /// Why the daemon cannot run.
@@ -35,6 +36,9 @@ pub enum DaemonError {
     /// The user of tasks is missing.
     #[error(transparent)]
     User(#[from] UserError),
+    /// Nobody said whether the user is there.
+    #[error("{0}; `id` with the name of task_user shows whether this host's user database answers")]
+    UserLookup(HelperError),
     /// The directory is somebody else's.
     #[error(transparent)]
     Owner(#[from] OwnerError),
@@ -117,6 +121,7 @@ impl DaemonError {
             | DaemonError::HttpCertificate(_)
             | DaemonError::Traces(_) => 2,
             DaemonError::Locked(_)
+            | DaemonError::UserLookup(_)
             | DaemonError::Data { .. }
             | DaemonError::Runtime(_)
             | DaemonError::Serve(_) => 1,

@@ -29,12 +29,13 @@ use crate::os::confinement::Confinement;
 use crate::os::controllers::Controllers;
 use crate::os::file::replace;
 use crate::os::seclusion::SeclusionRequest;
-use crate::os::user::{Credentials, TaskUser};
+use crate::os::user::Credentials;
 use crate::os::{clock, network, systemd};
 use crate::program::Program;
 use crate::remote::Remote;
 use crate::session::lease::LeaseFile;
 use crate::share::ShareProgram;
+use crate::task_users::{TaskUsers, TaskUsersRequest};
 use crate::tools::Tools;
 use crate::traces;
 use crate::trust::Trusted;
@@ -74,10 +75,9 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
     let identity = identity(config)?;
     let tls = Live::new(identity.clone())?;
     let dirs = Dirs::new(absolute(&config.data_dir)?);
-    let task_user = TaskUser::resolve(config.task_user.as_deref())?;
-    let further_users = TaskUser::resolve_further(&config.task_users)?;
-    let users = std::iter::once(&task_user).chain(&further_users);
-    if let Some(error) = users.filter_map(|user| closed(&dirs.data, user)).next() {
+    let users = task_users(config).await?;
+    let all = std::iter::once(&users.default).chain(&users.further);
+    if let Some(error) = all.filter_map(|user| closed(&dirs.data, user)).next() {
         return Err(error);
     }
     owner::check(&dirs.data, &config.node)?;
@@ -103,9 +103,9 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         interface: network::interface_of(&address),
         interfaces: network::interfaces(),
         has_fabric: network::has_fabric(),
-        task_user,
-        further_users,
-        root_user: TaskUser::root_or_self()?,
+        task_user: users.default,
+        further_users: users.further,
+        root_user: users.root,
         owners: owners(config, &dirs, &helper).await,
         default_python: launch::default_python(&config.path),
         path: config.path.clone(),
@@ -179,6 +179,17 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         export_program,
         _lock: lock,
     })
+}
+
+async fn task_users(config: &Config) -> Result<TaskUsers, DaemonError> {
+    let request = TaskUsersRequest {
+        task_user: config.task_user.clone(),
+        task_users: config.task_users.clone(),
+    };
+    // No fork server yet: the start may be refused.
+    let helper = Helper::new(PathBuf::from(SELF), config.mount_deadline);
+    let answer = request.ask(&helper).await;
+    Ok(answer.map_err(DaemonError::UserLookup)??)
 }
 
 /// Users of single clients, which only root can be.

@@ -119,7 +119,7 @@ impl TaskUser {
 
     fn own() -> Result<Self, UserError> {
         let uid = Uid::effective();
-        let entry = User::from_uid(uid).map_err(UserError::Database)?;
+        let entry = User::from_uid(uid).map_err(database)?;
         Ok(Self {
             name: entry
                 .as_ref()
@@ -131,12 +131,12 @@ impl TaskUser {
 
     /// The user of this name, if the host knows one. Asks whatever the host takes its users from, which may hang.
     pub(crate) fn named(name: &str) -> Result<Option<Self>, UserError> {
-        let Some(user) = User::from_name(name).map_err(UserError::Database)? else {
+        let Some(user) = User::from_name(name).map_err(database)? else {
             return Ok(None);
         };
         let c_name =
             std::ffi::CString::new(name).map_err(|_| UserError::NoUser(name.to_owned()))?;
-        let groups = getgrouplist(&c_name, user.gid).map_err(UserError::Database)?;
+        let groups = getgrouplist(&c_name, user.gid).map_err(database)?;
         Ok(Some(Self {
             name: user.name,
             home: Some(user.dir).filter(|home| home.is_dir()),
@@ -190,7 +190,7 @@ fn may_enter(directory: &Path, user: &Credentials) -> bool {
 }
 
 /// A user that tasks cannot run as.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Serialize, Deserialize)]
 pub enum UserError {
     /// The host does not know it.
     #[error(
@@ -214,7 +214,11 @@ pub enum UserError {
     Root(String),
     /// The user database cannot be read.
     #[error("cannot read the user database of this host: {0}")]
-    Database(nix::Error),
+    Database(String),
+}
+
+fn database(error: nix::Error) -> UserError {
+    UserError::Database(error.to_string())
 }
 
 #[cfg(test)]

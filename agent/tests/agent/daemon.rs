@@ -180,6 +180,27 @@ async fn a_port_in_use_is_refused_with_the_way_out() {
 }
 
 #[tokio::test]
+async fn a_user_of_tasks_who_cannot_be_had_is_refused_before_anything_is_made() {
+    let place = Place::new();
+    configure(&place);
+    let output = Command::new(PROGRAM)
+        .args(["run", "--scheduler", "127.0.0.1:1"])
+        .args(["--task-user", "nobody-of-that-name", "--data-dir"])
+        .arg(place.path().join("new"))
+        .arg("--config")
+        .arg(place.path().join("agent.toml"))
+        .output()
+        .await
+        .unwrap();
+    let message = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(2), "{message}");
+    for wanted in ["task_user: ", "`nobody-of-that-name`"] {
+        assert!(message.contains(wanted), "{message}");
+    }
+    assert!(!place.path().join("new").exists());
+}
+
+#[tokio::test]
 async fn bad_settings_are_refused_with_place_and_reason() {
     let place = Place::new();
     configure(&place);

@@ -19,6 +19,44 @@ const ALL_MAX: usize = variables::MAX_VARIABLES_BYTES;
 /// Variables by name.
 pub type Environment = BTreeMap<String, String>;
 
+/// Variables that are kept for long and seldom read, in a third of the memory of a map.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Packed {
+    /// Each name, then its value.
+    text: Box<str>,
+    /// Bytes of each name and of its value.
+    lengths: Box<[(usize, usize)]>,
+}
+
+impl Packed {
+    /// Keeps these.
+    #[must_use]
+    pub fn new(environment: &Environment) -> Self {
+        let all = environment.iter();
+        let parts = all.clone().flat_map(|(name, value)| [name, value]);
+        let lengths = all.map(|(name, value)| (name.len(), value.len()));
+        Self {
+            text: parts.map(String::as_str).collect(),
+            lengths: lengths.collect(),
+        }
+    }
+
+    /// Gives them back.
+    #[must_use]
+    pub fn unpack(&self) -> Environment {
+        let mut rest = &*self.text;
+        let mut take = |length| {
+            let part;
+            (part, rest) = rest.split_at(length);
+            part.to_owned()
+        };
+        let lengths = self.lengths.iter();
+        lengths
+            .map(|&(name, value)| (take(name), take(value)))
+            .collect()
+    }
+}
+
 /// Replaces `$NAME` and `${NAME}` by `lookup`; an undefined variable becomes nothing, as in a shell. `\$` stands for a
 /// dollar sign, and a dollar sign before anything else for itself. What is too long to be of use is cut off.
 #[must_use]
@@ -179,6 +217,14 @@ pub fn visible_devices(gpus: &[u32]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn packed_variables_come_back_whatever_they_hold() {
+        let all = [("", "x"), ("A", ""), ("B=", "a\0b=ü\n"), ("Ü", "=")];
+        let all: Environment = all.map(|(n, v)| (n.to_owned(), v.to_owned())).into();
+        assert_eq!(Packed::new(&all).unpack(), all);
+        assert!(Packed::default().unpack().is_empty());
+    }
 
     #[test]
     fn words_are_quoted_only_where_needed() {

@@ -18,7 +18,10 @@ pub(super) enum Event {
 }
 
 /// The next end or order. Cancelling it loses nothing.
-pub(super) async fn next(tasks: &mut Tasks, orders: &mut Option<mpsc::Receiver<Order>>) -> Event {
+pub(super) async fn next(
+    tasks: &mut Tasks,
+    orders: &mut Option<mpsc::Receiver<Box<Order>>>,
+) -> Event {
     let asked = async {
         match orders {
             Some(orders) => orders.recv().await,
@@ -27,7 +30,7 @@ pub(super) async fn next(tasks: &mut Tasks, orders: &mut Option<mpsc::Receiver<O
     };
     tokio::select! {
         Some((name, end)) = tasks.next() => Event::Ended(name, end),
-        Some(order) = asked => Event::Ordered(order),
+        Some(order) = asked => Event::Ordered(*order),
         else => std::future::pending().await,
     }
 }

@@ -58,7 +58,7 @@ pub(super) struct Runner {
     /// Keeps the ports of the tasks from others until the launch.
     pub(super) held_ports: Vec<std::net::TcpListener>,
     /// What processes of the job ask for, from the launch to the end.
-    pub(super) orders: Option<mpsc::Receiver<Order>>,
+    pub(super) orders: Option<mpsc::Receiver<Box<Order>>>,
     /// Commands that people run in the job, by task.
     pub(super) visits: BTreeMap<String, Visit>,
     /// Where they ask on this node.

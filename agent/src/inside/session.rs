@@ -84,7 +84,10 @@ pub(super) async fn begin(
             entry: Box::new(entry),
             entered: sender,
         };
-        orders.send(order).await.map_err(|_| not_running(target))?;
+        orders
+            .send(Box::new(order))
+            .await
+            .map_err(|_| not_running(target))?;
         entered.await.map_err(|_| not_running(target))?
     };
     let entered = entered.map_err(failed)?;

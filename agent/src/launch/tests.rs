@@ -22,7 +22,7 @@ fn planned(assignment: &Assignment) -> Result<LaunchPlan, LaunchError> {
 fn brief(task: &TaskPlan, assignment: &Assignment) -> (String, String, String, Vec<String>) {
     assert_eq!(task.argv[..2], ["/bin/bash", "-c"]);
     assert_eq!(task.argv.len(), 3);
-    let common = layout(assignment).unwrap().environment;
+    let common = layout(assignment).unwrap().environment();
     let own = task
         .env
         .iter()

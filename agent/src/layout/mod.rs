@@ -45,7 +45,7 @@ use std::path::{Component, Path, PathBuf};
 
 use trainyard_proto::v1::{Assignment, Volume, volume};
 
-use crate::environment::{Environment, expand, quote, verbatim};
+use crate::environment::{Environment, Packed, expand, quote, verbatim};
 use crate::os::user::TaskUser;
 use crate::tools::Tools;
 
@@ -143,8 +143,8 @@ pub struct Layout {
     pub inputs: Vec<NamedPath>,
     /// User of the tasks.
     pub user: TaskUser,
-    /// Variables of every task, without the user's.
-    pub environment: Environment,
+    /// See [`Self::environment`].
+    environment: Packed,
     /// The user's variables as written, in order.
     user_variables: Vec<(String, String)>,
     /// Mount points of both levels, for [`Self::share_directories`].
@@ -205,7 +205,7 @@ impl Layout {
             outputs: Vec::new(),
             inputs: Vec::new(),
             user,
-            environment: Environment::new(),
+            environment: Packed::default(),
             user_variables: spec
                 .environment_variables
                 .iter()
@@ -222,19 +222,24 @@ impl Layout {
             job_root,
         };
         layout.mount_targets = layout.targets(assignment)?;
-        layout.environment = layout.base_environment(assignment, facts);
-        layout.resolve_paths(assignment)?;
+        let mut environment = layout.base_environment(assignment, facts);
+        layout.resolve_paths(assignment, &mut environment)?;
+        layout.environment = Packed::new(&environment);
         Ok(layout)
     }
 
     /// Expands the paths of the job file and makes variables of them.
-    fn resolve_paths(&mut self, assignment: &Assignment) -> Result<(), LayoutError> {
+    fn resolve_paths(
+        &mut self,
+        assignment: &Assignment,
+        environment: &mut Environment,
+    ) -> Result<(), LayoutError> {
         let Some(spec) = &assignment.spec else {
             return Ok(());
         };
         let segment = relative("pathSegment", &assignment.path_segment)?;
         // Paths may use the user's variables, which in turn may use the roots.
-        let mut visible = self.environment.clone();
+        let mut visible = environment.clone();
         self.add_user_variables(&mut visible)
             .map_err(|error| LayoutError::new("environmentVariables", error.to_string()))?;
 
@@ -290,7 +295,7 @@ impl Layout {
                 path,
             });
         }
-        self.environment.extend(
+        environment.extend(
             found
                 .into_iter()
                 .map(|(name, path)| (name, path.to_string_lossy().into_owned())),

@@ -150,7 +150,7 @@ fn the_output_tree_is_batch_ais() {
     );
     assert_eq!(layout.output_dir("NONE"), None);
     assert_eq!(
-        layout.environment["AZ_BATCHAI_INPUT_DATA"],
+        layout.environment()["AZ_BATCHAI_INPUT_DATA"],
         "/d/jobs/0d1e2f304152-1/mounts/in"
     );
     let below: Vec<_> = layout
@@ -246,8 +246,8 @@ fn the_environment_of_a_node() {
         ("UCX_NET_DEVICES", "eth0"),
         ("USER", "trainyard"),
     ];
-    let found: Vec<(&str, &str)> = layout
-        .environment
+    let environment = layout.environment();
+    let found: Vec<(&str, &str)> = environment
         .iter()
         .map(|(name, value)| (name.as_str(), value.as_str()))
         .collect();
@@ -426,7 +426,7 @@ fn the_cluster_may_choose_the_network_between_its_nodes() {
         };
         let layout = Layout::new(&Dirs::new("/d".into()), &assignment, &facts).unwrap();
         ["NCCL_SOCKET_IFNAME", "UCX_NET_DEVICES", "NCCL_IB_DISABLE"]
-            .map(|name| layout.environment.get(name).cloned().unwrap_or_default())
+            .map(|name| layout.environment().get(name).cloned().unwrap_or_default())
     };
     let chosen = |interface: &str, infiniband| {
         Some(Interconnect {

@@ -169,10 +169,16 @@ impl Layout {
         added
     }
 
+    /// Variables of every task, without the user's.
+    #[must_use]
+    pub fn environment(&self) -> Environment {
+        self.environment.unpack()
+    }
+
     /// Environment of a task: `extra` are the variables of this task alone; the user's variables see them.
     #[must_use]
     pub fn task_environment(&self, extra: &[(&str, String)]) -> Environment {
-        let mut environment = self.environment.clone();
+        let mut environment = self.environment();
         environment.extend(
             extra
                 .iter()

@@ -95,7 +95,7 @@ impl Remote {
             // An attempt that ends takes the command with it.
             let _ = open
                 .orders
-                .send(Order::EndInput { id: id.to_owned() })
+                .send(Box::new(Order::EndInput { id: id.to_owned() }))
                 .await;
         }
         Ok(given.last)
@@ -128,7 +128,7 @@ mod tests {
     fn open(
         dir: &std::path::Path,
         write: &OwnedFd,
-    ) -> (Remote, tokio::sync::mpsc::Receiver<Order>) {
+    ) -> (Remote, tokio::sync::mpsc::Receiver<Box<Order>>) {
         let remote = Remote::new(Watcher::start().unwrap(), None);
         let assignment = Assignment {
             uid: "u".into(),
@@ -176,7 +176,7 @@ mod tests {
         let (remote, mut orders_now) = open(dir.path(), &write);
         assert!(remote.write("nodes/a", &piece(0, "", true)).await.unwrap());
         assert!(matches!(
-            orders_now.recv().await,
+            orders_now.recv().await.as_deref(),
             Some(Order::EndInput { .. })
         ));
         assert!(orders.try_recv().is_err());

@@ -80,7 +80,8 @@ struct Open {
     nodes: Vec<String>,
     /// Directory with one directory for each task.
     tasks: PathBuf,
-    orders: mpsc::Sender<Order>,
+    /// Boxed, since a channel takes room for 32 at once and most attempts never get one.
+    orders: mpsc::Sender<Box<Order>>,
 }
 
 /// The attempts of this node that take orders, and the way to other nodes. Cheap to share.
@@ -110,7 +111,11 @@ impl Remote {
     }
 
     /// Lets an attempt take orders from now on.
-    pub(crate) fn open(&self, assignment: &Assignment, tasks: PathBuf) -> mpsc::Receiver<Order> {
+    pub(crate) fn open(
+        &self,
+        assignment: &Assignment,
+        tasks: PathBuf,
+    ) -> mpsc::Receiver<Box<Order>> {
         let (orders, receiver) = mpsc::channel(ORDERS_QUEUED);
         let nodes = assignment.nodes.iter().map(|node| node.node.clone());
         let open = Open {
@@ -130,7 +135,7 @@ impl Remote {
     }
 
     /// The way to the runner of an attempt, while that takes orders.
-    pub(crate) fn orders(&self, key: &AttemptKey) -> Option<mpsc::Sender<Order>> {
+    pub(crate) fn orders(&self, key: &AttemptKey) -> Option<mpsc::Sender<Box<Order>>> {
         self.open.borrow().get(key).map(|open| open.orders.clone())
     }
 
@@ -157,7 +162,10 @@ impl Remote {
             started,
         };
         let gone = || Status::not_found("the attempt is being ended on this node");
-        open.orders.send(order).await.map_err(|_| gone())?;
+        open.orders
+            .send(Box::new(order))
+            .await
+            .map_err(|_| gone())?;
         match answer.await {
             Ok(Ok(())) => Ok(open.tasks.join(task_name(id))),
             Ok(Err(message)) => Err(Status::failed_precondition(message)),
@@ -169,7 +177,7 @@ impl Remote {
         let id = checked(&request.id)?.to_owned();
         let open = self.admitted(caller, &request.uid, request.attempt).await?;
         // An attempt that ends by itself takes its tasks with it.
-        let _ = open.orders.send(Order::End { id }).await;
+        let _ = open.orders.send(Box::new(Order::End { id })).await;
         Ok(())
     }
 

@@ -203,14 +203,14 @@ fn every_mpi_finds_the_way_to_the_other_nodes() {
         "HYDRA_LAUNCHER_EXEC",
         "I_MPI_HYDRA_BOOTSTRAP_EXEC",
     ] {
-        assert_eq!(layout.environment[name], "trainyard-run", "{name}");
+        assert_eq!(layout.environment()[name], "trainyard-run", "{name}");
     }
     assert_eq!(
         layout.task_environment(&[])["PATH"],
         format!("{root}/bin:/usr/bin:/bin")
     );
     assert_eq!(
-        layout.environment["OMPI_MCA_btl_tcp_if_include"],
+        layout.environment()["OMPI_MCA_btl_tcp_if_include"],
         "10.0.0.4/31"
     );
 }

@@ -14,7 +14,8 @@ use crate::state::State;
 
 /// Seconds that a job is taken to run, for its place in the queue, when nothing is known of it.
 const TYPICAL_S: i64 = 3600;
-/// Percent of its time limit that a job is taken to run at most, for its place in the queue: people ask for more than they need.
+/// Percent of its time limit that a job is taken to run at most, for its place in the queue: people ask for more than they need. Of what
+/// the limit has beyond the default one, the job is taken to run as much at least.
 const USED_PERCENT: i64 = 40;
 /// Seconds that a running job of which nothing is known is taken to run on at least.
 const LEAST_LEFT_S: i64 = 3600;

@@ -32,6 +32,14 @@ pub(crate) struct RigArgs {
     /// Directory of trainyard-scheduler and trainyard-agent [default: that of this program]
     #[arg(long, value_name = "DIR", global = true)]
     bin_dir: Option<PathBuf>,
+    /// The agent, such as target/release-agent/trainyard-agent, which is that of the packages [default: the one in --bin-dir]
+    #[arg(
+        long,
+        value_name = "FILE",
+        global = true,
+        env = "TRAINYARD_BENCH_AGENT"
+    )]
+    agent_program: Option<PathBuf>,
     /// Directory of a disk, below which the run's data goes [default: /var/tmp]
     #[arg(long, value_name = "DIR", global = true)]
     data: Option<PathBuf>,
@@ -115,9 +123,13 @@ impl Rig {
             }
         };
         let scheduler = program(&bin_dir, "trainyard-scheduler")?;
-        let agent_program = match nodes {
-            0 => PathBuf::new(),
-            _ => program(&bin_dir, "trainyard-agent")?,
+        let agent_program = match (nodes, &args.agent_program) {
+            (0, _) => PathBuf::new(),
+            (_, Some(path)) => fs::canonicalize(path).cannot(format_args!(
+                "find {}: build with `cargo build --profile release-agent -p trainyard-agent`",
+                path.display()
+            ))?,
+            (_, None) => program(&bin_dir, "trainyard-agent")?,
         };
         let run_dir = args.run_dir()?;
         // Tasks pass through it to what their agent makes for them.

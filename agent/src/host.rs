@@ -2,12 +2,13 @@
 
 use std::path::PathBuf;
 
+use tracing::warn;
 use trainyard_shared::traces::Traces;
 
 use crate::container::Runtime;
 use crate::helper::Helper;
 use crate::inventory::driver::Driver;
-use crate::layout::{Dirs, Facts};
+use crate::layout::{Dirs, Facts, Temp};
 use crate::metrics::Metrics;
 use crate::observed::ObservedState;
 use crate::os::confinement::Confinement;
@@ -53,4 +54,16 @@ pub struct Host {
     pub metrics: Metrics,
     /// Takes spans of jobs to a collector.
     pub traces: Traces,
+}
+
+impl Host {
+    /// Removes the short name of an attempt's `TMPDIR`, if it has one. One that stays leads nowhere and hinders no job.
+    pub(crate) fn unlink_temp(&self, uid: &str, attempt: u32) {
+        let scratch = self.dirs.scratch_dir(uid, attempt);
+        if let Some(temp) = Temp::of(&scratch, self.facts.link_dir.as_deref())
+            && let Err(error) = temp.unlink()
+        {
+            warn!(link = %temp.path().display(), %error, "cannot be removed");
+        }
+    }
 }

@@ -268,6 +268,7 @@ impl Runner {
             self.tell_left(&left.mounted);
             self.progress.left = (left.files > 0).then_some(left);
         }
+        self.host.unlink_temp(&self.key.uid, self.key.attempt);
         let tasks = self.host.dirs.state_dir(&self.key.uid, self.key.attempt);
         let tasks = tasks.join("tasks");
         shim::remove_groups(&tasks);

@@ -268,6 +268,10 @@ impl Runner {
     async fn attend_again(&mut self) {
         self.use_first_layout();
         if let Some(layout) = self.layout.clone() {
+            // The release that began the attempt may have made less.
+            if let Err(error) = layout.make_local() {
+                self.log.line(&error.to_string());
+            }
             self.take_over_the_rest().await;
             self.open_to_nodes(&layout);
         }

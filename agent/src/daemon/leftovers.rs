@@ -51,6 +51,7 @@ pub async fn discard(host: &Host, dir: &Path) {
             unmount(host, &target).await;
         }
     }
+    host.unlink_temp(uid, attempt);
     remove(host, &scratch).await;
     remove(host, dir).await;
 }

@@ -22,7 +22,7 @@ use crate::helper::Helper;
 use crate::host::Host;
 use crate::inventory::{self, driver::Driver};
 use crate::job_users::Owners;
-use crate::layout::{Dirs, Facts};
+use crate::layout::{Dirs, Facts, link_dir};
 use crate::metrics::Metrics;
 use crate::observed::ObservedState;
 use crate::os::confinement::Confinement;
@@ -113,6 +113,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         mpi: None,
         image: None,
         tools: Some(Tools::install(dirs.tools()).map_err(data(&dirs.tools()))?),
+        link_dir: link_dir(),
         traces: traces.ratio(),
     };
     let export_program = exports::find_program().filter(|_| config.file_server.enabled);

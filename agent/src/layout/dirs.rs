@@ -1,4 +1,4 @@
-//! The agent's directories, and those of an attempt on the local disk. The only part of the layout that touches it.
+//! The agent's directories, and those of an attempt on the local disk.
 
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
@@ -188,6 +188,7 @@ impl Layout {
         for path in self
             .temp
             .iter()
+            .map(|temp| &temp.dir)
             .chain(&self.cache)
             .chain(link.is_none().then_some(&self.shared_temp))
         {
@@ -198,6 +199,9 @@ impl Layout {
                     std::os::unix::fs::lchown(path, Some(user.uid), Some(user.gid))?;
                 }
             }
+        }
+        if let Some(temp) = &self.temp {
+            temp.link().map_err(|error| named(temp.path(), error))?;
         }
         if self.hostfile.symlink_metadata().is_err() {
             std::fs::write(&self.hostfile, &self.hostfile_text)

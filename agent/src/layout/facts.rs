@@ -1,6 +1,7 @@
 //! Facts of a node, or of a container on it, on which the tasks of an attempt depend. Looks at nothing but a container that runs.
 
 use std::io;
+use std::path::PathBuf;
 
 use trainyard_proto::v1::Assignment;
 use trainyard_shared::traces::Ratio;
@@ -44,6 +45,8 @@ pub struct Facts {
     pub image: Option<Environment>,
     /// This program for processes of jobs; `None`: they cannot reach other nodes through the agent.
     pub tools: Option<Tools>,
+    /// Where a `TMPDIR` with a long path gets a short name; see [`super::Temp`].
+    pub link_dir: Option<PathBuf>,
     /// Which traces are sent to a collector, so that tasks can add to them; `None`: none.
     pub traces: Option<Ratio>,
 }
@@ -66,6 +69,8 @@ impl Facts {
             default_python: python.to_owned(),
             image: Some(image),
             path,
+            // It sees no link of the host, and its `/tmp` is its own.
+            link_dir: None,
             ..self.clone()
         })
     }

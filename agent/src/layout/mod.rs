@@ -1,8 +1,8 @@
 //! Lays an attempt out on its node: roots, mount points, output tree and file names.
 //!
 //! [`Layout::new`] is pure, so that a restarted agent finds the same paths again from the stored assignment. Only
-//! [`Dirs::prepare`] and [`Layout::make_local`] touch the disk, and only below the agent's data directory; nothing here
-//! may touch a path on a job's volume, which can hang.
+//! [`Dirs::prepare`] and [`Layout::make_local`] touch the disk, and but for the link of a [`Temp`] only below the agent's data
+//! directory; nothing here may touch a path on a job's volume, which can hang.
 //!
 //! ```text
 //! DATA/owner                           whose all this is, see crate::daemon
@@ -15,6 +15,7 @@
 //! DATA/visits/                         commands that people run on the node itself
 //! DATA/caches/UID/                     caches of a user without a home  $XDG_CACHE_HOME
 //! DATA/jobs/UID12-N/                   scratch of an attempt           $AZ_BATCHAI_JOB_TEMP
+//! DATA/jobs/UID12-N/tmp/               temporary files                 $TMPDIR
 //! DATA/jobs/UID12-N/bin/               trainyard-run, where there are several nodes
 //! DATA/jobs/UID12-N/run.sock           by which it reaches the agent
 //! DATA/jobs/UID12-N/mounts/...         volumes of the job              $AZ_BATCHAI_JOB_MOUNT_ROOT
@@ -39,6 +40,7 @@ mod dirs;
 mod facts;
 mod mpi;
 mod paths;
+mod temp;
 mod variables;
 
 use std::path::{Component, Path, PathBuf};
@@ -54,10 +56,7 @@ pub use facts::Facts;
 pub(crate) use facts::USER;
 pub use mpi::Mpi;
 pub(crate) use paths::{absolute, cluster_ids, file_name, last_segment, relative};
-
-/// Longest scratch directory that still gets a `TMPDIR` of its own: below a longer one, sockets in temporary
-/// directories would pass the limit of 108 bytes.
-const TEMP_PATH_MAX: usize = 64;
+pub use temp::{Temp, link_dir};
 
 /// Name of the socket by which it reaches the agent.
 const RUN_SOCKET: &str = "run.sock";
@@ -117,8 +116,8 @@ pub struct Layout {
     /// Where `shared_temp` points to: a directory beside stdouterr, if that lies on a volume and there are several
     /// nodes; it is never removed. Else `shared_temp` is local and goes with the attempt.
     pub shared_target: Option<PathBuf>,
-    /// `TMPDIR`, if the path is short enough.
-    pub temp: Option<PathBuf>,
+    /// `TMPDIR`.
+    pub temp: Option<Temp>,
     /// `XDG_CACHE_HOME` of a user who has no home: what is compiled or downloaded for one job is there for the next. A container has its own.
     pub cache: Option<PathBuf>,
     /// Open MPI's host file.
@@ -187,7 +186,7 @@ impl Layout {
             job_mounts: job_root.join("mounts"),
             shared_temp: job_root.join("shared"),
             shared_target: None,
-            temp: Some(job_root.join("tmp")).filter(|temp| temp.as_os_str().len() <= TEMP_PATH_MAX),
+            temp: Temp::of(&job_root, facts.link_dir.as_deref()),
             cache: (facts.image.is_none() && user.home.is_none())
                 .then(|| dirs.caches().join(user.credentials.uid.to_string())),
             hostfile: job_root.join("hostfile"),
@@ -350,7 +349,7 @@ impl Layout {
     /// Names in the scratch directory that are the agent's.
     #[must_use]
     pub fn own_names(&self) -> Vec<String> {
-        let temp = self.job_root.join("tmp");
+        let temp = self.job_root.join(temp::NAME);
         [
             &self.job_mounts,
             &self.shared_temp,

@@ -85,6 +85,7 @@ pub(crate) fn facts() -> Facts {
         mpi: None,
         image: None,
         tools: None,
+        link_dir: None,
         traces: None,
     }
 }

@@ -135,7 +135,7 @@ impl Layout {
             variables.push(("XDG_CACHE_HOME", text(cache)));
         }
         if let Some(temp) = &self.temp {
-            variables.push(("TMPDIR", text(temp)));
+            variables.push(("TMPDIR", text(temp.path())));
         }
         variables.extend(network(assignment.interconnect.as_ref(), facts));
         // Without a GPU of its own, a job that shares the node must not see those of others either.

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use trainyard_proto::v1::{
@@ -11,6 +12,7 @@ use trainyard_proto::v1::{
 
 use trainyard_agent::daemon::leftovers;
 use trainyard_agent::job_users::{JobUsers, Owners};
+use trainyard_agent::layout::{Dirs, Temp, link_dir};
 use trainyard_agent::os::user::TaskUser;
 
 use crate::node::{Agent, Change, Place, host, key, until_file};
@@ -390,6 +392,47 @@ async fn what_a_job_leaves_in_its_working_directory_is_kept_and_nothing_else() {
         .unwrap();
     assert!(kept.join("model.pt").exists());
     agent.finish(&next).await;
+}
+
+#[tokio::test]
+async fn a_long_data_directory_leaves_a_job_its_own_tmpdir_with_room_for_sockets() {
+    let place = Place::new();
+    let host = || {
+        let mut host = host(&place);
+        host.dirs = Dirs::new(place.path().join("long".repeat(20)));
+        host.dirs.prepare().unwrap();
+        host.facts.link_dir = link_dir();
+        host
+    };
+    let mut agent = Agent::start_as(host(), 1 << 30);
+    let mut job = place.job(
+        "python3 -c 'from multiprocessing.connection import Listener; Listener().close()' && \
+         echo $TMPDIR $(realpath $TMPDIR)",
+    );
+    let paths =
+        |text: String| -> Vec<PathBuf> { text.split_whitespace().map(Into::into).collect() };
+    agent.desire(&[&job]).await;
+    let status = agent.until(&job, Phase::Exited).await;
+    assert_eq!(status.exit_code, Some(0), "{}", place.read("stderr.txt"));
+    let [link, dir] = &paths(place.read("stdout.txt"))[..] else {
+        panic!("{}", place.read("stdout.txt"));
+    };
+    assert_eq!(*dir, agent.host.dirs.scratch_dir(&job.uid, 1).join("tmp"));
+    assert!(link.is_symlink());
+    agent.finish(&job).await;
+    assert!(!link.is_symlink() && !dir.exists());
+
+    // It also goes with an attempt of which no more than the name is known.
+    (job.attempt, job.epoch) = (2, 20);
+    agent.desire(&[&job]).await;
+    agent.until(&job, Phase::Exited).await;
+    agent.die().await;
+    let host = host();
+    let scratch = host.dirs.scratch_dir(&job.uid, 2);
+    let temp = Temp::of(&scratch, host.facts.link_dir.as_deref()).unwrap();
+    assert!(temp.path().is_symlink());
+    leftovers::discard(&host, &host.dirs.state_dir(&job.uid, 2)).await;
+    assert!(!temp.path().is_symlink());
 }
 
 /// Only root can run tasks as somebody else.

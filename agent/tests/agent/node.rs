@@ -170,6 +170,7 @@ pub(crate) fn host(place: &Place) -> Host {
             mpi: None,
             image: None,
             tools: None,
+            link_dir: Some(place.path().to_owned()),
             traces: None,
         },
         dirs,

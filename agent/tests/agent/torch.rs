@@ -83,6 +83,7 @@ async fn run(make: impl Fn(&Path) -> JobSpec) -> Vec<String> {
         mpi: None,
         image: None,
         tools: None,
+        link_dir: None,
         traces: None,
     };
     let mut started = Vec::new();

@@ -110,6 +110,17 @@ fn ranks_of_open_mpi_and_mpich_meet_on_three_hosts() {
         );
     }
 
+    // Two runs of Open MPI with one session directory can fail each other: on each node it lies in the job's own.
+    let command = "s=$(realpath $OMPI_MCA_orte_top_session_dir); echo ${s#$AZ_BATCHAI_JOB_TEMP/}";
+    let job = JobFile::of("customMpiSettings", json!({"commandLine": command})).nodes(3);
+    let (status, lines) = run(&cluster, "sessions", &job, "stdout.txt");
+    let own = |line: &String| line.starts_with("tmp/ompi.");
+    assert!(
+        status == 0 && lines.len() == 3 && lines.iter().all(own),
+        "{}",
+        story(&cluster, "sessions")
+    );
+
     // What fails in one rank is the job's failure, with that status; nothing is left on the other hosts.
     let settings =
         json!({"commandLine": "[ $TRAINYARD_NODE != node-3 ] && exec sleep 1000; exit 7"});

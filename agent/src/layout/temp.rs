@@ -1,0 +1,143 @@
+//! The `TMPDIR` of an attempt: a directory in its scratch, under a name that leaves room for sockets below it.
+//!
+//! Jobs must not share `/tmp`: Open MPI keeps one directory there for all runs of a user, and a run that begins while another one
+//! removes it fails. Where the data directory has a long path, `TMPDIR` is a short link to the attempt's directory.
+
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use nix::unistd::{AccessFlags, Uid, access};
+use ring::digest::{SHA256, digest};
+
+/// Name of the directory in the scratch directory.
+pub(super) const NAME: &str = "tmp";
+/// Longest `TMPDIR`: the path of a socket ends at 108 bytes.
+const PATH_MAX: usize = 64;
+/// Where links may lie, the best first: in `/run` no user takes their names, and nothing removes them for their age.
+const LINK_DIRS: [&str; 2] = ["/run", "/tmp"];
+
+/// The directory for links, if this process can write to one.
+#[must_use]
+pub fn link_dir() -> Option<PathBuf> {
+    let writable = |dir: &&str| access(*dir, AccessFlags::W_OK).is_ok();
+    LINK_DIRS.into_iter().find(writable).map(PathBuf::from)
+}
+
+/// The temporary directory of one attempt.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Temp {
+    /// Where the files lie.
+    pub(super) dir: PathBuf,
+    /// Its short name, if it needs one.
+    link: Option<PathBuf>,
+}
+
+impl Temp {
+    /// That of the attempt with this scratch directory. `None`: its path is too long, and there is no place for a link.
+    #[must_use]
+    pub fn of(scratch: &Path, link_dir: Option<&Path>) -> Option<Temp> {
+        let dir = scratch.join(NAME);
+        if dir.as_os_str().len() <= PATH_MAX {
+            return Some(Temp { dir, link: None });
+        }
+        // By the whole path: several agents of one host may have parts of the same attempt.
+        let hash = digest(&SHA256, dir.as_os_str().as_encoded_bytes());
+        let name: String = hash.as_ref()[..8]
+            .iter()
+            .map(|byte| format!("{byte:02x}"))
+            .collect();
+        let link = Some(link_dir?.join(format!("trainyard-tmp-{name}")));
+        Some(Temp { dir, link })
+    }
+
+    /// The value of `TMPDIR`.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        self.link.as_ref().unwrap_or(&self.dir)
+    }
+
+    /// Makes the link, if one is needed and missing.
+    pub(super) fn link(&self) -> io::Result<()> {
+        let Some(link) = self.link.as_ref().filter(|link| !self.is_own(link)) else {
+            return Ok(());
+        };
+        std::os::unix::fs::symlink(&self.dir, link).map_err(|error| match error.kind() {
+            io::ErrorKind::AlreadyExists => {
+                io::Error::new(error.kind(), "somebody else has taken this name; remove it")
+            }
+            _ => error,
+        })
+    }
+
+    /// Removes the link, if the agent made it.
+    pub(crate) fn unlink(&self) -> io::Result<()> {
+        match &self.link {
+            Some(link) if self.is_own(link) => std::fs::remove_file(link),
+            _ => Ok(()),
+        }
+    }
+
+    /// A link of another user could lead elsewhere a moment later.
+    fn is_own(&self, link: &Path) -> bool {
+        let owner = link.symlink_metadata().map(|found| found.uid());
+        owner.is_ok_and(|owner| owner == Uid::effective().as_raw())
+            && link.read_link().is_ok_and(|target| target == self.dir)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn long(node: &str) -> PathBuf {
+        Path::new("/srv")
+            .join("x".repeat(PATH_MAX))
+            .join(node)
+            .join("jobs/0d1e2f304152-1")
+    }
+
+    #[test]
+    fn only_a_long_path_gets_a_link_and_each_its_own() {
+        let links = Some(Path::new("/run"));
+        let path = |scratch: &Path, links| Temp::of(scratch, links).map(|t| t.path().to_owned());
+        let fits = PathBuf::from(format!("/{}", "x".repeat(PATH_MAX - "//tmp".len())));
+        assert_eq!(path(&fits, links), Some(fits.join("tmp")));
+        assert_eq!(path(&fits, None), Some(fits.join("tmp")));
+        let [one, two] = ["n1", "n2"].map(|node| path(&long(node), links).unwrap());
+        assert!(one.starts_with("/run") && one.as_os_str().len() <= PATH_MAX);
+        assert_ne!(one, two);
+        assert_eq!(path(&long("n1"), None), None);
+    }
+
+    #[test]
+    fn a_link_is_made_and_removed_twice_without_harm() {
+        let links = tempfile::tempdir().unwrap();
+        let temp = Temp::of(&long("n1"), Some(links.path())).unwrap();
+        temp.link().unwrap();
+        temp.link().unwrap();
+        assert_eq!(temp.path().read_link().unwrap(), long("n1").join("tmp"));
+        temp.unlink().unwrap();
+        temp.unlink().unwrap();
+        assert!(!temp.path().is_symlink());
+    }
+
+    #[test]
+    fn what_another_has_put_in_its_place_is_neither_used_nor_removed() {
+        let links = tempfile::tempdir().unwrap();
+        let temp = Temp::of(&long("n1"), Some(links.path())).unwrap();
+        let refused = || {
+            let error = temp.link().unwrap_err();
+            assert!(error.to_string().contains("somebody else"), "{error}");
+            temp.unlink().unwrap();
+            std::fs::remove_file(temp.path()).unwrap();
+        };
+        std::os::unix::fs::symlink("/elsewhere", temp.path()).unwrap();
+        refused();
+        if Uid::effective().is_root() {
+            temp.link().unwrap();
+            std::os::unix::fs::lchown(temp.path(), Some(65_534), None).unwrap();
+            refused();
+        }
+    }
+}

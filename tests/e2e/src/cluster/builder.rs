@@ -127,8 +127,8 @@ impl Builder {
 
     /// Makes hosts, certificates and configuration, boots the machines, and starts no daemon.
     pub fn prepare(self) -> Result<Cluster> {
-        let folder =
-            TempDir::with_prefix("trainyard-cluster-").cannot("make a temporary folder")?;
+        // Short: jobs get their `TMPDIR` as with the default `data_dir`, and not by a link.
+        let folder = TempDir::with_prefix("trainyard-").cannot("make a temporary folder")?;
         // Tasks run as another user and must reach their directories.
         fs::set_permissions(folder.path(), Permissions::from_mode(0o755))
             .cannot("open the cluster's folder")?;

@@ -139,13 +139,9 @@ fn every_job_file_on_frameworks_runs_as_it_is_printed() {
             said(&cluster, &name, "stdout"),
             said(&cluster, &name, "stderr"),
         );
-        assert_eq!(
-            status,
-            0,
-            "{}\n{stdout}\n{stderr}\n{:#}",
-            job.text,
-            cluster.show(&name).unwrap()
-        );
+        // The cause first: a shortened log keeps only the beginning.
+        let errors = &cluster.show(&name).unwrap()["executionInfo"]["errors"];
+        assert_eq!(status, 0, "{errors}\n{stderr}\n{stdout}\n{}", job.text);
         for line in printed.text.lines() {
             assert!(
                 stdout.lines().any(|said| said == line),

@@ -23,7 +23,7 @@ use prost_types::Timestamp;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use trainyard_replication::{ProposeError, Status};
-use trainyard_shared::task;
+use trainyard_shared::task::{Boxed, boxed};
 
 use crate::context::Context;
 use crate::leadership::Leadership;
@@ -45,42 +45,7 @@ pub async fn supervise(context: Arc<Context>, published: watch::Sender<Option<Ar
         let leadership = Arc::new(Leadership::new(term, context.config.lease));
         tracing::info!(term, "leads");
         published.send_replace(Some(Arc::clone(&leadership)));
-        let mut loops = JoinSet::new();
-        loops.spawn(task::boxed(placement::run(
-            Arc::clone(&context),
-            Arc::clone(&leadership),
-        )));
-        loops.spawn(task::boxed(leases::run(
-            Arc::clone(&context),
-            Arc::clone(&leadership),
-        )));
-        loops.spawn(task::boxed(proof::run(
-            Arc::clone(&context),
-            Arc::clone(&leadership),
-        )));
-        loops.spawn(task::boxed(levels::run(Arc::clone(&context))));
-        loops.spawn(task::boxed(access::run(Arc::clone(&context))));
-        loops.spawn(task::boxed(audit::run(Arc::clone(&context))));
-        loops.spawn(task::boxed(first_tokens::run(Arc::clone(&context))));
-        loops.spawn(task::boxed(deadlines::run(
-            Arc::clone(&context),
-            Arc::clone(&leadership),
-        )));
-        loops.spawn(task::boxed(sweep::run(Arc::clone(&context))));
-        loops.spawn(task::boxed(retention::jobs(Arc::clone(&context))));
-        loops.spawn(task::boxed(retention::usage(Arc::clone(&context))));
-        loops.spawn(task::boxed(traces::run(
-            Arc::clone(&context),
-            Arc::clone(&leadership),
-        )));
-        if let Some(config) = context.config.power.clone() {
-            let leadership = Arc::clone(&leadership);
-            loops.spawn(task::boxed(power::run(
-                Arc::clone(&context),
-                leadership,
-                config,
-            )));
-        }
+        let mut loops: JoinSet<()> = all(&context, &leadership).into_iter().collect();
         // An error means that replication has ended, which ends the term as well.
         tokio::select! {
             _ = log.wait_for(|status| !leads(status) || status.term != term) => {}
@@ -92,6 +57,29 @@ pub async fn supervise(context: Arc<Context>, published: watch::Sender<Option<Ar
         leadership.ended.cancel();
         loops.shutdown().await;
     }
+}
+
+/// The loops of one term.
+fn all(context: &Arc<Context>, leadership: &Arc<Leadership>) -> Vec<Boxed<()>> {
+    let (context, leadership) = (|| Arc::clone(context), || Arc::clone(leadership));
+    let mut loops = vec![
+        boxed(placement::run(context(), leadership())),
+        boxed(leases::run(context(), leadership())),
+        boxed(proof::run(context(), leadership())),
+        boxed(levels::run(context())),
+        boxed(access::run(context())),
+        boxed(audit::run(context())),
+        boxed(first_tokens::run(context())),
+        boxed(deadlines::run(context(), leadership())),
+        boxed(sweep::run(context())),
+        boxed(retention::jobs(context())),
+        boxed(retention::usage(context())),
+        boxed(traces::run(context(), leadership())),
+    ];
+    if let Some(config) = context().config.power.clone() {
+        loops.push(boxed(power::run(context(), leadership(), config)));
+    }
+    loops
 }
 
 fn leads(status: &Status) -> bool {

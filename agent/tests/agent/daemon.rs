@@ -138,20 +138,27 @@ async fn a_job_goes_on_while_the_agent_is_replaced_and_while_it_is_killed() {
     daemon.end(nix::sys::signal::Signal::SIGTERM).await;
 }
 
+/// What an agent says that does not start with these flags, and ends with this status.
+async fn refused(place: &Place, flags: &[&str], status: i32) -> String {
+    let output = Command::new(PROGRAM)
+        .args(["run", "--scheduler", "127.0.0.1:1", "--config"])
+        .arg(place.path().join("agent.toml"))
+        .args(flags)
+        .output()
+        .await
+        .unwrap();
+    let message = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(status), "{message}");
+    message
+}
+
 #[tokio::test]
 async fn two_agents_do_not_share_a_directory() {
     let place = Place::new();
     let authority = configure(&place);
     let scheduler = Scheduler::start(&authority, 1, Manner::default()).await;
     let daemon = Daemon::start(&place, &scheduler).await;
-    let second = Command::new(PROGRAM)
-        .args(["run", "--scheduler", "127.0.0.1:1", "--config"])
-        .arg(place.path().join("agent.toml"))
-        .output()
-        .await
-        .unwrap();
-    assert_eq!(second.status.code(), Some(1));
-    let message = String::from_utf8(second.stderr).unwrap();
+    let message = refused(&place, &[], 1).await;
     assert!(message.contains("in use by another agent"), "{message}");
     daemon.end(nix::sys::signal::Signal::SIGINT).await;
 }
@@ -162,15 +169,7 @@ async fn a_port_in_use_is_refused_with_the_way_out() {
     configure(&place);
     let busy = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = busy.local_addr().unwrap().to_string();
-    let output = Command::new(PROGRAM)
-        .args(["run", "--scheduler", "127.0.0.1:1", "--listen", &address])
-        .arg("--config")
-        .arg(place.path().join("agent.toml"))
-        .output()
-        .await
-        .unwrap();
-    let message = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(2), "{message}");
+    let message = refused(&place, &["--listen", &address], 2).await;
     for wanted in [
         &format!("listen: cannot listen on {address}: "),
         "; stop what listens there, or give another address with --listen",
@@ -183,21 +182,18 @@ async fn a_port_in_use_is_refused_with_the_way_out() {
 async fn a_user_of_tasks_who_cannot_be_had_is_refused_before_anything_is_made() {
     let place = Place::new();
     configure(&place);
-    let output = Command::new(PROGRAM)
-        .args(["run", "--scheduler", "127.0.0.1:1"])
-        .args(["--task-user", "nobody-of-that-name", "--data-dir"])
-        .arg(place.path().join("new"))
-        .arg("--config")
-        .arg(place.path().join("agent.toml"))
-        .output()
-        .await
-        .unwrap();
-    let message = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(2), "{message}");
+    let new = place.path().join("new");
+    let flags = [
+        "--task-user",
+        "nobody-of-that-name",
+        "--data-dir",
+        new.to_str().unwrap(),
+    ];
+    let message = refused(&place, &flags, 2).await;
     for wanted in ["task_user: ", "`nobody-of-that-name`"] {
         assert!(message.contains(wanted), "{message}");
     }
-    assert!(!place.path().join("new").exists());
+    assert!(!new.exists());
 }
 
 #[tokio::test]

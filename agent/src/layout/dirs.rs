@@ -219,7 +219,10 @@ impl Layout {
     fn make_programs(&self, text: &str) -> io::Result<()> {
         make_directory(&self.programs, 0o755)?;
         let program = self.programs.join(RUN_PROGRAM);
-        std::fs::write(&program, text)?;
+        // After a restart of the agent, tasks may be starting it at this moment.
+        if !std::fs::read_to_string(&program).is_ok_and(|found| found == text) {
+            std::fs::write(&program, text)?;
+        }
         std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755))?;
         match std::os::unix::fs::symlink(RUN_PROGRAM, self.programs.join("ssh")) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),

@@ -1,8 +1,8 @@
 //! Lays an attempt out on its node: roots, mount points, output tree and file names.
 //!
 //! [`Layout::new`] is pure, so that a restarted agent finds the same paths again from the stored assignment. Only
-//! [`Dirs::prepare`] and [`Layout::make_local`] touch the disk, and but for the link of a [`Temp`] only below the agent's data
-//! directory; nothing here may touch a path on a job's volume, which can hang.
+//! [`Dirs::prepare`], [`Layout::make_local`] and [`Temp`] change the disk: below the agent's data directory, and by the link of a
+//! `TMPDIR`. Nothing here may touch a path on a job's volume, which can hang.
 //!
 //! ```text
 //! DATA/owner                           whose all this is, see crate::daemon

@@ -358,9 +358,13 @@ fn local_directories_can_be_made_twice_and_keep_their_modes() {
     for (nodes, shared_is_link) in [(ONE, false), (TWO, true)] {
         let mut assignment = assignment(nodes, 0, spec());
         assignment.attempt = u32::from(shared_is_link) + 1;
-        let layout = Layout::new(&dirs, &assignment, &facts).unwrap();
+        let mut layout = Layout::new(&dirs, &assignment, &facts).unwrap();
+        layout.run_program = Some("#!/bin/sh\n".to_owned());
         layout.make_local().unwrap();
+        let program = std::fs::File::open(layout.programs.join(RUN_PROGRAM)).unwrap();
+        program.set_modified(std::time::UNIX_EPOCH).unwrap();
         layout.make_local().unwrap();
+        assert_eq!(program.metadata().unwrap().mtime(), 0, "written again");
         let mode = |path: &Path| path.symlink_metadata().unwrap().mode() & 0o7777;
         assert_eq!(mode(&layout.job_root), 0o1770);
         assert_eq!(mode(&layout.spool_dir), 0o700);

@@ -407,7 +407,7 @@ async fn a_long_data_directory_leaves_a_job_its_own_tmpdir_with_room_for_sockets
     let mut agent = Agent::start_as(host(), 1 << 30);
     let mut job = place.job(
         "python3 -c 'from multiprocessing.connection import Listener; Listener().close()' && \
-         echo $TMPDIR $(realpath $TMPDIR)",
+         echo kept >$TMPDIR/file && echo $TMPDIR $(realpath $TMPDIR)",
     );
     let paths =
         |text: String| -> Vec<PathBuf> { text.split_whitespace().map(Into::into).collect() };
@@ -422,15 +422,21 @@ async fn a_long_data_directory_leaves_a_job_its_own_tmpdir_with_room_for_sockets
     agent.finish(&job).await;
     assert!(!link.is_symlink() && !dir.exists());
 
-    // It also goes with an attempt of which no more than the name is known.
+    // An attempt that began without one gets it from the next agent.
     (job.attempt, job.epoch) = (2, 20);
     agent.desire(&[&job]).await;
     agent.until(&job, Phase::Exited).await;
+    let scratch = agent.host.dirs.scratch_dir(&job.uid, 2);
+    let temp = Temp::of(&scratch, link_dir().as_deref()).unwrap();
+    agent.die().await;
+    fs::remove_file(temp.path()).unwrap();
+    let mut agent = Agent::start_as(host(), 1 << 30);
+    agent.desire(&[&job]).await;
+    until_file(&temp.path().join("file"), |text| text == "kept\n").await;
+
+    // It also goes with an attempt of which no more than the name is known.
     agent.die().await;
     let host = host();
-    let scratch = host.dirs.scratch_dir(&job.uid, 2);
-    let temp = Temp::of(&scratch, host.facts.link_dir.as_deref()).unwrap();
-    assert!(temp.path().is_symlink());
     leftovers::discard(&host, &host.dirs.state_dir(&job.uid, 2)).await;
     assert!(!temp.path().is_symlink());
 }

@@ -170,7 +170,7 @@ pub(crate) fn host(place: &Place) -> Host {
             mpi: None,
             image: None,
             tools: None,
-            link_dir: Some(place.path().to_owned()),
+            link_dir: None,
             traces: None,
         },
         dirs,

@@ -24,7 +24,7 @@ impl Level {
     /// What every release knows, also one that says nothing of levels.
     pub const LOWEST: Self = Self(1);
     /// The newest that this release knows.
-    pub const NEWEST: Self = Self(9);
+    pub const NEWEST: Self = Self(10);
     /// From here on members find each other by the log, so that they may join, leave and be replaced.
     pub const MEMBERSHIP: Self = Self(2);
     /// From here on a job or a cluster may say what older releases would forget: see [`of_job`].
@@ -89,6 +89,8 @@ impl Level {
     pub const MAX_SET_BACK: Self = Self(9);
     /// From here on a node that was told to end an attempt and comes back without it has cleaned up, and was not lost.
     pub const CLEANED_UNSEEN: Self = Self(9);
+    /// From here on deleting a user, revoking a role and revoking a certificate also stop the jobs, tokens and exports that depend on them.
+    pub const REVOCATION: Self = Self(10);
 
     /// The level of this number; 0, which is what an older release says, is the lowest.
     pub fn new(number: u32) -> Self {

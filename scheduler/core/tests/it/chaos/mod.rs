@@ -396,7 +396,7 @@ impl Chaos {
                 }),
             }),
             98 if a.is_multiple_of(2) => Kind::RaiseFeatureLevel(store::RaiseFeatureLevel {
-                level: u32::from(b % 9),
+                level: u32::from(b) % (Level::NEWEST.number() + 1),
             }),
             98 => return Some(None),
             _ => hollow(a),

@@ -10,13 +10,16 @@
 pub mod backoff;
 pub mod brief;
 pub mod duration;
+pub mod escape;
 pub mod exposition;
 pub mod facts;
 pub mod field;
 pub mod file;
 pub mod gpus;
 pub mod ids;
+pub mod image;
 pub mod json;
+pub mod mount_options;
 pub mod names;
 pub mod newer;
 pub mod printed;

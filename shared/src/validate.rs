@@ -9,6 +9,7 @@ mod checks;
 mod job;
 mod mounts;
 mod resources;
+mod submission;
 mod toolkits;
 
 use std::fmt;
@@ -16,6 +17,7 @@ use std::fmt;
 pub use administration::{node_class, quota};
 pub use job::{job, job_changes, sealed_job, stop_grace_ms, sweep};
 pub use resources::{cluster, file_server, workspace};
+pub use submission::array_members;
 
 /// Most nodes of a job or cluster.
 pub const MAX_NODES: u32 = 10_000;

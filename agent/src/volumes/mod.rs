@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use tracing::{debug, warn};
 use trainyard_proto::v1::{NameValuePair, NfsVolume, volume};
+use trainyard_shared::mount_options;
 
 use crate::helper::{Failure, Helper, HelperError, Request};
 use crate::layout::MountPoint;
@@ -307,17 +308,15 @@ fn request(point: &MountPoint, user: &Credentials, replaces: bool) -> Result<Mou
     let source = match &point.volume.source {
         Some(volume::Source::HostPath(path)) => Source::HostPath(PathBuf::from(path)),
         Some(volume::Source::Nfs(nfs)) => {
-            let version = Some(nfs.nfs_version.trim()).filter(|version| !version.is_empty());
-            let options = [
-                version.map(|version| format!("vers={version}")),
-                Some(nfs.mount_options.trim().trim_matches(',').to_owned())
-                    .filter(|options| !options.is_empty()),
-                Some("nosuid,nodev".to_owned()),
-            ];
+            let options = mount_options::check_source(&nfs.address, &nfs.path)
+                .and_then(|()| mount_options::for_mount(&nfs.nfs_version, &nfs.mount_options))
+                .map_err(|error| {
+                    format!("cannot mount file server {}: {error}", nfs.file_server)
+                })?;
             Source::Nfs {
                 file_server: nfs.file_server.clone(),
                 device: export(nfs),
-                options: options.into_iter().flatten().collect::<Vec<_>>().join(","),
+                options,
             }
         }
         Some(volume::Source::MountCommand(command)) => Source::Command {

@@ -79,6 +79,14 @@ fn nfs_options_put_ours_last() {
 }
 
 #[test]
+fn malformed_nfs_options_and_hosts_never_reach_mount() {
+    for source in [nfs("nas", "ro,x-a=\""), nfs("--bind", "")] {
+        let refused = request(&point(source), &Credentials::own(), false).unwrap_err();
+        assert!(refused.contains("fileServers/f"), "{refused}");
+    }
+}
+
+#[test]
 fn an_nfs_error_names_server_export_and_the_programs_words() {
     let point = point(nfs("10.0.0.9", "rw"));
     let failed = HelperError::Failed {

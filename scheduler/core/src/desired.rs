@@ -87,7 +87,7 @@ impl State {
             .mount_volumes
             .as_ref()
             .zip(self.workspaces.get(parent))
-            .map(|(mounts, owner)| self.volumes_or_gaps(owner, mounts, "nodeSetup.mountVolumes"))
+            .map(|(mounts, owner)| self.volumes_or_gaps(owner, mounts, resolve::CLUSTER_MOUNTS))
             .unwrap_or_default();
         Some(NodeSetupOrder {
             cluster: cluster.name.clone(),
@@ -120,7 +120,7 @@ impl State {
         });
         let cluster_volumes = cluster_mounts
             .zip(cluster_workspace)
-            .map(|(mounts, owner)| self.volumes_or_gaps(owner, mounts, "nodeSetup.mountVolumes"))
+            .map(|(mounts, owner)| self.volumes_or_gaps(owner, mounts, resolve::CLUSTER_MOUNTS))
             .unwrap_or_default();
         let job_volumes = spec
             .mount_volumes

@@ -5,6 +5,7 @@ use trainyard_proto::v1::{
     FileServer, JobSpec, MountVolumes, NfsVolume, StorageBinding, Volume, Workspace, file_server,
     image_binding, storage_binding, volume,
 };
+use trainyard_shared::mount_options::MountOptions;
 use trainyard_shared::names::{
     ClusterName, FileServerName, NameError, WorkspaceName, last_segment,
 };
@@ -16,6 +17,9 @@ use crate::state::State;
 
 /// NFS version where a file server names none.
 const DEFAULT_NFS_VERSION: &str = "4.1";
+
+/// Path of a cluster's mount list. An operator wrote it, so it may have mount options that a job may not.
+pub(crate) const CLUSTER_MOUNTS: &str = "nodeSetup.mountVolumes";
 
 /// Full resource name of a cluster named in a job of `workspace`; a bare name is taken in that workspace.
 pub(crate) fn cluster_name(
@@ -51,7 +55,7 @@ pub(crate) fn image(workspace: &Workspace, spec: &JobSpec) -> Option<String> {
     }
 }
 
-/// The volumes behind a mount list. `prefix` is the path of the list in its file.
+/// The volumes behind a mount list. `prefix` is the path of the list in its file: [`CLUSTER_MOUNTS`], or that of a job.
 pub(crate) fn volumes(
     state: &State,
     workspace: &Workspace,
@@ -101,7 +105,12 @@ pub(crate) fn volumes(
             .map_err(|message| violation(&field, message))
             .map(|server| {
                 let mut nfs = nfs(state, server, &reference.source_directory);
-                nfs.mount_options = join_options(&nfs.mount_options, &reference.mount_options);
+                let text = &reference.mount_options;
+                let requested = match MountOptions::parse(text) {
+                    Ok(options) if prefix == CLUSTER_MOUNTS => options,
+                    _ => MountOptions::allowed_for_job(text),
+                };
+                add_options(&mut nfs, server, requested);
                 volume(&reference.relative_mount_path, volume::Source::Nfs(nfs))
             });
         add(result);
@@ -236,12 +245,18 @@ fn exported(
     }
 }
 
-fn join_options(first: &str, second: &str) -> String {
-    match (first.is_empty(), second.is_empty()) {
-        (_, true) => first.to_owned(),
-        (true, false) => second.to_owned(),
-        (false, false) => format!("{first},{second}"),
+/// Adds the requested options to those of the file server, which win.
+fn add_options(nfs: &mut NfsVolume, server: &FileServer, mut requested: MountOptions) {
+    // Malformed options of a stored file server stay as they are: the agent refuses them and says why.
+    let Ok(fixed) = MountOptions::parse(&nfs.mount_options) else {
+        return;
+    };
+    let names_version = matches!(&server.kind, Some(file_server::Kind::External(it)) if !it.nfs_version.is_empty())
+        || fixed.clone().take_version().is_some();
+    if let Some(version) = requested.take_version().filter(|_| !names_version) {
+        nfs.nfs_version = version;
     }
+    nfs.mount_options = fixed.merge(requested).to_string();
 }
 
 fn volume(mount_path: &str, source: volume::Source) -> Volume {

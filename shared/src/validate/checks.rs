@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{FieldViolation, MAX_COMMAND_BYTES, MAX_PATH_BYTES, MAX_RESOURCE_BYTES};
+use crate::escape;
 
 /// Where in the resource a check is, and what was found so far.
 pub(super) struct Checker {
@@ -103,6 +104,25 @@ impl Checker {
             return false;
         }
         true
+    }
+
+    /// A name must not contain control characters, since other users see it in terminals and logs.
+    pub(super) fn printable(&mut self, key: &str, value: &str) {
+        // `plain` reports NUL.
+        if let Some(found) = value.chars().find(|c| *c != '\0' && escape::is_unsafe(*c)) {
+            let found = found.escape_default();
+            self.wrong(
+                key,
+                format!("contains the control character {found}; remove it"),
+            );
+        }
+    }
+
+    /// As [`Self::plain`] and [`Self::printable`].
+    pub(super) fn identifier(&mut self, key: &str, value: &str, max_bytes: usize) {
+        if self.plain(key, value, max_bytes) {
+            self.printable(key, value);
+        }
     }
 
     /// A command line that must be there.

@@ -10,7 +10,7 @@ use trainyard_proto::v1::{
 
 use super::checks::Checker;
 use super::{FieldViolation, MAX_COMMAND_BYTES, MAX_NODES, MAX_PATH_BYTES, MAX_PROCESSES_PER_NODE};
-use super::{mounts, toolkits};
+use super::{mounts, submission, toolkits};
 use crate::names::{ClusterName, ExperimentName, JobName, WorkspaceName};
 use crate::signals;
 use crate::variables::check as check_lengths;
@@ -24,6 +24,8 @@ fn unknown_value(flag: &str) -> String {
 }
 /// A secret that lies elsewhere.
 const NO_VAULT: &str = "there is no key vault; write the secret itself, which is kept sealed";
+/// An image that is a file or a transport.
+pub(super) const NO_IMAGE_FILES: &str = "write an image as REGISTRY/NAME:TAG; image files and other sources are for the workspace to bind";
 /// Seconds that a job may run unless it says otherwise.
 const DEFAULT_WALL_CLOCK_S: i64 = 7 * 86_400;
 /// Most retries of a job.
@@ -49,6 +51,7 @@ pub fn job(spec: &JobSpec) -> Vec<FieldViolation> {
         );
     }
     growth(&mut c, &spec.environment_variables, &spec.secrets);
+    submission::check(&mut c, spec);
     for violation in c.finish() {
         if !found.iter().any(|known| known.field == violation.field) {
             found.push(violation);
@@ -82,7 +85,8 @@ pub(super) fn growth(
     }
 }
 
-/// As [`job`], for one whose secrets are sealed: their values are blank.
+/// As [`job`], for one whose secrets are sealed: their values are blank. Arrays in the log are checked with it on replay, so it must never
+/// become stricter; new rules go into `submission`.
 #[must_use]
 pub fn sealed_job(spec: &JobSpec) -> Vec<FieldViolation> {
     let mut c = Checker::new();
@@ -165,19 +169,27 @@ pub fn sweep(sweep: &ParameterSweep) -> Vec<FieldViolation> {
 
 fn container_settings(c: &mut Checker, settings: &ContainerSettings) {
     match &settings.image_source_registry {
-        None => c.wrong("imageSourceRegistry", "required; write the image as imageSourceRegistry.image"),
+        None => c.wrong(
+            "imageSourceRegistry",
+            "required; write the image as imageSourceRegistry.image",
+        ),
         Some(registry) => c.within("imageSourceRegistry", |c| {
-            c.required("image", &registry.image, "the name of an image, as REGISTRY/NAME:TAG");
+            c.required(
+                "image",
+                &registry.image,
+                "the name of an image, as REGISTRY/NAME:TAG",
+            );
             if !registry.image.is_empty() && !is_image_name(&registry.image) {
-                c.wrong(
-                    "image",
-                    "write an image as REGISTRY/NAME:TAG; image files and other sources are for the workspace to bind",
-                );
+                c.wrong("image", NO_IMAGE_FILES);
             }
             server_url(c, registry);
             if let Some(credentials) = &registry.credentials {
                 c.within("credentials", |c| {
-                    c.required("username", &credentials.username, "the name of the registry's user");
+                    c.required(
+                        "username",
+                        &credentials.username,
+                        "the name of the registry's user",
+                    );
                     c.plain("password", &credentials.password, MAX_PATH_BYTES);
                     if credentials.password_secret_reference.is_some() {
                         c.wrong("passwordSecretReference", NO_VAULT);

@@ -12,14 +12,14 @@ use trainyard_proto::v1::{
 
 use super::checks::Checker;
 use super::job::{growth, secret_values, secrets, variables};
-use super::{FieldViolation, MAX_NODES, MAX_PATH_BYTES, mounts};
+use super::{FieldViolation, MAX_NODES, mounts, submission};
+use crate::mount_options::{self, MountOptions, NFS_VERSIONS};
 use crate::names::{FileServerName, NodeName, WorkspaceName, check_node_id};
 
 /// Most jobs of a queue that can hold a reservation.
 const MAX_DEPTH: u32 = 1_000;
 /// Longest note that a program keeps with a resource, in bytes.
 const MAX_ANNOTATION: usize = 8 * 1024;
-const NFS_VERSIONS: [&str; 5] = ["3", "4", "4.0", "4.1", "4.2"];
 
 /// Everything that is wrong with a workspace, its name apart.
 #[must_use]
@@ -30,10 +30,10 @@ pub fn workspace(workspace: &Workspace) -> Vec<FieldViolation> {
         if key.trim().is_empty() {
             c.wrong("tags", "a tag has no name");
         }
-        c.plain("tags", key, 512);
+        c.identifier("tags", key, 512);
         c.plain(&format!("tags.{key}"), value, 256);
     }
-    c.plain("location", &workspace.location, 256);
+    c.identifier("location", &workspace.location, 256);
     let age = workspace.retention.and_then(|retention| retention.max_age);
     if age.is_some_and(|age| !within_ten_years(&age, false)) {
         c.wrong(
@@ -56,6 +56,7 @@ pub fn workspace(workspace: &Workspace) -> Vec<FieldViolation> {
                 None => c.wrong("", "required: either hostPath or fileServer"),
                 Some(storage_binding::Target::HostPath(path)) => {
                     c.absolute_path("hostPath", path, "an absolute path, such as /data/logs");
+                    c.printable("hostPath", path);
                 }
                 Some(storage_binding::Target::FileServer(directory)) => {
                     c.within("fileServer", |c| {
@@ -76,6 +77,7 @@ pub fn workspace(workspace: &Workspace) -> Vec<FieldViolation> {
                             .strip_prefix('/')
                             .unwrap_or(&directory.directory);
                         c.relative_path("directory", below);
+                        c.printable("directory", below);
                     })
                 }
             }
@@ -95,6 +97,7 @@ pub fn workspace(workspace: &Workspace) -> Vec<FieldViolation> {
             &binding.image,
             "the name of an image as job files have it",
         );
+        c.printable("image", &binding.image);
         match &binding.target {
             None => c.wrong(
                 "",
@@ -103,6 +106,7 @@ pub fn workspace(workspace: &Workspace) -> Vec<FieldViolation> {
             Some(image_binding::Target::Host(_)) => {}
             Some(image_binding::Target::OtherImage(other)) => {
                 c.required("otherImage", other, "the name of the image to run instead");
+                c.printable("otherImage", other);
                 if other.starts_with('-') {
                     c.wrong("otherImage", "an image cannot begin with `-`");
                 }
@@ -128,6 +132,7 @@ fn share_name(c: &mut Checker, share: &str) {
     ) {
         return;
     }
+    c.printable("share", share);
     let parts: Vec<&str> = share.split('/').collect();
     if parts.len() > 2
         || parts.iter().any(|part| part.is_empty())
@@ -145,7 +150,7 @@ fn share_name(c: &mut Checker, share: &str) {
 pub fn cluster(cluster: &Cluster) -> Vec<FieldViolation> {
     let mut c = Checker::new();
     c.size(cluster.encoded_len());
-    c.plain("vmSize", &cluster.vm_size, 256);
+    c.identifier("vmSize", &cluster.vm_size, 256);
     if let Some(settings) = &cluster.scale_settings {
         c.within("scaleSettings", |c| scale_settings(c, settings));
     }
@@ -172,7 +177,7 @@ pub fn cluster(cluster: &Cluster) -> Vec<FieldViolation> {
                 ("version", &image.version),
                 ("virtualMachineImageId", &image.virtual_machine_image_id),
             ] {
-                c.plain(key, value, 256);
+                c.identifier(key, value, 256);
             }
         });
     }
@@ -185,7 +190,7 @@ pub fn cluster(cluster: &Cluster) -> Vec<FieldViolation> {
     if let Some(interconnect) = &cluster.interconnect {
         let name = interconnect.interface.as_str();
         let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'-' | b'.' | b'@');
-        if name.len() > 15 || !name.bytes().all(plain) {
+        if name.len() > 15 || name.starts_with(['-', '.']) || !name.bytes().all(plain) {
             c.wrong(
                 "interconnect.interface",
                 "no name of a network interface; write one such as eth0 or ib0",
@@ -204,7 +209,10 @@ pub fn cluster(cluster: &Cluster) -> Vec<FieldViolation> {
                 );
             }
             if let Some(volumes) = &setup.mount_volumes {
-                c.within("mountVolumes", |c| mounts::check(c, volumes));
+                c.within("mountVolumes", |c| {
+                    mounts::check(c, volumes);
+                    submission::volumes(c, volumes, MountOptions::parse);
+                });
             }
         });
     }
@@ -213,7 +221,7 @@ pub fn cluster(cluster: &Cluster) -> Vec<FieldViolation> {
 
 fn annotations(c: &mut Checker, notes: &BTreeMap<String, String>) {
     for (key, value) in notes {
-        c.plain("annotations", key, 256);
+        c.identifier("annotations", key, 256);
         c.plain(&format!("annotations.{key}"), value, MAX_ANNOTATION);
     }
 }
@@ -223,6 +231,7 @@ fn setup_task(c: &mut Checker, task: &SetupTask) {
     c.rooted_path("stdOutErrPathPrefix", &task.std_out_err_path_prefix);
     variables(c, &task.environment_variables);
     secrets(c, &task.secrets);
+    submission::variable_names(c, &task.environment_variables, &task.secrets);
     secret_values(c, &task.secrets, "");
     growth(c, &task.environment_variables, &task.secrets);
 }
@@ -377,7 +386,7 @@ fn managed_server(c: &mut Checker, managed: &ManagedFileServer) {
             "a directory of the node, such as /srv/data",
         );
     }
-    c.plain("vmSize", &managed.vm_size, 256);
+    c.identifier("vmSize", &managed.vm_size, 256);
     if let Some(disks) = &managed.data_disks {
         c.within("dataDisks", |c| {
             if disks.disk_size_in_gb == 0 {
@@ -409,17 +418,10 @@ fn managed_server(c: &mut Checker, managed: &ManagedFileServer) {
 
 fn external_server(c: &mut Checker, external: &ExternalFileServer) {
     const EXAMPLE: &str = "a host name or IP address, such as nfs.example.org";
-    if c.required("address", &external.address, EXAMPLE) {
-        let address = external.address.as_str();
-        let bare = address
-            .strip_prefix('[')
-            .and_then(|inner| inner.strip_suffix(']'))
-            .unwrap_or(address);
-        let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b'_');
-        let is_ip = bare.parse::<std::net::IpAddr>().is_ok();
-        if !is_ip && (address.starts_with('-') || !address.bytes().all(plain)) {
-            c.wrong("address", format!("write {EXAMPLE}, without port and path"));
-        }
+    if c.required("address", &external.address, EXAMPLE)
+        && !mount_options::is_host(&external.address)
+    {
+        c.wrong("address", format!("write {EXAMPLE}, without port and path"));
     }
     c.absolute_path(
         "export",
@@ -428,6 +430,8 @@ fn external_server(c: &mut Checker, external: &ExternalFileServer) {
     );
     if external.export.contains(char::is_whitespace) {
         c.wrong("export", "leave out spaces");
+    } else {
+        c.printable("export", &external.export);
     }
     let version = external.nfs_version.as_str();
     if !version.is_empty() && !NFS_VERSIONS.contains(&version) {
@@ -436,7 +440,6 @@ fn external_server(c: &mut Checker, external: &ExternalFileServer) {
             format!("unknown; write one of {}", NFS_VERSIONS.join(", ")),
         );
     }
-    if c.plain("mountOptions", &external.mount_options, MAX_PATH_BYTES) {
-        mounts::mount_options(c, &external.mount_options);
-    }
+    mounts::mount_options(c, &external.mount_options);
+    submission::mount_options(c, &external.mount_options, MountOptions::parse);
 }

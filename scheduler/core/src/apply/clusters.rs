@@ -49,7 +49,7 @@ impl State {
             .and_then(|s| s.mount_volumes.as_ref());
         let workspace = self.workspaces.get(&parsed.workspace().to_string());
         if let Some((mounts, workspace)) = mounts.zip(workspace) {
-            resolve::volumes(self, workspace, mounts, "nodeSetup.mountVolumes")
+            resolve::volumes(self, workspace, mounts, resolve::CLUSTER_MOUNTS)
                 .map_err(|violations| Refusal::invalid(&name, violations))?;
         }
         self.admit_cluster(&name, most_nodes(wanted))?;

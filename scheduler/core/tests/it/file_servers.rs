@@ -257,7 +257,8 @@ fn its_volumes_carry_address_path_and_port() {
             file_server: Some(ResourceId { id: "f".to_owned() }),
             source_directory: "sub".to_owned(),
             relative_mount_path: "data".to_owned(),
-            mount_options: "ro".to_owned(),
+            // An earlier release accepted all of these.
+            mount_options: "ro,port=1,noresvport,vers=4.2,x-a=\"".to_owned(),
         }],
         ..MountVolumes::default()
     });
@@ -276,6 +277,7 @@ fn its_volumes_carry_address_path_and_port() {
         ),
         ("10.0.0.3", "/uid-f/sub", "port=12049,ro")
     );
+    assert_eq!(nfs.nfs_version, "4.2");
     let refusal = delete(&mut w, false).unwrap_err();
     assert_eq!(refusal.kind, RefusalKind::FailedPrecondition);
     assert!(refusal.message.contains("jobs/j"), "{refusal}");

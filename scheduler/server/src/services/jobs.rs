@@ -104,6 +104,7 @@ impl JobService for Jobs {
         check_cluster(&self.0, &parent.workspace(), &spec)?;
         // Before the command is made: what is applied from the log never changes.
         sweep::as_typed(&mut spec, &mut sweep);
+        check(&name, &validate::array_members(&spec, &sweep))?;
         let command = Kind::CreateJobArray(store::CreateJobArray {
             secrets: self.0.secrets.take(&mut spec)?,
             job: Some(new_job(name.to_string(), spec, user)),

@@ -1,7 +1,7 @@
 //! `--context DIR`: brings a directory of this machine to a job, which has it as its working directory.
 //!
-//! The directory travels as one archive that is named by its content, so that the storage gets it once, however many jobs use it. On each node the
-//! job's preparation unpacks it first. The job file says all of it in ordinary keys: schedulers and agents need no word for it.
+//! The directory travels as one archive that is named by its content, in a directory of its user, so that the storage gets it once, however many
+//! jobs use it. On each node the job's preparation copies it, verifies the copy and unpacks it. The job file says all of it in ordinary keys: schedulers and agents need no word for it.
 
 mod archive;
 mod ignore;
@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use trainyard_proto::v1::{
     AzureFileShareReference, FileServerReference, GetWorkspaceRequest, JobPreparation, JobSpec,
-    ListFileServersRequest, ResourceId, Workspace,
+    ListFileServersRequest, ResourceId, WhoAmIRequest, Workspace,
 };
-use trainyard_shared::names::WorkspaceName;
+use trainyard_shared::names::{WorkspaceName, check_user_id};
 
 use crate::api::Api;
 use crate::error::Error;
@@ -23,12 +23,14 @@ use crate::text::{bytes, last_segment};
 
 /// Bytes of the files of a context.
 const MOST_BYTES: u64 = 1 << 30;
-/// Where archives lie below a storage.
+/// Below a storage, it has a directory of archives for each user. Agents make that directory private.
 const FOLDER: &str = ".trainyard/contexts";
 /// Where the storage is mounted in the job.
 const MOUNT: &str = "trainyard-context";
 /// Where the job finds it.
 const PLACE: &str = "$AZ_BATCHAI_JOB_TEMP/context";
+/// The job's own copy of the archive, which no other user can replace between the check and the unpacking.
+const COPY: &str = "$AZ_BATCHAI_JOB_TEMP/context.tar";
 /// Files that are left out of the list of the largest.
 const NAMED: usize = 3;
 
@@ -69,7 +71,12 @@ impl ContextArgs {
         let files = files_of(directory)?;
         let archive = archive::make(directory, &files)?;
         let storage = find(api, workspace, self.context_storage.as_deref()).await?;
-        let path = format!("{FOLDER}/{}.tar", archive.digest);
+        let user = api
+            .who_am_i(WhoAmIRequest {})
+            .await?
+            .user
+            .unwrap_or_default();
+        let path = path_of(last_segment(&user.name), &archive.digest)?;
         if !dry_run {
             let there = Storage::new(api.clone(), workspace.to_string(), storage.name(), "");
             let progress = Progress::begin("sent");
@@ -77,9 +84,36 @@ impl ContextArgs {
             there.put_open(&archive.file, &path, &progress).await?;
             progress.finish(files.len());
         }
-        use_in(spec, &storage, &path);
+        use_in(
+            spec,
+            &storage,
+            &unpack(&path, &archive.digest, archive.size),
+        );
         Ok(())
     }
+}
+
+/// Where the archive of a user is stored. The path is safe in a shell command.
+fn path_of(user: &str, digest: &str) -> Result<String, Error> {
+    if check_user_id(user).is_err() || matches!(user, "." | "..") {
+        return Err(Error::failure(format!(
+            "--context: the user name {user:?} cannot name a directory; copy the files with `trainyard file put` instead"
+        )));
+    }
+    Ok(format!("{FOLDER}/{user}/{digest}.tar"))
+}
+
+/// The shell command that unpacks the archive at `path` of the storage and enters the result, or exits.
+fn unpack(path: &str, digest: &str, size: u64) -> String {
+    let changed = format!(
+        "the context {path} is not the archive that was submitted (SHA-256 mismatch); submit the job again"
+    );
+    [
+        format!("head -c {size} \"$AZ_BATCHAI_JOB_MOUNT_ROOT/{MOUNT}/{path}\" >\"{COPY}\" || exit"),
+        format!("[ \"$(sha256sum <\"{COPY}\")\" = '{digest}  -' ] || {{ echo '{changed}' >&2; exit 1; }}"),
+        format!("mkdir -p \"{PLACE}\" && tar -xf \"{COPY}\" -C \"{PLACE}\" && rm \"{COPY}\" && cd \"{PLACE}\" || exit"),
+    ]
+    .join("\n")
 }
 
 /// What belongs to the context, in order; refuses one that is too large.
@@ -174,7 +208,7 @@ fn choose(
 }
 
 /// Mounts the storage, unpacks the archive before anything else, and makes the directory that of the tasks.
-fn use_in(spec: &mut JobSpec, carrier: &Carrier, path: &str) {
+fn use_in(spec: &mut JobSpec, carrier: &Carrier, unpack: &str) {
     let volumes = spec.mount_volumes.get_or_insert_default();
     let relative_mount_path = MOUNT.to_owned();
     match carrier {
@@ -193,9 +227,6 @@ fn use_in(spec: &mut JobSpec, carrier: &Carrier, path: &str) {
         }),
     }
     spec.working_directory = PLACE.to_owned();
-    let unpack = format!(
-        "mkdir -p \"{PLACE}\" && tar -xf \"$AZ_BATCHAI_JOB_MOUNT_ROOT/{MOUNT}/{path}\" -C \"{PLACE}\" && cd \"{PLACE}\" || exit"
-    );
     let own = spec.job_preparation.take().unwrap_or_default().command_line;
     let command_line = format!("{unpack}\n{own}").trim_end().to_owned();
     spec.job_preparation = Some(JobPreparation { command_line });
@@ -245,7 +276,7 @@ mod tests {
         use_in(
             &mut spec,
             &Carrier::Share("acc/data".into()),
-            ".trainyard/contexts/ab.tar",
+            &unpack(".trainyard/contexts/ann/ab.tar", "ab", 1),
         );
         let mounts = spec.mount_volumes.unwrap();
         assert_eq!(
@@ -257,5 +288,48 @@ mod tests {
             command.ends_with("|| exit\npip install -r requirements.txt"),
             "{command}"
         );
+    }
+
+    #[test]
+    fn a_replaced_archive_is_not_unpacked() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |below: &str| dir.path().join(below);
+        let pack = |code: &str| {
+            std::fs::create_dir_all(at("project")).unwrap();
+            std::fs::write(at("project/train.py"), code).unwrap();
+            archive::make(&at("project"), &files_of(&at("project")).unwrap()).unwrap()
+        };
+        let submitted = pack("mine");
+        let path = path_of("ann@example.org", &submitted.digest).unwrap();
+        assert!(path.starts_with(".trainyard/contexts/ann@example.org/"));
+        let stored = at(MOUNT).join(&path);
+        std::fs::create_dir_all(stored.parent().unwrap()).unwrap();
+        let prepare = |code: &str| {
+            use std::os::unix::fs::FileExt as _;
+            let mut bytes = vec![0; usize::try_from(submitted.size).unwrap()];
+            pack(code).file.read_exact_at(&mut bytes, 0).unwrap();
+            std::fs::write(&stored, bytes).unwrap();
+            std::process::Command::new("bash")
+                .args([
+                    "-c",
+                    &(unpack(&path, &submitted.digest, submitted.size) + "\ncat train.py"),
+                ])
+                .env("AZ_BATCHAI_JOB_MOUNT_ROOT", dir.path())
+                .env("AZ_BATCHAI_JOB_TEMP", dir.path())
+                .output()
+                .unwrap()
+        };
+        let replaced = prepare("evil");
+        assert!(!replaced.status.success() && !at("context").exists());
+        assert!(String::from_utf8_lossy(&replaced.stderr).contains("SHA-256 mismatch"));
+        assert_eq!(prepare("mine").stdout, b"mine");
+        assert!(!at("context.tar").exists());
+    }
+
+    #[test]
+    fn a_user_name_is_neither_a_path_nor_shell_text() {
+        for user in ["", "..", "a/b", "$(id)", "a'b"] {
+            assert!(path_of(user, "ab").is_err(), "{user}");
+        }
     }
 }

@@ -146,7 +146,7 @@ pub(crate) fn confirm(yes: bool, question: &str) -> Result<bool, Error> {
         return Ok(true);
     }
     let mut stderr = io::stderr().lock();
-    write!(stderr, "{question} [y/N] ")?;
+    write!(stderr, "{} [y/N] ", harmless(question))?;
     stderr.flush()?;
     let mut answer = String::new();
     io::stdin().lock().read_line(&mut answer)?;

@@ -136,7 +136,7 @@ pub(crate) fn json_line(value: &serde_json::Value) -> String {
 fn escaped(json: &str) -> String {
     let mut out = String::with_capacity(json.len());
     for character in json.chars() {
-        if character.is_control() && character != '\n' {
+        if trainyard_shared::escape::is_unsafe(character) && character != '\n' {
             out.push_str(&format!("\\u{:04x}", u32::from(character)));
         } else {
             out.push(character);

@@ -89,15 +89,7 @@ impl Table {
 
 /// A cell stays on its line and carries no control characters (a name or a message must not drive the terminal).
 pub(crate) fn one_line(cell: &str) -> String {
-    cell.chars()
-        .map(|character| {
-            if character.is_control() {
-                ' '
-            } else {
-                character
-            }
-        })
-        .collect()
+    cell.replace(trainyard_shared::escape::is_unsafe, " ")
 }
 
 /// Lines of `Label:  value` with the values in one column; for one resource. Entries without value are left out.

@@ -5,13 +5,14 @@ use std::time::SystemTime;
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{EstimateBasis, StartEstimate};
+use trainyard_shared::escape::is_unsafe;
 
 /// Names that a sentence holds.
 const MOST_NAMES: usize = 5;
 
 /// The text without what would drive a terminal: control characters but line feeds and tabs become spaces.
 pub(crate) fn harmless(text: &str) -> Cow<'_, str> {
-    let drives = |c: char| c.is_control() && !matches!(c, '\n' | '\t');
+    let drives = |c: char| is_unsafe(c) && !matches!(c, '\n' | '\t');
     if text.contains(drives) {
         Cow::Owned(text.replace(drives, " "))
     } else {

@@ -304,13 +304,13 @@ fn report_table(report: &ReportUsageResponse) -> String {
     table.render()
 }
 
-/// As RFC 4180 has it. Names hold no comma and no quote.
+/// As RFC 4180 has it. A name is never a formula.
 fn csv(report: &ReportUsageResponse) -> String {
     let mut text = "name,gpu_hours,node_hours,attempts\n".to_owned();
     for row in &report.rows {
         text.push_str(&format!(
             "{},{},{},{}\n",
-            row.name,
+            trainyard_shared::escape::csv_cell(&row.name),
             number(row.gpu_hours),
             number(row.node_hours),
             row.attempts

@@ -1,15 +1,22 @@
 //! Logging of the daemons and the command: to standard error, as text or as JSON lines.
 //!
-//! What is logged is the business of each program; this module must never filter or rewrite it, and nobody may log a
-//! key or the value of a secret.
+//! What is logged is the business of each program, and nobody may log a key or the value of a secret. Events often contain text that a
+//! caller chose, so each one is bounded and kept on one line here, with its control characters escaped.
 
 use std::fmt;
-use std::io::IsTerminal;
+use std::io::{self, IsTerminal, Write};
 use std::str::FromStr;
 use std::sync::{Mutex, OnceLock, PoisonError};
 
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
+
+use crate::escape;
+
+/// Most bytes of the fields of an event as text, and of one field as JSON.
+const MAX_BYTES: usize = 4_096;
 
 /// Variable of the environment that overrides the level: `debug`, or by part of the program
 /// `info,trainyard_agent=trace`.
@@ -130,7 +137,6 @@ pub fn init(
         |error: Box<dyn std::error::Error + Send + Sync>| TelemetryError::Twice(error.to_string());
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(std::io::stderr)
         .with_ansi(std::io::stderr().is_terminal());
     macro_rules! begin {
         ($builder:expr) => {{
@@ -145,17 +151,58 @@ pub fn init(
         }};
     }
     match format {
-        Format::Text => begin!(builder),
+        Format::Text => begin!(builder.fmt_fields(EscapedFields).with_writer(io::stderr)),
         Format::Json => begin!(
             builder
                 .json()
                 .flatten_event(true)
                 .with_current_span(true)
                 .with_span_list(false)
+                .with_writer(|| EscapedJson(io::stderr()))
         ),
     }
     tracing::debug!(program, version = env!("CARGO_PKG_VERSION"), "logging");
     Ok(())
+}
+
+/// The usual text of fields, bounded and escaped.
+struct EscapedFields;
+
+impl<'w> FormatFields<'w> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'w>, fields: R) -> fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&escape::bounded(&text, MAX_BYTES))
+    }
+}
+
+/// Writes JSON lines, one for each call, with their strings bounded and escaped.
+struct EscapedJson<W>(W);
+
+impl<W: Write> Write for EscapedJson<W> {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        // JSON itself escapes the control characters of ASCII.
+        if line.len() <= MAX_BYTES && line.is_ascii() {
+            self.0.write_all(line)?;
+        } else {
+            let mut event = serde_json::from_slice(line)?;
+            bound(&mut event);
+            self.0.write_all(format!("{event}\n").as_bytes())?;
+        }
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+fn bound(value: &mut serde_json::Value) {
+    if let serde_json::Value::String(text) = value {
+        *text = escape::bounded(text, MAX_BYTES);
+    } else if let Some(fields) = value.as_object_mut() {
+        fields.values_mut().for_each(bound);
+    }
 }
 
 /// The filter that `value` of the variable asks for. Without one, the consensus library speaks of trouble only: it tells
@@ -193,5 +240,32 @@ mod tests {
             assert_eq!(format.to_string().parse::<Format>().unwrap(), format);
         }
         assert!("xml".parse::<Format>().is_err());
+    }
+
+    #[test]
+    fn an_event_is_one_bounded_line_in_both_formats() {
+        let log = || {
+            let name = format!("a\nforged\u{9b}\u{1b}{}", "z".repeat(100_000));
+            tracing::warn!(%name, "refused {name}");
+        };
+        let dir = tempfile::tempdir().unwrap();
+        let file = |name: &str| std::fs::File::create(dir.path().join(name)).unwrap();
+        let builder = || tracing_subscriber::fmt().with_ansi(false);
+        let text = builder()
+            .fmt_fields(EscapedFields)
+            .with_writer(file("text"));
+        tracing::subscriber::with_default(text.finish(), log);
+        let json = builder()
+            .json()
+            .with_writer(Mutex::new(EscapedJson(file("json"))));
+        tracing::subscriber::with_default(json.finish(), log);
+        for name in ["text", "json"] {
+            let line = std::fs::read_to_string(dir.path().join(name)).unwrap();
+            assert!(
+                line.len() < 3 * MAX_BYTES && line.contains("forged"),
+                "{name}"
+            );
+            assert!(!line.trim_end().contains(char::is_control), "{line}");
+        }
     }
 }

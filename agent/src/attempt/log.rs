@@ -15,10 +15,13 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tracing::{debug, warn};
-use trainyard_shared::task;
+use trainyard_shared::{brief, escape, task};
 
 use crate::os::clock;
 use crate::share::{Share, ShareError};
+
+/// Most bytes of a message, before it is escaped.
+const MAX_LINE: usize = 16 << 10;
 
 /// The log.
 #[derive(Debug)]
@@ -87,11 +90,12 @@ impl ExecutionLog {
         &self.name
     }
 
-    /// Adds a line.
+    /// Adds a line. It may quote a job's programs, so it is bounded and its control characters are escaped.
     pub(crate) fn line(&mut self, text: &str) {
         let time = clock::rfc3339(&clock::wall());
         // A message of a program may have several lines; each stands under the same time.
-        let text = text.trim_end().replace('\n', &format!("\n{time} | "));
+        let text = brief::cut(text.trim_end(), MAX_LINE).replace("\r\n", "\n");
+        let text = escape::lines(&text).replace('\n', &format!("\n{time} | "));
         debug!("{text}");
         if let Some(file) = &mut self.file
             && let Err(error) = file.write_all(format!("{time} {text}\n").as_bytes())
@@ -164,5 +168,24 @@ async fn copy_each(copy: Arc<Copy>, written: Arc<Notify>) {
         if let Err(error) = copy.run().await {
             warn!(to = %copy.to.display(), %error, "the execution log is not on the share");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_programs_output_neither_controls_a_terminal_nor_forges_a_line() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = ExecutionLog::open(dir.path(), "execution.log".to_owned());
+        log.line(&format!(
+            "\u{1b}]0;title\u{7}\rforged\r\n{}",
+            "z".repeat(1 << 20)
+        ));
+        let text = std::fs::read_to_string(dir.path().join("execution.log")).unwrap();
+        let (first, second) = text.split_once('\n').unwrap();
+        assert!(first.ends_with(r" \u{1b}]0;title\u{7}\rforged"), "{first}");
+        assert!(second.contains(" | z") && text.len() < 2 * MAX_LINE);
     }
 }

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::UsageRecord;
 use trainyard_proto::v1::{AuditRecord, Job};
+use trainyard_shared::escape::csv_cell;
 use trainyard_shared::{json, time};
 
 const USAGE_HEADER: &str = "job,user,start_time,end_time,gpus,nodes,gpu_hours,node_hours\n";
@@ -78,23 +79,14 @@ fn usage_line(record: &UsageRecord) -> String {
     let nodes = f64::from(record.milli_nodes) / 1000.0;
     format!(
         "{},{},{},{},{},{nodes},{:.6},{:.6}\n",
-        quoted(&record.job),
-        quoted(&record.user),
+        csv_cell(&record.job),
+        csv_cell(&record.user),
         time::format(&start),
         time::format(&end),
         record.gpus,
         f64::from(record.gpus) * hours,
         nodes * hours,
     )
-}
-
-/// A field of CSV as RFC 4180 wants it.
-fn quoted(text: &str) -> String {
-    if text.contains([',', '"', '\n', '\r']) {
-        format!("\"{}\"", text.replace('"', "\"\""))
-    } else {
-        text.to_owned()
-    }
 }
 
 /// The id of the workspace in a resource name. An id is safe as a directory: letters, digits, `_` and `-`.

@@ -66,7 +66,8 @@ impl Label {
     /// What to print before each line; empty: nothing. `several` says whether several tasks write.
     pub(crate) fn prefix(&self, several: bool) -> String {
         if !self.text.is_empty() && (several || !self.of_task) {
-            format!("[{}] ", self.text)
+            // The job chooses the names of its files.
+            format!("[{}] ", crate::table::one_line(&self.text))
         } else {
             String::new()
         }

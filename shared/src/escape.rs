@@ -18,13 +18,13 @@ pub fn line(text: &str) -> Cow<'_, str> {
     escape(text, is_unsafe)
 }
 
-/// As [`line`], but line feeds and tabs are kept.
+/// As [`line()`], but line feeds and tabs are kept.
 #[must_use]
 pub fn lines(text: &str) -> Cow<'_, str> {
     escape(text, |c| is_unsafe(c) && !matches!(c, '\n' | '\t'))
 }
 
-/// As [`line`], in at most `limit` bytes.
+/// As [`line()`], in at most `limit` bytes. The replicated audit trail depends on its exact result, so a change needs a feature level.
 #[must_use]
 pub fn bounded(text: &str, limit: usize) -> String {
     brief::cut(&line(&brief::cut(text, limit)), limit).into_owned()

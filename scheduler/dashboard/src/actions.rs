@@ -17,7 +17,7 @@ use trainyard_proto::v1::{
 
 use crate::failure::Failure;
 use crate::job::{self, Ids};
-use crate::session::{Visitor, check_form};
+use crate::session::{Visitor, check_form, denied};
 use crate::text::href;
 
 /// Largest form: a job file of a MiB, in which each byte may take three.
@@ -53,6 +53,13 @@ impl FromRequest<Site> for Action {
         let fields = form_urlencoded::parse(&form).into_owned().collect();
         let action = Self { visitor, fields };
         check_form(action.visitor.secret(), &parts.headers, &action.fields)
+            .inspect_err(|_| {
+                denied(
+                    site,
+                    action.visitor.name(),
+                    "the form is not from the user's session",
+                )
+            })
             .map_err(IntoResponse::into_response)?;
         Ok(action)
     }

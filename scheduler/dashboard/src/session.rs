@@ -82,11 +82,19 @@ impl FromRequestParts<Site> for Visitor {
         };
         match Self::of(site, token).await {
             Ok(visitor) if visitor.rights().any() => Ok(visitor),
-            Ok(visitor) => Err(Failure::no_role(visitor.name()).into_response()),
+            Ok(visitor) => {
+                denied(site, visitor.name(), "the user has no role");
+                Err(Failure::no_role(visitor.name()).into_response())
+            }
             Err(status) if status.code() == Code::Unauthenticated => Err(ask(parts, true)),
             Err(status) => Err(Failure::from(status).into_response()),
         }
     }
+}
+
+/// Records in the audit trail that the dashboard itself has refused a request.
+pub(crate) fn denied(site: &Site, user: &str, why: &str) {
+    site.refused(user, "Dashboard", &Status::permission_denied(why));
 }
 
 /// The token in the cookie.
@@ -191,12 +199,15 @@ pub(crate) async fn sign_in(
     let (token, next) = (field("token"), field("next"));
     if !is_ours(&headers) {
         let why = "This form was sent by another site. Sign in here.";
+        denied(&site, "", "the sign-in form came from another site");
         return page(StatusCode::FORBIDDEN, next, Some(why));
     }
     let refused = if fits(token) {
         site.sign_in(token).await.err()
     } else {
-        Some(Status::unauthenticated(""))
+        let status = Status::unauthenticated("the sign-in form has no API token");
+        site.refused("", "SignIn", &status);
+        Some(status)
     };
     if let Some(status) = refused {
         if status.code() != Code::Unauthenticated {

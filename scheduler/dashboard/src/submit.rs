@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use axum::extract::Query;
+use axum::extract::{Query, State};
 use axum::response::{IntoResponse, Redirect, Response};
 use http::StatusCode;
 use maud::{Markup, html};
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
-use trainyard_http::Calls;
+use trainyard_http::{Calls, Site};
 use trainyard_proto::v1::experiment_service_client::ExperimentServiceClient;
 use trainyard_proto::v1::job_service_client::JobServiceClient;
 use trainyard_proto::v1::{
@@ -22,8 +22,8 @@ use crate::failure::Failure;
 use crate::frame::Page;
 use crate::job;
 use crate::rights::{Rights, workspace_of};
-use crate::session::{Visitor, hidden};
-use crate::text::{count, hex, href, ids};
+use crate::session::{Visitor, denied, hidden};
+use crate::text::{count, href, ids};
 use crate::{calls, text};
 
 /// Workspaces whose experiments are offered.
@@ -45,6 +45,13 @@ struct Form {
     text: String,
 }
 
+impl Form {
+    /// Everything that distinguishes one submission from another. `request`: the hidden field of the page.
+    fn content<'a>(&'a self, request: &'a str) -> [&'a str; 5] {
+        [request, &self.place, &self.cluster, &self.name, &self.text]
+    }
+}
+
 /// Something wrong, at a line of the file or in the form itself.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Mistake {
@@ -55,6 +62,7 @@ struct Mistake {
 
 /// The empty form, or one with the file of a job that was there before.
 pub(crate) async fn form(
+    State(site): State<Site>,
     visitor: Visitor,
     Query(query): Query<BTreeMap<String, String>>,
 ) -> Result<Response, Failure> {
@@ -64,6 +72,7 @@ pub(crate) async fn form(
             "{name} may only read. An owner of a workspace or an administrator gives the role that jobs take: \
              trainyard user update -n {name} --grant contributor:WORKSPACE"
         );
+        denied(&site, name, "the user may not submit jobs");
         return Err(Failure::new(StatusCode::FORBIDDEN, text));
     }
     let mut form = Form {
@@ -100,7 +109,7 @@ fn ids_of(name: &str) -> String {
 }
 
 /// Checks the file, and makes the job unless only that was wanted.
-pub(crate) async fn submit(action: Action) -> Response {
+pub(crate) async fn submit(State(site): State<Site>, action: Action) -> Response {
     let field = |name| action.field(name).trim().to_owned();
     let form = Form {
         place: field("place"),
@@ -110,7 +119,12 @@ pub(crate) async fn submit(action: Action) -> Response {
     };
     let check = !action.field("check").is_empty();
     let visitor = &action.visitor;
-    match make(&visitor.calls(), &form, check, action.field("request")).await {
+    // The same form that is sent twice makes one job; one that was changed is another.
+    let request_id = match check {
+        true => String::new(),
+        false => site.request_id(&form.content(action.field("request"))),
+    };
+    match make(&visitor.calls(), &form, check, request_id).await {
         Ok(_) if check => {
             page(
                 visitor,
@@ -133,7 +147,7 @@ async fn make(
     calls: &Calls,
     form: &Form,
     validate_only: bool,
-    request: &str,
+    request_id: String,
 ) -> Result<String, Vec<Mistake>> {
     let said = |text: &str| {
         vec![Mistake {
@@ -171,12 +185,6 @@ async fn make(
         spec: Some(spec),
         ..Job::default()
     });
-    // The same form that is sent twice makes one job; one that was changed is another.
-    let request_id = if validate_only {
-        String::new()
-    } else {
-        request_id(request, form)
-    };
     let mut client = JobServiceClient::new(calls.clone());
     let refused = |status: Status| explained(&status, &parsed);
     match parsed.sweep.clone() {
@@ -207,12 +215,6 @@ async fn make(
             ))
         }
     }
-}
-
-fn request_id(request: &str, form: &Form) -> String {
-    let all = [request, &form.place, &form.cluster, &form.name, &form.text].join("\0");
-    let digest = ring::digest::digest(&ring::digest::SHA256, all.as_bytes());
-    hex(digest.as_ref().get(..16).unwrap_or_default())
 }
 
 /// The schedulers' refusal, at the lines that it is about.
@@ -387,10 +389,8 @@ mod tests {
             text: "b".to_owned(),
             ..form.clone()
         };
-        assert_eq!(request_id("1", &form), request_id("1", &form));
-        assert_ne!(request_id("1", &form), request_id("1", &other));
-        assert_ne!(request_id("1", &form), request_id("2", &form));
-        assert_eq!(request_id("1", &form).len(), 32);
+        assert_ne!(form.content("1"), other.content("1"));
+        assert_ne!(form.content("1"), form.content("2"));
     }
 
     #[test]

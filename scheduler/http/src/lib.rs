@@ -8,6 +8,8 @@ use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use ring::hmac;
+use ring::rand::SystemRandom;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
@@ -42,6 +44,9 @@ pub trait SignIn: Send + Sync + 'static {
         &'a self,
         token: &'a str,
     ) -> Pin<Box<dyn Future<Output = Result<String, Status>> + Send + 'a>>;
+
+    /// Adds a refusal to the audit trail, if there is one. `user` is empty if the caller is unknown.
+    fn refused(&self, _user: &str, _action: &str, _status: &Status) {}
 }
 
 /// The schedulers as the HTTP port sees them.
@@ -49,6 +54,8 @@ pub trait SignIn: Send + Sync + 'static {
 pub struct Site {
     channel: Channel,
     sign_in: Arc<dyn SignIn>,
+    /// Key of request ids. `None`: the system gave no random bytes.
+    key: Option<hmac::Key>,
 }
 
 impl fmt::Debug for Site {
@@ -60,7 +67,40 @@ impl fmt::Debug for Site {
 impl Site {
     /// `channel` leads to the services of this member, as a member.
     pub fn new(channel: Channel, sign_in: Arc<dyn SignIn>) -> Self {
-        Self { channel, sign_in }
+        let key = hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new()).ok();
+        Self {
+            channel,
+            sign_in,
+            key,
+        }
+    }
+
+    /// Uses a key that all schedulers have for request ids. Without it, only this process recognizes a repeated request.
+    #[must_use]
+    pub fn with_key(self, key: &[u8]) -> Self {
+        let key = Some(hmac::Key::new(hmac::HMAC_SHA256, key));
+        Self { key, ..self }
+    }
+
+    /// The request id for a request with this content. Ids are stored in the log and in backups, and requests contain secrets, so it is a
+    /// keyed hash: a guessed secret cannot be checked against it.
+    #[must_use]
+    pub fn request_id(&self, parts: &[&str]) -> String {
+        let Some(key) = &self.key else {
+            return String::new();
+        };
+        let mut context = hmac::Context::with_key(key);
+        for part in parts {
+            context.update(&(part.len() as u64).to_be_bytes());
+            context.update(part.as_bytes());
+        }
+        let tag = context.sign();
+        tag.as_ref().iter().map(|b| format!("{b:02x}")).collect()
+    }
+
+    /// Records a request that is refused without a gRPC call; the services record the others. `user` is empty if the caller is unknown.
+    pub fn refused(&self, user: &str, action: &str, status: &Status) {
+        self.sign_in.refused(user, action, status);
     }
 
     /// The user to whom this API token belongs.
@@ -124,5 +164,35 @@ impl Interceptor for InTheName {
             metadata.insert(ADDRESS, address.clone());
         }
         Ok(request)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct NoUsers;
+
+    impl SignIn for NoUsers {
+        fn user<'a>(
+            &'a self,
+            _: &'a str,
+        ) -> Pin<Box<dyn Future<Output = Result<String, Status>> + Send + 'a>> {
+            Box::pin(async { Err(Status::unauthenticated("")) })
+        }
+    }
+
+    #[tokio::test]
+    async fn a_request_id_depends_on_the_content_and_on_the_key() {
+        let site = || {
+            let (unconnected, _) = Channel::balance_channel::<u8>(1);
+            Site::new(unconnected, Arc::new(NoUsers))
+        };
+        let id = |key: &[u8], parts: &[&str]| site().with_key(key).request_id(parts);
+        assert_eq!(id(b"k", &["a", "b"]).len(), 64);
+        assert_eq!(id(b"k", &["a", "b"]), id(b"k", &["a", "b"]));
+        assert_ne!(id(b"k", &["a", "b"]), id(b"k", &["ab", ""]));
+        assert_ne!(id(b"k", &["a", "b"]), id(b"l", &["a", "b"]));
+        assert_ne!(site().request_id(&["a"]), site().request_id(&["a"]));
     }
 }

@@ -1,10 +1,9 @@
 //! PUT: makes a resource, or finds that it is there already.
 //!
-//! A PUT may come twice, because its answer was lost or because a program runs again. What was asked for therefore is the request id of the
+//! A PUT may come twice, because its answer was lost or because a program runs again. A keyed hash of what was asked for therefore is the request id of the
 //! create: the services answer the same request with the first result. Where they have forgotten it, or the resource was deleted and made
 //! again meanwhile, the two are compared.
 
-use ring::digest::{Context, SHA256};
 use serde_json::Value as Json;
 use tonic::{Code, Response, Status};
 use trainyard_http::Calls;
@@ -64,8 +63,9 @@ pub(crate) async fn create<W: Wanted>(
     let id = last_segment(name).to_owned();
     // `workspaces/w/clusters/c` is held by `workspaces/w`.
     let parent = name.rsplitn(3, '/').nth(2).unwrap_or_default().to_owned();
-    let content = digest(&[name, &canonical(&ask.json()?)]);
-    let again = digest(&[&content, &ask.client_request_id]);
+    let site = &ask.front.site;
+    let content = site.request_id(&[name, &canonical(&ask.json()?)]);
+    let again = site.request_id(&[&content, &ask.client_request_id]);
     let mut request_ids = [again, String::new()].into_iter();
     let mut request_id = content;
     // Whether this very thing was made before.
@@ -125,17 +125,6 @@ pub(crate) fn exists(name: &str) -> ApiError {
 
 fn is_deleting<K: Kind>(message: &K::Message) -> bool {
     K::facts(message).state == ProvisioningState::Deleting
-}
-
-/// A sum over texts, as long as a request id may be.
-fn digest(parts: &[&str]) -> String {
-    let mut context = Context::new(&SHA256);
-    for part in parts {
-        context.update(part.as_bytes());
-        context.update(&[0]);
-    }
-    let sum = context.finish();
-    sum.as_ref().iter().map(|b| format!("{b:02x}")).collect()
 }
 
 /// The same text for the same content, whatever the order of the keys.
@@ -335,15 +324,13 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_same_content_has_the_same_digest() {
+    fn the_same_content_has_the_same_canonical_text() {
         let a =
             json!({"properties": {"nodeCount": 1, "secrets": null, "list": [{"b": 1, "a": "x"}]}});
         let b = json!({"properties": {"list": [{"a": "x", "b": 1}], "nodeCount": 1}});
         let c = json!({"properties": {"list": [{"a": "x", "b": 2}], "nodeCount": 1}});
         assert_eq!(canonical(&a), canonical(&b));
         assert_ne!(canonical(&a), canonical(&c));
-        assert_eq!(digest(&["a", "b"]).len(), 64);
-        assert_ne!(digest(&["a", "b"]), digest(&["ab", ""]));
     }
 
     #[test]

@@ -165,13 +165,16 @@ async fn fetch(front: &Front, query: &Pairs, headers: &HeaderMap) -> Result<Resp
             format!("{text}; list the files of the job again"),
         )
     };
-    let (token, file) = front
-        .links
-        .open(query.get("sig"))
-        .map_err(|why| match why {
-            Useless::Expired => refused("the link has expired"),
-            Useless::Broken => refused("this is no link of these schedulers"),
-        })?;
+    let (token, file) = front.links.open(query.get("sig")).map_err(|why| {
+        let text = match why {
+            Useless::Expired => "the link has expired",
+            Useless::Broken => "this is no link of these schedulers",
+        };
+        front
+            .site
+            .refused("", "SignIn", &tonic::Status::unauthenticated(text));
+        refused(text)
+    })?;
     let user = front.site.sign_in(&token).await;
     let user = user.map_err(|_| refused("the API token behind the link is not valid any more"))?;
     let gone = || {

@@ -33,6 +33,7 @@ pub(crate) async fn bearer(site: &Site, headers: &HeaderMap) -> Result<(User, St
     });
     let token = token.ok_or_else(|| {
         let text = "the request has no bearer token; send an API token";
+        site.refused("", "SignIn", &tonic::Status::unauthenticated(text));
         ApiError::unauthenticated(text)
     })?;
     let user = site.sign_in(token).await?;

@@ -70,6 +70,9 @@ pub struct Config {
     pub traces: Option<TraceSettings>,
     /// Names of clients who are administrators whatever the log says. Roles count as soon as one is named.
     pub administrators: Vec<String>,
+    /// Whether programs on this host need the metrics token too, unless they run as root or as the scheduler's account. It is not in
+    /// `[http]`, because `init` writes it and that table turns the port on.
+    pub restrict_local_metrics: bool,
     /// What names in programs of Batch AI stand for.
     pub batchai: BatchAiConfig,
     /// What is logged, as `TRAINYARD_LOG`, which comes first; empty: the usual.
@@ -227,6 +230,8 @@ struct File {
     traces: Option<Spanned<TraceTable>>,
     #[serde(default)]
     administrators: Vec<Spanned<String>>,
+    #[serde(default)]
+    restrict_local_metrics: bool,
     batchai: Option<Spanned<BatchAiConfig>>,
     log: Option<Spanned<String>>,
 }
@@ -418,6 +423,7 @@ impl Config {
             export_dir,
             usage_retention_days,
             administrators,
+            restrict_local_metrics: file.restrict_local_metrics,
             retention,
             power,
             http,

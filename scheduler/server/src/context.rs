@@ -149,6 +149,7 @@ impl Context {
         if !validate_only {
             return self.propose(kind).await;
         }
+        access::audit::settled();
         // What was acknowledged before counts.
         self.catch_up(&MetadataMap::new()).await?;
         let command = self.command(kind);
@@ -170,6 +171,7 @@ impl Context {
         let begun = Instant::now();
         let applied = self.log.propose(command.encode_to_vec()).await?;
         self.meters.proposals.observe(begun.elapsed());
+        access::audit::settled();
         Ok(applied.outcome)
     }
 

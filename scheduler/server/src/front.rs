@@ -3,7 +3,7 @@
 //! The caller's role comes from the certificate of the connection. Who shows none is the user of the API token in the call. A client's
 //! request that only the leader can answer is passed on to it as it is, body and all; a header stops it from being passed on twice, and another
 //! names the client, which only a member is believed to say. A request takes a place in [`Load`](crate::load::Load) before
-//! anything is done for it, here and again at the leader.
+//! anything is done for it, here and again at the leader. The member that answers a call passes it through [`audit`].
 
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -24,6 +24,7 @@ use trainyard_replication::transport::CallerMember;
 use trainyard_shared::client::{AUTHORITIES, SCHEDULERS};
 use trainyard_shared::tls::{Certified, Role};
 
+use crate::access::audit;
 use crate::connections::{Caller, Owner};
 use crate::context::{CONSISTENCY_METADATA, Context};
 use crate::load::Place;
@@ -38,6 +39,8 @@ const USER: &str = "trainyard-user";
 const ADDRESS: &str = "trainyard-address";
 /// Header of a request that another member passed on: the role in the certificate of who sent it.
 const CERTIFIED: &str = "trainyard-certified";
+/// Refusal of a call without credentials.
+const NO_CREDENTIALS: &str = "this call shows neither a client's certificate nor an API token (authorization: Bearer ty_...)";
 /// How long a request waits for a leader to be elected.
 const LEADER_WAIT: Duration = Duration::from_secs(3);
 /// How long an answer may take once the leader that should give it leads no more.
@@ -61,10 +64,17 @@ fn asker(request: &Request<Body>) -> Asker {
     }
 }
 
-/// The last part of the path: `CreateJob`.
-fn name_of_method(request: &Request<Body>) -> &str {
-    let path = request.uri().path();
-    path.rsplit_once('/').map_or(path, |(_, name)| name)
+/// As [`asker`], but a node is named by its certificate.
+fn audited_caller(request: &Request<Body>) -> Asker {
+    let mut asker = asker(request);
+    let role = request
+        .extensions()
+        .get::<Caller>()
+        .map(|caller| &*caller.0);
+    if let Some(node @ Role::Node(_)) = role {
+        asker.user = node.to_string();
+    }
+    asker
 }
 
 fn name_of(extensions: &Extensions, passed_on: Option<&str>) -> String {
@@ -172,22 +182,28 @@ where
                     if let Some(place) = &mut place {
                         place.turn().await;
                     }
-                    let asker = asker(&request);
-                    let mut about = String::new();
-                    if method.callers == Callers::Clients {
-                        (request, about) = match router.authorize(method, &asker, request).await {
-                            Ok(authorized) => authorized,
-                            Err(status) => return Ok(status.into_http()),
-                        };
+                    let caller = audited_caller(&request);
+                    let audit = Method::audit(request.uri().path());
+                    let answer = async {
+                        let asker = asker(&request);
+                        if method.callers == Callers::Clients {
+                            request = match router.authorize(method, &asker, request).await {
+                                Ok(authorized) => authorized,
+                                Err(status) => return status.into_http(),
+                            };
+                        }
+                        let Ok(answer) = access::answer(asker, inner.call(request)).await;
+                        answer
+                    };
+                    // What a member does for no user is not audited.
+                    if caller.user.is_empty()
+                        && matches!(method.callers, Callers::Clients | Callers::Members)
+                    {
+                        answer.await
+                    } else {
+                        audit::Call::answer(Arc::clone(&router.context), caller, audit, answer)
+                            .await
                     }
-                    let noted = method.is_noted() && !asker.user.is_empty();
-                    let noted = noted.then(|| (asker.clone(), name_of_method(&request).to_owned()));
-                    let answer = access::answer(asker, inner.call(request)).await?;
-                    if let Some((asker, name)) = noted {
-                        let failed = Status::from_header_map(answer.headers());
-                        router.note(&asker, (&name, &about), failed.as_ref());
-                    }
-                    answer
                 }
                 Route::Leader(id, address) => router.forward(request, id, &address).await,
             };
@@ -226,18 +242,36 @@ impl Router {
         let (caller, address) = match self.caller(request).await {
             // Whoever joins has no name yet.
             Err(_) if method.callers == Callers::Strangers => (None, address_of(request)),
-            known => known.map(|(caller, address)| (Some(caller), address))?,
+            Err(status) => {
+                // A wrong token or certificate is recorded where it is checked.
+                if status.message() == NO_CREDENTIALS {
+                    self.refused(request, String::new(), "SignIn", &status);
+                }
+                return Err(status);
+            }
+            Ok((caller, address)) => (Some(caller), address),
         };
         let role = caller.as_ref().map(|caller| &*caller.0);
         // It has done its work, and is nobody else's business.
         request.headers_mut().remove(AUTHORIZATION);
         if let Some(role) = role.filter(|role| !method.callers.include(role)) {
-            return Err(Status::permission_denied(format!(
+            let status = Status::permission_denied(format!(
                 "{} is for {}, and the certificate of this connection is for {}",
                 request.uri().path(),
                 method.callers,
                 describe(role)
-            )));
+            ));
+            let user = match role {
+                Role::Client(name) => name.clone(),
+                Role::Member(_) | Role::Node(_) => role.to_string(),
+            };
+            self.refused(
+                request,
+                user,
+                Method::audit(request.uri().path()).0,
+                &status,
+            );
+            return Err(status);
         }
         let forwarded =
             request.headers().contains_key(FORWARDED) && matches!(role, Some(Role::Member(_)));
@@ -280,17 +314,12 @@ impl Router {
         method: Method,
         asker: &Asker,
         request: Request<Body>,
-    ) -> Result<(Request<Body>, String), Status> {
+    ) -> Result<Request<Body>, Status> {
         let (request, about) = request::checked(request, method.at).await?;
         if !asker.user.is_empty() {
-            let decided = access::authorize(&self.context, &asker.user, method.need, &about);
-            if let Err(status) = decided {
-                let what = (name_of_method(&request), about.as_str());
-                self.note(asker, what, Some(&status));
-                return Err(status);
-            }
+            access::authorize(&self.context, &asker.user, method.need, &about)?;
         }
-        Ok((request, about))
+        Ok(request)
     }
 
     /// Says which authorities count and where the schedulers are, so that a client whose files say something else renews them.
@@ -312,11 +341,13 @@ impl Router {
         }
     }
 
-    /// Remembers a call that is no command, for the audit trail.
-    fn note(&self, asker: &Asker, what: (&str, &str), failed: Option<&Status>) {
-        let now = self.context.clock.now();
-        let result = failed.map_or(Ok(()), Err);
-        self.context.notes.note(now, asker, what, result);
+    /// Records a call that is refused before it is routed.
+    fn refused(&self, request: &Request<Body>, user: String, action: &str, status: &Status) {
+        let address = address_of(request).map_or_else(String::new, |address| address.to_string());
+        let (now, caller) = (self.context.clock.now(), Asker { user, address });
+        self.context
+            .notes
+            .note(now, &caller, (action, ""), Err(status));
     }
 
     /// Waits until this member leads or knows who does.
@@ -405,11 +436,7 @@ impl Router {
         &self,
         request: &mut Request<Body>,
     ) -> Result<(Caller, Option<IpAddr>), Status> {
-        let unknown = || {
-            status::unauthenticated(
-                "this call shows neither a client's certificate nor an API token (authorization: Bearer ty_...)",
-            )
-        };
+        let unknown = || status::unauthenticated(NO_CREDENTIALS);
         let connection = request
             .extensions()
             .get::<TlsConnectInfo<Arc<Owner>>>()

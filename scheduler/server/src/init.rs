@@ -341,7 +341,7 @@ pub(crate) fn save_identity(
 fn scheduler_toml(id: u64, members: &[(u64, String)], clients: &[String]) -> String {
     let mut text = format!(
         "# Trainyard scheduler. Every key is explained in the manual; paths are relative to this file.\n\
-         member_id = {id}\ndata_dir = \"data\"\ntls_dir = \"tls\"\n"
+         member_id = {id}\ndata_dir = \"data\"\ntls_dir = \"tls\"\nrestrict_local_metrics = true\n"
     );
     if !clients.is_empty() {
         // Nobody else may do anything until one of them says so.
@@ -358,7 +358,7 @@ fn scheduler_toml(id: u64, members: &[(u64, String)], clients: &[String]) -> Str
 fn joining_toml(id: u64, address: &str, schedulers: &[String]) -> String {
     format!(
         "# Trainyard scheduler. Every key is explained in the manual; paths are relative to this file.\n\
-         member_id = {id}\nlisten = \"{address}\"\njoin = {}\ndata_dir = \"data\"\ntls_dir = \"tls\"\n",
+         member_id = {id}\nlisten = \"{address}\"\njoin = {}\ndata_dir = \"data\"\ntls_dir = \"tls\"\nrestrict_local_metrics = true\n",
         list(schedulers)
     )
 }

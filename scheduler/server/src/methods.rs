@@ -33,6 +33,19 @@ const OWNER: Need = Need::Role(AccessRole::Owner);
 const OPERATOR: Need = Need::Role(AccessRole::Operator);
 const ADMINISTRATOR: Need = Need::Role(AccessRole::Administrator);
 
+/// Which calls of a method the audit trail records. Denied calls are always recorded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Audited {
+    /// No others: the method changes nothing.
+    Denied,
+    /// Its command, by the log entry that carries it, and calls that fail before there is one.
+    Command,
+    /// Every call, when its response starts.
+    AtStart,
+    /// Every call, when its response ends: only then is the result known.
+    AtEnd,
+}
+
 /// Who may call a method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Callers {
@@ -313,10 +326,23 @@ impl Method {
         Self { need, at, ..self }
     }
 
-    /// Whether the audit trail has it though it is no command of the log: changes of the group of schedulers, and backups, which hold
-    /// everything.
-    pub fn is_noted(self) -> bool {
-        self.demand == Some(Demand::Administration) && self.need == ADMINISTRATOR
+    /// The name under which the audit trail has the method of this path, and which of its calls it records.
+    pub fn audit(path: &str) -> (&'static str, Audited) {
+        let called = path.rsplit('/').next().unwrap_or(path);
+        let mut names = SERVICES.iter().flat_map(|(_, methods)| *methods);
+        // Callers choose the path, and must not fill the trail with names of their own.
+        let name = names.find(|(name, _)| *name == called);
+        let name = name.map_or("UnknownMethod", |(name, _)| name);
+        let method = Self::of(path);
+        let audited = match method.demand {
+            Some(Demand::Write) => Audited::Command,
+            Some(Demand::Inside) => Audited::AtStart,
+            // Changes of the membership, and backups, which hold everything.
+            Some(Demand::Administration) if method.need == ADMINISTRATOR => Audited::AtStart,
+            _ if name == "ChangeStorage" => Audited::AtEnd,
+            _ => Audited::Denied,
+        };
+        (name, audited)
     }
 
     /// The method of this path, `/trainyard.v1.JobService/CreateJob`.

@@ -67,6 +67,7 @@ fn waiting(old: &Config, new: &Config) -> Vec<&'static str> {
         "keep_jobs": retention,
         "power": power,
         "http": http,
+        "restrict_local_metrics": restrict_local_metrics,
         "traces": traces,
         "administrators": administrators,
         "batchai": batchai,

@@ -11,6 +11,7 @@ use tonic::{Code, Status};
 use trainyard_shared::field::text_at;
 use trainyard_shared::newer::{newer_field, request_of};
 
+use crate::access::audit;
 use crate::levels::VERSION;
 use crate::status;
 
@@ -55,6 +56,11 @@ pub async fn checked(request: Request<Body>, at: &str) -> Result<(Request<Body>,
         // No service takes what is compressed.
         _ => &[],
     };
+    // The audit trail names the resource also where the role does not depend on it.
+    let mut named = [at, "name", "parent"]
+        .into_iter()
+        .filter_map(|field| text_at(&message, encoded, field));
+    audit::about(named.find(|name| !name.is_empty()).unwrap_or_default(), "");
     if let Some(newer) = newer_field(&message, encoded) {
         return Err(status::invalid_field(
             &newer.message,

@@ -106,7 +106,7 @@ impl Place {
         let data = if self.is_default() { DATA } else { "data" };
         format!(
             "# Trainyard scheduler. Every key is explained in the manual; paths are relative to this file.\n\
-             member_id = {id}\nlisten = \"{}\"\ndata_dir = \"{data}\"\ntls_dir = \"tls\"\n",
+             member_id = {id}\nlisten = \"{}\"\ndata_dir = \"{data}\"\ntls_dir = \"tls\"\nrestrict_local_metrics = true\n",
             listen_at(address)
         )
     }

@@ -28,8 +28,21 @@ pub fn of(context: &Context) -> Vec<String> {
     let disk = free_disk(&config.data_dir).and_then(|free| of_disk(free, state as u64));
     let certificate = of_certificate(&certificate_end(context), context.clock.now().seconds);
     let all = kept.into_iter().chain(disk).chain(certificate);
-    let all = all.chain(authority::warning(context));
+    let all = all
+        .chain(authority::warning(context))
+        .chain(of_metrics(context));
     all.chain(of_history(context)).collect()
+}
+
+/// Metrics name every workspace, and jobs share the network of their host.
+fn of_metrics(context: &Context) -> Option<String> {
+    let http = context.config.http.as_ref()?;
+    let is_chosen = context.config.restrict_local_metrics || http.settings.open_metrics;
+    (!is_chosen && context.state().workspaces("", 2).len() > 1).then(|| {
+        "every user and job on its host can read the metrics of all workspaces: add `restrict_local_metrics = true` at the top of \
+         scheduler.toml and restart the scheduler"
+            .to_owned()
+    })
 }
 
 /// Bytes that a disk has left for this process.

@@ -10,7 +10,9 @@ use imbl::Vector;
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::{Caller, Command, command::Kind};
 use trainyard_proto::v1::AuditRecord;
+use trainyard_shared::escape;
 
+use crate::levels::Level;
 use crate::outcome::{Refusal, RefusalKind, Reply};
 use crate::state::State;
 
@@ -128,7 +130,7 @@ impl State {
             Ok(_) => (OK, String::new()),
             Err(refusal) => (reason(refusal.kind), refusal.message.clone()),
         };
-        self.access.audit.push(AuditRecord {
+        let mut record = AuditRecord {
             revision: index,
             time: command.time,
             user: caller.user.clone(),
@@ -138,7 +140,25 @@ impl State {
             result: result.to_owned(),
             message,
             count: 1,
-        });
+        };
+        if self.feature_level() >= Level::REVOCATION {
+            escape_record(&mut record);
+        }
+        self.access.audit.push(record);
+    }
+}
+
+/// Bounds the text of a record and escapes its control characters: callers choose names, and messages repeat them.
+pub fn escape_record(record: &mut AuditRecord) {
+    for text in [
+        &mut record.user,
+        &mut record.address,
+        &mut record.action,
+        &mut record.resource,
+        &mut record.result,
+        &mut record.message,
+    ] {
+        *text = escape::bounded(text, MOST_TEXT);
     }
 }
 

@@ -18,7 +18,7 @@ use crate::state::State;
 use crate::time;
 
 pub(crate) use audit::Audit;
-pub use audit::{OK, reason};
+pub use audit::{OK, escape_record, reason};
 pub use roles::{Denied, Need, Rights, name_of};
 
 /// Who may use the schedulers.

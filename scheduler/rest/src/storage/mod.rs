@@ -151,6 +151,9 @@ async fn user(front: &Front, ask: &Ask) -> Result<User, ApiError> {
     if header.starts_with("SharedKey") {
         let text = "keys of storage accounts sign nobody in here: set BATCHAI_TOKEN for deploy/shim, or use an API token as the sig of a \
                     shared access signature";
+        front
+            .site
+            .refused("", "SignIn", &tonic::Status::unauthenticated(text));
         return Err(ApiError::unauthenticated(text));
     }
     Ok(sign_in::bearer(&front.site, &ask.headers).await?.0)

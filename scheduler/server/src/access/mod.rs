@@ -4,6 +4,7 @@
 //! a service can ask for more with [`require`], lists and watches show no more than he may read, and the log says who asked for a command.
 //! What a member does by itself has no user and needs no role. Decisions are those of `core::access`.
 
+pub mod audit;
 mod notes;
 mod tokens;
 
@@ -70,21 +71,6 @@ pub fn require(context: &Context, need: Need, resource: &str) -> Result<(), Stat
         Some(caller) => authorize(context, &caller.user, need, resource),
         None => Ok(()),
     }
-}
-
-/// Has the audit trail say that the user of this call asked for this, and what came of it. For changes that are no commands of the log.
-pub fn noted<T>(
-    context: &Context,
-    action: &str,
-    resource: &str,
-    answer: Result<T, Status>,
-) -> Result<T, Status> {
-    if let Some(caller) = caller() {
-        let result = answer.as_ref().map(drop);
-        let now = context.clock.now();
-        context.notes.note(now, &caller, (action, resource), result);
-    }
-    answer
 }
 
 /// What the user of a call that lasts needs for it. It is asked for again and again, since roles may be taken away meanwhile.

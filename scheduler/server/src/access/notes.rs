@@ -2,7 +2,7 @@
 //! lead into jobs, nodes and storages.
 //!
 //! Calls that are alike are counted together, and brought into the log some seconds later by the leader. So a flood of them costs one entry of
-//! the log and some lines of the daemon's own log, whatever it tries.
+//! the log and some lines of the daemon's own log, whatever it tries. All text is bounded and escaped here, since callers choose it.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -13,7 +13,7 @@ use prost_types::Timestamp;
 use tokio::sync::Notify;
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
-use trainyard_core::access::OK;
+use trainyard_core::access::{OK, escape_record};
 use trainyard_core::levels::Level;
 use trainyard_proto::store::v1::{Caller, TakeAudit, command::Kind};
 use trainyard_proto::v1::access_service_client::AccessServiceClient;
@@ -23,17 +23,30 @@ use crate::context::Context;
 
 /// Time between two reports.
 const PAUSE: Duration = Duration::from_secs(5);
-/// Different calls that a report tells apart. What is more is counted as one.
+/// Different refusals that a report tells apart. Further ones are counted in one record.
 const MOST: usize = 100;
+/// Successful calls that are reported without waiting for the pause, and most records in one log entry.
+const BATCH: usize = 200;
+/// Different successful calls that are kept while no leader takes them. Refusals do not count, so strangers cannot displace changes.
+const MOST_CHANGES: usize = 10_000;
 
-/// User, address, what was called, the result, and what it was about unless it was refused.
-type Alike = (String, String, String, String, String);
+/// User, address, action and result; for a successful call also its resource and operation.
+type Alike = [String; 6];
+
+/// Records that are not in the log yet, in order of arrival.
+#[derive(Debug, Default)]
+struct Pending {
+    records: Vec<AuditRecord>,
+    positions: BTreeMap<Alike, usize>,
+    changes: usize,
+}
 
 /// What is not in the log yet.
 #[derive(Debug, Default)]
 pub struct Notes {
-    pending: Mutex<BTreeMap<Alike, AuditRecord>>,
+    pending: Mutex<Pending>,
     some: Notify,
+    batch: Notify,
 }
 
 impl Notes {
@@ -42,73 +55,109 @@ impl Notes {
         &self,
         now: Timestamp,
         caller: &Caller,
-        (action, resource): (&str, &str),
+        what: (&str, &str),
         result: Result<(), &Status>,
     ) {
-        let (result, message) = match result {
-            Ok(()) => (OK.to_owned(), String::new()),
-            Err(status) => (reason_of(status), status.message().to_owned()),
+        let Err(status) = result else {
+            return self.succeeded(now, caller, what, "");
         };
-        let record = AuditRecord {
-            revision: 0,
-            time: Some(now),
-            user: caller.user.clone(),
-            address: caller.address.clone(),
-            action: action.to_owned(),
-            resource: resource.to_owned(),
-            result,
-            message: message.clone(),
-            count: 1,
-        };
-        if self.add(record) && !message.is_empty() {
-            let Caller { user, address } = caller;
+        let record = record(now, caller, what, &reason_of(status), status.message());
+        if self.add(record.clone()) {
+            let AuditRecord {
+                user,
+                address,
+                action,
+                resource,
+                message,
+                ..
+            } = record;
             tracing::warn!(user, address, resource, "{action} was refused: {message}");
         }
     }
 
-    /// Says whether it is unlike all that is gathered.
-    fn add(&self, record: AuditRecord) -> bool {
-        let alike = (
+    /// Notes a successful call. `operation` tells apart what one method can do to a resource; it may be empty.
+    pub fn succeeded(&self, now: Timestamp, caller: &Caller, what: (&str, &str), operation: &str) {
+        self.add(record(now, caller, what, OK, operation));
+    }
+
+    /// Returns whether the record is the first of its kind, and is kept apart from the others.
+    fn add(&self, mut record: AuditRecord) -> bool {
+        let is_change = record.result == OK;
+        let detail = |text: &String| {
+            if is_change {
+                text.clone()
+            } else {
+                String::new()
+            }
+        };
+        let mut alike = [
             record.user.clone(),
             record.address.clone(),
             record.action.clone(),
             record.result.clone(),
-            match record.result.as_str() {
-                OK => record.resource.clone(),
-                _ => String::new(),
-            },
-        );
-        {
-            let mut pending = self.lock();
-            if let Some(known) = pending.get_mut(&alike) {
-                known.count += record.count;
-                return false;
-            }
-            if pending.len() >= MOST {
-                let others = pending
-                    .entry(Alike::default())
-                    .or_insert_with(|| AuditRecord {
-                        time: record.time,
-                        message: "further calls, which are not told apart".to_owned(),
-                        ..AuditRecord::default()
-                    });
-                others.count += record.count;
-                return false;
-            }
-            pending.insert(alike, record);
+            detail(&record.resource),
+            detail(&record.message),
+        ];
+        let mut pending = self.lock();
+        let is_full = match is_change {
+            true => pending.changes >= MOST_CHANGES,
+            false => pending.records.len() - pending.changes >= MOST,
+        };
+        if is_full && !pending.positions.contains_key(&alike) {
+            alike = Alike::default();
+            record = AuditRecord {
+                time: record.time,
+                message: "further calls, which are not told apart".to_owned(),
+                count: record.count,
+                ..AuditRecord::default()
+            };
+        }
+        let position = pending.positions.get(&alike).copied();
+        if let Some(known) = position.and_then(|position| pending.records.get_mut(position)) {
+            known.count += record.count;
+            return false;
+        }
+        let position = pending.records.len();
+        pending.positions.insert(alike, position);
+        pending.records.push(record);
+        pending.changes += usize::from(is_change && !is_full);
+        if pending.changes >= BATCH {
+            self.batch.notify_one();
         }
         self.some.notify_one();
-        true
+        !is_full
     }
 
     fn take(&self) -> Vec<AuditRecord> {
-        mem::take(&mut *self.lock()).into_values().collect()
+        mem::take(&mut *self.lock()).records
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Alike, AuditRecord>> {
+    fn lock(&self) -> MutexGuard<'_, Pending> {
         // Nothing that holds the lock can leave the notes half-changed.
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn record(
+    now: Timestamp,
+    caller: &Caller,
+    (action, resource): (&str, &str),
+    result: &str,
+    message: &str,
+) -> AuditRecord {
+    let mut record = AuditRecord {
+        revision: 0,
+        time: Some(now),
+        user: caller.user.clone(),
+        address: caller.address.clone(),
+        action: action.to_owned(),
+        resource: resource.to_owned(),
+        result: result.to_owned(),
+        message: message.to_owned(),
+        count: 1,
+    };
+    escape_record(&mut record);
+    record
 }
 
 /// The reason that programs read, or the code.
@@ -123,6 +172,7 @@ fn code(code: Code) -> String {
 
 /// Reports to the leader until the daemon ends.
 pub async fn report(context: Arc<Context>) {
+    let mut has_failed = false;
     loop {
         tokio::select! {
             () = context.notes.some.notified() => {}
@@ -130,6 +180,7 @@ pub async fn report(context: Arc<Context>) {
         }
         tokio::select! {
             () = tokio::time::sleep(PAUSE) => {}
+            () = context.notes.batch.notified(), if !has_failed => {}
             // What is gathered goes along if there is time.
             () = context.stopping.cancelled() => {}
         }
@@ -139,19 +190,22 @@ pub async fn report(context: Arc<Context>) {
             continue;
         }
         let records = context.notes.take();
-        if let Err(error) = send(&context, records.clone()).await {
-            tracing::debug!(%error, "refused calls are not in the audit trail yet");
-            for record in records {
-                context.notes.add(record);
+        has_failed = false;
+        for batch in records.chunks(BATCH) {
+            if !has_failed && let Err(error) = send(&context, batch.to_vec()).await {
+                tracing::debug!(%error, "calls are not in the audit trail yet");
+                has_failed = true;
+            }
+            if has_failed {
+                for record in batch {
+                    context.notes.add(record.clone());
+                }
             }
         }
     }
 }
 
 async fn send(context: &Context, records: Vec<AuditRecord>) -> Result<(), Status> {
-    if records.is_empty() {
-        return Ok(());
-    }
     match context.leader() {
         None => {
             let command = Kind::TakeAudit(TakeAudit { records });
@@ -193,5 +247,33 @@ mod tests {
         let ann = records.iter().find(|record| record.user == "ann").unwrap();
         assert_eq!((ann.count, &*ann.result), (1_000, "Unauthenticated"));
         assert!(notes.take().is_empty());
+    }
+
+    #[test]
+    fn refusals_do_not_displace_changes() {
+        let (notes, now) = (Notes::default(), Timestamp::default());
+        let refusal = Status::unauthenticated("no");
+        for n in 0..500 {
+            let stranger = Caller {
+                user: String::new(),
+                address: format!("a{n}"),
+            };
+            notes.note(now, &stranger, ("SignIn", ""), Err(&refusal));
+            for operation in ["write", "delete"] {
+                notes.succeeded(
+                    now,
+                    &Caller::default(),
+                    ("ChangeStorage", &format!("f{n}")),
+                    operation,
+                );
+            }
+        }
+        let mut records = notes.take();
+        records.retain(|record| record.result == OK);
+        assert_eq!(records.len(), 1_000);
+        assert_eq!(
+            (&*records[999].resource, &*records[999].message),
+            ("f499", "delete")
+        );
     }
 }

@@ -5,6 +5,7 @@
 
 mod batchai;
 mod metrics;
+mod peer;
 mod sign_in;
 
 use std::net::SocketAddr;
@@ -40,6 +41,8 @@ pub use sign_in::Tokens;
 const LONGEST: Duration = Duration::from_secs(60);
 /// For how long a page of metrics counts, however many ask.
 const FRESH: Duration = Duration::from_secs(1);
+/// Purpose of the key of request ids.
+const REQUEST_IDS: &str = "ids of HTTP requests";
 
 /// The sockets, before anything is answered.
 #[derive(Debug)]
@@ -122,6 +125,10 @@ pub fn serve(context: &Arc<Context>, ports: Ports, site: Site) -> JoinHandle<()>
 }
 
 fn routes(context: Arc<Context>, site: Site) -> Router {
+    let site = match context.secrets.derive(REQUEST_IDS).first() {
+        Some(key) => site.with_key(key),
+        None => site,
+    };
     let batchai = batchai::router(&context, site.clone());
     Router::new()
         .route("/healthz", get(async || "ok\n"))
@@ -196,16 +203,32 @@ async fn ready(State(context): State<Arc<Context>>) -> (StatusCode, &'static str
 #[derive(Debug, Default)]
 struct LastPage(Mutex<Option<(Instant, String)>>);
 
+async fn may_read_metrics(config: &Config, caller: Option<Caller>, headers: &HeaderMap) -> bool {
+    let Some(http) = &config.http else {
+        return false;
+    };
+    if http.settings.admits(None, headers) {
+        return true;
+    }
+    let Some(local) = caller.filter(|caller| http.settings.admits(Some(caller), headers)) else {
+        return false;
+    };
+    if !config.restrict_local_metrics {
+        return true;
+    }
+    let is_privileged = tokio::task::spawn_blocking(move || peer::is_privileged(local.address));
+    is_privileged.await.unwrap_or(false)
+}
+
 async fn scrape(
     State(context): State<Arc<Context>>,
     Extension(last): Extension<Arc<LastPage>>,
     caller: Option<Extension<Caller>>,
     headers: HeaderMap,
 ) -> Response {
-    let caller = caller.as_ref().map(|Extension(caller)| caller);
-    let http = context.config.http.as_ref();
-    if !http.is_some_and(|http| http.settings.admits(caller, &headers)) {
-        let text = "metrics are for this host alone, or for who shows http.metrics_token of scheduler.toml as a bearer token\n";
+    let caller = caller.map(|Extension(caller)| caller);
+    if !may_read_metrics(&context.config, caller, &headers).await {
+        let text = "to read metrics, send http.metrics_token of scheduler.toml as a bearer token\n";
         return (
             StatusCode::UNAUTHORIZED,
             [(WWW_AUTHENTICATE, "Bearer")],

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use tonic::Status;
 use trainyard_http::{SignIn, caller_address};
+use trainyard_proto::store::v1::Caller;
 
 use crate::access;
 use crate::context::Context;
@@ -19,5 +20,14 @@ impl SignIn for Tokens {
         token: &'a str,
     ) -> Pin<Box<dyn Future<Output = Result<String, Status>> + Send + 'a>> {
         Box::pin(access::sign_in(&self.0, token, caller_address()))
+    }
+
+    fn refused(&self, user: &str, action: &str, status: &Status) {
+        let caller = Caller {
+            user: user.to_owned(),
+            address: caller_address().map_or_else(String::new, |address| address.to_string()),
+        };
+        let now = self.0.clock.now();
+        self.0.notes.note(now, &caller, (action, ""), Err(status));
     }
 }

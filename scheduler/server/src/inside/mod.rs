@@ -26,7 +26,7 @@ use trainyard_proto::v1::{
 use trainyard_shared::overload;
 use trainyard_shared::task;
 
-use crate::access::{Standing, noted};
+use crate::access::{Standing, audit};
 use crate::context::Context;
 use crate::front::client_name;
 use crate::status;
@@ -62,11 +62,9 @@ impl InsideService for Inside {
             return Err(no_start());
         };
         let (job, node, rank) = (start.job.clone(), start.node.clone(), start.rank);
-        let answer = async {
-            let (standing, place) = self.of_job(&metadata, &job, &node, rank).await?;
-            self.exec(user, standing, place, first, messages).await
-        };
-        noted(&self.0, "ExecJob", &job, answer.await)
+        audit::about(&job, "");
+        let (standing, place) = self.of_job(&metadata, &job, &node, rank).await?;
+        self.exec(user, standing, place, first, messages).await
     }
 
     async fn exec_node(
@@ -79,13 +77,12 @@ impl InsideService for Inside {
         let Some(exec_request::Kind::Start(start)) = &first.kind else {
             return Err(no_start());
         };
+        audit::about(&place::full(&start.node), "");
         self.0.catch_up(&metadata).await?;
         // The front may have looked at roles that this member did not know to be gone.
         let standing = Standing::begin(&self.0, Need::Role(Role::Administrator), "")?;
         let place = place::of_node(&self.0.state(), &start.node)?;
-        let node = place.node.clone();
-        let answer = self.exec(user, standing, place, first, messages).await;
-        noted(&self.0, "ExecNode", &node, answer)
+        self.exec(user, standing, place, first, messages).await
     }
 
     async fn forward_job(
@@ -99,23 +96,21 @@ impl InsideService for Inside {
             return Err(no_start());
         };
         let (job, node, rank) = (start.job.clone(), start.node.clone(), start.rank);
-        let answer = async {
-            let (standing, place) = self.of_job(&metadata, &job, &node, rank).await?;
-            let first = NodeForwardRequest {
-                target: Some(place.target(user)),
-                request: Some(first),
-            };
-            let wrap = |request| NodeForwardRequest {
-                target: None,
-                request: Some(request),
-            };
-            let call = |mut agent: NodeInsideServiceClient<Channel>, messages| async move {
-                agent.forward_here(messages).await
-            };
-            let target = (standing, place);
-            self.relay(target, first, messages, wrap, call).await
+        audit::about(&job, "");
+        let (standing, place) = self.of_job(&metadata, &job, &node, rank).await?;
+        let first = NodeForwardRequest {
+            target: Some(place.target(user)),
+            request: Some(first),
         };
-        noted(&self.0, "ForwardJob", &job, answer.await)
+        let wrap = |request| NodeForwardRequest {
+            target: None,
+            request: Some(request),
+        };
+        let call = |mut agent: NodeInsideServiceClient<Channel>, messages| async move {
+            agent.forward_here(messages).await
+        };
+        let target = (standing, place);
+        self.relay(target, first, messages, wrap, call).await
     }
 }
 

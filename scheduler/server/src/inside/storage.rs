@@ -61,6 +61,14 @@ impl Storages {
         let Some(storage_request::Kind::Start(start)) = &first.kind else {
             return Err(no_start());
         };
+        let StorageStart {
+            workspace,
+            storage,
+            path,
+            ..
+        } = start;
+        let resource = format!("{workspace}/storages/{storage}/{path}");
+        access::audit::about(&resource, start.operation.as_ref().map_or("", name_of));
         if !start.operation.as_ref().is_some_and(may) {
             let text = "must be one of this method: ReadStorage lists and reads, ChangeStorage writes and deletes";
             return Err(status::invalid_field("start.operation", text));
@@ -122,5 +130,19 @@ impl Storages {
             ..Place::default()
         };
         Ok((place, chosen.directory))
+    }
+}
+
+/// The operation, for the audit trail.
+fn name_of(operation: &Operation) -> &'static str {
+    match operation {
+        Operation::List(_) => "list",
+        Operation::Read(_) => "read",
+        Operation::Write(_) | Operation::Join(_) => "write",
+        Operation::Delete(_) => "delete",
+        Operation::Make(_) => "create directory",
+        Operation::Blank(_) => "create empty file",
+        Operation::Patch(_) => "write range",
+        Operation::Block(_) => "write block",
     }
 }

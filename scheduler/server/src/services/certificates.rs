@@ -56,16 +56,9 @@ impl CertificateService for Certificates {
             "" => format!("a scheduler at {}", request.address),
             node => format!("node {node}"),
         };
-        match self.join(&request, &from).await {
-            Ok(response) => {
-                tracing::info!(from, who, "joined");
-                Ok(Response::new(response))
-            }
-            Err(status) => {
-                tracing::warn!(from, who, "may not join: {}", status.message());
-                Err(status)
-            }
-        }
+        let response = self.join(&request, &from).await?;
+        tracing::info!(from, who, "joined");
+        Ok(Response::new(response))
     }
 
     async fn create_join_token(
@@ -230,6 +223,7 @@ impl Certificates {
             .token
             .parse()
             .map_err(|error: NoJoinToken| status::invalid_field("token", error.to_string()))?;
+        access::audit::about(&token.name(), "");
         if self.0.config.tls_dir.join(FIRST_TOKENS).exists() {
             let text = "the group has just begun and does not know its first join tokens yet";
             return Err(status::unavailable("STARTING", text));
@@ -241,16 +235,7 @@ impl Certificates {
             .knows_join_token(&token.name(), &token.hash())
         {
             let text = "this join token is not known here: it was taken back, or not copied whole; `trainyard node token create` makes another";
-            let refused = status::precondition("NO_JOIN_TOKEN", "", text, []);
-            let caller = store::Caller {
-                user: String::new(),
-                address: from.to_owned(),
-            };
-            let what = ("JoinGroup", token.name());
-            let now = self.0.clock.now();
-            let notes = &self.0.notes;
-            notes.note(now, &caller, (what.0, &what.1), Err(&refused));
-            return Err(refused);
+            return Err(status::precondition("NO_JOIN_TOKEN", "", text, []));
         }
         let authority = certificates::authority(&self.0)?;
         let mut answer = JoinGroupResponse {

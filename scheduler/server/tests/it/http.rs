@@ -87,3 +87,63 @@ async fn what_a_proxy_sends_needs_a_token() {
     assert!(refused.contains("www-authenticate: Bearer"), "{refused}");
     assert!(refused.contains("metrics_token"), "{refused}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_site_refuses_metrics_to_other_accounts_of_its_host() {
+    let group = group(1).await;
+    let address = group.daemons[0].as_ref().unwrap().http_address.unwrap();
+    assert!(
+        get(address, "/metrics", "")
+            .await
+            .starts_with("HTTP/1.1 200 ")
+    );
+    if !nix::unistd::geteuid().is_root() {
+        return;
+    }
+    let script = format!(
+        "exec 3<>/dev/tcp/127.0.0.1/{}; printf 'GET /metrics HTTP/1.1\\r\\nhost: x\\r\\n\\r\\n' >&3; head -1 <&3",
+        address.port()
+    );
+    let mut job = std::process::Command::new("bash");
+    std::os::unix::process::CommandExt::uid(&mut job, 65_534).args(["-c", &script]);
+    let answer = tokio::task::spawn_blocking(move || job.output().unwrap())
+        .await
+        .unwrap();
+    assert!(answer.stdout.starts_with(b"HTTP/1.1 401 "), "{answer:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_existing_site_with_several_workspaces_is_told_to_restrict_its_metrics() {
+    use trainyard_proto::v1::member_service_client::MemberServiceClient;
+    use trainyard_proto::v1::workspace_service_client::WorkspaceServiceClient;
+    use trainyard_proto::v1::{CreateWorkspaceRequest, ListMembersRequest, Workspace};
+
+    let group = Group::start_with(1, |config| {
+        config.restrict_local_metrics = false;
+        config.http = Some(HttpConfig {
+            listen: "127.0.0.1:0".to_owned(),
+            plain_listen: None,
+            settings: Settings::default(),
+        });
+    })
+    .await;
+    for (id, is_warned) in [("a", false), ("b", true)] {
+        let request = CreateWorkspaceRequest {
+            workspace_id: id.to_owned(),
+            workspace: Some(Workspace::default()),
+            ..CreateWorkspaceRequest::default()
+        };
+        let mut workspaces = WorkspaceServiceClient::new(group.admin(0));
+        workspaces.create_workspace(request).await.unwrap();
+        let mut members = MemberServiceClient::new(group.admin(0));
+        let listed = members
+            .list_members(ListMembersRequest::default())
+            .await
+            .unwrap();
+        let warnings = listed.into_inner().members[0].warnings.concat();
+        assert_eq!(
+            warnings.contains("restrict_local_metrics = true"),
+            is_warned
+        );
+    }
+}

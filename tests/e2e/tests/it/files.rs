@@ -207,6 +207,19 @@ fn files_come_and_go_on_a_directory_that_a_node_exports() {
     assert_eq!(fs::read_to_string(here.join("copy")).unwrap(), "weights");
     cluster.command(file("rm", &["-r", "shared:runs"])).unwrap();
     assert!(!exported.join("runs").exists());
+    cluster.attempt(file("rm", &["shared:missing"])).unwrap();
+    let trail = trainyard_e2e::wait_until("the changes are in the audit trail", LONG, || {
+        let trail = cluster.command(["audit"])?;
+        Ok(trail.contains("/shared/missing").then_some(trail))
+    })
+    .unwrap();
+    for record in [
+        "/storages/shared/runs/model.pt  OK  write",
+        "/storages/shared/runs  OK  delete",
+        "/storages/shared/missing  NotFound",
+    ] {
+        assert!(trail.contains(record), "{record}: {trail}");
+    }
 }
 
 #[test]

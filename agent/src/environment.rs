@@ -4,7 +4,7 @@
 //! alone, and nothing of the agent (its secrets least of all) leaks into a task.
 //!
 //! The user may override everything (`PATH`, `GLOO_SOCKET_IFNAME`, `MASTER_PORT`, ...) but the reserved variables and,
-//! where other jobs share the node, `CUDA_VISIBLE_DEVICES`.
+//! where other jobs share the node, `CUDA_VISIBLE_DEVICES` and `CUDA_DEVICE_ORDER`.
 
 use std::collections::BTreeMap;
 
@@ -205,7 +205,7 @@ fn expand_within(text: &str, environment: &Environment, most: usize) -> Option<S
 )]
 pub struct TooLarge(pub String);
 
-/// The value of `CUDA_VISIBLE_DEVICES` for some GPUs of a node: their indexes as NVML counts them.
+/// The value of `CUDA_VISIBLE_DEVICES` for GPUs with these numbers; see [`crate::layout::Layout::gpus`].
 #[must_use]
 pub fn visible_devices(gpus: &[u32]) -> String {
     gpus.iter()

@@ -8,6 +8,7 @@ use trainyard_shared::traces::Traces;
 use crate::container::Runtime;
 use crate::helper::Helper;
 use crate::inventory::driver::Driver;
+use crate::inventory::filter::GpuFilter;
 use crate::layout::{Dirs, Facts, Temp};
 use crate::metrics::Metrics;
 use crate::observed::ObservedState;
@@ -50,6 +51,8 @@ pub struct Host {
     pub mounted: MountRecord,
     /// The GPUs as they are now.
     pub driver: Driver,
+    /// Restricts jobs to their own GPUs.
+    pub gpu_filter: GpuFilter,
     /// What jobs use.
     pub metrics: Metrics,
     /// Takes spans of jobs to a collector.

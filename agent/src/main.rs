@@ -258,6 +258,7 @@ impl Options {
             listen: self.listen,
             address: self.address,
             gpus: self.gpus,
+            gpu_filter: None,
             node_class: self.node_class,
             topology: self.topology,
             task_user: self.task_user,

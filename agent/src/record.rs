@@ -17,6 +17,7 @@ use trainyard_proto::v1::{
 };
 
 use crate::container::Container;
+use crate::inventory::filter::JobGpus;
 use crate::layout::{Dirs, attempt_of};
 use crate::os::file::replace;
 use crate::os::removal::remove_tree;
@@ -57,6 +58,9 @@ pub struct Progress {
     /// When its steps began, for its trace; `None`: nobody gets one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub times: Option<Times>,
+    /// Its GPU device filter; `None`: the node had none when the attempt started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gpus: Option<JobGpus>,
     /// What the scheduler is told.
     pub status: Status,
 }

@@ -72,6 +72,7 @@ fn waiting(old: &Config, new: &Config) -> Vec<&'static str> {
         "listen": listen,
         "address": address,
         "gpus": gpus,
+        "gpu_filter": gpu_filter,
         "node_class": node_class,
         "topology": topology,
         "task_user": task_user,

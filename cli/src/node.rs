@@ -341,6 +341,7 @@ fn details(node: &Node, now: &Timestamp) -> String {
                 format!("{}: {}{memory}{links} ({})", gpu.index, gpu.model, gpu.uuid)
             }),
         )
+        .add_all("GPU filter", gpu_filter(&inventory))
         .add("CPUs", inventory.cpus.to_string())
         .add("Memory", bytes(inventory.memory_bytes))
         .add("Address", &inventory.address)
@@ -356,6 +357,16 @@ fn details(node: &Node, now: &Timestamp) -> String {
         )
         .add("Registered", time(node.creation_time.as_ref()));
     details.render()
+}
+
+/// Whether jobs can open only their own GPUs; `None` for a node without GPUs.
+fn gpu_filter(inventory: &Inventory) -> Option<String> {
+    match &inventory.gpu_filter {
+        Some(filter) if filter.active() => Some(format!("active ({})", filter.mechanism)),
+        Some(filter) => Some(format!("not active: {}", filter.reason)),
+        None if inventory.gpus.is_empty() => None,
+        None => Some("not reported: the agent or a scheduler is of an older release".to_owned()),
+    }
 }
 
 #[cfg(test)]

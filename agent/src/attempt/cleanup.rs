@@ -272,6 +272,10 @@ impl Runner {
         let tasks = self.host.dirs.state_dir(&self.key.uid, self.key.attempt);
         let tasks = tasks.join("tasks");
         shim::remove_groups(&tasks);
+        // It is made before the container, so there may be no task that has recorded it.
+        if let Some(filter) = self.layout.as_ref().and_then(|it| self.gpu_bound(it)) {
+            let _ = std::fs::remove_dir(filter.group);
+        }
         let left = remove_tree(&tasks).map_err(|error| error.to_string())?;
         self.tell_left(&left);
         Ok(())

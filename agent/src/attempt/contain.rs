@@ -31,7 +31,7 @@ impl Runner {
         };
         self.progress.container = Some(container);
         self.store();
-        let inside = self.host.facts.inside(&container);
+        let inside = self.facts.inside(&container);
         self.facts = inside.map_err(|error| {
             Problem::container(&self.assignment, &ContainerError(error.to_string()))
         })?;
@@ -69,6 +69,7 @@ impl Runner {
             directories: layout.container_directories(&self.assignment),
             tools,
             gpus: Path::new(NVIDIA).exists() && node.is_some_and(|node| !node.gpus.is_empty()),
+            own_gpus: self.gpus_for_container(layout)?,
             fabric: self.host.facts.has_fabric,
         };
         let started = Instant::now();

@@ -50,7 +50,7 @@ impl Runner {
             bounds: self.bounds(&layout),
         };
         let mut spec = plan.spec(&layout, &self.host.confinement, &options);
-        self.host.driver.name_devices(&mut spec.env);
+        self.name_devices(&mut spec.env);
         streams.lead(&mut spec);
         let handle = match shim::spawn(self.host.helper.program(), &spec).await {
             Ok(handle) => handle,

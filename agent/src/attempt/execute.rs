@@ -118,7 +118,7 @@ impl Runner {
             bounds: self.bounds(layout),
         };
         let mut spec = plan.spec(layout, &self.host.confinement, &options);
-        self.host.driver.name_devices(&mut spec.env);
+        self.name_devices(&mut spec.env);
         let job = self.assignment.spec.as_ref();
         let constraints = job.and_then(|job| job.constraints.as_ref());
         if let Some(constraints) = constraints {
@@ -136,6 +136,13 @@ impl Runner {
             Err(error) => {
                 self.log
                     .line(&format!("task {} cannot be started: {error}", plan.name));
+                if let shim::SpawnError::Node(message) = error {
+                    let (task, error) = (
+                        format!("task {}", plan.name),
+                        std::io::Error::other(message),
+                    );
+                    return Err(Problem::node(&self.assignment, &task, &error).into());
+                }
                 let message = format!("task {}: {error}", plan.name);
                 Err(Problem::launch(&self.assignment, message).into())
             }
@@ -144,21 +151,27 @@ impl Runner {
 
     /// What holds the job to its share of this node.
     pub(super) fn bounds(&self, layout: &Layout) -> Vec<Bound> {
-        let Some(controllers) = &self.host.controllers else {
-            return Vec::new();
-        };
         let spec = self.assignment.spec.as_ref();
         let part = spec.and_then(|spec| spec.resources_per_node);
-        // With the node: several agents of one host (a trial cluster) share the groups.
-        let name = format!("{}.{}-{}", layout.node, layout.uid, layout.attempt);
-        controllers.bounds(&name, &part.unwrap_or_default(), most_processes())
+        let mut bounds = match &self.host.controllers {
+            Some(controllers) => controllers.bounds(
+                &layout.group_name(),
+                &part.unwrap_or_default(),
+                most_processes(),
+            ),
+            None => Vec::new(),
+        };
+        if let Some(filter) = self.gpu_bound(layout) {
+            filter.add_to(&mut bounds);
+        }
+        bounds
     }
 
     /// Leaves the variables of the node's first task where `job show --env` finds them. Without secrets.
     fn show_environment(&mut self, layout: &Layout, first: Option<&TaskPlan>) {
         let common = || layout.task_environment(&[]);
         let mut variables = first.map_or_else(common, |task| task.env.clone());
-        self.host.driver.name_devices(&mut variables);
+        self.name_devices(&mut variables);
         let spec = self.assignment.spec.as_ref();
         let is_secret = |name: &str| spec.is_some_and(|s| s.secrets.iter().any(|x| x.name == name));
         let text: String = variables

@@ -17,6 +17,7 @@ pub(crate) mod contain;
 mod enter;
 mod event;
 mod execute;
+mod gpus;
 pub(crate) mod log;
 mod prepare;
 pub(crate) mod problem;

@@ -16,6 +16,7 @@ use super::step::{Interrupt, Step};
 use super::tasks::{End, Tasks};
 use crate::container::Container;
 use crate::host::Host;
+use crate::inventory::filter::JobGpus;
 use crate::launch::{self, Purpose, TaskPlan};
 use crate::layout::{Facts, Layout, LayoutError, last_segment};
 use crate::os::clock;
@@ -81,6 +82,7 @@ impl Runner {
         let progress = found.unwrap_or_else(|| Progress {
             boot_id: host.boot_id.clone(),
             begun_ns: Some(clock::boottime_ns()),
+            gpus: super::gpus::filter_for(&host, &assignment),
             ..Progress::default()
         });
         let facts = facts_of(&host, &progress);
@@ -227,6 +229,7 @@ impl Runner {
             ));
         }
         self.check_complete()?;
+        self.check_gpus()?;
         let layout = self.first_layout.clone();
         let layout = layout.map_err(|error| Problem::layout(&self.assignment, &error))?;
         self.layout = Some(Arc::clone(&layout));
@@ -355,5 +358,8 @@ fn facts_of(host: &Host, progress: &Progress) -> Facts {
         .container
         .filter(Container::is_running)
         .and_then(|container| host.facts.inside(&container).ok());
-    inside.unwrap_or_else(|| host.facts.clone())
+    Facts {
+        filtered_gpus: progress.gpus.as_ref().map(JobGpus::indexes),
+        ..inside.unwrap_or_else(|| host.facts.clone())
+    }
 }

@@ -49,6 +49,8 @@ pub struct Config {
     pub address: Option<String>,
     /// Number of GPUs to declare; `None`: what NVML finds.
     pub gpus: Option<u32>,
+    /// Whether a device filter restricts each job to its own GPUs.
+    pub gpu_filter: bool,
     /// Class of the node; `None`: derived from the inventory.
     pub node_class: Option<String>,
     /// Where the node is in the network, from the widest part to the narrowest; `None`: unknown.
@@ -149,6 +151,8 @@ pub struct Settings {
     pub address: Option<String>,
     /// See [`Config::gpus`].
     pub gpus: Option<u32>,
+    /// See [`Config::gpu_filter`]. Default: true.
+    pub gpu_filter: Option<bool>,
     /// See [`Config::node_class`].
     pub node_class: Option<String>,
     /// `row1/rack3/switch7`. See [`Config::topology`].
@@ -337,6 +341,7 @@ impl Settings {
             listen: self.listen.or(below.listen),
             address: self.address.or(below.address),
             gpus: self.gpus.or(below.gpus),
+            gpu_filter: self.gpu_filter.or(below.gpu_filter),
             node_class: self.node_class.or(below.node_class),
             topology: self.topology.or(below.topology),
             task_user: self.task_user.or(below.task_user),
@@ -392,6 +397,7 @@ impl Settings {
             listen: listen_address(&listen)?,
             address: self.address,
             gpus: self.gpus,
+            gpu_filter: self.gpu_filter.unwrap_or(true),
             node_class: self.node_class,
             topology: self.topology,
             task_user: self.task_user,

@@ -192,6 +192,7 @@ pub(super) mod tests {
                 loader: None,
             },
             gpus: true,
+            own_gpus: None,
             fabric: true,
         }
     }

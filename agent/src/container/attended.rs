@@ -125,6 +125,10 @@ impl Runtime {
         } else {
             self.apptainer_exec(&folder.files(), wanted)
         };
+        if let Some(own) = &wanted.own_gpus {
+            // The first process runs code of the image, and sees all of the host's `/dev`.
+            own.bound.enter_before_exec(&mut command).map_err(cannot)?;
+        }
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut work = self.begin(&folder, command)?;
         let no_answer = || self.no_answer("start");

@@ -31,7 +31,7 @@ use crate::environment::Environment;
 use crate::os::processes;
 
 pub use login::Login;
-pub use runtime::{ContainerError, Runtime, Wanted, qualified};
+pub use runtime::{ContainerError, OwnGpus, Runtime, Wanted, qualified};
 
 /// Variables of a container's first process that say nothing of the image.
 const OF_THE_RUNTIME: &[&str] = &[

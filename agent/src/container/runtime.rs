@@ -12,6 +12,8 @@ use tokio::process::Command;
 use super::command::{PATH, plain};
 use super::{Container, Login};
 use crate::inventory::memory_bytes;
+use crate::os::controllers::Bound;
+use crate::os::device_filter;
 use crate::os::removal::remove_tree;
 use crate::os::user::Credentials;
 use crate::tools::Tools;
@@ -56,10 +58,21 @@ pub struct Wanted {
     pub directories: Vec<PathBuf>,
     /// This program, for its first process.
     pub tools: Tools,
-    /// Whether it gets the host's GPUs; the job's variables say which of them are its own.
+    /// Whether it gets the host's GPUs and their driver.
     pub gpus: bool,
+    /// The only GPUs that its first process may open; `None`: the job has no device filter.
+    pub own_gpus: Option<OwnGpus>,
     /// Whether it gets the devices for RDMA.
     pub fabric: bool,
+}
+
+/// The GPUs of a job that has a device filter.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OwnGpus {
+    /// The job's cgroup with the filter, which exists.
+    pub bound: Bound,
+    /// Their UUIDs.
+    pub uuids: Vec<String>,
 }
 
 /// An image's whole name: as for docker, what names no registry is Docker Hub's. podman would ask which one is meant.
@@ -172,7 +185,19 @@ impl Runtime {
         }
         let arguments = run_arguments(wanted, &self.name(), &self.label(), &limits());
         let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-        self.ask(&arguments, &mut said).await?;
+        let id = self.ask(&arguments, &mut said).await?;
+        if let Some(own) = filtered_before_start(wanted, &self.name()) {
+            self.ask(&["init", &wanted.name], &mut said).await?;
+            let waiting = self.inspect(wanted).await?;
+            device_filter::add_to_container(&own.bound, waiting.pid, id.trim())
+                .map_err(|error| ContainerError(error.to_string()))?;
+            self.ask(&["start", &wanted.name], &mut said).await?;
+        }
+        self.inspect(wanted).await
+    }
+
+    /// Asks for the container's first process.
+    async fn inspect(&self, wanted: &Wanted) -> Result<Container, ContainerError> {
         let asked = ["inspect", "--format", "{{.State.Pid}}", &wanted.name];
         let answer = self.ask(&asked, |_| ()).await?;
         let pid = answer.trim().parse().unwrap_or(0);
@@ -364,13 +389,23 @@ fn limits() -> Vec<String> {
     .collect()
 }
 
-/// The arguments that start a container.
+/// The filter that must be added to a container between its creation and its start, because the first process runs code of the image
+/// (`LD_PRELOAD`). podman gets all GPUs: the names of single GPUs in a CDI file depend on how and when it was generated. docker resolves UUIDs
+/// when the container starts, and gets only the job's.
+fn filtered_before_start<'w>(wanted: &'w Wanted, runtime: &str) -> Option<&'w OwnGpus> {
+    let own = wanted.own_gpus.as_ref();
+    own.filter(|_| wanted.gpus && runtime != "docker")
+}
+
+/// The arguments that start a container, or only create it: see [`filtered_before_start`].
 fn run_arguments(wanted: &Wanted, runtime: &str, label: &str, limits: &[String]) -> Vec<String> {
     let dir = wanted.tools.dir.to_string_lossy();
     let user = format!("{}:{}", wanted.user.uid, wanted.user.gid);
+    let command: &[&str] = match filtered_before_start(wanted, runtime) {
+        Some(_) => &["create"],
+        None => &["run", "--detach"],
+    };
     let mut words: Vec<String> = [
-        "run",
-        "--detach",
         "--name",
         &wanted.name,
         "--label",
@@ -388,6 +423,7 @@ fn run_arguments(wanted: &Wanted, runtime: &str, label: &str, limits: &[String])
     ]
     .map(str::to_owned)
     .to_vec();
+    words.splice(..0, command.iter().map(|word| (*word).to_owned()));
     let mut option = |name: &str, value: &str| words.extend([name.to_owned(), value.to_owned()]);
     if wanted.user.uid != 0 {
         // The first process runs code of the image, which could hold programs that make their user root.
@@ -406,11 +442,16 @@ fn run_arguments(wanted: &Wanted, runtime: &str, label: &str, limits: &[String])
         option("--mount", &bind(&directory.to_string_lossy(), ""));
     }
     option("--mount", &bind(&dir, ",readonly"));
-    if wanted.gpus {
-        match runtime {
-            "docker" => option("--gpus", "all"),
-            _ => option("--device", "nvidia.com/gpu=all"),
+    match (wanted.gpus, runtime, &wanted.own_gpus) {
+        // The value is a line of CSV.
+        (true, "docker", Some(own)) => {
+            option("--gpus", &format!("\"device={}\"", own.uuids.join(",")))
         }
+        (true, "docker", None) => option("--gpus", "all"),
+        (true, _, _) => option("--device", "nvidia.com/gpu=all"),
+        // Where NVIDIA's runtime is the default, an image can ask for GPUs with this variable.
+        (false, _, Some(_)) => option("--env", "NVIDIA_VISIBLE_DEVICES=void"),
+        (false, _, None) => {}
     }
     if wanted.fabric {
         option("--device", "/dev/infiniband");
@@ -515,6 +556,7 @@ mod tests {
                 loader: Some("ld.so".into()),
             },
             gpus: true,
+            own_gpus: None,
             fabric: true,
         };
         let line =
@@ -531,6 +573,23 @@ mod tests {
         );
         let docker = line("docker");
         assert!(docker.contains(" --gpus all "), "{docker}");
+        let mut filtered = wanted.clone();
+        filtered.own_gpus = Some(OwnGpus {
+            bound: device_filter::Hierarchy::Devices("/d".into()).bound("j", &[3, 1]),
+            uuids: vec!["GPU-a".into(), "GPU-b".into()],
+        });
+        let docker = run_arguments(&filtered, "docker", "a=b", &[]).join(" ");
+        assert!(docker.starts_with("run --detach "), "{docker}");
+        assert!(
+            docker.contains(" --gpus \"device=GPU-a,GPU-b\" "),
+            "{docker}"
+        );
+        filtered.gpus = false;
+        let none = run_arguments(&filtered, "docker", "a=b", &[]).join(" ");
+        assert!(
+            none.contains(" --env NVIDIA_VISIBLE_DEVICES=void "),
+            "{none}"
+        );
         let large = Wanted {
             shm_size: String::new(),
             ..wanted

@@ -150,6 +150,7 @@ async fn serve(config: Config, node: Prepared, recovered: Recovered) -> Result<A
         ..
     } = &node;
     let registration = Registration {
+        gpu_filter: host.gpu_filter.clone(),
         inventory: node.inventory.clone(),
         hello: Hello {
             node: config.node.clone(),

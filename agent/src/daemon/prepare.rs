@@ -20,7 +20,7 @@ use crate::container::Runtime;
 use crate::files::Watcher;
 use crate::helper::Helper;
 use crate::host::Host;
-use crate::inventory::{self, driver::Driver};
+use crate::inventory::{self, driver::Driver, filter::GpuFilter};
 use crate::job_users::Owners;
 use crate::layout::{Dirs, Facts, link_dir};
 use crate::metrics::Metrics;
@@ -97,6 +97,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
     };
     let confinement = Confinement::detect();
     let controllers = Controllers::detect();
+    let gpu_filter = GpuFilter::detect(config, controllers.as_ref(), &confinement);
     let address = own_address(config).await?;
     let traces = traces::start(config).map_err(DaemonError::Traces)?;
     let facts = Facts {
@@ -112,6 +113,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         rendezvous_port: 0,
         mpi: None,
         image: None,
+        filtered_gpus: None,
         tools: Some(Tools::install(dirs.tools()).map_err(data(&dirs.tools()))?),
         link_dir: link_dir(),
         traces: traces.ratio(),
@@ -165,6 +167,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         remote: Remote::new(watcher.clone(), Some(tls.clone())),
         cluster_mounts: ClusterMounts::default(),
         driver,
+        gpu_filter,
         metrics: Metrics::default(),
         traces,
     });

@@ -7,6 +7,7 @@ use tracing::warn;
 use trainyard_proto::v1::{Hello, Inventory};
 use trainyard_shared::task;
 
+use crate::inventory::filter::GpuFilter;
 use crate::inventory::gpus::{self, Offer};
 use crate::inventory::{self, Gpus};
 
@@ -21,6 +22,8 @@ pub(super) struct Registration {
     pub(super) hello: Hello,
     /// The administrator's.
     pub(super) class: Option<String>,
+    /// Whether jobs are restricted to their own GPUs.
+    pub(super) gpu_filter: GpuFilter,
 }
 
 impl Registration {
@@ -62,7 +65,12 @@ impl Registration {
     }
 
     fn hello(&self, gpus: Gpus) -> Hello {
-        let collected = inventory::with_gpus(self.inventory.clone(), gpus, self.class.as_deref());
+        let collected = inventory::with_gpus(
+            self.inventory.clone(),
+            gpus,
+            &self.gpu_filter,
+            self.class.as_deref(),
+        );
         Hello {
             inventory: Some(collected.inventory),
             node_class: collected.node_class,

@@ -33,6 +33,9 @@ pub struct FoundGpu {
     /// The driver's own count. Earlier releases did not store it, and took it for the index.
     #[serde(default)]
     pub number: Option<u32>,
+    /// Minor number of its device, the N of `/dev/nvidiaN`; `None`: unknown.
+    #[serde(default)]
+    pub minor: Option<u32>,
     /// The driver's.
     pub uuid: String,
     /// Model.
@@ -334,6 +337,7 @@ mod tests {
         let gpu = |(index, uuid): (usize, &&str)| FoundGpu {
             index: u32::try_from(index).unwrap(),
             number: Some(u32::try_from(index).unwrap()),
+            minor: None,
             uuid: (*uuid).to_owned(),
             model: "H100".to_owned(),
             memory_bytes: 1,

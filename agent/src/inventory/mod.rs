@@ -6,6 +6,7 @@
 
 mod devices;
 pub mod driver;
+pub mod filter;
 pub mod gpus;
 pub mod image;
 mod kernel;
@@ -21,6 +22,7 @@ use trainyard_shared::gpus::{closeness, in_order};
 
 use crate::helper::Helper;
 use crate::os::network::{hardware_address, interface_of};
+use filter::GpuFilter;
 use gpus::FoundGpu;
 pub(crate) use nvml::NvmlRequest;
 
@@ -74,6 +76,7 @@ pub fn collect(options: &Options<'_>) -> Inventory {
         memory_bytes: machine.memory_bytes,
         gpus: Vec::new(),
         gpu_source: GpuSource::Unspecified.into(),
+        gpu_filter: None,
         os: machine.os,
         kernel: machine.kernel,
         confinement: options.confinement.to_owned(),
@@ -93,7 +96,16 @@ pub fn collect(options: &Options<'_>) -> Inventory {
 
 /// Completes an inventory. `class` is the administrator's; by default one is made of what is there.
 #[must_use]
-pub fn with_gpus(mut inventory: Inventory, gpus: Gpus, class: Option<&str>) -> Collected {
+pub fn with_gpus(
+    mut inventory: Inventory,
+    gpus: Gpus,
+    filter: &GpuFilter,
+    class: Option<&str>,
+) -> Collected {
+    let filter = match &gpus {
+        Gpus::Declared(_) => GpuFilter::default().status(&[]),
+        Gpus::Found(found) => filter.status(found),
+    };
     let (gpus, source) = match gpus {
         Gpus::Declared(count) => (declared(count), GpuSource::Declared),
         Gpus::Found(found) => {
@@ -107,6 +119,7 @@ pub fn with_gpus(mut inventory: Inventory, gpus: Gpus, class: Option<&str>) -> C
     };
     if !gpus.is_empty() {
         inventory.gpu_source = source.into();
+        inventory.gpu_filter = Some(filter);
     }
     inventory.gpus = gpus;
     Collected {
@@ -243,7 +256,7 @@ mod tests {
                 cpus: 2,
                 ..Inventory::default()
             };
-            with_gpus(node, gpus, None)
+            with_gpus(node, gpus, &GpuFilter::default(), None)
         };
         let none = complete(Gpus::Found(Vec::new()));
         assert_eq!(none.node_class, "cpu2");

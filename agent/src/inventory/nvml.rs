@@ -122,9 +122,20 @@ fn look<'n>(
             "its memory had {count} uncorrectable errors since its last reset; `nvidia-smi --gpu-reset -i {index}` brings it back"
         ));
     }
+    let minor = match device.minor_number() {
+        Ok(minor) => Some(minor),
+        Err(
+            NvmlError::NotSupported
+            | NvmlError::FunctionNotFound
+            | NvmlError::FailedToLoadSymbol(_),
+        ) => None,
+        // One faulty GPU must not turn the device filter off for the others.
+        Err(error) => return Err(broken(error)),
+    };
     let gpu = FoundGpu {
         index,
         number: Some(index),
+        minor,
         uuid: known.uuid.clone(),
         model: known.model.clone(),
         memory_bytes,

@@ -387,10 +387,7 @@ impl Context<'_> {
     }
 
     fn gpus(&self) -> &[u32] {
-        self.assignment
-            .nodes
-            .get(self.layout.node_index)
-            .map_or(&[], |node| &node.gpus)
+        &self.layout.gpus
     }
 
     /// A task with the common parts filled in; `suffix` makes the file names.

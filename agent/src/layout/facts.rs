@@ -43,6 +43,8 @@ pub struct Facts {
     pub mpi: Option<Mpi>,
     /// What the job's image sets, if it has a container.
     pub image: Option<Environment>,
+    /// Under a device filter: the node's indexes of the GPUs that the job knows as 0, 1, and so on.
+    pub filtered_gpus: Option<Vec<u32>>,
     /// This program for processes of jobs; `None`: they cannot reach other nodes through the agent.
     pub tools: Option<Tools>,
     /// Where a `TMPDIR` with a long path gets a short name; see [`super::Temp`].
@@ -73,6 +75,16 @@ impl Facts {
             link_dir: None,
             ..self.clone()
         })
+    }
+
+    /// The numbers by which tasks know the GPUs with these indexes.
+    pub(super) fn gpu_numbers(&self, indexes: &[u32]) -> Vec<u32> {
+        let Some(visible) = &self.filtered_gpus else {
+            return indexes.to_vec();
+        };
+        let number = |index| (0..).zip(visible).find(|(_, other)| *other == index);
+        let numbers = indexes.iter().filter_map(number);
+        numbers.map(|(number, _)| number).collect()
     }
 
     /// The user of an attempt's tasks.

@@ -142,6 +142,8 @@ pub struct Layout {
     pub inputs: Vec<NamedPath>,
     /// User of the tasks.
     pub user: TaskUser,
+    /// The GPUs of the attempt on this node, as its tasks number them.
+    pub gpus: Vec<u32>,
     /// See [`Self::environment`].
     environment: Packed,
     /// The user's variables as written, in order.
@@ -217,6 +219,7 @@ impl Layout {
                 .collect(),
             mount_targets: Vec::new(),
             whole_node: node.whole_node,
+            gpus: facts.gpu_numbers(&node.gpus),
             uid,
             job_root,
         };
@@ -300,6 +303,12 @@ impl Layout {
                 .map(|(name, path)| (name, path.to_string_lossy().into_owned())),
         );
         Ok(())
+    }
+
+    /// Name of the attempt's cgroups. It includes the node, because several agents on one host (a trial cluster) share the hierarchies.
+    #[must_use]
+    pub fn group_name(&self) -> String {
+        format!("{}.{}-{}", self.node, self.uid, self.attempt)
     }
 
     /// Volumes of the cluster, in order.

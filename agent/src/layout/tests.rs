@@ -84,6 +84,7 @@ pub(crate) fn facts() -> Facts {
         rendezvous_port: 29500,
         mpi: None,
         image: None,
+        filtered_gpus: None,
         tools: None,
         link_dir: None,
         traces: None,
@@ -262,6 +263,7 @@ fn the_users_variables_win_but_for_gpus_that_others_hold() {
             variable("PATH", "/opt/bin:$PATH"),
             variable("GLOO_SOCKET_IFNAME", "ib0"),
             variable("CUDA_VISIBLE_DEVICES", "0,1,2,3"),
+            variable("CUDA_DEVICE_ORDER", "FASTEST_FIRST"),
             variable("WHICH", "$AZ_BATCHAI_TASK_INDEX"),
         ],
         ..spec()
@@ -276,14 +278,33 @@ fn the_users_variables_win_but_for_gpus_that_others_hold() {
     assert_eq!(whole["PATH"], "/opt/bin:/usr/bin:/bin");
     assert_eq!(whole["GLOO_SOCKET_IFNAME"], "ib0");
     assert_eq!(whole["CUDA_VISIBLE_DEVICES"], "0,1,2,3");
+    assert_eq!(whole["CUDA_DEVICE_ORDER"], "FASTEST_FIRST");
     assert_eq!(whole["WHICH"], "5");
 
     assignment.nodes[0].whole_node = false;
     assert_eq!(environment(&assignment)["CUDA_VISIBLE_DEVICES"], "0,1");
+    assert_eq!(environment(&assignment)["CUDA_DEVICE_ORDER"], "PCI_BUS_ID");
     assignment.nodes[0].gpus.clear();
     let none = environment(&assignment);
     assert_eq!(none["CUDA_VISIBLE_DEVICES"], "", "it sees no GPU");
     assert_eq!(none["AZ_BATCHAI_NUM_GPUS"], "0");
+}
+
+#[test]
+fn under_a_filter_gpus_are_numbered_from_zero_and_keep_the_order_of_their_links() {
+    let spec = JobSpec {
+        environment_variables: vec![variable("MINE", "$CUDA_VISIBLE_DEVICES")],
+        ..spec()
+    };
+    let assignment = assignment(&[("n-1", "10.0.0.4", &[6, 2, 5])], 0, spec);
+    let facts = Facts {
+        filtered_gpus: Some(vec![2, 5, 6]),
+        ..facts()
+    };
+    let layout = Layout::new(&Dirs::new("/d".into()), &assignment, &facts).unwrap();
+    let environment = layout.task_environment(&[]);
+    assert_eq!(environment["CUDA_VISIBLE_DEVICES"], "2,0,1");
+    assert_eq!(environment["MINE"], "2,0,1");
 }
 
 #[test]

@@ -60,11 +60,7 @@ impl Layout {
             .map(|node| last_segment(&node.node))
             .filter(|name| !name.is_empty())
             .collect();
-        let gpus = assignment
-            .nodes
-            .get(self.node_index)
-            .map(|node| node.gpus.clone())
-            .unwrap_or_default();
+        let gpus = &self.gpus;
         let text = |path: &Path| path.to_string_lossy().into_owned();
         // The user's home is the host's; an image knows nothing of it.
         let home = match (&facts.image, &self.user.home) {
@@ -142,7 +138,7 @@ impl Layout {
         if !gpus.is_empty() || !self.whole_node {
             // The indexes are NVML's, which counts by bus; CUDA counts by speed unless told so.
             variables.push(("CUDA_DEVICE_ORDER", "PCI_BUS_ID".to_owned()));
-            variables.push(("CUDA_VISIBLE_DEVICES", visible_devices(&gpus)));
+            variables.push(("CUDA_VISIBLE_DEVICES", visible_devices(gpus)));
         }
         let mut environment = facts.image.clone().unwrap_or_default();
         environment.extend(
@@ -154,18 +150,18 @@ impl Layout {
     }
 
     pub(super) fn add_user_variables(&self, environment: &mut Environment) -> Result<(), TooLarge> {
-        let held = (!self.whole_node)
-            .then(|| environment.get("CUDA_VISIBLE_DEVICES").cloned())
-            .flatten();
+        // Other jobs hold the node's other GPUs.
+        let held: Vec<(String, String)> = ["CUDA_VISIBLE_DEVICES", "CUDA_DEVICE_ORDER"]
+            .into_iter()
+            .filter(|_| !self.whole_node)
+            .filter_map(|name| Some((name.to_owned(), environment.get(name)?.clone())))
+            .collect();
         let variables = self
             .user_variables
             .iter()
             .map(|(name, value)| (name.as_str(), value.as_str()));
         let added = add_user_variables(environment, variables);
-        if let Some(held) = held {
-            // Other jobs hold the node's other GPUs.
-            environment.insert("CUDA_VISIBLE_DEVICES".to_owned(), held);
-        }
+        environment.extend(held);
         added
     }
 

@@ -5,13 +5,14 @@
 //! a group in each. Must never change a group that Trainyard did not make, beside asking the root of v2 for the controllers.
 
 use std::fs;
-use std::io;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use trainyard_proto::v1::ResourcesPerNode;
 
 use super::confinement::BASE_GROUP;
+use super::device_filter;
 use super::user::Credentials;
 
 /// Top-level group of all jobs with cgroup v2. systemd leaves slices alone that it has not made.
@@ -20,6 +21,8 @@ const SLICE: &str = "trainyard.slice";
 const PERIOD_US: u64 = 100_000;
 /// Bytes of a gigabyte, as job files count it.
 const GB: u64 = 1_000_000_000;
+/// Settings that a kernel without swap accounting does not have.
+const SWAP_FILES: [&str; 2] = ["memory.swap.max", "memory.memsw.limit_in_bytes"];
 
 /// What a host can bound.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,10 +45,13 @@ pub enum Controllers {
 pub struct Bound {
     /// Its directory.
     pub group: PathBuf,
-    /// Names and values of files. A file that the kernel does not have is passed over.
+    /// Names and values of files. Only the swap limits may be missing from the kernel.
     pub settings: Vec<(String, String)>,
     /// Whether each task has to join it; else the group of the task lies below.
     pub joined: bool,
+    /// Minor numbers of the only GPUs that its processes may open; `None`: it has no device filter.
+    #[serde(default)]
+    pub gpus: Option<Vec<u32>>,
 }
 
 impl Controllers {
@@ -105,6 +111,7 @@ impl Controllers {
                     group: base.join(job),
                     settings,
                     joined: false,
+                    gpus: None,
                 }]
             }
             Self::Separate { memory, cpu, pids } => {
@@ -127,6 +134,7 @@ impl Controllers {
                         group: base.as_ref()?.join(job),
                         settings,
                         joined: true,
+                        gpus: None,
                     })
                 };
                 wanted.filter_map(bound).collect()
@@ -147,19 +155,50 @@ pub fn most_processes() -> u64 {
 }
 
 impl Bound {
-    /// Makes the group and its settings.
+    /// Makes the group, its settings and its device filter. No process may enter the group before this has succeeded.
     pub(crate) fn make(&self) -> io::Result<()> {
-        fs::create_dir_all(&self.group)?;
+        let named = |path: &Path, error: io::Error| {
+            io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+        };
+        fs::create_dir_all(&self.group).map_err(|error| named(&self.group, error))?;
         for (name, value) in &self.settings {
-            let file = self.group.join(name);
-            match fs::write(&file, value) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    let said = format!("{}: {error}", file.display());
-                    return Err(io::Error::new(error.kind(), said));
-                }
-                Ok(()) | Err(_) => {}
+            let path = self.group.join(name);
+            // With `O_CREAT` the cgroup file system reports a missing file as `EACCES`.
+            let file = fs::File::options().write(true).open(&path);
+            match file.and_then(|mut file| file.write_all(value.as_bytes())) {
+                Err(error)
+                    if error.kind() == io::ErrorKind::NotFound
+                        && SWAP_FILES.contains(&name.as_str()) => {}
+                written => written.map_err(|error| named(&path, error))?,
             }
         }
+        match &self.gpus {
+            Some(allowed) => device_filter::ensure(&self.group, self.joined, allowed),
+            None => Ok(()),
+        }
+    }
+
+    /// Adds this group to those of a job. It takes over the settings of an entry for the same directory.
+    pub fn add_to(mut self, bounds: &mut Vec<Bound>) {
+        if let Some(same) = bounds.iter().position(|other| other.group == self.group) {
+            self.settings.extend(bounds.remove(same).settings);
+        }
+        // Tasks go below the first v2 group.
+        bounds.insert(0, self);
+    }
+
+    /// Makes the process of a command enter the group, which must exist, before it executes its program.
+    #[allow(unsafe_code)]
+    pub(crate) fn enter_before_exec(
+        &self,
+        command: &mut tokio::process::Command,
+    ) -> io::Result<()> {
+        let name = if self.joined { "tasks" } else { "cgroup.procs" };
+        let members = fs::File::options()
+            .write(true)
+            .open(self.group.join(name))?;
+        // SAFETY: `write` is async-signal-safe, and nothing is allocated.
+        unsafe { command.pre_exec(move || (&members).write_all(b"0")) };
         Ok(())
     }
 
@@ -174,7 +213,7 @@ impl Bound {
 }
 
 /// Where a hierarchy is mounted as a whole: one of this type, and with this option where one is named.
-fn mounted(mountinfo: &str, kind: &str, option: &str) -> Option<PathBuf> {
+pub(super) fn mounted(mountinfo: &str, kind: &str, option: &str) -> Option<PathBuf> {
     mountinfo.lines().find_map(|line| {
         let (left, right) = line.split_once(" - ")?;
         let mut right = right.split(' ');
@@ -186,8 +225,8 @@ fn mounted(mountinfo: &str, kind: &str, option: &str) -> Option<PathBuf> {
     })
 }
 
-/// The agent's own group with a controller of v1.
-fn own_group(mountinfo: &str, own: &str, controller: &str) -> Option<PathBuf> {
+/// The group of a process in a controller of v1. `own` is the text of its `/proc/PID/cgroup`.
+pub(super) fn own_group(mountinfo: &str, own: &str, controller: &str) -> Option<PathBuf> {
     let root = mounted(mountinfo, "cgroup", controller)?;
     let path = own.lines().find_map(|line| {
         let mut parts = line.splitn(3, ':').skip(1);
@@ -245,6 +284,23 @@ mod tests {
             mounted(V1, "cgroup2", ""),
             Some("/sys/fs/cgroup/unified".into())
         );
+    }
+
+    #[test]
+    fn only_the_swap_limits_may_be_missing() {
+        let dir = tempfile::tempdir().unwrap();
+        let bound = Controllers::Unified(dir.path().into()).bounds("j", &PART, 100);
+        let group = &bound[0].group;
+        fs::create_dir(group).unwrap();
+        for name in ["pids.max", "memory.max"] {
+            fs::write(group.join(name), "").unwrap();
+        }
+        let error = bound[0].make().unwrap_err().to_string();
+        assert!(error.contains("j/cpu.max: No such file"), "{error}");
+        fs::write(group.join("cpu.max"), "").unwrap();
+        bound[0].make().unwrap();
+        assert_eq!(fs::read_to_string(group.join("pids.max")).unwrap(), "100");
+        assert!(!group.join("memory.swap.max").exists());
     }
 
     #[test]

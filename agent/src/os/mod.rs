@@ -2,9 +2,11 @@
 //!
 //! Knows nothing of jobs and attempts.
 
+mod bpf;
 pub mod clock;
 pub mod confinement;
 pub mod controllers;
+pub mod device_filter;
 pub(crate) mod file;
 pub mod network;
 pub mod processes;

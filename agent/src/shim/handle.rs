@@ -374,6 +374,7 @@ fn start(program: &Program, spec: &TaskSpec) -> Result<(i32, OwnedFd), SpawnErro
     let failure = match read_answer(output, START_DEADLINE) {
         Ok(Answer::Started { .. }) => return Ok((pid, pidfd)),
         Ok(Answer::Failed { message }) => SpawnError::Task(message),
+        Ok(Answer::NodeFailed { message }) => SpawnError::Node(message),
         Err(error) => {
             let _ = sys::pidfd_send_signal(pidfd.as_fd(), Signal::SIGKILL as i32);
             error
@@ -415,6 +416,9 @@ pub enum SpawnError {
     /// The task itself: its message names the path.
     #[error("{0}")]
     Task(String),
+    /// The node cannot set up the job's cgroups.
+    #[error("{0}")]
+    Node(String),
     /// The shim.
     #[error("cannot start the supervisor of the task: {0}")]
     Shim(io::Error),

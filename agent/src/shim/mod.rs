@@ -231,6 +231,8 @@ enum Answer {
     Started { task_pid: i32 },
     /// It does not.
     Failed { message: String },
+    /// It does not, and the node is at fault.
+    NodeFailed { message: String },
 }
 
 /// Entry point of the hidden subcommand.
@@ -253,6 +255,13 @@ pub fn main() -> ExitCode {
         Err(error) => {
             let message = error.to_string();
             note(&spec.dir.join("shim.log"), &message);
+            if matches!(
+                error,
+                supervise::RunError::Start(task::StartError::Bound(_))
+            ) {
+                answer(&Answer::NodeFailed { message });
+                return ExitCode::FAILURE;
+            }
             refuse(&message)
         }
     }

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use tempfile::TempDir;
 use tokio::sync::oneshot;
-use trainyard_agent::container::{Runtime, Wanted};
+use trainyard_agent::container::{OwnGpus, Runtime, Wanted};
 use trainyard_agent::os::user::Credentials;
 use trainyard_agent::tools::Tools;
 
@@ -92,12 +92,41 @@ impl Host {
                 loader: None,
             },
             gpus: false,
+            own_gpus: None,
             fabric: false,
         }
     }
 
     fn kept(&self) -> bool {
         Path::new(&self.folder.path().join("containers/c-1")).exists()
+    }
+}
+
+#[tokio::test]
+async fn the_first_process_is_in_the_cgroup_with_the_gpu_filter() {
+    for hierarchy in super::device_filter::hierarchies() {
+        for host in hosts() {
+            let bound = hierarchy.bound(&format!("test-first-{}", std::process::id()), &[]);
+            let group = bound.group.clone();
+            fs::create_dir(&group).unwrap();
+            let mut wanted = host.wanted("good");
+            wanted.own_gpus = Some(OwnGpus {
+                bound,
+                uuids: Vec::new(),
+            });
+            let first = host.runtime.start(&wanted, |_| ()).await.unwrap();
+            let members = fs::read_to_string(group.join("cgroup.procs")).unwrap();
+            host.runtime.remove(&wanted.name).await.unwrap();
+            // A process leaves its cgroup a moment after it has closed its files.
+            for _ in 0..100 {
+                if fs::remove_dir(&group).is_ok() {
+                    break;
+                }
+                tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+            }
+            let is_first = |pid| first.root() == Path::new("/proc").join(pid).join("root");
+            assert!(members.lines().any(is_first), "{hierarchy:?}: {members}");
+        }
     }
 }
 

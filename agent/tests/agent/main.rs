@@ -8,6 +8,7 @@ mod attempts;
 mod attended;
 mod bounds;
 mod daemon;
+mod device_filter;
 mod exports;
 mod faults;
 mod files;

@@ -169,6 +169,7 @@ pub(crate) fn host(place: &Place) -> Host {
             rendezvous_port: 0,
             mpi: None,
             image: None,
+            filtered_gpus: None,
             tools: None,
             link_dir: None,
             traces: None,
@@ -185,6 +186,7 @@ pub(crate) fn host(place: &Place) -> Host {
         cluster_mounts: ClusterMounts::default(),
         mounted,
         driver: Driver::default(),
+        gpu_filter: trainyard_agent::inventory::filter::GpuFilter::default(),
         metrics: Metrics::default(),
         traces: trainyard_shared::traces::Traces::default(),
     }

@@ -82,6 +82,7 @@ async fn run(make: impl Fn(&Path) -> JobSpec) -> Vec<String> {
         rendezvous_port: 0,
         mpi: None,
         image: None,
+        filtered_gpus: None,
         tools: None,
         link_dir: None,
         traces: None,

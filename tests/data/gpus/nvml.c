@@ -8,6 +8,7 @@
  *   lost INDEX   this GPU has fallen off the bus
  *   split INDEX  this GPU is split into MIG devices
  *   joined N     NVLink joins each N GPUs in a row
+ *   minors N     GPU i has the minor number (i + N) % count; without this line the driver reports none
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -16,7 +17,7 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { SUCCESS = 0, INVALID_ARGUMENT = 2, GPU_IS_LOST = 15, MAX = 64 };
+enum { SUCCESS = 0, INVALID_ARGUMENT = 2, NOT_SUPPORTED = 3, GPU_IS_LOST = 15, MAX = 64 };
 
 struct pci {
   char short_id[16];
@@ -24,8 +25,8 @@ struct pci {
   char id[32];
 };
 
-static unsigned count, slow_ms, error, joined = 1;
-static char lost[MAX], split[MAX];
+static unsigned count, slow_ms, error, joined = 1, first_minor;
+static char has_minors, lost[MAX], split[MAX];
 
 static unsigned index_of(void *handle) { return (unsigned)((char *)handle - (char *)0) - 1; }
 
@@ -58,6 +59,7 @@ int nvmlInit_v2(void) {
     if (!strcmp(word, "lost")) lost[number % MAX] = 1;
     if (!strcmp(word, "split")) split[number % MAX] = 1;
     if (!strcmp(word, "joined") && number) joined = number;
+    if (!strcmp(word, "minors")) has_minors = 1, first_minor = number;
   }
   if (driver) fclose(driver);
   return error;
@@ -87,6 +89,12 @@ int nvmlDeviceGetUUID(void *handle, char *text, unsigned length) {
 int nvmlDeviceGetName(void *handle, char *text, unsigned length) {
   (void)handle;
   snprintf(text, length, "Test GPU");
+  return SUCCESS;
+}
+
+int nvmlDeviceGetMinorNumber(void *handle, unsigned *minor) {
+  if (!has_minors) return NOT_SUPPORTED;
+  *minor = (index_of(handle) + first_minor) % count;
   return SUCCESS;
 }
 

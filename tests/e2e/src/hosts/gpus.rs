@@ -6,12 +6,15 @@ use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
-use super::Host;
+use super::{Host, Uml};
 use crate::error::{Context, Result};
 use crate::process::output;
 
 const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../data/gpus/nvml.c");
+const MAKE_DEVICES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../data/gpus/make-devices");
+const CACHE: &str = "ld.so.cache";
 
 const KERNEL_LOG: &str = "/dev/kmsg";
 
@@ -24,24 +27,51 @@ pub struct GpuDriver {
 impl GpuDriver {
     /// Installs it on a host. `folder` is made for it, and must last as long as the host.
     pub fn install(host: &Host, folder: &Path) -> Result<Self> {
+        let driver = Self::build(folder)?;
+        let mut mount = host.command("mount");
+        output(
+            mount
+                .arg("--bind")
+                .arg(folder.join(CACHE))
+                .arg("/etc/ld.so.cache"),
+        )?;
+        // Some containers have none to put it on.
+        if Path::new(KERNEL_LOG).exists() {
+            let mut mount = host.command("mount");
+            output(mount.arg("--bind").arg(&driver.log).arg(KERNEL_LOG))?;
+        }
+        Ok(driver)
+    }
+
+    /// The same, with the device nodes of four GPUs.
+    pub fn install_with_devices(host: &Host, folder: &Path) -> Result<Self> {
+        output(host.command(MAKE_DEVICES).arg(folder.join("devices")))?;
+        Self::install(host, folder)
+    }
+
+    /// The same on a machine with its own kernel, whose log stays the real one.
+    pub fn install_on_machine(machine: &mut Uml, folder: &Path) -> Result<Self> {
+        let driver = Self::build(folder)?;
+        let cache = folder.join(CACHE);
+        let cache = cache.display();
+        let command =
+            format!("{MAKE_DEVICES} /run/devices && mount --bind {cache} /etc/ld.so.cache");
+        machine.run(&command, Duration::from_secs(60))?;
+        Ok(driver)
+    }
+
+    fn build(folder: &Path) -> Result<Self> {
         fs::create_dir_all(folder).cannot(format_args!("make {}", folder.display()))?;
         let mut compiler = Command::new("gcc");
         compiler.args(["-shared", "-fPIC", "-O1", "-o"]);
         output(compiler.arg(folder.join("libnvidia-ml.so.1")).arg(SOURCE))?;
-        let (list, cache) = (folder.join("ld.so.conf"), folder.join("ld.so.cache"));
+        let (list, cache) = (folder.join("ld.so.conf"), folder.join(CACHE));
         let text = format!("include /etc/ld.so.conf\n{}\n", folder.display());
         fs::write(&list, text).cannot("write the linker's list")?;
         let mut linker = Command::new("/sbin/ldconfig");
         output(linker.arg("-X").arg("-f").arg(&list).arg("-C").arg(&cache))?;
-        let mut mount = host.command("mount");
-        output(mount.arg("--bind").arg(&cache).arg("/etc/ld.so.cache"))?;
         let log = folder.join("kernel-log");
         fs::write(&log, "").cannot("make the kernel's log")?;
-        // Some containers have none to put it on.
-        if Path::new(KERNEL_LOG).exists() {
-            let mut mount = host.command("mount");
-            output(mount.arg("--bind").arg(&log).arg(KERNEL_LOG))?;
-        }
         Ok(Self {
             file: folder.join("driver"),
             log,

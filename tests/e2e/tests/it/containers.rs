@@ -14,7 +14,7 @@ use crate::job_files::job_files;
 
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(120);
 const DAEMON_TIMEOUT: Duration = Duration::from_secs(30);
-const TOOLS: &[&str] = &[
+pub(crate) const TOOLS: &[&str] = &[
     "/bin/bash",
     "/bin/sh",
     "/bin/cat",
@@ -32,7 +32,7 @@ fn data(name: &str) -> PathBuf {
 }
 
 /// As the agent calls it, on a host without systemd too.
-fn podman(arguments: &[&str]) -> String {
+pub(crate) fn podman(arguments: &[&str]) -> String {
     let mut command = Command::new("podman");
     if !Path::new("/run/systemd/system").exists() {
         command.arg("--cgroup-manager=cgroupfs");
@@ -41,11 +41,11 @@ fn podman(arguments: &[&str]) -> String {
 }
 
 /// An image in podman's store, for one test.
-struct Image(String);
+pub(crate) struct Image(pub(crate) String);
 
 impl Image {
     /// Of these files, and those of Debian packages.
-    fn make(name: &str, files: &[&str], packages: &[&str]) -> Image {
+    pub(crate) fn make(name: &str, files: &[&str], packages: &[&str]) -> Image {
         let image = format!("localhost/trainyard-test-{name}:{}", std::process::id());
         let mut command = Command::new(data("make-image"));
         command.arg(&image).args(files).arg("--").args(packages);
@@ -60,13 +60,13 @@ impl Drop for Image {
     }
 }
 
-fn in_image(job: JobFile, image: &str) -> JobFile {
+pub(crate) fn in_image(job: JobFile, image: &str) -> JobFile {
     let settings = json!({"imageSourceRegistry": {"image": image}, "shmSize": "100m"});
     job.set("containerSettings", settings)
 }
 
 /// Waits for a job that must succeed.
-fn succeed(cluster: &Cluster, name: &str) {
+pub(crate) fn succeed(cluster: &Cluster, name: &str) {
     let status = cluster.wait(name).unwrap();
     let errors = cluster.log(name, "stderr.txt").unwrap_or_default();
     let why = &cluster.show(name).unwrap()["executionInfo"];

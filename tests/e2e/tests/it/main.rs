@@ -31,6 +31,7 @@ mod flood;
 mod frameworks;
 mod fresh_hosts;
 mod full_disk;
+mod gpu_filter;
 mod gpus;
 mod health;
 mod hosts;

@@ -18,6 +18,7 @@ use trainyard_proto::v1::*;
 use trainyard_shared::client::{Client, MAX_MESSAGE_BYTES};
 
 use tonic::Status;
+use tonic::metadata::MetadataMap;
 
 pub(crate) use jobs::Query;
 
@@ -202,7 +203,6 @@ impl Api {
         JobServiceClient: delete_job(DeleteJobRequest);
         NodeServiceClient: delete_node(DeleteNodeRequest);
         NodeServiceClient: delete_node_class(DeleteNodeClassRequest);
-        AccessServiceClient: delete_user(DeleteUserRequest);
         AccessServiceClient: delete_token(DeleteTokenRequest);
         MemberServiceClient: remove_member(RemoveMemberRequest);
     }
@@ -241,6 +241,24 @@ impl Api {
                 let request = request.clone();
                 let mut stub = ClusterServiceClient::new(channel);
                 async move { stub.delete_cluster(request).await }
+            })
+            .await
+    }
+
+    /// Calls `delete_user` and gives the metadata of the answer; none when that was lost and the repeat found nothing.
+    pub(crate) async fn delete_user(
+        &self,
+        request: DeleteUserRequest,
+    ) -> Result<Option<MetadataMap>, Status> {
+        self.client
+            .delete_with_answer(|channel| {
+                let request = request.clone();
+                let mut stub = AccessServiceClient::new(channel);
+                async move {
+                    let answer = stub.delete_user(request).await?;
+                    let metadata = answer.metadata().clone();
+                    Ok(answer.map(|()| metadata))
+                }
             })
             .await
     }

@@ -18,7 +18,7 @@ use crate::context::Context;
 use crate::error::Error;
 use crate::flags::YesArg;
 use crate::table::Table;
-use crate::text::{now, time};
+use crate::text::{last_segment, now, time};
 
 /// Longest that a command waits for its new certificate. The next one tries again.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -41,7 +41,7 @@ pub(crate) enum Command {
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Whoever should have a certificate again joins anew: `trainyard node token create`, `trainyard member token create`."
+    after_help = "To get a new certificate, join again with a new token: `trainyard node token create`, `trainyard member token create`."
 )]
 pub(crate) struct RevokeArgs {
     /// Whose, as `cert list` names them: node/gpu01, client/alice; or one alone by its number: serial/1a2b
@@ -77,6 +77,17 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
             let request = RevokeCertificateRequest { name };
             let revoked = api.revoke_certificate(request).await?;
             context.output().done("revoked", &revoked)?;
+            for token in &revoked.join_tokens {
+                let noun = if revoked.name.starts_with("member/") {
+                    "member"
+                } else {
+                    "node"
+                };
+                note(&format!(
+                    "it joined with {token}, which has not expired; if that token has uses left, delete it: trainyard {noun} token delete -n {}",
+                    last_segment(token)
+                ));
+            }
         }
         Command::Renew => {
             let Some((dir, servers)) = context.certificate() else {

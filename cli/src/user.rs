@@ -2,11 +2,12 @@
 
 use clap::{Args, Subcommand};
 use prost_types::{FieldMask, Timestamp};
+use tonic::metadata::MetadataMap;
 use trainyard_proto::v1::{
     CreateUserRequest, DeleteUserRequest, EnforceRolesRequest, GetUserRequest, GrantRoleRequest,
     ListUsersRequest, RevokeRoleRequest, Role, RoleGrant, UpdateUserRequest, User, WhoAmIRequest,
 };
-use trainyard_shared::client::new_request_id;
+use trainyard_shared::client::{CANCELLED_JOBS, RUNNING_JOB, RUNNING_JOBS, new_request_id};
 use trainyard_shared::names::{UserName, WorkspaceName};
 
 use crate::api::Api;
@@ -34,7 +35,7 @@ pub(crate) enum Command {
     Update(UpdateArgs),
     /// Make roles count: from now on, whoever has none may do nothing
     Enforce(EnforceArgs),
-    /// Delete a user with all API tokens
+    /// Delete a user: revoke their tokens and certificates, and cancel their queued jobs
     Delete(DeleteArgs),
 }
 
@@ -201,11 +202,41 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
                 name: name.clone(),
                 ..DeleteUserRequest::default()
             };
-            api.delete_user(request).await?;
+            let answer = api.delete_user(request).await?.unwrap_or_default();
             output.deleted(&name)?;
+            for line in jobs_of_deleted(&answer) {
+                note(&line);
+            }
         }
     }
     Ok(0)
+}
+
+/// What became of the jobs of a deleted user.
+fn jobs_of_deleted(answer: &MetadataMap) -> Vec<String> {
+    let count = |key| {
+        let count = answer
+            .get(key)
+            .and_then(|count| count.to_str().ok()?.parse().ok());
+        count.unwrap_or(0_usize)
+    };
+    let (cancelled, running) = (count(CANCELLED_JOBS), count(RUNNING_JOBS));
+    let mut lines = Vec::new();
+    if cancelled > 0 {
+        lines.push(format!("queued jobs cancelled: {cancelled}"));
+    }
+    if running > 0 {
+        lines.push(format!(
+            "jobs still running: {running}; stop them with `trainyard job terminate`"
+        ));
+        let names = answer.get_all(RUNNING_JOB);
+        let names: Vec<&str> = names.iter().filter_map(|name| name.to_str().ok()).collect();
+        lines.extend(names.iter().map(|name| format!("  {name}")));
+        if running > names.len() {
+            lines.push(format!("  and {} more", running - names.len()));
+        }
+    }
+    lines
 }
 
 /// Gives before it takes, so that nobody is without a role in between.

@@ -60,6 +60,12 @@ pub const AUTHORITIES: &str = "trainyard-authorities";
 
 /// Header of answers: `HOST:PORT` of all schedulers, with commas.
 pub const SCHEDULERS: &str = "trainyard-schedulers";
+/// Metadata of the answer to `DeleteUser`: how many queued jobs were cancelled.
+pub const CANCELLED_JOBS: &str = "trainyard-cancelled-jobs";
+/// Metadata of the answer to `DeleteUser`: how many jobs keep running.
+pub const RUNNING_JOBS: &str = "trainyard-running-jobs";
+/// Metadata of the answer to `DeleteUser`, repeated: the resource names of the first running jobs.
+pub const RUNNING_JOB: &str = "trainyard-running-job";
 
 /// A new id for a create, by which a repeat is known.
 #[must_use]

@@ -164,7 +164,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         mounted: MountRecord::open(dirs.mounted(), &boot_id),
         boot_id,
         dirs,
-        remote: Remote::new(watcher.clone(), Some(tls.clone())),
+        remote: Remote::new(watcher.clone(), Some((tls.clone(), trusted.gate()))),
         cluster_mounts: ClusterMounts::default(),
         driver,
         gpu_filter,

@@ -28,7 +28,7 @@ use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 use trainyard_proto::v1::node_task_service_client::NodeTaskServiceClient;
 use trainyard_proto::v1::{Assignment, EndTaskRequest, RunTaskRequest};
-use trainyard_shared::tls::{Live, Server};
+use trainyard_shared::tls::{Gate, Live};
 
 use crate::files::Watcher;
 use crate::reconcile::{AttemptKey, can_name_a_directory};
@@ -90,7 +90,7 @@ pub struct Remote {
     open: watch::Sender<BTreeMap<AttemptKey, Open>>,
     inputs: Inputs,
     watcher: Watcher,
-    tls: Option<Live>,
+    tls: Option<(Live, Gate)>,
 }
 
 /// Name of the task with this id: also of its directory.
@@ -99,9 +99,9 @@ pub(crate) fn task_name(id: &str) -> String {
 }
 
 impl Remote {
-    /// `tls`: what this node proves itself with; `None`: it reaches no other node.
+    /// `tls`: what this node proves itself with, and which certificates of other nodes count; `None`: it reaches no other node.
     #[must_use]
-    pub fn new(watcher: Watcher, tls: Option<Live>) -> Remote {
+    pub fn new(watcher: Watcher, tls: Option<(Live, Gate)>) -> Remote {
         Remote {
             open: watch::Sender::default(),
             inputs: Inputs::default(),
@@ -204,11 +204,15 @@ impl Remote {
     }
 
     /// A connection to the agent of another node.
-    async fn reach(&self, address: &str) -> Result<NodeTaskServiceClient<Channel>, Status> {
+    async fn reach(
+        &self,
+        node: &str,
+        address: &str,
+    ) -> Result<NodeTaskServiceClient<Channel>, Status> {
         let unavailable = |error: tonic::transport::Error| {
             Status::unavailable(format!("cannot reach the agent at {address}: {error}"))
         };
-        let tls = self
+        let (tls, gate) = self
             .tls
             .as_ref()
             .ok_or_else(|| Status::failed_precondition("this agent reaches no other node"))?;
@@ -218,7 +222,7 @@ impl Remote {
             .connect_timeout(KEEPALIVE)
             .http2_keep_alive_interval(KEEPALIVE)
             .keep_alive_timeout(KEEPALIVE)
-            .connect_with_connector(tls.connector(Server::Node, KEEPALIVE))
+            .connect_with_connector(tls.node_connector(node, gate.clone(), None, KEEPALIVE))
             .await
             .map_err(unavailable)?;
         Ok(NodeTaskServiceClient::new(channel))

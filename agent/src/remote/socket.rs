@@ -283,7 +283,7 @@ impl<'a> Call<'a> {
         };
         let mut there = match agent.take() {
             Some(agent) => agent,
-            None => self.remote.reach(&address).await?,
+            None => self.remote.reach(&self.other(), &address).await?,
         };
         let answer = there.write_task(request.clone()).await?;
         *agent = Some(there);
@@ -299,7 +299,7 @@ impl<'a> Call<'a> {
         };
         let ended = match self.address() {
             None => self.remote.end(&self.own(), &request).await,
-            Some(address) => match self.remote.reach(&address).await {
+            Some(address) => match self.remote.reach(&self.other(), &address).await {
                 Ok(mut agent) => agent.end_task(request).await.map(drop),
                 Err(status) => Err(status),
             },
@@ -321,7 +321,7 @@ impl<'a> Call<'a> {
                 "the schedulers did not say where the agents of the job's nodes are; upgrade them";
             return Err(Status::failed_precondition(message));
         }
-        let mut agent = self.remote.reach(&address).await?;
+        let mut agent = self.remote.reach(&self.other(), &address).await?;
         let events = agent.run_task(self.run.clone()).await?;
         Ok(Box::new(events.into_inner()))
     }
@@ -331,6 +331,13 @@ impl<'a> Call<'a> {
         let assignment = Arc::clone(&self.goal.borrow().assignment);
         let own = assignment.nodes.get(assignment.node_index as usize);
         own.map(|node| node.node.clone()).unwrap_or_default()
+    }
+
+    /// Resource name of the node that runs the command.
+    fn other(&self) -> String {
+        let assignment = Arc::clone(&self.goal.borrow().assignment);
+        let other = assignment.nodes.get(self.node);
+        other.map(|node| node.node.clone()).unwrap_or_default()
     }
 
     /// Where the agent of the other node is now; `None`: it is this one.

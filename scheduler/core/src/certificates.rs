@@ -68,6 +68,24 @@ impl State {
         live.cloned().collect()
     }
 
+    /// Whose certificates a revocation of `name` is about. For `serial/NUMBER` that is known only of each holder's newest one.
+    pub(crate) fn holder_of<'a>(&'a self, name: &'a str) -> Option<&'a str> {
+        let Some(serial) = name.strip_prefix("serial/") else {
+            return Some(name);
+        };
+        let found = self.certificates().find(|issued| issued.serial == serial);
+        found.map(|issued| issued.name.as_str())
+    }
+
+    /// Resource names of the unexpired join tokens that admitted the holder of `name`, which is as in a revocation.
+    pub fn join_tokens_that_admitted(&self, name: &str, now: &Timestamp) -> Vec<String> {
+        let holder = self.holder_of(name);
+        let admitted =
+            |token: &JoinToken| token.joined.iter().any(|it| Some(it.as_str()) == holder);
+        let tokens = self.join_tokens(now).into_iter().filter(admitted);
+        tokens.map(|token| token.name).collect()
+    }
+
     /// Whether there is a join token of this name and value, though its time may be over.
     pub fn knows_join_token(&self, name: &str, hash: &[u8]) -> bool {
         let kept = self.certificates.tokens.get(name);

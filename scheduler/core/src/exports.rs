@@ -61,7 +61,9 @@ impl State {
             .take_while(|(cluster, _)| cluster.starts_with(&prefix))
             .flat_map(|(_, nodes)| nodes)
             .chain(std::iter::once(&node.to_owned()))
-            .filter_map(|name| address(self.nodes.get(name)?))
+            .filter_map(|name| self.nodes.get(name))
+            .filter(|node| !node.certificate_revoked)
+            .filter_map(address)
             .map(str::to_owned)
             .collect();
         addresses.remove("");

@@ -7,7 +7,7 @@ use std::thread;
 
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
-use trainyard_proto::store::v1::{SealedSecrets, Snapshot};
+use trainyard_proto::store::v1::{DeletedUser, SealedSecrets, Snapshot};
 use trainyard_proto::v1::{EnvironmentVariable, Job};
 
 use crate::access::{Access, Audit};
@@ -93,6 +93,12 @@ impl State {
             authorities: self.certificates.authorities.clone(),
             limited_users: self.access.limited.iter().cloned().collect(),
             unlimited_users: self.access.unlimited.iter().cloned().collect(),
+            deleted_users: (self.access.deleted.iter())
+                .map(|(user, index)| DeletedUser {
+                    user: user.clone(),
+                    index: *index,
+                })
+                .collect(),
         }
         .encode_to_vec();
         let mut blocks = Blocks::new(&mut bytes, self.level >= Level::JOB_BLOCKS);
@@ -165,6 +171,8 @@ impl State {
         state.access.audit = Audit::new(snapshot.audit);
         state.access.limited = snapshot.limited_users.into_iter().collect();
         state.access.unlimited = snapshot.unlimited_users.into_iter().collect();
+        let deleted = snapshot.deleted_users.into_iter();
+        state.access.deleted = deleted.map(|it| (it.user, it.index)).collect();
         state.certificates = Certificates::new(
             snapshot.join_tokens,
             snapshot.certificates,

@@ -10,6 +10,7 @@ use trainyard_proto::v1::{
 };
 
 use crate::class;
+use crate::exports::managed;
 use crate::facts::workspace_of;
 use crate::lease::is_live;
 use crate::outcome::Refusal;
@@ -145,6 +146,23 @@ impl State {
         places
     }
 
+    /// A managed file server on its own node. What other nodes report about it does not count.
+    fn on_exporter(&self, owner: &Workspace, wanted: &NfsVolume) -> Option<StoragePlace> {
+        let server = self.file_servers.get(&wanted.file_server)?;
+        let node = self.nodes.get(&managed(server)?.node);
+        let node = node.filter(|node| is_live(node))?;
+        let mut exports = node.exports.iter();
+        let export =
+            exports.find(|it| it.ready && it.file_server == server.name && it.uid == server.uid)?;
+        let rest = below(&wanted.path, &export.export)?;
+        Some(place(
+            owner,
+            node,
+            None,
+            format!("{}{rest}", export.directory),
+        ))
+    }
+
     /// The node that exports it, and nodes of clusters that keep it mounted.
     fn of_server(
         &self,
@@ -153,21 +171,7 @@ impl State {
         wanted: &NfsVolume,
     ) -> Vec<StoragePlace> {
         let mut places = Vec::new();
-        for node in self.nodes.values().filter(|node| is_live(node)) {
-            let export = node.exports.iter();
-            let mut export =
-                export.filter(|export| export.ready && export.file_server == wanted.file_server);
-            if let Some(export) = export.next()
-                && let Some(rest) = below(&wanted.path, &export.export)
-            {
-                places.push(place(
-                    owner,
-                    node,
-                    None,
-                    format!("{}{rest}", export.directory),
-                ));
-            }
-        }
+        places.extend(self.on_exporter(owner, wanted));
         for cluster in clusters {
             let mounts = cluster
                 .node_setup

@@ -77,7 +77,7 @@ impl Rights {
 
     /// To retry a job.
     pub(crate) fn retry(&self, job: &Job) -> bool {
-        self.end(job) && self.include(Role::Contributor, workspace(job))
+        job.user == self.user && self.submit(workspace(job)) || self.operate()
     }
 
     /// To drain nodes and to set them up anew.
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_job_is_changed_by_its_user_and_by_owners_of_its_workspace() {
+    fn owners_end_the_jobs_of_others_and_operators_retry_them() {
         let rights = |role: Role, workspace: &str| Rights {
             user: "bob".to_owned(),
             grants: Some(vec![RoleGrant {
@@ -123,7 +123,9 @@ mod tests {
         assert!(!rights(Role::Contributor, "workspaces/w").end(&job("alice")));
         assert!(rights(Role::Reader, "workspaces/w").end(&job("bob")));
         assert!(!rights(Role::Reader, "workspaces/w").retry(&job("bob")));
-        assert!(rights(Role::Owner, "workspaces/w").retry(&job("alice")));
+        assert!(rights(Role::Owner, "workspaces/w").end(&job("alice")));
+        assert!(!rights(Role::Owner, "workspaces/w").retry(&job("alice")));
+        assert!(rights(Role::Operator, "").retry(&job("alice")));
         assert!(!rights(Role::Owner, "workspaces/v").end(&job("alice")));
         assert!(!rights(Role::Owner, "workspaces/w").read_site());
         assert!(!rights(Role::Reader, "").submit_somewhere());

@@ -112,12 +112,17 @@ impl Site {
         let header = name
             .parse()
             .map_err(|_| Status::internal("the name of the user fits in no header (a bug)"))?;
+        let mut bearer: MetadataValue<Ascii> = format!("Bearer {token}")
+            .parse()
+            .map_err(|_| Status::internal("the API token fits in no header (a bug)"))?;
+        bearer.set_sensitive(true);
         Ok(User {
             name,
             calls: InterceptedService::new(
                 self.channel.clone(),
                 InTheName {
                     user: header,
+                    bearer,
                     address: caller_address().and_then(|from| from.to_string().parse().ok()),
                 },
             ),
@@ -153,6 +158,8 @@ impl User {
 #[derive(Debug, Clone)]
 pub struct InTheName {
     user: MetadataValue<Ascii>,
+    /// Their API token, so that a stream ends when the token is deleted or expires.
+    bearer: MetadataValue<Ascii>,
     address: Option<MetadataValue<Ascii>>,
 }
 
@@ -160,6 +167,7 @@ impl Interceptor for InTheName {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         let metadata = request.metadata_mut();
         metadata.insert(USER, self.user.clone());
+        metadata.insert("authorization", self.bearer.clone());
         if let Some(address) = &self.address {
             metadata.insert(ADDRESS, address.clone());
         }

@@ -32,7 +32,7 @@ where
             let Some((node, address)) = waiting.next() else {
                 break;
             };
-            match context.channels.agent(&address) {
+            match context.channels.agent(&node, &address) {
                 Ok(channel) => {
                     let answer = tokio::time::timeout(NODE_WAIT, ask(channel));
                     running.spawn(async move { (node, answer.await) });

@@ -93,6 +93,9 @@ pub fn admit(context: &Context, shown: &Certified, from: Option<IpAddr>) -> Resu
 }
 
 fn close_revoked(context: &Context) {
+    context
+        .channels
+        .refuse(context.state().revoked_certificates());
     let closed = context.connections.close(|shown| {
         let name = shown.role.to_string();
         let state = context.state();

@@ -1,17 +1,19 @@
 //! Connections that this member opens: to the other members, to forward calls, and to agents, to read files.
 //!
-//! Every connection is mutual TLS and checks the role of the other side by its certificate. Channels connect when they
+//! Every connection is mutual TLS and checks the other side's certificate: a member's, or that of the node that is meant.
+//! Channels connect when they
 //! are first used and again after a loss. The number of cached connections to agents is bounded.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
+use trainyard_proto::v1::Certificate;
 use trainyard_shared::http2;
-use trainyard_shared::tls::{Live, Server};
+use trainyard_shared::tls::{Gate, Latch, Live, Rules, Server};
 
 use crate::status;
 
@@ -26,7 +28,9 @@ const MAX_AGENTS: usize = 512;
 pub struct Channels {
     identity: Live,
     members: Mutex<HashMap<u64, (String, Channel)>>,
-    agents: Mutex<HashMap<String, (Channel, Instant)>>,
+    /// By node and address.
+    agents: Mutex<HashMap<(String, String), (Channel, Instant)>>,
+    gate: Gate,
     silent: Mutex<HashMap<String, Instant>>,
 }
 
@@ -43,6 +47,7 @@ impl Channels {
             identity,
             members: Mutex::default(),
             agents: Mutex::default(),
+            gate: Gate::default(),
             silent: Mutex::default(),
         }
     }
@@ -55,7 +60,7 @@ impl Channels {
             IpAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
         };
         let address = SocketAddr::new(host, address.port());
-        self.connect(&address.to_string(), Server::Member)
+        self.connect(&address.to_string())
     }
 
     /// The channel to a member.
@@ -64,16 +69,17 @@ impl Channels {
         if let Some((_, channel)) = members.get(&id).filter(|(known, _)| known == address) {
             return Ok(channel.clone());
         }
-        let channel = self.connect(address, Server::Member)?;
+        let channel = self.connect(address)?;
         members.insert(id, (address.to_owned(), channel.clone()));
         Ok(channel)
     }
 
-    /// The channel to an agent. The least recently used one is dropped from the cache when that is full; streams on it
-    /// go on.
-    pub fn agent(&self, address: &str) -> Result<Channel, Status> {
+    /// The channel to the agent of a node, by resource name. The least recently used one is dropped from the cache when that is full;
+    /// streams on it go on.
+    pub fn agent(&self, node: &str, address: &str) -> Result<Channel, Status> {
+        let key = (node.to_owned(), address.to_owned());
         let mut agents = self.agents.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((channel, used)) = agents.get_mut(address) {
+        if let Some((channel, used)) = agents.get_mut(&key) {
             *used = Instant::now();
             return Ok(channel.clone());
         }
@@ -81,36 +87,82 @@ impl Channels {
             let oldest = agents
                 .iter()
                 .min_by_key(|(_, (_, used))| *used)
-                .map(|(address, _)| address.clone());
+                .map(|(key, _)| key.clone());
             if let Some(oldest) = oldest {
                 agents.remove(&oldest);
             }
         }
-        let channel = self.connect(address, Server::Node)?;
-        agents.insert(address.to_owned(), (channel.clone(), Instant::now()));
+        let channel = self.connect_agent(node, address, None)?;
+        agents.insert(key, (channel.clone(), Instant::now()));
         Ok(channel)
     }
 
-    /// Notes that the agent at this address did not answer, or stopped in the middle.
-    pub fn note_silence(&self, address: &str) {
+    /// A connection to an agent for one call. Dropping a call does not reset its HTTP/2 stream while the agent takes no more of the
+    /// request, as when a command does not read its input; closing the connection does.
+    pub fn exclusive(&self, node: &str, address: &str) -> Result<(Channel, Hangup), Status> {
+        let latch = Arc::new(Latch::default());
+        let channel = self.connect_agent(node, address, Some(Arc::clone(&latch)))?;
+        Ok((channel, Hangup(latch)))
+    }
+
+    /// Refuses agents with these certificates from now on, and closes the connections to them.
+    pub fn refuse<'a>(&self, revoked: impl Iterator<Item = &'a Certificate>) {
+        let until = |it: &Certificate| {
+            (
+                it.name.clone(),
+                it.revoke_time.map_or(i64::MAX, |time| time.seconds),
+            )
+        };
+        self.gate.keep_to(Rules {
+            revoked: revoked.map(until).collect(),
+            authorities: Vec::new(),
+        });
+    }
+
+    /// Notes that the agent of this node did not answer, or stopped in the middle.
+    pub fn note_silence(&self, node: &str) {
         let mut silent = self.silent.lock().unwrap_or_else(PoisonError::into_inner);
         silent.retain(|_, noted| noted.elapsed() < SILENCE);
-        silent.insert(address.to_owned(), Instant::now());
+        silent.insert(node.to_owned(), Instant::now());
     }
 
     /// When it did so lately. Whoever has a choice takes agents without such a time first, and then those that were silent longest ago.
-    pub fn last_silence(&self, address: &str) -> Option<Instant> {
+    pub fn last_silence(&self, node: &str) -> Option<Instant> {
         let silent = self.silent.lock().unwrap_or_else(PoisonError::into_inner);
         silent
-            .get(address)
+            .get(node)
             .copied()
             .filter(|noted| noted.elapsed() < SILENCE)
     }
 
-    fn connect(&self, address: &str, role: Server) -> Result<Channel, Status> {
+    fn connect(&self, address: &str) -> Result<Channel, Status> {
         let endpoint = endpoint(address).map_err(status::internal)?;
-        let connector = self.identity.connector(role, CONNECT_TIMEOUT);
+        let connector = self.identity.connector(Server::Member, CONNECT_TIMEOUT);
         Ok(http2::endpoint(endpoint).connect_with_connector_lazy(connector))
+    }
+
+    fn connect_agent(
+        &self,
+        node: &str,
+        address: &str,
+        latch: Option<Arc<Latch>>,
+    ) -> Result<Channel, Status> {
+        let endpoint = endpoint(address).map_err(status::internal)?;
+        let gate = self.gate.clone();
+        let connector = self
+            .identity
+            .node_connector(node, gate, latch, CONNECT_TIMEOUT);
+        Ok(http2::endpoint(endpoint).connect_with_connector_lazy(connector))
+    }
+}
+
+/// Closes the connection of [`Channels::exclusive`] when it is dropped.
+#[derive(Debug)]
+pub struct Hangup(Arc<Latch>);
+
+impl Drop for Hangup {
+    fn drop(&mut self) {
+        self.0.close();
     }
 }
 

@@ -53,6 +53,7 @@ pub mod services;
 pub mod sessions;
 pub mod site;
 pub mod status;
+pub mod streams;
 pub mod traces;
 pub mod warnings;
 pub mod watch;

@@ -220,9 +220,9 @@ const SERVICES: &[(&str, &[(&str, Method)])] = &[
             ("StreamLogs", FILES.needs(READER, "name")),
             ("TerminateJob", CHANGE.needs(Need::EndJob, "name")),
             ("TerminateJobs", CHANGE.needs(CONTRIBUTOR, "parent")),
-            ("UpdateJob", CHANGE.needs(Need::ChangeJob, "job.name")),
-            ("RetryJob", CHANGE.needs(Need::ChangeJob, "name")),
-            ("DeleteJob", CHANGE.needs(Need::ChangeJob, "name")),
+            ("UpdateJob", CHANGE.needs(Need::EnterJob, "job.name")),
+            ("RetryJob", CHANGE.needs(Need::EnterJob, "name")),
+            ("DeleteJob", CHANGE.needs(Need::DeleteJob, "name")),
         ],
     ),
     (
@@ -343,6 +343,14 @@ impl Method {
             _ => Audited::Denied,
         };
         (name, audited)
+    }
+
+    /// Whether it may be a stream, which [`streams`](crate::streams) ends when its caller loses the right to it.
+    pub fn can_last(self) -> bool {
+        !matches!(
+            self.demand,
+            None | Some(Demand::Write | Demand::Read | Demand::List)
+        )
     }
 
     /// The method of this path, `/trainyard.v1.JobService/CreateJob`.

@@ -58,6 +58,7 @@ use crate::services::{
     Workspaces,
 };
 use crate::sessions::Sessions;
+use crate::streams::StreamsLayer;
 use crate::traces;
 use crate::watch::stream::Watches;
 
@@ -412,6 +413,7 @@ fn serve(
         .http2_keepalive_timeout(Some(Duration::from_secs(10)))
         .layer(fit::layer())
         .layer(CallsLayer(shared()))
+        .layer(StreamsLayer::start(shared()))
         .layer(FrontLayer::new(shared()))
         .add_service(jobs.max_decoding_message_size(MAX_CLIENT_BYTES))
         .add_service(workspaces.max_decoding_message_size(MAX_CLIENT_BYTES))

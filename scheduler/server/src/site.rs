@@ -200,7 +200,7 @@ fn first_token(
         token: Some(KeptJoinToken {
             token: Some(token),
             hash: value.hash().to_vec(),
-            keys: Vec::new(),
+            ..KeptJoinToken::default()
         }),
     };
     Ok((value, kept))

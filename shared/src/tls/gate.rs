@@ -1,4 +1,4 @@
-//! Refuses callers whose certificate does not count any more, and closes the connections that they have.
+//! Refuses peers whose certificate does not count any more, and closes the connections that they have.
 //!
 //! TLS alone knows nothing of revocations. Schedulers look them up in their state; whoever has none is told by them, and keeps them here.
 
@@ -50,19 +50,16 @@ struct Inner {
     open: Mutex<Vec<Weak<Connection>>>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Connection {
     shown: OnceLock<Certified>,
-    latch: Latch,
+    latch: Arc<Latch>,
 }
 
 impl Gate {
     /// A connection that the gate can close, once it was [admitted](Self::admit).
     pub fn guard<T>(&self, stream: T) -> Guarded<T> {
-        Guarded {
-            stream,
-            connection: Arc::default(),
-        }
+        Guarded::new(stream, Arc::default())
     }
 
     /// Whether who has opened this connection may stay. If not, it is logged with his address.
@@ -73,17 +70,7 @@ impl Gate {
             // The service says what is missing.
             return true;
         };
-        let connection = &guarded.connection;
-        let _ = connection.shown.set(shown.clone());
-        // Before the look at the rules: who is refused from now on is found.
-        let mut open = self.0.open.lock().unwrap_or_else(PoisonError::into_inner);
-        if open.len() == open.capacity() {
-            open.retain(|connection| connection.strong_count() > 0);
-        }
-        open.push(Arc::downgrade(connection));
-        drop(open);
-        let rules = self.0.rules.read().unwrap_or_else(PoisonError::into_inner);
-        let Some(why) = rules.refuse(&shown) else {
+        let Some(why) = self.refuse(guarded, &shown) else {
             return true;
         };
         let from = from.map_or_else(String::new, |from| from.to_string());
@@ -95,6 +82,25 @@ impl Gate {
             "a caller was refused: {why}"
         );
         false
+    }
+
+    /// Why the certificate at the other end does not count. If it does, the connection is closed when that changes.
+    pub(super) fn refuse<T>(
+        &self,
+        guarded: &Guarded<T>,
+        shown: &Certified,
+    ) -> Option<&'static str> {
+        let connection = &guarded.connection;
+        let _ = connection.shown.set(shown.clone());
+        // Before the look at the rules: who is refused from now on is found.
+        let mut open = self.0.open.lock().unwrap_or_else(PoisonError::into_inner);
+        if open.len() == open.capacity() {
+            open.retain(|connection| connection.strong_count() > 0);
+        }
+        open.push(Arc::downgrade(connection));
+        drop(open);
+        let rules = self.0.rules.read().unwrap_or_else(PoisonError::into_inner);
+        rules.refuse(shown)
     }
 
     /// From now on these rules count, also for connections that are open. Says how many were closed.
@@ -120,6 +126,14 @@ pub struct Guarded<T> {
 }
 
 impl<T> Guarded<T> {
+    pub(super) fn new(stream: T, latch: Arc<Latch>) -> Self {
+        let shown = OnceLock::new();
+        Self {
+            stream,
+            connection: Arc::new(Connection { shown, latch }),
+        }
+    }
+
     /// The connection itself.
     pub fn get_ref(&self) -> &T {
         &self.stream
@@ -140,9 +154,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Guarded<T> {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.connection.latch.is_closed(cx) {
-            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
-        }
+        self.connection.latch.check(cx)?;
         Pin::new(&mut self.stream).poll_read(cx, buffer)
     }
 }
@@ -153,6 +165,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Guarded<T> {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        self.connection.latch.check(cx)?;
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
 
@@ -161,6 +174,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Guarded<T> {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.connection.latch.check(cx)?;
         Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
     }
 
@@ -169,6 +183,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Guarded<T> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.connection.latch.check(cx)?;
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 

@@ -1,5 +1,6 @@
 //! Closes a connection from another task than the one that reads from it.
 
+use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::task::{Context, Waker};
@@ -22,15 +23,20 @@ impl Latch {
         }
     }
 
-    /// Whether it was closed. If not, whoever reads is woken when it is.
-    #[must_use]
-    pub fn is_closed(&self, cx: &Context<'_>) -> bool {
+    /// To be called before each read and write: a connection whose peer stopped reading waits in a write. The task is woken on a close.
+    ///
+    /// # Errors
+    /// It was closed.
+    pub fn check(&self, cx: &Context<'_>) -> io::Result<()> {
         let mut reader = self.reader.lock().unwrap_or_else(PoisonError::into_inner);
         let is_known = reader.as_ref().is_some_and(|r| r.will_wake(cx.waker()));
         if !is_known {
             *reader = Some(cx.waker().clone());
         }
         drop(reader);
-        self.is_closed.load(Ordering::Acquire)
+        match self.is_closed.load(Ordering::Acquire) {
+            true => Err(io::ErrorKind::ConnectionAborted.into()),
+            false => Ok(()),
+        }
     }
 }

@@ -33,8 +33,11 @@ use tokio_stream::{Stream, StreamExt as _};
 use tower::{Service, ServiceExt as _};
 
 use super::identity::HANDSHAKE_TIMEOUT;
-use super::{Identity, Role, Server, TlsError, bundle, peer_role, refusal};
+use super::{
+    Certified, Gate, Guarded, Identity, Latch, Role, Server, TlsError, bundle, peer_role, refusal,
+};
 use crate::coalesce::{self, Coalesced};
+use crate::names::last_segment;
 use crate::task;
 
 /// HTTP/2, which is all that gRPC speaks.
@@ -145,14 +148,65 @@ impl Live {
             let (live, tcp) = (live.clone(), tcp.clone());
             async move {
                 let stream = tcp.oneshot(address).await?.into_inner();
-                let tls = TlsConnector::from(Arc::clone(&live.current().client));
-                let name = ServerName::try_from(server.domain_name())?;
-                match timeout(HANDSHAKE_TIMEOUT, tls.connect(name, stream)).await {
-                    Ok(connected) => Ok::<_, BoxError>(TokioIo::new(connected?)),
-                    Err(_) => Err("the TLS handshake takes too long".into()),
+                Ok::<_, BoxError>(TokioIo::new(live.connect(server, stream).await?))
+            }
+        })
+    }
+
+    /// As [`Live::connector`], to the agent of one node (`nodes/NAME`). Nodes report their own addresses, so the certificate must be that
+    /// node's, and `gate` must admit it. Closing `latch` closes the channel for good.
+    pub fn node_connector(
+        &self,
+        node: &str,
+        gate: Gate,
+        latch: Option<Arc<Latch>>,
+        limit: Duration,
+    ) -> impl Service<
+        Uri,
+        Response = TokioIo<client::TlsStream<Guarded<Coalesced<TcpStream>>>>,
+        Error = BoxError,
+        Future: Send,
+    >
+    + Clone
+    + Send
+    + 'static
+    + use<> {
+        let (live, tcp) = (self.clone(), coalesce::connector(limit));
+        let meant = Role::Node(last_segment(node).to_owned());
+        tower::service_fn(move |address: Uri| {
+            let (live, tcp, gate, meant) = (live.clone(), tcp.clone(), gate.clone(), meant.clone());
+            let latch = latch.clone().unwrap_or_default();
+            async move {
+                let stream = Guarded::new(tcp.oneshot(address).await?.into_inner(), latch);
+                let stream = live.connect(Server::Node, stream).await?;
+                let (guarded, session) = stream.get_ref();
+                let shown = Certified::read(session.peer_certificates().unwrap_or_default())?;
+                if shown.role != meant {
+                    let text = format!(
+                        "the address of {meant} leads to {}; correct `address` and `listen` in its agent.toml",
+                        shown.role
+                    );
+                    return Err(BoxError::from(text));
+                }
+                match gate.refuse(guarded, &shown) {
+                    Some(why) => Err(why.into()),
+                    None => Ok(TokioIo::new(stream)),
                 }
             }
         })
+    }
+
+    async fn connect<T: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        server: Server,
+        stream: T,
+    ) -> Result<client::TlsStream<T>, BoxError> {
+        let tls = TlsConnector::from(Arc::clone(&self.current().client));
+        let name = ServerName::try_from(server.domain_name())?;
+        match timeout(HANDSHAKE_TIMEOUT, tls.connect(name, stream)).await {
+            Ok(connected) => Ok(connected?),
+            Err(_) => Err("the TLS handshake takes too long".into()),
+        }
     }
 
     /// Makes the handshakes of connections as they come, side by side, for `serve_with_incoming`. Those that are refused are logged with the

@@ -4,6 +4,7 @@
 //! value alone.
 
 mod audit;
+mod bindings;
 mod roles;
 
 use std::ops::Bound;
@@ -11,7 +12,7 @@ use std::ops::Bound;
 use imbl::{OrdMap, OrdSet};
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::ApiToken;
-use trainyard_proto::v1::{Token, User};
+use trainyard_proto::v1::{ExecutionState, Job, Token, User};
 use trainyard_shared::names::last_segment;
 
 use crate::state::State;
@@ -34,6 +35,9 @@ pub(crate) struct Access {
     /// Resource names of users who got their first role while they could do everything, since roles were not enforced. They still can until
     /// roles are: an owner who gives a role must not take an administrator's rights by it.
     pub(crate) unlimited: OrdSet<String>,
+    /// For each user name (not resource name) that was ever deleted, the index of its latest deletion. Older jobs do not belong to a later
+    /// user of that name.
+    pub(crate) deleted: OrdMap<String, u64>,
     pub(crate) audit: Audit,
     /// By resource name, so that those of a user stand together.
     tokens: OrdMap<String, ApiToken>,
@@ -151,6 +155,20 @@ impl State {
             return Err(TokenRefusal::Expired(name.clone()));
         }
         Ok(name.split('/').nth(1).unwrap_or_default())
+    }
+
+    /// Whether the user who created this job was deleted since.
+    pub(crate) fn is_orphan(&self, job: &Job) -> bool {
+        let deleted = self.access.deleted.get(&job.user);
+        deleted.is_some_and(|index| job.sequence < *index)
+    }
+
+    /// Resource names of the running jobs of a user name, in order.
+    pub fn running_jobs_of<'a>(&'a self, user: &'a str) -> impl Iterator<Item = &'a str> {
+        let runs =
+            move |job: &Job| job.user == user && job.execution_state() == ExecutionState::Running;
+        let jobs = self.jobs.all_models();
+        jobs.filter_map(move |(name, job)| runs(job).then_some(&**name))
     }
 
     /// One user.

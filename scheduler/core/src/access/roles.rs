@@ -24,8 +24,10 @@ pub enum Need {
     List,
     /// To end a job: its own user may, as long as he may read it, and whoever owns its workspace.
     EndJob,
-    /// To do anything else to a job or in it: its own user may, as long as he may create jobs there, and whoever owns its workspace.
-    ChangeJob,
+    /// To delete a job: its own user may, as a contributor, and owners of its workspace.
+    DeleteJob,
+    /// To act as a job's user by entering, changing or retrying the job: its own user may, as a contributor, and operators.
+    EnterJob,
     /// To give away roles in the workspace that the resource is; without one, roles of the whole site.
     GiveRole,
     /// To be the user whom the resource is or belongs to, or an administrator.
@@ -219,19 +221,27 @@ impl State {
                 "" | "workspaces/-" => any(),
                 workspace => role(Role::Reader, workspace),
             },
-            Need::EndJob | Need::ChangeJob => {
+            Need::EndJob | Need::DeleteJob | Need::EnterJob => {
                 let workspace = self.workspace_for(resource);
-                if rights.include(Role::Owner, workspace) {
+                let (for_any_job, scope) = match need {
+                    Need::EnterJob => (Role::Operator, ""),
+                    _ => (Role::Owner, workspace),
+                };
+                if rights.include(for_any_job, scope) {
                     return Ok(());
                 }
                 role(Role::Reader, workspace)?;
                 match self.jobs.lean(resource) {
                     // The answer says that there is none.
                     None => role(Role::Contributor, workspace),
-                    // What he began he may stop, though he may begin nothing any more.
-                    Some(job) if job.user == user && need == Need::EndJob => Ok(()),
-                    Some(job) if job.user == user => role(Role::Contributor, workspace),
-                    Some(job) => denied(Role::Owner, workspace, Some(&job.user)),
+                    Some(job) if self.is_orphan(&job) => {
+                        let owner = format!("the deleted user {}", job.user);
+                        denied(for_any_job, scope, Some(&owner))
+                    }
+                    Some(job) if job.user != user => denied(for_any_job, scope, Some(&job.user)),
+                    // Users who have become readers can still stop their jobs.
+                    Some(_) if need == Need::EndJob => Ok(()),
+                    Some(_) => role(Role::Contributor, workspace),
                 }
             }
             Need::GiveRole => match resource {

@@ -2,10 +2,11 @@
 
 use trainyard_proto::store::v1::{ApiToken, CreateToken, CreateUser, Delete, UpdateUser};
 use trainyard_proto::v1::User;
-use trainyard_shared::names::{TokenName, UserName};
+use trainyard_shared::names::{TokenName, UserName, last_segment};
 
-use super::roles::sort_grants;
+use super::roles::{last_administrator, sort_grants};
 use super::{Applied, Context, check_etag, incomplete, parse};
+use crate::levels::Level;
 use crate::outcome::{Refusal, Reply};
 use crate::state::State;
 use crate::time;
@@ -73,13 +74,19 @@ impl State {
         Ok(Reply::User(updated))
     }
 
-    /// The API tokens of the user go as well.
-    pub(super) fn delete_user(&mut self, command: &Delete) -> Applied {
+    /// Also takes away what the user could still act with. Replies with the number of cancelled jobs.
+    pub(super) fn delete_user(&mut self, context: &mut Context, command: &Delete) -> Applied {
         let name = &command.name;
         let current = self.user(name).ok_or_else(|| Refusal::not_found(name))?;
         check_etag(name, &command.etag, &current.etag)?;
         let current = current.clone();
         self.check_last_administrator(name)?;
+        let id = last_segment(name);
+        let revokes = self.level >= Level::REVOCATION;
+        if revokes && context.user == id && self.administrators(2).iter().all(|it| it == name) {
+            // Even where roles are not enforced: the caller's certificate may be the only one.
+            return Err(last_administrator(name));
+        }
         self.limit(&current);
         // Made anew he has the roles that he is given then.
         self.access.unlimited.remove(name);
@@ -88,7 +95,10 @@ impl State {
             self.access.revoke(&token);
         }
         self.access.users.remove(name);
-        Ok(Reply::None)
+        Ok(match revokes {
+            true => Reply::Count(self.revoke_user(context, id)),
+            false => Reply::None,
+        })
     }
 
     /// A token of the same name is that of a create whose answer was lost: it gets another value.

@@ -7,6 +7,7 @@ use trainyard_proto::v1::{Certificate, JoinTokenKind};
 
 use super::{Applied, Context, incomplete};
 use crate::lease::is_live;
+use crate::levels::Level;
 use crate::outcome::{Change, Refusal, RefusalKind, Reply};
 use crate::state::State;
 use crate::time;
@@ -15,6 +16,8 @@ use crate::time;
 const MOST_TOKENS: usize = 1_000;
 /// How long a token is remembered after its end, so that whoever comes late hears why he is refused.
 const REMEMBERED_MS: u64 = 30 * 24 * 3_600_000;
+/// How long after a join the same key may repeat it without another use of the token.
+const REPEAT_S: i64 = 30 * 60;
 
 impl State {
     pub(super) fn create_join_token(
@@ -110,16 +113,45 @@ impl State {
         context: &mut Context,
         command: &RevokeCertificate,
     ) -> Applied {
+        let revoked = self.revoke(context, &command.name);
+        let holder = self.holder_of(&command.name).unwrap_or_default();
+        if let Some(id) = holder.strip_prefix("node/")
+            && self.level >= Level::REVOCATION
+        {
+            let name = format!("nodes/{id}");
+            if let Some(node) = self.nodes.get_mut(&name) {
+                node.certificate_revoked = true;
+                context.changed(Change::Node(name));
+            }
+        }
+        Ok(Reply::Certificate(revoked))
+    }
+
+    /// Revokes all certificates that a holder has got so far, or the one `serial/NUMBER`.
+    pub(super) fn revoke(&mut self, context: &mut Context, name: &str) -> Certificate {
         let revoked = Certificate {
-            name: command.name.clone(),
+            name: name.to_owned(),
             revoke_time: Some(context.now),
             ..Certificate::default()
         };
-        self.certificates
-            .revoked
-            .insert(command.name.clone(), revoked.clone());
+        let all = &mut self.certificates.revoked;
+        all.insert(name.to_owned(), revoked.clone());
         context.changed(Change::Certificates);
-        Ok(Reply::Certificate(revoked))
+        revoked
+    }
+
+    pub(super) fn delete_join_tokens_of(&mut self, user: &str) {
+        forget(&mut self.certificates.tokens, |kept| {
+            kept.token.as_ref().is_some_and(|token| token.user == user)
+        });
+    }
+
+    /// When the newest certificate of a holder was revoked.
+    fn newest_revoked(&self, holder: &str) -> Option<Timestamp> {
+        let newest = self.certificates.issued.get(holder);
+        let issued = newest.and_then(|newest| newest.issue_time);
+        let serial = newest.map_or("", |newest| newest.serial.as_str());
+        self.revoked(holder, serial, issued.unwrap_or_default().seconds)
     }
 
     /// Admits the holder of a token, who gets this name.
@@ -165,25 +197,56 @@ impl State {
             )));
         }
         let known = kept.keys.iter().position(|key| *key == command.key_hash);
-        if let Some(place) = known {
-            // A repeat, because the first answer was lost.
-            return match token.joined.get(place).is_some_and(|name| name == holder) {
-                true => Ok(()),
-                false => Err(refuse(format!(
-                    "this join token was used with the same key for {}",
-                    token.joined.get(place).map_or("another", String::as_str)
-                ))),
-            };
-        }
-        if token.joined.len() >= usize::try_from(token.uses).unwrap_or(usize::MAX) {
+        if let Some(other) =
+            known.map(|place| token.joined.get(place).map_or("another", String::as_str))
+            && other != holder
+        {
             return Err(refuse(format!(
-                "this join token has been used up, by {}",
-                brief(&token.joined)
+                "this join token was used with the same key for {other}"
             )));
         }
-        self.check_newcomer(holder)?;
-        token.joined.push(holder.to_owned());
-        kept.keys.push(command.key_hash.clone());
+        let is_strict = self.level >= Level::REVOCATION;
+        if is_strict {
+            // Joins below this level have no time of their own.
+            let created_s = token.creation_time.unwrap_or_default().seconds;
+            kept.join_times.resize(kept.keys.len(), created_s);
+            let last_s = known.and_then(|place| kept.join_times.get(place).copied());
+            let has_admitted = token.joined.iter().any(|name| name == holder);
+            // The second finds a host whose name another host has taken.
+            let revoked = self.newest_revoked(holder).filter(|_| has_admitted);
+            if let Some(time) = revoked.or_else(|| self.revoked(holder, "", last_s?)) {
+                return Err(refuse(format!(
+                    "this join token admitted {holder} before, whose certificate was revoked at {time}"
+                )));
+            }
+            if last_s.is_some_and(|last_s| now.seconds.saturating_sub(last_s) > REPEAT_S) {
+                return Err(refuse(format!(
+                    "this join token admitted {holder} with the same key more than {} minutes ago",
+                    REPEAT_S / 60
+                )));
+            }
+        }
+        // Else it is a repeat, because the first answer was lost.
+        if known.is_none() {
+            if token.joined.len() >= usize::try_from(token.uses).unwrap_or(usize::MAX) {
+                return Err(refuse(format!(
+                    "this join token has been used up, by {}",
+                    brief(&token.joined)
+                )));
+            }
+            self.check_newcomer(holder)?;
+            token.joined.push(holder.to_owned());
+            kept.keys.push(command.key_hash.clone());
+        }
+        if is_strict {
+            // The time of the certificate, since its issue revokes all earlier ones.
+            let issued = command.certificate.as_ref().and_then(|it| it.issue_time);
+            let issued_s = issued.unwrap_or(*now).seconds;
+            match known.and_then(|place| kept.join_times.get_mut(place)) {
+                Some(last_s) => *last_s = issued_s,
+                None => kept.join_times.push(issued_s),
+            }
+        }
         self.certificates
             .tokens
             .insert(command.join_token.clone(), kept);

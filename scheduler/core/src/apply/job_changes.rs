@@ -107,6 +107,12 @@ impl State {
                 "{name} is still being ended on its nodes; retry it when that is done"
             ));
         }
+        if self.is_orphan(&job) {
+            return refuse(format!(
+                "{name} belongs to the deleted user {}; create it again as another user",
+                job.user
+            ));
+        }
         let spec = job.spec.clone().unwrap_or_default();
         if has_secrets(&spec) {
             return refuse(format!(

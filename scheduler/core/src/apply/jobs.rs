@@ -16,6 +16,8 @@
 //! | is being ended by wall clock | terminate or delete | `failed` with `JobTerminated`, never retried |
 //! | is being ended by wall clock | a node is lost | as by wall clock |
 //! | runs or waits | its cluster is deleted, or shrinks with `terminate` | `failed` with that code, never retried |
+//! | waits, or would be queued again | its user was deleted | `failed` with `UserDeleted`, never retried |
+//! | waits, or is queued again | its user is no longer a contributor | held |
 //! | has succeeded on every node, is being cleaned up | any of these | `succeeded` |
 
 use std::collections::VecDeque;
@@ -33,6 +35,7 @@ use trainyard_shared::toolkit::Toolkit;
 use trainyard_shared::validate::FieldViolation;
 
 use super::dependencies::Waits;
+use super::revocation::is_queued;
 use super::{
     Applied, Context, Prepared, alive, check_etag, fail_unstarted, health, incomplete, parse,
     set_state,
@@ -329,8 +332,11 @@ impl State {
     pub(super) fn job_changed(&mut self, context: &mut Context, name: &str) {
         let mut changed = VecDeque::from([name.to_owned()]);
         while let Some(name) = changed.pop_front() {
+            let was_queued = self.jobs.model(&name).is_some_and(is_queued);
             if let Some(state) = self.settle_job(context, &name) {
                 changed.extend(self.release_dependents(context, &name, state));
+            } else if !was_queued {
+                self.check_requeued(context, &name);
             }
         }
     }

@@ -25,6 +25,7 @@ mod power;
 mod quotas;
 mod reservations;
 mod retention;
+mod revocation;
 mod roles;
 mod setup;
 mod sweep;
@@ -135,6 +136,7 @@ impl State {
                 "the command is of a kind that this version does not know",
             ));
         };
+        self.check_caller(&context.user, kind)?;
         match kind {
             Kind::CreateWorkspace(c) => self.create_workspace(context, c),
             Kind::UpdateWorkspace(c) => self.update_workspace(context, c),
@@ -173,7 +175,7 @@ impl State {
             Kind::UpdateCluster(c) => self.update_cluster(context, c),
             Kind::CreateUser(c) => self.create_user(context, c),
             Kind::UpdateUser(c) => self.update_user(context, c),
-            Kind::DeleteUser(c) => self.delete_user(c),
+            Kind::DeleteUser(c) => self.delete_user(context, c),
             Kind::CreateToken(c) => self.create_token(context, c),
             Kind::DeleteToken(c) => self.delete_token(c),
             Kind::ChangeRole(c) => self.change_role(context, c),

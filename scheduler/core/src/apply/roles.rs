@@ -2,7 +2,7 @@
 
 use trainyard_proto::store::v1::{ChangeRole, EnforceRoles};
 use trainyard_proto::v1::{Role, RoleGrant, User};
-use trainyard_shared::names::UserName;
+use trainyard_shared::names::{UserName, last_segment};
 
 use super::{Applied, Context, incomplete, parse};
 use crate::access::{Rights, name_of};
@@ -22,6 +22,13 @@ pub(super) fn sort_grants(grants: &mut Vec<RoleGrant>) {
 fn is_administrator(user: &User) -> bool {
     let administers = |grant: &RoleGrant| grant.role() == Role::Administrator;
     user.grants.iter().any(administers)
+}
+
+pub(super) fn last_administrator(user: &str) -> Refusal {
+    let text = format!(
+        "{user} is the last administrator; make another one first: trainyard user update -n USER --grant administrator"
+    );
+    Refusal::precondition(user, text)
 }
 
 impl State {
@@ -78,17 +85,12 @@ impl State {
     /// Nobody could give roles any more.
     pub(super) fn check_last_administrator(&self, user: &str) -> Result<(), Refusal> {
         if self.access.enforced && self.is_last_administrator(user) {
-            return Err(Refusal::precondition(
-                user,
-                format!(
-                    "{user} is the last administrator; make another one first: trainyard user update -n USER --grant administrator"
-                ),
-            ));
+            return Err(last_administrator(user));
         }
         Ok(())
     }
 
-    pub(super) fn change_role(&mut self, context: &Context, command: &ChangeRole) -> Applied {
+    pub(super) fn change_role(&mut self, context: &mut Context, command: &ChangeRole) -> Applied {
         let name = &command.user;
         let wanted = command.grant.as_ref().ok_or_else(|| incomplete("grant"))?;
         let mut user = self
@@ -131,6 +133,9 @@ impl State {
         user.etag = context.etag();
         self.forget_limit(&user);
         self.access.users.insert(name.clone(), user.clone());
+        if command.revoke {
+            self.hold_jobs_without_role(context, last_segment(name));
+        }
         Ok(Reply::User(user))
     }
 

@@ -222,8 +222,8 @@ fn who_became_a_reader_may_still_end_his_jobs_and_nothing_else() {
         decided.map_err(|denied| denied.role)
     };
     assert_eq!(may(Role::Reader, Need::EndJob), Ok(()));
-    assert_eq!(may(Role::Reader, Need::ChangeJob), Err(Role::Contributor));
-    assert_eq!(may(Role::Contributor, Need::ChangeJob), Ok(()));
+    assert_eq!(may(Role::Reader, Need::DeleteJob), Err(Role::Contributor));
+    assert_eq!(may(Role::Contributor, Need::DeleteJob), Ok(()));
 }
 
 #[test]

@@ -24,7 +24,7 @@ fn token(w: &mut World, kind: JoinTokenKind, uses: u32, end: i64) {
                 ..JoinToken::default()
             }),
             hash: vec![7],
-            keys: Vec::new(),
+            ..store::KeptJoinToken::default()
         }),
     }));
 }
@@ -33,6 +33,7 @@ fn join(w: &mut World, name: &str, hash: u8, key: u8) -> Result<Reply, Refusal> 
     w.apply(Kind::IssueCertificate(store::IssueCertificate {
         certificate: Some(Certificate {
             name: name.into(),
+            serial: format!("{key:x}"),
             issue_time: Some(w.time()),
             expire_time: Some(Timestamp {
                 seconds: w.now + 1_000,
@@ -125,6 +126,51 @@ fn a_host_that_takes_the_place_of_a_lost_one_is_the_only_one_of_that_name() {
     join(&mut w, "node/new", 7, 2).unwrap();
     assert!(w.state.revoked("node/new", "1f", 1_001).is_some());
     assert_eq!(w.state.revoked("node/new", "1f", 1_100), None);
+}
+
+#[test]
+fn a_revoked_host_does_not_come_back_with_the_token_that_admitted_it() {
+    for name in ["node/a", "serial/1"] {
+        let mut w = World::new(1, 4);
+        w.rise();
+        w.now = 1_000;
+        token(&mut w, JoinTokenKind::Node, 9, 2_000);
+        for _ in 0..3 {
+            join(&mut w, "node/a", 7, 1).unwrap();
+        }
+        w.ok(Kind::RevokeCertificate(store::RevokeCertificate {
+            name: name.into(),
+        }));
+        assert_eq!(w.state.join_tokens_that_admitted(name, &w.time()), [TOKEN]);
+        assert!(
+            w.state
+                .join_tokens_that_admitted("node/b", &w.time())
+                .is_empty()
+        );
+        for key in [1, 2] {
+            refused(join(&mut w, "node/a", 7, key), "was revoked at");
+        }
+        join(&mut w, "node/b", 7, 3).unwrap();
+        assert_eq!(
+            State::from_snapshot(&w.state.to_snapshot()).unwrap(),
+            w.state
+        );
+    }
+}
+
+#[test]
+fn a_join_is_not_repeated_late_or_after_another_host_took_the_name() {
+    let mut w = World::new(1, 4);
+    w.rise();
+    w.now = 1_000;
+    token(&mut w, JoinTokenKind::Node, 9, 9_000);
+    for key in 1..=3 {
+        join(&mut w, "node/a", 7, key).unwrap();
+    }
+    refused(join(&mut w, "node/a", 7, 2), "was revoked at");
+    join(&mut w, "node/a", 7, 3).unwrap();
+    w.now += 1_801;
+    refused(join(&mut w, "node/a", 7, 3), "more than 30 minutes ago");
 }
 
 #[test]

@@ -197,6 +197,36 @@ fn its_node_exports_it_to_the_nodes_of_the_workspaces_clusters() {
 }
 
 #[test]
+fn a_revoked_node_is_not_admitted_until_it_registers_again() {
+    let mut w = world();
+    w.rise();
+    create(&mut w, F, ManagedFileServer::default()).unwrap();
+    let admits = |w: &World| {
+        w.state.exports_of("nodes/n3")[0]
+            .clients
+            .contains(&"10.0.0.1".to_owned())
+    };
+    assert!(admits(&w));
+    let name = "node/n1".to_owned();
+    let (_, changes) = w.ok(Kind::RevokeCertificate(store::RevokeCertificate { name }));
+    assert!(changes.contains(&Change::Desired("nodes/n3".to_owned())));
+    assert!(!admits(&w));
+    join(&mut w, "n1", false, vec![]);
+    assert!(admits(&w));
+}
+
+#[test]
+fn copies_go_to_its_own_node_whatever_other_nodes_report() {
+    let mut w = world();
+    create(&mut w, F, ManagedFileServer::default()).unwrap();
+    say(&mut w, "n1", vec![ready("uid-f")]);
+    say(&mut w, "n3", vec![ready("uid-f")]);
+    let places = w.state.storage_places(W, "f", true, &w.time()).unwrap();
+    let nodes: Vec<&str> = places.iter().map(|place| place.node.as_str()).collect();
+    assert_eq!(nodes, ["nodes/n3"]);
+}
+
+#[test]
 fn it_is_what_its_node_says_fails_with_it_and_comes_back() {
     let mut w = world();
     create(&mut w, F, ManagedFileServer::default()).unwrap();

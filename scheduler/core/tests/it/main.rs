@@ -36,6 +36,7 @@ mod reservations;
 mod resources;
 mod retention;
 mod retries;
+mod revocation;
 mod scale;
 mod scenarios;
 mod secrets;

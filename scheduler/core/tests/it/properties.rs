@@ -12,7 +12,7 @@ use trainyard_core::State;
 use trainyard_proto::store::v1::Snapshot;
 use trainyard_proto::v1::*;
 
-use crate::chaos::{Chaos, Step, prelude};
+use crate::chaos::{Chaos, Step, prelude, rise};
 
 const CASES: u32 = 24;
 const STEPS: usize = 160;
@@ -60,7 +60,8 @@ fn any_sequence_of_commands_keeps_the_invariants() {
 
 fn history(chaos: &mut Chaos, steps: &[Step]) -> Result<(), String> {
     let mut outcomes = Vec::new();
-    for step in prelude().iter().chain(steps) {
+    let risen = steps.len().is_multiple_of(2).then(rise);
+    for step in prelude().iter().chain(&risen).chain(steps) {
         let Some(command) = chaos.command(step) else {
             continue;
         };

@@ -9,7 +9,6 @@ mod notes;
 mod tokens;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tonic::Status;
 use trainyard_core::State;
@@ -21,7 +20,7 @@ use crate::context::Context;
 use crate::status;
 
 pub use notes::{Notes, report};
-pub use tokens::{NewToken, bearer, sign_in};
+pub use tokens::{NewToken, ShownToken, bearer, sign_in};
 
 tokio::task_local! {
     static CALLER: Arc<Caller>;
@@ -70,38 +69,6 @@ pub fn require(context: &Context, need: Need, resource: &str) -> Result<(), Stat
     match caller() {
         Some(caller) => authorize(context, &caller.user, need, resource),
         None => Ok(()),
-    }
-}
-
-/// What the user of a call that lasts needs for it. It is asked for again and again, since roles may be taken away meanwhile.
-#[derive(Debug, Clone)]
-pub struct Standing {
-    caller: Option<Arc<Caller>>,
-    need: Need,
-    resource: String,
-}
-
-impl Standing {
-    /// How often a stream is looked at that may be silent.
-    pub const PAUSE: Duration = Duration::from_secs(5);
-
-    /// Refuses the call that this task answers if its user lacks this for the resource.
-    pub fn begin(context: &Context, need: Need, resource: &str) -> Result<Self, Status> {
-        let standing = Self {
-            caller: caller(),
-            need,
-            resource: resource.to_owned(),
-        };
-        standing.check(context)?;
-        Ok(standing)
-    }
-
-    /// Refuses to go on if the user lacks it by now.
-    pub fn check(&self, context: &Context) -> Result<(), Status> {
-        match &self.caller {
-            Some(caller) => authorize(context, &caller.user, self.need, &self.resource),
-            None => Ok(()),
-        }
     }
 }
 

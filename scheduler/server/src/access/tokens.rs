@@ -76,6 +76,33 @@ fn id_of(value: &str) -> Option<&str> {
     (is_one && is_plain(id) && is_plain(secret)).then_some(id)
 }
 
+/// The API token behind a call that lasts, without its value.
+#[derive(Debug)]
+pub struct ShownToken {
+    id: String,
+    hash: Vec<u8>,
+}
+
+impl ShownToken {
+    /// Keeps what is needed to check this value again.
+    pub fn new(value: &str) -> Self {
+        Self {
+            id: id_of(value).unwrap_or_default().to_owned(),
+            hash: hash(value),
+        }
+    }
+
+    /// UNAUTHENTICATED if the token was deleted or has expired.
+    pub fn check(&self, context: &Context) -> Result<(), Status> {
+        let now = context.clock.now();
+        let found = context
+            .state()
+            .token_holder(&self.id, &self.hash, &now)
+            .map(drop);
+        found.map_err(|why| status::unauthenticated(why.to_string()))
+    }
+}
+
 /// The API token of a request: `authorization: Bearer VALUE`.
 pub fn bearer(headers: &HeaderMap) -> Option<&str> {
     let (scheme, value) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;

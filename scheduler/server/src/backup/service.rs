@@ -16,7 +16,7 @@ use trainyard_proto::v1::{Backup, BackupChunk, Role, StreamBackupRequest};
 
 use super::file;
 use crate::context::Context;
-use crate::{access, levels, others};
+use crate::{levels, others, streams};
 
 const CHUNK_BYTES: usize = 256 * 1024;
 /// Chunks ahead of the reader.
@@ -64,7 +64,7 @@ impl BackupService for Backups {
             })??;
         }
         // The front may have looked at roles that this member did not know to be gone.
-        access::require(&self.context, Need::Role(Role::Administrator), "")?;
+        streams::require(&self.context, Need::Role(Role::Administrator), "")?;
         let state = self.context.state().capture();
         let backup = Backup {
             cluster_id: self.context.cluster_id.clone(),

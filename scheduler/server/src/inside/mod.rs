@@ -26,10 +26,10 @@ use trainyard_proto::v1::{
 use trainyard_shared::overload;
 use trainyard_shared::task;
 
-use crate::access::{Standing, audit};
+use crate::access::audit;
 use crate::context::Context;
 use crate::front::client_name;
-use crate::status;
+use crate::{status, streams};
 use place::Place;
 pub use storage::Storages;
 
@@ -63,8 +63,8 @@ impl InsideService for Inside {
         };
         let (job, node, rank) = (start.job.clone(), start.node.clone(), start.rank);
         audit::about(&job, "");
-        let (standing, place) = self.of_job(&metadata, &job, &node, rank).await?;
-        self.exec(user, standing, place, first, messages).await
+        let place = self.of_job(&metadata, &job, &node, rank).await?;
+        self.exec(user, place, first, messages).await
     }
 
     async fn exec_node(
@@ -80,9 +80,9 @@ impl InsideService for Inside {
         audit::about(&place::full(&start.node), "");
         self.0.catch_up(&metadata).await?;
         // The front may have looked at roles that this member did not know to be gone.
-        let standing = Standing::begin(&self.0, Need::Role(Role::Administrator), "")?;
+        streams::require(&self.0, Need::Role(Role::Administrator), "")?;
         let place = place::of_node(&self.0.state(), &start.node)?;
-        self.exec(user, standing, place, first, messages).await
+        self.exec(user, place, first, messages).await
     }
 
     async fn forward_job(
@@ -97,7 +97,7 @@ impl InsideService for Inside {
         };
         let (job, node, rank) = (start.job.clone(), start.node.clone(), start.rank);
         audit::about(&job, "");
-        let (standing, place) = self.of_job(&metadata, &job, &node, rank).await?;
+        let place = self.of_job(&metadata, &job, &node, rank).await?;
         let first = NodeForwardRequest {
             target: Some(place.target(user)),
             request: Some(first),
@@ -109,8 +109,7 @@ impl InsideService for Inside {
         let call = |mut agent: NodeInsideServiceClient<Channel>, messages| async move {
             agent.forward_here(messages).await
         };
-        let target = (standing, place);
-        self.relay(target, first, messages, wrap, call).await
+        self.relay(place, first, messages, wrap, call).await
     }
 }
 
@@ -121,18 +120,21 @@ impl Inside {
         job: &str,
         node: &str,
         rank: Option<u32>,
-    ) -> Result<(Standing, Place), Status> {
+    ) -> Result<Place, Status> {
         self.0.catch_up(metadata).await?;
-        // Whoever is inside a job can do all that it can, and end it.
-        let standing = Standing::begin(&self.0, Need::ChangeJob, job)?;
-        let place = place::of_job(&self.0.state(), job, node, rank)?;
-        Ok((standing, place))
+        // A command in a job has the job's account and secrets.
+        streams::require(&self.0, Need::EnterJob, job)?;
+        let spec = self.0.state().job(job).and_then(|job| job.spec.clone());
+        if let Some(cluster) = spec.and_then(|spec| spec.cluster) {
+            // It may be the cluster of another workspace.
+            streams::require(&self.0, Need::Role(Role::Contributor), &cluster.id)?;
+        }
+        place::of_job(&self.0.state(), job, node, rank)
     }
 
     async fn exec(
         &self,
         user: String,
-        standing: Standing,
         place: Place,
         first: ExecRequest,
         rest: Streaming<ExecRequest>,
@@ -148,13 +150,13 @@ impl Inside {
         let call = |mut agent: NodeInsideServiceClient<Channel>, messages| async move {
             agent.exec_here(messages).await
         };
-        self.relay((standing, place), first, rest, wrap, call).await
+        self.relay(place, first, rest, wrap, call).await
     }
 
-    /// Calls the agent with the client's messages, and passes its answers on as long as the user may be there.
+    /// Calls the agent with the client's messages, and passes its answers on until either side leaves.
     async fn relay<Q, N, A, F>(
         &self,
-        (standing, place): (Standing, Place),
+        place: Place,
         first: N,
         rest: Streaming<Q>,
         wrap: fn(Q) -> N,
@@ -166,34 +168,33 @@ impl Inside {
         A: Send + 'static,
         F: Future<Output = Result<Response<Streaming<A>>, Status>> + Send,
     {
-        let agent = NodeInsideServiceClient::new(self.0.channels.agent(&place.address)?);
+        let (channels, node) = (&self.0.channels, &place.node);
+        // Copies are many and short, and their agent reads all that it is sent.
+        let (channel, hangup) = match place.may_repeat {
+            true => (channels.agent(node, &place.address)?, None),
+            false => channels
+                .exclusive(node, &place.address)
+                .map(|(channel, hangup)| (channel, Some(hangup)))?,
+        };
         let (to, messages) = mpsc::channel(QUEUED);
         // There is room.
         let _ = to.send(first).await;
         task::spawn(pass(rest, wrap, to));
         let messages = ReceiverStream::new(messages);
-        let answers = call(agent, messages).await;
+        let answers = call(NodeInsideServiceClient::new(channel), messages).await;
         let mut answers = answers
             .map_err(|error| explain(&self.0, &place, error))?
             .into_inner();
         let (sender, receiver) = mpsc::channel(QUEUED);
         let context = Arc::clone(&self.0);
         task::spawn(async move {
-            let mut look = tokio::time::interval(Standing::PAUSE);
+            // The agent ends the command when it loses the connection.
+            let _hangup = hangup;
             loop {
                 let answer = tokio::select! {
                     answer = answers.message() => answer,
                     () = sender.closed() => return,
                     () = context.stopping.cancelled() => Err(status::stopping()),
-                    _ = look.tick() => match standing.check(&context) {
-                        Ok(()) => continue,
-                        Err(denied) => {
-                            // The agent ends what was begun there when it loses the stream.
-                            drop(answers);
-                            let _ = sender.send(Err(denied)).await;
-                            return;
-                        }
-                    },
                 };
                 let (answer, last) = match answer {
                     Ok(Some(answer)) => (Ok(answer), false),
@@ -253,7 +254,7 @@ fn explain(context: &Context, place: &Place, error: Status) -> Status {
 }
 
 fn lost(context: &Context, place: &Place, error: &Status) -> Status {
-    context.channels.note_silence(&place.address);
+    context.channels.note_silence(&place.node);
     let node = &place.node;
     if place.may_repeat {
         let text = format!("{node} does not answer: {}", error.message());

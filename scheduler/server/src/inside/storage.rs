@@ -15,10 +15,10 @@ use trainyard_shared::names::WorkspaceName;
 
 use super::place::{Place, full};
 use super::{Inside, Relayed, first, no_start};
-use crate::access::{self, Standing};
+use crate::access;
 use crate::context::Context;
 use crate::front::client_name;
-use crate::status;
+use crate::{status, streams};
 
 /// See the module.
 #[derive(Debug, Clone)]
@@ -74,7 +74,7 @@ impl Storages {
             return Err(status::invalid_field("start.operation", text));
         }
         self.0.catch_up(&metadata).await?;
-        let standing = Standing::begin(&self.0, Need::Role(needs), &start.workspace)?;
+        streams::require(&self.0, Need::Role(needs), &start.workspace)?;
         let (place, directory) = self.find(start)?;
         let first = NodeStorageRequest {
             place: Some(SharedDirectory { user, ..directory }),
@@ -88,8 +88,7 @@ impl Storages {
             agent.store_here(messages).await
         };
         let inside = Inside(Arc::clone(&self.0));
-        let target = (standing, place);
-        inside.relay(target, first, messages, wrap, call).await
+        inside.relay(place, first, messages, wrap, call).await
     }
 
     /// The first node that has the storage, or the one that was asked for. One that has just been silent comes last: a client whose copy was cut
@@ -109,7 +108,7 @@ impl Storages {
                 .state()
                 .storage_places(workspace.as_ref(), &start.storage, everywhere, &now);
         let mut places = places.map_err(|refusal| status::refusal(&refusal))?;
-        places.sort_by_key(|place| self.0.channels.last_silence(&place.agent_address));
+        places.sort_by_key(|place| self.0.channels.last_silence(&place.node));
         let nodes: Vec<String> = places.iter().map(|place| place.node.clone()).collect();
         let asked = full(&start.node);
         let chosen = places

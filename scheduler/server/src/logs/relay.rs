@@ -14,10 +14,9 @@ use trainyard_shared::task;
 
 use super::locate::{self, Found, Place};
 use super::{Wanted, list_command};
-use crate::access::Standing;
 use crate::changes::Subscription;
 use crate::context::Context;
-use crate::status;
+use crate::{status, streams};
 
 /// The stream of a relay.
 pub type LogStream = ReceiverStream<Result<StreamLogsResponse, Status>>;
@@ -36,7 +35,7 @@ pub fn stream(context: Arc<Context>, request: &StreamLogsRequest) -> Result<LogS
         &request.directory,
         &request.file,
     )?;
-    let standing = Standing::begin(&context, Need::Role(Role::Reader), &request.name)?;
+    streams::require(&context, Need::Role(Role::Reader), &request.name)?;
     let subscription = context
         .changes
         .job(&request.name)
@@ -49,7 +48,6 @@ pub fn stream(context: Arc<Context>, request: &StreamLogsRequest) -> Result<LogS
     let (sender, receiver) = mpsc::channel(OUTBOUND);
     let mut relay = Relay {
         context: Arc::clone(&context),
-        standing,
         name: request.name.clone(),
         uid,
         wanted,
@@ -75,7 +73,6 @@ pub fn stream(context: Arc<Context>, request: &StreamLogsRequest) -> Result<LogS
 
 struct Relay {
     context: Arc<Context>,
-    standing: Standing,
     name: String,
     uid: String,
     wanted: Wanted,
@@ -196,7 +193,7 @@ impl Relay {
 
     /// Reads from one node until the end of the file, or until something breaks.
     async fn read(&mut self, found: &Found, node: &str, address: &str) -> Try {
-        let channel = match self.context.channels.agent(address) {
+        let channel = match self.context.channels.agent(node, address) {
             Ok(channel) => channel,
             Err(status) => return Try::Refused(status),
         };
@@ -224,9 +221,6 @@ impl Relay {
                 Err(status) => return sort(node, status),
             };
             self.failing = None;
-            if let Err(denied) = self.standing.check(&self.context) {
-                return Try::Refused(denied);
-            }
             if chunk.offset != self.offset {
                 return Try::Refused(status::internal(format!(
                     "{node} sent byte {} of {} where byte {} was due",

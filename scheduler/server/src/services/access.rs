@@ -15,6 +15,7 @@ use trainyard_proto::v1::{
     ListUsersRequest, ListUsersResponse, ReportCallsRequest, RevokeRoleRequest, Role, RoleGrant,
     Token, UpdateUserRequest, User, WhoAmIRequest, WhoAmIResponse,
 };
+use trainyard_shared::client::{CANCELLED_JOBS, RUNNING_JOB, RUNNING_JOBS};
 use trainyard_shared::names::{TokenName, UserName, WorkspaceName};
 
 use super::{check_request_id, child, mask, name, required, resource, unexpected};
@@ -26,6 +27,8 @@ use crate::status;
 
 /// Most administrators that an answer names.
 const MOST_NAMED: usize = 100;
+/// Most running jobs that the answer to a deletion names: metadata is limited in size.
+const MOST_JOBS: usize = 20;
 const DAY_S: i64 = 24 * 3600;
 /// How long an API token lasts that does not say it.
 const DEFAULT_LIFE_S: i64 = 90 * DAY_S;
@@ -148,13 +151,32 @@ impl AccessService for Accesses {
         request: Request<DeleteUserRequest>,
     ) -> Result<Response<()>, Status> {
         let request = request.into_inner();
+        let user: UserName = name("name", &request.name)?;
         let command = store::Delete {
             name: request.name,
             etag: request.etag,
             ..store::Delete::default()
         };
-        resource::delete::<UserName>(&self.0, command, Kind::DeleteUser).await?;
-        Ok(Response::new(()))
+        let cancelled =
+            match resource::delete::<UserName>(&self.0, command, Kind::DeleteUser).await? {
+                Reply::Count(count) => count,
+                // Not every scheduler is upgraded yet.
+                _ => 0,
+            };
+        let state = self.0.state();
+        let running: Vec<&str> = state.running_jobs_of(user.id()).collect();
+        let mut response = Response::new(());
+        let metadata = response.metadata_mut();
+        metadata.insert(CANCELLED_JOBS, cancelled.into());
+        metadata.insert(RUNNING_JOBS, running.len().into());
+        for job in running
+            .iter()
+            .take(MOST_JOBS)
+            .filter_map(|job| job.parse().ok())
+        {
+            metadata.append(RUNNING_JOB, job);
+        }
+        Ok(response)
     }
 
     async fn create_token(

@@ -97,7 +97,7 @@ impl CertificateService for Certificates {
             token: Some(store::KeptJoinToken {
                 token: Some(token),
                 hash: value.hash().to_vec(),
-                keys: Vec::new(),
+                ..store::KeptJoinToken::default()
             }),
         });
         match self.0.propose(command).await? {
@@ -182,7 +182,14 @@ impl CertificateService for Certificates {
         tracing::warn!(name, by, "certificates are revoked");
         let command = Kind::RevokeCertificate(store::RevokeCertificate { name });
         match self.0.propose(command).await? {
-            Reply::Certificate(revoked) => Ok(Response::new(revoked)),
+            Reply::Certificate(mut revoked) => {
+                let now = self.0.clock.now();
+                revoked.join_tokens = self
+                    .0
+                    .state()
+                    .join_tokens_that_admitted(&revoked.name, &now);
+                Ok(Response::new(revoked))
+            }
             other => Err(unexpected(&other)),
         }
     }

@@ -1,6 +1,5 @@
 //! `WorkspaceService`: workspaces and their bindings.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tonic::metadata::MetadataMap;
@@ -11,7 +10,7 @@ use trainyard_proto::store::v1::{self as store, command::Kind};
 use trainyard_proto::v1::workspace_service_server::WorkspaceService;
 use trainyard_proto::v1::{
     CreateWorkspaceRequest, DeleteWorkspaceRequest, GetWorkspaceRequest, ListWorkspacesRequest,
-    ListWorkspacesResponse, Role, UpdateWorkspaceRequest, Workspace, storage_binding,
+    ListWorkspacesResponse, Role, UpdateWorkspaceRequest, Workspace,
 };
 use trainyard_shared::names::WorkspaceName;
 use trainyard_shared::validate;
@@ -51,13 +50,12 @@ impl Workspaces {
         }
     }
 
-    /// A directory of the hosts is the site's, since others keep theirs beside it. So whoever owns the workspace alone binds no other ones
-    /// than it has already.
-    async fn check_host_paths(&self, wanted: &mut Workspace) -> Result<(), Status> {
-        let paths = host_paths(wanted);
-        if paths.is_empty() {
-            return Ok(());
-        }
+    /// Refuses new bindings that reach beyond the workspace, unless the caller is an operator.
+    async fn check_bindings(
+        &self,
+        wanted: &mut Workspace,
+        changes_storage: bool,
+    ) -> Result<(), Status> {
         let Err(denied) = access::require(&self.0, Need::Role(Role::Operator), "") else {
             return Ok(());
         };
@@ -66,12 +64,13 @@ impl Workspaces {
         let current = state
             .workspace(&wanted.name)
             .ok_or_else(|| status::not_found(&wanted.name))?;
-        let known = host_paths(current);
-        if let Some(path) = paths.iter().find(|path| !known.contains(*path)) {
-            let text = format!(
-                "{path} is a directory of the hosts, which an operator binds; use a file server, or ask one: {}",
-                denied.message()
-            );
+        if !changes_storage {
+            wanted
+                .storage_bindings
+                .clone_from(&current.storage_bindings);
+        }
+        if let Some(why) = state.binding_for_operators(current, wanted) {
+            let text = format!("{why}: {}", denied.message());
             let details = denied.details().to_vec().into();
             return Err(Status::with_details(denied.code(), text, details));
         }
@@ -81,17 +80,6 @@ impl Workspaces {
         }
         Ok(())
     }
-}
-
-/// Directories of the hosts that a workspace binds.
-fn host_paths(workspace: &Workspace) -> BTreeSet<String> {
-    let targets = workspace.storage_bindings.iter();
-    targets
-        .filter_map(|binding| match &binding.target {
-            Some(storage_binding::Target::HostPath(path)) => Some(path.clone()),
-            _ => None,
-        })
-        .collect()
 }
 
 #[tonic::async_trait]
@@ -180,7 +168,6 @@ impl WorkspaceService for Workspaces {
         }
         if paths.contains("storage_bindings") {
             workspace.storage_bindings = given.storage_bindings;
-            self.check_host_paths(&mut workspace).await?;
         }
         if paths.contains("image_bindings") {
             workspace.image_bindings = given.image_bindings;
@@ -198,6 +185,10 @@ impl WorkspaceService for Workspaces {
             workspace.guaranteed_nodes = given.guaranteed_nodes;
         }
         check(&name, &validate::workspace(&workspace))?;
+        let changes_storage = paths.contains("storage_bindings");
+        if changes_storage || paths.contains("image_bindings") {
+            self.check_bindings(&mut workspace, changes_storage).await?;
+        }
         let command = store::UpdateWorkspace {
             workspace: Some(workspace),
             update_mask: Some(mask),

@@ -13,11 +13,10 @@ use trainyard_proto::v1::{Job, Role};
 use trainyard_shared::facts::has_ended;
 use trainyard_shared::task;
 
-use crate::access::Standing;
 use crate::changes::Subscription;
 use crate::context::Context;
 use crate::leadership::Leadership;
-use crate::status;
+use crate::{status, streams};
 
 /// The stream of a watch.
 pub type JobStream = ReceiverStream<Result<Job, Status>>;
@@ -29,7 +28,7 @@ pub fn start(
     leadership: Option<Arc<Leadership>>,
     name: &str,
 ) -> Result<JobStream, Status> {
-    let standing = Standing::begin(&context, Need::Role(Role::Reader), name)?;
+    streams::require(&context, Need::Role(Role::Reader), name)?;
     let subscription = context
         .changes
         .job(name)
@@ -49,7 +48,7 @@ pub fn start(
             }
         };
         let end = tokio::select! {
-            end = watch(&context, subscription, (&name, &uid), &standing, &sender) => end,
+            end = watch(&context, subscription, (&name, &uid), &sender) => end,
             () = sender.closed() => None,
             () = term_over => {
                 let leader = context.leader();
@@ -70,16 +69,12 @@ async fn watch(
     context: &Context,
     mut subscription: Subscription,
     (name, uid): (&str, &str),
-    standing: &Standing,
     sender: &mpsc::Sender<Result<Job, Status>>,
 ) -> Option<Status> {
     let mut shown = String::new();
     loop {
         // First the room, then the state: what is sent is the newest.
         let permit = sender.reserve().await.ok()?;
-        if let Err(denied) = standing.check(context) {
-            return Some(denied);
-        }
         let job = context
             .state()
             .job(name)

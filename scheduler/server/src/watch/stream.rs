@@ -11,6 +11,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
+use trainyard_core::access::Need;
 use trainyard_proto::v1::watch_service_server::WatchService;
 use trainyard_proto::v1::{WatchEvent, WatchEventType, WatchRequest};
 use trainyard_shared::task;
@@ -19,7 +20,7 @@ use crate::access::Reader;
 use crate::context::{Context, wants_stale};
 use crate::events::{Event, Next, Overrun, Position};
 use crate::leadership::Leadership;
-use crate::status;
+use crate::{status, streams};
 
 /// Most prefixes of one watch.
 const MAX_PREFIXES: usize = 100;
@@ -49,6 +50,7 @@ impl WatchService for Watches {
         };
         self.0.catch_up(request.metadata()).await?;
         let request = request.into_inner();
+        streams::require(&self.0, Need::AnyRole, "")?;
         check_prefixes(&request.prefixes)?;
         let (outbound, stream) = mpsc::channel(1);
         let watch = Watch::new(Arc::clone(&self.0), request, outbound)?;

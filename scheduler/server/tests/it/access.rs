@@ -53,7 +53,7 @@ pub(crate) async fn at_newest_level(group: &Group) {
     }
 }
 
-async fn new_token(group: &Group, member: usize, user: &str) -> CreateTokenResponse {
+pub(crate) async fn new_token(group: &Group, member: usize, user: &str) -> CreateTokenResponse {
     let request = CreateTokenRequest {
         parent: format!("users/{user}"),
         ..CreateTokenRequest::default()

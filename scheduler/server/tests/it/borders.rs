@@ -120,6 +120,48 @@ async fn an_owner_binds_no_directory_of_the_hosts_and_learns_nothing_of_other_wo
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_owner_binds_images_of_registries_only() {
+    let bind = |image: &str, other: &str| UpdateWorkspaceRequest {
+        workspace: Some(Workspace {
+            name: W.into(),
+            image_bindings: vec![ImageBinding {
+                image: image.into(),
+                target: Some(image_binding::Target::OtherImage(other.into())),
+            }],
+            ..Workspace::default()
+        }),
+        update_mask: Some(prost_types::FieldMask {
+            paths: vec!["image_bindings".into()],
+        }),
+    };
+    let group = start().await;
+    let ann = crate::access::user(&group, "ann", &[(Role::Owner, W)]).await;
+    for image in ["ubuntu:24.04", "docker://registry.example:5000/a/b"] {
+        update(&ann, bind("mine", image)).await.unwrap();
+    }
+    let mut workspaces = WorkspaceServiceClient::new(group.admin(0));
+    for source in [
+        "docker-archive:/a.tar",
+        "docker-archive:a.tar",
+        "/images/a.sif",
+        "oci:a",
+    ] {
+        let refused = update(&ann, bind("mine", source)).await.unwrap_err();
+        assert_eq!(
+            refused.code(),
+            Code::PermissionDenied,
+            "{source}: {refused}"
+        );
+        workspaces
+            .update_workspace(bind("mine", source))
+            .await
+            .unwrap();
+        update(&ann, bind("renamed", source)).await.unwrap();
+    }
+    group.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_role_that_was_taken_away_is_gone_for_jobs_and_streams_that_are_there() {
     let group = start().await;
     let roles = [(Role::Contributor, W), (Role::Contributor, V)];

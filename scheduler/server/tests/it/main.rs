@@ -28,4 +28,5 @@ mod roles;
 mod services;
 mod sessions;
 mod single;
+mod streams;
 mod watch;

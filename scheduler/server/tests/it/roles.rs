@@ -78,11 +78,11 @@ JobService/ExplainJob rcoROA
 JobService/GetJob rcoROA
 JobService/ListJobFiles rcoROA
 JobService/ListJobs rcoROA
-JobService/RetryJob oOA
+JobService/RetryJob OA
 JobService/StreamLogs rcoROA
 JobService/TerminateJob oOA
 JobService/TerminateJobs coOA
-JobService/UpdateJob oOA
+JobService/UpdateJob OA
 JobService/WatchJob rcoROA
 MemberService/AddMember A
 MemberService/ListMembers ROA
@@ -278,7 +278,10 @@ fn a_job_is_ended_by_its_user_and_by_whoever_owns_the_workspace() {
     assert!(!end('c', "workspaces/v/experiments/e/jobs/c"));
     // Who may only read by now can end what he began, and not begin it anew.
     let own = "workspaces/w/experiments/e/jobs/r";
-    assert!(end('r', own) && !may(&state, 'r', Need::ChangeJob, own));
+    assert!(end('r', own) && !may(&state, 'r', Need::EnterJob, own));
+    let enter = |letter, job: &str| may(&state, letter, Need::EnterJob, job);
+    assert!(enter('c', "workspaces/w/experiments/e/jobs/c") && enter('O', other));
+    assert!(!enter('o', other) && !enter('c', other) && !enter('R', other));
     let user = |letter, resource: &str| may(&state, letter, Need::BeUser, resource);
     assert!(user('-', "users/nobody/tokens/t") && !user('O', "users/nobody"));
     assert!(!may(&state, 'O', Need::GiveRole, "") && may(&state, 'A', Need::GiveRole, ""));

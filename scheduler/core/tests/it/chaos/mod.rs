@@ -51,6 +51,29 @@ impl Step {
     }
 }
 
+/// Raises the group to the newest feature level.
+pub fn rise() -> Step {
+    let b = u8::try_from(Level::NEWEST.number()).unwrap();
+    Step {
+        kind: 98,
+        a: 0,
+        b,
+        c: 0,
+        d: 200,
+    }
+}
+
+/// Creates (`a` = 0) or deletes (4) the user of half of the jobs, or gives (7) or revokes (8) their role.
+pub fn of_user(a: u8) -> Step {
+    Step {
+        kind: 96,
+        a,
+        b: 0,
+        c: 2,
+        d: 33,
+    }
+}
+
 /// Where every history begins: a workspace with an experiment, a cluster of two nodes, and three nodes.
 pub fn prelude() -> Vec<Step> {
     let step = |kind, a, b, c, d| Step { kind, a, b, c, d };
@@ -231,7 +254,7 @@ impl Chaos {
                     name: job(a, b),
                     uid,
                     spec: Some(spec(s)),
-                    user: format!("user{}", d % 2),
+                    user: format!("u{}", d % 2),
                     ..Job::default()
                 }),
                 request_id,

@@ -249,7 +249,7 @@ fn joining(s: &Step, now: &Timestamp) -> Kind {
                     ..JoinToken::default()
                 }),
                 hash: vec![1],
-                keys: Vec::new(),
+                ..store::KeptJoinToken::default()
             }),
         }),
         2 => Kind::DeleteJoinToken(store::Delete {

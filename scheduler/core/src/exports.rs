@@ -44,15 +44,15 @@ impl State {
                     file_server: name.clone(),
                     uid: server.uid.clone(),
                     directory: managed.directory.clone(),
-                    clients: self.clients_of(workspace_of(name), node),
+                    clients: self.clients_of(workspace_of(name)),
                     min_capacity_bytes: min_capacity(managed.data_disks.as_ref()),
                 })
             })
             .collect()
     }
 
-    /// Addresses of the nodes of the workspace's clusters, and of the exporting node.
-    fn clients_of(&self, workspace: &str, node: &str) -> Vec<String> {
+    /// Addresses of the nodes of the workspace's clusters. The exporting node is no exception: it may run other workspaces' jobs.
+    fn clients_of(&self, workspace: &str) -> Vec<String> {
         let prefix = format!("{workspace}/clusters/");
         let mut addresses: BTreeSet<String> = self
             .indexes
@@ -60,7 +60,6 @@ impl State {
             .range(prefix.clone()..)
             .take_while(|(cluster, _)| cluster.starts_with(&prefix))
             .flat_map(|(_, nodes)| nodes)
-            .chain(std::iter::once(&node.to_owned()))
             .filter_map(|name| self.nodes.get(name))
             .filter(|node| !node.certificate_revoked)
             .filter_map(address)

@@ -175,13 +175,13 @@ fn its_node_exports_it_to_the_nodes_of_the_workspaces_clusters() {
     create(&mut w, F, wanted).unwrap();
     let exports = w.state.desired("nodes/n3").exports;
     assert_eq!(exports.len(), 1);
-    assert_eq!(exports[0].clients, ["10.0.0.1", "10.0.0.2", "10.0.0.3"]);
+    assert_eq!(exports[0].clients, ["10.0.0.1", "10.0.0.2"]);
     assert_eq!(exports[0].directory, "/data/f");
     assert_eq!(exports[0].min_capacity_bytes, 30_000_000_000);
     // The cluster goes: its nodes may not mount it any more, and the exporting node hears of it.
     w.delete("workspaces/w/clusters/c").unwrap();
     w.plan();
-    assert_eq!(w.state.desired("nodes/n3").exports[0].clients, ["10.0.0.3"]);
+    assert!(w.state.desired("nodes/n3").exports[0].clients.is_empty());
     let name = "workspaces/w/clusters/d";
     w.cluster(name, 1).unwrap();
     let now = prost_types::Timestamp {
@@ -191,7 +191,7 @@ fn its_node_exports_it_to_the_nodes_of_the_workspaces_clusters() {
     let plan = trainyard_core::placement::plan(&w.state, &w.unresponsive, &now);
     let (_, changes) = w.ok(Kind::ApplyPlan(plan));
     assert!(changes.contains(&Change::Desired("nodes/n3".to_owned())));
-    assert_eq!(w.state.desired("nodes/n3").exports[0].clients.len(), 2);
+    assert_eq!(w.state.desired("nodes/n3").exports[0].clients.len(), 1);
     assert!(delete(&mut w, false).is_ok());
     assert!(w.state.desired("nodes/n3").exports.is_empty());
 }

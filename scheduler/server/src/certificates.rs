@@ -13,7 +13,7 @@ use tonic::Status;
 use trainyard_proto::store::v1::Caller;
 use trainyard_proto::v1::Certificate;
 use trainyard_shared::renewal::take_new;
-use trainyard_shared::tls::{AUTHORITY_KEY_FILE, Authority, Certified, Identity, TlsError};
+use trainyard_shared::tls::{AUTHORITY_KEY_FILE, Authority, Certified, Identity, Role, TlsError};
 
 use crate::config::Config;
 use crate::context::Context;
@@ -68,28 +68,37 @@ pub fn renew_own(config: &Config, identity: &Identity) -> Result<Option<Identity
     Ok(Some(renewed))
 }
 
-/// Refuses a certificate that was revoked.
+/// Refuses a certificate that was revoked or has expired.
 ///
 /// # Errors
 /// UNAUTHENTICATED with the time and the way out.
 pub fn admit(context: &Context, shown: &Certified, from: Option<IpAddr>) -> Result<(), Status> {
     let name = shown.role.to_string();
     let revoked = context.changes.revocations();
-    let Some(time) = revoked.time_of(&name, &shown.serial, shown.issued_s) else {
-        return Ok(());
+    let now = context.clock.now();
+    let refused = match revoked.time_of(&name, &shown.serial, shown.issued_s) {
+        Some(time) => status::unauthenticated(format!(
+            "this certificate of {name} was revoked at {time}: whoever should have one joins again with a new join token, or asks an \
+             administrator for one"
+        )),
+        None if is_expired_client(shown, &now) => status::unauthenticated(format!(
+            "this certificate of {name} has expired; ask an administrator for a new one"
+        )),
+        None => return Ok(()),
     };
-    let refused = status::unauthenticated(format!(
-        "this certificate of {name} was revoked at {time}: whoever should have one joins again with a new join token, or asks an \
-         administrator for one"
-    ));
     let caller = Caller {
         user: name,
         address: from.map_or_else(String::new, |from| from.to_string()),
     };
     let what = ("SignIn", &*format!("serial/{}", shown.serial));
-    let now = context.clock.now();
     context.notes.note(now, &caller, what, Err(&refused));
     Err(refused)
+}
+
+/// TLS checks the expiry neither on an open connection nor when a session is resumed. Daemons are left out: they renew their
+/// certificates and keep their connections.
+pub fn is_expired_client(shown: &Certified, now: &Timestamp) -> bool {
+    matches!(shown.role, Role::Client(_)) && shown.expires_s < now.seconds
 }
 
 fn close_revoked(context: &Context) {

@@ -25,6 +25,7 @@ use trainyard_shared::task;
 use trainyard_shared::tls::{Role, peer_role};
 
 use crate::access::{self, ShownToken};
+use crate::certificates::is_expired_client;
 use crate::connections::Owner;
 use crate::context::Context;
 use crate::load::Demand;
@@ -229,11 +230,10 @@ impl StreamsLayer {
                 let mut calls = std::mem::take(&mut *lock(&open));
                 calls.retain(|call| call.upgrade().is_some_and(|call| call.check()));
                 lock(&open).append(&mut calls);
-                // Daemons renew their certificates and keep their connections.
-                let now_s = context.clock.now().seconds;
-                context.connections.close(|shown| {
-                    matches!(shown.role, Role::Client(_)) && shown.expires_s < now_s
-                });
+                let now = context.clock.now();
+                context
+                    .connections
+                    .close(|shown| is_expired_client(shown, &now));
             }
         });
         layer

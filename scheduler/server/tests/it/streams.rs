@@ -15,6 +15,7 @@ use trainyard_proto::v1::inside_service_client::InsideServiceClient;
 use trainyard_proto::v1::job_service_client::JobServiceClient;
 use trainyard_proto::v1::node_inside_service_server::{NodeInsideService, NodeInsideServiceServer};
 use trainyard_proto::v1::*;
+use trainyard_scheduler::certificates::admit;
 use trainyard_shared::client::{CANCELLED_JOBS, RUNNING_JOB};
 use trainyard_shared::tls::{self, Authority, Server};
 
@@ -310,6 +311,24 @@ async fn only_the_agent_that_is_meant_is_reached_and_not_after_its_revocation() 
     let refused = exec(site.group.admin(0), "", "node-1").await.unwrap_err();
     assert!(refused.message().contains("revoked"), "{refused}");
     site.group.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_expired_certificate_is_refused_though_a_resumed_tls_session_shows_it() {
+    let group = Group::start(1).await;
+    let context = &group.daemons[0].as_ref().unwrap().context;
+    let shown = |left_s: i64| tls::Certified {
+        cluster_id: context.cluster_id.clone(),
+        role: tls::Role::Client("ann".into()),
+        serial: "1f".into(),
+        issued_s: 0,
+        expires_s: context.clock.now().seconds + left_s,
+        authority: String::new(),
+    };
+    admit(context, &shown(60), None).unwrap();
+    let refused = admit(context, &shown(-1), None).unwrap_err();
+    assert!(refused.message().contains("has expired"), "{refused}");
+    group.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -23,7 +23,7 @@ const JOB_NUMBERS: &str = "rsize wsize timeo retrans retry actimeo acregmin acre
 pub enum Error {
     /// The option does not follow the grammar.
     #[error(
-        "{0:?} is not a mount option; write NAME or NAME=VALUE, separated by commas, without quotes, spaces or control characters"
+        "{0:?} is not a mount option; write NAME or NAME=VALUE, separated by commas, without spaces, control characters or unbalanced quotes"
     )]
     Syntax(String),
     /// The option is well formed, but only an operator may set it.
@@ -55,7 +55,7 @@ impl MountOption {
         let in_value = |c: char| c.is_ascii_graphic() && !matches!(c, '"' | '\'' | '\\');
         let is_valid = name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
             && name.chars().all(in_name)
-            && value.is_none_or(|value| value.chars().all(in_value));
+            && value.is_none_or(|value| unquoted(value).chars().all(in_value));
         if !is_valid {
             return Err(Error::Syntax(excerpt(text)));
         }
@@ -219,8 +219,21 @@ pub fn check_source(address: &str, path: &str) -> Result<(), Error> {
 }
 
 fn items(text: &str) -> impl Iterator<Item = &str> {
-    let trimmed = text.split(',').map(|item| item.trim_matches(' '));
+    let mut is_quoted = false;
+    let items = text.split(move |c| {
+        is_quoted ^= c == '"';
+        c == ',' && !is_quoted
+    });
+    let trimmed = items.map(|item| item.trim_matches(' '));
     trimmed.filter(|item| !item.is_empty())
+}
+
+/// A whole value may stand in double quotes, as an SELinux context with commas must.
+fn unquoted(value: &str) -> &str {
+    let inner = value
+        .strip_prefix('"')
+        .and_then(|rest| rest.strip_suffix('"'));
+    inner.unwrap_or(value)
 }
 
 fn excerpt(text: &str) -> String {
@@ -232,7 +245,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quotes_and_control_characters_are_refused_for_everyone() {
+    fn only_an_operator_may_quote_a_value() {
+        let context = r#"context="system_u:object_r:nfs_t:s0:c1,c2""#;
+        let mounted = for_mount("", &format!("ro,{context}"));
+        assert_eq!(mounted, Ok(format!("ro,{context},nosuid,nodev")));
+        assert!(MountOptions::parse_for_job(context).is_err());
+        assert!(MountOptions::parse_for_job(r#"timeo="1""#).is_err());
+    }
+
+    #[test]
+    fn stray_quotes_and_control_characters_are_refused_for_everyone() {
         for text in [
             "x-a=\"", "a='", "a=\\", "ro\n", "a b", "-o", "=1", "a=\u{1b}",
         ] {

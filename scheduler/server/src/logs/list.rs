@@ -96,6 +96,7 @@ fn merge(
     };
     let mut files: BTreeMap<String, FileInfo> = BTreeMap::new();
     let mut silent: Vec<String> = Vec::new();
+    let mut refusals: Vec<String> = Vec::new();
     let mut found = false;
     for (node, answer) in answers {
         match answer {
@@ -113,6 +114,9 @@ fn merge(
                 }
             }
             Err(status) if status.code() == Code::NotFound => {}
+            Err(status) if status.code() == Code::FailedPrecondition => {
+                refusals.push(format!("{node}: {}", status.message()));
+            }
             Err(status) => silent.push(format!("{node}: {}", status.message())),
         }
     }
@@ -121,6 +125,10 @@ fn merge(
             files: files.into_values().collect(),
         }),
         (false, false) => Err(status::unavailable("NODE_UNREACHABLE", silent.join("; "))),
+        // The node has answered, so asking again would not help.
+        (false, true) if !refusals.is_empty() => {
+            Err(Status::failed_precondition(refusals.join("; ")))
+        }
         (false, true) => Err(Status::not_found(missing(name, attempt.number, wanted))),
     }
 }

@@ -4,6 +4,7 @@
 //! agent, whose tasks run on when that service is gone.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -17,10 +18,18 @@ use crate::os::user::TaskUser;
 
 /// The word for the user whose name the client has.
 const SAME: &str = "same";
+/// The same where the host has such a personal account, else the usual user.
+const AUTO: &str = "auto";
 /// Everybody whom the table does not name.
 const OTHERS: &str = "*";
 /// Users below are the system's own. Only the table may name them.
 const FIRST_PERSON: u32 = 1_000;
+/// Debian's packages and systemd take accounts from this range, but so do directory services for people.
+const RESERVED: RangeInclusive<u32> = 60_000..=65_533;
+/// `nobody` in its forms.
+const NOBODY: [u32; 3] = [65_534, 65_535, u32::MAX - 1];
+/// With `auto`, an account that the host does not have is looked up again after this time.
+const FRESH_ABSENCE: Duration = Duration::from_secs(5);
 /// Groups change: a new job asks again after this time.
 const FRESH: Duration = Duration::from_secs(300);
 /// Longest that jobs wait for the directory service.
@@ -30,20 +39,30 @@ const ANSWER_MAX: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(untagged)]
 pub enum JobUsers {
-    /// `same`: the user whose name the client has.
+    /// `same`: the user whose name the client has. `auto`: the same where the host has such an account.
     Word(String),
     /// By client; `*` is for all others.
     Table(BTreeMap<String, String>),
 }
 
 impl JobUsers {
+    /// `auto`.
+    #[must_use]
+    pub fn auto() -> Self {
+        JobUsers::Word(AUTO.to_owned())
+    }
+
+    fn is_auto(&self) -> bool {
+        matches!(self, JobUsers::Word(word) if word == AUTO)
+    }
+
     /// What is wrong with the setting, if anything is.
     #[must_use]
     pub fn mistake(&self) -> Option<String> {
         match self {
-            JobUsers::Word(word) if word == SAME => None,
+            JobUsers::Word(word) if word == SAME || word == AUTO => None,
             JobUsers::Word(word) => Some(format!(
-                "{word:?} is neither \"{SAME}\" nor a table such as {{ alice = \"a.smith\", \"*\" = \"guest\" }}"
+                "{word:?} is not \"{AUTO}\", \"{SAME}\" or a table such as {{ alice = \"a.smith\", \"*\" = \"guest\" }}"
             )),
             JobUsers::Table(table) => {
                 let root = table.iter().find(|(_, user)| *user == "root");
@@ -70,7 +89,17 @@ impl JobUsers {
 }
 
 /// Users by their names, as the host knew them last.
-type Known = BTreeMap<String, Result<TaskUser, String>>;
+type Known = BTreeMap<String, Account>;
+
+/// What the host said of a name.
+#[derive(Debug, Clone)]
+enum Account {
+    Found(TaskUser),
+    /// It has never had it.
+    Absent,
+    /// It had it before. A directory service that is down looks like this too, so the user's jobs must not fall back to the shared account.
+    Gone(TaskUser),
+}
 
 /// See the head of this file. Cheap to share. The default gives all jobs to the agent's task user.
 #[derive(Debug, Clone, Default)]
@@ -81,8 +110,10 @@ struct Inner {
     rule: JobUsers,
     file: PathBuf,
     known: Mutex<Known>,
-    asked: Mutex<BTreeMap<String, Instant>>,
-    are_secluded: bool,
+    /// Until when each name need not be looked up again.
+    fresh: Mutex<BTreeMap<String, Instant>>,
+    /// Id of the agent's task user.
+    shared_uid: u32,
 }
 
 /// Two are the same if they share what they know.
@@ -103,34 +134,21 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Owners {
-    /// By this rule. `file`: what an earlier life of the agent knew.
+    /// By this rule. `file`: what an earlier life of the agent knew. `shared_uid`: id of the agent's task user.
     #[must_use]
-    pub fn open(rule: JobUsers, file: PathBuf) -> Self {
+    pub fn open(rule: JobUsers, file: PathBuf, shared_uid: u32) -> Self {
         let text = std::fs::read(&file).unwrap_or_default();
         let known: BTreeMap<String, TaskUser> = serde_json::from_slice(&text).unwrap_or_default();
-        let known = known.into_iter().map(|(name, user)| (name, Ok(user)));
+        let known = known
+            .into_iter()
+            .map(|(name, user)| (name, Account::Found(user)));
         Self(Some(Arc::new(Inner {
             rule,
             file,
             known: Mutex::new(known.collect()),
-            asked: Mutex::default(),
-            are_secluded: false,
+            fresh: Mutex::default(),
+            shared_uid,
         })))
-    }
-
-    /// The same, whose jobs see no processes of other users.
-    #[must_use]
-    pub fn secluded(mut self) -> Self {
-        if let Some(inner) = self.0.as_mut().and_then(Arc::get_mut) {
-            inner.are_secluded = true;
-        }
-        self
-    }
-
-    /// Whether jobs see no processes of other users.
-    #[must_use]
-    pub fn are_secluded(&self) -> bool {
-        self.0.as_ref().is_some_and(|inner| inner.are_secluded)
     }
 
     /// The user that runs the jobs of a client. `None`: the usual one.
@@ -138,9 +156,23 @@ impl Owners {
     pub fn of(&self, client: &str) -> Option<Result<TaskUser, String>> {
         let inner = self.0.as_ref()?;
         let (name, written) = inner.rule.of(client)?;
+        let is_auto = inner.rule.is_auto();
         let known = lock(&inner.known).get(&name).cloned();
-        let user = known.unwrap_or_else(|| Err(unknown(&name)));
-        Some(user.and_then(|user| allowed(user, written)))
+        match known {
+            Some(Account::Found(user))
+                if !user.credentials.is_root() && (written || inner.is_personal(&user)) =>
+            {
+                Some(Ok(user))
+            }
+            Some(Account::Found(_) | Account::Absent) if is_auto => None,
+            Some(Account::Found(_)) => Some(Err(format!(
+                "`{name}` is an account of the system, and no user for jobs: name another one for this client in a table job_users"
+            ))),
+            Some(Account::Absent | Account::Gone(_)) => Some(Err(unknown(&name))),
+            None => Some(Err(format!(
+                "this host did not say in time whether it has a user `{name}`; check its directory service (getent passwd {name})"
+            ))),
+        }
     }
 
     /// Asks the host for the users of these clients, if it was not asked lately.
@@ -152,12 +184,11 @@ impl Owners {
         let mut names: Vec<String> = names.map(|(name, _)| name).collect();
         names.sort_unstable();
         names.dedup();
-        {
-            let mut asked = lock(&inner.asked);
-            let is_due = |name: &String| asked.get(name).is_none_or(|at| at.elapsed() > FRESH);
-            names.retain(is_due);
-            asked.extend(names.iter().map(|name| (name.clone(), Instant::now())));
-        }
+        names.retain(|name| {
+            lock(&inner.fresh)
+                .get(name)
+                .is_none_or(|until| *until <= Instant::now())
+        });
         if names.is_empty() {
             return;
         }
@@ -168,29 +199,38 @@ impl Owners {
             Ok(found) => inner.take(names, found),
             Err(error) => {
                 warn!(%error, "the users of jobs cannot be looked up; those that are known stay");
-                let mut asked = lock(&inner.asked);
-                for name in names {
-                    asked.remove(&name);
-                }
             }
         }
     }
 }
 
 impl Inner {
+    /// Whether a client of the same name may use an account without the administrator having said so.
+    fn is_personal(&self, user: &TaskUser) -> bool {
+        let uid = user.credentials.uid;
+        let is_service = RESERVED.contains(&uid) && user.is_locked;
+        uid >= FIRST_PERSON && uid != self.shared_uid && !NOBODY.contains(&uid) && !is_service
+    }
+
     fn take(&self, names: Vec<String>, mut found: BTreeMap<String, TaskUser>) {
         let mut known = lock(&self.known);
         for name in names {
-            let user = found.remove(&name).ok_or_else(|| unknown(&name));
-            if user.is_err() {
-                // It may be made any time.
-                lock(&self.asked).remove(&name);
-            }
-            known.insert(name, user);
+            let (account, fresh) = match (found.remove(&name), known.remove(&name)) {
+                (Some(user), _) => (Account::Found(user), FRESH),
+                (None, Some(Account::Found(user) | Account::Gone(user))) => {
+                    (Account::Gone(user), Duration::ZERO)
+                }
+                (None, _) if self.rule.is_auto() => (Account::Absent, FRESH_ABSENCE),
+                // It may be created at any time.
+                (None, _) => (Account::Absent, Duration::ZERO),
+            };
+            lock(&self.fresh).insert(name.clone(), Instant::now() + fresh);
+            known.insert(name, account);
         }
-        let kept = known
-            .iter()
-            .filter_map(|(name, user)| Some((name, user.as_ref().ok()?)));
+        let kept = known.iter().filter_map(|(name, account)| match account {
+            Account::Found(user) | Account::Gone(user) => Some((name, user)),
+            Account::Absent => None,
+        });
         let kept: BTreeMap<&String, &TaskUser> = kept.collect();
         let stored = serde_json::to_vec(&kept).map_err(std::io::Error::other);
         if let Err(error) = stored.and_then(|text| replace(&self.file, &text)) {
@@ -203,18 +243,6 @@ fn unknown(name: &str) -> String {
     format!(
         "this host has no user `{name}`, who is to run the job by job_users of its agent.toml: create that user, or name another one there"
     )
-}
-
-/// A client's name must not open an account of the system.
-fn allowed(user: TaskUser, written: bool) -> Result<TaskUser, String> {
-    let uid = user.credentials.uid;
-    if uid == 0 || !written && uid < FIRST_PERSON {
-        let name = &user.name;
-        return Err(format!(
-            "`{name}` is an account of the system, and no user for jobs: name another one for this client in a table job_users"
-        ));
-    }
-    Ok(user)
 }
 
 /// Looks users up.
@@ -251,6 +279,7 @@ mod tests {
         TaskUser {
             name: name.to_owned(),
             home: None,
+            is_locked: name.starts_with("slurm"),
             credentials: Credentials {
                 uid,
                 gid: uid,
@@ -261,16 +290,26 @@ mod tests {
 
     fn owners(rule: JobUsers, users: &[(&str, u32)]) -> (tempfile::TempDir, Owners) {
         let dir = tempfile::tempdir().unwrap();
-        let owners = Owners::open(rule, dir.path().join("users"));
+        let owners = Owners::open(rule, dir.path().join("users"), 61_000);
         let found = users.iter();
         let found = found.map(|(name, uid)| ((*name).to_owned(), user(name, *uid)));
-        let names = ["alice", "daemon", "guest", "nobody-here", "root"];
-        let names = names.map(str::to_owned).into();
+        let names = users.iter().map(|(name, _)| *name).chain(["nobody-here"]);
+        let names = names.map(str::to_owned).collect();
         owners.0.as_ref().unwrap().take(names, found.collect());
         (dir, owners)
     }
 
-    const USERS: [(&str, u32); 4] = [("alice", 1_001), ("daemon", 2), ("guest", 990), ("root", 0)];
+    const USERS: [(&str, u32); 8] = [
+        ("alice", 1_001),
+        ("bob", 62_000),
+        ("daemon", 2),
+        ("guest", 990),
+        ("nobody", 65_534),
+        ("root", 0),
+        ("slurm", 64_030),
+        ("trainyard", 61_000),
+    ];
+    const SYSTEM: [&str; 5] = ["daemon", "nobody", "root", "slurm", "trainyard"];
 
     fn name(found: Option<Result<TaskUser, String>>) -> String {
         found.unwrap().map_or_else(|error| error, |user| user.name)
@@ -280,14 +319,28 @@ mod tests {
     fn a_client_runs_as_the_person_of_its_name_and_never_as_the_system() {
         let (_dir, owners) = owners(JobUsers::Word("same".to_owned()), &USERS);
         assert_eq!(name(owners.of("alice")), "alice");
-        assert!(name(owners.of("daemon")).contains("account of the system"));
-        assert!(name(owners.of("root")).contains("account of the system"));
+        assert_eq!(name(owners.of("bob")), "bob");
+        for system in SYSTEM {
+            assert!(name(owners.of(system)).contains("account of the system"));
+        }
         assert!(name(owners.of("nobody-here")).contains("has no user `nobody-here`"));
         assert!(
             owners.of("").is_none(),
             "an older scheduler names no client"
         );
         assert!(Owners::default().of("alice").is_none());
+    }
+
+    #[test]
+    fn auto_falls_back_to_the_shared_account_only_where_there_never_was_a_personal_one() {
+        let (_dir, owners) = owners(JobUsers::auto(), &USERS);
+        assert_eq!(name(owners.of("alice")), "alice");
+        assert!(SYSTEM.iter().all(|system| owners.of(system).is_none()));
+        assert!(owners.of("nobody-here").is_none());
+        assert!(name(owners.of("never-asked")).contains("did not say in time"));
+        let inner = owners.0.as_ref().unwrap();
+        inner.take(vec!["alice".to_owned()], BTreeMap::new());
+        assert!(name(owners.of("alice")).contains("has no user `alice`"));
     }
 
     #[test]
@@ -309,7 +362,7 @@ mod tests {
             "written by the administrator"
         );
         // The next life of the agent knows them without asking.
-        let again = Owners::open(table(&[("*", "guest")]), dir.path().join("users"));
+        let again = Owners::open(table(&[("*", "guest")]), dir.path().join("users"), 61_000);
         assert_eq!(name(again.of("carol")), "guest");
         assert!(
             table(&[("x", "root")])

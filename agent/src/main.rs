@@ -264,7 +264,11 @@ impl Options {
             task_user: self.task_user,
             // What follows from other software on the host belongs into its file.
             task_users: self.task_users,
+            isolate_jobs: None,
             job_users: None,
+            private_shm: None,
+            private_tmp: None,
+            job_directory_mode: None,
             image: self.image,
             file_server: FileServerSettings::default(),
             container: ContainerSettings {

@@ -14,6 +14,7 @@ use trainyard_proto::v1::{
 };
 
 use crate::os::user::Credentials;
+use crate::paths::UserPath;
 use crate::reconcile::AttemptKey;
 use crate::record::Directory;
 use crate::workdir;
@@ -38,7 +39,7 @@ pub struct AttemptFiles {
 impl AttemptFiles {
     /// Path of an output directory, as far as it can be reached now.
     #[must_use]
-    pub fn directory(&self, id: &str) -> Option<&PathBuf> {
+    pub fn directory(&self, id: &str) -> Option<&UserPath> {
         let directory = self.directories.iter().find(|d| d.id == id)?;
         if self.alive {
             Some(&directory.path)

@@ -18,9 +18,12 @@ use trainyard_proto::v1::{
 
 use crate::container::Container;
 use crate::inventory::filter::JobGpus;
+use crate::isolation::Private;
 use crate::layout::{Dirs, attempt_of};
 use crate::os::file::replace;
 use crate::os::removal::remove_tree;
+use crate::os::user::TaskUser;
+use crate::paths::UserPath;
 use crate::reconcile::AttemptKey;
 use crate::workdir::Left;
 
@@ -61,6 +64,12 @@ pub struct Progress {
     /// Its GPU device filter; `None`: the node had none when the attempt started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gpus: Option<JobGpus>,
+    /// The user of its tasks and files; `None`: an earlier release started it, or there is no such user.
+    #[serde(default)]
+    pub user: Option<TaskUser>,
+    /// What it has to itself.
+    #[serde(default)]
+    pub private: Private,
     /// What the scheduler is told.
     pub status: Status,
 }
@@ -71,9 +80,9 @@ pub struct Directory {
     /// `stdouterr` or the id of an output directory.
     pub id: String,
     /// Its path while the attempt lives.
-    pub path: PathBuf,
+    pub path: UserPath,
     /// Its path without the mounts of the attempt, where there is one.
-    pub lasting: Option<PathBuf>,
+    pub lasting: Option<UserPath>,
     /// The cluster's volume that it lies on: while that is mounted its path is good after the attempt too.
     #[serde(default)]
     pub mount: Option<PathBuf>,

@@ -8,13 +8,14 @@ use std::process::ExitCode;
 
 use serde_json::Value;
 
+use crate::container::AttachRequest;
 use crate::exports::DirectoryRequest;
 use crate::health::VolumeRequest;
 use crate::helper::{Envelope, Failure, Request};
 use crate::inventory::NvmlRequest;
 use crate::job_users::UsersRequest;
 use crate::launch::PreflightRequest;
-use crate::os::seclusion::SeclusionRequest;
+use crate::sandbox::ProbeRequest;
 use crate::task_users::TaskUsersRequest;
 use crate::volumes::{InterruptRequest, MountRequest, UnmountRequest};
 use crate::workdir::{RemoveRequest, TidyRequest};
@@ -52,7 +53,8 @@ fn dispatch(Envelope { kind, request }: Envelope<Value>) -> Result<Value, Failur
         TidyRequest::KIND => perform::<TidyRequest>(request),
         PreflightRequest::KIND => perform::<PreflightRequest>(request),
         NvmlRequest::KIND => perform::<NvmlRequest>(request),
-        SeclusionRequest::KIND => perform::<SeclusionRequest>(request),
+        ProbeRequest::KIND => perform::<ProbeRequest>(request),
+        AttachRequest::KIND => perform::<AttachRequest>(request),
         TaskUsersRequest::KIND => perform::<TaskUsersRequest>(request),
         UsersRequest::KIND => perform::<UsersRequest>(request),
         VolumeRequest::KIND => perform::<VolumeRequest>(request),

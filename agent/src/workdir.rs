@@ -5,18 +5,24 @@
 //! a directory that a job's user wrote: no link is followed. Only a directory with nothing but the agent's own entries is removed by the agent
 //! itself, which reads nothing in it.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::io;
-use std::os::unix::fs::MetadataExt;
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use nix::dir::Dir;
+use nix::fcntl::{AtFlags, OFlag, openat};
+use nix::sys::stat::{Mode, SFlag, fstatat};
 use serde::{Deserialize, Serialize};
 
 use crate::helper::{Failure, Helper, HelperError, Request};
 use crate::layout::Layout;
 use crate::os::removal::{remove_shallow, remove_tree};
 use crate::os::user::Credentials;
+use crate::paths::{UserPath, beneath};
 use crate::volumes;
 
 /// Id by which its files are listed and read, like those of an output directory.
@@ -132,7 +138,7 @@ impl Request for RemoveRequest {
 pub(crate) struct TidyRequest {
     path: PathBuf,
     own: Vec<String>,
-    logs: PathBuf,
+    logs: UserPath,
     user: u32,
 }
 
@@ -157,14 +163,17 @@ impl Request for TidyRequest {
 ///
 /// # Errors
 /// Those of the file system.
-fn tidy_directory(directory: &Path, own: &[String], logs: &Path) -> io::Result<Left> {
+fn tidy_directory(directory: &Path, own: &[String], logs: &UserPath) -> io::Result<Left> {
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Left::default()),
         entries => entries?,
     };
     let mut left = Left::default();
-    let mut passed_over = volumes::mounts_below(directory)?;
-    passed_over.push(logs.to_owned());
+    let mounts = volumes::mounts_below(directory)?
+        .into_iter()
+        .map(UserPath::from);
+    let passed_over: Vec<UserPath> = mounts.chain([logs.clone()]).collect();
+    let top = beneath::open_root(directory)?;
     for entry in entries {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
@@ -173,7 +182,7 @@ fn tidy_directory(directory: &Path, own: &[String], logs: &Path) -> io::Result<L
             continue;
         }
         let before = left.files;
-        count(&entry.path(), &passed_over, &mut left, 0)?;
+        count(&top, &entry.path().into(), &passed_over, &mut left, 0)?;
         if left.files > before {
             left.names.push(name);
         }
@@ -196,26 +205,36 @@ fn remove_entry(path: &Path) -> io::Result<Vec<PathBuf>> {
     }
 }
 
-/// Adds a file, or all below a directory, but for what is passed over, such as mounts.
-fn count(path: &Path, passed_over: &[PathBuf], left: &mut Left, depth: usize) -> io::Result<()> {
-    if passed_over.iter().any(|other| other == path) {
+/// Adds a file in the open directory `parent`, or all below a directory there, but for what is passed over, such as mounts.
+fn count(
+    parent: &OwnedFd,
+    path: &UserPath,
+    passed_over: &[UserPath],
+    left: &mut Left,
+    depth: usize,
+) -> io::Result<()> {
+    let Some((_, name)) = path.split().filter(|_| !passed_over.contains(path)) else {
         return Ok(());
-    }
-    let metadata = path.symlink_metadata()?;
-    if !metadata.is_dir() {
-        // Sockets and pipes are nothing without their processes.
-        if metadata.is_file() || metadata.is_symlink() {
-            left.files += 1;
-            left.bytes += metadata.blocks() * 512;
+    };
+    let status = fstatat(parent, name, AtFlags::AT_SYMLINK_NOFOLLOW)?;
+    match beneath::kind(&status) {
+        SFlag::S_IFDIR if depth < DEPTH_MAX => {
+            let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
+            let directory = openat(parent, name, flags, Mode::empty())?;
+            for entry in Dir::from_fd(directory.try_clone()?)?.iter() {
+                let entry = entry?;
+                let name = OsStr::from_bytes(entry.file_name().to_bytes());
+                if name != "." && name != ".." {
+                    count(&directory, &path.join(name), passed_over, left, depth + 1)?;
+                }
+            }
         }
-        return Ok(());
-    }
-    if depth >= DEPTH_MAX {
-        left.files += 1;
-        return Ok(());
-    }
-    for entry in fs::read_dir(path)? {
-        count(&entry?.path(), passed_over, left, depth + 1)?;
+        SFlag::S_IFDIR | SFlag::S_IFREG | SFlag::S_IFLNK => {
+            left.files += 1;
+            left.bytes += status.st_blocks.unsigned_abs() * 512;
+        }
+        // Sockets and pipes are nothing without their processes.
+        _ => {}
     }
     Ok(())
 }
@@ -240,7 +259,7 @@ mod tests {
         let logs = work.join("segment/stdouterr");
         fs::write(work.join("model.pt"), vec![1; 10_000]).unwrap();
         fs::write(work.join("runs/1/loss"), "1").unwrap();
-        let left = tidy_directory(&work, &own, &logs).unwrap();
+        let left = tidy_directory(&work, &own, &(&logs).into()).unwrap();
         assert_eq!(
             (left.files, left.names),
             (2, vec!["model.pt".to_owned(), "runs".to_owned()])
@@ -254,7 +273,10 @@ mod tests {
         fs::remove_file(work.join("model.pt")).unwrap();
         fs::remove_file(work.join("runs/1/loss")).unwrap();
         for _ in 0..2 {
-            assert_eq!(tidy_directory(&work, &own, &logs).unwrap(), Left::default());
+            assert_eq!(
+                tidy_directory(&work, &own, &(&logs).into()).unwrap(),
+                Left::default()
+            );
             assert!(!work.exists(), "empty directories are nobody's work");
         }
     }

@@ -201,7 +201,9 @@ pub fn agent_toml(node: &str, schedulers: &[String]) -> String {
     let data = if one_host { "data" } else { AGENT_DATA };
     let mut text = format!(
         "# Trainyard agent. Paths are relative to this file.\n\
-         node = \"{node}\"\nschedulers = {}\ntls_dir = \"tls\"\ndata_dir = \"{data}\"\n",
+         node = \"{node}\"\nschedulers = {}\ntls_dir = \"tls\"\ndata_dir = \"{data}\"\n\
+         # Jobs run under their users' own accounts where the host has them, each with its own /dev/shm.\n\
+         isolate_jobs = true\n",
         list(schedulers)
     );
     if one_host {

@@ -9,7 +9,7 @@
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use tokio::io::AsyncReadExt;
 
@@ -19,6 +19,7 @@ use crate::environment::on_one_line;
 use crate::health;
 use crate::inventory::kernel_log::{Culprit, Report};
 use crate::layout::Layout;
+use crate::paths::UserPath;
 use crate::share::Root;
 
 /// Exit statuses of a shell that cannot run a program.
@@ -142,7 +143,7 @@ impl Runner {
             if self.has_windows_line_ends(&path).await {
                 return format!(
                     " {0} has Windows line ends, so that its interpreter is not found: remove them with sed -i 's/\\r$//' {0}",
-                    path.display()
+                    path
                 );
             }
         }
@@ -150,15 +151,15 @@ impl Runner {
     }
 
     /// Whether a script's first line ends as Windows has it.
-    async fn has_windows_line_ends(&self, path: &Path) -> bool {
-        let (Some(directory), Some(name)) = (path.parent(), path.file_name()) else {
+    async fn has_windows_line_ends(&self, path: &UserPath) -> bool {
+        let Some((directory, name)) = path.split() else {
             return false;
         };
         let root = Root {
-            path: directory,
-            known_as: directory,
+            path: &directory,
+            known_as: &directory,
         };
-        let user = &super::user(&self.host, &self.assignment).credentials;
+        let user = &super::user(&self.facts, &self.assignment).credentials;
         let reading = self.host.share.read(user, root, Path::new(name), 0, false);
         let Ok(file) = reading.await else {
             return false;
@@ -208,12 +209,12 @@ fn tail(path: &Path, most: u64) -> std::io::Result<String> {
 }
 
 /// Files that a shell complains of: it sets each between colons.
-fn files_in(said: &str, directory: &Path) -> Vec<PathBuf> {
+fn files_in(said: &str, directory: &Path) -> Vec<UserPath> {
     let parts = said.lines().rev().flat_map(|line| line.split(": "));
     let paths = parts.filter(|part| part.contains('/') && !part.starts_with("/bin/"));
     paths
         .take(FILES_MAX)
-        .map(|path| directory.join(path))
+        .map(|path| directory.join(path).into())
         .collect()
 }
 
@@ -264,10 +265,10 @@ mod tests {
         let files = |said| files_in(said, Path::new("/work"));
         let said =
             "/bin/bash: line 1: /mnt/my scripts/run.sh: cannot execute: required file not found\n";
-        assert_eq!(files(said), [PathBuf::from("/mnt/my scripts/run.sh")]);
+        assert_eq!(files(said), [UserPath::from("/mnt/my scripts/run.sh")]);
         let said = "/bin/bash: ./run.sh: /bin/sh^M: bad interpreter: No such file or directory";
-        assert_eq!(files(said), [PathBuf::from("/work/./run.sh")]);
-        assert_eq!(files("no such thing"), Vec::<PathBuf>::new());
+        assert_eq!(files(said), [UserPath::from("/work/./run.sh")]);
+        assert_eq!(files("no such thing"), Vec::<UserPath>::new());
     }
 
     #[test]

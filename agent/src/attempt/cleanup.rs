@@ -13,10 +13,13 @@ use trainyard_proto::v1::AttemptNodePhase;
 
 use super::problem::Problem;
 use super::runner::Runner;
+use crate::isolation::Private;
 use crate::launch::{self, Purpose, TaskPlan};
 use crate::os::removal::remove_tree;
 use crate::os::user::Credentials;
+use crate::paths::UserPath;
 use crate::record::Directory;
+use crate::sandbox;
 use crate::shim::{self, Leftover};
 use crate::traces;
 use crate::volumes::{self, Interrupted, Unmounted};
@@ -146,7 +149,8 @@ impl Runner {
         let plans = self.plans();
         for task in tasks.flatten() {
             let name = task.file_name().to_string_lossy().into_owned();
-            if self.tasks.contains(&name) {
+            // Mount commands outlast the tasks.
+            if self.tasks.contains(&name) || name.starts_with(super::mounts::TASK_PREFIX) {
                 continue;
             }
             match shim::adopt(&task.path()).await {
@@ -260,6 +264,7 @@ impl Runner {
             for mount in layout.job_mounts(&self.assignment).iter().rev() {
                 self.unmount(&mount.target, user).await?;
             }
+            self.end_mount_commands(&layout).await;
             for mount in layout.cluster_mounts(&self.assignment).iter().rev() {
                 self.release(&mount.target, user).await?;
             }
@@ -269,8 +274,12 @@ impl Runner {
             self.progress.left = (left.files > 0).then_some(left);
         }
         self.host.unlink_temp(&self.key.uid, self.key.attempt);
-        let tasks = self.host.dirs.state_dir(&self.key.uid, self.key.attempt);
-        let tasks = tasks.join("tasks");
+        let state_dir = self.host.dirs.state_dir(&self.key.uid, self.key.attempt);
+        if self.progress.private != Private::default() {
+            let released = sandbox::release(&self.host.helper, &state_dir).await;
+            released.map_err(|error| error.to_string())?;
+        }
+        let tasks = state_dir.join("tasks");
         shim::remove_groups(&tasks);
         // It is made before the container, so there may be no task that has recorded it.
         if let Some(filter) = self.layout.as_ref().and_then(|it| self.gpu_bound(it)) {
@@ -330,20 +339,21 @@ impl Runner {
 
 /// What lies in the working directory itself, and not on a volume that was mounted there, is found there for as long as it is kept.
 fn keep_directories(directories: &mut Vec<Directory>, job_root: &Path, kept: bool) {
+    let scratch = UserPath::from(job_root);
     let lasts = |directory: &Directory| {
         directory.path.starts_with(job_root) && directory.lasting.as_ref() == Some(&directory.path)
     };
     if !kept {
-        directories.retain(|directory| directory.path != job_root);
+        directories.retain(|directory| directory.path != scratch);
         for directory in directories.iter_mut().filter(|d| lasts(d)) {
             directory.lasting = None;
         }
-    } else if !directories.iter().any(|d| d.path == job_root) {
+    } else if !directories.iter().any(|d| d.path == scratch) {
         // It failed before its directories were known.
         directories.push(Directory {
             id: workdir::ID.to_owned(),
-            path: job_root.to_owned(),
-            lasting: Some(job_root.to_owned()),
+            path: job_root.into(),
+            lasting: Some(job_root.into()),
             mount: None,
         });
     }

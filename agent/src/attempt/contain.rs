@@ -4,10 +4,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
+use trainyard_shared::image::Reference;
+
 use super::problem::Problem;
 use super::runner::Runner;
 use super::step::{Step, interruptible, took};
-use crate::container::{Container, ContainerError, Login, Wanted, qualified};
+use crate::container::{AttachRequest, Container, ContainerError, Login, Wanted, qualified};
 use crate::layout::Layout;
 
 /// There where a host has GPUs of NVIDIA.
@@ -55,18 +57,23 @@ impl Runner {
         let spec = self.assignment.spec.as_ref();
         let settings = spec.and_then(|spec| spec.container_settings.as_ref());
         let node = self.assignment.nodes.get(layout.node_index);
+        // Only a binding of the workspace may name a file or another source.
+        let registry = settings.and_then(|s| s.image_source_registry.as_ref());
+        if registry.is_some_and(|registry| registry.image == self.assignment.image)
+            && let Err(error) = Reference::parse(&self.assignment.image)
+        {
+            return Err(refuse(&error.to_string()).into());
+        }
         let image = qualified(&self.assignment.image);
         let wanted = Wanted {
             name: name(layout),
-            login: settings
-                .and_then(|s| s.image_source_registry.as_ref())
-                .and_then(|registry| Login::of(registry, &image)),
+            login: registry.and_then(|registry| Login::of(registry, &image)),
             image,
             user: layout.user.credentials.clone(),
             shm_size: settings
                 .map(|s| s.shm_size.trim().to_owned())
                 .unwrap_or_default(),
-            directories: layout.container_directories(&self.assignment),
+            directories: layout.visible_directories(&self.assignment),
             tools,
             gpus: Path::new(NVIDIA).exists() && node.is_some_and(|node| !node.gpus.is_empty()),
             own_gpus: self.gpus_for_container(layout)?,
@@ -74,9 +81,18 @@ impl Runner {
         };
         let started = Instant::now();
         let log = &mut self.log;
-        let starting = runtime.start(&wanted, |line| {
-            log.line(&format!("{}: {line}", runtime.name()))
-        });
+        let (helper, hides_processes) = (&self.host.helper, self.facts.isolation.hides_processes);
+        let starting = async {
+            let said = |line: &str| log.line(&format!("{}: {line}", runtime.name()));
+            let container = runtime.start(&wanted, said).await?;
+            if runtime.runs_as_root() {
+                let attached = helper.ask(AttachRequest::new(container, &wanted, hides_processes));
+                attached
+                    .await
+                    .map_err(|error| ContainerError(error.to_string()))?;
+            }
+            Ok::<_, ContainerError>(container)
+        };
         match interruptible(&mut self.goal, starting).await? {
             Ok(container) => {
                 let image = &wanted.image;

@@ -44,10 +44,8 @@ impl Runner {
         let program = launch::program_of(&command);
         let plan = launch::visit(&layout, name.clone(), command, task);
         let options = SpecOptions {
-            lease_file: Some(self.host.lease_file.clone()),
             stop_grace_ms: GRACE_MS,
-            container: self.progress.container,
-            bounds: self.bounds(&layout),
+            ..self.spec_options(&layout)
         };
         let mut spec = plan.spec(&layout, &self.host.confinement, &options);
         self.name_devices(&mut spec.env);

@@ -16,14 +16,17 @@ use super::runner::Runner;
 use super::step::{Interrupt, Step, interruptible, took};
 use super::tasks::End;
 use crate::environment::on_one_line;
+use crate::inventory::memory_bytes;
 use crate::launch::{self, Purpose, TaskPlan};
 use crate::layout::{Facts, Layout, Mpi};
 use crate::os::clock;
 use crate::os::controllers::{Bound, most_processes};
 use crate::os::file::replace;
 use crate::os::removal::remove_tree;
+use crate::paths::UserPath;
 use crate::reconcile::Goal;
 use crate::remote::{self, COMMANDS_MAX, Order, RunSocket};
+use crate::sandbox::{self, Sandbox};
 use crate::shim::{self, ExitReason};
 
 /// How long workers have after the master before they are ended.
@@ -49,8 +52,12 @@ impl Runner {
         if !self.progress.launched {
             let (helper, preflight) = (self.host.helper.clone(), plan.preflight.clone());
             let credentials = layout.user.credentials.clone();
-            let container = self.progress.container;
-            let checking = async move { preflight.check(&helper, &credentials, container).await };
+            let (container, sandbox) = (self.progress.container, self.sandbox(layout));
+            let checking = async move {
+                preflight
+                    .check(&helper, &credentials, container, sandbox)
+                    .await
+            };
             if let Err(error) = interruptible(&mut self.goal, checking).await? {
                 self.log.line(&format!("launch refused: {error}"));
                 return Err(Problem::launch(&self.assignment, error.to_string()).into());
@@ -111,12 +118,7 @@ impl Runner {
             remove_tree(&dir)
                 .map_err(|error| Problem::node(&self.assignment, "the state of a task", &error))?;
         }
-        let options = launch::SpecOptions {
-            lease_file: Some(self.host.lease_file.clone()),
-            stop_grace_ms: self.assignment.stop_grace_ms,
-            container: self.progress.container,
-            bounds: self.bounds(layout),
-        };
+        let options = self.spec_options(layout);
         let mut spec = plan.spec(layout, &self.host.confinement, &options);
         self.name_devices(&mut spec.env);
         let job = self.assignment.spec.as_ref();
@@ -125,7 +127,6 @@ impl Runner {
             spec.stop_signal = signals::number(&constraints.stop_signal);
             spec.warning = warning(constraints, self.progress.begun_ns);
         }
-        spec.is_secluded = self.host.facts.owners.are_secluded();
         spec.has_ranks = job.is_some_and(|job| job.torchrun_settings.is_some())
             && matches!(plan.purpose, Purpose::Work | Purpose::Follower);
         match shim::spawn(self.host.helper.program(), &spec).await {
@@ -146,6 +147,50 @@ impl Runner {
                 let message = format!("task {}: {error}", plan.name);
                 Err(Problem::launch(&self.assignment, message).into())
             }
+        }
+    }
+
+    /// What every process of the job is held to, whoever starts it.
+    pub(super) fn spec_options(&self, layout: &Layout) -> launch::SpecOptions {
+        launch::SpecOptions {
+            lease_file: Some(self.host.lease_file.clone()),
+            stop_grace_ms: self.assignment.stop_grace_ms,
+            container: self.progress.container,
+            bounds: self.bounds(layout),
+            sandbox: self.sandbox(layout),
+        }
+    }
+
+    /// What the job has to itself on the host.
+    fn sandbox(&self, layout: &Layout) -> Sandbox {
+        let private = self.progress.private;
+        let mut visible = layout.visible_directories(&self.assignment);
+        visible.extend(
+            self.facts
+                .tools
+                .iter()
+                .map(|tools| UserPath::from(&tools.dir)),
+        );
+        // A job that names one of these directories itself means its own.
+        let is_below = |path: &UserPath, place: &str| {
+            path.starts_with(place) && *path != UserPath::from(place)
+        };
+        visible.retain(|path| {
+            private.shm && is_below(path, sandbox::SHM)
+                || private.tmp && is_below(path, sandbox::TMP)
+        });
+        let shm_bytes = || {
+            let spec = self.assignment.spec.as_ref();
+            let wanted = spec.and_then(|spec| launch::wanted_shm(spec).ok()?);
+            let memory = memory_bytes();
+            wanted.unwrap_or(0).clamp(memory / 2, memory)
+        };
+        Sandbox {
+            state_dir: layout.state_dir.clone(),
+            hides_processes: self.facts.isolation.hides_processes,
+            shm_bytes: private.shm.then(shm_bytes),
+            private_tmp: private.tmp,
+            visible,
         }
     }
 

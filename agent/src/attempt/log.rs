@@ -18,6 +18,7 @@ use tracing::{debug, warn};
 use trainyard_shared::{brief, escape, task};
 
 use crate::os::clock;
+use crate::paths::UserPath;
 use crate::share::{Share, ShareError};
 
 /// Most bytes of a message, before it is escaped.
@@ -43,7 +44,7 @@ struct Publisher {
 struct Copy {
     share: Arc<Share>,
     from: PathBuf,
-    to: PathBuf,
+    to: UserPath,
     attempt: u32,
     /// Whether the file on the share is this attempt's.
     begun: AtomicBool,
@@ -112,7 +113,7 @@ impl ExecutionLog {
     pub(crate) fn publish(
         &mut self,
         share: &Arc<Share>,
-        directory: &std::path::Path,
+        directory: &UserPath,
         attempt: u32,
         begun: bool,
     ) {
@@ -166,7 +167,7 @@ async fn copy_each(copy: Arc<Copy>, written: Arc<Notify>) {
         written.notified().await;
         tokio::time::sleep(DEBOUNCE).await;
         if let Err(error) = copy.run().await {
-            warn!(to = %copy.to.display(), %error, "the execution log is not on the share");
+            warn!(to = %copy.to, %error, "the execution log is not on the share");
         }
     }
 }

@@ -19,6 +19,7 @@ mod event;
 mod execute;
 mod gpus;
 pub(crate) mod log;
+mod mounts;
 mod prepare;
 pub(crate) mod problem;
 mod runner;
@@ -33,7 +34,7 @@ use trainyard_proto::v1::{Assignment, ObservedAttempt};
 use trainyard_shared::task;
 
 use crate::host::Host;
-use crate::layout::Layout;
+use crate::layout::{Facts, Layout};
 use crate::observed::AttemptFiles;
 use crate::os::user::TaskUser;
 use crate::reconcile::{AttemptKey, Goal};
@@ -119,10 +120,15 @@ fn register_mounts(host: &Host, assignment: &Assignment, layout: &Layout) {
 pub fn show(host: &Host, assignment: &Assignment, found: Option<&Progress>, reported: bool) {
     let status = found.map_or_else(Status::default, |progress| progress.status.clone());
     let cleaned = found.is_some_and(|p| p.status.phase == cleaned_phase());
+    let started_as = found.and_then(|p| p.user.clone());
     let files = AttemptFiles {
         spool: host.dirs.spool_dir(&assignment.uid, assignment.attempt),
         directories: found.map(|p| p.directories.clone()).unwrap_or_default(),
-        credentials: Some(user(host, assignment).credentials),
+        credentials: Some(
+            started_as
+                .unwrap_or_else(|| user(&host.facts, assignment))
+                .credentials,
+        ),
         closed: found
             .map(|p| p.closed_files.iter().cloned().collect())
             .unwrap_or_default(),
@@ -143,10 +149,10 @@ pub fn show(host: &Host, assignment: &Assignment, found: Option<&Progress>, repo
 }
 
 /// The user of a job.
-fn user(host: &Host, assignment: &Assignment) -> TaskUser {
+fn user(facts: &Facts, assignment: &Assignment) -> TaskUser {
     // An attempt whose user this node does not allow fails before it touches anything.
-    let user = host.facts.user_of(assignment);
-    user.unwrap_or_else(|_| host.facts.task_user.clone())
+    let user = facts.user_of(assignment);
+    user.unwrap_or_else(|_| facts.task_user.clone())
 }
 
 fn cleaned_phase() -> &'static str {

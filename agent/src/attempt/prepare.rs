@@ -1,6 +1,5 @@
 //! Takes the steps before the barrier: volumes, directories, the job preparation, and the barrier itself.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,10 +12,10 @@ use super::step::{Interrupt, Step, interruptible, took};
 use crate::launch;
 use crate::layout::Layout;
 use crate::os::network::free_ports;
+use crate::paths::UserPath;
 use crate::record::Directory;
-use crate::share::MakeDirectory;
+use crate::share::ShareError;
 use crate::traces;
-use crate::volumes;
 use crate::workdir;
 
 /// Longest search for a free port.
@@ -29,7 +28,9 @@ impl Runner {
             Problem::node(&self.assignment, "the directories of the job", &error)
         })?;
         if !self.progress.prepared {
+            self.check_working_directory(layout, false).await?;
             self.mount(layout).await?;
+            self.check_working_directory(layout, true).await?;
             self.make_directories(layout).await?;
         }
         self.log.publish(
@@ -68,58 +69,36 @@ impl Runner {
         Ok(())
     }
 
-    async fn mount(&mut self, layout: &Layout) -> Step<()> {
-        let credentials = layout.user.credentials.clone();
-        let cluster = layout.cluster_mounts(&self.assignment);
-        let shared = cluster.len();
-        let all = cluster
-            .into_iter()
-            .chain(layout.job_mounts(&self.assignment));
-        for (position, mount) in all.enumerate() {
-            let started = Instant::now();
-            let host = Arc::clone(&self.host);
-            let user = credentials.clone();
-            let what = format!(
-                "{} at {}",
-                volumes::describe(&mount),
-                mount.target.display()
-            );
-            let mounting = async move {
-                let turn = match position < shared {
-                    true => Some(host.cluster_mounts.turn(&mount.target).await),
-                    false => None,
-                };
-                let mounted = volumes::mount(&host.helper, &host.mounted, &mount, &user).await;
-                drop(turn);
-                mounted
-            };
-            match interruptible(&mut self.goal, mounting).await? {
-                Ok(()) => self
-                    .log
-                    .line(&format!("mounted {what} in {}", took(started))),
-                Err(error) => {
-                    self.log.line(&format!(
-                        "mounting {what} failed after {}: {error}",
-                        took(started)
-                    ));
-                    return Err(Problem::mount(&self.assignment, &error).into());
-                }
-            }
+    /// Fails the attempt if its user may not enter its working directory. A missing one may still be created by the job preparation.
+    async fn check_working_directory(&mut self, layout: &Layout, on_volume: bool) -> Step<()> {
+        let path = layout.work_dir.clone();
+        if path == layout.job_root || layout.volume_of(&path).is_some() != on_volume {
+            return Ok(());
         }
-        Ok(())
+        let share = Arc::clone(&self.share);
+        let entering = async move { share.enter(&path).await };
+        let error = match interruptible(&mut self.goal, entering).await? {
+            Ok(()) | Err(ShareError::Missing(_)) => return Ok(()),
+            Err(error) => error,
+        };
+        let path = &layout.work_dir;
+        let message = format!("workingDirectory: the job's user cannot enter {path}: {error}");
+        Err(Problem::launch(&self.assignment, message).into())
+    }
+
+    /// Fails the attempt if a directory that needs no volume could not be created.
+    pub(super) async fn check_host_directories(&mut self, layout: &Layout) -> Step<()> {
+        let mut wanted = layout.directories.clone();
+        wanted.retain(|directory| directory.volume.is_none());
+        let share = Arc::clone(&self.share);
+        let checking = async move { share.check_directories(wanted).await };
+        let checked = interruptible(&mut self.goal, checking).await?;
+        checked.map_err(|error| Problem::directory(&self.assignment, &error).into())
     }
 
     async fn make_directories(&mut self, layout: &Layout) -> Step<()> {
         let started = Instant::now();
-        let wanted = layout
-            .share_directories()
-            .into_iter()
-            .map(|request| MakeDirectory {
-                path: request.path,
-                below: request.below,
-            })
-            .collect();
-        let share = Arc::clone(&self.share);
+        let (share, wanted) = (Arc::clone(&self.share), layout.directories.clone());
         let making = async move { share.make_directories(wanted).await };
         if let Err(error) = interruptible(&mut self.goal, making).await? {
             self.log
@@ -129,7 +108,7 @@ impl Runner {
         }
         self.log.line(&format!(
             "made {} and {} output directories in {}",
-            layout.stdouterr_dir.display(),
+            layout.stdouterr_dir,
             layout.outputs.len(),
             took(started)
         ));
@@ -225,7 +204,8 @@ fn directories(assignment: &Assignment, layout: &Layout) -> Vec<Directory> {
         .collect();
     let stdouterr = std::iter::once(("stdouterr", &layout.stdouterr_dir));
     let outputs = layout.outputs.iter().map(|o| (o.id.as_str(), &o.path));
-    let work = (workdir::ID, &layout.job_root);
+    let scratch = UserPath::from(&layout.job_root);
+    let work = (workdir::ID, &scratch);
     stdouterr
         .chain(outputs)
         // An output directory of that id stands before it and is found first.
@@ -237,8 +217,8 @@ fn directories(assignment: &Assignment, layout: &Layout) -> Vec<Directory> {
                 .max_by_key(|mount| mount.target.as_os_str().len());
             let lasting = match mount {
                 Some(mount) => match (&mount.volume.source, path.strip_prefix(&mount.target)) {
-                    (Some(volume::Source::HostPath(host)), Ok(rest)) => {
-                        Some(Path::new(host).join(rest))
+                    (Some(volume::Source::HostPath(host)), Some(rest)) => {
+                        Some(UserPath::from(host).join(rest))
                     }
                     _ => None,
                 },

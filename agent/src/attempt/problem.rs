@@ -240,9 +240,7 @@ impl Problem {
     /// A directory of the job cannot be made.
     pub(super) fn directory(assignment: &Assignment, error: &ShareError) -> Problem {
         let node = node_name(assignment);
-        let message = format!(
-            "{node}: an output directory cannot be made: {error}. Check that the volume is writable for the job's user."
-        );
+        let message = format!("{node}: an output directory cannot be made: {error}");
         Problem::new("OutputDirectoryError", message, vec![detail("node", node)])
     }
 

@@ -74,8 +74,6 @@ impl Runner {
         found: Option<Progress>,
     ) -> Runner {
         let assignment = Arc::clone(&goal.borrow().assignment);
-        let credentials = super::user(&host, &assignment).credentials;
-        let share = Arc::new(Share::new(host.share.clone(), credentials));
         let spool = host.dirs.spool_dir(&key.uid, key.attempt);
         let log = ExecutionLog::open(&spool, log_name(&assignment));
         let resumed = found.is_some();
@@ -83,9 +81,13 @@ impl Runner {
             boot_id: host.boot_id.clone(),
             begun_ns: Some(clock::boottime_ns()),
             gpus: super::gpus::filter_for(&host, &assignment),
+            user: host.facts.user_of(&assignment).ok(),
+            private: host.facts.isolation.private,
             ..Progress::default()
         });
         let facts = facts_of(&host, &progress);
+        let credentials = super::user(&facts, &assignment).credentials;
+        let share = Arc::new(Share::new(host.share.clone(), credentials));
         let first_layout = Layout::new(&host.dirs, &assignment, &facts).map(Arc::new);
         // An attempt without a usable layout fails before it mounts anything.
         if let Ok(layout) = &first_layout {
@@ -211,7 +213,7 @@ impl Runner {
                 .map_err(|error| Problem::node(&self.assignment, "its state directory", &error))?;
             // Of an earlier part of this node in the same attempt.
             let before = self.host.dirs.scratch_dir(&self.key.uid, self.key.attempt);
-            let user = &super::user(&self.host, &self.assignment).credentials;
+            let user = &super::user(&self.facts, &self.assignment).credentials;
             if before.symlink_metadata().is_ok()
                 && let Err(error) = workdir::remove(&self.host.helper, &before, Some(user)).await
             {
@@ -352,14 +354,16 @@ fn log_name(assignment: &Assignment) -> String {
     }
 }
 
-/// The facts of a node for an attempt that an earlier life of the agent began: those of its container, if it still runs.
+/// The facts of a node for an attempt: with the user that it started with, and those of its container if that runs already.
 fn facts_of(host: &Host, progress: &Progress) -> Facts {
+    let facts = Facts {
+        attempt_user: progress.user.clone(),
+        filtered_gpus: progress.gpus.as_ref().map(JobGpus::indexes),
+        ..host.facts.clone()
+    };
     let inside = progress
         .container
         .filter(Container::is_running)
-        .and_then(|container| host.facts.inside(&container).ok());
-    Facts {
-        filtered_gpus: progress.gpus.as_ref().map(JobGpus::indexes),
-        ..inside.unwrap_or_else(|| host.facts.clone())
-    }
+        .and_then(|container| facts.inside(&container).ok());
+    inside.unwrap_or(facts)
 }

@@ -61,6 +61,12 @@ pub struct Config {
     pub task_users: Vec<String>,
     /// Who runs the jobs of single clients; `None`: nobody of their own.
     pub job_users: Option<JobUsers>,
+    /// Whether each attempt has its own `/dev/shm`.
+    pub private_shm: bool,
+    /// Whether each attempt has its own `/tmp`.
+    pub private_tmp: bool,
+    /// Mode of a job's own directory below a path prefix.
+    pub job_directory_mode: u32,
     /// The system as an image; `None`: made from /etc/os-release.
     pub image: Option<ImageReference>,
     /// Managed file servers on this node.
@@ -162,8 +168,16 @@ pub struct Settings {
     /// See [`Config::task_users`]. Default: none.
     #[serde(default)]
     pub task_users: Vec<String>,
-    /// `same` or a table. See [`Config::job_users`]. Default: none.
+    /// Makes `job_users = "auto"` and `private_shm = true` the defaults. New nodes have it. Default: false.
+    pub isolate_jobs: Option<bool>,
+    /// `auto`, `same` or a table. See [`Config::job_users`]. Default: `auto` with `isolate_jobs`, else none.
     pub job_users: Option<JobUsers>,
+    /// See [`Config::private_shm`]. Default: as `isolate_jobs`.
+    pub private_shm: Option<bool>,
+    /// See [`Config::private_tmp`]. Default: false.
+    pub private_tmp: Option<bool>,
+    /// Octal. See [`Config::job_directory_mode`]. Default: `0700` with `job_users`, else `0755`.
+    pub job_directory_mode: Option<String>,
     /// `PUBLISHER:OFFER:SKU[:VERSION]`. See [`Config::image`].
     pub image: Option<String>,
     /// See [`Config::file_server`].
@@ -346,7 +360,11 @@ impl Settings {
             topology: self.topology.or(below.topology),
             task_user: self.task_user.or(below.task_user),
             task_users: first_given(self.task_users, below.task_users),
+            isolate_jobs: self.isolate_jobs.or(below.isolate_jobs),
             job_users: self.job_users.or(below.job_users),
+            private_shm: self.private_shm.or(below.private_shm),
+            private_tmp: self.private_tmp.or(below.private_tmp),
+            job_directory_mode: self.job_directory_mode.or(below.job_directory_mode),
             image: self.image.or(below.image),
             file_server: FileServerSettings {
                 enabled: self.file_server.enabled.or(below.file_server.enabled),
@@ -387,6 +405,8 @@ impl Settings {
             ));
         }
         let listen = self.listen.unwrap_or_else(|| "0.0.0.0:7422".to_owned());
+        let isolate_jobs = self.isolate_jobs.unwrap_or(false);
+        let job_users = self.job_users.or_else(|| isolate_jobs.then(JobUsers::auto));
         Ok(Config {
             node,
             schedulers: self.schedulers,
@@ -402,7 +422,14 @@ impl Settings {
             topology: self.topology,
             task_user: self.task_user,
             task_users: self.task_users,
-            job_users: self.job_users,
+            private_shm: self.private_shm.unwrap_or(isolate_jobs),
+            private_tmp: self.private_tmp.unwrap_or(false),
+            job_directory_mode: match &self.job_directory_mode {
+                Some(text) => directory_mode(text)?,
+                None if job_users.is_some() => 0o700,
+                None => 0o755,
+            },
+            job_users,
             image: match &self.image {
                 Some(text) => Some(image::parse(text).map_err(|why| value("image", why))?),
                 None => None,
@@ -498,6 +525,8 @@ impl Settings {
         wrong.extend(traces.filter_map(|it| it.err().map(|(key, why)| value(key, why))));
         let job_users = self.job_users.as_ref().and_then(JobUsers::mistake);
         wrong.extend(job_users.map(|why| value("job_users", why)));
+        let mode = self.job_directory_mode.as_deref().map(directory_mode);
+        wrong.extend(mode.and_then(Result::err));
         wrong.extend(program::mistake(&self.checks).map(|why| value("checks", why)));
         if let Some(seconds) = self.mount_deadline_s
             && !(1..=3_600).contains(&seconds)
@@ -519,6 +548,19 @@ fn first_given<T>(above: Vec<T>, below: Vec<T>) -> Vec<T> {
 
 fn mib(count: u64) -> u64 {
     count.saturating_mul(1024 * 1024)
+}
+
+/// The job's user needs all rights, and no one else may write: others could then replace the job's directories.
+fn directory_mode(text: &str) -> Result<u32, ConfigError> {
+    match u32::from_str_radix(text, 8) {
+        Ok(mode) if mode & !0o055 == 0o700 => Ok(mode),
+        _ => Err(value(
+            "job_directory_mode",
+            format!(
+                "{text:?} is not a mode that only the job's user can write to; write \"0700\", \"0750\" or \"0755\""
+            ),
+        )),
+    }
 }
 
 fn has_parent(path: &Path) -> bool {

@@ -74,10 +74,10 @@ impl Runtime {
         let root = files.join(ROOT);
         let words = ["build", "--sandbox", &text(&root), &text(image)];
         let build = self.apptainer(files, wanted, &words.map(str::to_owned));
-        let inside = |path: &Path| root.join(path.strip_prefix("/").unwrap_or(path));
+        let inside = |path: &str| root.join(path.trim_start_matches('/'));
         let mut places = as_user(&wanted.user, "");
         places.args(["mkdir", "-p"]).arg(root.join(PROGRAMS));
-        places.args(seen(wanted).map(|(directory, _)| inside(directory)));
+        places.args(seen(wanted).map(|(directory, _)| inside(&directory)));
         let mut commands = vec![build, places];
         if wanted.gpus {
             let mut program = as_user(&wanted.user, "");
@@ -133,11 +133,11 @@ fn uri(image: &str) -> String {
     }
 }
 
-/// Directories of the host that the container sees, and how.
-fn seen(wanted: &Wanted) -> impl Iterator<Item = (&Path, &'static str)> {
+/// Directories of the host that the container sees, and how. apptainer resolves them as the job's user.
+fn seen(wanted: &Wanted) -> impl Iterator<Item = (String, &'static str)> {
     let directories = wanted.directories.iter();
-    let directories = directories.map(|directory| (directory.as_path(), ""));
-    directories.chain([(wanted.tools.dir.as_path(), ",ro")])
+    let directories = directories.map(|directory| (directory.to_string(), ""));
+    directories.chain([(text(&wanted.tools.dir), ",ro")])
 }
 
 /// The arguments that start a container.
@@ -156,7 +156,7 @@ fn exec_arguments(wanted: &Wanted, root: &Path) -> Vec<String> {
     .to_vec();
     for (directory, how) in seen(wanted) {
         // As a line of CSV, in which quotes keep a comma.
-        let path = text(directory).replace('"', "\"\"");
+        let path = directory.replace('"', "\"\"");
         let mount = format!("type=bind,\"source={path}\",\"destination={path}\"{how}");
         words.extend(["--mount".to_owned(), mount]);
     }

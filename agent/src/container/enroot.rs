@@ -139,10 +139,14 @@ fn start_arguments(wanted: &Wanted, script: &Path) -> Vec<String> {
         .to_vec();
     words.push(text(script));
     let mut mount = |line: String| words.extend(["--mount".to_owned(), line]);
-    let directories = wanted.directories.iter().map(|directory| (directory, "rw"));
-    for (directory, how) in directories.chain([(&wanted.tools.dir, "ro")]) {
+    // enroot resolves them as the job's user.
+    let directories = wanted
+        .directories
+        .iter()
+        .map(|directory| (directory.to_string(), "rw"));
+    for (directory, how) in directories.chain([(text(&wanted.tools.dir), "ro")]) {
         // As in fstab.
-        let path = text(directory).replace('\\', "\\134").replace(' ', "\\040");
+        let path = directory.replace('\\', "\\134").replace(' ', "\\040");
         mount(format!("{path}:{path}:none:x-create=dir,rbind,{how}"));
     }
     words.push(NAME.to_owned());

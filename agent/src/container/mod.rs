@@ -12,6 +12,7 @@
 //! A task must never gain privileges by what lies in an image: where it is not root, it cannot become root in there.
 
 mod apptainer;
+mod attach;
 mod attended;
 mod choice;
 mod command;
@@ -25,11 +26,14 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
+use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 use serde::{Deserialize, Serialize};
 
 use crate::environment::Environment;
 use crate::os::processes;
+use crate::paths::beneath;
 
+pub(crate) use attach::AttachRequest;
 pub use login::Login;
 pub use runtime::{ContainerError, OwnGpus, Runtime, Wanted, qualified};
 
@@ -171,9 +175,17 @@ pub fn hold() -> std::process::ExitCode {
 
 /// Looks a program up below another root, as a shell in there would.
 pub(crate) fn has_program(root: &Path, path: &str, name: &str) -> bool {
-    path.split(':').any(|directory| {
-        let inside = directory.trim_start_matches('/');
-        // A link is enough: it may lead to a place that only the container knows.
-        root.join(inside).join(name).symlink_metadata().is_ok()
-    })
+    let Ok(root) = beneath::open_root(root) else {
+        return false;
+    };
+    // The image chose `path`. Its links stay in the container, and nothing that may hang is entered.
+    let how = OpenHow::new()
+        .flags(OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC)
+        .resolve(
+            ResolveFlag::RESOLVE_IN_ROOT
+                | ResolveFlag::RESOLVE_NO_MAGICLINKS
+                | ResolveFlag::RESOLVE_NO_XDEV,
+        );
+    path.split(':')
+        .any(|directory| openat2(&root, &Path::new(directory).join(name), how).is_ok())
 }

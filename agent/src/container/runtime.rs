@@ -9,6 +9,8 @@ use nix::sys::resource::{Resource, getrlimit};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio::process::Command;
 
+use trainyard_shared::image::Reference;
+
 use super::command::{PATH, plain};
 use super::{Container, Login};
 use crate::inventory::memory_bytes;
@@ -16,6 +18,7 @@ use crate::os::controllers::Bound;
 use crate::os::device_filter;
 use crate::os::removal::remove_tree;
 use crate::os::user::Credentials;
+use crate::paths::UserPath;
 use crate::tools::Tools;
 
 /// Programs that are known; before docker the one that needs no daemon.
@@ -54,8 +57,8 @@ pub struct Wanted {
     pub user: Credentials,
     /// Size of `/dev/shm`; empty: half of the memory.
     pub shm_size: String,
-    /// Directories that it sees at the same paths.
-    pub directories: Vec<PathBuf>,
+    /// Directories that it sees at the same paths. A runtime that is root never gets them: see [`Runtime::runs_as_root`].
+    pub directories: Vec<UserPath>,
     /// This program, for its first process.
     pub tools: Tools,
     /// Whether it gets the host's GPUs and their driver.
@@ -76,18 +79,10 @@ pub struct OwnGpus {
 }
 
 /// An image's whole name: as for docker, what names no registry is Docker Hub's. podman would ask which one is meant.
-/// Files and other sources, which apptainer and enroot know, stay as they are.
+/// Files and other sources, which only a binding may name, stay as they are.
 #[must_use]
 pub fn qualified(image: &str) -> String {
-    if is_source(image) {
-        return image.to_owned();
-    }
-    let registry = |first: &str| first.contains(['.', ':']) || first == "localhost";
-    match image.split_once('/') {
-        Some((first, _)) if registry(first) => image.to_owned(),
-        Some(_) => format!("docker.io/{image}"),
-        None => format!("docker.io/library/{image}"),
-    }
+    Reference::parse(image).map_or_else(|_| image.to_owned(), |reference| reference.to_string())
 }
 
 /// Whether it says itself where the image comes from: a file, or such as `oras://HOST/IMAGE`.
@@ -151,6 +146,11 @@ impl Runtime {
         self.is_enroot() || matches!(self.name().as_str(), "apptainer" | "singularity")
     }
 
+    /// Whether it starts containers as root. The agent then mounts the job's directories itself, by [`super::AttachRequest`].
+    pub(crate) fn runs_as_root(&self) -> bool {
+        !self.keeps_none()
+    }
+
     pub(super) fn is_enroot(&self) -> bool {
         self.name() == "enroot"
     }
@@ -207,7 +207,10 @@ impl Runtime {
 
     /// An image may take as long as the job may.
     async fn pull(&self, wanted: &Wanted, said: impl FnMut(&str)) -> Result<(), ContainerError> {
-        let mut command = self.command(&["pull", &wanted.image]);
+        // With the transport named, podman cannot take any part of a reference for one.
+        let is_reference = self.name() == "podman" && Reference::parse(&wanted.image).is_ok();
+        let transport = if is_reference { "docker://" } else { "" };
+        let mut command = self.command(&["pull", &format!("{transport}{}", wanted.image)]);
         // There for docker only, and without a secret.
         let folder = self.state.join(format!("{}.login", wanted.name));
         if let Some(login) = &wanted.login {
@@ -420,6 +423,8 @@ fn run_arguments(wanted: &Wanted, runtime: &str, label: &str, limits: &[String])
         "label=disable",
         "--user",
         &user,
+        "--workdir",
+        "/",
     ]
     .map(str::to_owned)
     .to_vec();
@@ -436,10 +441,6 @@ fn run_arguments(wanted: &Wanted, runtime: &str, label: &str, limits: &[String])
     }
     for limit in limits {
         option("--ulimit", limit);
-    }
-    // With the volumes that are mounted below it, as both runtimes do by themselves.
-    for directory in &wanted.directories {
-        option("--mount", &bind(&directory.to_string_lossy(), ""));
     }
     option("--mount", &bind(&dir, ",readonly"));
     match (wanted.gpus, runtime, &wanted.own_gpus) {
@@ -539,7 +540,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_sees_the_directories_of_its_job_where_the_host_does() {
+    fn a_runtime_that_is_root_gets_no_directory_of_the_job() {
         let wanted = Wanted {
             name: "trainyard-n-1-u-1".into(),
             image: "pytorch/pytorch:2".into(),
@@ -564,9 +565,7 @@ mod tests {
         assert_eq!(
             line("podman"),
             "run --detach --name trainyard-n-1-u-1 --label a=b --network host --pid host --ipc private --security-opt label=disable \
-             --user 990:991 --security-opt no-new-privileges --shm-size 16gb --ulimit nofile=1:2 \
-             --mount type=bind,source=/d/jobs/u-1,destination=/d/jobs/u-1 \
-             --mount type=bind,source=/d/mounts/w/c,destination=/d/mounts/w/c \
+             --user 990:991 --workdir / --security-opt no-new-privileges --shm-size 16gb --ulimit nofile=1:2 \
              --mount type=bind,source=/d/tools,destination=/d/tools,readonly --device nvidia.com/gpu=all \
              --device /dev/infiniband --entrypoint /d/tools/ld.so pytorch/pytorch:2 --library-path /d/tools \
              /d/tools/trainyard-agent hold"

@@ -52,6 +52,9 @@ pub async fn discard(host: &Host, dir: &Path) {
         }
     }
     host.unlink_temp(uid, attempt);
+    if let Err(error) = crate::sandbox::release(&host.helper, dir).await {
+        warn!(dir = %dir.display(), %error, "the attempt's /dev/shm or /tmp stays");
+    }
     remove(host, &scratch).await;
     remove(host, dir).await;
 }

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +22,7 @@ use crate::files::Watcher;
 use crate::helper::Helper;
 use crate::host::Host;
 use crate::inventory::{self, driver::Driver, filter::GpuFilter};
+use crate::isolation::{self, Support};
 use crate::job_users::Owners;
 use crate::layout::{Dirs, Facts, link_dir};
 use crate::metrics::Metrics;
@@ -28,11 +30,11 @@ use crate::observed::ObservedState;
 use crate::os::confinement::Confinement;
 use crate::os::controllers::Controllers;
 use crate::os::file::replace;
-use crate::os::seclusion::SeclusionRequest;
-use crate::os::user::Credentials;
-use crate::os::{clock, network, systemd};
+use crate::os::user::{Credentials, TaskUser};
+use crate::os::{clock, network, sys, systemd};
 use crate::program::Program;
 use crate::remote::Remote;
+use crate::sandbox::ProbeRequest;
 use crate::session::lease::LeaseFile;
 use crate::share::ShareProgram;
 use crate::task_users::{TaskUsers, TaskUsersRequest};
@@ -100,14 +102,20 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
     let gpu_filter = GpuFilter::detect(config, controllers.as_ref(), &confinement);
     let address = own_address(config).await?;
     let traces = traces::start(config).map_err(DaemonError::Traces)?;
+    let (isolation, isolation_gaps) = isolation::decide(config, &support(&dirs, &helper).await);
+    for gap in &isolation_gaps {
+        warn!("{}; to change that, {}", gap.problem, gap.fix);
+    }
     let facts = Facts {
+        owners: owners(config, &dirs, &users.default),
+        attempt_user: None,
+        isolation,
         interface: network::interface_of(&address),
         interfaces: network::interfaces(),
         has_fabric: network::has_fabric(),
         task_user: users.default,
         further_users: users.further,
         root_user: users.root,
-        owners: owners(config, &dirs, &helper).await,
         default_python: launch::default_python(&config.path),
         path: config.path.clone(),
         rendezvous_port: 0,
@@ -119,7 +127,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         traces: traces.ratio(),
     };
     let export_program = exports::find_program().filter(|_| config.file_server.enabled);
-    let inventory = inventory::collect(&inventory::Options {
+    let mut inventory = inventory::collect(&inventory::Options {
         address: address.clone(),
         confinement: confinement.name(),
         bounded: controllers
@@ -131,6 +139,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         task_users: facts.user_names(),
         can_export: export_program.is_some(),
     });
+    inventory.isolation_gaps = isolation_gaps;
     task::spawn(async {
         for shortcoming in systemd::shortcomings().await {
             warn!("{shortcoming}");
@@ -197,26 +206,24 @@ async fn task_users(config: &Config) -> Result<TaskUsers, DaemonError> {
 }
 
 /// Users of single clients, which only root can be.
-async fn owners(config: &Config, dirs: &Dirs, helper: &Helper) -> Owners {
-    let Some(rule) = &config.job_users else {
-        return Owners::default();
-    };
-    if !Credentials::own().is_root() {
-        warn!(
-            "job_users has no effect: the agent is not root, so that all jobs run as one user and can read each other's files"
-        );
-        return Owners::default();
-    }
-    let owners = Owners::open(rule.clone(), dirs.users_file());
-    match helper.ask(SeclusionRequest).await {
-        Ok(()) => owners.secluded(),
-        Err(error) => {
-            warn!(
-                "job_users: jobs see the processes of other users, with their arguments: {error}; to hide them for all of this host, \
-                 mount /proc with hidepid=2"
-            );
-            owners
+fn owners(config: &Config, dirs: &Dirs, task_user: &TaskUser) -> Owners {
+    match &config.job_users {
+        Some(rule) if Credentials::own().is_root() => {
+            Owners::open(rule.clone(), dirs.users_file(), task_user.credentials.uid)
         }
+        _ => Owners::default(),
+    }
+}
+
+/// What this host can do to keep jobs apart.
+async fn support(dirs: &Dirs, helper: &Helper) -> Support {
+    let probe = ProbeRequest {
+        data_dir: dirs.data.clone(),
+    };
+    Support {
+        is_root: Credentials::own().is_root(),
+        sandbox: helper.ask(probe).await.map_err(|error| error.to_string()),
+        has_acls: File::open(dirs.jobs()).is_ok_and(|jobs| sys::has_acls(jobs.as_fd())),
     }
 }
 

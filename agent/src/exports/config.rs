@@ -1,6 +1,7 @@
 //! The configuration of nfs-ganesha. Pure.
 //!
-//! NFS version 4 alone, so that one port is all it needs. An export is closed but for the addresses it names. A file that
+//! NFS version 4 alone, so that one port is all it needs. An export is closed but for the addresses it names, and
+//! there for all but root: a client is believed about its user, so it must come from a privileged port. A file that
 //! ganesha cannot read would end every export at its next look, so nothing of doubtful form may come in here.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,7 +56,7 @@ pub(super) fn exports(served: &[Served]) -> String {
         let _ = write!(
             text,
             "EXPORT {{\n  Export_Id = {};\n  Path = \"{}\";\n  Pseudo = \"{}\";\n  Access_Type = NONE;\n  \
-             Squash = No_Root_Squash;\n  SecType = sys;\n  Protocols = 4;\n  Transports = TCP;\n  FSAL {{ Name = VFS; }}\n",
+             Squash = No_Root_Squash;\n  SecType = sys;\n  PrivilegedPort = true;\n  Protocols = 4;\n  Transports = TCP;\n  FSAL {{ Name = VFS; }}\n",
             export.id,
             export.path.display(),
             pseudo(&export.uid),
@@ -63,7 +64,7 @@ pub(super) fn exports(served: &[Served]) -> String {
         if !clients.is_empty() {
             let _ = writeln!(
                 text,
-                "  CLIENT {{ Clients = {}; Access_Type = RW; Protocols = 4; }}",
+                "  CLIENT {{ Clients = {}; Access_Type = RW; PrivilegedPort = true; Protocols = 4; }}",
                 clients.join(", ")
             );
         }
@@ -125,7 +126,8 @@ mod tests {
         assert!(text.contains("Access_Type = NONE;"), "{text}");
         assert!(text.contains("Path = \"/srv/a b\";"), "{text}");
         assert!(text.contains("Pseudo = \"/u-1\";"), "{text}");
-        let client = "CLIENT { Clients = 10.0.0.1, 10.0.0.2; Access_Type = RW; Protocols = 4; }";
+        let client = "CLIENT { Clients = 10.0.0.1, 10.0.0.2; Access_Type = RW; PrivilegedPort = true; Protocols = 4; }";
+        assert!(text.contains("\n  PrivilegedPort = true;\n"), "{text}");
         assert!(text.contains(client), "{text}");
         assert!(!exports(&[served(&[])]).contains("CLIENT"));
     }

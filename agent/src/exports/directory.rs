@@ -15,7 +15,7 @@ use nix::sys::stat::{Mode, fchmod, mkdirat};
 use serde::{Deserialize, Serialize};
 
 use crate::helper::{Failure, Request};
-use crate::share::beneath;
+use crate::paths::beneath;
 
 /// What is asked of the helper.
 #[derive(Debug, Clone, Serialize, Deserialize)]

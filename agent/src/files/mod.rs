@@ -24,11 +24,13 @@ use trainyard_proto::v1::{
 use trainyard_shared::task;
 
 use crate::callers::admit_member;
+use crate::helper::Helper;
 use crate::layout::{Dirs, Facts};
 use crate::observed::{AttemptFiles, ObservedState};
+use crate::paths::beneath;
 use crate::permits::{Permit, Permits};
 use crate::reconcile::AttemptKey;
-use crate::share::{Entry, Root, Sending, ShareError, ShareProgram, beneath, helper};
+use crate::share::{Entry, Root, Sending, ShareError, ShareProgram, helper};
 use crate::volumes;
 #[cfg(test)]
 pub(crate) use spool::is_freed;
@@ -93,7 +95,7 @@ impl Files {
     async fn list(&self, asked: ListNodeFilesRequest) -> Result<Vec<Entry>, Status> {
         let key = key(asked.uid, asked.attempt);
         let id = asked.output_directory_id;
-        let (files, _) = self.files(&key, &id, asked.shared.as_ref())?;
+        let (files, _) = self.files(&key, &id, asked.shared.as_ref()).await?;
         let files = files.borrow().clone();
         let directory = below(&asked.directory)?;
         if id != STDOUTERR || !directory.as_os_str().is_empty() {
@@ -137,7 +139,7 @@ impl Files {
     async fn read(&self, asked: ReadNodeFileRequest) -> Result<Chunks, Status> {
         let key = key(asked.uid, asked.attempt);
         let id = asked.output_directory_id;
-        let (files, was_here) = self.files(&key, &id, asked.shared.as_ref())?;
+        let (files, was_here) = self.files(&key, &id, asked.shared.as_ref()).await?;
         let directory = below(&asked.directory)?;
         let name = file_name(&asked.file)?;
         let reader = self.readers.take(&key.to_string())?;
@@ -227,7 +229,7 @@ impl Files {
     }
 
     /// What is known of an attempt's files, and whether it was on this node.
-    fn files(
+    async fn files(
         &self,
         key: &AttemptKey,
         id: &str,
@@ -238,6 +240,10 @@ impl Files {
         }
         let missing = || Status::not_found(format!("{} has nothing of attempt {key}", self.node));
         let (finder, shared) = self.shared.as_ref().zip(shared).ok_or_else(missing)?;
+        // This node may never have run a job of that user.
+        let helper = Helper::new(&self.share.program, self.share.deadline);
+        let clients = std::iter::once(shared.user.as_str());
+        finder.facts.owners.learn(&helper, clients).await;
         // Nobody writes there any more, which the missing sender says.
         let (_, files) = tokio::sync::watch::channel(finder.find(id, shared)?);
         Ok((files, false))

@@ -11,6 +11,7 @@ use super::no_directory;
 use crate::environment::Environment;
 use crate::layout::{Dirs, Facts, absolute, cluster_ids};
 use crate::observed::AttemptFiles;
+use crate::paths::UserPath;
 use crate::record::Directory;
 use crate::volumes;
 
@@ -51,12 +52,11 @@ impl Shared {
     }
 
     /// Whether the path lies on a volume of the cluster that is mounted, or outside the agent's own directory.
-    fn may_hold(&self, root: &Path, path: &Path) -> bool {
+    fn may_hold(&self, root: &Path, path: &UserPath) -> bool {
         if !path.starts_with(root) {
             return !path.starts_with(&self.dirs.data);
         }
-        let below = path.ancestors().take_while(|above| *above != root);
-        below.into_iter().any(volumes::is_mounted)
+        volumes::holding(root, path).is_some()
     }
 }
 

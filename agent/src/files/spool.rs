@@ -14,7 +14,7 @@ use tonic::Status;
 
 use super::{Out, Watcher};
 use crate::observed::AttemptFiles;
-use crate::share::beneath;
+use crate::paths::beneath;
 
 /// Bytes per read.
 const BLOCK: usize = 256 * 1024;

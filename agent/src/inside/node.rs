@@ -8,6 +8,7 @@ use crate::host::Host;
 use crate::launch;
 use crate::os::removal::remove_tree;
 use crate::os::user::Credentials;
+use crate::sandbox::Sandbox;
 use crate::shim::{self, COPY_DEADLINE_MS, KILL_DEADLINE_MS, Stream, TaskSpec};
 use crate::visit::{Entered, Entry, GRACE_MS};
 
@@ -33,12 +34,13 @@ pub(super) async fn enter(host: &Host, entry: Entry) -> Result<Entered, String> 
         dir: host.dirs.visits().join(&entry.name),
         argv: launch::words(entry.command),
         env,
-        cwd: home,
+        cwd: home.into(),
         container: None,
         user: Credentials::own(),
         copy_as: Credentials::own(),
         input: false,
-        is_secluded: false,
+        sandbox: Sandbox::default(),
+        lingers: false,
         has_ranks: false,
         terminal: None,
         attendant: None,

@@ -2,7 +2,6 @@
 //!
 //! Passes messages on as they are. A helper that says nothing while it is its turn hangs with the storage, and is killed.
 
-use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -18,7 +17,7 @@ use trainyard_proto::v1::{
 use crate::environment::Environment;
 use crate::host::Host;
 use crate::layout::{absolute, cluster_ids};
-use crate::os::user::Credentials;
+use crate::paths::UserPath;
 use crate::remote::frame;
 use crate::store::Place;
 use crate::volumes;
@@ -33,7 +32,7 @@ pub(super) struct Errand {
     input: ChildStdin,
     output: ChildStdout,
     deadline: Duration,
-    root: PathBuf,
+    root: UserPath,
 }
 
 /// Starts one.
@@ -46,12 +45,7 @@ pub(super) async fn begin(
         |error: &dyn std::fmt::Display| Status::unavailable(format!("the helper process: {error}"));
     let clients = std::iter::once(place.user.as_str());
     host.facts.owners.learn(&host.helper, clients).await;
-    let (root, user) = find(host, place)?;
-    let known = Place {
-        root: root.clone(),
-        user,
-        is_enclosed: root.starts_with(host.dirs.file_servers()),
-    };
+    let known = find(host, place)?;
     let argument = serde_json::to_string(&known).map_err(|error| failed(&error))?;
     let mut child = Command::new(host.share.program.path())
         .args(["store", &argument])
@@ -74,12 +68,12 @@ pub(super) async fn begin(
         input,
         output,
         deadline: host.share.deadline,
-        root,
+        root: known.root,
     })
 }
 
 /// Where the storage lies here, and the user who runs the client's jobs.
-fn find(host: &Host, place: &SharedDirectory) -> Result<(PathBuf, Credentials), Status> {
+fn find(host: &Host, place: &SharedDirectory) -> Result<Place, Status> {
     let refuse = |error: crate::layout::LayoutError| Status::failed_precondition(error.to_string());
     let dirs = &host.dirs;
     let mounts = match place.cluster.as_str() {
@@ -92,15 +86,14 @@ fn find(host: &Host, place: &SharedDirectory) -> Result<(PathBuf, Credentials), 
     let text = mounts.to_string_lossy().into_owned();
     let environment: Environment = [("AZ_BATCHAI_MOUNT_ROOT".to_owned(), text)].into();
     let root = absolute("path", &place.path, &environment).map_err(refuse)?;
-    let is_mounted = |path: &Path| {
-        let mut above = path.ancestors().take_while(|above| *above != mounts);
-        above.any(volumes::is_mounted)
-    };
-    let may = match root.starts_with(&mounts) {
-        true => is_mounted(&root),
-        // What the agent itself keeps is nobody's storage.
-        false => root.starts_with(dirs.file_servers()) || !root.starts_with(&dirs.data),
-    };
+    let exports = host.observed.exports().into_iter();
+    let exports = exports.map(|export| export.directory);
+    let exports = exports.filter(|directory| !directory.is_empty() && root.starts_with(directory));
+    // The outermost one: users can replace the directories in it.
+    let export = exports.min_by_key(String::len).map(Into::into);
+    let top = export.or_else(|| volumes::holding(&mounts, &root));
+    // What the agent itself keeps is nobody's storage.
+    let may = top.is_some() || !root.starts_with(&dirs.data);
     if !may {
         let text = "the storage is not mounted on this node any more; try again in a moment";
         return Err(Status::failed_precondition(text));
@@ -108,7 +101,13 @@ fn find(host: &Host, place: &SharedDirectory) -> Result<(PathBuf, Credentials), 
     let user = host
         .facts
         .user(place.run_as_root, &place.task_user, &place.user);
-    Ok((root, user.map_err(refuse)?.credentials))
+    Ok(Place {
+        root,
+        top,
+        client: place.user.clone(),
+        user: user.map_err(refuse)?.credentials,
+        sharing: host.facts.isolation.sharing,
+    })
 }
 
 impl Errand {
@@ -124,7 +123,7 @@ impl Errand {
         // What the helper says first is awaited from itself alone.
         let turn = Turn::default();
         let hung = || {
-            let (root, seconds) = (root.display(), deadline.as_secs());
+            let seconds = deadline.as_secs();
             Status::unavailable(format!(
                 "{root}: no answer within {seconds} s; the storage hangs"
             ))

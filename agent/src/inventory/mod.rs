@@ -91,6 +91,7 @@ pub fn collect(options: &Options<'_>) -> Inventory {
             .unwrap_or_default(),
         can_export: options.can_export,
         topology: options.topology.to_owned(),
+        isolation_gaps: Vec::new(),
     }
 }
 

@@ -40,6 +40,8 @@ use crate::layout::{Facts, Layout, Mpi};
 use crate::os::confinement::Confinement;
 use crate::os::controllers::Bound;
 use crate::os::network::host_port;
+use crate::paths::UserPath;
+use crate::sandbox::Sandbox;
 use crate::shim::{COPY_DEADLINE_MS, KILL_DEADLINE_MS, Stream, TaskSpec};
 
 use mpi::Ranks;
@@ -47,6 +49,7 @@ pub(crate) use preflight::PreflightRequest;
 pub use preflight::{Preflight, default_python};
 pub use preparation::preparation;
 use shares::{share_of, spread};
+pub(crate) use shm::wanted as wanted_shm;
 pub(crate) use visit::{program_of, visit, words};
 
 /// File of a task's stdout in its own directory, if it is not for the stdouterr directory.
@@ -81,7 +84,7 @@ pub struct TaskPlan {
     /// The whole environment.
     pub env: Environment,
     /// Working directory: the scratch directory of the job, unless it names another.
-    pub cwd: PathBuf,
+    pub cwd: UserPath,
     /// What its end means.
     pub purpose: Purpose,
     /// Whether somebody writes its stdin.
@@ -113,6 +116,8 @@ pub struct SpecOptions {
     pub container: Option<Container>,
     /// See [`TaskSpec::bounds`].
     pub bounds: Vec<Bound>,
+    /// See [`TaskSpec::sandbox`].
+    pub sandbox: Sandbox,
 }
 
 impl TaskPlan {
@@ -159,7 +164,8 @@ impl TaskPlan {
             stop_signal: None,
             warning: None,
             copy_deadline_ms: COPY_DEADLINE_MS,
-            is_secluded: false,
+            sandbox: options.sandbox.clone(),
+            lingers: false,
             has_ranks: false,
             terminal: None,
             attendant: None,
@@ -455,7 +461,7 @@ impl Context<'_> {
             count,
             command: command.trim_end().to_owned(),
             preflight: Preflight {
-                files: vec![(field.to_owned(), PathBuf::from(path))],
+                files: vec![(field.to_owned(), UserPath::from(path))],
                 programs: vec![(field.to_owned(), program.to_owned())],
                 shm_bytes: None,
                 path: env.get("PATH").cloned().unwrap_or_default(),
@@ -507,7 +513,7 @@ impl Python<'_> {
         Preflight {
             files: vec![(
                 format!("{}.pythonScriptFilePath", self.key),
-                PathBuf::from(&self.script),
+                UserPath::from(&self.script),
             )],
             programs: vec![(
                 format!("{}.pythonInterpreterPath", self.key),

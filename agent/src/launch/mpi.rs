@@ -196,7 +196,7 @@ pub(crate) fn question(assignment: &Assignment, layout: &Layout) -> Option<TaskP
         node_index: 0,
         argv: shell::bash("mpirun --version".to_owned()),
         env,
-        cwd: layout.job_root.clone(),
+        cwd: (&layout.job_root).into(),
         purpose: Purpose::Work,
         stdout: String::new(),
         stderr: String::new(),

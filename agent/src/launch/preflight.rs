@@ -10,13 +10,15 @@ use super::shm;
 use crate::container::Container;
 use crate::helper::{Failure, Helper, HelperError, Request};
 use crate::os::user::Credentials;
+use crate::paths::{AsUser, UserPath};
+use crate::sandbox::Sandbox;
 
 /// What must be true of the disk before tasks start. Checked as the job's user, in a helper
 /// process, since the paths may lie on volumes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Preflight {
     /// Files that must exist and be readable: field of the job file, path.
-    pub files: Vec<(String, PathBuf)>,
+    pub files: Vec<(String, UserPath)>,
     /// Programs that must be found: field of the job file, name or path.
     pub programs: Vec<(String, String)>,
     /// Bytes that `/dev/shm` must have.
@@ -24,13 +26,13 @@ pub struct Preflight {
     /// Where programs are looked for.
     pub path: String,
     /// What relative paths are relative to.
-    pub cwd: PathBuf,
+    pub cwd: UserPath,
     /// The working directory that the job names.
-    pub directory: Option<PathBuf>,
+    pub directory: Option<UserPath>,
 }
 
 impl Preflight {
-    /// Checks it as the job's user, in the container if there is one.
+    /// Checks it as the job's user, in the container if there is one, else in the sandbox.
     ///
     /// # Errors
     /// [`HelperError::Failed`] names the field of the job file and the path.
@@ -39,6 +41,7 @@ impl Preflight {
         helper: &Helper,
         user: &Credentials,
         container: Option<Container>,
+        sandbox: Sandbox,
     ) -> Result<(), HelperError> {
         if self.files.is_empty()
             && self.programs.is_empty()
@@ -51,6 +54,7 @@ impl Preflight {
             preflight: self.clone(),
             user: user.clone(),
             container,
+            sandbox,
         };
         helper.ask(request).await
     }
@@ -62,6 +66,7 @@ pub(crate) struct PreflightRequest {
     preflight: Preflight,
     user: Credentials,
     container: Option<Container>,
+    sandbox: Sandbox,
 }
 
 impl Request for PreflightRequest {
@@ -78,10 +83,15 @@ impl Request for PreflightRequest {
             entered.map_err(|error| {
                 Failure::new(format!("cannot enter the job's container: {error}"))
             })?;
+        } else {
+            let entered = self.sandbox.enter(&self.user);
+            entered.map_err(|error| {
+                Failure::new(format!("cannot enter the job's sandbox: {error}"))
+            })?;
         }
-        let assumed = self.user.assume();
-        assumed.map_err(|error| Failure::new(format!("cannot become the job's user: {error}")))?;
-        look(&self.preflight).map_err(Failure::new)
+        let user = AsUser::permanently(&self.user)
+            .map_err(|error| Failure::new(format!("cannot become the job's user: {error}")))?;
+        look(&user, &self.preflight).map_err(Failure::new)
     }
 }
 
@@ -96,14 +106,14 @@ pub fn default_python(path: &str) -> String {
 }
 
 /// In the helper. The error is the first thing that is not true, for people.
-fn look(preflight: &Preflight) -> Result<(), String> {
+fn look(user: &AsUser<'_>, preflight: &Preflight) -> Result<(), String> {
+    let cwd = user.path(&preflight.cwd);
     if let Some(bytes) = preflight.shm_bytes {
         shm::check(bytes)?;
     }
     if let Some(directory) = &preflight.directory {
         // Only who may enter it finds anything in it.
-        std::fs::metadata(directory.join(".")).map_err(|error| {
-            let directory = directory.display();
+        std::fs::metadata(user.path(directory).join(".")).map_err(|error| {
             match error.kind() {
                 io::ErrorKind::NotFound => format!(
                     "workingDirectory: there is no {directory} on this node; it must be the same directory on every node, as on a share"
@@ -113,7 +123,7 @@ fn look(preflight: &Preflight) -> Result<(), String> {
         })?;
     }
     for (field, path) in &preflight.files {
-        let path = preflight.cwd.join(path);
+        let path = cwd.join(user.path(path));
         let metadata = std::fs::metadata(&path).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => format!(
                 "{field}: {} does not exist on this node; check the path and that its volume is mounted",
@@ -132,7 +142,7 @@ fn look(preflight: &Preflight) -> Result<(), String> {
         }
     }
     for (field, program) in &preflight.programs {
-        if find_program(program, &preflight.path, &preflight.cwd).is_none() {
+        if find_program(program, &preflight.path, cwd).is_none() {
             let place = if program.contains('/') {
                 String::new()
             } else {
@@ -167,11 +177,13 @@ mod tests {
     #[test]
     fn what_is_missing_is_named_with_its_field() {
         let dir = tempfile::tempdir().unwrap();
+        let own = Credentials::own();
+        let user = AsUser::permanently(&own).unwrap();
         let script = dir.path().join("train.py");
         let mut preflight = Preflight {
             files: vec![(
                 "torchrunSettings.pythonScriptFilePath".into(),
-                script.clone(),
+                (&script).into(),
             )],
             programs: vec![(
                 "torchrunSettings.pythonInterpreterPath".into(),
@@ -179,16 +191,16 @@ mod tests {
             )],
             shm_bytes: None,
             path: "/usr/bin:/bin".into(),
-            cwd: dir.path().to_owned(),
-            directory: Some(dir.path().join("gone")),
+            cwd: dir.path().into(),
+            directory: Some(dir.path().join("gone").into()),
         };
-        let error = look(&preflight).unwrap_err();
+        let error = look(&user, &preflight).unwrap_err();
         assert!(
             error.starts_with("workingDirectory: there is no "),
             "{error}"
         );
-        preflight.directory = Some(dir.path().to_owned());
-        let error = look(&preflight).unwrap_err();
+        preflight.directory = Some(dir.path().into());
+        let error = look(&user, &preflight).unwrap_err();
         assert!(
             error.starts_with("torchrunSettings.pythonScriptFilePath: "),
             "{error}"
@@ -196,13 +208,13 @@ mod tests {
         assert!(error.contains(script.to_str().unwrap()), "{error}");
 
         std::fs::write(&script, "").unwrap();
-        let error = look(&preflight).unwrap_err();
+        let error = look(&user, &preflight).unwrap_err();
         assert!(
             error.contains("`no-such-python` on the PATH (/usr/bin:/bin)"),
             "{error}"
         );
 
         preflight.programs[0].1 = "sh".into();
-        assert_eq!(look(&preflight), Ok(()));
+        assert_eq!(look(&user, &preflight), Ok(()));
     }
 }

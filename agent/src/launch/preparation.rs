@@ -18,7 +18,7 @@ pub fn preparation(assignment: &Assignment, layout: &Layout) -> Option<TaskPlan>
         node_index: layout.node_index,
         argv: shell::bash(settings.command_line.clone()),
         env: layout.task_environment(&[]),
-        cwd: layout.job_root.clone(),
+        cwd: (&layout.job_root).into(),
         purpose: Purpose::Work,
         stdout,
         stderr,

@@ -1,7 +1,6 @@
-//! Checks `containerSettings.shmSize` where the image is bound to the host: the node's own `/dev/shm` must be that large.
+//! Checks `containerSettings.shmSize` where the image is bound to the host: the job's `/dev/shm` must be that large.
 //!
-//! A container would get one of its own; a host's cannot be made larger for one job, so that the job is refused instead
-//! of failing in the middle of an epoch.
+//! A job that would run out of shared memory is refused, instead of failing in the middle of an epoch.
 
 use trainyard_proto::v1::JobSpec;
 
@@ -10,7 +9,7 @@ use super::LaunchError;
 const FIELD: &str = "containerSettings.shmSize";
 
 /// Bytes that the job wants; `None`: it names no size.
-pub(super) fn wanted(spec: &JobSpec) -> Result<Option<u64>, LaunchError> {
+pub(crate) fn wanted(spec: &JobSpec) -> Result<Option<u64>, LaunchError> {
     let text = spec
         .container_settings
         .as_ref()
@@ -49,8 +48,8 @@ pub(super) fn check(wanted: u64) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "{FIELD}: the job wants {wanted} bytes, and this node's /dev/shm has {size}; the image is bound to the host, so \
-         enlarge it there (mount -o remount,size={wanted} /dev/shm) or ask for less"
+        "{FIELD}: the job wants {wanted} bytes, and this node's /dev/shm has {size}; ask for less, or, where jobs share \
+         the host's /dev/shm, enlarge it (mount -o remount,size={wanted} /dev/shm)"
     ))
 }
 

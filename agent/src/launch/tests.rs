@@ -111,7 +111,7 @@ fn a_custom_command_runs_on_the_first_node_alone() {
             &["AZ_BATCH_MASTER_NODE=10.0.0.4:30000"],
         )
     );
-    assert_eq!(plan.tasks[0].cwd.to_str(), Some("/d/jobs/0d1e2f304152-1"));
+    assert_eq!(plan.tasks[0].cwd.to_string(), "/d/jobs/0d1e2f304152-1");
     assert_eq!(
         files(&plan.tasks).collect::<Vec<_>>(),
         ["stdout.txt", "stderr.txt"]
@@ -200,13 +200,13 @@ fn tasks_begin_where_the_job_says() {
     job.working_directory = "/home/ada/$A".into();
     job.environment_variables = vec![variable("A", "project")];
     let plan = planned(&assignment(ONE, 0, job)).unwrap();
-    let directory = std::path::Path::new("/home/ada/project");
+    let directory = UserPath::from("/home/ada/project");
     assert_eq!(plan.tasks[0].cwd, directory);
     assert_eq!(
         plan.tasks[0].env["AZ_BATCHAI_JOB_WORK_DIR"],
         "/home/ada/project"
     );
-    assert_eq!(plan.preflight.directory.as_deref(), Some(directory));
+    assert_eq!(plan.preflight.directory, Some(directory));
 }
 
 #[test]
@@ -391,6 +391,7 @@ fn a_spec_for_the_shim_points_into_spool_and_share() {
         stop_grace_ms: 500,
         container: None,
         bounds: Vec::new(),
+        sandbox: Sandbox::default(),
     };
     let task = &planned(&one).unwrap().tasks[0];
     let group = Confinement::CgroupV2 { base: "/g".into() };

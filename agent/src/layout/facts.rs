@@ -9,6 +9,7 @@ use trainyard_shared::traces::Ratio;
 use super::{LayoutError, Mpi};
 use crate::container::{self, Container};
 use crate::environment::Environment;
+use crate::isolation::Isolation;
 use crate::job_users::Owners;
 use crate::os::user::TaskUser;
 use crate::tools::Tools;
@@ -33,6 +34,10 @@ pub struct Facts {
     pub root_user: TaskUser,
     /// Users that run the jobs of single clients.
     pub owners: Owners,
+    /// The user that an attempt was started with, which it keeps whatever happens to the settings and accounts.
+    pub attempt_user: Option<TaskUser>,
+    /// How jobs are kept apart.
+    pub isolation: Isolation,
     /// `PATH` of tasks.
     pub path: String,
     /// Interpreter where the job names none; see [`crate::launch::default_python`].
@@ -92,6 +97,9 @@ impl Facts {
     /// # Errors
     /// The cluster chose one that this node's agent does not allow, or the host does not know the owner of the job.
     pub fn user_of(&self, assignment: &Assignment) -> Result<TaskUser, LayoutError> {
+        if let Some(user) = &self.attempt_user {
+            return Ok(user.clone());
+        }
         let Assignment {
             run_as_root,
             task_user,

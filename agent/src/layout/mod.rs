@@ -22,6 +22,7 @@
 //! DATA/jobs/UID12-N/shared             directory or link to the next   $AZ_BATCHAI_SHARED_JOB_TEMP
 //! PREFIX/SEGMENT/shared[-N]/           the same, common to all nodes; N from the second attempt on
 //! DATA/attempts/UID-N/tasks/NAME/      pid file and exit record of a task
+//! DATA/attempts/UID-N/{shm,tmp}/       its own /dev/shm and /tmp, see crate::sandbox
 //! DATA/spool/UID-N/                    local copy of the stdouterr files
 //! PREFIX/SEGMENT/stdouterr/            the same on the job's volume
 //! PREFIX/SEGMENT/outputs[/SUFFIX]      an output directory
@@ -40,6 +41,7 @@ mod dirs;
 mod facts;
 mod mpi;
 mod paths;
+mod scratch;
 mod temp;
 mod variables;
 
@@ -49,6 +51,8 @@ use trainyard_proto::v1::{Assignment, Volume, volume};
 
 use crate::environment::{Environment, Packed, expand, quote, verbatim};
 use crate::os::user::TaskUser;
+use crate::paths::UserPath;
+use crate::paths::job_dirs::{JobDirectory, Sharing};
 use crate::tools::Tools;
 
 pub use dirs::{Dirs, attempt_of};
@@ -69,16 +73,7 @@ pub struct NamedPath {
     /// Id in the job file.
     pub id: String,
     /// Absolute.
-    pub path: PathBuf,
-}
-
-/// A directory to make as the job's user.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DirectoryRequest {
-    /// The directory, absolute.
-    pub path: PathBuf,
-    /// The volume it lies on. Only beneath it may root help where the user may not write.
-    pub below: Option<PathBuf>,
+    pub path: UserPath,
 }
 
 /// A volume and where it appears.
@@ -108,14 +103,14 @@ pub struct Layout {
     /// Scratch directory.
     pub job_root: PathBuf,
     /// Where tasks begin: the scratch directory, unless the job names another.
-    pub work_dir: PathBuf,
+    pub work_dir: UserPath,
     /// Root of the job's volumes.
     pub job_mounts: PathBuf,
     /// Directory that all nodes of the job share where they can: see `shared_target`.
     pub shared_temp: PathBuf,
     /// Where `shared_temp` points to: a directory beside stdouterr, if that lies on a volume and there are several
     /// nodes; it is never removed. Else `shared_temp` is local and goes with the attempt.
-    pub shared_target: Option<PathBuf>,
+    pub shared_target: Option<UserPath>,
     /// `TMPDIR`.
     pub temp: Option<Temp>,
     /// `XDG_CACHE_HOME` of a user who has no home: what is compiled or downloaded for one job is there for the next. A container has its own.
@@ -135,11 +130,13 @@ pub struct Layout {
     /// Local copies of the stdouterr files.
     pub spool_dir: PathBuf,
     /// Where stdout, stderr and logs go.
-    pub stdouterr_dir: PathBuf,
+    pub stdouterr_dir: UserPath,
     /// Output directories, in the order of the job file.
     pub outputs: Vec<NamedPath>,
     /// Input directories, in the order of the job file.
     pub inputs: Vec<NamedPath>,
+    /// The directories to create once the volumes are mounted: stdouterr, outputs and the shared one.
+    pub directories: Vec<JobDirectory>,
     /// User of the tasks.
     pub user: TaskUser,
     /// The GPUs of the attempt on this node, as its tasks number them.
@@ -148,7 +145,7 @@ pub struct Layout {
     environment: Packed,
     /// The user's variables as written, in order.
     user_variables: Vec<(String, String)>,
-    /// Mount points of both levels, for [`Self::share_directories`].
+    /// Mount points of both levels, for [`Self::volume_of`].
     mount_targets: Vec<PathBuf>,
     /// Whether the user may choose among the node's GPUs.
     whole_node: bool,
@@ -184,7 +181,7 @@ impl Layout {
             several_nodes,
             attempt,
             mount_root,
-            work_dir: job_root.clone(),
+            work_dir: UserPath::from(&job_root),
             job_mounts: job_root.join("mounts"),
             shared_temp: job_root.join("shared"),
             shared_target: None,
@@ -202,7 +199,8 @@ impl Layout {
             run_socket: job_root.join(RUN_SOCKET),
             state_dir: dirs.state_dir(&uid, attempt),
             spool_dir: dirs.spool_dir(&uid, attempt),
-            stdouterr_dir: PathBuf::new(),
+            stdouterr_dir: UserPath::default(),
+            directories: Vec::new(),
             outputs: Vec::new(),
             inputs: Vec::new(),
             user,
@@ -225,7 +223,7 @@ impl Layout {
         };
         layout.mount_targets = layout.targets(assignment)?;
         let mut environment = layout.base_environment(assignment, facts);
-        layout.resolve_paths(assignment, &mut environment)?;
+        layout.resolve_paths(assignment, facts.isolation.sharing, &mut environment)?;
         layout.environment = Packed::new(&environment);
         Ok(layout)
     }
@@ -234,6 +232,7 @@ impl Layout {
     fn resolve_paths(
         &mut self,
         assignment: &Assignment,
+        sharing: Sharing,
         environment: &mut Environment,
     ) -> Result<(), LayoutError> {
         let Some(spec) = &assignment.spec else {
@@ -245,19 +244,17 @@ impl Layout {
         self.add_user_variables(&mut visible)
             .map_err(|error| LayoutError::new("environmentVariables", error.to_string()))?;
 
-        let prefix = absolute(
-            "stdOutErrPathPrefix",
-            &spec.std_out_err_path_prefix,
-            &visible,
-        )?;
-        self.stdouterr_dir = prefix.join(&segment).join("stdouterr");
-        if self.several_nodes && self.volume_of(&prefix).is_some() {
+        let field = "stdOutErrPathPrefix";
+        let prefix = absolute(field, &spec.std_out_err_path_prefix, &visible)?;
+        let logs = self.directory(field, prefix, &segment, sharing);
+        self.stdouterr_dir = self.add_directory(logs.clone(), "stdouterr".into());
+        if self.several_nodes && logs.volume.is_some() {
             // Of this attempt alone: a file by which ranks find each other must not be taken for that of the next.
             let name = match self.attempt {
                 0 | 1 => "shared".to_owned(),
                 attempt => format!("shared-{attempt}"),
             };
-            self.shared_target = Some(prefix.join(&segment).join(name));
+            self.shared_target = Some(self.add_directory(logs, name.into()));
         }
         if !spec.working_directory.is_empty() {
             self.work_dir = absolute("workingDirectory", &spec.working_directory, &visible)?;
@@ -272,17 +269,14 @@ impl Layout {
 
         for (index, output) in spec.output_directories.iter().enumerate() {
             let field = format!("outputDirectories[{index}].pathPrefix");
-            let mut path = absolute(&field, &output.path_prefix, &visible)?
-                .join(&segment)
-                .join("outputs");
+            let prefix = absolute(&field, &output.path_prefix, &visible)?;
             let suffix = expand(&output.path_suffix, &visible);
             let suffix = relative(
                 &format!("outputDirectories[{index}].pathSuffix"),
                 suffix.trim_start_matches('/'),
             )?;
-            if !suffix.as_os_str().is_empty() {
-                path.push(suffix);
-            }
+            let directory = self.directory(&field, prefix, &segment, sharing);
+            let path = self.add_directory(directory, UserPath::from("outputs").join(suffix));
             found.push((format!("AZ_BATCHAI_OUTPUT_{}", output.id), path.clone()));
             self.outputs.push(NamedPath {
                 id: output.id.clone(),
@@ -290,7 +284,7 @@ impl Layout {
             });
         }
         for input in &spec.input_directories {
-            let path = PathBuf::from(expand(&input.path, &visible));
+            let path = UserPath::from(expand(&input.path, &visible));
             found.push((format!("AZ_BATCHAI_INPUT_{}", input.id), path.clone()));
             self.inputs.push(NamedPath {
                 id: input.id.clone(),
@@ -300,7 +294,7 @@ impl Layout {
         environment.extend(
             found
                 .into_iter()
-                .map(|(name, path)| (name, path.to_string_lossy().into_owned())),
+                .map(|(name, path)| (name, path.to_string())),
         );
         Ok(())
     }
@@ -309,6 +303,37 @@ impl Layout {
     #[must_use]
     pub fn group_name(&self) -> String {
         format!("{}.{}-{}", self.node, self.uid, self.attempt)
+    }
+
+    /// The job's own directory below a prefix.
+    fn directory(
+        &self,
+        field: &str,
+        prefix: UserPath,
+        segment: &Path,
+        sharing: Sharing,
+    ) -> JobDirectory {
+        let volume = self.volume_of(&prefix).cloned();
+        let is_in_scratch = volume.is_none() && prefix.starts_with(&self.job_root);
+        JobDirectory {
+            field: field.to_owned(),
+            prefix,
+            volume,
+            segment: segment.to_owned(),
+            rest: UserPath::default(),
+            sharing: Sharing {
+                several_accounts: sharing.several_accounts && !is_in_scratch,
+                ..sharing
+            },
+        }
+    }
+
+    /// Adds `rest` below the job's own directory to those to create, and returns its path.
+    fn add_directory(&mut self, own: JobDirectory, rest: UserPath) -> UserPath {
+        let directory = JobDirectory { rest, ..own };
+        let path = directory.path();
+        self.directories.push(directory);
+        path
     }
 
     /// Volumes of the cluster, in order.
@@ -335,8 +360,9 @@ impl Layout {
         Ok(targets)
     }
 
-    /// The innermost volume that a path lies on.
-    fn volume_of(&self, path: &Path) -> Option<&PathBuf> {
+    /// Mount point of the volume that a path starts with.
+    #[must_use]
+    pub fn volume_of(&self, path: &UserPath) -> Option<&PathBuf> {
         self.mount_targets
             .iter()
             .filter(|target| path.starts_with(target))
@@ -345,14 +371,14 @@ impl Layout {
 
     /// Directory of an output directory id or of the reserved id `stdouterr`.
     #[must_use]
-    pub fn output_dir(&self, id: &str) -> Option<&Path> {
+    pub fn output_dir(&self, id: &str) -> Option<&UserPath> {
         if id == "stdouterr" {
             return Some(&self.stdouterr_dir);
         }
         self.outputs
             .iter()
             .find(|output| output.id == id)
-            .map(|output| output.path.as_path())
+            .map(|output| &output.path)
     }
 
     /// Names in the scratch directory that are the agent's.
@@ -373,46 +399,30 @@ impl Layout {
         .collect()
     }
 
-    /// Directories that a container of the job must see: all that is the job's, wherever it lies.
+    /// The directories that the job must see in a container or sandbox, each before those below it.
     #[must_use]
-    pub fn container_directories(&self, assignment: &Assignment) -> Vec<PathBuf> {
-        let mut found = vec![self.job_root.clone(), self.mount_root.clone()];
+    pub fn visible_directories(&self, assignment: &Assignment) -> Vec<UserPath> {
+        let mut found: Vec<UserPath> = vec![(&self.job_root).into(), (&self.mount_root).into()];
         // A directory of the host is no mount but a link to it.
         let volumes = assignment
             .cluster_volumes
             .iter()
             .chain(&assignment.job_volumes);
         found.extend(volumes.filter_map(|volume| match &volume.source {
-            Some(volume::Source::HostPath(path)) => Some(PathBuf::from(path)),
+            Some(volume::Source::HostPath(path)) => Some(UserPath::from(path)),
             _ => None,
         }));
-        found.sort();
-        found.dedup();
-        let made = self.outputs.iter().map(|output| &output.path);
-        for path in std::iter::once(&self.stdouterr_dir)
-            .chain(made)
-            .chain(&self.shared_target)
-            .chain([&self.work_dir])
-        {
-            if !found.iter().any(|known| path.starts_with(known)) {
-                found.push(path.clone());
+        let named = self.directories.iter().map(JobDirectory::path);
+        for path in named.chain([self.work_dir.clone()]) {
+            if !found.iter().any(|known| path.starts_with(known.clone())) {
+                found.push(path);
             }
         }
+        // The root directory is always there, and is the image's in a container.
+        found.retain(|path| path.split().is_some());
+        found.sort();
+        found.dedup();
         found
-    }
-
-    /// Directories to make once the volumes are mounted.
-    #[must_use]
-    pub fn share_directories(&self) -> Vec<DirectoryRequest> {
-        let outputs = self.outputs.iter().map(|output| &output.path);
-        std::iter::once(&self.stdouterr_dir)
-            .chain(outputs)
-            .chain(&self.shared_target)
-            .map(|path| DirectoryRequest {
-                path: path.clone(),
-                below: self.volume_of(path).cloned(),
-            })
-            .collect()
     }
 
     /// Name of the log of steps.

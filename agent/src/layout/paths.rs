@@ -4,6 +4,7 @@ use std::path::{Component, Path, PathBuf};
 
 use super::LayoutError;
 use crate::environment::{Environment, expand};
+use crate::paths::UserPath;
 
 /// Last part of a resource name.
 pub(crate) fn last_segment(name: &str) -> &str {
@@ -41,7 +42,7 @@ pub(crate) fn absolute(
     field: &str,
     text: &str,
     environment: &Environment,
-) -> Result<PathBuf, LayoutError> {
+) -> Result<UserPath, LayoutError> {
     let expanded = expand(text, environment);
     let path = Path::new(&expanded);
     if !path.is_absolute() {
@@ -53,7 +54,7 @@ pub(crate) fn absolute(
             ),
         ));
     }
-    without_parents(field, path)
+    without_parents(field, path).map(UserPath::from)
 }
 
 /// A path that must be relative and stay below where it is joined to.

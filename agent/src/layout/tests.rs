@@ -65,6 +65,7 @@ pub(crate) fn facts() -> Facts {
     let user = |name: &str, id| TaskUser {
         name: name.into(),
         home: Some(format!("/home/{name}").into()),
+        is_locked: false,
         credentials: Credentials {
             uid: id,
             gid: id,
@@ -79,6 +80,8 @@ pub(crate) fn facts() -> Facts {
         further_users: Vec::new(),
         owners: Owners::default(),
         root_user: user("root", 0),
+        attempt_user: None,
+        isolation: Default::default(),
         path: "/usr/bin:/bin".into(),
         default_python: "python3".into(),
         rendezvous_port: 29500,
@@ -138,17 +141,14 @@ fn the_output_tree_is_batch_ais() {
         layout.stdouterr_dir,
         expect("/d/mounts/w/c/ext/SEGMENT/stdouterr")
     );
-    assert_eq!(
-        layout.output_dir("stdouterr"),
-        Some(layout.stdouterr_dir.as_path())
-    );
+    assert_eq!(layout.output_dir("stdouterr"), Some(&layout.stdouterr_dir));
     assert_eq!(
         layout.output_dir("MODEL"),
-        Some(expect("/d/mounts/w/c/ext/SEGMENT/outputs/models/best").as_path())
+        Some(&expect("/d/mounts/w/c/ext/SEGMENT/outputs/models/best").into())
     );
     assert_eq!(
         layout.output_dir("RAW"),
-        Some(expect("/data/c-out/SEGMENT/outputs").as_path())
+        Some(&expect("/data/c-out/SEGMENT/outputs").into())
     );
     assert_eq!(layout.output_dir("NONE"), None);
     assert_eq!(
@@ -156,9 +156,9 @@ fn the_output_tree_is_batch_ais() {
         "/d/jobs/0d1e2f304152-1/mounts/in"
     );
     let below: Vec<_> = layout
-        .share_directories()
+        .directories
         .into_iter()
-        .map(|request| request.below)
+        .map(|directory| directory.volume)
         .collect();
     assert_eq!(
         below,
@@ -191,7 +191,7 @@ fn file_names_carry_the_node_only_where_there_are_several() {
     );
     assert_eq!(
         two.shared_target,
-        Some(PathBuf::from(
+        Some(UserPath::from(
             "/d/mounts/w/c/ext/wuid/workspaces/w/experiments/e/jobs/j/juid/shared"
         ))
     );
@@ -387,7 +387,7 @@ fn local_directories_can_be_made_twice_and_keep_their_modes() {
         layout.make_local().unwrap();
         assert_eq!(program.metadata().unwrap().mtime(), 0, "written again");
         let mode = |path: &Path| path.symlink_metadata().unwrap().mode() & 0o7777;
-        assert_eq!(mode(&layout.job_root), 0o1770);
+        assert_eq!(mode(&layout.job_root), 0o1700);
         assert_eq!(mode(&layout.spool_dir), 0o700);
         assert_eq!(mode(&layout.job_mounts), 0o755);
         assert_eq!(layout.shared_temp.is_symlink(), shared_is_link);
@@ -405,8 +405,8 @@ fn each_attempt_has_a_shared_directory_of_its_own() {
     let first = target(&assignment);
     assignment.attempt = 2;
     let second = target(&assignment);
-    assert!(first.ends_with("shared"), "{}", first.display());
-    assert!(second.ends_with("shared-2"), "{}", second.display());
+    assert!(first.to_string().ends_with("/shared"), "{first}");
+    assert!(second.to_string().ends_with("/shared-2"), "{second}");
 }
 
 #[test]

@@ -15,7 +15,7 @@ use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 use trainyard_proto::v1::PrintedMetric;
 use trainyard_shared::printed::numbers;
 
-use crate::share::beneath::open_root;
+use crate::paths::beneath::open_root;
 
 /// Most bytes that a look reads of one file.
 const READ_MAX: u64 = 2 << 20;

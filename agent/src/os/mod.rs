@@ -11,7 +11,6 @@ pub(crate) mod file;
 pub mod network;
 pub mod processes;
 pub mod removal;
-pub(crate) mod seclusion;
 pub(crate) mod sys;
 pub mod systemd;
 pub(crate) mod terminal;

@@ -113,6 +113,73 @@ pub(crate) fn fork_sibling() -> io::Result<i32> {
     }
 }
 
+/// A detached copy of the mounts at and below an open directory (`open_tree`).
+pub(crate) fn clone_tree(directory: BorrowedFd<'_>) -> io::Result<OwnedFd> {
+    let at = (libc::AT_EMPTY_PATH | libc::AT_RECURSIVE).cast_unsigned();
+    let flags = libc::OPEN_TREE_CLONE | libc::OPEN_TREE_CLOEXEC | at;
+    // SAFETY: the path is a NUL-terminated literal.
+    let fd = unsafe {
+        libc::syscall(
+            libc::SYS_open_tree,
+            directory.as_raw_fd(),
+            c"".as_ptr(),
+            flags,
+        )
+    };
+    match i32::try_from(fd) {
+        // SAFETY: the kernel has just made it for us.
+        Ok(fd) if fd >= 0 => Ok(unsafe { OwnedFd::from_raw_fd(fd) }),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
+/// Attaches what [`clone_tree`] returned onto an open directory.
+pub(crate) fn move_mount(tree: BorrowedFd<'_>, target: BorrowedFd<'_>) -> io::Result<()> {
+    let flags = libc::MOVE_MOUNT_F_EMPTY_PATH | libc::MOVE_MOUNT_T_EMPTY_PATH;
+    let (from, to, empty) = (tree.as_raw_fd(), target.as_raw_fd(), c"".as_ptr());
+    // SAFETY: the paths are NUL-terminated literals.
+    let result = unsafe { libc::syscall(libc::SYS_move_mount, from, empty, to, empty, flags) };
+    Ok(nix::Error::result(result).map(drop)?)
+}
+
+/// Sets the access control list of an open directory: full access for its owner and for one more user, none for others.
+pub(crate) fn admit_user(directory: BorrowedFd<'_>, uid: u32) -> io::Result<()> {
+    // The format of linux/posix_acl_xattr.h: a version, then tag, permissions and id for owner, user, group, mask and others.
+    let entries: [(u16, u16, u32); 5] = [
+        (1, 7, 0),
+        (2, 7, uid),
+        (4, 0, 0),
+        (0x10, 7, 0),
+        (0x20, 0, 0),
+    ];
+    let mut value = 2_u32.to_le_bytes().to_vec();
+    for (tag, permissions, id) in entries {
+        value.extend(tag.to_le_bytes());
+        value.extend(permissions.to_le_bytes());
+        value.extend(id.to_le_bytes());
+    }
+    let name = c"system.posix_acl_access".as_ptr();
+    // SAFETY: the name is a NUL-terminated literal, and pointer and length are those of `value`.
+    let result = unsafe {
+        libc::fsetxattr(
+            directory.as_raw_fd(),
+            name,
+            value.as_ptr().cast(),
+            value.len(),
+            0,
+        )
+    };
+    Ok(nix::Error::result(result).map(drop)?)
+}
+
+/// Whether the file system of an open directory has access control lists.
+pub(crate) fn has_acls(directory: BorrowedFd<'_>) -> bool {
+    let name = c"system.posix_acl_access".as_ptr();
+    // SAFETY: the name is a NUL-terminated literal, and a buffer of no length is not written to.
+    let result = unsafe { libc::fgetxattr(directory.as_raw_fd(), name, std::ptr::null_mut(), 0) };
+    nix::Error::result(result) != Err(nix::Error::EOPNOTSUPP)
+}
+
 /// Takes a message with the files that came with it. No bytes: the other end is closed.
 pub(crate) fn receive_files(
     socket: BorrowedFd<'_>,

@@ -57,6 +57,9 @@ pub struct TaskUser {
     pub name: String,
     /// Home directory, if it exists.
     pub home: Option<PathBuf>,
+    /// Whether its shell is `nologin` or `false`.
+    #[serde(default)]
+    pub is_locked: bool,
     /// Ids.
     pub credentials: Credentials,
 }
@@ -125,6 +128,7 @@ impl TaskUser {
                 .as_ref()
                 .map_or_else(|| uid.to_string(), |user| user.name.clone()),
             home: entry.map(|user| user.dir).filter(|home| home.is_dir()),
+            is_locked: false,
             credentials: Credentials::own(),
         })
     }
@@ -140,6 +144,7 @@ impl TaskUser {
         Ok(Some(Self {
             name: user.name,
             home: Some(user.dir).filter(|home| home.is_dir()),
+            is_locked: user.shell.ends_with("nologin") || user.shell.ends_with("false"),
             credentials: Credentials {
                 uid: user.uid.as_raw(),
                 gid: user.gid.as_raw(),

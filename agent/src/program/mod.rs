@@ -17,6 +17,7 @@ use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tokio::net::unix::pipe;
 
+use crate::environment::Environment;
 use crate::os::sys;
 use fork_server::ForkServer;
 
@@ -150,14 +151,21 @@ fn begin(start: impl FnOnce([BorrowedFd<'_>; 2]) -> io::Result<i32>) -> io::Resu
     })
 }
 
+/// The environment of helpers and of mount commands.
+pub(crate) fn environment() -> Environment {
+    let variables = [("PATH", PATH), ("LC_ALL", "C.UTF-8")];
+    variables
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .into()
+}
+
 fn command(program: &Path, subcommand: &str) -> Command {
     let mut command = Command::new(program);
     command
         .arg0("trainyard-agent")
         .arg(subcommand)
         .env_clear()
-        .env("PATH", PATH)
-        .env("LC_ALL", "C.UTF-8")
+        .envs(environment())
         .current_dir("/")
         .stderr(Stdio::null());
     command

@@ -7,7 +7,9 @@ use trainyard_proto::v1::NodeSetupOrder;
 use crate::environment::{Environment, TooLarge, add_user_variables, verbatim};
 use crate::host::Host;
 use crate::layout::{self, LayoutError, MountPoint};
-use crate::share::MakeDirectory;
+use crate::paths::UserPath;
+use crate::paths::job_dirs::{JobDirectory, Sharing};
+use crate::sandbox::Sandbox;
 use crate::shim::{COPY_DEADLINE_MS, KILL_DEADLINE_MS, Stream, TaskSpec};
 
 /// Milliseconds between SIGTERM and SIGKILL for a setup task that is not wanted any more.
@@ -26,7 +28,7 @@ pub(super) struct Plan {
 #[derive(Debug, Clone)]
 pub(super) struct Task {
     /// Where its logs go.
-    pub(super) directory: MakeDirectory,
+    pub(super) directory: JobDirectory,
     /// What its shim gets.
     pub(super) spec: TaskSpec,
     /// Name of the file of its stderr.
@@ -97,21 +99,23 @@ impl Plan {
         let field = "nodeSetup.setupTask.environmentVariables";
         let too_large = |error: TooLarge| LayoutError::new(field, error.to_string());
         add_user_variables(&mut visible, variables.clone()).map_err(too_large)?;
-        let prefix = layout::absolute(
-            "nodeSetup.setupTask.stdOutErrPathPrefix",
-            &wanted.std_out_err_path_prefix,
-            &visible,
-        )?;
-        let path = prefix.join(layout::relative("pathSegment", &order.path_segment)?);
-        let below = mounts
-            .iter()
-            .map(|mount| &mount.target)
-            .find(|target| path.starts_with(target))
-            .cloned();
-        env.insert(
-            "AZ_BATCHAI_STDOUTERR_DIR".to_owned(),
-            path.to_string_lossy().into_owned(),
-        );
+        let field = "nodeSetup.setupTask.stdOutErrPathPrefix";
+        let prefix = layout::absolute(field, &wanted.std_out_err_path_prefix, &visible)?;
+        let mut targets = mounts.iter().map(|mount| &mount.target);
+        let directory = JobDirectory {
+            field: field.to_owned(),
+            volume: targets.find(|target| prefix.starts_with(target)).cloned(),
+            prefix,
+            segment: layout::relative("pathSegment", &order.path_segment)?,
+            rest: UserPath::default(),
+            // Operators read these logs on the share, under their own accounts.
+            sharing: Sharing {
+                mode: 0o755,
+                ..host.facts.isolation.sharing
+            },
+        };
+        let path = directory.path();
+        env.insert("AZ_BATCHAI_STDOUTERR_DIR".to_owned(), path.to_string());
         add_user_variables(&mut env, variables).map_err(too_large)?;
         let secrets = secrets.iter().map(|(name, value)| (*name, value.as_str()));
         add_user_variables(&mut env, secrets).map_err(too_large)?;
@@ -128,7 +132,7 @@ impl Plan {
                 .to_vec(),
             env,
             container: None,
-            cwd: run.work(),
+            cwd: run.work().into(),
             user: host.facts.root_user.credentials.clone(),
             // Jobs may write where the logs go: root would follow the links that they leave there.
             copy_as: host.facts.task_user.credentials.clone(),
@@ -145,7 +149,8 @@ impl Plan {
             stop_signal: None,
             warning: None,
             copy_deadline_ms: COPY_DEADLINE_MS,
-            is_secluded: false,
+            sandbox: Sandbox::default(),
+            lingers: false,
             has_ranks: false,
             terminal: None,
             attendant: None,
@@ -155,7 +160,7 @@ impl Plan {
         Ok(Plan {
             mounts,
             task: Some(Task {
-                directory: MakeDirectory { path, below },
+                directory,
                 spec,
                 stderr,
             }),

@@ -198,7 +198,7 @@ impl Reconciler {
         if !resumed {
             self.make_directories(&task).await?;
         }
-        let (share, path) = (Arc::clone(&self.share), task.directory.path.clone());
+        let (share, path) = (Arc::clone(&self.share), task.directory.path());
         let begun = self
             .record
             .as_ref()

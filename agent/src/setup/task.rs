@@ -117,7 +117,7 @@ impl Reconciler {
                 if let Some(to) = &stream.share
                     && let Err(error) = self.share.copy(&stream.spool, to, None).await
                 {
-                    self.line(&format!("{} stays incomplete: {error}", to.display()));
+                    self.line(&format!("{to} stays incomplete: {error}"));
                     break;
                 }
             }
@@ -137,7 +137,7 @@ impl Reconciler {
             "the setup task exited with status {code}{}{said}; see {} in {}",
             signal_words(code),
             task.stderr,
-            task.directory.path.display()
+            task.directory.path()
         );
         Err(self.task_failed(&message, Some(code), quoted).into())
     }

@@ -13,7 +13,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use nix::sys::statfs::{FUSE_SUPER_MAGIC, NFS_SUPER_MAGIC};
 
-use super::beneath;
+use crate::paths::beneath;
 
 /// A file that is there or will be.
 pub(super) struct Follower {

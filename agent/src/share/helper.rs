@@ -3,24 +3,24 @@
 //! read or write what the job may not.
 //!
 //! Talks in lines of JSON on stdin and stdout, single-threaded, without an async runtime. It ends when its stdin
-//! does: an agent that dies takes its helpers along. It never opens a path of a job with the agent's own rights,
-//! but for `make_as_root`, which stays below one mount point.
+//! does: an agent that dies takes its helpers along. It opens paths by the rule of [`crate::paths`].
 
-use std::fs::{self, File, OpenOptions};
+use std::ffi::OsStr;
+use std::fs::File;
 use std::io::{self, BufRead, Read, Write};
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use nix::errno::Errno;
-use nix::fcntl::{AtFlags, OFlag};
-use nix::sys::stat::{Mode, SFlag, mkdirat};
-use nix::unistd::{Gid, Uid};
+use nix::fcntl::{OFlag, openat};
+use nix::sys::stat::{Mode, SFlag};
 use serde::{Deserialize, Serialize};
 
-use super::{beneath, follow};
+use super::{follow, set_log_aside};
 use crate::os::user::Credentials;
+use crate::paths::job_dirs::{self, JobDirectory};
+use crate::paths::{AsUser, UserPath, beneath};
 
 /// Longest request line, in bytes.
 const REQUEST_MAX: u64 = 1 << 20;
@@ -44,35 +44,45 @@ pub struct Request {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Operation {
-    /// Make directories, with their parents.
+    /// Check that the user may enter a directory.
+    Enter {
+        /// The directory.
+        path: UserPath,
+    },
+    /// Check that directories of a job could be created.
+    Check {
+        /// The directories.
+        directories: Vec<JobDirectory>,
+    },
+    /// Create directories of a job.
     Make {
         /// In order.
-        directories: Vec<MakeDirectory>,
+        directories: Vec<JobDirectory>,
     },
     /// Append to a file of the share what the agent's own file has beyond it.
     Copy {
         /// On the agent's disk.
         from: PathBuf,
         /// On the share.
-        to: PathBuf,
+        to: UserPath,
         /// Set when the file of the share cannot be ours yet: number of the attempt whose name an older file gets.
         set_aside: Option<u32>,
     },
     /// List a directory, not recursively.
     List {
         /// The output directory.
-        root: PathBuf,
+        root: UserPath,
         /// The path by which the job knows it.
-        known_as: PathBuf,
+        known_as: UserPath,
         /// Below it.
         directory: PathBuf,
     },
     /// Send a file: after the answer its bytes follow on stdout, and the process ends.
     Read {
         /// The output directory.
-        root: PathBuf,
+        root: UserPath,
         /// The path by which the job knows it.
-        known_as: PathBuf,
+        known_as: UserPath,
         /// Below it.
         path: PathBuf,
         /// First byte.
@@ -80,15 +90,6 @@ pub enum Operation {
         /// Go on until stdin ends, then send the rest.
         follow: bool,
     },
-}
-
-/// A directory to make.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MakeDirectory {
-    /// Absolute.
-    pub path: PathBuf,
-    /// Mount point below which the agent may help with its own rights where the job's user may not.
-    pub below: Option<PathBuf>,
 }
 
 /// The answer to a request, one line.
@@ -142,32 +143,42 @@ fn serve(input: &mut impl BufRead, output: &mut impl Write) -> io::Result<()> {
             return Ok(());
         }
         let request: Request = serde_json::from_str(&line)?;
+        let credentials = &request.credentials;
+        let nothing = |done: io::Result<()>| answer(done.map(|()| Vec::new()));
         let answer = match request.operation {
-            Operation::Make { directories } => {
-                answer(make(&directories, &request.credentials).map(|()| Vec::new()))
+            Operation::Enter { path } => {
+                let entered = AsUser::during(credentials, |user| user.open_directory(&path));
+                nothing(entered.map(drop))
             }
+            Operation::Check { directories } => nothing(AsUser::during(credentials, |user| {
+                job_dirs::check(user, &directories)
+            })),
+            Operation::Make { directories } => nothing(AsUser::during(credentials, |user| {
+                job_dirs::create(user, &directories)
+            })),
             Operation::Copy {
                 from,
                 to,
                 set_aside,
             } => {
-                // The agent's file is opened with the agent's rights, before they are laid down.
-                let copied = File::open(&from)
-                    .map_err(|error| at(&from, error))
-                    .and_then(|from| {
-                        as_user(&request.credentials, || copy(&from, &to, set_aside))?
-                            .map_err(|error| at(&to, error))
-                    });
-                answer(copied.map(|()| Vec::new()))
+                // The agent's own file is opened with the agent's rights.
+                let from = File::open(&from).map_err(|error| UserPath::from(&from).error(error));
+                nothing(from.and_then(|from| {
+                    AsUser::during(credentials, |user| copy(user, &from, &to, set_aside))
+                        .map_err(|error| to.error(error))
+                }))
             }
             Operation::List {
                 root,
                 known_as,
                 directory,
-            } => answer(
-                as_user(&request.credentials, || list(&root, &known_as, &directory))
-                    .and_then(|listed| listed.map_err(|error| at(&root.join(&directory), error))),
-            ),
+            } => {
+                let listed = AsUser::during(credentials, |user| {
+                    let names = [user.path(&root), user.path(&known_as)];
+                    list_at(&user.open_directory(&root)?, &names, &directory)
+                });
+                answer(listed.map_err(|error| root.join(&directory).error(error)))
+            }
             Operation::Read {
                 root,
                 known_as,
@@ -175,9 +186,9 @@ fn serve(input: &mut impl BufRead, output: &mut impl Write) -> io::Result<()> {
                 offset,
                 follow,
             } => {
-                // For good: nothing after this request needs the agent's rights.
-                lay_down(&request.credentials)?;
-                return send([&root, &known_as], &path, offset, follow, output);
+                // Nothing after this request needs the agent's rights.
+                let user = AsUser::permanently(credentials)?;
+                return send(&user, [&root, &known_as], &path, offset, follow, output);
             }
         };
         write_line(output, &answer)?;
@@ -203,24 +214,21 @@ fn answer(result: io::Result<Vec<Entry>>) -> Answer {
     }
 }
 
-/// The same error with the path in front.
-fn at(path: &Path, error: io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
-}
-
 fn send(
-    names @ [root, _]: [&Path; 2],
+    user: &AsUser<'_>,
+    names @ [root, _]: [&UserPath; 2],
     path: &Path,
     offset: u64,
     follow: bool,
     output: &mut impl Write,
 ) -> io::Result<()> {
-    let opened = beneath::open_root(root)
+    let opened = user
+        .open_directory(root)
         .and_then(|directory| {
-            let inside = beneath::inside(&directory, &names, path);
+            let inside = beneath::inside(&directory, &names.map(|name| user.path(name)), path);
             follow::Follower::open(directory, &inside, follow)
         })
-        .map_err(|error| at(&root.join(path), error));
+        .map_err(|error| root.join(path).error(error));
     let mut follower = match opened {
         Ok(follower) => follower,
         Err(error) => return write_line(output, &answer(Err(error))),
@@ -251,102 +259,15 @@ fn send(
     }
 }
 
-/// Makes directories as the job's user; see [`MakeDirectory::below`].
-fn make(directories: &[MakeDirectory], credentials: &Credentials) -> io::Result<()> {
-    for directory in directories {
-        let made = as_user(credentials, || {
-            fs::DirBuilder::new()
-                .recursive(true)
-                .mode(0o777)
-                .create(&directory.path)
-        })?;
-        let made = match (made, &directory.below) {
-            (Err(error), Some(below))
-                if error.kind() == io::ErrorKind::PermissionDenied
-                    && Uid::effective().is_root() =>
-            {
-                make_as_root(below, &directory.path, credentials)
-                    .map_err(|error| closed_to_root(error, credentials))
-            }
-            (made, _) => made,
-        };
-        made.map_err(|error| at(&directory.path, error))?;
-    }
-    Ok(())
-}
-
-/// Where root may not write either, the server of the volume says who may.
-fn closed_to_root(error: io::Error, credentials: &Credentials) -> io::Error {
-    if error.kind() != io::ErrorKind::PermissionDenied {
-        return error;
-    }
-    let user = credentials.uid;
-    let message = format!(
-        "{error}, also for root: the volume's server allows it to neither (an NFS export with root_squash, as a rule); let \
-         user {user} write there"
-    );
-    io::Error::new(io::ErrorKind::PermissionDenied, message)
-}
-
-/// Makes what is missing of `path` below the mount point `below`, component by component and without following a
-/// link, and gives what it made to the job's user.
-fn make_as_root(below: &Path, path: &Path, credentials: &Credentials) -> io::Result<()> {
-    let rest = path
-        .strip_prefix(below)
-        .map_err(|_| io::Error::from(io::ErrorKind::PermissionDenied))?;
-    if !beneath::is_below(rest) {
-        return Err(io::Error::from(io::ErrorKind::PermissionDenied));
-    }
-    let open = |directory: Option<&OwnedFd>, name: &Path| -> nix::Result<OwnedFd> {
-        let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
-        match directory {
-            // The mount point itself may be a link: that is how a directory of the node is mounted.
-            None => nix::fcntl::open(name, flags, Mode::empty()),
-            Some(directory) => {
-                nix::fcntl::openat(directory, name, flags | OFlag::O_NOFOLLOW, Mode::empty())
-            }
-        }
-    };
-    let mut directory = open(None, below)?;
-    for part in rest.components() {
-        let name = Path::new(part.as_os_str());
-        let made = match mkdirat(&directory, name, Mode::from_bits_truncate(0o755)) {
-            Ok(()) => true,
-            Err(Errno::EEXIST) => false,
-            Err(error) => return Err(error.into()),
-        };
-        let next = open(Some(&directory), name)?;
-        if made {
-            let (user, group) = (
-                Uid::from_raw(credentials.uid),
-                Gid::from_raw(credentials.gid),
-            );
-            nix::unistd::fchownat(&next, "", Some(user), Some(group), AtFlags::AT_EMPTY_PATH)?;
-        }
-        directory = next;
-    }
-    Ok(())
-}
-
-fn copy(from: &File, to: &Path, set_aside: Option<u32>) -> io::Result<()> {
+fn copy(user: &AsUser<'_>, from: &File, to: &UserPath, set_aside: Option<u32>) -> io::Result<()> {
+    let (directory, name) = to.split().ok_or(io::ErrorKind::InvalidInput)?;
+    let directory = user.open_directory(&directory)?;
     if let Some(attempt) = set_aside
-        && !is_begun(from, to).unwrap_or(false)
+        && !is_begun(from, &directory, name).unwrap_or(false)
     {
-        let mut name = to.as_os_str().to_owned();
-        name.push(format!(".attempt-{attempt}"));
-        match fs::rename(to, PathBuf::from(name)) {
-            Ok(()) => {}
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(error),
-        }
+        set_log_aside(&directory, name, attempt)?;
     }
-    let target = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .mode(0o644)
-        .custom_flags(OFlag::O_NOFOLLOW.bits() | OFlag::O_NONBLOCK.bits())
-        .open(to)?;
+    let target = user.open_log(&directory, name)?;
     let mut offset = target.metadata()?.len();
     let mut block = vec![0; BLOCK.min(64 * 1024)];
     loop {
@@ -361,11 +282,9 @@ fn copy(from: &File, to: &Path, set_aside: Option<u32>) -> io::Result<()> {
 
 /// Whether the file of the share is ours after all, which an agent that was killed could not note any more: it begins with the same line, and
 /// that has a time. Another one set aside would replace the file of the attempt before.
-fn is_begun(from: &File, to: &Path) -> io::Result<bool> {
-    let there = OpenOptions::new()
-        .read(true)
-        .custom_flags(OFlag::O_NOFOLLOW.bits() | OFlag::O_NONBLOCK.bits())
-        .open(to)?;
+fn is_begun(from: &File, directory: &OwnedFd, name: &OsStr) -> io::Result<bool> {
+    let flags = OFlag::O_RDONLY | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
+    let there = File::from(openat(directory, name, flags, Mode::empty())?);
     if !there.metadata()?.is_file() {
         return Ok(false);
     }
@@ -373,11 +292,6 @@ fn is_begun(from: &File, to: &Path) -> io::Result<bool> {
     let length = there.read_at(&mut found, 0)?;
     let known = from.read_at(&mut own[..length], 0)?;
     Ok(own[..known] == found[..length])
-}
-
-fn list(root: &Path, known_as: &Path, directory: &Path) -> io::Result<Vec<Entry>> {
-    let opened = beneath::open_root(root)?;
-    list_at(&opened, &[root, known_as], directory)
 }
 
 /// Lists a directory below an open one, which the job knows by `names`. What vanishes meanwhile, or leads outside, is left out.
@@ -425,48 +339,10 @@ pub fn list_at(root: &OwnedFd, names: &[&Path], directory: &Path) -> io::Result<
     Ok(entries)
 }
 
-/// Runs `action` with the rights of the job's user, then takes the agent's rights back.
-fn as_user<T>(credentials: &Credentials, action: impl FnOnce() -> T) -> io::Result<T> {
-    let (own, own_group) = (Uid::effective(), Gid::effective());
-    if !own.is_root() || credentials.uid == own.as_raw() {
-        return Ok(action());
-    }
-    let own_groups = nix::unistd::getgroups()?;
-    nix::unistd::setgroups(&groups(credentials))?;
-    nix::unistd::setegid(Gid::from_raw(credentials.gid))?;
-    nix::unistd::seteuid(Uid::from_raw(credentials.uid))?;
-    let result = action();
-    nix::unistd::seteuid(own)?;
-    nix::unistd::setegid(own_group)?;
-    nix::unistd::setgroups(&own_groups)?;
-    Ok(result)
-}
-
-/// Becomes the job's user for good.
-fn lay_down(credentials: &Credentials) -> io::Result<()> {
-    if !Uid::effective().is_root() || credentials.uid == 0 {
-        return Ok(());
-    }
-    let (user, group) = (
-        Uid::from_raw(credentials.uid),
-        Gid::from_raw(credentials.gid),
-    );
-    nix::unistd::setgroups(&groups(credentials))?;
-    nix::unistd::setresgid(group, group, group)?;
-    nix::unistd::setresuid(user, user, user)?;
-    Ok(())
-}
-
-fn groups(credentials: &Credentials) -> Vec<Gid> {
-    credentials
-        .groups
-        .iter()
-        .map(|group| Gid::from_raw(*group))
-        .collect()
-}
-
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]
@@ -478,7 +354,9 @@ mod tests {
         for text in ["10:05 attempt 2\n", "10:05 attempt 2\n10:06 resuming\n"] {
             fs::write(path("spool"), text).unwrap();
             let spool = File::open(path("spool")).unwrap();
-            copy(&spool, &path("log"), Some(1)).unwrap();
+            let own = Credentials::own();
+            let user = AsUser::permanently(&own).unwrap();
+            copy(&user, &spool, &path("log").into(), Some(1)).unwrap();
             assert_eq!(read("log"), text);
             assert_eq!(read("log.attempt-1"), "10:00 attempt 1\n");
         }

@@ -4,10 +4,11 @@
 //!
 //! The agent itself must never touch a path of a job: see [`helper`] for the other side.
 
-pub mod beneath;
 mod follow;
 pub mod helper;
 
+use std::ffi::OsStr;
+use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -17,9 +18,11 @@ use tokio::net::unix::pipe;
 use tokio::sync::Mutex;
 
 use helper::{Answer, Operation, Request};
-pub use helper::{Entry, MakeDirectory, main};
+pub use helper::{Entry, main};
 
 use crate::os::user::Credentials;
+use crate::paths::UserPath;
+use crate::paths::job_dirs::JobDirectory;
 use crate::program::{Attended, Program, Role};
 
 /// Helpers that are kept for later calls. To start one costs more than most calls do.
@@ -51,9 +54,9 @@ pub enum ShareError {
 #[derive(Debug, Clone, Copy)]
 pub struct Root<'a> {
     /// Where it lies now.
-    pub path: &'a Path,
+    pub path: &'a UserPath,
     /// The path by which the job knew it, and which its links may name.
-    pub known_as: &'a Path,
+    pub known_as: &'a UserPath,
 }
 
 /// Starts helpers.
@@ -109,18 +112,39 @@ impl Share {
         }
     }
 
-    /// Makes directories, in order, with their parents.
+    /// Checks that the user may enter a directory.
     ///
     /// # Errors
     /// See [`ShareError`].
-    pub async fn make_directories(
+    pub async fn enter(&self, path: &UserPath) -> Result<(), ShareError> {
+        let operation = Operation::Enter { path: path.clone() };
+        self.call(format!("entering {path}"), operation).await
+    }
+
+    /// Checks that directories could be created, and changes nothing.
+    ///
+    /// # Errors
+    /// See [`ShareError`].
+    pub async fn check_directories(
         &self,
-        directories: Vec<MakeDirectory>,
+        directories: Vec<JobDirectory>,
     ) -> Result<(), ShareError> {
         let Some(first) = directories.first() else {
             return Ok(());
         };
-        let what = format!("making {}", first.path.display());
+        let what = format!("checking {}", first.path());
+        self.call(what, Operation::Check { directories }).await
+    }
+
+    /// Creates directories. If one of them is refused by the check, none is created.
+    ///
+    /// # Errors
+    /// See [`ShareError`].
+    pub async fn make_directories(&self, directories: Vec<JobDirectory>) -> Result<(), ShareError> {
+        let Some(first) = directories.first() else {
+            return Ok(());
+        };
+        let what = format!("making {}", first.path());
         self.call(what, Operation::Make { directories }).await
     }
 
@@ -131,10 +155,10 @@ impl Share {
     pub async fn copy(
         &self,
         from: &Path,
-        to: &Path,
+        to: &UserPath,
         set_aside: Option<u32>,
     ) -> Result<(), ShareError> {
-        let what = format!("writing {}", to.display());
+        let what = format!("writing {to}");
         let operation = Operation::Copy {
             from: from.to_owned(),
             to: to.to_owned(),
@@ -177,7 +201,7 @@ impl ShareProgram {
             known_as: root.known_as.to_owned(),
             directory: directory.to_owned(),
         };
-        let what = format!("listing {}", root.path.join(directory).display());
+        let what = format!("listing {}", root.path.join(directory));
         let (conversation, answer) = self.ask(credentials, operation, what).await?;
         self.keep(conversation);
         done(answer)
@@ -202,7 +226,7 @@ impl ShareProgram {
             offset,
             follow,
         };
-        let what = format!("reading {}", root.path.join(path).display());
+        let what = format!("reading {}", root.path.join(path));
         let (conversation, answer) = self.ask(credentials, operation, what).await?;
         done(answer)?;
         Ok(Sending {
@@ -273,6 +297,20 @@ impl Conversation {
             ));
         }
         Ok(serde_json::from_str(&answer)?)
+    }
+}
+
+/// Renames the log that attempt number `attempt` left to `NAME.attempt-N`, if there is one.
+pub(crate) fn set_log_aside(
+    directory: &OwnedFd,
+    name: &OsStr,
+    attempt: u32,
+) -> std::io::Result<()> {
+    let mut kept = name.to_owned();
+    kept.push(format!(".attempt-{attempt}"));
+    match nix::fcntl::renameat(directory, name, directory, kept.as_os_str()) {
+        Ok(()) | Err(nix::Error::ENOENT) => Ok(()),
+        Err(error) => Err(error.into()),
     }
 }
 

@@ -7,7 +7,6 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use nix::fcntl::{FallocateFlags, fallocate};
@@ -18,6 +17,8 @@ use nix::unistd::Pid;
 
 use super::TaskSpec;
 use crate::os::sys;
+use crate::paths::{AsUser, UserPath};
+use crate::share::set_log_aside;
 
 /// Newest bytes of a stream that stay on the node's disk. Older ones are read on the share, so that a task that writes without end fills
 /// no disk of its node.
@@ -80,13 +81,17 @@ impl Copier {
             drop(control);
             drop(report);
             let mut report = File::from(report_write);
-            let result = spec
-                .copy_as
-                .assume()
+            let result = AsUser::permanently(&spec.copy_as)
                 .map_err(|error| format!("cannot become the job's user: {error}"))
-                .and_then(|()| {
-                    let inotify = inotify.as_ref();
-                    follow(&mut streams, inotify, &control_read, &report, spec.attempt)
+                .and_then(|user| {
+                    let open = |path: &UserPath| open_target(&user, path, spec.attempt);
+                    follow(
+                        &mut streams,
+                        inotify.as_ref(),
+                        &control_read,
+                        &report,
+                        &open,
+                    )
                 });
             let _ = match result {
                 Ok(()) => report.write_all(&[DONE]),
@@ -147,10 +152,13 @@ impl Copier {
     }
 }
 
+/// Opens a file on the share.
+type Open<'a> = &'a dyn Fn(&UserPath) -> io::Result<File>;
+
 /// One stream.
 struct Copy {
     spool: File,
-    share: PathBuf,
+    share: UserPath,
     target: Option<File>,
     copied: u64,
     /// Bytes from the begin that the spool has given back to the disk.
@@ -165,7 +173,7 @@ fn follow(
     inotify: Option<&Inotify>,
     control: &OwnedFd,
     report: &File,
-    attempt: u32,
+    open: Open<'_>,
 ) -> Result<(), String> {
     let mut ended = false;
     let mut buffer = vec![0; CHUNK_BYTES];
@@ -173,7 +181,7 @@ fn follow(
         let told = ended.then_some(report);
         let outcome = streams
             .iter_mut()
-            .try_for_each(|stream| stream.pass(&mut buffer, told, attempt));
+            .try_for_each(|stream| stream.pass(&mut buffer, told, open));
         if ended {
             return outcome.and_then(|()| streams.iter().try_for_each(Copy::settle));
         }
@@ -212,13 +220,16 @@ fn wait(fds: &[std::os::fd::BorrowedFd<'_>], limit: Option<Duration>) -> bool {
 
 impl Copy {
     /// Brings what the spool has beyond the copy, and tells of each piece whoever waits for the last.
-    fn pass(&mut self, buffer: &mut [u8], told: Option<&File>, attempt: u32) -> Result<(), String> {
-        let failed = |error: io::Error| format!("{}: {error}", self.share.display());
+    fn pass(
+        &mut self,
+        buffer: &mut [u8],
+        told: Option<&File>,
+        open: Open<'_>,
+    ) -> Result<(), String> {
+        let failed = |error: io::Error| format!("{}: {error}", self.share);
         let target = match &mut self.target {
             Some(target) => target,
-            None => self
-                .target
-                .insert(open_target(&self.share, attempt).map_err(failed)?),
+            None => self.target.insert(open(&self.share).map_err(failed)?),
         };
         loop {
             let length = self.spool.read_at(buffer, self.copied).map_err(failed)?;
@@ -253,7 +264,7 @@ impl Copy {
         }
         target
             .sync_data()
-            .map_err(|error| format!("{}: {error}", self.share.display()))
+            .map_err(|error| format!("{}: {error}", self.share))
     }
 }
 
@@ -266,17 +277,15 @@ fn free(file: &File, from: u64, to: u64) {
 }
 
 /// Makes the file on the share. From the second attempt on, an older file is kept under another name.
-fn open_target(path: &Path, attempt: u32) -> io::Result<File> {
-    if attempt > 1 && path.symlink_metadata().is_ok() {
-        let mut kept = path.as_os_str().to_owned();
-        kept.push(format!(".attempt-{}", attempt - 1));
-        std::fs::rename(path, PathBuf::from(kept))?;
+fn open_target(user: &AsUser<'_>, path: &UserPath, attempt: u32) -> io::Result<File> {
+    let (directory, name) = path.split().ok_or(io::ErrorKind::InvalidInput)?;
+    let directory = user.open_directory(&directory)?;
+    if attempt > 1 {
+        set_log_aside(&directory, name, attempt - 1)?;
     }
-    File::options()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .open(path)
+    let file = user.open_log(&directory, name)?;
+    file.set_len(0)?;
+    Ok(file)
 }
 
 /// Whether the file lies on another machine or in a program (NFS, SMB, FUSE), rather than on a local disk.
@@ -377,13 +386,16 @@ mod tests {
             .unwrap();
         let mut stream = Copy {
             spool,
-            share: dir.path().join("share"),
+            share: dir.path().join("share").into(),
             target: None,
             copied: 0,
             freed: 0,
             kept: 1 << 20,
         };
-        stream.pass(&mut vec![0; CHUNK_BYTES], None, 1).unwrap();
+        let own = crate::os::user::Credentials::own();
+        let user = AsUser::permanently(&own).unwrap();
+        let open = |path: &UserPath| open_target(&user, path, 1);
+        stream.pass(&mut vec![0; CHUNK_BYTES], None, &open).unwrap();
         assert_eq!(std::fs::read(dir.path().join("share")).unwrap(), text);
         let left = stream.spool.metadata().unwrap();
         assert_eq!(left.len(), 4 << 20);

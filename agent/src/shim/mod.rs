@@ -37,12 +37,16 @@ use crate::os::controllers::Bound;
 use crate::os::file::replace;
 use crate::os::user::Credentials;
 use crate::os::{clock, processes};
+use crate::paths::UserPath;
+use crate::sandbox::Sandbox;
 
 pub use handle::{AdoptError, Adopted, Control, Handle, SpawnError, TaskLost, adopt, spawn};
 pub(crate) use handle::{Supervised, remove_groups, supervised};
 
 /// Name of the link to the pipe from which a task with input reads its stdin.
 pub(crate) const INPUT: &str = "input";
+/// See [`TaskSpec::lingers`].
+pub(crate) const READY: &str = "ready";
 /// What a process that runs a command on another node is called.
 pub(crate) const CALL_NAME: &str = "trainyard-run";
 /// Milliseconds that the copier has for the last bytes once the task has ended.
@@ -62,7 +66,7 @@ pub struct TaskSpec {
     /// The whole environment.
     pub env: BTreeMap<String, String>,
     /// Working directory.
-    pub cwd: PathBuf,
+    pub cwd: UserPath,
     /// The container that it runs in, where program and working directory lie; `None`: the host.
     #[serde(default)]
     pub container: Option<Container>,
@@ -83,9 +87,13 @@ pub struct TaskSpec {
     /// Whether it is a launcher whose first rank that fails is the cause: see [`ExitRecord::failed_ms`].
     #[serde(default)]
     pub has_ranks: bool,
-    /// Whether it sees no processes of other users. Has no effect in a container.
+    /// What it has to itself on the host. Has no effect in a container.
     #[serde(default)]
-    pub is_secluded: bool,
+    pub sandbox: Sandbox,
+    /// Whether what its first process leaves behind keeps running after exit status 0, as the daemon of a FUSE mount must. The shim then
+    /// creates [`READY`] in `dir`.
+    #[serde(default)]
+    pub lingers: bool,
     /// Where stdout goes.
     pub stdout: Stream,
     /// Where stderr goes.
@@ -128,7 +136,7 @@ pub struct Stream {
     /// Local file; appended to.
     pub spool: PathBuf,
     /// File on the job's volume that follows it.
-    pub share: Option<PathBuf>,
+    pub share: Option<UserPath>,
 }
 
 /// How a task ended.

@@ -20,8 +20,8 @@ use nix::unistd::{Pid, getpid, getppid, getsid, setsid};
 use super::copier::{Copier, timeout_until};
 use super::ranks::{LOOK_AGAIN, Ranks};
 use super::{
-    Answer, ExitReason, ExitRecord, Leftover, PidFile, TaskSpec, Warning, answer, claim, limits,
-    stop, task, write_exit,
+    Answer, ExitReason, ExitRecord, Leftover, PidFile, READY, TaskSpec, Warning, answer, claim,
+    limits, stop, task, write_exit,
 };
 use crate::os::controllers::Bound;
 use crate::os::processes::{self, Process, descendants, signal_all};
@@ -253,7 +253,7 @@ impl Supervisor<'_> {
             // What the first process left behind gets the rest of a graceful stop, else nothing.
             let stop_over = self.stop.as_ref().is_none_or(|stop| stop.until <= now);
             let must_kill = match self.ending {
-                None | Some(ExitReason::Exited | ExitReason::NotStarted) => self.status.is_some(),
+                None | Some(ExitReason::Exited | ExitReason::NotStarted) => self.is_over(),
                 Some(ExitReason::Stopped) => stop_over,
                 Some(ExitReason::Killed | ExitReason::Lease) => true,
             };
@@ -319,7 +319,17 @@ impl Supervisor<'_> {
                 signal,
                 time_ms: clock::unix_ms(),
             });
+            if !self.is_over() {
+                // Without the file the agent gives the task up at its deadline.
+                let _ = File::create(self.spec.dir.join(READY));
+            }
         }
+    }
+
+    /// Whether the first process has ended, and the rest of the task must end with it.
+    fn is_over(&self) -> bool {
+        self.status
+            .is_some_and(|status| !self.spec.lingers || status.code != 0)
     }
 
     /// Waits for a signal, the lease's deadline or the time.
@@ -344,7 +354,7 @@ impl Supervisor<'_> {
                 self.input = None;
                 continue;
             }
-            if self.status.is_some() && self.ending.is_none() {
+            if self.is_over() && self.ending.is_none() {
                 continue;
             }
             match Signal::try_from(info.ssi_signo as i32) {

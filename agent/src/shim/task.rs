@@ -2,12 +2,12 @@
 //!
 //! `clone3` puts the child into the group; writing its pid to `cgroup.procs` would wait for the kernel to come to rest,
 //! often for ten milliseconds. Kernels before 5.7, and ones whose seccomp filter refuses the call, get the slow way.
-#![allow(unsafe_code)] // Between clone and exec only async-signal-safe calls are made, on data made before.
+#![allow(unsafe_code)] // The shim has one thread, so its child may allocate between clone and exec.
 
 use std::ffi::CString;
 use std::fs::File;
-use std::io::{self, Read};
-use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::io::{self, Read, Write};
+use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
@@ -17,32 +17,30 @@ use nix::fcntl::OFlag;
 
 use super::{INPUT, TaskSpec};
 use crate::container::Namespaces;
-use crate::os::seclusion;
 use crate::os::terminal::open_other;
 use crate::os::user::Credentials;
+use crate::paths::AsUser;
 
 /// `linux/sched.h`; does not fit the type that libc has for it.
 const CLONE_INTO_CGROUP: u64 = 0x2_0000_0000;
 
 /// Everything that the child needs, made before it is.
-struct Image {
+struct Image<'a> {
+    spec: &'a TaskSpec,
     program: CString,
     argv: Vec<CString>,
     env: Vec<CString>,
-    cwd: CString,
     container: Option<Namespaces>,
-    is_secluded: bool,
     stdin: File,
     stdout: File,
     stderr: File,
-    user: Option<Credentials>,
     shim: libc::pid_t,
     /// Whether the streams are a terminal, which becomes its own.
     has_terminal: bool,
     /// Further groups that it joins.
     joined: Vec<CString>,
     /// Where the child says why it could not exec.
-    report: OwnedFd,
+    report: File,
 }
 
 /// Starts the task in a process group of its own, as its user, in its group, to die with the shim. Returns its pid, and what keeps its
@@ -61,7 +59,7 @@ pub(super) fn start(spec: &TaskSpec) -> Result<(i32, Option<File>), StartError> 
     let exec = |error: io::Error| StartError::Exec(program.clone(), error);
     let (mut failure, report) = match nix::unistd::pipe2(OFlag::O_CLOEXEC).map_err(io::Error::from)
     {
-        Ok((read, write)) => (File::from(read), write),
+        Ok((read, write)) => (File::from(read), File::from(write)),
         Err(error) => return Err(exec(error)),
     };
     let words = |words: &mut dyn Iterator<Item = String>| {
@@ -71,6 +69,7 @@ pub(super) fn start(spec: &TaskSpec) -> Result<(i32, Option<File>), StartError> 
     };
     let (stdin, input) = open_stdin(spec).map_err(exec)?;
     let image = Image {
+        spec,
         program: CString::new(program.as_str()).map_err(|error| exec(error.into()))?,
         argv: words(&mut spec.argv.iter().cloned()).map_err(exec)?,
         env: words(
@@ -84,12 +83,9 @@ pub(super) fn start(spec: &TaskSpec) -> Result<(i32, Option<File>), StartError> 
             Some(container) => Some(container.namespaces().map_err(exec)?),
             None => None,
         },
-        is_secluded: spec.is_secluded && Credentials::own().is_root(),
-        cwd: CString::new(spec.cwd.as_os_str().as_bytes()).map_err(|error| exec(error.into()))?,
         stdin,
         stdout,
         stderr,
-        user: Credentials::own().is_root().then(|| spec.user.clone()),
         shim: nix::unistd::getpid().as_raw(),
         has_terminal: spec.terminal.is_some(),
         joined: joined(spec).map_err(exec)?,
@@ -98,13 +94,15 @@ pub(super) fn start(spec: &TaskSpec) -> Result<(i32, Option<File>), StartError> 
     let pid = launch(&image, group.as_ref()).map_err(exec)?;
     drop(image);
     // Closed without a word by a successful exec.
-    let mut errno = [0; 4];
-    if failure.read_exact(&mut errno).is_err() {
+    let mut why = String::new();
+    if !failure
+        .read_to_string(&mut why)
+        .is_ok_and(|length| length > 0)
+    {
         return Ok((pid, input));
     }
     let _ = nix::sys::wait::waitpid(nix::unistd::Pid::from_raw(pid), None);
-    let error = io::Error::from_raw_os_error(i32::from_ne_bytes(errno));
-    Err(explain(spec, program, error))
+    Err(StartError::Child(why))
 }
 
 /// The group of a task.
@@ -113,7 +111,7 @@ struct Group {
     procs: CString,
 }
 
-fn launch(image: &Image, group: Option<&Group>) -> io::Result<i32> {
+fn launch(image: &Image<'_>, group: Option<&Group>) -> io::Result<i32> {
     // Pointers for exec, made while memory may still be had.
     let argv = pointers(&image.argv);
     let env = pointers(&image.env);
@@ -144,7 +142,7 @@ fn pointers(words: &[CString]) -> Vec<*const libc::c_char> {
 /// A fork, into a cgroup if one is given. 0: this is the child.
 ///
 /// # Safety
-/// The process has one thread; the child makes async-signal-safe calls only.
+/// The process has one thread; the child execs or exits.
 unsafe fn clone(cgroup: Option<RawFd>) -> io::Result<i32> {
     let result = match cgroup.map(u64::try_from) {
         Some(Ok(fd)) => {
@@ -173,29 +171,32 @@ unsafe fn clone(cgroup: Option<RawFd>) -> io::Result<i32> {
 
 /// In the child: never returns.
 fn become_task(
-    image: &Image,
+    image: &Image<'_>,
     argv: &[*const libc::c_char],
     env: &[*const libc::c_char],
     procs: Option<&CString>,
 ) -> ! {
     let failed = match enter(image, procs) {
-        // SAFETY: NUL-terminated arrays of NUL-terminated words, alive in `image`.
-        Ok(()) => unsafe {
-            libc::execve(image.program.as_ptr(), argv.as_ptr(), env.as_ptr());
-            io::Error::last_os_error()
-        },
+        Ok(()) => {
+            // SAFETY: NUL-terminated arrays of NUL-terminated words, alive in `image`.
+            unsafe { libc::execve(image.program.as_ptr(), argv.as_ptr(), env.as_ptr()) };
+            let (error, program) = (io::Error::last_os_error(), image.program.to_string_lossy());
+            match image.container {
+                Some(_) => StartError::Inside(program.into_owned(), error),
+                None => StartError::Exec(program.into_owned(), error),
+            }
+        }
         Err(error) => error,
     };
-    let errno = failed.raw_os_error().unwrap_or(libc::EINVAL).to_ne_bytes();
-    // SAFETY: plain system calls on sized data.
-    unsafe {
-        libc::write(image.report.as_raw_fd(), errno.as_ptr().cast(), errno.len());
-        libc::_exit(127)
-    }
+    let _ = (&image.report).write_all(failed.to_string().as_bytes());
+    // SAFETY: ends the child without running anything of the shim's.
+    unsafe { libc::_exit(127) }
 }
 
-/// In the child, before exec: joins the group, drops to the user, asks to die with the shim.
-fn enter(image: &Image, procs: Option<&CString>) -> io::Result<()> {
+/// In the child, before exec: joins the groups, enters container or sandbox, drops to the user, asks to die with the shim.
+fn enter(image: &Image<'_>, procs: Option<&CString>) -> Result<(), StartError> {
+    let spec = image.spec;
+    let is_root = Credentials::own().is_root();
     let check = |result: i32| {
         if result < 0 {
             Err(io::Error::last_os_error())
@@ -216,8 +217,10 @@ fn enter(image: &Image, procs: Option<&CString>) -> io::Result<()> {
         let _ = write_file(c"/proc/self/oom_score_adj".as_ptr(), b"0");
         if let Some(container) = &image.container {
             container.enter()?;
-        } else if image.is_secluded {
-            seclusion::enter()?;
+        } else if is_root {
+            spec.sandbox
+                .enter(&spec.user)
+                .map_err(StartError::Sandbox)?;
         }
         // The shim reads its signals from a descriptor and has them blocked, and ignores a broken pipe; the task gets
         // them as usual.
@@ -239,14 +242,10 @@ fn enter(image: &Image, procs: Option<&CString>) -> io::Result<()> {
             check(libc::setpgid(0, 0))?;
         }
         libc::umask(0o022);
-        if let Some(user) = &image.user {
-            check(libc::setgroups(user.groups.len(), user.groups.as_ptr()))?;
-            check(libc::setresgid(user.gid, user.gid, user.gid))?;
-            check(libc::setresuid(user.uid, user.uid, user.uid))?;
-        }
-        // As the user: whoever names a directory must be allowed to go there.
-        check(libc::chdir(image.cwd.as_ptr()))?;
-        if image.container.is_some() && image.user.as_ref().is_some_and(|user| user.uid != 0) {
+        let user = AsUser::permanently(&spec.user)?;
+        std::env::set_current_dir(user.path(&spec.cwd))
+            .map_err(|error| StartError::Cwd(spec.cwd.to_string(), error))?;
+        if image.container.is_some() && is_root && !spec.user.is_root() {
             // Whoever made the image must not become root by it: this root would be the host's.
             check(libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0))?;
         }
@@ -339,17 +338,6 @@ fn make_group(group: &Path) -> Result<Group, StartError> {
     })
 }
 
-/// Finds out which of the paths an exec failed on.
-fn explain(spec: &TaskSpec, program: &str, error: io::Error) -> StartError {
-    if spec.container.is_some() {
-        return StartError::Inside(program.to_owned(), error);
-    }
-    if !spec.cwd.is_dir() {
-        return StartError::Cwd(spec.cwd.display().to_string(), error);
-    }
-    StartError::Exec(program.to_owned(), error)
-}
-
 /// Why a task did not start.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum StartError {
@@ -361,6 +349,13 @@ pub(super) enum StartError {
     Group(String, io::Error),
     #[error("cannot hold the job to its part of the host: {0}")]
     Bound(io::Error),
+    #[error("cannot give the job its own /dev/shm, /tmp or /proc: {0}")]
+    Sandbox(io::Error),
+    #[error("cannot set up the task's process: {0}")]
+    Setup(#[from] io::Error),
+    /// One of the others, as the child reported it.
+    #[error("{0}")]
+    Child(String),
     #[error("cannot enter the working directory {0}: {1}")]
     Cwd(String, io::Error),
     #[error("cannot run {0}: {1}")]

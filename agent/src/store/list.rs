@@ -10,7 +10,7 @@ use trainyard_proto::v1::{FileInfo, StorageEnd, StorageFiles, storage_response::
 
 use super::stale::is_part;
 use super::{End, Failure, Talk, stale};
-use crate::share::beneath;
+use crate::paths::beneath;
 use crate::share::helper::list_at;
 
 /// Files of a message, which must fit into a frame with the longest paths.

@@ -1,6 +1,6 @@
 //! The helper process `trainyard-agent store`, hidden: does one thing with the storage of a workspace, for one client.
 //!
-//! It becomes the client's user before it looks at anything, and reaches only what lies below the storage, whatever links are there. It talks to the
+//! It opens the storage as the client's user, becomes that user, and reaches only what lies below the storage, whatever links are there. It talks to the
 //! agent in the messages of the protocol, by stdin and stdout, single-threaded and without an async runtime: storage that hangs hangs this process
 //! alone, and the agent kills it.
 
@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use nix::fcntl::OFlag;
 use ring::digest;
 use serde::{Deserialize, Serialize};
 use tonic::Code;
@@ -27,23 +28,68 @@ use trainyard_proto::v1::{
 };
 
 use crate::os::user::Credentials;
+use crate::paths::job_dirs::{self, Sharing};
+use crate::paths::{AsUser, UserPath, beneath};
 use crate::remote::frame;
-use crate::share::beneath;
 
 /// Bytes of a message at most.
 const PIECE: usize = 64 * 1024;
 /// Between two signs that it goes on.
 const SIGN_EVERY: Duration = Duration::from_secs(1);
 
+/// Where `trainyard run --context` keeps its archives, in a directory for each user.
+const CONTEXTS: &str = ".trainyard/contexts";
+
 /// Where, and as whom.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Place {
     /// The storage, absolute.
-    pub(crate) root: PathBuf,
+    pub(crate) root: UserPath,
+    /// The export or mount point that it lies in. Root opens that, since the directories above may be closed to users. The rest comes from
+    /// a binding, and must not lead out of it.
+    pub(crate) top: Option<PathBuf>,
+    /// The client's name.
+    pub(crate) client: String,
     /// The client's user.
     pub(crate) user: Credentials,
-    /// Whether the directories above it are closed to users, as above what this node exports.
-    pub(crate) is_enclosed: bool,
+    /// Who owns the directories of contexts.
+    pub(crate) sharing: Sharing,
+}
+
+impl Place {
+    /// Opens the storage. For an upload of a context it also creates the client's own directory, which may take root's help.
+    fn open(&self, start: &StorageStart) -> Result<OwnedFd, Failure> {
+        let at_storage = |error: io::Error| Failure::of_user(self.user.uid, Path::new(""), &error);
+        let top = self.top.as_deref();
+        let top = top
+            .map(|top| Ok((beneath::open_root(top)?, top)))
+            .transpose()
+            .map_err(at_storage)?;
+        let storage = AsUser::during(&self.user, |user| {
+            let Some((opened, top)) = &top else {
+                return user.open_directory(&self.root);
+            };
+            let below = self.root.strip_prefix(top).unwrap_or_default();
+            beneath::open(
+                opened,
+                user.path(&below),
+                OFlag::O_PATH | OFlag::O_DIRECTORY,
+            )
+        });
+        let storage = storage.map_err(at_storage)?;
+        let own = Path::new(CONTEXTS).join(&self.client);
+        let is_context = Path::new(&start.path).parent() == Some(&own) && beneath::is_below(&own);
+        if is_context
+            && !self.client.is_empty()
+            && matches!(start.operation, Some(Operation::Write(_)))
+        {
+            let create =
+                |user: &AsUser<'_>| job_dirs::create_in(user, &storage, &own, self.sharing);
+            AsUser::during(&self.user, create)
+                .map_err(|error| Failure::new(Code::FailedPrecondition, error.to_string()))?;
+        }
+        Ok(storage)
+    }
 }
 
 /// Why something cannot be done.
@@ -61,11 +107,15 @@ impl Failure {
 
     /// What the system says of a path, with the way out where there is one.
     fn at(path: &Path, error: &io::Error) -> Failure {
+        Failure::of_user(Credentials::own().uid, path, error)
+    }
+
+    /// The same for the user with the id `own`.
+    fn of_user(own: u32, path: &Path, error: &io::Error) -> Failure {
         let path = match path.as_os_str().is_empty() {
             true => "the storage itself".to_owned(),
             false => path.display().to_string(),
         };
-        let own = Credentials::own().uid;
         let (code, message) = match error.kind() {
             io::ErrorKind::NotFound => (Code::NotFound, format!("{path} is not there")),
             io::ErrorKind::PermissionDenied => (
@@ -98,16 +148,11 @@ pub fn main(mut arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let Some(place) = place else {
         return ExitCode::FAILURE;
     };
-    let opened = place.is_enclosed.then(|| beneath::open_root(&place.root));
-    // Other processes of the user must not get there by way of this one.
-    if place.user.assume().is_err() || nix::sys::prctl::set_dumpable(false).is_err() {
-        return ExitCode::FAILURE;
-    }
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
     let mut talk = Talk::default();
     let done = talk
         .start()
-        .and_then(|start| perform(&place.root, opened, start, &mut talk));
+        .and_then(|start| perform(&place, start, &mut talk));
     let said = match done {
         Ok(()) => Ok(()),
         Err(End::Failed(Failure { code, message })) => {
@@ -122,13 +167,7 @@ pub fn main(mut arguments: impl Iterator<Item = OsString>) -> ExitCode {
     }
 }
 
-/// `opened`: the storage, if it was opened before this process became the user.
-fn perform(
-    root: &Path,
-    opened: Option<io::Result<OwnedFd>>,
-    start: StorageStart,
-    talk: &mut Talk,
-) -> Result<(), End> {
+fn perform(place: &Place, start: StorageStart, talk: &mut Talk) -> Result<(), End> {
     let path = Path::new(&start.path);
     if !beneath::is_below(path) {
         let text = format!("path: {:?} must be relative and without `..`", start.path);
@@ -138,8 +177,11 @@ fn perform(
         .components()
         .filter(|part| part.as_os_str() != ".")
         .collect();
-    let opened = opened.unwrap_or_else(|| beneath::open_root(root));
-    let storage = opened.map_err(|error| Failure::at(Path::new(""), &error))?;
+    let storage = place.open(&start)?;
+    let user = AsUser::permanently(&place.user).map_err(|_| End::Alone)?;
+    // Other processes of the user must not get there by way of this one.
+    nix::sys::prctl::set_dumpable(false).map_err(|_| End::Alone)?;
+    let root = user.path(&place.root);
     match start.operation {
         Some(Operation::List(list)) => list::list(&storage, root, &path, list.recursive, talk),
         Some(Operation::Read(read)) => read::read(&storage, root, &path, read.offset, talk),
@@ -246,7 +288,6 @@ fn digest_of(
 
 /// The directory of a path, and the name in it. `make`: with the directories on the way.
 fn parent(storage: &OwnedFd, path: &Path, make: bool) -> Result<(OwnedFd, PathBuf), End> {
-    use nix::fcntl::OFlag;
     let Some(name) = path.file_name() else {
         let text = "path: names the storage itself; name a file or directory in it";
         return Err(Failure::new(Code::InvalidArgument, text).into());

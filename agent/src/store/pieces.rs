@@ -19,7 +19,7 @@ use trainyard_proto::v1::{
 
 use super::write::{open_part, part_of};
 use super::{End, Failure, Talk, parent, stale};
-use crate::share::beneath;
+use crate::paths::beneath;
 
 /// Stands for a new file until it has its length, and for a joined one until it is whole.
 const WHOLE: &str = "whole file";

@@ -8,7 +8,7 @@ use tonic::Code;
 use trainyard_proto::v1::{StorageBegin, StorageEnd, storage_response::Kind};
 
 use super::{End, Failure, PIECE, Talk, digest_of};
-use crate::share::beneath;
+use crate::paths::beneath;
 
 pub(super) fn read(
     storage: &OwnedFd,

@@ -78,7 +78,7 @@ pub(super) fn write(
     // What cannot be read may still be replaced.
     if let Ok(there) = openat(&directory, &name, OFlag::O_RDONLY | flags, Mode::empty()) {
         let status = fstat(&there).map_err(|error| failed(error.into()))?;
-        match crate::share::beneath::kind(&status) {
+        match crate::paths::beneath::kind(&status) {
             SFlag::S_IFDIR => {
                 let text = format!("{} is a directory", path.display());
                 return Err(Failure::new(Code::FailedPrecondition, text).into());

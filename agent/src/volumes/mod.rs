@@ -4,13 +4,15 @@
 //! `/proc/self/mountinfo`, never by looking at the mount point, which hangs with its server. Must never remove anything
 //! but symbolic links and empty directories at mount points, nor unmount what the [`MountRecord`] does not name.
 //!
-//! A host path is a symbolic link at the mount point, so that it needs no privilege. A mount command runs as the job's
-//! user (root only where the workspace allows it), and gets the mount point as its last argument. NFS mounts never
+//! A host path is a symbolic link at the mount point, so that it needs no privilege. A job's mount command runs as one of
+//! its tasks, a cluster's as root; both get the mount point as their last argument. NFS mounts never
 //! honour set-user-id files or devices.
 
+mod command;
 mod interrupt;
 mod perform;
 mod record;
+mod subdirectory;
 mod table;
 mod users;
 
@@ -26,11 +28,16 @@ use crate::helper::{Failure, Helper, HelperError, Request};
 use crate::layout::MountPoint;
 use crate::os::network::in_brackets;
 use crate::os::user::Credentials;
+use crate::paths::UserPath;
+use crate::shim::TaskSpec;
 
+pub(crate) use command::command_line;
 pub(crate) use interrupt::InterruptRequest;
 pub use interrupt::{Interrupted, interrupt};
 pub(crate) use perform::unmount_of_user;
 pub use record::{Made, MountRecord};
+use subdirectory::Subdirectory;
+pub(crate) use table::unescape_path;
 pub use users::ClusterMounts;
 
 /// A mount for a helper.
@@ -88,9 +95,12 @@ enum Source {
         file_server: String,
         device: String,
         options: String,
+        /// The part of `device` that is not the file server's export.
+        subdirectory: Option<Subdirectory>,
     },
     Command {
-        command: String,
+        /// `None`: the helper only prepares the mount point, and a task of the job runs the command.
+        command: Option<String>,
         user: Credentials,
     },
 }
@@ -180,13 +190,27 @@ pub async fn mount(
     point: &MountPoint,
     user: &Credentials,
 ) -> Result<(), MountError> {
+    mount_for_job(helper, record, point, user, None).await
+}
+
+/// As [`mount`]. A mount command runs as `task`, if there is one.
+pub(crate) async fn mount_for_job(
+    helper: &Helper,
+    record: &MountRecord,
+    point: &MountPoint,
+    user: &Credentials,
+    task: Option<TaskSpec>,
+) -> Result<(), MountError> {
     let refuse = |message| MountError::of(point, message, String::new());
     let unrecorded =
         |error: io::Error| refuse(format!("what is mounted cannot be recorded: {error}"));
     let _mounting = record.mounting.read().await;
     let target = &point.target;
     let known = record.get(target);
-    let request = request(point, user, known.is_some()).map_err(refuse)?;
+    let mut request = request(point, user, known.is_some()).map_err(refuse)?;
+    if let (Source::Command { command, .. }, Some(_)) = (&mut request.source, &task) {
+        *command = None;
+    }
     let find = || table::find(target).map_err(|failure| refuse(failure.message));
     match find()? {
         Some(there) if !known.is_some_and(|made| made.includes(&there)) => {
@@ -208,6 +232,12 @@ pub async fn mount(
         .ask(request)
         .await
         .map_err(|error| MountError::from_helper(point, error))?;
+    if let Some(task) = task
+        && find()?.is_none()
+    {
+        let ran = Box::pin(command::run_as_task(helper, &task, target)).await;
+        ran.map_err(|error| MountError::from_helper(point, error))?;
+    }
     if record.get(target) == Some(Made::Mount(None)) {
         let table = table::table().map_err(unrecorded)?.into_iter();
         let made = table.filter(|mount| mount.target.starts_with(target));
@@ -304,6 +334,13 @@ pub fn is_mounted(target: &Path) -> bool {
     table::find(target).is_ok_and(|found| found.is_some())
 }
 
+/// The mount point below `root` that a path starts with. Does not touch it.
+pub(crate) fn holding(root: &Path, path: &UserPath) -> Option<PathBuf> {
+    let mounts = mounts_below(root).ok()?.into_iter();
+    let holding = mounts.filter(|mount| mount != root && path.starts_with(mount));
+    holding.min_by_key(|mount| mount.as_os_str().len())
+}
+
 fn request(point: &MountPoint, user: &Credentials, replaces: bool) -> Result<MountRequest, String> {
     let source = match &point.volume.source {
         Some(volume::Source::HostPath(path)) => Source::HostPath(PathBuf::from(path)),
@@ -317,10 +354,11 @@ fn request(point: &MountPoint, user: &Credentials, replaces: bool) -> Result<Mou
                 file_server: nfs.file_server.clone(),
                 device: export(nfs),
                 options,
+                subdirectory: Subdirectory::of(nfs, user),
             }
         }
         Some(volume::Source::MountCommand(command)) => Source::Command {
-            command: command.clone(),
+            command: Some(command.clone()),
             user: user.clone(),
         },
         None => return Err("the volume has no source; upgrade the agent".to_owned()),

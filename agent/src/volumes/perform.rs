@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, Read, Seek};
+use std::os::fd::AsRawFd;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -15,12 +16,13 @@ use nix::sys::statfs::statfs;
 
 use super::record::Made;
 use super::table::{Mounted, find, table};
-use super::{MountRequest, Source, UnmountRequest, Unmounted};
+use super::{MountRequest, Source, UnmountRequest, Unmounted, command_line};
 use crate::helper::Failure;
 use crate::os::user::Credentials;
+use crate::paths::beneath;
 
 /// Most bytes of a program's words that an error repeats.
-const OUTPUT_MAX_BYTES: u64 = 4096;
+pub(super) const OUTPUT_MAX_BYTES: u64 = 4096;
 /// Tries of an ordinary unmount while the kernel still lets the last files go.
 const UNMOUNT_TRIES: u32 = 5;
 /// Time between them.
@@ -37,9 +39,16 @@ pub(super) fn mount(request: &MountRequest) -> Result<(), Failure> {
             file_server,
             device,
             options,
+            subdirectory,
         } => {
             if let Some(mounted) = find(target)? {
-                if !request.source.is(&mounted) {
+                // A link in the export gives the agent's own mount of a subdirectory another name.
+                if !(request.source.is(&mounted)
+                    || request.replaces
+                        && subdirectory
+                            .as_ref()
+                            .is_some_and(|below| mounted.device.starts_with(&below.export)))
+                {
                     return Err(occupied(target, &mounted));
                 }
                 if !request.replaces || !is_stale(target) {
@@ -54,11 +63,18 @@ pub(super) fn mount(request: &MountRequest) -> Result<(), Failure> {
                 ));
             }
             make_mount_point(target, request.replaces)?;
-            let mut command = Command::new("mount");
-            command
-                .args(["-t", "nfs", "-o", options, device])
-                .arg(target);
-            run(command).map_err(|failure| Failure {
+            let mount = |device: &str| {
+                let mut command = Command::new("mount");
+                command
+                    .args(["-t", "nfs", "-o", options, device])
+                    .arg(target);
+                run(command)
+            };
+            let mounted = match subdirectory {
+                Some(below) => below.mount(target, || mount(&below.export)),
+                None => mount(device),
+            };
+            mounted.map_err(|failure| Failure {
                 message: format!(
                     "cannot mount {device} of file server {file_server}: {}",
                     failure.message
@@ -76,15 +92,23 @@ pub(super) fn mount(request: &MountRequest) -> Result<(), Failure> {
                 std::os::unix::fs::chown(target, Some(user.uid), Some(user.gid))
                     .map_err(|error| at(target, &error))?;
             }
+            let Some(command) = command else {
+                return Ok(());
+            };
             run_command_line(command, target, user)?;
-            match find(target)? {
-                Some(_) => Ok(()),
-                None => Err(Failure::new(format!(
-                    "mountCommand ended with 0, but nothing is mounted there: {}",
-                    target.display()
-                ))),
-            }
+            check_mounted(target)
         }
+    }
+}
+
+/// After a mount command has succeeded.
+pub(super) fn check_mounted(target: &Path) -> Result<(), Failure> {
+    match find(target)? {
+        Some(_) => Ok(()),
+        None => Err(Failure::new(format!(
+            "mountCommand ended with 0, but nothing is mounted there: {}",
+            target.display()
+        ))),
     }
 }
 
@@ -98,23 +122,22 @@ fn is_stale(target: &Path) -> bool {
 }
 
 fn run_command_line(command: &str, target: &Path, user: &Credentials) -> Result<(), Failure> {
-    let mut bash = Command::new("/bin/bash");
-    bash.args(["-c", &format!("{} \"$1\"", command.trim()), "bash"])
-        .arg(target);
-    let user = user.clone();
-    let as_root = user.is_root();
-    drop_in_child(&mut bash, user);
-    run(bash).map_err(|failure| {
-        let hint = if as_root {
-            ""
-        } else {
-            " (it ran as the job's user; the workspace does not allow root)"
-        };
-        Failure {
-            message: format!("mountCommand failed: {}{hint}", failure.message),
-            output: failure.output,
-        }
-    })
+    let words = command_line(command, target);
+    let mut bash = Command::new(&words[0]);
+    bash.args(&words[1..]);
+    drop_in_child(&mut bash, user.clone());
+    run(bash).map_err(|failure| command_failed(failure, user))
+}
+
+pub(super) fn command_failed(failure: Failure, user: &Credentials) -> Failure {
+    let hint = match user.is_root() {
+        true => "",
+        false => " (it ran as the job's user; the workspace does not allow root)",
+    };
+    Failure {
+        message: format!("mountCommand failed: {}{hint}", failure.message),
+        output: failure.output,
+    }
 }
 
 #[allow(unsafe_code)] // `pre_exec` of a process with one thread that forks and does nothing else.
@@ -242,9 +265,27 @@ pub(crate) fn unmount_of_user(directory: &Path, user: u32) -> Result<(), Failure
 /// Never by force: that would end what others write to the same file server. A mount in use goes from the tree, and the
 /// kernel ends it with its last user.
 fn unmount_one(target: &Path, lazy: bool) -> Result<Unmounted, Failure> {
+    // A user may have replaced a directory above the mount point with a link to another mount since the table was read.
+    let (parent, name) = (
+        target.parent().unwrap_or(target),
+        target.file_name().unwrap_or_default(),
+    );
+    let parent = beneath::open_root("/".as_ref()).and_then(|root| {
+        beneath::open_without_links(
+            &root,
+            &Path::new(".").join(parent.strip_prefix("/").unwrap_or(parent)),
+        )
+    });
+    let pinned = match &parent {
+        Ok(parent) => Path::new("/proc/self/fd")
+            .join(parent.as_raw_fd().to_string())
+            .join(name),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Unmounted::Clean),
+        Err(error) => return Err(at(target, error)),
+    };
     if !lazy {
         for attempt in 1..=UNMOUNT_TRIES {
-            match umount2(target, MntFlags::UMOUNT_NOFOLLOW) {
+            match umount2(&pinned, MntFlags::UMOUNT_NOFOLLOW) {
                 Ok(()) | Err(nix::Error::EINVAL | nix::Error::ENOENT) => {
                     return Ok(Unmounted::Clean);
                 }
@@ -256,9 +297,9 @@ fn unmount_one(target: &Path, lazy: bool) -> Result<Unmounted, Failure> {
             }
         }
         // Something uses it. If that is because its server does not answer, neither does this, and the agent is told.
-        let _ = statfs(target);
+        let _ = statfs(&pinned);
     }
-    match umount2(target, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
+    match umount2(&pinned, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
         Ok(()) => Ok(Unmounted::Lazy),
         Err(nix::Error::EPERM) => unmount_by_program(target),
         Err(error) => Err(Failure::new(format!(

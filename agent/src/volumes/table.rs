@@ -44,7 +44,7 @@ pub(super) fn parse(line: &str) -> Option<Mounted> {
     let mut right = right.split(' ');
     let mut left = left.split(' ').skip(2);
     let number = left.next()?.to_owned();
-    let target = unescape(left.nth(1)?);
+    let target = unescape_path(left.nth(1)?);
     let kind = right.next()?.to_owned();
     let device = unescape(right.next()?);
     let options = right.next().unwrap_or_default();
@@ -53,12 +53,17 @@ pub(super) fn parse(line: &str) -> Option<Mounted> {
         .find_map(|option| option.strip_prefix("user_id="))
         .filter(|_| kind.starts_with("fuse"));
     Some(Mounted {
-        target: PathBuf::from(std::ffi::OsString::from_vec(target)),
+        target,
         device: String::from_utf8_lossy(&device).into_owned(),
         number,
         user: user.and_then(|user| user.parse().ok()),
         kind,
     })
+}
+
+/// A path as the mount table writes it.
+pub(crate) fn unescape_path(text: &str) -> PathBuf {
+    std::ffi::OsString::from_vec(unescape(text)).into()
 }
 
 /// Blanks and backslashes stand as `\040` and the like.

@@ -22,6 +22,7 @@ fn nfs(address: &str, options: &str) -> volume::Source {
         path: "/export/data".into(),
         nfs_version: "4.1".into(),
         mount_options: options.into(),
+        directory: String::new(),
     })
 }
 
@@ -73,6 +74,7 @@ fn nfs_options_put_ours_last() {
             file_server: "workspaces/w/fileServers/f".into(),
             device: device.into(),
             options: expected.into(),
+            subdirectory: None,
         };
         assert_eq!(request.source, source);
     }

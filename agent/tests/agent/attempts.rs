@@ -315,7 +315,7 @@ async fn old_logs_make_room_for_new_ones() {
     for attempt in &attempts {
         let files = agent.host.observed.files(&key(attempt)).unwrap();
         let logs = files.borrow().directory("stdouterr").cloned();
-        assert_eq!(logs, Some(place.stdouterr()));
+        assert_eq!(logs, Some(place.stdouterr().into()));
     }
 }
 
@@ -333,9 +333,10 @@ async fn what_a_job_leaves_in_its_working_directory_is_kept_and_nothing_else() {
     agent.finish(&job).await;
     let files = agent.host.observed.files(&key(&job)).unwrap();
     let kept = files.borrow().directory("workdir").cloned().unwrap();
+    let kept = std::path::PathBuf::from(kept.to_string());
     // Volumes that were mounted in it are found where they lie.
     let logs = files.borrow().directory("stdouterr").cloned();
-    assert_eq!(logs, Some(place.stdouterr()));
+    assert_eq!(logs, Some(place.stdouterr().into()));
     assert_eq!(
         fs::read_to_string(kept.join("model.pt")).unwrap(),
         "weights\n"
@@ -459,7 +460,7 @@ async fn tasks_and_their_directories_are_the_users_or_roots_where_it_is_allowed(
     other.facts.task_user = user;
     let games = TaskUser::resolve(Some("games")).unwrap().credentials.uid;
     let table = [("alice".to_owned(), "games".to_owned())].into();
-    other.facts.owners = Owners::open(JobUsers::Table(table), other.dirs.users_file());
+    other.facts.owners = Owners::open(JobUsers::Table(table), other.dirs.users_file(), 0);
     let mut agent = Agent::start_as(other, 1 << 30);
     for (client, run_as_root, uid) in [
         ("bob", false, uid),

@@ -29,7 +29,7 @@ pub(super) fn hierarchies() -> Vec<Hierarchy> {
 
 fn task(name: &str, command: &str, bound: &Bound, nodes: &Path) -> Scene {
     let mut scene = Scene::new(command);
-    scene.spec.cwd = nodes.to_owned();
+    scene.spec.cwd = nodes.into();
     scene.spec.group = (!bound.joined).then(|| bound.group.join(name));
     scene.spec.bounds = vec![bound.clone()];
     scene

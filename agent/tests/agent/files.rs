@@ -46,8 +46,8 @@ impl Node {
         let observed = ObservedState::default();
         let directory = |id: &str, name: &str| Directory {
             id: id.to_owned(),
-            path: dir.path().join(name),
-            lasting: Some(dir.path().join(name)),
+            path: dir.path().join(name).into(),
+            lasting: Some(dir.path().join(name).into()),
             mount: None,
         };
         let files = AttemptFiles {

@@ -9,8 +9,9 @@ use nix::unistd::Pid;
 use trainyard_agent::helper::Helper;
 use trainyard_agent::os::processes;
 use trainyard_agent::os::user::Credentials;
+use trainyard_agent::paths::job_dirs::JobDirectory;
 use trainyard_agent::program::Program;
-use trainyard_agent::share::{MakeDirectory, Share, ShareProgram};
+use trainyard_agent::share::{Share, ShareProgram};
 use trainyard_agent::{shim, workdir};
 
 use super::shim::{Scene, wait};
@@ -49,9 +50,13 @@ async fn one_helper_serves_job_after_job_and_may_be_killed_between_them() {
     let place = tempfile::tempdir().unwrap();
     let make = async |name: &str| {
         let path = place.path().join(name);
-        let wanted = MakeDirectory {
-            path: path.clone(),
-            below: None,
+        let wanted = JobDirectory {
+            field: "prefix".to_owned(),
+            prefix: place.path().into(),
+            volume: None,
+            segment: name.into(),
+            rest: Default::default(),
+            sharing: Default::default(),
         };
         let share = Share::new(helpers.clone(), Credentials::own());
         share.make_directories(vec![wanted]).await.unwrap();

@@ -164,6 +164,8 @@ pub(crate) fn host(place: &Place) -> Host {
             further_users: Vec::new(),
             owners: Owners::default(),
             root_user: user,
+            attempt_user: None,
+            isolation: Default::default(),
             path: "/usr/local/bin:/usr/bin:/bin".to_owned(),
             default_python: "python3".to_owned(),
             rendezvous_port: 0,

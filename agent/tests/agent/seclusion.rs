@@ -21,7 +21,7 @@ async fn a_secluded_task_sees_no_processes_of_other_users() {
         let mut scene = Scene::new(&look);
         (scene.spec.user.uid, scene.spec.user.gid) = (65_534, 65_534);
         scene.spec.user.groups.clear();
-        scene.spec.is_secluded = is_secluded;
+        scene.spec.sandbox.hides_processes = is_secluded;
         assert_eq!(wait(&mut scene.spawn().await).await.exit_code, 0);
         assert_eq!(scene.read("spool/stdout.txt"), said);
     }

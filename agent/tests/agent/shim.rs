@@ -31,7 +31,7 @@ impl Scene {
         }
         let stream = |name: &str| Stream {
             spool: dir.path().join("spool").join(name),
-            share: Some(dir.path().join("share").join(name)),
+            share: Some(dir.path().join("share").join(name).into()),
         };
         let spec = TaskSpec {
             name: "main".into(),
@@ -42,7 +42,7 @@ impl Scene {
                 ("SECRET".into(), "s3cret".into()),
             ]),
             container: None,
-            cwd: dir.path().join("work"),
+            cwd: dir.path().join("work").into(),
             user: Credentials::own(),
             copy_as: Credentials::own(),
             stdout: stream("stdout.txt"),
@@ -55,7 +55,8 @@ impl Scene {
             stop_signal: None,
             warning: None,
             copy_deadline_ms: 5_000,
-            is_secluded: false,
+            sandbox: Default::default(),
+            lingers: false,
             has_ranks: false,
             terminal: None,
             attendant: None,
@@ -364,14 +365,13 @@ async fn the_share_follows_while_the_task_runs() {
 
 #[tokio::test]
 async fn a_share_that_hangs_delays_only_the_record_and_only_to_its_deadline() {
-    let mut scene = Scene::new("seq 1 100000; date +%s%N > ended; exit 5");
+    // The copier is the shim's other child. Stopped, it is as silent as on a server that does not answer.
+    let mut scene = Scene::new(
+        "until [ -e ../share/stderr.txt ]; do sleep 0.01; done; \
+         for p in $(grep -lx \"PPid:.$PPID\" /proc/[0-9]*/status 2>/dev/null | cut -d/ -f3); do [ $p = $$ ] || kill -STOP $p; done; \
+         seq 1 100000; date +%s%N > ended; exit 5",
+    );
     scene.spec.copy_deadline_ms = 500;
-    // Opening a pipe that nobody reads blocks, like a server that does not answer.
-    nix::unistd::mkfifo(
-        &scene.path("share/stdout.txt"),
-        nix::sys::stat::Mode::S_IRWXU,
-    )
-    .unwrap();
     let start = Instant::now();
     let record = scene.run().await;
     assert_eq!(record.exit_code, 5);

@@ -76,6 +76,8 @@ async fn run(make: impl Fn(&Path) -> JobSpec) -> Vec<String> {
         task_user: own.clone(),
         further_users: Vec::new(),
         owners: Owners::default(),
+        attempt_user: None,
+        isolation: Default::default(),
         root_user: own,
         path: "/usr/bin:/bin".into(),
         default_python: PYTHON.into(),
@@ -96,7 +98,8 @@ async fn run(make: impl Fn(&Path) -> JobSpec) -> Vec<String> {
         let assignment = assignment(make(&script), node_index, port);
         let layout = Layout::new(&dirs, &assignment, &facts).unwrap();
         layout.make_local().unwrap();
-        std::fs::create_dir_all(&layout.stdouterr_dir).unwrap();
+        let logs = std::path::PathBuf::from(layout.stdouterr_dir.to_string());
+        std::fs::create_dir_all(&logs).unwrap();
         let plan = launch::plan(&assignment, &layout, &facts).unwrap();
         for task in &plan.tasks {
             let options = SpecOptions {
@@ -104,12 +107,13 @@ async fn run(make: impl Fn(&Path) -> JobSpec) -> Vec<String> {
                 stop_grace_ms: 1_000,
                 container: None,
                 bounds: Vec::new(),
+                sandbox: Default::default(),
             };
             let spec = task.spec(&layout, &Confinement::ProcessGroup, &options);
             let program = Path::new(env!("CARGO_BIN_EXE_trainyard-agent"));
             started.push(shim::spawn(program, &spec).await.unwrap());
-            streams.push(layout.stdouterr_dir.join(&task.stdout));
-            streams.push(layout.stdouterr_dir.join(&task.stderr));
+            streams.push(logs.join(&task.stdout));
+            streams.push(logs.join(&task.stderr));
         }
     }
     let mut codes = Vec::new();

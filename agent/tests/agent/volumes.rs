@@ -352,6 +352,7 @@ async fn an_nfs_mount_that_fails_repeats_the_programs_words() {
         file_server: "workspaces/w/fileServers/f".into(),
         address: "127.0.0.1".into(),
         path: "/export".into(),
+        directory: String::new(),
         nfs_version: "4.1".into(),
         // Nobody listens at the discard port.
         mount_options: "port=9,retry=0".into(),
@@ -403,7 +404,7 @@ async fn preflight_looks_as_the_jobs_user() {
     let preflight = Preflight {
         files: vec![(
             "pyTorchSettings.pythonScriptFilePath".into(),
-            script.clone(),
+            (&script).into(),
         )],
         programs: vec![(
             "pyTorchSettings.pythonInterpreterPath".into(),
@@ -411,11 +412,15 @@ async fn preflight_looks_as_the_jobs_user() {
         )],
         shm_bytes: None,
         path: "/usr/bin:/bin".into(),
-        cwd: place.path("source"),
+        cwd: place.path("source").into(),
         directory: None,
     };
     let helper = helper(Duration::from_secs(20));
-    let check = async |user: &Credentials| preflight.check(&helper, user, None).await;
+    let check = async |user: &Credentials| {
+        preflight
+            .check(&helper, user, None, Default::default())
+            .await
+    };
     let Err(HelperError::Failed { message, .. }) = check(&Credentials::own()).await else {
         panic!("the script is missing");
     };

@@ -22,6 +22,8 @@ pub(super) enum Severity {
     Error,
     /// Everything works; somebody should look after it.
     Warning,
+    /// A setting that the site may have chosen. It does not change the exit status.
+    Notice,
 }
 
 impl Severity {
@@ -30,6 +32,7 @@ impl Severity {
         match self {
             Self::Error => "error",
             Self::Warning => "warning",
+            Self::Notice => "notice",
         }
     }
 }
@@ -154,6 +157,9 @@ pub(super) fn of_nodes(nodes: &[Node]) -> Vec<Finding> {
         same.or_default().push(node.name.clone());
     };
     for node in nodes.iter().filter(|node| node.deletion_time.is_none()) {
+        for gap in node.inventory.iter().flat_map(|it| &it.isolation_gaps) {
+            add(Severity::Notice, gap.problem.clone(), &gap.fix, node);
+        }
         let asleep = matches!(
             node.power_state(),
             PowerState::Off | PowerState::Waking | PowerState::Stopping

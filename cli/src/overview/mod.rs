@@ -27,7 +27,7 @@ const OUT_OF_ORDER: u8 = 4;
 #[derive(Debug, Args)]
 #[command(
     after_help = "Exit status: 0 all is well; 3 everything works, and something needs to be looked after; 4 something does not work; 1 the \
-                  schedulers could not be asked."
+                  schedulers could not be asked. A NOTICE names what jobs of different users share on a node, and does not change the exit status."
 )]
 pub(crate) struct StatusArgs {}
 
@@ -53,38 +53,38 @@ pub(crate) async fn run(context: &Context, _: &StatusArgs) -> Result<u8, Error> 
         found.extend(findings::of_nodes(nodes));
     }
     found.sort_by_key(|finding| finding.severity);
+    let notices = found.split_off(found.partition_point(|it| it.severity < Severity::Notice));
     let output = context.output();
     match output.format() {
-        Format::Table => write(&text(&site, &found, &now))?,
+        Format::Table => write(&text(&site, &found, &notices, &now))?,
         Format::Name => {
             let names = found.iter().flat_map(|finding| &finding.resources);
             write(&names.map(|name| format!("{name}\n")).collect::<String>())?;
         }
-        Format::Json | Format::Yaml => output.value(&value(&site, &found))?,
+        Format::Json | Format::Yaml => output.value(&value(&site, &found, &notices))?,
     }
     Ok(match found.first().map(|worst| worst.severity) {
-        None => 0,
+        None | Some(Severity::Notice) => 0,
         Some(Severity::Warning) => LOOK_AFTER,
         Some(Severity::Error) => OUT_OF_ORDER,
     })
 }
 
-fn text(site: &Site, found: &[Finding], now: &Timestamp) -> String {
-    let mut text = String::new();
-    for finding in found {
-        let word = match finding.severity {
-            Severity::Error => "ERROR",
-            Severity::Warning => "WARNING",
-        };
-        text.push_str(&format!("{word}  {}\n", one_line(&finding.problem)));
-        if !finding.cure.is_empty() {
-            text.push_str(&format!("  {}\n", finding.cure));
+fn text(site: &Site, found: &[Finding], notices: &[Finding], now: &Timestamp) -> String {
+    let lines = |finding: &Finding| {
+        let word = finding.severity.word().to_uppercase();
+        let problem = one_line(&finding.problem);
+        match finding.cure.as_str() {
+            "" => format!("{word}  {problem}\n"),
+            cure => format!("{word}  {problem}\n  {}\n", one_line(cure)),
         }
-    }
-    text.push_str(match found {
-        [] => "all is well\n\n",
-        _ => "\n",
-    });
+    };
+    let mut text: String = match found {
+        [] => "all is well\n".to_owned(),
+        _ => found.iter().map(lines).collect(),
+    };
+    text.extend(notices.iter().map(lines));
+    text.push('\n');
     text.push_str(&summary(site, now));
     if let Some((_, queues)) = &site.rest {
         text.push_str(&queues::text(queues));
@@ -162,7 +162,15 @@ fn last_backup(members: &[Member]) -> Option<Timestamp> {
     times.max_by_key(|time| time.seconds)
 }
 
-fn value(site: &Site, found: &[Finding]) -> Value {
+fn value(site: &Site, found: &[Finding], notices: &[Finding]) -> Value {
+    let finding = |finding: &Finding| {
+        json!({
+            "severity": finding.severity.word(),
+            "problem": finding.problem,
+            "cure": finding.cure,
+            "resources": finding.resources,
+        })
+    };
     let resources = |messages: &[Member]| -> Vec<Value> {
         messages
             .iter()
@@ -174,12 +182,8 @@ fn value(site: &Site, found: &[Finding]) -> Value {
             None => "ok",
             Some(severity) => severity.word(),
         },
-        "findings": found.iter().map(|finding| json!({
-            "severity": finding.severity.word(),
-            "problem": finding.problem,
-            "cure": finding.cure,
-            "resources": finding.resources,
-        })).collect::<Vec<_>>(),
+        "findings": found.iter().map(finding).collect::<Vec<_>>(),
+        "notices": notices.iter().map(finding).collect::<Vec<_>>(),
         "members": resources(&site.members),
         "lastBackupTime": time(last_backup(&site.members).as_ref()),
     });
@@ -229,10 +233,10 @@ mod tests {
             rest: Some((vec![node], Vec::new())),
         };
         assert_eq!(
-            text(&site, &[], &now),
+            text(&site, &[], &[], &now),
             "all is well\n\nSchedulers:   1 of 1 answer; 1 leads, release 0.1.0\nDisks:        at least 5.0 GiB free\n\
              Last backup:  2h ago\nNodes:        1 of 1 take jobs; 3 of 0 GPUs free\n"
         );
-        assert_eq!(value(&site, &[])["nodes"]["takeJobs"], 1);
+        assert_eq!(value(&site, &[], &[])["nodes"]["takeJobs"], 1);
     }
 }

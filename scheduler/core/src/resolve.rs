@@ -216,6 +216,7 @@ fn nfs(state: &State, server: &FileServer, directory: &str) -> NfsVolume {
         path,
         nfs_version: version.to_owned(),
         mount_options: options,
+        directory: directory.to_owned(),
     }
 }
 

@@ -114,6 +114,7 @@ fn python_toolkits_run_their_script_in_every_rank() {
     assert!(
         second.preflight.files[0]
             .1
+            .to_string()
             .ends_with("mounts/my scripts/train.py")
     );
 }

@@ -251,6 +251,7 @@ fn names_of_a_job_file_are_resolved_by_bindings() {
             file_server: format!("{W}/fileServers/nas"),
             address: "10.0.0.9".into(),
             path: "/export/d".into(),
+            directory: "d".into(),
             nfs_version: "4.1".into(),
             mount_options: "port=20049".into(),
         }))

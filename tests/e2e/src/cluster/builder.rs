@@ -29,6 +29,7 @@ pub struct Builder {
     gpus: Option<u32>,
     timing: Timing,
     task_user: Option<String>,
+    isolate_jobs: bool,
     snapshot_log_bytes: Option<u64>,
 }
 
@@ -43,6 +44,7 @@ impl Default for Builder {
             gpus: Some(4),
             timing: Timing::default(),
             task_user: None,
+            isolate_jobs: true,
             snapshot_log_bytes: None,
         }
     }
@@ -100,6 +102,12 @@ impl Builder {
     /// The user that runs tasks. Default: the agent's own default.
     pub fn task_user(mut self, name: &str) -> Self {
         self.task_user = Some(name.to_owned());
+        self
+    }
+
+    /// Agents have the settings of a site that an earlier release installed. Default: those of a new site.
+    pub fn existing_site(mut self) -> Self {
+        self.isolate_jobs = false;
         self
     }
 
@@ -176,6 +184,7 @@ impl Builder {
                 data_dir: PathBuf::from(MACHINE_DATA),
                 gpus: self.gpus,
                 task_user: self.task_user.as_deref(),
+                isolate_jobs: self.isolate_jobs,
             };
             let file = layout.write_agent(&settings, &members)?;
             let log = layout.log(&name);
@@ -206,6 +215,7 @@ impl Builder {
             data_dir: layout.agent_data(host.name()),
             gpus: self.gpus,
             task_user: self.task_user.as_deref(),
+            isolate_jobs: self.isolate_jobs,
         };
         layout.write_agent(&settings, members)
     }

@@ -73,6 +73,7 @@ pub(super) struct AgentSettings<'a> {
     /// None: those of the host's driver.
     pub(super) gpus: Option<u32>,
     pub(super) task_user: Option<&'a str>,
+    pub(super) isolate_jobs: bool,
 }
 
 /// The folder of a cluster: `install` as `trainyard-scheduler init` lays it out, and everything else beside it.
@@ -183,8 +184,12 @@ impl Layout {
             data_dir,
             gpus,
             task_user,
+            isolate_jobs,
         } = settings;
         let mut text = format!("node = {node:?}\ntls_dir = \"tls\"\n");
+        if *isolate_jobs {
+            text.push_str("isolate_jobs = true\n");
+        }
         if let Some(gpus) = gpus {
             let _ = writeln!(text, "gpus = {gpus}");
         }

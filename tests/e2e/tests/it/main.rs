@@ -36,6 +36,7 @@ mod gpus;
 mod health;
 mod hosts;
 mod inside;
+mod isolation;
 mod job_files;
 mod jobs;
 mod leases;

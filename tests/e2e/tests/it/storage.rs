@@ -1,6 +1,6 @@
 //! Volumes on an NFS server, mounted by the agent of a machine with a kernel of its own.
 
-mod faults;
+pub(crate) mod faults;
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;

@@ -22,7 +22,7 @@ fn start_older() -> Cluster {
 }
 
 fn start_all_older(builder: Builder) -> Cluster {
-    let mut cluster = builder.prepare().unwrap();
+    let mut cluster = builder.existing_site().prepare().unwrap();
     for id in 1..=3 {
         let scheduler = cluster.scheduler(id);
         scheduler.run_older(true);

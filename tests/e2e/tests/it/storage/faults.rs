@@ -186,7 +186,7 @@ fn a_server_that_stops_and_comes_back_fails_no_job_and_its_node_says_why_it_wait
 }
 
 /// Serves a folder as `/export`, and takes root for nobody. It looks anew who owns a file each time.
-fn squash(cluster: &Cluster, export: &Path) -> Daemon {
+pub(crate) fn squash(cluster: &Cluster, export: &Path) -> Daemon {
     let (host, folder) = (cluster.host("storage"), cluster.folder().join("nfs"));
     fs::create_dir(&folder).unwrap();
     let (address, place, export) = (host.address(), folder.display(), export.display());

@@ -46,6 +46,23 @@ pub fn open(root: &OwnedFd, path: &Path, flags: OFlag) -> io::Result<OwnedFd> {
     openat2(root, path, how).map_err(io::Error::from)
 }
 
+/// Opens a directory below `root` as a place in the tree. No link is followed.
+///
+/// # Errors
+/// The system's.
+pub fn open_without_links(root: &OwnedFd, path: &Path) -> io::Result<OwnedFd> {
+    let how = OpenHow::new()
+        .flags(OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC)
+        .resolve(ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS);
+    openat2(root, path, how).map_err(|error| match error {
+        nix::Error::ELOOP => io::Error::new(
+            io::ErrorKind::PermissionDenied,
+            "a symbolic link is not followed here; replace it with a directory",
+        ),
+        error => error.into(),
+    })
+}
+
 /// The same place without links by whole paths, which [`open`] refuses: one that leads to `names`, by which a job knows the directory, stays
 /// inside as well. Where it leads elsewhere, or to nothing, the path is returned as it was. Opening it is still to be left to [`open`].
 #[must_use]
@@ -91,7 +108,7 @@ fn parts(path: &Path) -> Vec<OsString> {
         .collect()
 }
 
-/// Opens a directory by its own path.
+/// Opens a directory whose path the agent or an administrator chose.
 ///
 /// # Errors
 /// The system's.

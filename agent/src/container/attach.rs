@@ -1,0 +1,135 @@
+//! Mounts the directories of a job into its container, after podman or docker has started it.
+//!
+//! These runtimes are root, and would resolve the job's paths on the host, and the image's links in the directories that they had mounted
+//! before. So they get no directory of the job. The job's user opens each one, and the descriptor is mounted. The image's own files are
+//! remounted with `nodev`.
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+
+use nix::fcntl::{OFlag, ResolveFlag, openat};
+use nix::mount::{MsFlags, mount};
+use nix::sys::stat::{Mode, fstat};
+use serde::{Deserialize, Serialize};
+
+use super::{Container, Wanted};
+use crate::helper::{Failure, Request};
+use crate::os::user::Credentials;
+use crate::paths::attach::Binds;
+use crate::paths::{UserPath, beneath};
+use crate::volumes::unescape_path;
+
+/// File systems that hold nothing of an image. The runtime puts the container's devices there.
+const OF_THE_KERNEL: [&str; 8] = [
+    "cgroup", "cgroup2", "devpts", "devtmpfs", "mqueue", "proc", "sysfs", "tmpfs",
+];
+
+/// For a helper process.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct AttachRequest {
+    container: Container,
+    user: Credentials,
+    directories: Vec<UserPath>,
+    hides_processes: bool,
+}
+
+impl AttachRequest {
+    pub(crate) fn new(container: Container, wanted: &Wanted, hides_processes: bool) -> Self {
+        Self {
+            container,
+            user: wanted.user.clone(),
+            directories: wanted.directories.clone(),
+            hides_processes,
+        }
+    }
+
+    fn attach(&self) -> io::Result<()> {
+        let none = None::<&str>;
+        let binds = Binds::open(&self.user, &self.directories)?;
+        let host_proc = beneath::open_root("/proc".as_ref())?;
+        self.container.namespaces()?.enter()?;
+        // If the host saw these mounts, removing the container would remove the job's files.
+        mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_SLAVE, none)?;
+        if !self.user.is_root() {
+            disable_devices(&host_proc)?;
+        }
+        let proc = fs::symlink_metadata("/proc")?;
+        if self.hides_processes && proc.is_dir() && proc.dev() != fstat(&host_proc)?.st_dev {
+            let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+            mount(
+                none,
+                "/proc",
+                none,
+                MsFlags::MS_REMOUNT | flags,
+                Some("hidepid=2"),
+            )?;
+        }
+        let root = beneath::open_root("/".as_ref())?;
+        binds.attach("/", &root, ResolveFlag::RESOLVE_IN_ROOT)
+    }
+}
+
+impl Request for AttachRequest {
+    type Answer = ();
+    const KIND: &'static str = "attach";
+
+    fn what(&self) -> String {
+        "mounting the job's directories in its container".to_owned()
+    }
+
+    fn perform(self) -> Result<(), Failure> {
+        self.attach().map_err(|error| {
+            Failure::new(format!(
+                "cannot mount a directory of the job in it: {error}"
+            ))
+        })
+    }
+}
+
+/// An image may hold a device file of the host's disk, and tasks are not under the runtime's own rules for devices.
+fn disable_devices(proc: &OwnedFd) -> io::Result<()> {
+    let with_devices = || {
+        let mut table = Vec::new();
+        let flags = OFlag::O_RDONLY | OFlag::O_CLOEXEC;
+        File::from(openat(proc, "self/mountinfo", flags, Mode::empty())?)
+            .read_to_end(&mut table)?;
+        Ok::<_, io::Error>(mounts_with_devices(&String::from_utf8_lossy(&table)))
+    };
+    let none = None::<&str>;
+    for (target, flags) in with_devices()? {
+        let flags = flags | MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_NODEV;
+        // The check below counts, since the container's first process can move mount points meanwhile.
+        let _ = mount(none, &target, none, flags, none);
+    }
+    match with_devices()?.first() {
+        Some((target, _)) => {
+            Err(UserPath::from(target).error(io::Error::other("cannot be remounted with nodev")))
+        }
+        None => Ok(()),
+    }
+}
+
+/// The mounts that may hold files of the image and honour device files, each with the flags that a remount must keep.
+fn mounts_with_devices(table: &str) -> Vec<(PathBuf, MsFlags)> {
+    let kept = [
+        ("ro", MsFlags::MS_RDONLY),
+        ("nosuid", MsFlags::MS_NOSUID),
+        ("noexec", MsFlags::MS_NOEXEC),
+    ];
+    let mounts = table.lines().filter_map(|line| {
+        let (left, right) = line.split_once(" - ")?;
+        let mut fields = left.split(' ').skip(4);
+        let (target, options) = (fields.next()?, fields.next()?);
+        let has = |option: &str| options.split(',').any(|found| found == option);
+        let flags = kept
+            .iter()
+            .filter(|(name, _)| has(name))
+            .map(|(_, flag)| *flag);
+        let is_open = !has("nodev") && !OF_THE_KERNEL.contains(&right.split(' ').next()?);
+        is_open.then(|| (unescape_path(target), flags.collect()))
+    });
+    mounts.collect()
+}

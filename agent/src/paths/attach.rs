@@ -1,0 +1,114 @@
+//! Mounts a directory by its descriptor, in this mount namespace or in one that the process enters later.
+
+use std::io;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::path::PathBuf;
+
+use nix::errno::Errno;
+use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2, readlinkat};
+use nix::mount::{MsFlags, mount};
+use nix::sys::stat::{Mode, fchmod, mkdirat};
+
+use super::{AsUser, UserPath, beneath};
+use crate::os::sys;
+use crate::os::user::Credentials;
+
+/// A bind mount of a directory and of the mounts below it that is not attached anywhere yet.
+#[derive(Debug)]
+pub(crate) struct Detached(OwnedFd);
+
+impl Detached {
+    pub(crate) fn of(directory: &OwnedFd) -> io::Result<Self> {
+        sys::clone_tree(directory.as_fd()).map(Self)
+    }
+
+    /// Attaches it onto an open directory.
+    pub(crate) fn attach(&self, target: &OwnedFd) -> io::Result<()> {
+        sys::move_mount(self.0.as_fd(), target.as_fd())
+    }
+}
+
+/// Directories of the host that are to appear under the same paths in another mount namespace.
+#[derive(Debug)]
+pub(crate) struct Binds {
+    trees: Vec<(UserPath, Detached)>,
+    /// The host's `/proc/self/fd`, since the other namespace may have any `/proc`.
+    descriptors: OwnedFd,
+}
+
+impl Binds {
+    /// Opens the directories as the user. One that does not exist is left out: an image may have it, or the job preparation may create it.
+    pub(crate) fn open(user: &Credentials, directories: &[UserPath]) -> io::Result<Self> {
+        let descriptors = beneath::open_root("/proc/self/fd".as_ref())?;
+        let mut trees: Vec<(UserPath, Detached)> = Vec::new();
+        for path in directories {
+            let directory = match AsUser::during(user, |user| user.open_directory(path)) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                opened => opened.map_err(|error| path.error(error))?,
+            };
+            let is_covered =
+                |path: &UserPath| trees.iter().any(|(above, _)| path.0.starts_with(&above.0));
+            // Below another one it is visible already, unless a link on the way leads elsewhere: then it must be there.
+            let place = match is_covered(path) {
+                true => {
+                    readlinkat(&descriptors, directory.as_raw_fd().to_string().as_str())?.into()
+                }
+                false => path.clone(),
+            };
+            if !is_covered(&place) {
+                trees.push((place, Detached::of(&directory)?));
+            }
+        }
+        Ok(Self { trees, descriptors })
+    }
+
+    /// Attaches the directories whose paths start with `base`. `root` is the open directory at `base`. Root creates the mount points in
+    /// it, so it must hold nothing of the host's and must not pass mounts on. Changes the working directory.
+    pub(crate) fn attach(
+        &self,
+        base: &str,
+        root: &OwnedFd,
+        resolve: ResolveFlag,
+    ) -> io::Result<()> {
+        // All mount points first: afterwards a link could lead root into a directory of the host.
+        let mut planned = Vec::new();
+        for (path, tree) in &self.trees {
+            if let Some(rest) = path.strip_prefix(base) {
+                let target =
+                    mount_point(root, &rest, resolve).map_err(|error| path.error(error))?;
+                planned.push((path, tree, target));
+            }
+        }
+        nix::unistd::fchdir(&self.descriptors)?;
+        for (path, tree, target) in planned {
+            tree.attach(&target).map_err(|error| path.error(error))?;
+            // What the job mounts in there must not appear on the host.
+            let (name, none) = (tree.0.as_raw_fd().to_string(), None::<&str>);
+            let flags = MsFlags::MS_REC | MsFlags::MS_SLAVE;
+            mount(none, name.as_str(), none, flags, none).map_err(|error| path.error(error))?;
+        }
+        Ok(())
+    }
+}
+
+/// Opens a directory below `root`, and creates what is missing of it.
+fn mount_point(root: &OwnedFd, path: &UserPath, resolve: ResolveFlag) -> io::Result<OwnedFd> {
+    let how = OpenHow::new()
+        .flags(OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC)
+        .resolve(resolve | ResolveFlag::RESOLVE_NO_MAGICLINKS);
+    let mode = Mode::from_bits_truncate(0o755);
+    let (mut directory, mut so_far) = (root.try_clone()?, PathBuf::new());
+    for name in &path.0 {
+        so_far.push(name);
+        directory = match openat2(root, &so_far, how) {
+            Err(Errno::ENOENT) => {
+                mkdirat(&directory, name, mode)?;
+                let created = openat2(root, &so_far, how)?;
+                fchmod(&created, mode)?;
+                created
+            }
+            opened => opened?,
+        };
+    }
+    Ok(directory)
+}

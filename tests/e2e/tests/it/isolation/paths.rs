@@ -1,0 +1,403 @@
+//! Every text that a user can send, and what happens when it names a directory that is closed to that user.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, JoinHandle};
+
+use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
+use prost_reflect::{DescriptorPool, Kind};
+use serde_json::{Map, Value, json};
+use trainyard_e2e::cluster::{EXPERIMENT, JobFile, WORKSPACE};
+
+use super::{SHARE, Site, create_directory, set_mode, snapshot};
+use crate::containers::{Image, TOOLS};
+
+/// The messages in which users send paths and names.
+const ROOTS: [&str; 8] = [
+    "JobSpec",
+    "StorageBinding",
+    "ImageBinding",
+    "Cluster",
+    "FileServer",
+    "StorageStart",
+    "ListJobFilesRequest",
+    "StreamLogsRequest",
+];
+/// What the closed file prints, when it is read or run.
+const SECRET: &str = "secret-marker";
+/// A job whose output directory has a link to the share.
+const LINKER: &str = "linker";
+
+/// How a field is tried. In its text `@` is the directory under test, and `%` the same relative to the share.
+#[derive(Clone, Copy)]
+pub(super) enum Try {
+    /// Keys of a job file.
+    Job(&'static str),
+    /// The same, and the job must fail with the path and the reason.
+    Refused(&'static str),
+    /// As `Refused`, in a container.
+    InContainer(&'static str),
+    /// The key of a toolkit, and the key of a script or interpreter in it.
+    Toolkit(&'static str, &'static str),
+    /// Arguments of `trainyard`.
+    Command(&'static str),
+    /// Keys of a job file, for a node that can mount NFS.
+    NfsJob(&'static str),
+    /// Arguments of `trainyard`, once the storage `bound` is that directory of a file server.
+    Bound(&'static str),
+    /// It is never a path that root resolves for a user, for this reason.
+    Not(&'static str),
+}
+use Try::{Bound, Command, InContainer, Job, NfsJob, Not, Refused, Toolkit};
+
+const SCRIPT: &str = "pythonScriptFilePath";
+const INTERPRETER: &str = "pythonInterpreterPath";
+
+/// Fields, separated by spaces, and how they are tried.
+#[rustfmt::skip]
+const TABLE: &[(&str, Try)] = &[
+    ("JobSpec.std_out_err_path_prefix", Refused(r#"{"stdOutErrPathPrefix": "@"}"#)),
+    ("JobSpec.std_out_err_path_prefix", Refused(r#"{"stdOutErrPathPrefix": "@/new"}"#)),
+    ("JobSpec.working_directory", Refused(r#"{"workingDirectory": "@"}"#)),
+    ("JobSpec.working_directory", InContainer(r#"{"workingDirectory": "@"}"#)),
+    ("OutputDirectory.path_prefix", Refused(r#"{"outputDirectories": [{"id": "A", "pathPrefix": "@"}]}"#)),
+    ("OutputDirectory.path_prefix", InContainer(r#"{"outputDirectories": [{"id": "A", "pathPrefix": "@"}]}"#)),
+    ("OutputDirectory.path_suffix", Job(r#"{"outputDirectories": [{"id": "A", "pathPrefix": "$TMPDIR", "pathSuffix": "$UP/@/new"}],
+        "environmentVariables": [{"name": "UP", "value": "../../../../../../../../../../../../../../../.."}]}"#)),
+    ("InputDirectory.path", Job(r#"{"inputDirectories": [{"id": "A", "path": "@"}]}"#)),
+    ("EnvironmentVariable.value", Refused(r#"{"stdOutErrPathPrefix": "$P", "environmentVariables": [{"name": "P", "value": "@"}]}"#)),
+    ("EnvironmentVariable.value", Job(r#"{"environmentVariables": [{"name": "BASH_ENV", "value": "@/marker"}, {"name": "TMPDIR", "value": "@"}]}"#)),
+    ("EnvironmentVariableWithSecretValue.value", Job(r#"{"secrets": [{"name": "BASH_ENV", "value": "@/marker"}]}"#)),
+    ("ImageSourceRegistry.image", Job(r#"{"containerSettings": {"imageSourceRegistry": {"image": "@/marker"}}}"#)),
+    ("ImageSourceRegistry.image", Job(r#"{"containerSettings": {"imageSourceRegistry": {"image": "docker-archive:.@/marker"}}}"#)),
+    ("ImageSourceRegistry.server_url", Job(r#"{"containerSettings": {"imageSourceRegistry": {"serverUrl": "dir:@", "image": "localhost/x"}}}"#)),
+    ("UnmanagedFileSystemReference.mount_command", Job(r#"{"stdOutErrPathPrefix": "$TMPDIR",
+        "mountVolumes": {"unmanagedFileSystems": [{"mountCommand": "cat @/marker; mount --bind @", "relativeMountPath": "m"}]}}"#)),
+    ("UnmanagedFileSystemReference.relative_mount_path", Job(r#"{"mountVolumes": {
+        "azureFileShares": [{"azureFileUrl": "https://a.file.core.windows.net/logs", "relativeMountPath": "logs"}],
+        "unmanagedFileSystems": [{"mountCommand": "true", "relativeMountPath": "logs/%/new"}]}}"#)),
+    ("AzureFileShareReference.relative_mount_path", Job(r#"{"mountVolumes": {
+        "azureFileShares": [{"azureFileUrl": "https://a.file.core.windows.net/logs", "relativeMountPath": "../../../../../../..@/new"}]}}"#)),
+    ("AzureBlobFileSystemReference.relative_mount_path", Job(r#"{"mountVolumes": {
+        "azureBlobFileSystems": [{"accountName": "a", "containerName": "logs", "relativeMountPath": "@/new"}]}}"#)),
+    ("AzureFileShareReference.azure_file_url", Job(r#"{"mountVolumes": {
+        "azureFileShares": [{"azureFileUrl": "https://a.file.core.windows.net/logs/%", "relativeMountPath": "logs"}]}}"#)),
+    ("AzureBlobFileSystemReference.container_name", Job(r#"{"mountVolumes": {
+        "azureBlobFileSystems": [{"accountName": "a", "containerName": "logs/%", "relativeMountPath": "logs"}]}}"#)),
+    ("FileServerReference.source_directory", NfsJob(r#"{"mountVolumes": {
+        "fileServers": [{"fileServer": {"id": "nas"}, "sourceDirectory": "%", "relativeMountPath": "logs"}]}}"#)),
+    ("FileServerReference.relative_mount_path", NfsJob(r#"{"mountVolumes": {"fileServers": [
+        {"fileServer": {"id": "nas"}, "relativeMountPath": "logs"}, {"fileServer": {"id": "nas"}, "relativeMountPath": "logs/%/new"}]}}"#)),
+    ("FileServerDirectory.directory", NfsJob(r#"{"mountVolumes": {
+        "azureFileShares": [{"azureFileUrl": "https://a.file.core.windows.net/bound", "relativeMountPath": "logs"}]}}"#)),
+    ("FileServerDirectory.directory", Bound("file get bound:marker fetched")),
+    ("FileServerDirectory.directory", Bound("file put passwd bound:new")),
+    ("CntkSettings.config_file_path", Toolkit("cntkSettings", "configFilePath")),
+    ("CntkSettings.python_script_file_path", Toolkit("cntkSettings", SCRIPT)),
+    ("CntkSettings.python_interpreter_path", Toolkit("cntkSettings", INTERPRETER)),
+    ("CaffeSettings.config_file_path", Toolkit("caffeSettings", "configFilePath")),
+    ("CaffeSettings.python_script_file_path", Toolkit("caffeSettings", SCRIPT)),
+    ("CaffeSettings.python_interpreter_path", Toolkit("caffeSettings", INTERPRETER)),
+    ("Caffe2Settings.python_script_file_path", Toolkit("caffe2Settings", SCRIPT)),
+    ("Caffe2Settings.python_interpreter_path", Toolkit("caffe2Settings", INTERPRETER)),
+    ("ChainerSettings.python_script_file_path", Toolkit("chainerSettings", SCRIPT)),
+    ("ChainerSettings.python_interpreter_path", Toolkit("chainerSettings", INTERPRETER)),
+    ("HorovodSettings.python_script_file_path", Toolkit("horovodSettings", SCRIPT)),
+    ("HorovodSettings.python_interpreter_path", Toolkit("horovodSettings", INTERPRETER)),
+    ("PyTorchSettings.python_script_file_path", Toolkit("pyTorchSettings", SCRIPT)),
+    ("PyTorchSettings.python_interpreter_path", Toolkit("pyTorchSettings", INTERPRETER)),
+    ("TensorFlowSettings.python_script_file_path", Toolkit("tensorFlowSettings", SCRIPT)),
+    ("TensorFlowSettings.python_interpreter_path", Toolkit("tensorFlowSettings", INTERPRETER)),
+    ("TorchrunSettings.python_script_file_path", Toolkit("torchrunSettings", SCRIPT)),
+    ("TorchrunSettings.python_interpreter_path", Toolkit("torchrunSettings", INTERPRETER)),
+    ("StorageStart.path", Command("file get logs:%/marker fetched")),
+    ("StorageStart.path", Command("file ls logs:%")),
+    ("StorageStart.path", Command("file put passwd logs:%/new/new")),
+    ("StorageStart.path", Command("file rm logs:%/marker")),
+    ("StorageStart.storage", Command("file get logs/%:marker fetched")),
+    ("ListJobFilesRequest.directory", Command("job file list -d OUT -p share/%")),
+    ("ListJobFilesRequest.output_directory_id", Command("job file list -d @")),
+    ("StreamLogsRequest.directory", Command("job file stream -d OUT -p share/% -f marker")),
+    ("StreamLogsRequest.file", Command("job file stream -d OUT -f share/%/marker")),
+    ("StreamLogsRequest.output_directory_id", Command("job file stream -d @ -f marker")),
+    ("CustomToolkitSettings.command_line CustomMpiSettings.command_line JobPreparation.command_line CntkSettings.command_line_args \
+      CaffeSettings.command_line_args Caffe2Settings.command_line_args ChainerSettings.command_line_args HorovodSettings.command_line_args \
+      PyTorchSettings.command_line_args TorchrunSettings.command_line_args TensorFlowSettings.master_command_line_args \
+      TensorFlowSettings.worker_command_line_args TensorFlowSettings.parameter_server_command_line_args",
+        Not("only the user's own process reads it")),
+    ("InputDirectory.id OutputDirectory.id EnvironmentVariable.name EnvironmentVariableWithSecretValue.name",
+        Not("it is the name of an environment variable")),
+    ("CntkSettings.language_type PyTorchSettings.communication_backend TorchrunSettings.rendezvous_backend JobConstraints.stop_signal \
+      JobConstraints.warning_signal ContainerSettings.shm_size AzureFileShareReference.file_mode AzureFileShareReference.directory_mode",
+        Not("it is a number or one of a few words")),
+    ("FileServerReference.mount_options ImageBinding.other_image",
+        Not("it is parsed by its grammar; anything beyond that takes an operator")),
+    ("ResourceId.id AzureFileShareReference.account_name AzureBlobFileSystemReference.account_name StorageBinding.share ImageBinding.image \
+      FileServerDirectory.file_server StorageStart.workspace StorageStart.node ListJobFilesRequest.name StreamLogsRequest.name",
+        Not("schedulers look it up in their state")),
+    ("AzureStorageCredentialsInfo.account_key KeyVaultSecretReference.secret_url AzureBlobFileSystemReference.mount_options \
+      AppInsightsReference.instrumentation_key",
+        Not("it is refused")),
+    ("PrivateRegistryCredentials.username PrivateRegistryCredentials.password", Not("it goes to the registry")),
+    ("StorageBlock.id StorageJoin.ids", Not("only its hash names a file")),
+    ("StorageBinding.host_path SetupTask.command_line SetupTask.std_out_err_path_prefix Interconnect.interface Cluster.vm_size \
+      ImageReference.publisher ImageReference.offer ImageReference.sku ImageReference.version ImageReference.virtual_machine_image_id \
+      UserAccountSettings.admin_user_name UserAccountSettings.admin_user_ssh_public_key UserAccountSettings.admin_user_password \
+      Cluster.annotations FileServer.annotations ExternalFileServer.address ExternalFileServer.export ExternalFileServer.nfs_version \
+      ExternalFileServer.mount_options ManagedFileServer.node ManagedFileServer.directory ManagedFileServer.vm_size \
+      DataDisks.storage_account_type DataDisks.caching_type SshConfiguration.public_ips_to_allow",
+        Not("only an operator sets it, who can become root on nodes")),
+    ("Cluster.name Cluster.etag Cluster.uid Cluster.nodes Cluster.node_class Cluster.allocation_reason SetupTask.std_out_err_path_suffix \
+      FileServer.name FileServer.etag FileServer.uid MountSettings.mount_point MountSettings.file_server_public_ip \
+      MountSettings.file_server_internal_ip BatchAiError.code BatchAiError.message NameValuePair.name NameValuePair.value",
+        Not("the schedulers set it")),
+];
+
+#[test]
+fn the_table_has_every_text_field_of_jobs_bindings_clusters_and_file_requests() {
+    let pool = DescriptorPool::decode(trainyard_proto::FILE_DESCRIPTOR_SET).unwrap();
+    let named = |name: &str| pool.get_message_by_name(&format!("trainyard.v1.{name}"));
+    let mut open: Vec<_> = ROOTS.iter().map(|name| named(name).unwrap()).collect();
+    let (mut seen, mut fields) = (BTreeSet::new(), BTreeSet::new());
+    while let Some(message) = open.pop() {
+        for field in message.fields() {
+            match field.kind() {
+                Kind::Message(inner) if !field.is_map() => {
+                    if seen.insert(inner.full_name().to_owned()) {
+                        open.push(inner);
+                    }
+                }
+                Kind::String | Kind::Message(_) => {
+                    fields.insert(format!("{}.{}", message.name(), field.name()));
+                }
+                _ => {}
+            }
+        }
+    }
+    let listed = TABLE.iter().flat_map(|(names, how)| {
+        assert!(!matches!(how, Not("")), "{names} needs a reason");
+        names.split_whitespace().map(str::to_owned)
+    });
+    let listed: BTreeSet<String> = listed.collect();
+    let differing: Vec<_> = fields.symmetric_difference(&listed).collect();
+    assert!(
+        differing.is_empty(),
+        "add a row for each new field, and remove those of fields that are gone: {differing:?}"
+    );
+}
+
+#[test]
+fn no_path_of_a_user_reaches_a_closed_directory() {
+    let site = Site::start("");
+    let image = Image::make("isolation", TOOLS, &[]);
+    let share = site.cluster.logs();
+    let link = format!("ln -s {} $AZ_BATCHAI_OUTPUT_OUT/share", share.display());
+    let outputs = json!([{"id": "OUT", "pathPrefix": SHARE}]);
+    let linker = JobFile::custom(&link).set("outputDirectories", outputs);
+    site.succeed("ann", LINKER, &linker);
+    let trap = Trap::set(&share);
+    let container = json!({"imageSourceRegistry": {"image": image.0}});
+    let mut trial = Trial::new(&site);
+    for (field, how) in TABLE {
+        for directory in Trap::DIRECTORIES {
+            let by_host = format!("{}/{directory}", share.display());
+            let by_volume = format!("{SHARE}/{directory}");
+            // Half of the time it is an ordinary directory.
+            let is_closed = directory != Trap::SWAPPED;
+            let keys = |text: &str, path: &str| keys(text, path, directory);
+            match *how {
+                Job(text) => trial.submit(field, keys(text, &by_host), None),
+                Refused(text) => {
+                    for path in [&by_host, &by_volume] {
+                        trial.submit(field, keys(text, path), is_closed.then_some(directory));
+                    }
+                }
+                InContainer(text) => {
+                    let mut keys = keys(text, &by_host);
+                    keys.insert("containerSettings".to_owned(), container.clone());
+                    trial.submit(field, keys, is_closed.then_some(directory));
+                }
+                Toolkit(toolkit, key) => {
+                    let mut settings = json!({key: format!("{by_host}/marker")});
+                    if key == INTERPRETER {
+                        settings[SCRIPT] = json!("/etc/passwd");
+                    }
+                    let keys = Map::from_iter([(toolkit.to_owned(), settings)]);
+                    trial.submit(field, keys, is_closed.then_some(directory));
+                }
+                Command(text) => {
+                    trial.command(field, &text.replace('@', &by_host).replace('%', directory))
+                }
+                NfsJob(_) | Bound(_) | Not(_) => {}
+            }
+        }
+    }
+    trial.finish();
+    trap.check();
+}
+
+/// Tries the rows that need a file server. `export` is its directory.
+pub(super) fn try_on_file_server(site: &Site, export: &Path) {
+    let trap = Trap::set(export);
+    for directory in Trap::DIRECTORIES {
+        let binding = format!("bound=nas:/{directory}");
+        let bind = [
+            "workspace",
+            "update",
+            "-n",
+            WORKSPACE,
+            "--bind-storage",
+            &binding,
+        ];
+        site.cluster.command(bind).unwrap();
+        let mut trial = Trial::new(site);
+        for (field, how) in TABLE {
+            match *how {
+                NfsJob(text) => trial.submit(field, keys(text, "", directory), None),
+                Bound(text) => trial.command(field, text),
+                _ => {}
+            }
+        }
+        trial.finish();
+    }
+    trap.check();
+}
+
+fn keys(text: &str, path: &str, relative: &str) -> Map<String, Value> {
+    serde_json::from_str(&text.replace('@', path).replace('%', relative)).unwrap()
+}
+
+/// A directory that everyone could write to, if the one above it were not root's alone, and two other ways to it.
+struct Trap {
+    closed: PathBuf,
+    before: String,
+    stop: Arc<AtomicBool>,
+    swapping: JoinHandle<()>,
+}
+
+impl Trap {
+    const SWAPPED: &str = "swapped";
+    const DIRECTORIES: [&str; 3] = ["closed/data", "link", Self::SWAPPED];
+
+    fn set(share: &Path) -> Trap {
+        let closed = share.join("closed");
+        create_directory(&closed, 0, 0o700);
+        create_directory(&closed.join("data"), 0, 0o777);
+        let marker = closed.join("data/marker");
+        fs::write(&marker, format!("#!/bin/sh\necho {SECRET}\n")).unwrap();
+        set_mode(&marker, 0o777);
+        let (swapped, spare) = (share.join(Self::SWAPPED), share.join("spare"));
+        create_directory(&swapped, 0, 0o777);
+        for link in [share.join("link"), spare.clone()] {
+            symlink("closed/data", link).unwrap();
+        }
+        let stop = Arc::new(AtomicBool::new(false));
+        let stopped = Arc::clone(&stop);
+        let swapping = thread::spawn(move || {
+            let exchange = RenameFlags::RENAME_EXCHANGE;
+            while !stopped.load(Ordering::Relaxed)
+                && renameat2(AT_FDCWD, &swapped, AT_FDCWD, &spare, exchange).is_ok()
+            {
+                thread::sleep(std::time::Duration::from_micros(200));
+            }
+        });
+        Trap {
+            before: snapshot(&closed),
+            closed,
+            stop,
+            swapping,
+        }
+    }
+
+    fn check(self) {
+        assert!(
+            !self.swapping.is_finished(),
+            "the link was not swapped to the end"
+        );
+        self.stop.store(true, Ordering::Relaxed);
+        self.swapping.join().unwrap();
+        assert_eq!(snapshot(&self.closed), self.before);
+    }
+}
+
+/// Jobs and commands of bob.
+struct Trial<'a> {
+    site: &'a Site,
+    /// Name of the job, its field, and the directory that its error must name.
+    jobs: Vec<(String, &'static str, Option<&'static str>)>,
+}
+
+impl<'a> Trial<'a> {
+    fn new(site: &'a Site) -> Self {
+        let jobs = Vec::new();
+        Self { site, jobs }
+    }
+
+    fn submit(
+        &mut self,
+        field: &'static str,
+        keys: Map<String, Value>,
+        refused: Option<&'static str>,
+    ) {
+        let everywhere = format!(
+            "for d in . {SHARE} $AZ_BATCHAI_INPUT_A $AZ_BATCHAI_OUTPUT_A; do cat $d/marker; : >$d/new; done"
+        );
+        let is_toolkit = |key: &&String| key.ends_with("Settings") && *key != "containerSettings";
+        let mut job = match keys.keys().find(is_toolkit) {
+            Some(toolkit) => JobFile::of(toolkit, Value::Null),
+            None => JobFile::custom(&everywhere),
+        };
+        for (key, value) in keys {
+            job = job.set(&key, value);
+        }
+        let name = format!("j{}", fastrand::u64(..));
+        let submitted = self.site.try_submit("bob", &name, &job);
+        if submitted.status == 0 {
+            self.jobs.push((name, field, refused));
+        } else {
+            assert_eq!(refused, None, "{field}: {}", submitted.stderr);
+        }
+    }
+
+    fn command(&self, field: &str, line: &str) {
+        let mut words: Vec<&str> = line.split(' ').collect();
+        words.extend(["-w", WORKSPACE]);
+        if line.starts_with("job") {
+            words.extend(["-e", EXPERIMENT, "-n", LINKER]);
+        }
+        let done = self.site.run("bob", &words);
+        assert!(!done.stderr.contains("Usage:"), "{line}: {}", done.stderr);
+        let fetched = self.site.cluster.folder().join("fetched");
+        assert!(
+            !done.stdout.contains("marker") && !fetched.exists(),
+            "{field}: {line}: {}",
+            done.stdout
+        );
+    }
+
+    fn finish(self) {
+        let cluster = &self.site.cluster;
+        for (name, field, refused) in &self.jobs {
+            cluster.wait(name).unwrap();
+            let logs = ["stdout.txt", "stderr.txt"]
+                .map(|file| cluster.log(name, file).unwrap_or_default());
+            let error = self.site.error(name);
+            assert!(
+                !format!("{logs:?}{error}").contains(SECRET),
+                "{field}: {logs:?} {error}"
+            );
+            if let Some(directory) = refused {
+                let has_reason =
+                    error.contains("Permission denied") || error.contains("there is no program");
+                assert!(
+                    error.contains(&format!("/{directory}")) && has_reason,
+                    "{field}: {error}"
+                );
+            }
+        }
+    }
+}

@@ -44,6 +44,15 @@ const TRIES: usize = 5;
 #[derive(Debug, Clone)]
 pub struct Certificates(pub Arc<Context>);
 
+/// Who wants to join, in a bounded text: the caller is not authenticated.
+fn joiner(request: &JoinGroupRequest) -> String {
+    let who = match request.node.as_str() {
+        "" => format!("a scheduler at {}", request.address),
+        node => format!("node {node}"),
+    };
+    trainyard_shared::brief::cut(&who, 300).into_owned()
+}
+
 #[tonic::async_trait]
 impl CertificateService for Certificates {
     async fn join_group(
@@ -52,11 +61,21 @@ impl CertificateService for Certificates {
     ) -> Result<Response<JoinGroupResponse>, Status> {
         let from = client_address(&request).to_owned();
         let request = request.into_inner();
-        let who = match request.node.as_str() {
-            "" => format!("a scheduler at {}", request.address),
-            node => format!("node {node}"),
+        let who = joiner(&request);
+        let joined = self.join(&request, &from).await;
+        // Without a real token only the audit trail's bounded notes reach the log.
+        let token = request.token.parse::<JoinToken>().ok();
+        let is_known = |token: JoinToken| {
+            self.0
+                .state()
+                .knows_join_token(&token.name(), &token.hash())
         };
-        let response = self.join(&request, &from).await?;
+        if let Err(status) = &joined
+            && token.is_some_and(is_known)
+        {
+            tracing::warn!(from, who, "may not join: {}", status.message());
+        }
+        let response = joined?;
         tracing::info!(from, who, "joined");
         Ok(Response::new(response))
     }
@@ -241,7 +260,10 @@ impl Certificates {
             .state()
             .knows_join_token(&token.name(), &token.hash())
         {
-            let text = "this join token is not known here: it was taken back, or not copied whole; `trainyard node token create` makes another";
+            let text = format!(
+                "{}: this join token is not known here: it was taken back, or not copied whole; `trainyard node token create` makes another",
+                joiner(request)
+            );
             return Err(status::precondition("NO_JOIN_TOKEN", "", text, []));
         }
         let authority = certificates::authority(&self.0)?;

@@ -232,11 +232,13 @@ impl Reconciler {
             );
             return refuse(status, "FileServerCapacityTooSmall", message);
         }
+        // Only root has a privileged port, and root of this host has the directory anyway. This lets an administrator test the export.
+        let clients = clients.into_iter().chain([Ipv4Addr::LOCALHOST.into()]);
         let served = Served {
             id,
             uid: export.uid.clone(),
             path,
-            clients: clients.into_iter().collect::<BTreeSet<IpAddr>>(),
+            clients: clients.collect::<BTreeSet<IpAddr>>(),
         };
         (status, Some(served))
     }

@@ -91,6 +91,8 @@ impl Level {
     pub const CLEANED_UNSEEN: Self = Self(9);
     /// From here on deleting a user, revoking a role and revoking a certificate also stop the jobs, tokens and exports that depend on them.
     pub const REVOCATION: Self = Self(10);
+    /// From here on a job that succeeds before its node has reported it running also blames the nodes that could not run it.
+    pub const SHORT_JOBS_BLAME: Self = Self(10);
 
     /// The level of this number; 0, which is what an older release says, is the lowest.
     pub fn new(number: u32) -> Self {

@@ -182,6 +182,8 @@ impl State {
             )
         };
         let runs = attempt.phase() == AttemptPhase::Run && attempt.nodes.iter().all(has_begun);
+        let has_succeeded = attempt.outcome() == AttemptOutcome::Succeeded;
+        let runs = runs || has_succeeded && self.level >= Level::SHORT_JOBS_BLAME;
         let is_fault = |avoided: &&AvoidedNode| {
             !avoided.counted && (runs || certain == Some(avoided.node.as_str()))
         };

@@ -128,6 +128,19 @@ fn a_node_without_a_volume_is_left_and_blamed_once_the_job_runs() {
 }
 
 #[test]
+fn a_job_that_succeeds_before_it_is_reported_running_blames_the_node_before() {
+    for (level, faults) in [(Level::CLEANED_UNSEEN, 0), (Level::SHORT_JOBS_BLAME, 1)] {
+        let mut w = of_level(3, level);
+        w.submit("j", 1);
+        let first = fail(&mut w, "j", "MountError");
+        w.plan();
+        let second = w.nodes_of("j").remove(0);
+        w.exit(&second, "j", 0);
+        assert_eq!(node(&w, &first).faults, faults, "{level}");
+    }
+}
+
+#[test]
 fn a_job_whose_volume_is_nowhere_fails_after_three_nodes() {
     let mut w = world(5);
     w.submit("j", 1);

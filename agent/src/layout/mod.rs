@@ -85,6 +85,17 @@ pub struct MountPoint {
     pub target: PathBuf,
 }
 
+impl MountPoint {
+    /// Whether the volume of a job is a directory that a user chose, rather than a host path or a whole export.
+    fn is_chosen(&self) -> bool {
+        match &self.volume.source {
+            Some(volume::Source::HostPath(_)) => false,
+            Some(volume::Source::Nfs(nfs)) => !nfs.directory.is_empty(),
+            Some(volume::Source::MountCommand(_)) | None => true,
+        }
+    }
+}
+
 /// All paths of an attempt on its node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Layout {
@@ -147,6 +158,8 @@ pub struct Layout {
     user_variables: Vec<(String, String)>,
     /// Mount points of both levels, for [`Self::volume_of`].
     mount_targets: Vec<PathBuf>,
+    /// Those of the job's volumes whose top directory a user chose.
+    chosen_mounts: Vec<PathBuf>,
     /// Whether the user may choose among the node's GPUs.
     whole_node: bool,
 }
@@ -216,12 +229,18 @@ impl Layout {
                 )
                 .collect(),
             mount_targets: Vec::new(),
+            chosen_mounts: Vec::new(),
             whole_node: node.whole_node,
             gpus: facts.gpu_numbers(&node.gpus),
             uid,
             job_root,
         };
         layout.mount_targets = layout.targets(assignment)?;
+        let chosen = layout
+            .job_mounts(assignment)
+            .into_iter()
+            .filter(MountPoint::is_chosen);
+        layout.chosen_mounts = chosen.map(|mount| mount.target).collect();
         let mut environment = layout.base_environment(assignment, facts);
         layout.resolve_paths(assignment, facts.isolation.sharing, &mut environment)?;
         layout.environment = Packed::new(&environment);
@@ -318,6 +337,9 @@ impl Layout {
         JobDirectory {
             field: field.to_owned(),
             prefix,
+            is_top_trusted: volume
+                .as_ref()
+                .is_some_and(|top| !self.chosen_mounts.contains(top)),
             volume,
             segment: segment.to_owned(),
             rest: UserPath::default(),

@@ -11,7 +11,7 @@
 //! | `UUID` and below | as the user, without links | the user | the user |
 //!
 //! Root only ever creates one name in a directory that the user has opened. It does so where the user could do the same, or with the fixed
-//! names of the segment: at the top of a volume, in a directory of root's on a volume, and in a tree that an agent began. The sticky bit marks
+//! names of the segment: at the top of an export or host path, in a directory of root's on a volume, and in a tree that an agent began. The sticky bit marks
 //! such a tree. Where the server squashes root, the shared directories are sticky and writable for all instead.
 
 use std::ffi::OsStr;
@@ -49,6 +49,8 @@ pub struct JobDirectory {
     pub prefix: UserPath,
     /// Mount point of the volume that the prefix starts with.
     pub volume: Option<PathBuf>,
+    /// Whether an operator chose the volume's top directory, and not a user by `sourceDirectory`, a binding or a mount command.
+    pub is_top_trusted: bool,
     /// The path segment. Its last directory is the user's own; all jobs share the others.
     pub segment: PathBuf,
     /// The path below the segment.
@@ -107,13 +109,14 @@ pub fn create(user: &AsUser<'_>, wanted: &[JobDirectory]) -> io::Result<()> {
     walk_all(user, wanted, Pass::Create)
 }
 
-/// Creates the directories of `segment` in a storage that is open already.
+/// Creates the directories of `segment` in a storage that is open already. `is_top_trusted`: see [`JobDirectory`].
 ///
 /// # Errors
 /// The first directory that is in the way, and the reason.
 pub fn create_in(
     user: &AsUser<'_>,
     storage: &OwnedFd,
+    is_top_trusted: bool,
     segment: &Path,
     sharing: Sharing,
 ) -> io::Result<()> {
@@ -124,7 +127,7 @@ pub fn create_in(
         directory: storage.try_clone()?,
         path: UserPath::default(),
         on_volume: true,
-        is_volume_top: true,
+        is_volume_top: is_top_trusted,
         root_may_create: false,
     };
     let walked = walk.segment(segment);
@@ -184,7 +187,7 @@ impl<'a> Walk<'a> {
                 directory,
                 path: existing.into(),
                 on_volume: below.is_some(),
-                is_volume_top: below == Some(0),
+                is_volume_top: below == Some(0) && wanted.is_top_trusted,
                 root_may_create: false,
             };
             let missing = prefix.strip_prefix(existing).unwrap_or(prefix);
@@ -395,7 +398,7 @@ impl<'a> Walk<'a> {
         faccessat(&self.directory, ".", rights, AtFlags::AT_EACCESS).map_err(|error| {
             let (error, user) = (io::Error::from(error), self.user.credentials.uid);
             let text = format!(
-                "user {user} cannot create it: {error}; create it for that user, or choose another prefix"
+                "user {user} cannot create it: {error}; let that user write to the directory above, or choose another prefix"
             );
             io::Error::new(error.kind(), text)
         })

@@ -105,6 +105,7 @@ impl Plan {
         let directory = JobDirectory {
             field: field.to_owned(),
             volume: targets.find(|target| prefix.starts_with(target)).cloned(),
+            is_top_trusted: true,
             prefix,
             segment: layout::relative("pathSegment", &order.path_segment)?,
             rest: UserPath::default(),

@@ -83,8 +83,9 @@ impl Place {
             && !self.client.is_empty()
             && matches!(start.operation, Some(Operation::Write(_)))
         {
+            let is_top = self.top.as_ref().is_none_or(|top| self.root == *top);
             let create =
-                |user: &AsUser<'_>| job_dirs::create_in(user, &storage, &own, self.sharing);
+                |user: &AsUser<'_>| job_dirs::create_in(user, &storage, is_top, &own, self.sharing);
             AsUser::during(&self.user, create)
                 .map_err(|error| Failure::new(Code::FailedPrecondition, error.to_string()))?;
         }

@@ -54,6 +54,7 @@ async fn one_helper_serves_job_after_job_and_may_be_killed_between_them() {
             field: "prefix".to_owned(),
             prefix: place.path().into(),
             volume: None,
+            is_top_trusted: false,
             segment: name.into(),
             rest: Default::default(),
             sharing: Default::default(),

@@ -198,9 +198,10 @@ fn a_task_that_ignores_the_request_is_killed_with_all_its_children() {
     cluster.submit("look", &look).unwrap();
     assert_eq!(cluster.wait("look").unwrap(), 0);
     let seen = cluster.log("look", "stdout.txt").unwrap();
-    // The host's own first process is a `sleep` as well.
+    // It has the same account, so nothing of the last one is hidden from it.
+    assert!(seen.lines().any(|name| name == "bash"), "{seen}");
     let sleepers = seen.lines().filter(|name| *name == "sleep").count();
-    assert_eq!(sleepers, 1, "{seen}");
+    assert_eq!(sleepers, 0, "{seen}");
 }
 
 #[test]

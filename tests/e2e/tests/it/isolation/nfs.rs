@@ -66,6 +66,11 @@ fn no_directory_of_a_file_server_is_opened_by_root_on_a_machine_with_its_own_ker
     }
     let error = site.fail("bob", "leaves", &on("nas", "outside", "true"));
     assert!(error.contains("leads out of the export"), "{error}");
+    // Mounting ann's directory does not make it a place where root helps bob.
+    create_directory(&export.join("ann"), ANN, 0o755);
+    let error = site.fail("bob", "guest", &on("nas", "ann", "true"));
+    assert!(error.contains("cannot create it"), "{error}");
+    assert_eq!(fs::read_dir(export.join("ann")).unwrap().count(), 0);
     paths::try_on_file_server(&site, &export);
 }
 

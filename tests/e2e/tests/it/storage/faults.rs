@@ -225,9 +225,9 @@ fn an_export_that_is_closed_to_the_jobs_user_is_told_with_the_user_whom_it_must_
     let place = ["--address", "storage", "--export", "/export"];
     cluster.command([&create[..], &place].concat()).unwrap();
 
-    cluster
-        .submit("closed", &Storage::job("nfs", "id -u"))
-        .unwrap();
+    // At the top of a volume root would help, if the server let it.
+    let at_top = Storage::job("nfs", "id -u").log_below(super::VOLUME);
+    cluster.submit("closed", &at_top).unwrap();
     assert_ne!(cluster.wait("closed").unwrap(), 0);
     let job = cluster.show("closed").unwrap();
     assert_eq!(text(&job, "/attempts/0/cause"), "storage", "{job:#}");

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use prost_types::Timestamp;
-use trainyard_proto::v1::{Member, MemberRole, Node, NodeConditionSeverity, NodeState, PowerState};
+use trainyard_proto::v1::{
+    GpuSource, Member, MemberRole, Node, NodeConditionSeverity, NodeState, PowerState,
+};
 
 use super::last_backup;
 use crate::text::{age, last_segment, seconds_between, some_of};
@@ -159,6 +161,16 @@ pub(super) fn of_nodes(nodes: &[Node]) -> Vec<Finding> {
     for node in nodes.iter().filter(|node| node.deletion_time.is_none()) {
         for gap in node.inventory.iter().flat_map(|it| &it.isolation_gaps) {
             add(Severity::Notice, gap.problem.clone(), &gap.fix, node);
+        }
+        let real_gpus = node
+            .inventory
+            .as_ref()
+            .filter(|it| it.gpu_source() == GpuSource::Nvml);
+        let filter = real_gpus.and_then(|inventory| inventory.gpu_filter.as_ref());
+        if let Some(filter) = filter.filter(|filter| !filter.active()) {
+            let problem = format!("jobs can open each other's GPUs: {}", filter.reason);
+            let cure = "the filter needs an agent that is root, cgroups, and no line gpu_filter = false in agent.toml";
+            add(Severity::Notice, problem, cure, node);
         }
         let asleep = matches!(
             node.power_state(),

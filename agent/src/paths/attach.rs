@@ -2,7 +2,7 @@
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2, readlinkat};
@@ -12,6 +12,9 @@ use nix::sys::stat::{Mode, fchmod, mkdirat};
 use super::{AsUser, UserPath, beneath};
 use crate::os::sys;
 use crate::os::user::Credentials;
+
+/// Most dangling links of an image that are followed within each other.
+const LINKS_MAX: u32 = 4;
 
 /// A bind mount of a directory and of the mounts below it that is not attached anywhere yet.
 #[derive(Debug)]
@@ -74,8 +77,8 @@ impl Binds {
         let mut planned = Vec::new();
         for (path, tree) in &self.trees {
             if let Some(rest) = path.strip_prefix(base) {
-                let target =
-                    mount_point(root, &rest, resolve).map_err(|error| path.error(error))?;
+                let target = mount_point(root, &rest.0, resolve, LINKS_MAX)
+                    .map_err(|error| path.error(error))?;
                 planned.push((path, tree, target));
             }
         }
@@ -91,23 +94,31 @@ impl Binds {
     }
 }
 
-/// Opens a directory below `root`, and creates what is missing of it.
-fn mount_point(root: &OwnedFd, path: &UserPath, resolve: ResolveFlag) -> io::Result<OwnedFd> {
+/// Opens a directory below `root`, and creates what is missing of it, also behind at most `links` dangling links.
+fn mount_point(
+    root: &OwnedFd,
+    path: &Path,
+    resolve: ResolveFlag,
+    links: u32,
+) -> io::Result<OwnedFd> {
     let how = OpenHow::new()
         .flags(OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC)
         .resolve(resolve | ResolveFlag::RESOLVE_NO_MAGICLINKS);
     let mode = Mode::from_bits_truncate(0o755);
     let (mut directory, mut so_far) = (root.try_clone()?, PathBuf::new());
-    for name in &path.0 {
+    for name in path {
         so_far.push(name);
-        directory = match openat2(root, &so_far, how) {
-            Err(Errno::ENOENT) => {
+        directory = match (openat2(root, &so_far, how), readlinkat(&directory, name)) {
+            (Err(Errno::ENOENT), Ok(target)) if links > 0 => {
+                mount_point(root, &so_far.with_file_name(target), resolve, links - 1)?
+            }
+            (Err(Errno::ENOENT), _) => {
                 mkdirat(&directory, name, mode)?;
                 let created = openat2(root, &so_far, how)?;
                 fchmod(&created, mode)?;
                 created
             }
-            opened => opened?,
+            (opened, _) => opened?,
         };
     }
     Ok(directory)

@@ -167,9 +167,8 @@ fn the_table_has_every_text_field_of_jobs_bindings_clusters_and_file_requests() 
         for field in message.fields() {
             match field.kind() {
                 Kind::Message(inner) if !field.is_map() => {
-                    if seen.insert(inner.full_name().to_owned()) {
-                        open.push(inner);
-                    }
+                    let is_new = seen.insert(inner.full_name().to_owned());
+                    open.extend(is_new.then_some(inner));
                 }
                 Kind::String | Kind::Message(_) => {
                     fields.insert(format!("{}.{}", message.name(), field.name()));

@@ -215,7 +215,7 @@ fn an_image_brings_no_devices_and_leads_root_nowhere() {
     let (root, closed, work) = (root.display(), share.join("closed"), work.display());
     let (closed, link) = (closed.display(), format!("{root}{work}"));
     let build = format!(
-        "tar -C {root} -xf {archive} && mknod -m 666 {root}/zero c 1 5 && mkdir -p {root}{closed} $(dirname {link}) && ln -s {closed} {link} && \
+        "tar -C {root} -xf {archive} && mknod -m 666 {root}/zero c 1 5 && mkdir -p {root}{closed} $(dirname {link}) && ln -s {closed}/missing {link} && \
          chmod -R a+rX {root} && tar -C {root} -cf {archive} ."
     );
     output(Command::new("sh").args(["-c", &build])).unwrap();
@@ -231,8 +231,10 @@ fn an_image_brings_no_devices_and_leads_root_nowhere() {
     site.submit("ann", "waits", &JobFile::custom(SLEEP));
     site.exec("ann", "waits", "true");
     let command = format!(
-        "[ -c /zero ] && ! (: </zero) && : </dev/zero && ! ls {SHARE}/closed && cat /proc/[0-9]*/cmdline"
+        "[ -c /zero ] && ! (: </zero) && : </dev/zero && ! ls {SHARE}/closed && : >$AZ_BATCHAI_OUTPUT_A/x && cat /proc/[0-9]*/cmdline"
     );
+    // Runtimes split their arguments at these characters.
+    let odd = site.cluster.open_folder("12:30,out").unwrap();
     let job = JobFile::custom(&command)
         .set(
             "containerSettings",
@@ -240,10 +242,12 @@ fn an_image_brings_no_devices_and_leads_root_nowhere() {
         )
         .set(
             "outputDirectories",
-            json!([{"id": "A", "pathPrefix": format!("{work}/out")}]),
+            json!([{"id": "A", "pathPrefix": odd}, {"id": "B", "pathPrefix": format!("{work}/out")}]),
         );
     let seen = site.succeed("bob", "tries", &job);
     assert!(!seen.contains("sleep"), "{seen}");
     assert_eq!(snapshot(&share.join("closed")), before);
+    let own = site.directory(&odd, "tries");
+    assert!(own.join("outputs/x").exists());
     site.terminate("waits");
 }

@@ -33,6 +33,8 @@ pub struct Private {
 #[derive(Debug, Clone)]
 pub(crate) struct Support {
     pub(crate) is_root: bool,
+    /// Id of the agent's task user.
+    pub(crate) shared_uid: u32,
     /// Or why the agent cannot create mount namespaces.
     pub(crate) sandbox: Result<Abilities, String>,
     /// Whether the file system of the data directory has POSIX access control lists.
@@ -64,12 +66,13 @@ pub(crate) fn decide(config: &Config, host: &Support) -> (Isolation, Vec<Isolati
         sharing: Sharing {
             several_accounts: per_user || !config.task_users.is_empty(),
             mode: config.job_directory_mode,
+            shared_uid: per_user.then_some(host.shared_uid),
         },
     };
     let mut gaps = Vec::new();
     if !per_user {
         gaps.push(gap(
-            "jobs of all users share one account, and can read each other's files and secrets",
+            "jobs of all users share one account, and can read each other's files and secrets (change all nodes of a cluster together)",
             "in agent.toml: job_users = \"auto\"",
         ));
     }
@@ -123,6 +126,7 @@ mod tests {
         let config = toml::from_str::<Settings>(&text).unwrap().finish().unwrap();
         let mut host = Support {
             is_root: true,
+            shared_uid: 990,
             sandbox: Ok(Abilities {
                 shares_mounts: true,
                 hides_processes: true,

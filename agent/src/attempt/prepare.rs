@@ -72,15 +72,7 @@ impl Runner {
     /// Fails the attempt if its user may not enter its working directory. A missing one may still be created by the job preparation.
     async fn check_working_directory(&mut self, layout: &Layout, on_volume: bool) -> Step<()> {
         let path = layout.work_dir.clone();
-        // A FUSE mount refuses the helper, which can become root again. The check before the launch covers it.
-        let is_by_command = layout.job_mounts(&self.assignment).iter().any(|mount| {
-            path.starts_with(&mount.target)
-                && matches!(mount.volume.source, Some(volume::Source::MountCommand(_)))
-        });
-        if path == layout.job_root
-            || is_by_command
-            || layout.volume_of(&path).is_some() != on_volume
-        {
+        if path == layout.job_root || layout.volume_of(&path).is_some() != on_volume {
             return Ok(());
         }
         let share = Arc::clone(&self.share);

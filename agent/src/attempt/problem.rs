@@ -240,7 +240,7 @@ impl Problem {
     /// A directory of the job cannot be made.
     pub(super) fn directory(assignment: &Assignment, error: &ShareError) -> Problem {
         let node = node_name(assignment);
-        let message = format!("{node}: an output directory cannot be made: {error}");
+        let message = format!("{node}: an output directory cannot be made: {error}.");
         Problem::new("OutputDirectoryError", message, vec![detail("node", node)])
     }
 

@@ -102,7 +102,8 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
     let gpu_filter = GpuFilter::detect(config, controllers.as_ref(), &confinement);
     let address = own_address(config).await?;
     let traces = traces::start(config).map_err(DaemonError::Traces)?;
-    let (isolation, isolation_gaps) = isolation::decide(config, &support(&dirs, &helper).await);
+    let (isolation, isolation_gaps) =
+        isolation::decide(config, &support(&dirs, &helper, &users.default).await);
     for gap in &isolation_gaps {
         warn!("{}; to change that, {}", gap.problem, gap.fix);
     }
@@ -216,12 +217,13 @@ fn owners(config: &Config, dirs: &Dirs, task_user: &TaskUser) -> Owners {
 }
 
 /// What this host can do to keep jobs apart.
-async fn support(dirs: &Dirs, helper: &Helper) -> Support {
+async fn support(dirs: &Dirs, helper: &Helper, task_user: &TaskUser) -> Support {
     let probe = ProbeRequest {
         data_dir: dirs.data.clone(),
     };
     Support {
         is_root: Credentials::own().is_root(),
+        shared_uid: task_user.credentials.uid,
         sandbox: helper.ask(probe).await.map_err(|error| error.to_string()),
         has_acls: File::open(dirs.jobs()).is_ok_and(|jobs| sys::has_acls(jobs.as_fd())),
     }

@@ -91,7 +91,13 @@ impl Request for PreflightRequest {
         }
         let user = AsUser::permanently(&self.user)
             .map_err(|error| Failure::new(format!("cannot become the job's user: {error}")))?;
-        look(&user, &self.preflight).map_err(Failure::new)
+        let hides_tmp = self.sandbox.private_tmp && self.container.is_none();
+        look(&user, &self.preflight).map_err(|why| match hides_tmp && why.contains(" /tmp/") {
+            true => Failure::new(format!(
+                "{why}; on this node a job has its own /tmp (private_tmp)"
+            )),
+            false => Failure::new(why),
+        })
     }
 }
 

@@ -113,6 +113,38 @@ pub(crate) fn fork_sibling() -> io::Result<i32> {
     }
 }
 
+/// Gives this thread the ids of a user, real and saved ones too, as FUSE demands. It keeps what [`regain_root`] needs, but no capability is
+/// in effect meanwhile.
+pub(crate) fn act_as(uid: u32, gid: u32) -> io::Result<()> {
+    nix::sys::prctl::set_keepcaps(true)?;
+    let changed =
+        set_ids(libc::SYS_setresgid, gid).and_then(|()| set_ids(libc::SYS_setresuid, uid));
+    nix::sys::prctl::set_keepcaps(false)?;
+    changed
+}
+
+/// Undoes [`act_as`].
+pub(crate) fn regain_root(gid: u32) -> io::Result<()> {
+    // Version 3 of linux/capability.h, for this thread; then two sets of effective, permitted and inheritable bits.
+    let (mut header, mut sets) = ([0x2008_0522_u32, 0], [[0_u32; 3]; 2]);
+    // SAFETY: both arrays have the layout and size that this version asks for.
+    nix::Error::result(unsafe { libc::syscall(libc::SYS_capget, &raw mut header, &raw mut sets) })?;
+    for set in &mut sets {
+        set[0] = set[1];
+    }
+    // SAFETY: as above.
+    nix::Error::result(unsafe {
+        libc::syscall(libc::SYS_capset, &raw mut header, &raw const sets)
+    })?;
+    set_ids(libc::SYS_setresuid, 0).and_then(|()| set_ids(libc::SYS_setresgid, gid))
+}
+
+/// Not by the C library, which would change all threads: the others would lose their capabilities for good.
+fn set_ids(call: libc::c_long, id: u32) -> io::Result<()> {
+    // SAFETY: no pointers.
+    Ok(nix::Error::result(unsafe { libc::syscall(call, id, id, id) }).map(drop)?)
+}
+
 /// A detached copy of the mounts at and below an open directory (`open_tree`).
 pub(crate) fn clone_tree(directory: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     let at = (libc::AT_EMPTY_PATH | libc::AT_RECURSIVE).cast_unsigned();

@@ -66,6 +66,8 @@ pub struct Sharing {
     pub several_accounts: bool,
     /// Mode of the last directory of the segment.
     pub mode: u32,
+    /// The node's shared account, whose trees root takes over wherever they are: it ran all jobs before users got their own.
+    pub shared_uid: Option<u32>,
 }
 
 impl Default for Sharing {
@@ -73,6 +75,7 @@ impl Default for Sharing {
         Self {
             several_accounts: false,
             mode: 0o755,
+            shared_uid: None,
         }
     }
 }
@@ -110,6 +113,7 @@ pub fn create(user: &AsUser<'_>, wanted: &[JobDirectory]) -> io::Result<()> {
 }
 
 /// Creates the directories of `segment` in a storage that is open already. `is_top_trusted`: see [`JobDirectory`].
+/// The last one is named after the user and outlives jobs, so it goes to the user's present account.
 ///
 /// # Errors
 /// The first directory that is in the way, and the reason.
@@ -129,6 +133,7 @@ pub fn create_in(
         on_volume: true,
         is_volume_top: is_top_trusted,
         root_may_create: false,
+        reclaims: true,
     };
     let walked = walk.segment(segment);
     walked.map(drop).map_err(|error| walk.path.error(error))
@@ -163,6 +168,8 @@ struct Walk<'a> {
     is_volume_top: bool,
     /// Whether root creates names of the segment also where the user may not write.
     root_may_create: bool,
+    /// Whether the last directory of the segment goes to the user whoever has it now.
+    reclaims: bool,
 }
 
 impl<'a> Walk<'a> {
@@ -189,6 +196,7 @@ impl<'a> Walk<'a> {
                 on_volume: below.is_some(),
                 is_volume_top: below == Some(0) && wanted.is_top_trusted,
                 root_may_create: false,
+                reclaims: false,
             };
             let missing = prefix.strip_prefix(existing).unwrap_or(prefix);
             return Ok((walk, missing.to_owned()));
@@ -308,7 +316,8 @@ impl<'a> Walk<'a> {
         let status = fstat(found)?;
         // In a directory of a user, only a tree that this workspace has used: anything else may just have the same name.
         let is_in_use = |next: &&OsStr| beneath::open_without_links(found, next.as_ref()).is_ok();
-        if self.on_volume && (self.root_may_create || below.first().is_some_and(is_in_use)) {
+        let is_agents = self.on_volume || self.sharing.shared_uid == Some(status.st_uid);
+        if is_agents && (self.root_may_create || below.first().is_some_and(is_in_use)) {
             self.root_may_create = true;
             if self.pass == Pass::Create {
                 // A server that squashes root refuses. The directory then stays as it is.
@@ -354,7 +363,8 @@ impl<'a> Walk<'a> {
         let owner = fstat(&found)?.st_uid;
         // Root has just created it, on this node or on another one of the job.
         let is_new = !exists || fstat(&self.directory)?.st_uid == 0;
-        if owner == 0 && is_new && self.root_may_create && !self.user.credentials.is_root() {
+        let is_due = owner == 0 || self.reclaims && owner != self.user.credentials.uid;
+        if is_due && is_new && self.root_may_create && !self.user.credentials.is_root() {
             if self.pass == Pass::Check {
                 return Ok(false);
             }
@@ -372,10 +382,17 @@ impl<'a> Walk<'a> {
     fn hand_to_user(&self, directory: &OwnedFd) -> io::Result<()> {
         let (user, status) = (self.user.credentials, fstat(directory)?);
         let group = (status.st_mode & SET_GROUP == 0).then_some(Gid::from_raw(user.gid));
-        let given = || fchown(reopen(directory)?, Some(Uid::from_raw(user.uid)), group);
+        let given = || {
+            let directory = reopen(directory)?;
+            fchown(&directory, Some(Uid::from_raw(user.uid)), group)?;
+            fchmod(
+                &directory,
+                bits(status.st_mode & SET_GROUP | self.sharing.mode),
+            )
+        };
         match self.user.as_root(given) {
-            // Some file systems show root as the owner of everything.
-            Err(_) if creates_files_as(directory, 0) => Ok(()),
+            // Some file systems show one owner for everything.
+            Err(_) if creates_files_as(directory, status.st_uid) => Ok(()),
             given => given.map(drop),
         }
     }

@@ -4,7 +4,7 @@
 //! an `AsUser` exists only while the process has the user's rights. What root then does with the result, it does by descriptor:
 //! [`job_dirs`] creates directories and [`attach`] mounts them. A plain `Path` in the agent is one that the agent or an administrator chose.
 //!
-//! Changing the user affects the whole process, and a user's path may hang. So only helper processes and shims make an `AsUser`, never the
+//! A user can signal a process that has their ids, and a user's path may hang. So only helper processes and shims make an `AsUser`, never the
 //! daemon.
 
 pub(crate) mod attach;
@@ -21,9 +21,10 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, openat, openat2};
 use nix::sys::stat::{Mode, fstat};
-use nix::unistd::{Gid, Uid, getgroups, setegid, seteuid, setgroups};
+use nix::unistd::{Gid, Uid, getgroups, setgroups};
 use serde::{Deserialize, Serialize};
 
+use crate::os::sys;
 use crate::os::user::Credentials;
 
 /// A path that a user supplied, in whole or in part, or that leads through a directory that a user can write to.
@@ -82,6 +83,10 @@ impl UserPath {
     #[must_use]
     pub fn error(&self, error: impl Into<io::Error>) -> io::Error {
         let error = error.into();
+        if error.raw_os_error() == Some(libc::EXDEV) {
+            let text = format!("{self}: a symbolic link leads out of the directory");
+            return io::Error::new(io::ErrorKind::PermissionDenied, text);
+        }
         io::Error::new(error.kind(), format!("{self}: {error}"))
     }
 
@@ -127,7 +132,7 @@ impl<'a> AsUser<'a> {
         let groups = credentials.groups.iter().copied().map(Gid::from_raw);
         setgroups(&groups.collect::<Vec<_>>())?;
         let result = user.lower().and_then(|()| action(&user));
-        raise(agent_group)?;
+        sys::regain_root(agent_group.as_raw())?;
         setgroups(&agent_groups)?;
         result
     }
@@ -145,8 +150,7 @@ impl<'a> AsUser<'a> {
     }
 
     fn lower(&self) -> io::Result<()> {
-        setegid(Gid::from_raw(self.credentials.gid))?;
-        Ok(seteuid(Uid::from_raw(self.credentials.uid))?)
+        sys::act_as(self.credentials.uid, self.credentials.gid)
     }
 
     /// Runs `action`, which may use descriptors and single names only, as root. `None`: the process cannot become root.
@@ -154,7 +158,7 @@ impl<'a> AsUser<'a> {
         let Some(group) = self.agent_group else {
             return Ok(None);
         };
-        raise(group)?;
+        sys::regain_root(group.as_raw())?;
         let result = action();
         self.lower()?;
         Ok(Some(result?))
@@ -197,11 +201,6 @@ impl<'a> AsUser<'a> {
             "another user has replaced the log or its directory",
         ))
     }
-}
-
-fn raise(group: Gid) -> io::Result<()> {
-    seteuid(Uid::from_raw(0))?;
-    Ok(setegid(group)?)
 }
 
 /// Links in `/proc` are refused: they would lead to the descriptors that this process opened as root.

@@ -4,10 +4,10 @@ use std::fs;
 use std::process::Command;
 
 use serde_json::json;
-use trainyard_e2e::cluster::{Cluster, JobFile, WORKSPACE};
+use trainyard_e2e::cluster::{CLUSTER, Cluster, JobFile, WORKSPACE, in_experiment};
 use trainyard_e2e::output;
 
-use super::{SHARE, Site, create_directory, snapshot};
+use super::{ANN, SHARE, Site, create_directory, snapshot};
 use crate::containers::{Image, TOOLS, podman};
 
 const SLEEP: &str = "sleep 600";
@@ -83,6 +83,24 @@ fn an_existing_site_keeps_what_jobs_share_and_status_names_it() {
     let own = site.directory(&site.cluster.logs(), "old");
     assert_eq!(super::owner_and_mode(&own).1, 0o755);
     site.submit("ann", "running", &JobFile::custom(SLEEP));
+    let on_host = site.cluster.open_folder("scratch").unwrap().join("logs");
+    let on_host = JobFile::custom("id -un").log_below(on_host.to_str().unwrap());
+    site.succeed("ann", "old-host", &on_host);
+    fs::write(site.cluster.open_folder("project").unwrap().join("x"), "").unwrap();
+    let context = in_experiment(
+        &["run"],
+        &[
+            "-c",
+            CLUSTER,
+            "--gpus",
+            "1",
+            "--context",
+            "project",
+            "--",
+            "id -un",
+        ],
+    );
+    site.run("ann", &context).success().unwrap();
     let before = site.exec("ann", "running", "id -un; cat /dev/shm/kept");
 
     let status = site.cluster.attempt(["status"]).unwrap().stdout;
@@ -99,7 +117,9 @@ fn an_existing_site_keeps_what_jobs_share_and_status_names_it() {
     .unwrap();
     restart_agent(&mut site);
 
-    // The same share serves the new accounts, and what runs stays as it started.
+    // The same directories serve the new accounts, and what runs stays as it started.
+    assert_eq!(site.succeed("ann", "new-host", &on_host), "ann\n");
+    assert_eq!(site.run("ann", &context).success().unwrap(), "ann\n");
     assert_eq!(
         site.succeed("ann", "new", &JobFile::custom("id -un; ls /dev/shm")),
         "ann\n"
@@ -188,6 +208,31 @@ fn the_daemon_of_a_mount_command_lives_in_the_job_until_the_volume_is_unmounted(
         &mut site,
         &format!("! kill -0 $(cat {share}/pid) 2>/dev/null"),
     );
+}
+
+#[test]
+fn a_users_own_fuse_mount_can_hold_the_working_directory_and_the_logs() {
+    let mut site = Site::start("");
+    // As distributions ship it.
+    on_node(
+        &mut site,
+        "mknod -m 666 /dev/shm/fuse c 10 229 && mount --bind /dev/shm/fuse /dev/fuse",
+    );
+    let data = site.cluster.folder().join("ann-data");
+    create_directory(&data, ANN, 0o700);
+    let command = format!("bindfs --no-allow-other {}", data.display());
+    let volumes =
+        json!({"unmanagedFileSystems": [{"mountCommand": command, "relativeMountPath": "d"}]});
+    let volume = "$AZ_BATCHAI_JOB_MOUNT_ROOT/d";
+    let job = JobFile::custom("echo weights >model; echo done")
+        .log_below(volume)
+        .set("mountVolumes", volumes)
+        .set("workingDirectory", json!(volume));
+    site.succeed("ann", "fuse", &job);
+    let log = site.directory(&data, "fuse").join("stdouterr/stdout.txt");
+    assert_eq!(fs::read_to_string(log).unwrap(), "done\n");
+    assert!(data.join("model").exists());
+    assert!(!on_node(&mut site, "cat /proc/self/mountinfo /proc/[0-9]*/comm").contains("bindfs"));
 }
 
 #[test]

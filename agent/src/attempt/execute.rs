@@ -150,7 +150,7 @@ impl Runner {
         }
     }
 
-    /// What every process of the job is held to, whoever starts it.
+    /// The limits and the sandbox of every process of the job.
     pub(super) fn spec_options(&self, layout: &Layout) -> launch::SpecOptions {
         launch::SpecOptions {
             lease_file: Some(self.host.lease_file.clone()),

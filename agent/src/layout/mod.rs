@@ -39,15 +39,16 @@
 
 mod dirs;
 mod facts;
+mod mounts;
 mod mpi;
 mod paths;
 mod scratch;
 mod temp;
 mod variables;
 
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
-use trainyard_proto::v1::{Assignment, Volume, volume};
+use trainyard_proto::v1::{Assignment, volume};
 
 use crate::environment::{Environment, Packed, expand, quote, verbatim};
 use crate::os::user::TaskUser;
@@ -58,6 +59,8 @@ use crate::tools::Tools;
 pub use dirs::{Dirs, attempt_of};
 pub use facts::Facts;
 pub(crate) use facts::USER;
+pub use mounts::{MountPoint, cluster_volumes};
+use mounts::{check_relative, check_separate, mount_points};
 pub use mpi::Mpi;
 pub(crate) use paths::{absolute, cluster_ids, file_name, last_segment, relative};
 pub use temp::{Temp, link_dir};
@@ -74,26 +77,6 @@ pub struct NamedPath {
     pub id: String,
     /// Absolute.
     pub path: UserPath,
-}
-
-/// A volume and where it appears.
-#[derive(Debug, Clone, PartialEq)]
-pub struct MountPoint {
-    /// What to mount.
-    pub volume: Volume,
-    /// Where, absolute.
-    pub target: PathBuf,
-}
-
-impl MountPoint {
-    /// Whether the volume of a job is a directory that a user chose, rather than a host path or a whole export.
-    fn is_chosen(&self) -> bool {
-        match &self.volume.source {
-            Some(volume::Source::HostPath(_)) => false,
-            Some(volume::Source::Nfs(nfs)) => !nfs.directory.is_empty(),
-            Some(volume::Source::MountCommand(_)) | None => true,
-        }
-    }
 }
 
 /// All paths of an attempt on its node.
@@ -494,61 +477,6 @@ impl Layout {
     }
 }
 
-/// The mount root of a cluster on this node, and its volumes with their mount points, in order.
-///
-/// # Errors
-/// A name or path of the cluster cannot be used.
-pub fn cluster_volumes(
-    dirs: &Dirs,
-    cluster: &str,
-    volumes: &[Volume],
-) -> Result<(PathBuf, Vec<MountPoint>), LayoutError> {
-    let [workspace, id] = cluster_ids(cluster)?;
-    let root = dirs.mounts().join(workspace).join(id);
-    check_relative(volumes)?;
-    let mounts = mount_points(&root, volumes);
-    let targets: Vec<PathBuf> = mounts.iter().map(|mount| mount.target.clone()).collect();
-    check_separate(&targets, &[&root])?;
-    Ok((root, mounts))
-}
-
-fn check_relative(volumes: &[Volume]) -> Result<(), LayoutError> {
-    for volume in volumes {
-        let path = relative("relativeMountPath", &volume.relative_mount_path)?;
-        if path.as_os_str().is_empty() {
-            return Err(LayoutError::new(
-                "relativeMountPath",
-                "is empty; name a directory below the mount root",
-            ));
-        }
-    }
-    Ok(())
-}
-
-/// Root makes mount points: below another volume, its user could lead root elsewhere by a symbolic link.
-fn check_separate(targets: &[PathBuf], roots: &[&PathBuf]) -> Result<(), LayoutError> {
-    for (index, target) in targets.iter().enumerate() {
-        let below = targets
-            .iter()
-            .enumerate()
-            .any(|(other, outer)| other != index && target.starts_with(outer));
-        if below {
-            let path = roots
-                .iter()
-                .find_map(|root| target.strip_prefix(root).ok())
-                .unwrap_or(target)
-                .display();
-            return Err(LayoutError::new(
-                "relativeMountPath",
-                format!(
-                    "`{path}` is the same as or lies below another volume's; give each a directory of its own"
-                ),
-            ));
-        }
-    }
-    Ok(())
-}
-
 /// A path of the job that cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {message}")]
@@ -566,21 +494,6 @@ impl LayoutError {
             message: message.into(),
         }
     }
-}
-
-fn mount_points(root: &Path, volumes: &[Volume]) -> Vec<MountPoint> {
-    volumes
-        .iter()
-        .map(|volume| {
-            let relative = Path::new(&volume.relative_mount_path).components();
-            // As the mount table writes it: no `.`, no double slash.
-            let relative: PathBuf = relative.filter(|part| *part != Component::CurDir).collect();
-            MountPoint {
-                volume: volume.clone(),
-                target: root.join(relative),
-            }
-        })
-        .collect()
 }
 
 /// The script that starts this program as `trainyard-run` or whatever it is called as.

@@ -168,7 +168,7 @@ struct Walk<'a> {
     is_volume_top: bool,
     /// Whether root creates names of the segment also where the user may not write.
     root_may_create: bool,
-    /// Whether the last directory of the segment goes to the user whoever has it now.
+    /// Whether the last directory of the segment goes to the user even if another account owns it.
     reclaims: bool,
 }
 

@@ -100,7 +100,7 @@ impl Files {
     }
 }
 
-/// The line that tells most: one about its port, else its last words of weight.
+/// The line that tells most: one about its port, else the first error in a configuration that it refused, else its last words of weight.
 fn reason(log: &str) -> String {
     let words = |line: &str| {
         let (_, said) = line.split_once(" :").unwrap_or(("", line));
@@ -111,6 +111,12 @@ fn reason(log: &str) -> String {
     let log = log.get(start..).unwrap_or(log);
     log.lines()
         .find(|line| line.contains("bind") && line.contains("rror"))
+        .or_else(|| {
+            let (before, _) = log.split_once(":FATAL :Fatal errors")?;
+            before
+                .lines()
+                .find(|line| line.contains(":CRIT :Config File"))
+        })
         .or_else(|| {
             log.lines()
                 .rev()
@@ -302,6 +308,11 @@ mod tests {
         );
         let log = "a\nb :MAIN :CRIT :broken\nlast\n";
         assert_eq!(reason(log), "MAIN :CRIT :broken");
+        let log = "main :NFS STARTUP :CRIT :Error while parsing core configuration\n\
+                   x :CONFIG :CRIT :Config File (g.conf:1): No IP address found for 127.0.0.1\n\
+                   x :CONFIG :CRIT :Config File (g.conf:1): Errors processing block (NFS_Core_Param)\n\
+                   main :NFS STARTUP :FATAL :Fatal errors.  Server exiting...\n";
+        assert!(reason(log).ends_with("No IP address found for 127.0.0.1"));
         assert_eq!(reason(""), "");
     }
 }

@@ -123,6 +123,13 @@ pub(crate) fn exists(name: &str) -> ApiError {
     ))
 }
 
+/// `East US` is `eastus`. No location, which responses show as `local`, matches any.
+fn locations_match(a: &str, b: &str) -> bool {
+    let [a, b] = [a, b].map(|location| location.replace(' ', "").to_ascii_lowercase());
+    let is_any = |location: &str| location.is_empty() || location == wire::LOCATION;
+    a == b || is_any(&a) || is_any(&b)
+}
+
 fn is_deleting<K: Kind>(message: &K::Message) -> bool {
     K::facts(message).state == ProvisioningState::Deleting
 }
@@ -183,8 +190,7 @@ impl Wanted for Workspace {
         let has = |tag: (&String, &String)| existing.tags.get(tag.0) == Some(tag.1);
         let group = wire::GROUP_TAG;
         self.tags.iter().all(|tag| tag.0 == group || has(tag))
-            && (existing.location.is_empty()
-                || self.location.eq_ignore_ascii_case(&existing.location))
+            && locations_match(&self.location, &existing.location)
     }
 }
 

@@ -83,7 +83,7 @@ pub(crate) async fn list(ask: &Ask, place: &Place, name: String) -> Result<Respo
     // In order of name: a page ends with one, and the next begins behind it.
     let after = ask.page_token();
     let mut files = listed(&ask.user, &file).await?;
-    files.retain(|info| info.name.as_str() > after);
+    files.retain(|info| info.name.as_str() > after && !is_hidden(&file, info));
     let more = files.len() > most;
     files.truncate(most);
     let life = Duration::from_secs(life * 60);
@@ -96,6 +96,26 @@ pub(crate) async fn list(ask: &Ask, place: &Place, name: String) -> Result<Respo
         body["nextLink"] = ask.next_link(&last.name).into();
     }
     Ok(json_response(StatusCode::OK, &body))
+}
+
+/// Whether it is a file that the agent keeps beside the logs and Batch AI did not have. Clients compare the list with the names they expect.
+fn is_hidden(directory: &File, info: &FileInfo) -> bool {
+    let is_top = directory
+        .directory
+        .split('/')
+        .all(|part| matches!(part, "" | "."));
+    // A retry renames them to `times.txt.attempt-1`, and jobs of several nodes have `times-NODE.txt`.
+    let name = info
+        .name
+        .rsplit_once(".attempt-")
+        .map_or(info.name.as_str(), |(name, _)| name);
+    let kind = name
+        .strip_suffix(".txt")
+        .and_then(|stem| stem.split('-').next());
+    directory.output_directory_id == STDOUTERR
+        && is_top
+        && !info.is_directory
+        && matches!(kind, Some("environment" | "times"))
 }
 
 /// What a directory of a job has; nothing before anything was written.
@@ -336,6 +356,49 @@ impl Range {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_agents_own_files_are_hidden() {
+        let hidden = |id: &str, directory: &str, name: &str| {
+            let directory = File {
+                job: String::new(),
+                uid: String::new(),
+                attempt: 1,
+                output_directory_id: id.to_owned(),
+                directory: directory.to_owned(),
+                name: String::new(),
+            };
+            let info = FileInfo {
+                name: name.to_owned(),
+                ..FileInfo::default()
+            };
+            is_hidden(&directory, &info)
+        };
+        for name in [
+            "environment.txt",
+            "environment-node-1.txt",
+            "times.txt",
+            "times-a.b.txt",
+            "times.txt.attempt-1",
+        ] {
+            assert!(
+                hidden(STDOUTERR, "", name) && hidden(STDOUTERR, "./", name),
+                "{name}"
+            );
+            assert!(
+                !hidden(STDOUTERR, "sub", name) && !hidden("MODEL", "", name),
+                "{name}"
+            );
+        }
+        for name in [
+            "stdout.txt",
+            "execution-node-1.log",
+            "timestamps.txt",
+            "environment.yml",
+        ] {
+            assert!(!hidden(STDOUTERR, "", name), "{name}");
+        }
+    }
 
     #[test]
     fn ranges_are_honoured_exactly() {

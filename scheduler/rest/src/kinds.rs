@@ -41,6 +41,14 @@ pub(crate) trait Kind {
     fn facts(message: &Self::Message) -> Facts<'_>;
     /// As clients of Batch AI read it.
     fn to_wire(message: &Self::Message, place: &Place) -> Json;
+    /// What it mounts.
+    fn volumes(_: &Self::Message) -> Option<&MountVolumes> {
+        None
+    }
+    /// Why it could not be provisioned, first cause first.
+    fn errors(_: &Self::Message) -> &[BatchAiError] {
+        &[]
+    }
 }
 
 macro_rules! facts {
@@ -143,6 +151,10 @@ impl Kind for Clusters {
 
     facts!(Cluster);
 
+    fn volumes(message: &Cluster) -> Option<&MountVolumes> {
+        message.node_setup.as_ref()?.mount_volumes.as_ref()
+    }
+
     fn to_wire(message: &Cluster, place: &Place) -> Json {
         wire::cluster(message, place)
     }
@@ -189,6 +201,10 @@ impl Kind for FileServers {
     }
 
     facts!(FileServer);
+
+    fn errors(message: &FileServer) -> &[BatchAiError] {
+        &message.errors
+    }
 
     fn to_wire(message: &FileServer, place: &Place) -> Json {
         wire::file_server(message, place)
@@ -278,6 +294,10 @@ impl Kind for Jobs {
     }
 
     facts!(Job);
+
+    fn volumes(message: &Job) -> Option<&MountVolumes> {
+        message.spec.as_ref()?.mount_volumes.as_ref()
+    }
 
     fn to_wire(message: &Job, place: &Place) -> Json {
         wire::job(message, place)

@@ -1,9 +1,10 @@
 //! The REST protocol of Azure Batch AI (API 2018-05-01) on the HTTP port of the schedulers, so that its own SDK, `az batchai` and the
 //! programs of its users work unmodified.
 //!
-//! Every request becomes calls of the gRPC services in the name of whoever signed in; those alone decide. Nothing here keeps a state: the
-//! ids of running operations, the tokens of pages and the links to files say all that is needed, so that any scheduler answers.
+//! Every request becomes calls of the gRPC services in the name of whoever signed in; those alone decide. The ids of running operations, the
+//! tokens of pages and the links to files say all that is needed, so that any scheduler answers. The only state is the cache in `recent`.
 
+mod accounts;
 mod body;
 mod create;
 mod error;
@@ -13,6 +14,7 @@ mod links;
 mod operations;
 mod patience;
 mod providers;
+mod recent;
 mod request;
 mod resources;
 mod route;
@@ -33,6 +35,7 @@ use trainyard_http::Site;
 
 use error::ApiError;
 use links::Sealer;
+use recent::Recent;
 use request::{Ask, Origin};
 pub use settings::Settings;
 pub use storage::{MAX_BYTES as MAX_STORAGE_BYTES, PATH as STORAGE_PATH};
@@ -43,6 +46,7 @@ struct Front {
     site: Site,
     settings: Settings,
     links: Sealer,
+    recent: Recent,
 }
 
 /// The routes of the protocol. They begin with `/subscriptions`, `/providers`, `/tenants`, `/metadata`, `/adfs` and `/batchai`.
@@ -52,6 +56,7 @@ pub fn router(site: Site, settings: Settings) -> Router {
         site,
         settings,
         links,
+        recent: Recent::default(),
     });
     Router::new()
         .route("/subscriptions", any(answer))

@@ -151,7 +151,12 @@ impl Pending {
             Goal::Ended if has_ended(&there) => Progress::Done,
             Goal::Ready if facts.state == ProvisioningState::Succeeded => Progress::Done,
             Goal::Ready if facts.state == ProvisioningState::Failed => {
-                Progress::Failed(format!("{} could not be set up", self.name))
+                let mut text = format!("{} could not be set up", self.name);
+                for (index, error) in K::errors(&there).iter().enumerate() {
+                    text.push_str(if index == 0 { ": " } else { "; " });
+                    text.push_str(&error.message);
+                }
+                Progress::Failed(text)
             }
             Goal::Gone | Goal::Ended | Goal::Ready => Progress::Goes,
         })

@@ -2,7 +2,7 @@
 //!
 //! None of them has a counterpart here. Each subscription and each resource group exists; a group holds the workspaces that were made in it.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse as _, Response};
@@ -10,10 +10,12 @@ use serde_json::{Value as Json, json};
 use trainyard_http::User;
 use trainyard_proto::v1::{ProvisioningState, Workspace};
 
+use crate::accounts;
 use crate::error::ApiError;
 use crate::kinds::{Clusters, FileServers, Jobs, Kind, Workspaces};
 use crate::operations::json_response;
 use crate::patience::patiently;
+use crate::recent::Topic;
 use crate::request::Ask;
 use crate::resources::{self, group_of};
 use crate::wire::{GROUP_TAG, LOCATION, Place};
@@ -44,11 +46,18 @@ pub(crate) async fn answer(ask: &Ask) -> Result<Response, ApiError> {
             ok(&json!({"value": [{"id": id, "name": LOCATION, "displayName": "Trainyard"}]}))
         }
         ["subscriptions", _, "resourcegroups"] => {
-            let mut groups: BTreeSet<String> = [ask.front.settings.resource_group.clone()].into();
             let workspaces = all_workspaces(&ask.user).await?;
-            groups.extend(workspaces.iter().map(|w| group_of(ask, w).to_owned()));
-            groups.remove("");
-            let groups: Vec<Json> = groups.iter().map(|name| group(own(1), name)).collect();
+            let recent = ask.front.recent.keys(ask.user.name(), Topic::Group);
+            let names = recent.iter().chain([&ask.front.settings.resource_group]);
+            let names = names
+                .map(String::as_str)
+                .chain(workspaces.iter().map(|w| group_of(ask, w)));
+            let names: BTreeMap<String, &str> = names
+                .filter(|name| !name.is_empty())
+                .map(|name| (name.to_ascii_lowercase(), name))
+                .collect();
+            let show = |name: &str| group(own(1), name, &location(ask, name, &workspaces));
+            let groups: Vec<Json> = names.into_values().map(show).collect();
             ok(&json!({ "value": groups }))
         }
         ["subscriptions", _, "resourcegroups", _] => resource_group(ask, own(1), own(3)).await,
@@ -57,7 +66,7 @@ pub(crate) async fn answer(ask: &Ask) -> Result<Response, ApiError> {
             ok(&provider(own(3)))
         }
         [.., "providers", "microsoft.storage", "storageaccounts"] => {
-            let accounts = accounts(ask).await?;
+            let accounts = accounts::list(ask).await?;
             let accounts = accounts.iter().map(|name| account(own(1), name));
             ok(&json!({"value": accounts.collect::<Vec<_>>()}))
         }
@@ -96,28 +105,61 @@ fn provider(name: &str) -> Json {
     json!({"namespace": name, "registrationState": "Registered", "resourceTypes": []})
 }
 
-fn group(subscription: &str, name: &str) -> Json {
+/// The location that the user last gave a group, else that of its first workspace that has one.
+fn location(ask: &Ask, group: &str, workspaces: &[Workspace]) -> String {
+    let given = ask.front.recent.get(ask.user.name(), Topic::Group, group);
+    given.unwrap_or_else(|| {
+        let inside = workspaces
+            .iter()
+            .filter(|w| group_of(ask, w).eq_ignore_ascii_case(group));
+        let mut locations = inside.map(|w| w.location.as_str());
+        let found = locations.find(|location| !["", LOCATION].contains(location));
+        found.unwrap_or(LOCATION).to_owned()
+    })
+}
+
+fn group(subscription: &str, name: &str, location: &str) -> Json {
     json!({
         "id": format!("/subscriptions/{subscription}/resourceGroups/{name}"),
         "name": name,
         "type": "Microsoft.Resources/resourceGroups",
-        "location": LOCATION,
+        "location": location,
         "properties": {"provisioningState": "Succeeded"},
     })
 }
 
 async fn resource_group(ask: &Ask, subscription: &str, name: &str) -> Result<Response, ApiError> {
-    let mut shown = group(subscription, name);
+    let (recent, user) = (&ask.front.recent, ask.user.name());
     match ask.method {
         Method::HEAD => Ok(StatusCode::NO_CONTENT.into_response()),
-        Method::GET => Ok(json_response(StatusCode::OK, &shown)),
-        Method::PUT | Method::PATCH => {
-            if let Some(location) = ask.json()?.get("location").filter(|l| l.is_string()) {
-                shown["location"] = location.clone();
-            }
-            Ok(json_response(StatusCode::OK, &shown))
+        Method::GET | Method::PUT | Method::PATCH => {
+            let body = if ask.method == Method::GET {
+                Json::Null
+            } else {
+                ask.json()?
+            };
+            let location = match body.get("location").and_then(Json::as_str) {
+                Some(given) if !given.is_empty() => {
+                    recent.set(user, Topic::Group, name, given);
+                    given.to_owned()
+                }
+                // A user without any role may list no workspaces, and the group exists for them too.
+                _ => location(
+                    ask,
+                    name,
+                    &all_workspaces(&ask.user).await.unwrap_or_default(),
+                ),
+            };
+            Ok(json_response(
+                StatusCode::OK,
+                &group(subscription, name, &location),
+            ))
         }
-        Method::DELETE => delete_group(ask, subscription, name).await,
+        Method::DELETE => {
+            let response = delete_group(ask, subscription, name).await?;
+            recent.remove(user, Topic::Group, name);
+            Ok(response)
+        }
         _ => Err(ApiError::new(
             StatusCode::METHOD_NOT_ALLOWED,
             "MethodNotAllowed",
@@ -175,10 +217,15 @@ async fn first<K: Kind>(user: &User, parent: &str) -> Result<Option<String>, Api
 
 /// All that the user sees.
 pub(crate) async fn all_workspaces(user: &User) -> Result<Vec<Workspace>, ApiError> {
+    all::<Workspaces>(user, "").await
+}
+
+/// All pages of a list.
+pub(crate) async fn all<K: Kind>(user: &User, parent: &str) -> Result<Vec<K::Message>, ApiError> {
     let mut all = Vec::new();
     let mut token = String::new();
     loop {
-        let list = || Workspaces::list(user.calls(), String::new(), 1000, token.clone());
+        let list = || K::list(user.calls(), parent.to_owned(), 1000, token.clone());
         let (page, next) = patiently(list).await?;
         all.extend(page);
         token = next;
@@ -186,15 +233,6 @@ pub(crate) async fn all_workspaces(user: &User) -> Result<Vec<Workspace>, ApiErr
             return Ok(all);
         }
     }
-}
-
-/// The accounts that bindings name.
-async fn accounts(ask: &Ask) -> Result<BTreeSet<String>, ApiError> {
-    let workspaces = all_workspaces(&ask.user).await?;
-    let bindings = workspaces.iter().flat_map(|w| &w.storage_bindings);
-    let all = ask.front.settings.shares.iter().chain(bindings);
-    let accounts = all.filter_map(|binding| binding.share.split_once('/'));
-    Ok(accounts.map(|(account, _)| account.to_owned()).collect())
 }
 
 fn account(subscription: &str, name: &str) -> Json {

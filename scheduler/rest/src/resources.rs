@@ -17,6 +17,7 @@ use trainyard_proto::v1::*;
 use trainyard_shared::facts::has_ended;
 use trainyard_shared::names::{ClusterName, WorkspaceName, last_segment};
 
+use crate::accounts;
 use crate::create::{Wanted, create, exists};
 use crate::error::{ApiError, elsewhere};
 use crate::kinds::{Clusters, Experiments, FileServers, Jobs, Kind, Workspaces};
@@ -24,7 +25,7 @@ use crate::operations::{Goal, Pending, json_response, with_pause};
 use crate::patience::{Pauses, patiently};
 use crate::request::Ask;
 use crate::translate::{self, Hosts};
-use crate::wire::{self, GROUP_TAG, Place};
+use crate::wire::{self, GROUP_TAG, OWN_TAGS, Place};
 
 /// How long a request waits for the end of what it began, so that most clients need not ask again.
 const HOLD: Duration = Duration::from_secs(2);
@@ -76,6 +77,7 @@ pub(crate) async fn find<K: Kind>(
         found.map_err(ApiError::from)
     };
     let (_, found) = tokio::try_join!(workspace_of(ask, place, name), found)?;
+    accounts::remember::<K>(ask, &found);
     Ok(found)
 }
 
@@ -131,6 +133,9 @@ async fn page<K: Kind>(
         let size = u32::try_from(most - items.len()).unwrap_or(u32::MAX);
         let call = || K::list(ask.user.calls(), parent.clone(), size, token.clone());
         let (found, next) = patiently(call).await?;
+        for message in &found {
+            accounts::remember::<K>(ask, message);
+        }
         let before = items.len();
         items.extend(found.iter().filter_map(&show));
         let all_belong = items.len() - before == found.len();
@@ -159,6 +164,7 @@ pub(crate) async fn delete<K: Kind>(
         Err(error) if error.is_not_found() => return Ok(StatusCode::NO_CONTENT.into_response()),
         Err(error) => return Err(error),
     };
+    accounts::save::<K>(ask, &there).await;
     let deleted = patiently(|| K::delete(ask.user.calls(), name.clone())).await;
     match deleted {
         Ok(()) => {}
@@ -263,8 +269,8 @@ pub(crate) async fn patch_workspace(
 ) -> Result<Response, ApiError> {
     let current = workspace_of(ask, place, &name).await?;
     let mut tags = tags(&ask.json()?)?;
-    let group = current.tags.get(GROUP_TAG);
-    tags.extend(group.map(|group| (GROUP_TAG.to_owned(), group.clone())));
+    let own = current.tags.into_iter();
+    tags.extend(own.filter(|(key, _)| OWN_TAGS.contains(&key.as_str())));
     let request = UpdateWorkspaceRequest {
         workspace: Some(Workspace {
             name,

@@ -12,6 +12,7 @@ use serde_json::{Map, Value as Json, json};
 use trainyard_proto::v1::{Experiment, FileServer, ProvisioningState, Usage, Workspace};
 use trainyard_shared::json::to_json;
 use trainyard_shared::names::last_segment;
+use trainyard_shared::shares::share_of_url;
 
 pub(crate) use cluster::cluster;
 pub(crate) use job::job;
@@ -21,6 +22,12 @@ pub(crate) type Object = Map<String, Json>;
 
 /// Tag that keeps the resource group of a workspace that was made by REST.
 pub(crate) const GROUP_TAG: &str = "batchai:resource-group";
+/// Tag that keeps the storage accounts of a workspace's deleted jobs and clusters, separated by commas.
+pub(crate) const ACCOUNTS_TAG: &str = "batchai:storage-accounts";
+/// Tags that clients neither see nor replace.
+pub(crate) const OWN_TAGS: [&str; 2] = [GROUP_TAG, ACCOUNTS_TAG];
+/// Storage account of a container that names none. SDKs refuse to send a mount without an account.
+pub(crate) const DEFAULT_ACCOUNT: &str = "trainyard";
 /// Annotation with what a client asked for and Trainyard has no use for, as JSON: answers show it again.
 pub(crate) const ASKED: &str = "batchai";
 /// Location of what has none.
@@ -127,7 +134,10 @@ pub(crate) fn workspace(workspace: &Workspace, place: &Place) -> Json {
         location => location,
     };
     shown.insert("location".to_owned(), location.into());
-    let tags = workspace.tags.iter().filter(|(key, _)| *key != GROUP_TAG);
+    let tags = workspace
+        .tags
+        .iter()
+        .filter(|(key, _)| !OWN_TAGS.contains(&key.as_str()));
     let tags: Object = tags
         .map(|(key, value)| (key.clone(), value.as_str().into()))
         .collect();
@@ -142,8 +152,9 @@ pub(crate) fn experiment(experiment: &Experiment, place: &Place) -> Json {
 }
 
 pub(crate) fn file_server(server: &FileServer, place: &Place) -> Json {
-    const KEYS: [&str; 4] = [
+    const KEYS: [&str; 5] = [
         "creationTime",
+        "errors",
         "provisioningState",
         "provisioningStateTransitionTime",
         "mountSettings",
@@ -185,6 +196,12 @@ fn mounts(mounts: &mut Json, place: &Place, all: bool) {
     for key in ["azureFileShares", "azureBlobFileSystems"] {
         for mount in items(lists, key) {
             mount.insert("credentials".to_owned(), json!({}));
+            let url = mount.get("azureFileUrl").and_then(Json::as_str);
+            let account = url
+                .and_then(share_of_url)
+                .map_or(DEFAULT_ACCOUNT, |(account, _)| account);
+            let account = account.to_owned();
+            default(mount, "accountName", account);
             if key == "azureFileShares" {
                 default(mount, "fileMode", "0777");
                 default(mount, "directoryMode", "0777");

@@ -11,11 +11,13 @@ use serde_json::{Value as Json, json};
 use tonic::Status;
 use tower::ServiceExt as _;
 use trainyard_http::{SignIn, Site};
-use trainyard_proto::v1::{StorageBinding, storage_binding};
+use trainyard_proto::v1::{
+    BatchAiError, ExportStatus, Observed, StorageBinding, agent_message, storage_binding,
+};
 use trainyard_rest::{Settings, router};
 use trainyard_scheduler::config::Config;
 
-use crate::common::{FakeAgent, Group, create_job, furnish};
+use crate::common::{FakeAgent, Group, create_job, furnish, within};
 
 const BASE: &str = "/subscriptions/s/resourceGroups/g/providers/Microsoft.BatchAI";
 const VERSION: &str = "api-version=2018-05-01";
@@ -116,6 +118,23 @@ impl Front {
 
     async fn get(&self, path: &str) -> Answer {
         self.call("GET", path, Json::Null).await
+    }
+
+    /// A request for something of the subscription.
+    async fn subscription(&self, method: &str, path: &str, body: Json) -> Json {
+        let address = format!("/subscriptions/s/{path}?{VERSION}");
+        self.send(method, &address, "ty_1", body.to_string())
+            .await
+            .made()
+    }
+
+    async fn accounts(&self) -> Vec<String> {
+        let path = "providers/Microsoft.Storage/storageAccounts";
+        let list = self.subscription("GET", path, json!({})).await;
+        let accounts = list["value"].as_array().unwrap().iter();
+        accounts
+            .map(|account| account["name"].as_str().unwrap().to_owned())
+            .collect()
     }
 
     /// Workspace, experiment and a cluster without nodes, as programs make them.
@@ -387,5 +406,153 @@ async fn what_takes_time_says_how_long_to_wait() {
     assert_eq!(done["properties"]["resourceId"], json!(id));
     let done = front.send("GET", &location, "ty_1", String::new()).await;
     assert_eq!(done.status, StatusCode::OK);
+    group.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn storage_accounts_stay_listed_after_their_job_is_deleted() {
+    let group = Group::start(1).await;
+    group.leader().await;
+    let front = Front::of(&group);
+    front.furnish().await;
+    // A new front has an empty cache, like another scheduler.
+    assert_eq!(Front::of(&group).accounts().await, ["a"]);
+    let mut body = job("true");
+    body["properties"]["mountVolumes"] = json!({
+        "azureFileShares": [{"azureFileUrl": "https://files.file.core.windows.net/share", "relativeMountPath": "afs"}],
+        "azureBlobFileSystems": [
+            {"accountName": "blobs", "containerName": "share", "relativeMountPath": "named"},
+            {"containerName": "share", "relativeMountPath": "unnamed"},
+        ],
+    });
+    let path = "workspaces/w/experiments/e/jobs/j";
+    let shown = front.call("PUT", path, body).await.made();
+    let volumes = &shown["properties"]["mountVolumes"];
+    assert_eq!(volumes["azureFileShares"][0]["accountName"], "files");
+    assert_eq!(
+        volumes["azureBlobFileSystems"][1]["accountName"],
+        "trainyard"
+    );
+    let all = ["a", "blobs", "files", "trainyard"];
+    assert_eq!(Front::of(&group).accounts().await, all);
+
+    front.call("DELETE", path, Json::Null).await.made();
+    let tags = json!({"tags": {"team": "blue"}});
+    let patched = front.call("PATCH", "workspaces/w", tags.clone()).await;
+    assert_eq!(patched.made()["tags"], tags["tags"]);
+    assert_eq!(Front::of(&group).accounts().await, all);
+    front.call("PUT", path, shown).await.made();
+
+    // Without the workspace's tag, only a scheduler that has shown the job knows its accounts.
+    let reader = Front::of(&group);
+    reader.get("workspaces/w/experiments/e/jobs").await.made();
+    front
+        .call("DELETE", "workspaces/w", Json::Null)
+        .await
+        .made();
+    assert_eq!(reader.accounts().await, all[1..]);
+    assert_eq!(front.accounts().await, all[1..]);
+    assert!(Front::of(&group).accounts().await.is_empty());
+    group.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_resource_group_keeps_its_location() {
+    let group = Group::start(1).await;
+    group.leader().await;
+    let front = Front::of(&group);
+    let at = |location: &str| json!({ "location": location });
+    let location = async |front: &Front, method: &str| {
+        front
+            .subscription(method, "resourcegroups/g", json!({}))
+            .await["location"]
+            .clone()
+    };
+    front
+        .subscription("PUT", "resourceGroups/G", at("eastus"))
+        .await;
+    assert_eq!(location(&front, "GET").await, "eastus");
+    assert_eq!(location(&front, "PATCH").await, "eastus");
+    let list = front.subscription("GET", "resourcegroups", json!({})).await;
+    assert_eq!(list["value"][0]["location"], "eastus");
+
+    // Another scheduler takes it from the workspaces. What it answered before that does not conflict later.
+    let other = Front::of(&group);
+    assert_eq!(location(&other, "GET").await, "local");
+    other.call("PUT", "workspaces/a", at("local")).await.made();
+    other.call("PUT", "workspaces/a", at("eastus")).await.made();
+    for same in ["eastus", "East US", "local"] {
+        front.call("PUT", "workspaces/w", at(same)).await.made();
+    }
+    front
+        .call("PUT", "workspaces/w", at("westus"))
+        .await
+        .refused(409);
+    assert_eq!(location(&other, "GET").await, "eastus");
+
+    // Unlike the names of groups, those of resources are case-sensitive.
+    front.get("workspaces/W").await.refused(404);
+    front
+        .subscription("DELETE", "resourcegroups/g", json!({}))
+        .await;
+    assert_eq!(location(&front, "GET").await, "local");
+    group.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failed_file_server_reports_the_cause() {
+    // The stand-in for an agent sends no heartbeats.
+    let patient = |config: &mut Config| {
+        config.lease.lease_ms = 60_000;
+        config.lease.heartbeat_ms = 20_000;
+    };
+    let group = Group::start_with(1, patient).await;
+    group.leader().await;
+    let front = Front::of(&group);
+    front.furnish().await;
+    let mut hello = FakeAgent::hello("node-1", "127.0.0.1:1");
+    hello.inventory.as_mut().unwrap().can_export = true;
+    let mut agent = FakeAgent::open(group.channel(0, "nodes/node-1"), hello)
+        .await
+        .unwrap();
+    let path = "workspaces/w/fileServers/nfs";
+    let body = json!({"properties": {"vmSize": "STANDARD_D1", "dataDisks": {"diskSizeInGB": 1, "diskCount": 1}}});
+    let accepted = front.call("PUT", path, body).await;
+    assert_eq!(accepted.status, StatusCode::ACCEPTED, "{}", accepted.body);
+    let desired = agent.desired(|desired| !desired.exports.is_empty()).await;
+    let cause = "No IP address found for 127.0.0.1";
+    let observed = Observed {
+        sequence: 1,
+        exports: vec![ExportStatus {
+            file_server: path.to_owned(),
+            uid: desired.exports[0].uid.clone(),
+            errors: vec![BatchAiError {
+                code: "ExportFailed".to_owned(),
+                message: cause.to_owned(),
+                ..BatchAiError::default()
+            }],
+            ..ExportStatus::default()
+        }],
+        ..Observed::default()
+    };
+    agent.send(agent_message::Kind::Observed(observed)).await;
+    let poll = async |header: &str| {
+        let link = accepted.headers[header].to_str().unwrap();
+        let link = link.strip_prefix("http://front:8443").unwrap();
+        front.send("GET", link, "ty_1", String::new()).await
+    };
+    within("the failure", async {
+        while poll("location").await.status == StatusCode::ACCEPTED {
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        }
+    })
+    .await;
+    for header in ["location", "azure-asyncoperation"] {
+        let answer = poll(header).await.json();
+        let message = answer["error"]["message"].as_str().unwrap();
+        assert!(message.ends_with(cause), "{message}");
+    }
+    let shown = front.get(path).await.made();
+    assert_eq!(shown["properties"]["errors"][0]["message"], cause);
     group.stop().await;
 }

@@ -106,7 +106,13 @@ fn programs_with_the_sdk_run_as_they_are_printed() {
         .try_into()
         .unwrap();
     let list = "\nprint([w.name for w in BatchAIManagementClient(credentials, 's', base_url='https://127.0.0.1:8443').workspaces.list()])\n";
-    write_program(folder.path(), &(program + &principal + list + &files));
+    let logs = "logs = client.jobs.list_output_files('group', 'sdk', 'first', 'hello', models.JobsListOutputFilesOptions(outputdirectoryid='stdouterr'))\n\
+                names = [file.name for file in logs]\n\
+                assert names == ['execution.log', 'stderr.txt', 'stdout.txt'], names\n";
+    write_program(
+        folder.path(),
+        &(program + logs + &principal + list + &files),
+    );
     let python = installed("batchai", "python");
     let script = format!(
         "export REQUESTS_CA_BUNDLE={DATA}/clients/admin/tls/ca.pem\n{} program.py\ncat {SHARE}/scripts/train.py\n",

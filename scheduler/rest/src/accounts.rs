@@ -1,0 +1,168 @@
+//! The storage accounts of a subscription: those that bindings, clusters and jobs name.
+//!
+//! Batch AI's utilities resubmit a job by deleting it, looking up its accounts and creating it again. An account that is missing from the list
+//! loses the job, so accounts stay listed after their job is deleted.
+
+use std::collections::BTreeSet;
+
+use prost_types::FieldMask;
+use tonic::{Code, Status};
+use trainyard_proto::v1::job_service_client::JobServiceClient;
+use trainyard_proto::v1::workspace_service_client::WorkspaceServiceClient;
+use trainyard_proto::v1::{ListJobsRequest, MountVolumes, UpdateWorkspaceRequest, Workspace};
+use trainyard_shared::shares;
+
+use crate::error::ApiError;
+use crate::kinds::{Clusters, Jobs, Kind, Workspaces};
+use crate::patience::patiently;
+use crate::providers::{all, all_workspaces};
+use crate::recent::Topic;
+use crate::request::Ask;
+use crate::wire::{ACCOUNTS_TAG, DEFAULT_ACCOUNT};
+
+/// How many of the newest jobs are searched. Clients ask for the list once per mount, so it must not cost a scan of all jobs.
+const NEWEST_JOBS: u32 = 1000;
+/// Longest value of a tag.
+const MAX_TAG_BYTES: usize = 256;
+/// Attempts to update a workspace that others update at the same time.
+const UPDATE_ATTEMPTS: usize = 3;
+
+/// The accounts of these mounts, as responses show them.
+fn named(volumes: Option<&MountVolumes>) -> impl Iterator<Item = &str> {
+    let accounts = volumes.into_iter().flat_map(|volumes| {
+        let files = volumes.azure_file_shares.iter();
+        let blobs = volumes.azure_blob_file_systems.iter();
+        let files = files.filter_map(shares::of_file_share);
+        files.chain(blobs.map(shares::of_container))
+    });
+    accounts.map(|(account, _)| match account {
+        "" => DEFAULT_ACCOUNT,
+        account => account,
+    })
+}
+
+/// The accounts in a workspace's tag, newest first.
+fn saved(workspace: &Workspace) -> impl Iterator<Item = &str> {
+    let tag = workspace.tags.get(ACCOUNTS_TAG).map_or("", String::as_str);
+    tag.split(',').filter(|account| !account.is_empty())
+}
+
+/// All accounts that the user may know of.
+pub(crate) async fn list(ask: &Ask) -> Result<BTreeSet<String>, ApiError> {
+    let newest_jobs = || {
+        let request = ListJobsRequest {
+            parent: "workspaces/-/experiments/-".to_owned(),
+            page_size: NEWEST_JOBS,
+            order_by: "creation_time desc".to_owned(),
+            ..ListJobsRequest::default()
+        };
+        let mut jobs = JobServiceClient::new(ask.user.calls());
+        async move { jobs.list_jobs(request).await }
+    };
+    let workspaces = all_workspaces(&ask.user).await?;
+    let clusters = all::<Clusters>(&ask.user, "workspaces/-").await?;
+    let jobs = patiently(newest_jobs).await?.jobs;
+    let recent = ask.front.recent.keys(ask.user.name(), Topic::Account);
+
+    let bindings = workspaces.iter().flat_map(|w| &w.storage_bindings);
+    let bindings = ask.front.settings.shares.iter().chain(bindings);
+    let accounts = bindings
+        .filter_map(|binding| Some(binding.share.split_once('/')?.0))
+        .chain(workspaces.iter().flat_map(saved))
+        .chain(clusters.iter().map(Clusters::volumes).flat_map(named))
+        .chain(jobs.iter().map(Jobs::volumes).flat_map(named));
+    Ok(accounts.map(str::to_owned).chain(recent).collect())
+}
+
+/// Keeps the accounts of a resource that the user has read in this scheduler's list, however old the resource is and whoever deletes it.
+pub(crate) fn remember<K: Kind>(ask: &Ask, message: &K::Message) {
+    let recent = &ask.front.recent;
+    for account in named(K::volumes(message)) {
+        recent.set(ask.user.name(), Topic::Account, account, "");
+    }
+}
+
+/// Saves the accounts of a resource that is about to be deleted in a tag of its workspace, where every scheduler finds them.
+///
+/// Only owners may update a workspace. A failure does not prevent the deletion: [`remember`] still covers this scheduler.
+pub(crate) async fn save<K: Kind>(ask: &Ask, message: &K::Message) {
+    let accounts: BTreeSet<&str> = named(K::volumes(message)).collect();
+    let id = K::facts(message).name.split('/').nth(1).unwrap_or_default();
+    if accounts.is_empty() {
+        return;
+    }
+    for _ in 0..UPDATE_ATTEMPTS {
+        match add_to_tag(ask, format!("workspaces/{id}"), &accounts).await {
+            Ok(()) => return,
+            Err(status) => tracing::debug!(%status, "cannot save storage accounts in {id}"),
+        }
+    }
+}
+
+async fn add_to_tag(ask: &Ask, name: String, accounts: &BTreeSet<&str>) -> Result<(), Status> {
+    let (recent, user) = (&ask.front.recent, ask.user.name());
+    let mut workspace = patiently(|| Workspaces::get(ask.user.calls(), name.clone())).await?;
+    let uid = workspace.uid.clone();
+    // Otherwise each deletion would add a denied call to the audit trail.
+    if recent.get(user, Topic::ReadOnlyWorkspace, &uid).is_some() {
+        return Ok(());
+    }
+    let Some(tag) = extended_tag(&workspace, accounts) else {
+        return Ok(());
+    };
+    workspace.tags.insert(ACCOUNTS_TAG.to_owned(), tag);
+    // The etag in it protects concurrent changes of other tags.
+    let request = UpdateWorkspaceRequest {
+        workspace: Some(workspace),
+        update_mask: Some(FieldMask {
+            paths: vec!["tags".to_owned()],
+        }),
+    };
+    let update = || {
+        let mut workspaces = WorkspaceServiceClient::new(ask.user.calls());
+        let request = request.clone();
+        async move { workspaces.update_workspace(request).await }
+    };
+    match patiently(update).await {
+        Err(status) if status.code() == Code::PermissionDenied => {
+            recent.set(user, Topic::ReadOnlyWorkspace, &uid, "");
+            Ok(())
+        }
+        result => result.map(drop),
+    }
+}
+
+/// The tag with these accounts first, and as many older ones as fit. `None`: no update is needed.
+fn extended_tag(workspace: &Workspace, accounts: &BTreeSet<&str>) -> Option<String> {
+    let new = accounts.iter().copied();
+    let new = new.filter(|account| !account.contains(',') && account.len() <= MAX_TAG_BYTES);
+    let mut kept: Vec<&str> = new.collect();
+    if kept
+        .iter()
+        .all(|new| saved(workspace).any(|old| old == *new))
+    {
+        return None;
+    }
+    kept.extend(saved(workspace).filter(|old| !accounts.contains(old)));
+    while kept.join(",").len() > MAX_TAG_BYTES {
+        kept.pop();
+    }
+    Some(kept.join(","))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_tag_drops_its_oldest_account() {
+        let long = "x".repeat(MAX_TAG_BYTES - 4);
+        let workspace = Workspace {
+            tags: [(ACCOUNTS_TAG.to_owned(), format!("a,b,{long}"))].into(),
+            ..Workspace::default()
+        };
+        assert_eq!(extended_tag(&workspace, &["b", "c,d"].into()), None);
+        let tag = extended_tag(&workspace, &["b", "c"].into());
+        assert_eq!(tag.unwrap(), "b,c,a");
+    }
+}

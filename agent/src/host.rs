@@ -7,6 +7,7 @@ use trainyard_shared::traces::Traces;
 
 use crate::container::Runtime;
 use crate::helper::Helper;
+use crate::hooks::Hooks;
 use crate::inventory::driver::Driver;
 use crate::inventory::filter::GpuFilter;
 use crate::layout::{Dirs, Facts, Temp};
@@ -53,6 +54,8 @@ pub struct Host {
     pub driver: Driver,
     /// Restricts jobs to their own GPUs.
     pub gpu_filter: GpuFilter,
+    /// Prolog, epilog and required mounts.
+    pub hooks: Hooks,
     /// What jobs use.
     pub metrics: Metrics,
     /// Takes spans of jobs to a collector.

@@ -19,6 +19,7 @@ pub mod exports;
 pub mod files;
 pub mod health;
 pub mod helper;
+pub mod hooks;
 pub mod host;
 pub mod inside;
 pub mod inventory;

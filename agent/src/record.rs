@@ -37,6 +37,9 @@ const WHOLE: usize = 4096;
 pub struct Progress {
     /// Boot of the host in which the attempt was begun: its mounts and tasks live in no other.
     pub boot_id: String,
+    /// The required mounts were there and the prolog succeeded, or the node has neither.
+    #[serde(default)]
+    pub admitted: bool,
     /// The job preparation ended with 0, or there is none.
     pub prepared: bool,
     /// Tasks may have been started.

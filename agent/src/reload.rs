@@ -2,6 +2,7 @@
 //! jobs no harm.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use tracing::{error, info};
 use trainyard_shared::renewal::take_new;
@@ -10,16 +11,22 @@ use trainyard_shared::telemetry;
 use trainyard_shared::tls::{Live, TlsError};
 
 use crate::config::{Config, ConfigError};
+use crate::host::Host;
 
 /// Reads the settings from where they came from at the start.
 pub type Read = Box<dyn Fn() -> Result<Config, ConfigError> + Send>;
 
 /// Waits for the signal for ever. `old`: what the daemon runs with.
-pub(crate) async fn follow(mut asked: Reload, old: Config, read: Read, tls: Live) {
+pub(crate) async fn follow(mut asked: Reload, old: Config, read: Read, tls: Live, host: Arc<Host>) {
     loop {
         asked.asked().await;
         match read() {
-            Ok(new) => take(&old, &new, certificate(&tls, old.tls_dir.clone()).await),
+            Ok(new) => take(
+                &host,
+                &old,
+                &new,
+                certificate(&tls, old.tls_dir.clone()).await,
+            ),
             Err(error) => error!("the settings stay as they were: {error}"),
         }
     }
@@ -34,7 +41,7 @@ async fn certificate(tls: &Live, dir: PathBuf) -> Result<bool, TlsError> {
     Ok(tls.identity() != before)
 }
 
-fn take(old: &Config, new: &Config, certificate: Result<bool, TlsError>) {
+fn take(host: &Host, old: &Config, new: &Config, certificate: Result<bool, TlsError>) {
     let mut taken = Vec::new();
     match certificate {
         Ok(true) => taken.push("certificate"),
@@ -46,6 +53,14 @@ fn take(old: &Config, new: &Config, certificate: Result<bool, TlsError>) {
         Ok(false) => {}
         Err(error) => error!("log: {error}"),
     }
+    let (before, now) = (host.hooks.reload(new.hooks.clone()), &new.hooks);
+    let hooks = [
+        (before.prolog != now.prolog).then_some("prolog"),
+        (before.epilog != now.epilog).then_some("epilog"),
+        (before.deadline != now.deadline).then_some("hook_deadline_s"),
+        (before.required_mounts != now.required_mounts).then_some("required_mounts"),
+    ];
+    taken.extend(hooks.into_iter().flatten());
     let list = |names: &[&str]| match names {
         [] => "nothing".to_owned(),
         names => names.join(", "),

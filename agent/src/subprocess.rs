@@ -12,6 +12,7 @@ use crate::container::AttachRequest;
 use crate::exports::DirectoryRequest;
 use crate::health::VolumeRequest;
 use crate::helper::{Envelope, Failure, Request};
+use crate::hooks::{HookRequest, MountCheckRequest};
 use crate::inventory::NvmlRequest;
 use crate::job_users::UsersRequest;
 use crate::launch::PreflightRequest;
@@ -59,6 +60,8 @@ fn dispatch(Envelope { kind, request }: Envelope<Value>) -> Result<Value, Failur
         UsersRequest::KIND => perform::<UsersRequest>(request),
         VolumeRequest::KIND => perform::<VolumeRequest>(request),
         DirectoryRequest::KIND => perform::<DirectoryRequest>(request),
+        HookRequest::KIND => perform::<HookRequest>(request),
+        MountCheckRequest::KIND => perform::<MountCheckRequest>(request),
         _ => Err(Failure::new(format!("there is no request `{kind}`"))),
     }
 }

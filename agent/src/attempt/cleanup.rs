@@ -46,6 +46,7 @@ impl Runner {
             // Stopped before the first step, or resumed only to be ended.
             self.use_first_layout();
         }
+        self.run_epilog().await;
         self.log.line("unmounting and cleaning up");
         if self.host.boot_id == self.progress.boot_id
             && let Err(error) = self.log.finish().await

@@ -13,7 +13,7 @@ use crate::layout::Layout;
 use crate::os::controllers::Bound;
 
 /// Indexes of the GPUs that the attempt holds on this node.
-fn held(assignment: &Assignment) -> &[u32] {
+pub(super) fn held(assignment: &Assignment) -> &[u32] {
     let own = assignment.nodes.get(assignment.node_index as usize);
     own.map_or(&[], |node| &node.gpus)
 }

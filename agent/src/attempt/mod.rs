@@ -7,6 +7,8 @@
 //!                           CLEANED ◄─ remove ◄─ unmount ◄─ last bytes of the log ◄─ end tasks
 //! ```
 //!
+//! The node's prolog runs before the mounts, and its epilog when the tasks have ended.
+//!
 //! A runner attends to one attempt until nothing is left of it but its logs. What it knows is on the disk
 //! ([`crate::record`]), so that the next life of the agent resumes at the same step; tasks live on under their shims.
 //! A runner never decides whether an attempt should exist: it is told so through its [`Goal`].
@@ -18,6 +20,7 @@ mod enter;
 mod event;
 mod execute;
 mod gpus;
+mod hooks;
 pub(crate) mod log;
 mod mounts;
 mod prepare;

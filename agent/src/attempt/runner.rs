@@ -240,6 +240,7 @@ impl Runner {
             self.set_phase(AttemptNodePhase::Preparing);
         }
         self.begin_step(traces::Step::Mount);
+        self.admit(&layout).await?;
         self.make_ready(&layout).await?;
         let layout = self.contain(layout).await?;
         self.prepare(&layout).await?;

@@ -3,6 +3,7 @@
 //! Reading decides nothing about the host: names are checked, users are not looked up and directories not made,
 //! so that `check-config` can run anywhere. Every error names file, line and key.
 
+mod hooks;
 mod http;
 mod lines;
 
@@ -19,6 +20,7 @@ use trainyard_shared::{telemetry, traces};
 use crate::health::program::{self, Check};
 use crate::inventory::image;
 use crate::job_users::JobUsers;
+pub use hooks::{HookCommand, HookConfig};
 pub use http::{HttpPort, HttpSettings};
 use lines::line_of;
 
@@ -79,6 +81,8 @@ pub struct Config {
     pub traces: Option<traces::Settings>,
     /// The administrator's own checks of the host.
     pub checks: Vec<Check>,
+    /// Prolog, epilog and required mounts.
+    pub hooks: HookConfig,
     /// Whether administrators may run commands on the host by way of the agent.
     pub allow_node_exec: bool,
     /// Longest that one mount or unmount may take.
@@ -193,6 +197,15 @@ pub struct Settings {
     /// See [`Config::checks`]. Default: none.
     #[serde(default)]
     pub checks: Vec<Check>,
+    /// See [`HookConfig::prolog`]. Default: none.
+    pub prolog: Option<HookCommand>,
+    /// See [`HookConfig::epilog`]. Default: none.
+    pub epilog: Option<HookCommand>,
+    /// Seconds. See [`HookConfig::deadline`]. Default: 300.
+    pub hook_deadline_s: Option<u64>,
+    /// See [`HookConfig::required_mounts`]. Default: none.
+    #[serde(default)]
+    pub required_mounts: Vec<PathBuf>,
     /// See [`Config::allow_node_exec`]. Default: false.
     pub allow_node_exec: Option<bool>,
     /// Seconds. See [`Config::mount_deadline`]. Default: 30.
@@ -378,6 +391,10 @@ impl Settings {
             http: self.http.or(below.http),
             traces: self.traces.or(below.traces),
             checks: first_given(self.checks, below.checks),
+            prolog: self.prolog.or(below.prolog),
+            epilog: self.epilog.or(below.epilog),
+            hook_deadline_s: self.hook_deadline_s.or(below.hook_deadline_s),
+            required_mounts: first_given(self.required_mounts, below.required_mounts),
             allow_node_exec: self.allow_node_exec.or(below.allow_node_exec),
             mount_deadline_s: self.mount_deadline_s.or(below.mount_deadline_s),
             path: self.path.or(below.path),
@@ -393,6 +410,7 @@ impl Settings {
     /// [`ConfigError::Value`] for a setting that is missing or unusable.
     pub fn finish(self) -> Result<Config, ConfigError> {
         ConfigError::of(self.mistakes())?;
+        let hooks = self.hooks();
         let node = match self.node {
             Some(node) => node,
             None => host_name()?,
@@ -446,6 +464,7 @@ impl Settings {
             },
             traces: self.traces.and_then(|it| it.with_environment().ok()),
             checks: self.checks,
+            hooks,
             allow_node_exec: self.allow_node_exec.unwrap_or(false),
             mount_deadline: Duration::from_secs(self.mount_deadline_s.unwrap_or(30)),
             path: self.path.unwrap_or_else(|| DEFAULT_PATH.to_owned()),
@@ -528,6 +547,7 @@ impl Settings {
         let mode = self.job_directory_mode.as_deref().map(directory_mode);
         wrong.extend(mode.and_then(Result::err));
         wrong.extend(program::mistake(&self.checks).map(|why| value("checks", why)));
+        wrong.extend(self.hooks().mistakes());
         if let Some(seconds) = self.mount_deadline_s
             && !(1..=3_600).contains(&seconds)
         {

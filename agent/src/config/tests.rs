@@ -33,6 +33,22 @@ fn errors_name_file_line_and_key() {
             "mount_deadline_s = 0\n",
             "agent.toml:1:1: mount_deadline_s: must be 1 to 3600",
         ),
+        (
+            "prolog = \"clean up\"\n",
+            "agent.toml:1:1: prolog: \"clean up\" is not an absolute path",
+        ),
+        (
+            "epilog = 1\n",
+            "agent.toml:1:10: epilog: expected the path of a program",
+        ),
+        (
+            "hook_deadline_s = 0\n",
+            "agent.toml:1:1: hook_deadline_s: must be 1 to 3600",
+        ),
+        (
+            "required_mounts = [\"home\"]\n",
+            "agent.toml:1:1: required_mounts: \"home\" is not an absolute path",
+        ),
         ("node = \"a/b\"\n", "agent.toml:1:1: node: \"a/b\" is not"),
         (
             "task_users = [\"a b\"]\n",

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use nix::unistd::{AccessFlags, access};
 use trainyard_shared::tls::{Identity, Role};
 
 use super::error::{DaemonError, data};
@@ -32,6 +33,13 @@ pub fn mistakes(config: &Config) -> Vec<DaemonError> {
     }
     wrong.extend(user.err().map(DaemonError::User));
     wrong.extend(further.err().map(DaemonError::User));
+    for (key, program) in config.hooks.programs() {
+        let path = Path::new(program);
+        if !path.is_file() || access(path, AccessFlags::X_OK).is_err() {
+            let program = program.clone();
+            wrong.push(DaemonError::Hook { key, program });
+        }
+    }
     if config.address.is_none() && network::address_towards(&config.schedulers).is_none() {
         wrong.push(DaemonError::NoAddress(config.schedulers.join(", ")));
     }

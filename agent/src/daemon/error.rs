@@ -53,6 +53,16 @@ pub enum DaemonError {
         /// The directory that stops them.
         closed: PathBuf,
     },
+    /// The program of the prolog or the epilog cannot run.
+    #[error(
+        "{key}: {program} is not an executable file; install it, or correct the path (arguments are further items of the list)"
+    )]
+    Hook {
+        /// The setting.
+        key: &'static str,
+        /// Its program.
+        program: String,
+    },
     /// There is no way to the schedulers.
     #[error(
         "address: none of the schedulers ({0}) can be reached from this host, so that its address is not known: check their names and the \
@@ -115,6 +125,7 @@ impl DaemonError {
             | DaemonError::User(_)
             | DaemonError::Owner(_)
             | DaemonError::Closed { .. }
+            | DaemonError::Hook { .. }
             | DaemonError::NoAddress(_)
             | DaemonError::Listen { .. }
             | DaemonError::ListenHttp { .. }

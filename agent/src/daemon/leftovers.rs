@@ -12,6 +12,7 @@ use tracing::warn;
 
 use super::owner;
 use crate::attempt::contain::name_of as container_name;
+use crate::hooks;
 use crate::host::Host;
 use crate::layout::{Layout, attempt_of, cluster_volumes};
 use crate::reconcile::AttemptKey;
@@ -55,6 +56,8 @@ pub async fn discard(host: &Host, dir: &Path) {
     if let Err(error) = crate::sandbox::release(&host.helper, dir).await {
         warn!(dir = %dir.display(), %error, "the attempt's /dev/shm or /tmp stays");
     }
+    let uid = uid.to_owned();
+    hooks::abandon(host, &AttemptKey { uid, attempt });
     remove(host, &scratch).await;
     remove(host, dir).await;
 }

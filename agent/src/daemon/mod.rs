@@ -37,6 +37,7 @@ use crate::config::Config;
 use crate::exports::{self, Exports};
 use crate::files::Files;
 use crate::health;
+use crate::hooks;
 use crate::host::Host;
 use crate::inside::Inside;
 use crate::metrics;
@@ -69,14 +70,15 @@ const FREE_PART: u64 = 20;
 pub async fn run(config: Config, read: reload::Read) -> Result<Asked, DaemonError> {
     let changed = Reload::listen()?;
     let node = prepare(&config).await?;
-    let tls = node.tls.clone();
-    task::spawn(reload::follow(changed, config.clone(), read, tls));
+    let (tls, host) = (node.tls.clone(), Arc::clone(&node.host));
+    task::spawn(reload::follow(changed, config.clone(), read, tls, host));
     health::start(&node.host, &config.checks, node.tls.clone());
     let (tls, dir) = (node.tls.clone(), config.tls_dir.clone());
     let (servers, wanted) = (config.schedulers.clone(), node.trusted.renewal());
     task::spawn(renewal::keep(tls, dir, servers, wanted));
     metrics::sampler::start(&node.host);
     let recovered = recover(&config, &node).await?;
+    hooks::start(&node.host);
     serve(config, node, recovered).await
 }
 

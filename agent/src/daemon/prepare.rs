@@ -20,6 +20,7 @@ use crate::config::Config;
 use crate::container::Runtime;
 use crate::files::Watcher;
 use crate::helper::Helper;
+use crate::hooks::Hooks;
 use crate::host::Host;
 use crate::inventory::{self, driver::Driver, filter::GpuFilter};
 use crate::isolation::{self, Support};
@@ -178,6 +179,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         cluster_mounts: ClusterMounts::default(),
         driver,
         gpu_filter,
+        hooks: Hooks::new(config.hooks.clone()),
         metrics: Metrics::default(),
         traces,
     });

@@ -13,6 +13,7 @@ mod exports;
 mod faults;
 mod files;
 mod forks;
+mod hooks;
 mod node;
 mod ownership;
 mod scheduler;

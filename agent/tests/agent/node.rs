@@ -10,6 +10,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use trainyard_agent::exports::{self, Exports};
 use trainyard_agent::files::Watcher;
 use trainyard_agent::helper::Helper;
+use trainyard_agent::hooks::Hooks;
 use trainyard_agent::host::Host;
 use trainyard_agent::inventory::driver::Driver;
 use trainyard_agent::job_users::Owners;
@@ -189,6 +190,7 @@ pub(crate) fn host(place: &Place) -> Host {
         mounted,
         driver: Driver::default(),
         gpu_filter: trainyard_agent::inventory::filter::GpuFilter::default(),
+        hooks: Hooks::default(),
         metrics: Metrics::default(),
         traces: trainyard_shared::traces::Traces::default(),
     }

@@ -39,7 +39,7 @@ impl Drop for Mounts {
 }
 
 /// Mounts an empty file system that has what such a one has.
-fn tmpfs(target: &Path) -> Option<()> {
+pub(super) fn tmpfs(target: &Path) -> Option<()> {
     fs::create_dir_all(target).unwrap();
     let (kind, none) = (Some("tmpfs"), None::<&str>);
     mount(kind, target, kind, MsFlags::empty(), none).ok()?;

@@ -1,0 +1,85 @@
+//! The steps of an attempt that the node's administrator sets: required mounts, prolog and epilog. See [`crate::hooks`].
+
+use std::io;
+use std::time::Instant;
+
+use super::problem::Problem;
+use super::runner::Runner;
+use super::step::{Step, interruptible, took};
+use crate::environment::{Environment, visible_devices};
+use crate::hooks;
+use crate::layout::Layout;
+
+impl Runner {
+    /// Checks that the node may start an attempt, and runs the prolog.
+    pub(super) async fn admit(&mut self, layout: &Layout) -> Step<()> {
+        // An earlier release does not record the admission.
+        if self.progress.admitted || self.progress.prepared {
+            return Ok(());
+        }
+        if let Some(obstacle) = interruptible(&mut self.goal, hooks::obstacle(&self.host)).await? {
+            let error = io::Error::other(obstacle);
+            return Err(Problem::node(&self.assignment, "the job was not started", &error).into());
+        }
+        if self.host.hooks.config().programs().next().is_some() {
+            self.run_prolog(layout).await?;
+            self.progress.admitted = true;
+            self.store();
+        }
+        // Stored with the next step.
+        self.progress.admitted = true;
+        Ok(())
+    }
+
+    async fn run_prolog(&mut self, layout: &Layout) -> Step<()> {
+        let (started, variables) = (Instant::now(), self.hook_variables(layout));
+        hooks::register(&self.host, &self.key, &self.assignment.job, &variables)
+            .map_err(|error| Problem::node(&self.assignment, "the record of its hooks", &error))?;
+        if !self.host.hooks.config().prolog.is_empty() {
+            self.log.line("prolog: started");
+        }
+        match interruptible(&mut self.goal, hooks::prolog(&self.host, &self.key)).await? {
+            None => {}
+            Some(Ok(())) => self
+                .log
+                .line(&format!("prolog: succeeded in {}", took(started))),
+            Some(Err(failure)) => {
+                let error = io::Error::other(format!("{failure}; see the agent's log."));
+                return Err(Problem::node(&self.assignment, "the prolog failed", &error).into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs the epilog. Its failure does not change the attempt's result.
+    pub(super) async fn run_epilog(&mut self) {
+        let started = Instant::now();
+        let line = match hooks::epilog(&self.host, &self.key).await {
+            None => return,
+            Some(Ok(())) => format!("epilog: succeeded in {}", took(started)),
+            Some(Err(failure)) => format!("epilog: {failure}; this does not affect the job"),
+        };
+        self.log.line(&line);
+    }
+
+    /// Only names and numbers that the schedulers or the node have checked: hooks run as root.
+    fn hook_variables(&self, layout: &Layout) -> Environment {
+        let (assignment, account) = (&self.assignment, &layout.user);
+        let variables = [
+            ("TRAINYARD_JOB", assignment.job.clone()),
+            ("TRAINYARD_JOB_UUID", assignment.uid.clone()),
+            ("TRAINYARD_ATTEMPT", assignment.attempt.to_string()),
+            ("TRAINYARD_NODE", self.host.node.clone()),
+            ("TRAINYARD_USER", assignment.user.clone()),
+            ("TRAINYARD_ACCOUNT", account.name.clone()),
+            ("TRAINYARD_ACCOUNT_UID", account.credentials.uid.to_string()),
+            (
+                "TRAINYARD_GPUS",
+                visible_devices(super::gpus::held(assignment)),
+            ),
+        ];
+        variables
+            .map(|(name, value)| (name.to_owned(), value))
+            .into()
+    }
+}

@@ -14,6 +14,7 @@ pub mod kernel_log;
 mod nvml;
 
 use std::path::Path;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use sysinfo::{CpuRefreshKind, MemoryRefreshKind, RefreshKind, System};
@@ -193,10 +194,11 @@ pub async fn summary(helper: &Helper) -> String {
     )
 }
 
-/// Memory of the host.
+/// Memory of the host. It is read once, because each task asks for it.
 #[must_use]
 pub fn memory_bytes() -> u64 {
-    machine().memory_bytes
+    static BYTES: LazyLock<u64> = LazyLock::new(|| machine().memory_bytes);
+    *BYTES
 }
 
 /// Whether the host has GPUs of NVIDIA, or at least their driver.

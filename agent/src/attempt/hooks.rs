@@ -18,7 +18,7 @@ impl Runner {
             return Ok(());
         }
         if let Some(obstacle) = interruptible(&mut self.goal, hooks::obstacle(&self.host)).await? {
-            let error = io::Error::other(obstacle);
+            let error = io::Error::other(format!("{obstacle}."));
             return Err(Problem::node(&self.assignment, "the job was not started", &error).into());
         }
         if self.host.hooks.config().programs().next().is_some() {

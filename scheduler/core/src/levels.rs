@@ -93,6 +93,8 @@ impl Level {
     pub const REVOCATION: Self = Self(10);
     /// From here on a job that succeeds before its node has reported it running also blames the nodes that could not run it.
     pub const SHORT_JOBS_BLAME: Self = Self(10);
+    /// From here on jobs that fail on a node are not counted against it while its agent reports an error itself.
+    pub const KNOWN_FAULTS: Self = Self(10);
 
     /// The level of this number; 0, which is what an older release says, is the lowest.
     pub fn new(number: u32) -> Self {

@@ -7,6 +7,7 @@
 //! | a GPU failed, as the kernel has it | is queued again, and goes elsewhere; the third time in a row within minutes it fails | looks after its GPUs itself |
 //!
 //! After three faults in a row nothing new starts on a node before somebody has looked at it. None of this costs a job a retry.
+//! Faults are not counted while the node's agent reports an error that keeps jobs away.
 //!
 //! It and `setup` import each other: the state of a node follows from both, whichever has changed.
 
@@ -209,6 +210,13 @@ impl State {
         let Some(node) = self.nodes.get_mut(name) else {
             return;
         };
+        // That condition keeps jobs away already and clears automatically; `JobsFail` would outlast it.
+        let keeps_away = |c: &NodeCondition| {
+            is_agents(c) && c.severity() == NodeConditionSeverity::Error && !c.tolerated
+        };
+        if self.level >= Level::KNOWN_FAULTS && node.conditions.iter().any(keeps_away) {
+            return;
+        }
         node.faults = node.faults.saturating_add(1);
         if node.faults < MOST_FAULTS || node.conditions.iter().any(|c| c.name == JOBS_FAIL) {
             return;

@@ -107,6 +107,10 @@ impl State {
         if self.take_exports(&command.node, &command.exports) {
             context.changed(Change::Node(command.node.clone()));
         }
+        if self.level >= Level::KNOWN_FAULTS {
+            // A condition may explain the failed attempts of the same report.
+            self.merge_conditions(context, &command.node, &command.conditions);
+        }
         self.merge_report(context, &command.node, &command.attempts);
         self.merge_conditions(context, &command.node, &command.conditions);
         self.merge_setup(context, &command.node, command.setup.as_ref());

@@ -19,10 +19,8 @@ fn of_level(nodes: u32, level: Level) -> World {
     w
 }
 
-/// The latest attempt of a job fails on its first node with this code, as its agent says it.
-fn fail(w: &mut World, id: &str, code: &str) -> String {
-    w.plan();
-    let node = w.nodes_of(id).remove(0);
+/// What the agent of a node reports of an attempt that fails with this code.
+fn failure(node: &str, code: &str) -> AttemptNodeStatus {
     let error = BatchAiError {
         code: code.into(),
         message: "No space left.".into(),
@@ -31,11 +29,17 @@ fn fail(w: &mut World, id: &str, code: &str) -> String {
             value: format!("nodes/{node}"),
         }],
     };
-    let failed = AttemptNodeStatus {
+    AttemptNodeStatus {
         errors: vec![error],
         ..status(Failed)
-    };
-    w.report_status(&node, id, failed);
+    }
+}
+
+/// The latest attempt of a job fails on its first node with this code, as its agent says it.
+fn fail(w: &mut World, id: &str, code: &str) -> String {
+    w.plan();
+    let node = w.nodes_of(id).remove(0);
+    w.report_status(&node, id, failure(&node, code));
     w.report(&node, id, Cleaned);
     node
 }
@@ -101,6 +105,34 @@ fn a_node_that_cannot_run_jobs_costs_none_and_gets_no_more() {
     assert!(retry(&mut w, &bad));
     assert_eq!(node(&w, &bad).state(), NodeState::Ready);
     assert!(!retry(&mut w, &bad), "there is nothing to retry");
+}
+
+#[test]
+fn failures_that_a_condition_explains_do_not_outlast_it() {
+    for (level, state) in [
+        (Level::CLEANED_UNSEEN, NodeState::Unusable),
+        (Level::KNOWN_FAULTS, NodeState::Ready),
+    ] {
+        let mut w = of_level(1, level);
+        let jobs = ["a", "b", "c"];
+        for id in jobs {
+            w.submit_gpus(id, 1, 1);
+        }
+        w.plan();
+        for reported in [failure("n1", "NodeError"), status(Cleaned)] {
+            let attempts = jobs.map(|id| w.observed(id, reported.clone()));
+            w.ok(Kind::ReportAttempts(store::ReportAttempts {
+                node: "nodes/n1".into(),
+                session_epoch: node(&w, "n1").session_epoch,
+                attempts: attempts.into(),
+                conditions: check("VolumeFails"),
+                ..store::ReportAttempts::default()
+            }));
+        }
+        assert_eq!(node(&w, "n1").state(), NodeState::Unusable);
+        says(&mut w, "n1", Vec::new());
+        assert_eq!(node(&w, "n1").state(), state, "{level}");
+    }
 }
 
 #[test]

@@ -262,12 +262,12 @@ mod tests {
 
     #[test]
     fn a_shell_names_the_script_that_it_cannot_run() {
-        let files = |said| files_in(said, Path::new("/work"));
+        let files = |said| files_in(said, Path::new("/home"));
         let said =
             "/bin/bash: line 1: /mnt/my scripts/run.sh: cannot execute: required file not found\n";
         assert_eq!(files(said), [UserPath::from("/mnt/my scripts/run.sh")]);
         let said = "/bin/bash: ./run.sh: /bin/sh^M: bad interpreter: No such file or directory";
-        assert_eq!(files(said), [UserPath::from("/work/./run.sh")]);
+        assert_eq!(files(said), [UserPath::from("/home/./run.sh")]);
         assert_eq!(files("no such thing"), Vec::<UserPath>::new());
     }
 

@@ -74,7 +74,7 @@ pub(crate) async fn list(ask: &Ask) -> Result<BTreeSet<String>, ApiError> {
     Ok(accounts.map(str::to_owned).chain(recent).collect())
 }
 
-/// Keeps the accounts of a resource that the user has read in this scheduler's list, however old the resource is and whoever deletes it.
+/// Keeps the accounts of a resource that the user has read in this scheduler's list, regardless of its age or later deletion.
 pub(crate) fn remember<K: Kind>(ask: &Ask, message: &K::Message) {
     let recent = &ask.front.recent;
     for account in named(K::volumes(message)) {

@@ -1,7 +1,7 @@
 //! The REST protocol of Azure Batch AI (API 2018-05-01) on the HTTP port of the schedulers, so that its own SDK, `az batchai` and the
 //! programs of its users work unmodified.
 //!
-//! Every request becomes calls of the gRPC services in the name of whoever signed in; those alone decide. The ids of running operations, the
+//! Every request becomes calls of the gRPC services as the signed-in user; those alone decide. The ids of running operations, the
 //! tokens of pages and the links to files say all that is needed, so that any scheduler answers. The only state is the cache in `recent`.
 
 mod accounts;

@@ -78,7 +78,7 @@ pub fn admit(context: &Context, shown: &Certified, from: Option<IpAddr>) -> Resu
     let now = context.clock.now();
     let refused = match revoked.time_of(&name, &shown.serial, shown.issued_s) {
         Some(time) => status::unauthenticated(format!(
-            "this certificate of {name} was revoked at {time}: whoever should have one joins again with a new join token, or asks an \
+            "this certificate of {name} was revoked at {time}: its holder joins again with a new join token, or asks an \
              administrator for one"
         )),
         None if is_expired_client(shown, &now) => status::unauthenticated(format!(

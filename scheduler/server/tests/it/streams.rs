@@ -130,7 +130,7 @@ impl Site {
 
     async fn ends(&mut self) {
         let gone = tokio::time::timeout(SOON, self.gone.recv()).await;
-        gone.expect("the command goes on");
+        gone.expect("the command must end");
     }
 }
 
@@ -184,7 +184,7 @@ async fn refusal<T>(mut stream: Streaming<T>) -> Status {
     };
     tokio::time::timeout(SOON, end)
         .await
-        .expect("the stream goes on")
+        .expect("the stream must end")
 }
 
 async fn delete_token(group: &Group, token: CreateTokenResponse) {

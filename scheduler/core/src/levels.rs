@@ -24,7 +24,7 @@ impl Level {
     /// What every release knows, also one that says nothing of levels.
     pub const LOWEST: Self = Self(1);
     /// The newest that this release knows.
-    pub const NEWEST: Self = Self(10);
+    pub const NEWEST: Self = Self(11);
     /// From here on members find each other by the log, so that they may join, leave and be replaced.
     pub const MEMBERSHIP: Self = Self(2);
     /// From here on a job or a cluster may say what older releases would forget: see [`of_job`].

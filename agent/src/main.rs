@@ -151,7 +151,7 @@ fn main() -> ExitCode {
             return match manual.write(&Cli::command(), DAEMONS) {
                 Ok(()) => ExitCode::SUCCESS,
                 Err(error) => {
-                    eprintln!("trainyard-agent: {error}");
+                    telemetry::fatal("trainyard-agent", &error);
                     ExitCode::FAILURE
                 }
             };
@@ -159,13 +159,13 @@ fn main() -> ExitCode {
     };
     let format = options.log_format;
     if let Err(error) = telemetry::init("trainyard-agent", tracing::Level::INFO, format) {
-        eprintln!("trainyard-agent: {error}");
+        telemetry::fatal("trainyard-agent", &error);
         return ExitCode::from(EXIT_CONFIG);
     }
     let config = match options.clone().read() {
         Ok(config) => config,
         Err(error) => {
-            eprintln!("trainyard-agent: {error}");
+            telemetry::fatal("trainyard-agent", &error);
             return ExitCode::from(EXIT_CONFIG);
         }
     };
@@ -173,7 +173,7 @@ fn main() -> ExitCode {
         return check(&config);
     }
     if let Err(error) = telemetry::set_level(&config.log) {
-        eprintln!("trainyard-agent: {error}");
+        telemetry::fatal("trainyard-agent", &error);
         return ExitCode::from(EXIT_CONFIG);
     }
     serve(config, options)
@@ -190,7 +190,7 @@ fn join(args: &join::JoinArgs) -> ExitCode {
     match joined {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("trainyard-agent: {error}");
+            telemetry::fatal("trainyard-agent", &error);
             ExitCode::FAILURE
         }
     }
@@ -229,7 +229,7 @@ fn serve(config: Config, options: Options) -> ExitCode {
     let runtime = match runtime {
         Ok(runtime) => runtime,
         Err(error) => {
-            eprintln!("trainyard-agent: {error}");
+            telemetry::fatal("trainyard-agent", &error);
             return ExitCode::FAILURE;
         }
     };
@@ -242,7 +242,7 @@ fn serve(config: Config, options: Options) -> ExitCode {
     match result {
         Ok(asked) => ExitCode::from(asked.exit_status()),
         Err(error) => {
-            eprintln!("trainyard-agent: {error}");
+            telemetry::fatal("trainyard-agent", &error);
             ExitCode::from(error.exit_status())
         }
     }

@@ -3,6 +3,8 @@
 //! What is logged is the business of each program, and nobody may log a key or the value of a secret. Events often contain text that a
 //! caller chose, so each one is bounded and kept on one line here, with its control characters escaped.
 
+mod journal;
+
 use std::fmt;
 use std::io::{self, IsTerminal, Write};
 use std::str::FromStr;
@@ -11,9 +13,11 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 
 use crate::escape;
+use journal::Stderr;
 
 /// Most bytes of the fields of an event as text, and of one field as JSON.
 const MAX_BYTES: usize = 4_096;
@@ -151,18 +155,31 @@ pub fn init(
         }};
     }
     match format {
-        Format::Text => begin!(builder.fmt_fields(EscapedFields).with_writer(io::stderr)),
+        Format::Text => begin!(
+            builder
+                .fmt_fields(EscapedFields)
+                .with_writer(Stderr::detect())
+        ),
         Format::Json => begin!(
             builder
                 .json()
                 .flatten_event(true)
                 .with_current_span(true)
                 .with_span_list(false)
-                .with_writer(|| EscapedJson(io::stderr()))
+                .with_writer(EscapedJson(Stderr::detect()))
         ),
     }
     tracing::debug!(program, version = env!("CARGO_PKG_VERSION"), "logging");
     Ok(())
+}
+
+/// Prints the error that ends a daemon, with `program` before each line. Works before [`init`] and at any log level.
+pub fn fatal(program: &str, error: &dyn fmt::Display) {
+    let mut stderr = Stderr::detect().at(tracing::Level::ERROR);
+    for line in error.to_string().lines() {
+        // There is no other place to report a failure of stderr.
+        let _ = stderr.write_all(format!("{program}: {line}\n").as_bytes());
+    }
 }
 
 /// The usual text of fields, bounded and escaped.
@@ -178,6 +195,18 @@ impl<'w> FormatFields<'w> for EscapedFields {
 
 /// Writes JSON lines, one for each call, with their strings bounded and escaped.
 struct EscapedJson<W>(W);
+
+impl<'a> MakeWriter<'a> for EscapedJson<Stderr> {
+    type Writer = EscapedJson<<Stderr as MakeWriter<'a>>::Writer>;
+
+    fn make_writer(&'a self) -> Self::Writer {
+        EscapedJson(self.0.make_writer())
+    }
+
+    fn make_writer_for(&'a self, event: &tracing::Metadata<'_>) -> Self::Writer {
+        EscapedJson(self.0.make_writer_for(event))
+    }
+}
 
 impl<W: Write> Write for EscapedJson<W> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {

@@ -174,13 +174,11 @@ pub fn main() -> ExitCode {
     match dispatch(Cli::parse().command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(Failure::Usage(message)) => {
-            for line in message.lines() {
-                eprintln!("trainyard-scheduler: {line}");
-            }
+            telemetry::fatal("trainyard-scheduler", &message);
             ExitCode::from(2)
         }
         Err(Failure::Runtime(message)) => {
-            eprintln!("trainyard-scheduler: {message}");
+            telemetry::fatal("trainyard-scheduler", &message);
             ExitCode::from(1)
         }
         Err(Failure::Status(status)) => ExitCode::from(status),

@@ -39,6 +39,7 @@ mod inside;
 mod isolation;
 mod job_files;
 mod jobs;
+mod journal;
 mod leases;
 mod membership;
 mod node_setup;

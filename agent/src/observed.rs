@@ -67,6 +67,7 @@ struct Entry {
     observed: ObservedAttempt,
     /// Whether the observed view holds it; retained logs are not in the view.
     reported: bool,
+    time_limit_reached: bool,
     files: watch::Sender<AttemptFiles>,
 }
 
@@ -121,6 +122,7 @@ impl ObservedState {
             Some(entry) => {
                 entry.observed = observed;
                 entry.reported = reported;
+                entry.time_limit_reached = false;
                 entry.files.send_replace(files);
             }
             None => {
@@ -130,6 +132,7 @@ impl ObservedState {
                     Entry {
                         observed,
                         reported,
+                        time_limit_reached: false,
                         files,
                     },
                 );
@@ -166,6 +169,14 @@ impl ObservedState {
         status.metrics = metrics;
         drop(entries);
         self.note(true);
+    }
+
+    /// Reports that an attempt has reached its time limit.
+    pub fn set_time_limit_reached(&self, key: &AttemptKey) {
+        if let Some(entry) = self.entries().get_mut(key) {
+            entry.time_limit_reached = true;
+        }
+        self.touch();
     }
 
     /// Changes what is known of an attempt's files and wakes those who follow them.
@@ -292,7 +303,13 @@ impl ObservedState {
         self.entries()
             .values()
             .filter(|entry| entry.reported)
-            .map(|entry| entry.observed.clone())
+            .map(|entry| {
+                let mut observed = entry.observed.clone();
+                if let Some(status) = &mut observed.status {
+                    status.time_limit_reached = Some(entry.time_limit_reached);
+                }
+                observed
+            })
             .collect()
     }
 

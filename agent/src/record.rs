@@ -8,6 +8,7 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use prost::Message;
 use prost_types::Timestamp;
@@ -112,6 +113,9 @@ pub struct Status {
     /// Printed metrics: name; last, lowest and highest value, which are texts since numbers with a point are not equal to themselves.
     #[serde(default)]
     pub metrics: Vec<(String, [String; 3])>,
+    /// See the protocol.
+    #[serde(default)]
+    pub run_time: Option<Duration>,
 }
 
 /// [`BatchAiError`] on the disk.
@@ -152,6 +156,7 @@ impl Status {
             failure_time: status.failure_time.as_ref().map(|t| (t.seconds, t.nanos)),
             peak_memory_bytes: status.peak_memory_bytes,
             metrics: as_texts(&status.metrics),
+            run_time: status.run_time.and_then(|time| time.try_into().ok()),
         }
     }
 
@@ -207,6 +212,9 @@ impl Status {
                 .map(|(seconds, nanos)| Timestamp { seconds, nanos }),
             peak_memory_bytes: self.peak_memory_bytes,
             metrics: self.metrics(),
+            run_time: self.run_time.and_then(|time| time.try_into().ok()),
+            // Not stored: the runner measures it again after a restart.
+            time_limit_reached: None,
         }
     }
 }
@@ -436,6 +444,8 @@ mod tests {
                 nanos: 2,
             }),
             peak_memory_bytes: 7,
+            run_time: Duration::from_millis(1_500).try_into().ok(),
+            time_limit_reached: None,
             metrics: vec![PrintedMetric {
                 name: "loss".to_owned(),
                 last: 0.1,

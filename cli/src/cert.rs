@@ -122,7 +122,7 @@ pub(crate) async fn renew_in_time(context: &Context) {
         }
         return;
     };
-    let now_s = now().seconds;
+    let now_s = crate::clock::local().seconds;
     let is_due = |old: &Identity| {
         let is_outdated = heard.as_ref().is_some_and(|(ids, _)| {
             ids.first().is_none_or(|newest| newest != old.issuer()) || !knows(old.authority(), ids)

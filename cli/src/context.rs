@@ -82,6 +82,7 @@ impl Context {
             timeout: DEFAULT_TIMEOUT,
         };
         let client = Client::new(config).map_err(|error| Error::failure(error.to_string()))?;
+        crate::clock::follow(&client);
         let _ = self.client.set((client.clone(), tls_dir));
         Ok(Api::new(client))
     }

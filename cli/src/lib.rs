@@ -16,6 +16,7 @@ mod audit;
 mod backup;
 mod bindings;
 mod cert;
+mod clock;
 mod cluster;
 mod completion;
 mod config;

@@ -6,6 +6,7 @@ use trainyard_proto::v1::{
     DeleteNodeRequest, ExecStart, GetNodeRequest, Gpu, GpuSource, Inventory, JoinTokenKind,
     MarkNodeLostRequest, Node, NodeSetupPhase, NodeState, PowerState, RetryNodeRequest,
 };
+use trainyard_shared::health;
 
 use crate::console::{Console, confirm, confirm_delete};
 use crate::context::Context;
@@ -258,6 +259,7 @@ fn listed(nodes: &[Node]) -> Table {
     columns.extend(network.then_some("NETWORK"));
     columns.push("REASON");
     let mut table = Table::new(&columns);
+    let now = now();
     for node in nodes {
         let inventory = node.inventory.clone().unwrap_or_default();
         let mut cells = vec![
@@ -271,7 +273,7 @@ fn listed(nodes: &[Node]) -> Table {
             free_gpus(node),
         ];
         cells.extend(network.then(|| inventory.topology.clone()));
-        cells.push(node.state_reason.clone());
+        cells.push(health::reason(node, &now));
         table.row(cells);
     }
     table
@@ -279,7 +281,11 @@ fn listed(nodes: &[Node]) -> Table {
 
 fn details(node: &Node, now: &Timestamp) -> String {
     let inventory = node.inventory.clone().unwrap_or_default();
-    let since = age(node.state_transition_time.as_ref(), now);
+    // The age is that of the last word of the state.
+    let kept = reservation::current(node, now).filter(|_| node.deletion_time.is_none());
+    let since = kept.and_then(|kept| kept.start_time).or(node.silent_since);
+    let since = since.or(node.deletion_time).or(node.state_transition_time);
+    let since = age(since.as_ref(), now);
     let mut details = Details::default();
     details
         .add("Name", &node.name)
@@ -291,7 +297,7 @@ fn details(node: &Node, now: &Timestamp) -> String {
                 format!("{} for {since}", state(node))
             },
         )
-        .add("Reason", &node.state_reason)
+        .add("Reason", health::reason(node, now))
         .add_all(
             "Condition",
             node.conditions
@@ -431,6 +437,24 @@ mod tests {
             ..Node::default()
         };
         assert_eq!(state(&node), "ready, silent");
+    }
+
+    #[test]
+    fn a_drain_is_shown_with_its_own_reason_and_age() {
+        let at = |seconds| Timestamp { seconds, nanos: 0 };
+        let node = Node {
+            state: NodeState::Ready.into(),
+            state_transition_time: Some(at(0)),
+            reservations: vec![trainyard_proto::v1::NodeReservation {
+                start_time: Some(at(350)),
+                reason: "new disks".into(),
+                ..Default::default()
+            }],
+            ..Node::default()
+        };
+        let text = details(&node, &at(352));
+        assert!(text.contains("ready, drained for 2s\n"), "{text}");
+        assert!(table(&[node]).contains("drained: new disks"));
     }
 
     #[test]

@@ -71,6 +71,7 @@ pub(crate) struct ReleaseArgs {
 
 /// Lets nothing new start on the node.
 pub(crate) async fn drain(context: &Context, args: &DrainArgs) -> Result<(), Error> {
+    // For older schedulers, which ignore `deadline_after`.
     let deadline = args.deadline.map(|after| Timestamp {
         seconds: now().seconds.saturating_add(after.seconds),
         nanos: 0,
@@ -80,7 +81,7 @@ pub(crate) async fn drain(context: &Context, args: &DrainArgs) -> Result<(), Err
         deadline,
         ..NodeReservation::default()
     };
-    reserve_node(context, &args.name, reservation, "draining").await
+    reserve_node(context, &args.name, reservation, args.deadline, "draining").await
 }
 
 /// Lets jobs start on a drained node again.
@@ -111,7 +112,7 @@ pub(crate) async fn reserve(context: &Context, args: &ReserveArgs) -> Result<(),
         reason: args.reason.clone(),
         ..NodeReservation::default()
     };
-    reserve_node(context, &args.name, reservation, "reserved").await
+    reserve_node(context, &args.name, reservation, None, "reserved").await
 }
 
 /// Takes reservations away.
@@ -128,11 +129,13 @@ async fn reserve_node(
     context: &Context,
     name: &str,
     reservation: NodeReservation,
+    deadline_after: Option<Duration>,
     done: &str,
 ) -> Result<(), Error> {
     let request = ReserveNodeRequest {
         name: node_name(name)?.to_string(),
         reservation: Some(reservation),
+        deadline_after,
     };
     let node = context.api()?.reserve_node(request).await?;
     context.output().done(done, &node)
@@ -143,19 +146,25 @@ fn is_drain(kept: &NodeReservation) -> bool {
     kept.end_time.is_none() && kept.workspace.is_empty()
 }
 
-/// What the node's state says of its reservations now: `drained`, `reserved`, or nothing.
-pub(crate) fn state(node: &Node, now: &Timestamp) -> Option<&'static str> {
+/// The reservation that is in force now; of several, a drain.
+pub(crate) fn current<'a>(node: &'a Node, now: &Timestamp) -> Option<&'a NodeReservation> {
     let at = |time: Option<Timestamp>| time.map(|time| time.seconds);
     let lasts = |kept: &&NodeReservation| {
         at(kept.start_time).is_none_or(|start| start <= now.seconds)
             && at(kept.end_time).is_none_or(|end| end > now.seconds)
     };
-    let mut now = node.reservations.iter().filter(lasts).peekable();
-    now.peek()?;
-    Some(if now.any(is_drain) {
-        "drained"
-    } else {
-        "reserved"
+    let lasting = node.reservations.iter().filter(lasts);
+    lasting.max_by_key(|kept| is_drain(kept))
+}
+
+/// What the node's state says of its reservations now: `drained`, `reserved`, or nothing.
+pub(crate) fn state(node: &Node, now: &Timestamp) -> Option<&'static str> {
+    current(node, now).map(|kept| {
+        if is_drain(kept) {
+            "drained"
+        } else {
+            "reserved"
+        }
     })
 }
 

@@ -1,11 +1,12 @@
 //! Renders short texts for people: states, ages, sizes. Pure: the time is a parameter.
 
 use std::borrow::Cow;
-use std::time::SystemTime;
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{EstimateBasis, StartEstimate};
 use trainyard_shared::escape::is_unsafe;
+
+pub(crate) use crate::clock::now;
 
 /// Names that a sentence holds.
 const MOST_NAMES: usize = 5;
@@ -41,11 +42,6 @@ pub(crate) fn short(value: &str, prefix: &str) -> String {
         .unwrap_or(value)
         .to_ascii_lowercase()
         .replace('_', "-")
-}
-
-/// The present time.
-pub(crate) fn now() -> Timestamp {
-    Timestamp::from(SystemTime::now())
 }
 
 /// Seconds from one time to another, 0 when they are in the wrong order.

@@ -75,6 +75,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
     let api = context.api()?;
     match command {
         Command::Create(args) => {
+            // For older schedulers, which ignore `lifetime`.
             let end = |after: Duration| Timestamp {
                 seconds: now().seconds.saturating_add(after.seconds),
                 nanos: 0,
@@ -87,6 +88,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
                     ..Token::default()
                 }),
                 request_id: new_request_id(),
+                lifetime: args.expires_after,
             };
             print_new(context.output(), &api.create_token(request).await?)?;
         }

@@ -1,4 +1,7 @@
 # Alerts for Prometheus. Each says what to do, and links to the page that says more: docs/monitoring.md has the set-up.
+#
+# Only the leader exports the metrics of the site. Rules on them aggregate `instance` away and look back one minute, so that an alert
+# keeps its identity and its `for` across a change of leader. Faults of drained nodes are notices, which no rule selects.
 groups:
   - name: trainyard
     rules:
@@ -26,7 +29,7 @@ groups:
           description: 'Look after the network and the disks of the schedulers.'
           runbook_url: https://github.com/trainyard/trainyard/blob/main/docs/troubleshooting.md#schedulers-warn-or-are-slow
       - alert: TrainyardSchedulerUnheard
-        expr: 'trainyard_raft_member_up == 0'
+        expr: 'min by (member) (min_over_time(trainyard_raft_member_up[1m])) == 0'
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -34,7 +37,7 @@ groups:
           description: 'Look whether it runs: trainyard member list. Until it is back, the group survives one loss less.'
           runbook_url: https://github.com/trainyard/trainyard/blob/main/docs/troubleshooting.md#schedulers-warn-or-are-slow
       - alert: TrainyardSchedulerBehind
-        expr: 'trainyard_raft_member_behind_entries > 10000'
+        expr: 'max by (member) (max_over_time(trainyard_raft_member_behind_entries[1m])) > 10000'
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -66,7 +69,7 @@ groups:
           description: 'Keep finished jobs for a shorter time: trainyard workspace update --keep-jobs-for P30D.'
           runbook_url: https://github.com/trainyard/trainyard/blob/main/docs/troubleshooting.md#schedulers-warn-or-are-slow
       - alert: TrainyardClockUnsure
-        expr: 'trainyard_clock_is_sure == 0'
+        expr: 'min(min_over_time(trainyard_clock_is_sure[1m])) == 0'
         for: 1h
         labels: {severity: warning}
         annotations:
@@ -80,6 +83,30 @@ groups:
         annotations:
           summary: 'There has been no backup for two days.'
           description: 'Run trainyard backup save FILE every day, and keep the file on another host.'
+          runbook_url: https://github.com/trainyard/trainyard/blob/main/docs/troubleshooting.md#schedulers-warn-or-are-slow
+      - alert: TrainyardSchedulerWarns
+        expr: 'trainyard_scheduler_warnings > 0'
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: 'Scheduler {{ $labels.instance }} has {{ $value }} warnings.'
+          description: 'trainyard status shows each warning and how to fix it.'
+          runbook_url: https://github.com/trainyard/trainyard/blob/main/docs/troubleshooting.md#schedulers-warn-or-are-slow
+      - alert: TrainyardCertificateExpires
+        expr: 'trainyard_certificate_expiry_timestamp_seconds{certificate="scheduler"} - time() < 14 * 86400'
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: 'The certificate of scheduler {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.'
+          description: 'It was not renewed automatically. Issue a new one with trainyard-scheduler issue --member, and restart the scheduler.'
+          runbook_url: https://github.com/trainyard/trainyard/blob/main/docs/troubleshooting.md#schedulers-warn-or-are-slow
+      - alert: TrainyardAuthorityExpires
+        expr: 'max(trainyard_certificate_expiry_timestamp_seconds{certificate="authority"}) - time() < 180 * 86400'
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The certificate authority expires in {{ $value | humanizeDuration }}, and all certificates with it.'
+          description: 'Run trainyard cert authority replace.'
           runbook_url: https://github.com/trainyard/trainyard/blob/main/docs/troubleshooting.md#schedulers-warn-or-are-slow
       - alert: TrainyardCallsFail
         expr: 'sum by (grpc_service, grpc_method) (rate(grpc_server_handled_total{grpc_code=~"Internal|DataLoss|Unknown"}[5m])) > 0.05'
@@ -98,38 +125,65 @@ groups:
           description: 'Find who asks so often, or raise the limits of scheduler.toml.'
           runbook_url: https://github.com/trainyard/trainyard/blob/main/docs/troubleshooting.md#nothing-answers
       - alert: TrainyardNodeLost
-        expr: 'trainyard_node_problem{state="lost"} == 1'
+        expr: 'max by (node) (max_over_time(trainyard_node_problem{state="lost"}[1m])) == 1'
         labels: {severity: critical}
         annotations:
           summary: 'Node {{ $labels.node }} is lost. Its jobs are queued again.'
           description: 'Start the host and its agent, or forget it: trainyard node delete -n {{ $labels.node }}.'
           runbook_url: https://github.com/trainyard/trainyard/blob/main/docs/troubleshooting.md#a-node-takes-no-work
       - alert: TrainyardNodeSilent
-        expr: 'trainyard_node_problem{state="silent"} == 1'
-        for: 2m
+        expr: 'max by (node) (max_over_time(trainyard_node_problem{state="silent"}[1m])) == 1'
+        for: 3m
         labels: {severity: warning}
         annotations:
           summary: 'The agent of node {{ $labels.node }} does not answer. The node gets no new jobs, and is lost if that goes on.'
           description: 'Look at the host and its network. If it is certainly off, trainyard node lost -n {{ $labels.node }} starts its jobs elsewhere at once.'
           runbook_url: https://github.com/trainyard/trainyard/blob/main/docs/troubleshooting.md#a-node-takes-no-work
       - alert: TrainyardNodeUnusable
-        expr: 'trainyard_node_problem{state="unusable"} == 1'
+        expr: 'max by (node) (max_over_time(trainyard_node_problem{state="unusable"}[1m])) == 1'
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: 'Node {{ $labels.node }} takes no jobs.'
-          description: 'trainyard node show -n {{ $labels.node }} says what is wrong with it, and the cure.'
+          description: 'trainyard node show -n {{ $labels.node }} says what is wrong with it and how to fix it.'
           runbook_url: https://github.com/trainyard/trainyard/blob/main/docs/troubleshooting.md#a-node-takes-no-work
       - alert: TrainyardGpusBroken
-        expr: 'sum by (workspace, cluster) (trainyard_gpus{state="broken"}) > 0'
+        expr: 'max by (node) (max_over_time(trainyard_node_conditions{condition="GpuNotOffered", severity="warning"}[1m])) > 0'
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $value }} GPUs of cluster {{ $labels.cluster }} do not work.'
-          description: 'trainyard node list names them. Most need a reset or a boot of the host.'
+          summary: '{{ $value }} GPUs of node {{ $labels.node }} do not work.'
+          description: 'trainyard node show -n {{ $labels.node }} names them. Most need a reset or a boot of the host.'
           runbook_url: https://github.com/trainyard/trainyard/blob/main/docs/troubleshooting.md#a-node-takes-no-work
+      - alert: TrainyardNodeCertificateExpires
+        expr: 'max by (node) (max_over_time(trainyard_node_conditions{condition="CertificateEnds", severity="warning"}[1m])) > 0'
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The certificate of node {{ $labels.node }} expires within two weeks.'
+          description: 'It was not renewed automatically. trainyard node show -n {{ $labels.node }} has the date and the command that issues a new one.'
+          runbook_url: https://github.com/trainyard/trainyard/blob/main/docs/troubleshooting.md#a-node-takes-no-work
+      - alert: TrainyardNodeCondition
+        expr: 'max by (node, condition) (max_over_time(trainyard_node_conditions{condition!~"GpuNotOffered|CertificateEnds", severity!="notice"}[1m])) > 0'
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Node {{ $labels.node }} has the condition {{ $labels.condition }}.'
+          description: 'trainyard node show -n {{ $labels.node }} has the message and how to fix it.'
+          runbook_url: https://github.com/trainyard/trainyard/blob/main/docs/troubleshooting.md#a-node-takes-no-work
+      - alert: TrainyardAttemptsFail
+        expr: >-
+          sum(increase(trainyard_attempts_ended_total{outcome=~"failed|node_lost"}[15m])) >= 10
+          and sum(increase(trainyard_attempts_ended_total{outcome=~"failed|node_lost"}[15m]))
+          > 0.5 * sum(increase(trainyard_attempts_ended_total[15m]))
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $value | printf "%.0f" }} attempts failed within 15 minutes, more than half of all that ended.'
+          description: 'Check trainyard status for a bad node or storage, and trainyard job explain of a failed job for the cause.'
+          runbook_url: https://github.com/trainyard/trainyard/blob/main/docs/troubleshooting.md#a-job-fails
       - alert: TrainyardJobsTooLarge
-        expr: 'trainyard_queued_jobs{reason="too_large"} > 0'
+        expr: 'max by (workspace, cluster) (max_over_time(trainyard_queued_jobs{reason="too_large"}[1m])) > 0'
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -137,7 +191,7 @@ groups:
           description: 'Raise the size of the cluster, or tell their users: trainyard job explain says what is too much.'
           runbook_url: https://github.com/trainyard/trainyard/blob/main/docs/troubleshooting.md#a-job-does-not-start
       - alert: TrainyardJobsWaitLong
-        expr: 'time() - trainyard_queue_oldest_timestamp_seconds > 2 * 86400'
+        expr: 'time() - min by (workspace, cluster) (min_over_time(trainyard_queue_oldest_timestamp_seconds[1m])) > 2 * 86400'
         for: 15m
         labels: {severity: warning}
         annotations:

@@ -37,7 +37,7 @@ pub(crate) use failure::has_reason;
 
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use tokio::time::{Instant, timeout_at};
 use tonic::metadata::MetadataMap;
@@ -60,6 +60,8 @@ pub const AUTHORITIES: &str = "trainyard-authorities";
 
 /// Header of answers: `HOST:PORT` of all schedulers, with commas.
 pub const SCHEDULERS: &str = "trainyard-schedulers";
+/// Header of answers: the clock of the scheduler that answered, in seconds since 1970.
+pub const TIME: &str = "trainyard-time";
 /// Metadata of the answer to `DeleteUser`: how many queued jobs were cancelled.
 pub const CANCELLED_JOBS: &str = "trainyard-cancelled-jobs";
 /// Metadata of the answer to `DeleteUser`: how many jobs keep running.
@@ -101,6 +103,8 @@ struct Heard {
     schedulers: String,
     /// Address under which the scheduler was asked that said it.
     from: String,
+    /// Seconds by which [`TIME`] was ahead of this host's clock.
+    ahead_s: i64,
 }
 
 impl Client {
@@ -132,6 +136,12 @@ impl Client {
         (are_good && addresses.contains(&heard.from)).then_some(addresses)
     }
 
+    /// Seconds by which the schedulers' clock is ahead of this host's; 0 before their first answer.
+    #[must_use]
+    pub fn schedulers_ahead_s(&self) -> i64 {
+        self.heard().ahead_s
+    }
+
     fn heard(&self) -> MutexGuard<'_, Heard> {
         let heard = self.inner.heard.lock();
         heard.unwrap_or_else(PoisonError::into_inner)
@@ -142,6 +152,10 @@ impl Client {
         let mut heard = self.heard();
         if let Some(ids) = said(AUTHORITIES) {
             ids.clone_into(&mut heard.authorities);
+        }
+        if let Some(time_s) = said(TIME).and_then(|time| time.parse::<i64>().ok()) {
+            let own = prost_types::Timestamp::from(SystemTime::now());
+            heard.ahead_s = time_s.saturating_sub(own.seconds);
         }
         if let Some(addresses) = said(SCHEDULERS) {
             addresses.clone_into(&mut heard.schedulers);

@@ -33,8 +33,6 @@ use crate::shim::{self, ExitReason};
 const FOLLOWERS_GRACE: Duration = Duration::from_secs(10);
 /// How long the failure of such a worker waits for the news that the master has ended: it often fails because of that.
 const MASTER_NEWS_MAX: Duration = Duration::from_secs(3);
-/// Seconds that a job may run unless it says otherwise.
-const WALL_CLOCK_S: i64 = 7 * 86_400;
 /// Most bytes of an answer to `mpirun --version`.
 const VERSION_MAX: usize = 4_096;
 
@@ -275,6 +273,7 @@ impl Runner {
         let mut views = self.goal.clone();
         let mut dismissal = None;
         let mut dismissed = false;
+        let mut time_limit = Box::pin(self.watch_time_limit());
         while self.tasks.any(Purpose::Work) || self.tasks.any(Purpose::Follower) {
             let master_ended = views.borrow_and_update().assignment.master_ended;
             // On the master's node the master is the only work beside followers.
@@ -284,9 +283,12 @@ impl Runner {
             }
             let event = async {
                 tokio::select! {
+                    // An exit counts before the time limit.
+                    biased;
                     event = event::next(&mut self.tasks, &mut self.orders) => event,
                     Ok(()) = views.changed() => Event::GoalChanged,
                     () = until(dismissal), if !dismissed => Event::FollowersOverdue,
+                    never = &mut time_limit => match never {},
                 }
             };
             match interruptible(&mut self.goal, event).await? {
@@ -436,6 +438,9 @@ impl Runner {
         name: &str,
         end: End,
     ) -> (i32, Option<Problem>) {
+        if self.progress.launched {
+            self.count_run_time(end.as_ref().ok().and_then(|record| record.end_ns));
+        }
         self.close_files(plan, &end).await;
         let record = match end {
             Ok(record) => record.of_ranks(),
@@ -541,8 +546,7 @@ impl Runner {
 /// What the tasks of a job are told before their time is over, which counts from the beginning of the attempt.
 fn warning(constraints: &JobConstraints, begun_ns: Option<u64>) -> Option<shim::Warning> {
     let before = constraints.warning_time.as_ref()?.seconds;
-    let limit = constraints.max_wall_clock_time.as_ref();
-    let limit = limit.map_or(WALL_CLOCK_S, |limit| limit.seconds);
+    let limit = super::timing::limit_s(Some(constraints));
     let after = u64::try_from(limit.saturating_sub(before)).ok()?;
     let signal = match constraints.warning_signal.as_str() {
         "" => "SIGUSR1",

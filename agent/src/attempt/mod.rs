@@ -28,6 +28,7 @@ pub(crate) mod problem;
 mod runner;
 mod step;
 mod tasks;
+mod timing;
 
 use std::sync::Arc;
 

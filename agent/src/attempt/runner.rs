@@ -184,7 +184,14 @@ impl Runner {
     }
 
     async fn walk(&mut self) -> Step<()> {
-        match Box::pin(self.up_to_the_launch()).await? {
+        // Tasks that an earlier agent launched may have exited in time, which `collect` finds out.
+        let (launched, time_limit) = (self.progress.launched, self.watch_time_limit());
+        let plans = tokio::select! {
+            biased;
+            plans = Box::pin(self.up_to_the_launch()) => plans?,
+            never = Box::pin(time_limit), if !launched => match never {},
+        };
+        match plans {
             Some(plans) => self.collect(&plans).await,
             None => Ok(()),
         }
@@ -315,6 +322,10 @@ impl Runner {
 
     /// Stores the progress, then shows it: what the scheduler was told is never forgotten.
     pub(super) fn set_phase(&mut self, phase: AttemptNodePhase) {
+        use AttemptNodePhase::{Cleaned, Exited, Failed};
+        if matches!(phase, Exited | Failed | Cleaned) && self.progress.status.run_time.is_none() {
+            self.count_run_time(None);
+        }
         let status = &mut self.progress.status;
         status.phase = phase.as_str_name().to_owned();
         let peak = self.host.metrics.peak_memory(&self.key);

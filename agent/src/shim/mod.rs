@@ -152,6 +152,9 @@ pub struct ExitRecord {
     pub message: String,
     /// When it ended, in Unix milliseconds.
     pub time_ms: u64,
+    /// When it ended, by [`clock::boottime_ns`]; `None`: unknown.
+    #[serde(default)]
+    pub end_ns: Option<u64>,
     /// Why the stdouterr directory lacks bytes that the spool has.
     pub share_error: Option<String>,
     /// Processes that SIGKILL did not end in time, because they hang in the kernel: the node is not clean while one of
@@ -373,6 +376,7 @@ pub(crate) fn write_lost(dir: &Path, lost: &TaskLost) {
         reason: ExitReason::Killed,
         message: lost.message.clone(),
         time_ms: clock::unix_ms(),
+        end_ns: None,
         share_error: None,
         leftover: Vec::new(),
         overdue: Vec::new(),
@@ -396,6 +400,7 @@ mod tests {
             reason,
             message: String::new(),
             time_ms: 9,
+            end_ns: None,
             share_error: None,
             leftover: Vec::new(),
             overdue: Vec::new(),

@@ -175,6 +175,7 @@ fn not_started(spec: &TaskSpec, error: RunError) -> RunError {
         reason,
         message: error.to_string(),
         time_ms: clock::unix_ms(),
+        end_ns: Some(clock::boottime_ns()),
         share_error: None,
         leftover: Vec::new(),
         overdue: Vec::new(),
@@ -486,6 +487,7 @@ impl Supervisor<'_> {
             reason,
             message,
             time_ms: status.time_ms,
+            end_ns: Some(clock::boottime_ns()),
             share_error: None,
             leftover: leftover
                 .iter()

@@ -23,5 +23,6 @@ mod setup;
 mod shim;
 mod stop;
 mod survival;
+mod timing;
 mod torch;
 mod volumes;

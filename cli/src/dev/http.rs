@@ -109,6 +109,7 @@ impl Http {
                         ..Token::default()
                     }),
                     request_id: new_request_id(),
+                    lifetime: None,
                 };
                 api.create_token(request).await?.value
             }

@@ -6,7 +6,7 @@ use trainyard_proto::v1::blocker::Reason;
 use trainyard_proto::v1::start_option::Change;
 use trainyard_proto::v1::{
     Blocker, EstimateBasis, ExecutionState, ExplainJobRequest, GetJobRequest, JobExplanation,
-    NotEnoughNodes, OverQuota, SilentNode, StartEstimate,
+    NodeProblem, NotEnoughNodes, OverQuota, SilentNode, StartEstimate,
 };
 use trainyard_shared::duration;
 
@@ -17,6 +17,7 @@ use crate::error::Error;
 use crate::flags::Format;
 use crate::job_name::NameArg;
 use crate::output;
+use crate::table::one_line;
 use crate::text::{age, count, ids, last_segment, now, some_of, time};
 
 /// Explains one job.
@@ -62,8 +63,9 @@ fn text(explanation: &JobExplanation, now: &Timestamp) -> String {
     for silent in &explanation.silent_nodes {
         text.push_str(&silent_text(silent, now));
     }
+    let problems: String = explanation.node_problems.iter().map(problem_text).collect();
     if explanation.execution_state() != ExecutionState::Queued {
-        return text;
+        return text + &problems;
     }
     if let Some(preemption) = &explanation.preemption {
         text.push_str(&format!("- its last attempt: {}\n", preemption.message));
@@ -78,6 +80,7 @@ fn text(explanation: &JobExplanation, now: &Timestamp) -> String {
             text.push_str(&format!("  {}\n", blocker.remedy));
         }
     }
+    text.push_str(&problems);
     if let Some(estimate) = &explanation.estimated_start {
         text.push_str(&estimate_text(estimate));
     }
@@ -90,6 +93,14 @@ fn text(explanation: &JobExplanation, now: &Timestamp) -> String {
         }
     }
     text
+}
+
+fn problem_text(problem: &NodeProblem) -> String {
+    let (node, message) = (last_segment(&problem.node), one_line(&problem.message));
+    match problem.remedy.as_str() {
+        "" => format!("- node {node}: {message}\n"),
+        remedy => format!("- node {node}: {message}\n  {remedy}\n"),
+    }
 }
 
 /// When it is expected to start, and what that rests on.

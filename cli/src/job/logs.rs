@@ -36,7 +36,7 @@ pub(crate) struct LogsArgs {
     tail: Option<usize>,
     /// Begin with what was written after this time: so long ago (10m, 2h), or a moment (2026-11-01T12:00:00Z). Exact to ten seconds
     #[arg(long, value_name = "TIME", value_parser = since::parse, conflicts_with = "tail")]
-    since: Option<i64>,
+    since: Option<since::Since>,
     /// Only lines that hold this text, in small or capital letters
     #[arg(long, value_name = "TEXT")]
     grep: Option<String>,

@@ -9,25 +9,39 @@ use crate::flags::duration;
 use crate::status::is_no_file;
 use crate::text::{last_segment, now};
 
-/// Reads how long ago, or a moment, as seconds since 1970.
-pub(super) fn parse(text: &str) -> Result<i64, String> {
+/// A moment in the past.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Since {
+    /// Seconds before now, by the schedulers' clock.
+    Ago(i64),
+    /// Seconds since 1970.
+    At(i64),
+}
+
+/// Reads how long ago, or a moment.
+pub(super) fn parse(text: &str) -> Result<Since, String> {
     if text.contains('T') && !text.starts_with('P') {
         let time: Result<Timestamp, _> = text.parse();
-        return time.map(|time| time.seconds).map_err(|_| {
+        return time.map(|time| Since::At(time.seconds)).map_err(|_| {
             "write how long ago (30m, 2h), or a moment (2026-11-01T12:00:00Z)".to_owned()
         });
     }
-    Ok(now().seconds - duration(text)?.seconds)
+    Ok(Since::Ago(duration(text)?.seconds))
 }
 
 /// Offset in the file at which it was at that time; 0 when nobody knows.
 pub(super) async fn begin(
     api: &Api,
     request: &StreamLogsRequest,
-    since: i64,
+    since: Since,
 ) -> Result<u64, Status> {
     let name = request.name.clone();
     let job = api.get_job(GetJobRequest { name }).await?;
+    // Only after an answer is the schedulers' time known.
+    let since = match since {
+        Since::Ago(seconds) => now().seconds.saturating_sub(seconds),
+        Since::At(time) => time,
+    };
     let Some(file) = notes(&job, request) else {
         return Ok(0);
     };
@@ -97,9 +111,8 @@ mod tests {
 
     #[test]
     fn times_are_spans_or_moments() {
-        let hour = now().seconds - parse("1h").unwrap();
-        assert!((3600..3610).contains(&hour), "{hour}");
-        assert_eq!(parse("2026-11-01T12:00:00Z").unwrap(), 1_793_534_400);
+        assert_eq!(parse("1h"), Ok(Since::Ago(3600)));
+        assert_eq!(parse("2026-11-01T12:00:00Z"), Ok(Since::At(1_793_534_400)));
         assert!(parse("PT10M").is_ok());
         assert!(parse("yesterday").is_err());
         assert!(parse("2026-13-01T00:00:00Z").unwrap_err().contains("30m"));

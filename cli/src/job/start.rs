@@ -13,8 +13,8 @@ pub(crate) enum Start {
     Whole,
     /// So many lines before the end, as it is now.
     Lines(usize),
-    /// At what was written after this time, in seconds since 1970.
-    Time(i64),
+    /// At what was written after this time.
+    Time(since::Since),
 }
 
 impl Start {

@@ -1,13 +1,13 @@
 //! `trainyard status`: the whole site on one screen, the worst first, each with what to do about it. Must never change anything, and never say
 //! that all is well when it could not ask.
 
-mod findings;
 mod queues;
 
 use clap::Args;
 use prost_types::Timestamp;
 use serde_json::{Value, json};
 use trainyard_proto::v1::{ListMembersRequest, Member, MemberRole, Node, NodeState};
+use trainyard_shared::health::{self, Finding, Severity, last_backup};
 
 use crate::context::Context;
 use crate::error::Error;
@@ -15,7 +15,6 @@ use crate::flags::Format;
 use crate::output::write;
 use crate::table::{Details, one_line};
 use crate::text::{age, bytes, count, now, time};
-use findings::{Finding, Severity};
 use queues::Queue;
 
 /// Exit status when all works and something needs to be looked after.
@@ -27,7 +26,7 @@ const OUT_OF_ORDER: u8 = 4;
 #[derive(Debug, Args)]
 #[command(
     after_help = "Exit status: 0 all is well; 3 everything works, and something needs to be looked after; 4 something does not work; 1 the \
-                  schedulers could not be asked. A NOTICE names what jobs of different users share on a node, and does not change the exit status."
+                  schedulers could not be asked. A NOTICE does not change the exit status. It names a drain, a fault of a drained node, or what jobs of different users share on a node."
 )]
 pub(crate) struct StatusArgs {}
 
@@ -48,11 +47,8 @@ pub(crate) async fn run(context: &Context, _: &StatusArgs) -> Result<u8, Error> 
     };
     let site = Site { members, rest };
     let now = now();
-    let mut found = findings::of_members(&site.members, &now);
-    if let Some((nodes, _)) = &site.rest {
-        found.extend(findings::of_nodes(nodes));
-    }
-    found.sort_by_key(|finding| finding.severity);
+    let nodes = site.rest.as_ref().map_or(&[][..], |(nodes, _)| nodes);
+    let mut found = health::of_site(Some(&site.members), nodes, &now);
     let notices = found.split_off(found.partition_point(|it| it.severity < Severity::Notice));
     let output = context.output();
     match output.format() {
@@ -61,7 +57,7 @@ pub(crate) async fn run(context: &Context, _: &StatusArgs) -> Result<u8, Error> 
             let names = found.iter().flat_map(|finding| &finding.resources);
             write(&names.map(|name| format!("{name}\n")).collect::<String>())?;
         }
-        Format::Json | Format::Yaml => output.value(&value(&site, &found, &notices))?,
+        Format::Json | Format::Yaml => output.value(&value(&site, &found, &notices, &now))?,
     }
     Ok(match found.first().map(|worst| worst.severity) {
         None | Some(Severity::Notice) => 0,
@@ -73,10 +69,13 @@ pub(crate) async fn run(context: &Context, _: &StatusArgs) -> Result<u8, Error> 
 fn text(site: &Site, found: &[Finding], notices: &[Finding], now: &Timestamp) -> String {
     let lines = |finding: &Finding| {
         let word = finding.severity.word().to_uppercase();
-        let problem = one_line(&finding.problem);
-        match finding.cure.as_str() {
+        let mut problem = one_line(&finding.problem).to_string();
+        if let Some(since) = &finding.since {
+            problem.push_str(&format!(" (for {})", age(Some(since), now)));
+        }
+        match finding.remedy.as_str() {
             "" => format!("{word}  {problem}\n"),
-            cure => format!("{word}  {problem}\n  {}\n", one_line(cure)),
+            remedy => format!("{word}  {problem}\n  {}\n", one_line(remedy)),
         }
     };
     let mut text: String = match found {
@@ -128,18 +127,18 @@ fn summary(site: &Site, now: &Timestamp) -> String {
             ),
         );
     if let Some((nodes, _)) = &site.rest {
-        details.add("Nodes", nodes_text(nodes));
+        details.add("Nodes", nodes_text(nodes, now));
     }
     details.render()
 }
 
 /// `10 of 12 take jobs, 1 drained; 40 of 96 GPUs free`.
-fn nodes_text(nodes: &[Node]) -> String {
-    let is_ready = |node: &&Node| findings::takes_jobs(node);
+fn nodes_text(nodes: &[Node], now: &Timestamp) -> String {
+    let is_ready = |node: &&Node| health::takes_jobs(node, now);
     let ready = nodes.iter().filter(is_ready).count();
     let kept = nodes
         .iter()
-        .filter(|node| crate::reservation::state(node, &now()).is_some())
+        .filter(|node| crate::reservation::state(node, now).is_some())
         .count();
     let kept = match kept {
         0 => String::new(),
@@ -148,26 +147,26 @@ fn nodes_text(nodes: &[Node]) -> String {
     let gpus = nodes.iter().filter_map(|node| node.inventory.as_ref());
     let gpus: usize = gpus.map(|inventory| inventory.gpus.len()).sum();
     let free = nodes.iter().filter(is_ready).filter_map(|n| n.free_gpus);
+    let broken: u64 = nodes.iter().map(health::broken_gpus).sum();
+    let gpus = gpus as u64 + broken;
+    let broken = match broken {
+        0 => String::new(),
+        broken => format!(", {broken} broken"),
+    };
     format!(
-        "{ready} of {} take jobs{kept}; {} of {} free",
+        "{ready} of {} take jobs{kept}; {} of {} free{broken}",
         nodes.len(),
         free.sum::<u32>(),
-        count(gpus as u64, "GPU")
+        count(gpus, "GPU")
     )
 }
 
-/// When any scheduler last gave a backup.
-fn last_backup(members: &[Member]) -> Option<Timestamp> {
-    let times = members.iter().filter_map(|member| member.last_backup_time);
-    times.max_by_key(|time| time.seconds)
-}
-
-fn value(site: &Site, found: &[Finding], notices: &[Finding]) -> Value {
+fn value(site: &Site, found: &[Finding], notices: &[Finding], now: &Timestamp) -> Value {
     let finding = |finding: &Finding| {
         json!({
             "severity": finding.severity.word(),
             "problem": finding.problem,
-            "cure": finding.cure,
+            "cure": finding.remedy,
             "resources": finding.resources,
         })
     };
@@ -191,7 +190,7 @@ fn value(site: &Site, found: &[Finding], notices: &[Finding]) -> Value {
         let in_state = |state| nodes.iter().filter(|node| node.state() == state).count();
         value["nodes"] = json!({
             "total": nodes.len(),
-            "takeJobs": nodes.iter().filter(|node| findings::takes_jobs(node)).count(),
+            "takeJobs": nodes.iter().filter(|node| health::takes_jobs(node, now)).count(),
             "unusable": in_state(NodeState::Unusable),
             "lost": in_state(NodeState::Lost),
             "silent": nodes.iter().filter(|node| node.silent_since.is_some()).count(),
@@ -237,6 +236,6 @@ mod tests {
             "all is well\n\nSchedulers:   1 of 1 answer; 1 leads, release 0.1.0\nDisks:        at least 5.0 GiB free\n\
              Last backup:  2h ago\nNodes:        1 of 1 take jobs; 3 of 0 GPUs free\n"
         );
-        assert_eq!(value(&site, &[], &[])["nodes"]["takeJobs"], 1);
+        assert_eq!(value(&site, &[], &[], &now)["nodes"]["takeJobs"], 1);
     }
 }

@@ -23,6 +23,7 @@ use trainyard_proto::v1::{
 use trainyard_shared::facts::detail;
 
 use crate::facts::workspace_of;
+use crate::time;
 
 /// Code of the error of a node that was lost; agents report it as well.
 const NODE_LOST: &str = "NodeLost";
@@ -38,6 +39,10 @@ const KILLED_MAX: usize = 4;
 const DONE_WITHOUT: i32 = 137;
 /// Attempts kept of a job: the first, and the last of the others.
 const KEPT_ATTEMPTS: usize = 32;
+/// The leader's time stamp of an end is kept if the nodes' measurement is this close to it: messages and cleanup take a moment.
+const REPORT_MS: u64 = 1_000;
+/// A reported run time of more than twenty years is ignored.
+const LONGEST_RUN_MS: u64 = 20 * 365 * 86_400_000;
 
 /// Phase that the node reported last.
 pub(crate) fn phase_of(node: &AttemptNode) -> AttemptNodePhase {
@@ -116,8 +121,26 @@ pub(crate) fn advance(attempt: &mut Attempt, now: &Timestamp) {
     });
     if attempt.phase() == AttemptPhase::Stop && done {
         attempt.set_phase(AttemptPhase::Ended);
-        attempt.end_time = Some(*now);
+        let measured = measured_end(attempt).filter(|end| !time::are_near(end, now, REPORT_MS));
+        attempt.end_time = Some(measured.unwrap_or(*now));
+        attempt.release_time = measured.and(Some(*now));
     }
+}
+
+/// The start plus the longest run time of any node. Unlike the leader's clock at the last report, it includes neither an outage nor the
+/// difference between the clocks of two leaders. `None` if a node was lost or did not measure.
+fn measured_end(attempt: &Attempt) -> Option<Timestamp> {
+    let mut longest_ms = 0;
+    for node in attempt.nodes.iter().filter(|node| !is_vacant(node)) {
+        let status = node.status.as_ref();
+        let cleaned = status.filter(|status| status.phase() == AttemptNodePhase::Cleaned)?;
+        let run_time = std::time::Duration::try_from(cleaned.run_time?).ok()?;
+        longest_ms = longest_ms.max(run_time.as_millis());
+    }
+    let longest_ms = u64::try_from(longest_ms)
+        .ok()
+        .filter(|ms| *ms <= LONGEST_RUN_MS)?;
+    Some(time::after_ms(&attempt.start_time?, longest_ms))
 }
 
 /// A place of an attempt that no node has taken yet.

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::ops::AddAssign;
 
 use prost_types::Timestamp;
-use trainyard_proto::v1::{Cluster, Node, NodeConditionSeverity, NodeState, PowerState};
+use trainyard_proto::v1::{Cluster, Node, NodeState, PowerState};
+use trainyard_shared::health;
 use trainyard_shared::names::last_segment;
 
 use crate::admission::Admission;
@@ -23,12 +24,6 @@ pub const MOST_ROWS: usize = 200;
 pub const OTHERS: &str = "(others)";
 /// Stands for the nodes that no cluster has.
 pub const POOL: &str = "(pool)";
-/// Most names of conditions. Those of an administrator's own checks are among them.
-const MOST_CONDITIONS: usize = 100;
-/// Most nodes that are named.
-pub const MOST_ILL: usize = 100;
-/// Condition of a node with a GPU that works for nobody; it has one for each.
-const GPU_WITHHELD: &str = "GpuNotOffered";
 
 /// See the module.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -37,10 +32,6 @@ pub struct Census {
     pub clusters: Vec<ClusterCensus>,
     /// By name.
     pub workspaces: Vec<WorkspaceCensus>,
-    /// How often each condition is there, by name and whether it keeps jobs away.
-    pub conditions: BTreeMap<(String, bool), u64>,
-    /// Resource names of nodes that are lost or unusable, and which of the two; at most [`MOST_ILL`], in no order.
-    pub ill: Vec<(String, &'static str)>,
     /// All jobs that are kept, finished ones too.
     pub jobs: usize,
 }
@@ -155,17 +146,9 @@ sums! {
     }
 }
 
-/// What is gathered over all clusters.
-#[derive(Debug, Default)]
-struct Found {
-    conditions: BTreeMap<(String, bool), u64>,
-    ill: Vec<(String, &'static str)>,
-}
-
 impl State {
     /// The sums now.
     pub fn census(&self, now: &Timestamp) -> Census {
-        let mut found = Found::default();
         let mut clusters = Vec::new();
         let admission = Admission::new(self, now);
         for (name, cluster) in &self.clusters {
@@ -178,8 +161,7 @@ impl State {
             let fleet = self.indexes.fleets.get(name);
             for berth in fleet.into_iter().flat_map(|fleet| fleet.berths()) {
                 if let Some(node) = self.nodes.get(&*berth.name) {
-                    let state = row.count_node(node, Some(berth), workspace_of(name), now);
-                    found.note(node, state);
+                    row.count_node(node, Some(berth), workspace_of(name), now);
                 }
             }
             clusters.push(row);
@@ -190,8 +172,7 @@ impl State {
         };
         let in_pool = self.indexes.pool.iter();
         for node in in_pool.filter_map(|name| self.nodes.get(name)) {
-            let state = pool.count_node(node, None, POOL, now);
-            found.note(node, state);
+            pool.count_node(node, None, POOL, now);
         }
         let others = || ClusterCensus {
             cluster: OTHERS.to_owned(),
@@ -202,8 +183,6 @@ impl State {
         Census {
             clusters,
             workspaces: self.count_workspaces(),
-            conditions: found.conditions,
-            ill: found.ill,
             jobs: self.jobs.len(),
         }
     }
@@ -278,14 +257,8 @@ impl State {
 }
 
 impl ClusterCensus {
-    /// Counts a node and its GPUs. Gives the count that it belongs to.
-    fn count_node(
-        &mut self,
-        node: &Node,
-        berth: Option<&Berth>,
-        workspace: &str,
-        now: &Timestamp,
-    ) -> &'static str {
+    /// Counts a node and its GPUs.
+    fn count_node(&mut self, node: &Node, berth: Option<&Berth>, workspace: &str, now: &Timestamp) {
         let inventory = node.inventory.as_ref();
         let gpus = inventory.map_or(0, |inventory| inventory.gpus.len() as u64);
         let free = berth.map_or(gpus, |berth| u64::from(berth.free.gpus));
@@ -293,16 +266,18 @@ impl ClusterCensus {
         let is_reserved =
             !node.reservations.is_empty() && windows::closed(node, workspace, now).is_some();
         let is_off = !matches!(node.power_state(), PowerState::Unspecified | PowerState::On);
+        let is_drained = health::drain(node, now).is_some();
         let nodes = &mut self.nodes;
-        let (state, count) = match node.state() {
-            NodeState::Lost if is_off => ("off", &mut nodes.off),
-            NodeState::Lost => ("lost", &mut nodes.lost),
-            NodeState::Unusable | NodeState::Unspecified => ("unusable", &mut nodes.unusable),
-            _ if node.leaving => ("leaving", &mut nodes.leaving),
-            NodeState::Cleaning | NodeState::Preparing => ("preparing", &mut nodes.preparing),
-            NodeState::Ready if is_reserved => ("reserved", &mut nodes.reserved),
-            NodeState::Ready if is_busy => ("running", &mut nodes.running),
-            NodeState::Ready => ("idle", &mut nodes.idle),
+        let count = match node.state() {
+            NodeState::Lost if is_off => &mut nodes.off,
+            NodeState::Lost | NodeState::Unusable if is_drained => &mut nodes.reserved,
+            NodeState::Lost => &mut nodes.lost,
+            NodeState::Unusable | NodeState::Unspecified => &mut nodes.unusable,
+            _ if node.leaving => &mut nodes.leaving,
+            NodeState::Cleaning | NodeState::Preparing => &mut nodes.preparing,
+            NodeState::Ready if is_reserved => &mut nodes.reserved,
+            NodeState::Ready if is_busy => &mut nodes.running,
+            NodeState::Ready => &mut nodes.idle,
         };
         *count += 1;
         self.gpus.used += gpus.saturating_sub(free);
@@ -311,9 +286,7 @@ impl ClusterCensus {
         } else {
             self.gpus.unavailable += free;
         }
-        let broken = node.conditions.iter().filter(|c| c.name == GPU_WITHHELD);
-        self.gpus.broken += broken.count() as u64;
-        state
+        self.gpus.broken += health::broken_gpus(node);
     }
 
     fn add(&mut self, more: Self) {
@@ -323,23 +296,6 @@ impl ClusterCensus {
         self.running += more.running;
         self.wanted_gpus += more.wanted_gpus;
         self.oldest = [self.oldest, more.oldest].into_iter().flatten().min();
-    }
-}
-
-impl Found {
-    fn note(&mut self, node: &Node, state: &'static str) {
-        if matches!(state, "lost" | "unusable") && self.ill.len() < MOST_ILL {
-            self.ill.push((node.name.clone(), state));
-        }
-        for condition in &node.conditions {
-            let keeps_away =
-                condition.severity() == NodeConditionSeverity::Error && !condition.tolerated;
-            let mut key = (condition.name.clone(), keeps_away);
-            if self.conditions.len() >= MOST_CONDITIONS && !self.conditions.contains_key(&key) {
-                key.0 = OTHERS.to_owned();
-            }
-            *self.conditions.entry(key).or_default() += 1;
-        }
     }
 }
 

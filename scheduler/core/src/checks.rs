@@ -19,9 +19,6 @@ const CERTAIN: [&str; 5] = [
     "VolumeFails",
 ];
 
-/// Said of a node that takes jobs though its check fails.
-pub(crate) const TOLERATED: &str = "it takes jobs all the same, since checks fail on half of its cluster's nodes: look whether they are right";
-
 /// Since when checks fail on a node, and its name.
 type Since = (i64, i32, String);
 

@@ -118,6 +118,15 @@ pub fn compare(others: &[(String, Option<i64>)]) -> Result<(), Doubt> {
     }
 }
 
+/// Seconds to add to the leader's clock to get the time of the majority, given how far each other member that answered is ahead. Of an
+/// even number of clocks the earlier middle one counts. Differences of a few seconds are measurement error.
+pub fn correction_s(others_ahead_s: impl IntoIterator<Item = i64>) -> i64 {
+    let mut all: Vec<i64> = others_ahead_s.into_iter().chain([0]).collect();
+    all.sort_unstable();
+    let median = all.get((all.len() - 1) / 2).copied();
+    median.filter(|s| s.unsigned_abs() > 5).unwrap_or(0)
+}
+
 /// How the clock of a scheduler that is alone has gone on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Pace {
@@ -181,6 +190,17 @@ mod tests {
     }
 
     const WRONG: Option<i64> = Some(-400 * DAY_S);
+
+    #[test]
+    fn the_majority_corrects_a_leader_but_one_follower_does_not() {
+        assert_eq!(correction_s([-7_200, -7_201]), -7_200);
+        assert_eq!(correction_s([7_200, 7_201]), 7_200);
+        assert_eq!(correction_s([-7_200, 1]), 0);
+        assert_eq!(correction_s([-7_200]), -7_200);
+        assert_eq!(correction_s([7_200]), 0);
+        assert_eq!(correction_s([-1, -1]), 0);
+        assert_eq!(correction_s([]), 0);
+    }
 
     #[test]
     fn time_goes_back_only_when_it_was_far_ahead() {

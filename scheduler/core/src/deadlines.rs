@@ -1,15 +1,21 @@
-//! Deadlines of attempts (`constraints.maxWallClockTime`), as one leader counts them.
+//! Decides which attempts have reached their time limit (`constraints.maxWallClockTime`).
 //!
-//! Wall clocks may be wrong and may be set right while a job runs. So what an attempt has left is taken from the times in the log once, when
-//! the leader first sees it, and is then counted by a clock that never jumps: a step of the host's clock neither ends a job early
-//! nor lets it run on. It must never grant an attempt more than its whole limit.
+//! The nodes measure the time, each with its monotonic clock. An attempt is overdue once every node that is still working on it has
+//! reported the limit. So no wall clock matters, and a node that is out of reach is waited for: its tasks may have exited in time.
+//!
+//! Agents of older releases do not measure. For their attempts the leader takes the remaining time from the log once, when it first sees
+//! the attempt, and counts it down with its own monotonic clock. It must never grant an attempt more than its whole limit.
 
 use std::collections::BTreeMap;
 
 use prost_types::Timestamp;
-use trainyard_proto::store::v1::{TerminateCause, TerminateJob};
+use trainyard_proto::store::v1::{ApplyPlan, TerminateCause, TerminateJob};
+use trainyard_proto::v1::{Attempt, AttemptNode, AttemptNodePhase};
 
+use crate::attempt::phase_of;
+use crate::levels::Level;
 use crate::state::State;
+use crate::time;
 
 /// Which attempt: UUID of the job and number.
 type Key = (String, u32);
@@ -17,7 +23,7 @@ type Key = (String, u32);
 /// See the module. Made anew by each leader.
 #[derive(Debug, Default)]
 pub struct Deadlines {
-    /// When each running attempt has used up its limit, in milliseconds of the leader's clock.
+    /// When each attempt that its nodes do not measure has used up its limit, in milliseconds of the leader's clock.
     ends: BTreeMap<Key, u64>,
 }
 
@@ -33,26 +39,59 @@ impl Deadlines {
         let mut ends = BTreeMap::new();
         let mut overdue = Vec::new();
         for running in state.limited() {
-            let key = (running.job.uid.clone(), running.attempt);
-            let end = self.ends.get(&key).copied().unwrap_or_else(|| {
-                let left = running
-                    .limit_ms
-                    .saturating_sub(ms_between(&running.start, now));
-                now_ms.saturating_add(left)
+            let measured = reached_limit(running.attempt);
+            let measured = measured.filter(|_| state.feature_level() >= Level::NODE_CLOCKS);
+            let is_overdue = measured.unwrap_or_else(|| {
+                let key = (running.job.uid.clone(), running.attempt.number);
+                let end = self.ends.get(&key).copied().unwrap_or_else(|| {
+                    let left = running
+                        .limit_ms
+                        .saturating_sub(ms_between(&running.start, now));
+                    now_ms.saturating_add(left)
+                });
+                ends.insert(key, end);
+                end <= now_ms
             });
-            if end <= now_ms {
+            if is_overdue {
                 overdue.push(TerminateJob {
                     name: running.job.name.clone(),
                     cause: TerminateCause::WallClock.into(),
                     uid: running.job.uid.clone(),
                 });
             }
-            ends.insert(key, end);
         }
         let next = ends.values().copied().filter(|end| *end > now_ms).min();
         self.ends = ends;
         (overdue, next)
     }
+}
+
+/// Removes from a plan the evictions whose drain deadline has not passed at `now`, the time of the majority of the schedulers.
+pub fn postpone_evictions(state: &State, plan: &mut ApplyPlan, now: &Timestamp) {
+    plan.preemptions.retain(|preemption| {
+        state.nodes.get(&preemption.node).is_none_or(|node| {
+            let mut deadlines = node.reservations.iter().filter_map(|it| it.deadline);
+            deadlines.any(|deadline| time::passed(&deadline, now))
+        })
+    });
+}
+
+/// Whether the nodes report that the attempt has reached its limit. `None` if one of them does not measure.
+fn reached_limit(attempt: &Attempt) -> Option<bool> {
+    use AttemptNodePhase::{Prepared, Preparing, Running};
+    let working = || {
+        let nodes = attempt.nodes.iter();
+        nodes.filter(|node| matches!(phase_of(node), Preparing | Prepared | Running))
+    };
+    // A node that joined an elastic attempt started its clock late.
+    let joined_late = |node: &AttemptNode| node.epoch != 0;
+    let has_original = working().any(|node| !joined_late(node));
+    let mut reached = true;
+    for node in working().filter(|node| !has_original || !joined_late(node)) {
+        reached &= node.status.as_ref()?.time_limit_reached?;
+    }
+    // Nodes at the barrier only wait for another node, which will report or be lost.
+    Some(reached && working().any(|node| phase_of(node) != Prepared))
 }
 
 /// Milliseconds from one time to another; 0 if the other was before it.

@@ -247,9 +247,14 @@ impl State {
             .saturating_sub(found.unusable)
             .saturating_sub(found.reserved)
             .saturating_sub(found.preparing);
-        let remedy = if found.busy > 0 {
+        // Waiting helps only if the nodes that are in service are enough.
+        let in_service = free
+            .saturating_add(found.busy)
+            .saturating_add(found.preparing);
+        let is_short = in_service < wanted && found.reserved + found.unusable > 0;
+        let remedy = if found.busy > 0 && !is_short {
             "it starts when running jobs end".to_owned()
-        } else if found.preparing > 0 {
+        } else if found.preparing > 0 && !is_short {
             "it starts when the nodes are set up; trainyard node list says how far they are"
                 .to_owned()
         } else if found.reserved > 0 {
@@ -257,6 +262,9 @@ impl State {
                 .filter(|why| !why.is_empty())
                 .unwrap_or("no reason given");
             format!("it starts when its nodes are not reserved for others any more ({why})")
+        } else if found.unusable > 0 && found.unusable == found.silent {
+            // `node list` calls a node silent only after several heartbeats, while placement skips it as soon as it disconnects.
+            "it starts when the agents of its nodes answer again".to_owned()
         } else if found.unusable > 0 {
             "repair the unusable nodes; trainyard node list says what is wrong with them".to_owned()
         } else {

@@ -61,6 +61,8 @@ impl Level {
     pub const NODE_DELETION: Self = Self(6);
     /// From here on a snapshot holds once what the jobs of an array share.
     pub const JOB_GROUPS: Self = Self(6);
+    /// From here on nodes measure run times and time limits.
+    pub const NODE_CLOCKS: Self = Self(11);
     /// From here on the group knows users, their roles and API tokens, and who asked for which change.
     pub const USERS: Self = Self(7);
     /// From here on the group admits hosts by join tokens, and knows the certificates that it has issued.

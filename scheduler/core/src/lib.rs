@@ -51,6 +51,7 @@ mod outcome;
 mod own;
 pub mod placement;
 pub mod power;
+pub mod problems;
 mod query;
 mod queues;
 mod quota;

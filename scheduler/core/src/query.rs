@@ -9,11 +9,11 @@ use trainyard_proto::v1::{
     Attempt, AttemptNode, AttemptPhase, Cluster, Experiment, FileServer, Job, Node, NodeState,
     Observed, ObservedAttempt, Workspace,
 };
+use trainyard_shared::health;
 
 use crate::apply::node_deletion::Remains;
 use crate::attempt::{epoch_of, phase_of};
 use crate::capacity;
-use crate::checks::TOLERATED;
 use crate::lists::{JobsQuery, ListCursor};
 use crate::state::State;
 
@@ -23,7 +23,7 @@ pub(crate) const DEFAULT_WALL_CLOCK_S: i64 = 7 * 24 * 3600;
 /// An attempt that may run for so long.
 pub(crate) struct Limited<'a> {
     pub(crate) job: &'a Job,
-    pub(crate) attempt: u32,
+    pub(crate) attempt: &'a Attempt,
     pub(crate) start: Timestamp,
     pub(crate) limit_ms: u64,
 }
@@ -205,14 +205,14 @@ impl State {
                 .map_or(DEFAULT_WALL_CLOCK_S, |d| d.seconds);
             Some(Limited {
                 job,
-                attempt: attempt.number,
+                attempt,
                 start: attempt.start_time?,
                 limit_ms: u64::try_from(limit_s).unwrap_or(0).saturating_mul(1_000),
             })
         })
     }
 
-    fn with_attempts(&self, node: &Node) -> Node {
+    pub(crate) fn with_attempts(&self, node: &Node) -> Node {
         let mut node = node.clone();
         let held = self.indexes.holdings.get(&node.name);
         node.attempts = held
@@ -224,13 +224,8 @@ impl State {
         node.free_gpus = Some(u32::try_from(free).unwrap_or(u32::MAX));
         if node.state_reason.is_empty() {
             // It takes work, but not all is well.
-            let mut conditions = node.conditions.iter();
-            let worst = conditions.clone().find(|condition| condition.tolerated);
-            let first = worst.or_else(|| conditions.next());
-            node.state_reason = first.map_or_else(String::new, |condition| match condition {
-                c if c.tolerated => format!("{}; {TOLERATED}", c.message),
-                c => c.message.clone(),
-            });
+            let worst = health::of_conditions(&node.conditions).into_iter().next();
+            node.state_reason = worst.map_or_else(String::new, |problem| problem.message);
         }
         node
     }

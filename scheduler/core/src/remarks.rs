@@ -5,7 +5,10 @@
 //! [`SessionTable::remark`](crate::sessions::SessionTable::remark).
 
 use prost_types::Timestamp;
-use trainyard_proto::v1::{AttemptNode, JobExplanation, Node, SilentNode};
+use trainyard_proto::v1::{
+    AttemptNode, JobExplanation, Node, NodeCondition, NodeConditionSeverity, SilentNode,
+};
+use trainyard_shared::health;
 
 use crate::attempt::phase_of;
 use crate::facts::node_is_involved;
@@ -21,20 +24,21 @@ pub fn annotate(node: &mut Node, remark: &Remark, now: &Timestamp) {
             let (since, lost) = times(*silence, now);
             node.silent_since = Some(since);
             node.lost_time = Some(lost);
-            let seconds = silence.for_ms / 1000;
-            let jobs = match node.attempts.is_empty() {
-                true => String::new(),
-                false => format!(
-                    ", and its jobs are queued again in {} s unless it does",
-                    silence.lost_in_ms.div_ceil(1000)
-                ),
-            };
-            format!("its agent has not answered for {seconds} s: it gets no new work{jobs}")
+            health::silence(node, now).unwrap_or_default()
         }
-        Remark::Copied(twin) => format!(
-            "the host at {} has this node's identity too and is refused: give it a certificate of its own",
-            twin.refused
-        ),
+        Remark::Copied(twin) => {
+            let message = format!(
+                "the host at {} has this node's identity too and is refused: give it a certificate of its own",
+                twin.refused
+            );
+            node.conditions.push(NodeCondition {
+                name: "IdentityInUse".to_owned(),
+                severity: NodeConditionSeverity::Warning.into(),
+                message: message.clone(),
+                ..NodeCondition::default()
+            });
+            message
+        }
     };
     node.state_reason = match node.state_reason.as_str() {
         "" => words,

@@ -421,15 +421,16 @@ impl Session {
 
 /// Takes out of a view what members of older releases would not keep. To be done to each view before the log learns of it.
 pub fn leave_out_news(observed: &mut Observed, group: Level) {
-    if group >= Level::PRINTED_METRICS {
-        return;
-    }
-    for attempt in &mut observed.attempts {
-        if let Some(status) = &mut attempt.status {
+    let statuses = observed.attempts.iter_mut();
+    for status in statuses.filter_map(|attempt| attempt.status.as_mut()) {
+        if group < Level::NODE_CLOCKS {
+            (status.run_time, status.time_limit_reached) = (None, None);
+        }
+        if group < Level::PRINTED_METRICS {
             status.metrics.clear();
-            if group < Level::PEAK_MEMORY {
-                status.peak_memory_bytes = 0;
-            }
+        }
+        if group < Level::PEAK_MEMORY {
+            status.peak_memory_bytes = 0;
         }
     }
 }

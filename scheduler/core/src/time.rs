@@ -12,6 +12,11 @@ pub(crate) fn passed(at: &Timestamp, now: &Timestamp) -> bool {
     key(at) <= key(now)
 }
 
+/// Whether two times are at most `ms` milliseconds apart.
+pub(crate) fn are_near(a: &Timestamp, b: &Timestamp, ms: u64) -> bool {
+    passed(a, &after_ms(b, ms)) && passed(b, &after_ms(a, ms))
+}
+
 /// `t` and so many milliseconds.
 pub(crate) fn after_ms(t: &Timestamp, ms: u64) -> Timestamp {
     let seconds = i64::try_from(ms / 1000).unwrap_or(i64::MAX);

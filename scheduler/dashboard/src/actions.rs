@@ -113,6 +113,7 @@ pub(crate) async fn drain(Path(id): Path<String>, action: Action) -> Result<Redi
     let request = ReserveNodeRequest {
         name,
         reservation: Some(reservation),
+        deadline_after: None,
     };
     let mut client = NodeServiceClient::new(action.visitor.calls());
     client.reserve_node(request).await?;

@@ -4,12 +4,14 @@ use tonic::{Code, Status};
 use trainyard_http::Calls;
 use trainyard_proto::v1::cluster_service_client::ClusterServiceClient;
 use trainyard_proto::v1::job_service_client::JobServiceClient;
+use trainyard_proto::v1::member_service_client::MemberServiceClient;
 use trainyard_proto::v1::node_service_client::NodeServiceClient;
 use trainyard_proto::v1::usage_service_client::UsageServiceClient;
 use trainyard_proto::v1::workspace_service_client::WorkspaceServiceClient;
 use trainyard_proto::v1::{
-    Cluster, Job, ListClustersRequest, ListJobsRequest, ListJobsResponse, ListNodesRequest,
-    ListUsagesRequest, ListWorkspacesRequest, Node, Usage, Workspace,
+    Cluster, Job, ListClustersRequest, ListJobsRequest, ListJobsResponse, ListMembersRequest,
+    ListMembersResponse, ListNodesRequest, ListUsagesRequest, ListWorkspacesRequest, Node, Usage,
+    Workspace,
 };
 
 /// Most that the schedulers put on a page.
@@ -48,6 +50,15 @@ pub(crate) async fn nodes(calls: &Calls, filter: &str) -> Result<Vec<Node>, Stat
         }
     }
     Ok(nodes)
+}
+
+/// The schedulers.
+pub(crate) async fn members(calls: &Calls) -> Result<ListMembersResponse, Status> {
+    let mut client = MemberServiceClient::new(calls.clone());
+    Ok(client
+        .list_members(ListMembersRequest {})
+        .await?
+        .into_inner())
 }
 
 /// All clusters that the visitor may see, by name: a thousand at most.

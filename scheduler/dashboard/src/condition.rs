@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 use prost_types::Timestamp;
 use trainyard_proto::v1::{Node, NodeReservation, NodeState, PowerState};
+use trainyard_shared::health::{self, Kind, Severity};
 
 /// What a node does, the worst first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,19 +26,16 @@ impl Condition {
         if matches!(node.power_state(), PowerState::Off | PowerState::Stopping) {
             return Self::Off;
         }
-        match node.state() {
-            NodeState::Lost => return Self::Lost,
-            NodeState::Unusable | NodeState::Unspecified => return Self::Unusable,
-            NodeState::Ready | NodeState::Cleaning | NodeState::Preparing => {}
+        let problems = health::of_node(node, now);
+        match problems.first().map(|worst| (worst.severity, worst.kind)) {
+            Some((Severity::Error, Kind::Lost)) => return Self::Lost,
+            Some((Severity::Error, Kind::Silent)) => return Self::Silent,
+            Some((Severity::Error, _)) => return Self::Unusable,
+            Some((_, Kind::Drained)) => return Self::Drained,
+            _ => {}
         }
-        if node.silent_since.is_some() {
-            return Self::Silent;
-        }
-        if let Some(reservation) = reservation(node, now) {
-            return match reservation.workspace.as_str() {
-                "" => Self::Drained,
-                _ => Self::Reserved,
-            };
+        if reservation(node, now).is_some() {
+            return Self::Reserved;
         }
         if node.leaving || node.deletion_time.is_some() {
             return Self::Leaving;
@@ -65,7 +63,7 @@ impl Condition {
         }
     }
 
-    /// Whether somebody should look at the node.
+    /// Whether the node is out of order.
     pub(crate) fn is_bad(self) -> bool {
         matches!(self, Self::Lost | Self::Silent | Self::Unusable)
     }
@@ -74,6 +72,12 @@ impl Condition {
     pub(crate) fn badge(self) -> Markup {
         html! { span class=(format!("state {}", self.word())) { (self.word()) } }
     }
+}
+
+/// Whether the node has an error or a warning.
+pub(crate) fn needs_attention(node: &Node, now: &Timestamp) -> bool {
+    let problems = health::of_node(node, now);
+    problems.iter().any(|it| it.severity < Severity::Notice)
 }
 
 /// The reservation that lasts now.
@@ -93,7 +97,7 @@ pub(crate) struct Gpus {
     pub(crate) total: u64,
     pub(crate) used: u64,
     pub(crate) free: u64,
-    /// Of nodes that can take nothing.
+    /// Withheld by their nodes, or of nodes that are out of order.
     pub(crate) broken: u64,
     /// Neither free nor broken: drained, reserved, being prepared, switched off.
     pub(crate) away: u64,
@@ -104,7 +108,9 @@ impl Gpus {
     pub(crate) fn add(&mut self, node: &Node, now: &Timestamp) {
         let total = node.inventory.as_ref().map_or(0, |it| it.gpus.len() as u64);
         let free = node.free_gpus.map_or(total, u64::from).min(total);
-        self.total += total;
+        let withheld = health::broken_gpus(node);
+        self.total += total + withheld;
+        self.broken += withheld;
         match Condition::of(node, now) {
             Condition::Lost => self.broken += total,
             condition => {

@@ -5,8 +5,8 @@ use std::time::Duration;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use http::header::RETRY_AFTER;
-use http::{HeaderValue, StatusCode};
+use http::header::{REFRESH, RETRY_AFTER};
+use http::{HeaderValue, Method, StatusCode};
 use maud::{Markup, html};
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
@@ -16,6 +16,9 @@ use crate::frame::{self, Page};
 use crate::session::{self, Visitor};
 use crate::text::sentence;
 
+/// Seconds after which a page is loaded again while the schedulers do not answer.
+const RELOAD_S: u16 = 5;
+
 /// Why there is no page. The text is for people.
 #[derive(Debug, Clone)]
 pub(crate) struct Failure {
@@ -24,6 +27,8 @@ pub(crate) struct Failure {
     retry: Option<Duration>,
     /// Whether other pages can be had.
     leads_back: bool,
+    /// Whether the browser should load the page again.
+    reloads: bool,
 }
 
 impl Failure {
@@ -34,6 +39,7 @@ impl Failure {
             text: text.into(),
             retry: None,
             leads_back: true,
+            reloads: false,
         }
     }
 
@@ -79,13 +85,26 @@ impl Failure {
     /// The page with the status that programs understand.
     fn answer(&self, page: impl IntoResponse) -> Response {
         let mut response = (self.status, page).into_response();
-        if let Some(retry) = self.retry {
-            let seconds = retry.as_secs().max(1);
-            response
-                .headers_mut()
-                .insert(RETRY_AFTER, HeaderValue::from(seconds));
-        }
+        self.set_headers(&mut response);
         response
+    }
+
+    fn set_headers(&self, response: &mut Response) {
+        let headers = response.headers_mut();
+        if let Some(retry) = self.retry {
+            headers.insert(RETRY_AFTER, HeaderValue::from(retry.as_secs().max(1)));
+        }
+        if self.reloads {
+            headers.insert(REFRESH, HeaderValue::from(RELOAD_S));
+        }
+    }
+
+    /// Whether the schedulers do not answer, as during an election.
+    fn is_temporary(&self) -> bool {
+        matches!(
+            self.status,
+            StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT
+        )
     }
 }
 
@@ -94,8 +113,13 @@ pub(crate) async fn draw(State(site): State<Site>, request: Request, next: Next)
     // What a script of ours asks for is no page.
     let is_page = !request.headers().contains_key("x-part");
     let token = session::token(request.headers()).map(str::to_owned);
+    let is_get = request.method() == Method::GET;
     let mut response = next.run(request).await;
-    let failure = response.extensions_mut().remove::<Failure>();
+    let mut failure = response.extensions_mut().remove::<Failure>();
+    if let Some(failure) = &mut failure {
+        failure.reloads = is_get && failure.is_temporary();
+        failure.set_headers(&mut response);
+    }
     let (Some(failure), Some(token), true) = (failure, token, is_page) else {
         return response;
     };
@@ -141,6 +165,7 @@ impl From<Status> for Failure {
             text: text.to_owned(),
             retry,
             leads_back: true,
+            reloads: false,
         }
     }
 }

@@ -14,6 +14,7 @@ mod compare;
 mod condition;
 mod events;
 mod failure;
+mod findings;
 mod frame;
 mod job;
 mod jobs;

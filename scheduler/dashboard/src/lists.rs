@@ -8,15 +8,16 @@ use maud::{Markup, html};
 use prost_types::Timestamp;
 use tonic::Status;
 use trainyard_proto::v1::file_server_service_client::FileServerServiceClient;
-use trainyard_proto::v1::member_service_client::MemberServiceClient;
 use trainyard_proto::v1::usage_service_client::UsageServiceClient;
 use trainyard_proto::v1::{
-    FileServer, ListFileServersRequest, ListMembersRequest, Member, MemberRole, ProvisioningState,
-    ReportUsageRequest, Usage, UsageGrouping, UsageRow, file_server,
+    FileServer, ListFileServersRequest, Member, MemberRole, ProvisioningState, ReportUsageRequest,
+    Usage, UsageGrouping, UsageRow, file_server,
 };
+use trainyard_shared::health;
 
 use crate::calls;
 use crate::failure::Failure;
+use crate::findings;
 use crate::frame::Page;
 use crate::job::errors;
 use crate::overview::card;
@@ -254,14 +255,12 @@ fn limit_in_words(name: &str) -> &str {
 
 /// The schedulers.
 pub(crate) async fn members(visitor: Visitor) -> Result<Response, Failure> {
-    let mut client = MemberServiceClient::new(visitor.calls());
-    let found = client
-        .list_members(ListMembersRequest {})
-        .await?
-        .into_inner();
+    let found = calls::members(&visitor.calls()).await?;
+    let findings = health::of_site(Some(&found.members), &[], &now());
     let body = html! {
         h1 { "Schedulers" }
         section #list data-part {
+            (findings::list(&findings, &now()))
             table.list {
                 thead { tr { th { "Member" } th { "Role" } th { "Address" }
                     th.wide { "Release" } th.number.wide { "Behind by" } th.number.wide { "Disk" } } }
@@ -273,7 +272,8 @@ pub(crate) async fn members(visitor: Visitor) -> Result<Response, Failure> {
     let page = Page {
         title: "Schedulers",
         section: "/ui/members",
-        watches: &[],
+        // Schedulers are not watched, but the stream breaks when a leader is lost, and a live page also refreshes on a timer.
+        watches: &["nodes/"],
     };
     Ok(page.draw(&visitor, &body))
 }
@@ -290,7 +290,6 @@ fn member_row(member: &Member) -> Markup {
             td.name { (member.id) }
             td {
                 @if member.healthy { span.state.idle { (part) } } @else { span.state.silent { "does not answer" } }
-                @for warning in &member.warnings { p.remark { (warning) } }
             }
             td { code { (member.address) } }
             td.wide { (member.version) }

@@ -6,31 +6,53 @@ use maud::{Markup, html};
 use prost_types::Timestamp;
 use tonic::Status;
 use trainyard_proto::v1::{Node, Usage};
+use trainyard_shared::health::{self, Finding, Severity};
 
-use crate::condition::{Condition, Gpus};
+use crate::condition::Gpus;
 use crate::frame::Page;
 use crate::session::Visitor;
-use crate::text::{amount, count, length, link, link_below, now, number};
+use crate::text::{amount, count, length, link_below, now, number};
 use crate::waiting::{self, Labels, Reasons, Waits};
 use crate::widgets::{bar, refused};
-use crate::{calls, jobs, text};
+use crate::{calls, findings, jobs, text};
 
-/// Nodes that are listed as needing attention.
-const BAD_NODES: usize = 8;
+/// Most findings that are listed.
+const MOST_FINDINGS: usize = 8;
 
 /// Draws it.
 pub(crate) async fn page(visitor: Visitor, Extension(labels): Extension<Labels>) -> Response {
     let calls = visitor.calls();
-    let (nodes, clusters, usages, reasons, waits, own, failed) = tokio::join!(
+    let reads_site = visitor.rights().read_site();
+    let members = async {
+        match reads_site {
+            true => calls::members(&calls)
+                .await
+                .map(|found| Some(found.members)),
+            false => Ok(None),
+        }
+    };
+    let (members, nodes, clusters, usages, reasons, waits, own, failed) = tokio::join!(
+        members,
         calls::nodes(&calls, ""),
         calls::clusters(&calls),
-        calls::usages(&calls, ""),
+        calls::usages(&calls, if reads_site { "" } else { "workspaces/-" }),
         waiting::reasons(&calls, &labels),
         waiting::waits(&calls),
         jobs::latest(&calls, "user", visitor.name()),
         jobs::latest(&calls, "state", "failed"),
     );
     let now = now();
+    // Without a leader there are no nodes to list, and the schedulers' findings say why.
+    let found = members.and_then(|members| {
+        let listed = nodes.as_deref().unwrap_or_default();
+        let found = health::of_site(members.as_deref(), listed, &now);
+        let is_error = |it: &Finding| it.severity == Severity::Error;
+        match &nodes {
+            Err(status) if !found.iter().any(is_error) => Err(status.clone()),
+            _ => Ok(found),
+        }
+    });
+    let is_empty = nodes.as_ref().is_ok_and(Vec::is_empty);
     let body = html! {
         h1 { "Overview" }
         div.cards {
@@ -39,7 +61,7 @@ pub(crate) async fn page(visitor: Visitor, Extension(labels): Extension<Labels>)
             (card("waits", "Waiting times", &waits, |waits| times(waits, &now)))
             (card("queue", "What jobs wait for", &reasons, queue))
             (card("clusters", "Clusters", &clusters, |clusters| crate::clusters::brief(clusters)))
-            (card("attention", "Nodes that need attention", &nodes, |nodes| bad(nodes, &now)))
+            (card("attention", "Needs attention", &found, |found| attention(found, is_empty, &now)))
         }
         div.cards.halves {
             (card("own", "Your latest jobs", &own, |rows| jobs::brief(rows, "You have started none.", &now)))
@@ -96,13 +118,16 @@ fn gpus(nodes: &[Node], now: &Timestamp) -> Markup {
 }
 
 fn counts(usages: &[Usage]) -> Markup {
-    let value = |name: &str| usages.iter().find(|usage| usage.name == name);
+    let value = |name: &str| {
+        let named = usages.iter().filter(|usage| usage.name == name);
+        named.map(|usage| usage.current_value).reduce(|a, b| a + b)
+    };
     html! {
         ul.figures {
             @for (name, state) in [("runningJobs", "running"), ("queuedJobs", "queued")] {
-                @if let Some(usage) = value(name) {
+                @if let Some(jobs) = value(name) {
                     li { a href=(format!("/ui/jobs?state={state}")) {
-                        strong { (amount(usage.current_value)) } " "
+                        strong { (amount(jobs)) } " "
                         span class=(format!("state {state}")) { (state) }
                     } }
                 }
@@ -151,20 +176,13 @@ fn times(waits: &Waits, now: &Timestamp) -> Markup {
     }
 }
 
-fn bad(nodes: &[Node], now: &Timestamp) -> Markup {
-    let conditions = nodes.iter().map(|node| (Condition::of(node, now), node));
-    let mut bad: Vec<_> = conditions
-        .filter(|(condition, _)| condition.is_bad())
-        .collect();
-    bad.sort_by_key(|(condition, _)| *condition);
+/// Errors and warnings, of which `found` has the worst first.
+fn attention(found: &[Finding], has_no_nodes: bool, now: &Timestamp) -> Markup {
+    let count = found.partition_point(|it| it.severity < Severity::Notice);
     html! {
-        @if nodes.is_empty() { p.quiet { "There is no node yet. On each host that runs jobs: " code { "trainyard-agent join" } "." } }
-        @else if bad.is_empty() { p.quiet { "All is well." } }
-        ul.rows {
-            @for (condition, node) in bad.iter().take(BAD_NODES) {
-                li { (condition.badge()) " " (link(&node.name)) span.quiet { " " (node.state_reason) } }
-            }
-        }
-        @if bad.len() > BAD_NODES { p { a href="/ui/nodes?state=bad" { "All " (bad.len()) } } }
+        @if has_no_nodes { p.quiet { "There is no node yet. On each host that runs jobs: " code { "trainyard-agent join" } "." } }
+        @else if count == 0 { p.quiet { "All is well." } }
+        (findings::list(&found[..count.min(MOST_FINDINGS)], now))
+        @if count > MOST_FINDINGS { p { a href="/ui/nodes?state=bad" { (count - MOST_FINDINGS) " more" } } }
     }
 }

@@ -21,7 +21,7 @@ use tower::{Layer, Service, ServiceExt as _};
 use trainyard_proto::store::v1::Caller as Asker;
 use trainyard_replication::Part;
 use trainyard_replication::transport::CallerMember;
-use trainyard_shared::client::{AUTHORITIES, SCHEDULERS};
+use trainyard_shared::client::{AUTHORITIES, SCHEDULERS, TIME};
 use trainyard_shared::tls::{Certified, Role};
 
 use crate::access::audit;
@@ -332,6 +332,9 @@ impl Router {
             let voters: Vec<&str> = voters.map(|member| member.address.as_str()).collect();
             voters.join(",")
         };
+        // A forwarded answer keeps the leader's time.
+        let now_s = self.context.clock.now().seconds;
+        answer.headers_mut().entry(TIME).or_insert(now_s.into());
         for (name, value) in [(AUTHORITIES, ids), (SCHEDULERS, addresses)] {
             if !value.is_empty()
                 && let Ok(value) = HeaderValue::try_from(value)

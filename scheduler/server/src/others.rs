@@ -4,12 +4,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use prost_types::Timestamp;
 use tokio::task::JoinSet;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Request, Status};
+use trainyard_core::clocks::correction_s;
 use trainyard_proto::v1::member_service_client::MemberServiceClient;
 use trainyard_proto::v1::workspace_service_client::WorkspaceServiceClient;
 use trainyard_proto::v1::{ListMembersRequest, ListWorkspacesRequest, Member};
+use trainyard_replication::Part;
 
 use crate::context::{CONSISTENCY_METADATA, Context};
 use crate::status;
@@ -38,6 +41,28 @@ pub async fn catch_up(context: &Context) -> Result<(), Status> {
         .await
         .map(drop)
         .map_err(|_| status::stopping())
+}
+
+/// Ids and addresses of the other members that vote.
+pub fn voters(context: &Context) -> Vec<(u64, String)> {
+    let log = context.log.status();
+    let log = log.borrow();
+    let others = log
+        .members
+        .iter()
+        .filter(|member| member.part == Part::Voter && member.id != log.member_id);
+    others
+        .map(|member| (member.id, member.address.clone()))
+        .collect()
+}
+
+/// The present time by the clocks of most members, so that one wrong clock moves no deadline.
+pub async fn majority_time(context: &Context) -> Timestamp {
+    let answers = ask(context, voters(context)).await;
+    let mut now = context.clock.now();
+    let ahead_s = answers.values().filter_map(|answer| answer.ahead_s);
+    now.seconds = now.seconds.saturating_add(correction_s(ahead_s));
+    now
 }
 
 /// A member in its own words.

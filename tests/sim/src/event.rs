@@ -209,6 +209,8 @@ pub(crate) enum AgentStep {
     Attempt(AttemptKey),
     /// A task has ended.
     Ended(AttemptKey),
+    /// An attempt may have reached its time limit.
+    Limit(AttemptKey),
 }
 
 /// What happens to a task.

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use trainyard_agent::reconcile::{Action, AttemptKey, Held, Holding, Node, Reason, reconcile};
 use trainyard_agent::session::lease::Lease;
 use trainyard_proto::v1::{
-    Assignment, AttemptNodePhase, AttemptNodeStatus, AttemptPhase, BatchAiError, Desired, Observed,
+    Assignment, AttemptNodePhase, AttemptNodeStatus, AttemptPhase, Desired, Observed,
     ObservedAttempt,
 };
 
@@ -17,16 +17,17 @@ use crate::clock::{Clock, MS, Nanos};
 use crate::env::{Env, Place};
 use crate::event::{AgentStep, Event};
 use crate::session::SessionState;
-use crate::tasks::{End, Shim};
+use crate::tasks::Shim;
 
 /// What an agent writes down of an attempt.
 #[derive(Debug, Clone)]
 pub(crate) struct Record {
     pub(crate) assignment: Assignment,
-    boot: u64,
+    pub(crate) boot: u64,
+    pub(crate) begun_ns: u64,
     prepared: bool,
     launched: bool,
-    status: AttemptNodeStatus,
+    pub(crate) status: AttemptNodeStatus,
 }
 
 /// What survives the death of the agent, and of the host.
@@ -38,7 +39,7 @@ pub(crate) struct Disk {
     pub(crate) boot: u64,
     /// End of the lease.
     pub(crate) lease_ns: u64,
-    records: BTreeMap<AttemptKey, Record>,
+    pub(crate) records: BTreeMap<AttemptKey, Record>,
 }
 
 /// A GPU host.
@@ -63,7 +64,7 @@ pub(crate) struct Host {
 
 /// How the agent holds an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Slot {
+pub(crate) enum Slot {
     Found,
     Active { at: At, fenced: bool, ending: bool },
     Cleaned,
@@ -94,7 +95,7 @@ pub(crate) struct Agent {
     pub(crate) revision: u64,
     /// The schedulers want no more of the node.
     pub(crate) dismissed: bool,
-    slots: BTreeMap<AttemptKey, Slot>,
+    pub(crate) slots: BTreeMap<AttemptKey, Slot>,
     /// An assignment waits for the next lease.
     pub(crate) waits_for_lease: bool,
     /// Epochs of attempts of which only logs are left.
@@ -370,7 +371,7 @@ impl Host {
         }
     }
 
-    fn at(&self, key: &AttemptKey) -> Option<At> {
+    pub(crate) fn at(&self, key: &AttemptKey) -> Option<At> {
         match self.agent.as_ref()?.slots.get(key)? {
             Slot::Active { at, .. } => Some(*at),
             Slot::Found | Slot::Cleaned => None,
@@ -382,6 +383,7 @@ impl Host {
         let record = Record {
             assignment: assignment.clone(),
             boot: self.boot,
+            begun_ns: self.now_ns(env),
             prepared: false,
             launched: false,
             status: AttemptNodeStatus::default(),
@@ -393,7 +395,9 @@ impl Host {
         self.put(&key, At::Prepares);
         self.show(env, &key, |status| {
             status.set_phase(AttemptNodePhase::Preparing);
+            status.time_limit_reached = Some(false);
         });
+        self.watch_time_limit(env, &key);
         let delay = env.between(MS, 500 * MS);
         self.later(env, delay, AgentStep::Attempt(key));
     }
@@ -411,6 +415,7 @@ impl Host {
             self.put(key, At::Rests);
         } else {
             self.soon(env, AgentStep::Attempt(key.clone()));
+            self.soon(env, AgentStep::Limit(key.clone()));
         }
     }
 
@@ -463,6 +468,7 @@ impl Host {
             .or_insert_with(|| Record {
                 assignment: assignment.clone(),
                 boot,
+                begun_ns: 0,
                 prepared: false,
                 launched: false,
                 status,
@@ -499,6 +505,7 @@ impl Host {
                 self.later(env, delay, AgentStep::Attempt(key.clone()));
             }
             Some(At::Cleans) => {
+                self.count_run_time(key, self.now_ns(env));
                 self.show(env, key, |status| {
                     status.set_phase(AttemptNodePhase::Cleaned);
                 });
@@ -546,46 +553,6 @@ impl Host {
         self.show(env, key, |status| {
             status.set_phase(AttemptNodePhase::Running);
         });
-    }
-
-    /// A task has ended, or was found ended.
-    pub(crate) fn collect(&mut self, env: &mut Env, key: &AttemptKey) {
-        if self.agent.is_none() {
-            return;
-        }
-        let Some(end) = self.shims.get(key).and_then(|shim| shim.end) else {
-            return;
-        };
-        let at = self.at(key);
-        let is_held = self
-            .agent
-            .as_ref()
-            .is_some_and(|a| a.slots.contains_key(key));
-        if is_held && matches!(at, None | Some(At::Prepares)) {
-            // Nobody looks after it yet: the record stays until the attempt is taken over.
-            return;
-        }
-        self.shims.remove(key);
-        match (at, end) {
-            (Some(At::Runs), End::Lease) => self.fail(env, key, "NodeLost", None),
-            (Some(At::Runs), End::Exited(code)) => {
-                let time = self.clock.wall(env.now);
-                self.put(key, At::Rests);
-                self.show(env, key, |status| {
-                    status.exit_code = Some(code);
-                    if code != 0 {
-                        status.failure_time = Some(time);
-                        status.errors.push(BatchAiError {
-                            code: "JobFailed".to_owned(),
-                            ..BatchAiError::default()
-                        });
-                    }
-                    status.set_phase(AttemptNodePhase::Exited);
-                });
-            }
-            (Some(At::Ends), _) => self.step(env, key),
-            _ => {}
-        }
     }
 
     /// Whether nothing is held but what was cleaned.

@@ -36,4 +36,5 @@ mod session;
 mod setup;
 mod streams;
 mod tasks;
+mod timing;
 mod witness;

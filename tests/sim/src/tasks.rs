@@ -3,14 +3,14 @@
 use trainyard_agent::reconcile::AttemptKey;
 #[cfg(feature = "planted")]
 use trainyard_planted::{Fault, is_planted};
-use trainyard_proto::v1::{Assignment, Job};
+use trainyard_proto::v1::{Assignment, AttemptNodePhase, BatchAiError, Job};
 
 use crate::client::script;
 use crate::clock::{MS, Nanos};
 use crate::duties::STOP_GRACE_MS;
 use crate::env::Env;
 use crate::event::{AgentStep, Event, TaskStep};
-use crate::host::Host;
+use crate::host::{At, Host};
 
 /// How a task ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,6 +31,8 @@ pub(crate) struct Shim {
     ending: Option<End>,
     /// What the exit record says.
     pub(crate) end: Option<End>,
+    /// When the task ended, by the host's clock.
+    end_ns: u64,
 }
 
 impl Host {
@@ -61,6 +63,7 @@ impl Host {
             runs: false,
             ending: None,
             end: None,
+            end_ns: 0,
         };
         let is_new = self.shims.insert(key.clone(), shim).is_none();
         if is_new {
@@ -122,6 +125,7 @@ impl Host {
             }
             TaskStep::Exit => {
                 let (_, status) = script(shim.assignment.spec.as_ref());
+                self.note_exit(env, key);
                 self.ended(env, key, End::Exited(status));
             }
             TaskStep::Die if shim.runs => {
@@ -175,9 +179,55 @@ impl Host {
         self.task_later(env, 0, key, TaskStep::Lease);
     }
 
+    /// A task has ended, or was found ended.
+    pub(crate) fn collect(&mut self, env: &mut Env, key: &AttemptKey) {
+        if self.agent.is_none() {
+            return;
+        }
+        let ended = self
+            .shims
+            .get(key)
+            .and_then(|it| Some((it.end?, it.end_ns)));
+        let Some((end, end_ns)) = ended else {
+            return;
+        };
+        let at = self.at(key);
+        let is_held = self
+            .agent
+            .as_ref()
+            .is_some_and(|a| a.slots.contains_key(key));
+        if is_held && matches!(at, None | Some(At::Prepares)) {
+            // No runner attends to it yet: the record stays until the attempt is taken over.
+            return;
+        }
+        self.shims.remove(key);
+        self.count_run_time(key, end_ns);
+        match (at, end) {
+            (Some(At::Runs), End::Lease) => self.fail(env, key, "NodeLost", None),
+            (Some(At::Runs), End::Exited(code)) => {
+                let time = self.clock.wall(env.now);
+                self.put(key, At::Rests);
+                self.show(env, key, |status| {
+                    status.exit_code = Some(code);
+                    if code != 0 {
+                        status.failure_time = Some(time);
+                        status.errors.push(BatchAiError {
+                            code: "JobFailed".to_owned(),
+                            ..BatchAiError::default()
+                        });
+                    }
+                    status.set_phase(AttemptNodePhase::Exited);
+                });
+            }
+            (Some(At::Ends), _) => self.step(env, key),
+            _ => {}
+        }
+    }
+
     fn ended(&mut self, env: &mut Env, key: &AttemptKey, end: End) {
         if let Some(shim) = self.shims.get_mut(key) {
             shim.end = Some(end);
+            shim.end_ns = self.clock.boottime_ns(env.now);
             env.note(|| format!("n{} {key} ended: {end:?}", self.index));
             env.witness.task_ended(self.index, &key.uid, key.attempt);
             self.soon(env, AgentStep::Ended(key.clone()));

@@ -7,6 +7,7 @@
 //! * No GPU belongs to two tasks, and no two attempts of a job have tasks that live at the same (true) time.
 //! * A job that has ended has no living task, and never begins again; an attempt has one task on a node, once for each time that the node is
 //!   given a part in it.
+//! * No attempt is ended for its time limit early or after an exit in time, and no run time depends on a wall clock.
 //!
 //! * Where leases outlast every fault, no job loses its attempt unless one of its hosts has lost its power.
 //!
@@ -25,6 +26,9 @@ use trainyard_proto::v1::{AttemptNode, AttemptNodePhase, AttemptOutcome, Attempt
 use trainyard_replication::{AppliedEntry, Encode, StateMachine};
 use trainyard_scheduler::machine::{Decision, Machine, SharedState};
 use trainyard_shared::facts::has_ended;
+
+use crate::clock::Nanos;
+use crate::timing::Timing;
 
 /// States are compared at each index that this divides: encoding one is dear.
 const COMPARE_EVERY: u64 = 16;
@@ -53,6 +57,8 @@ pub(crate) struct Witness {
     violation: Option<String>,
     /// Nodes whose hosts have lost their power, if leases outlast every other fault.
     pub(crate) rebooted: Option<BTreeSet<String>>,
+    /// When attempts really started and exited.
+    pub(crate) timing: Timing,
     /// Tasks that were started.
     pub(crate) tasks_started: u64,
     /// What clients asked and were told of registers.
@@ -193,7 +199,7 @@ impl Witness {
     }
 
     /// Looks at what the log has changed since the last call.
-    pub(crate) fn look(&mut self) {
+    pub(crate) fn look(&mut self, now: Nanos) {
         let mut ledger = lock(&self.ledger);
         let changed = std::mem::take(&mut ledger.changed);
         if changed.is_empty() {
@@ -202,6 +208,8 @@ impl Witness {
         let mut violation = None;
         for name in changed {
             let job = ledger.state.job(&name);
+            let level = ledger.state.feature_level();
+            violation = violation.or_else(|| self.timing.judge(job.as_ref()?, level, now));
             let ended = job.as_ref().is_none_or(|job| has_ended(job));
             let task = self.tasks.iter().find(|(_, task)| task.job == name);
             if let Some(((uid, attempt, host), _)) = task

@@ -137,7 +137,7 @@ impl World {
             events += 1;
             let looked = matches!(event, Event::Look);
             self.happen(event);
-            self.env.witness.look();
+            self.env.witness.look(self.env.now);
             let rests = looked && self.is_at_rest().is_ok();
             if rests {
                 self.env.witness.judge();
@@ -268,6 +268,7 @@ impl World {
                         AgentStep::Lease => host.reconcile(env),
                         AgentStep::Attempt(key) => host.step(env, &key),
                         AgentStep::Ended(key) => host.collect(env, &key),
+                        AgentStep::Limit(key) => host.watch_time_limit(env, &key),
                     }
                 }
             }

@@ -59,7 +59,12 @@ fn each_node_gpu_and_waiting_job_counts_once() {
     assert_eq!((cluster.running, cluster.wanted_gpus), (1, 12));
     assert_eq!(found[1].cluster, POOL);
     let census = w.state.census(&w.time());
-    assert_eq!(census.ill, [("nodes/n3".to_owned(), "lost")]);
+    let problems = trainyard_core::problems::of_all(&w.state, |_| None, &w.time());
+    let problems: Vec<_> = problems.iter().map(|(node, it)| (*node, it.kind)).collect();
+    assert_eq!(
+        problems,
+        [("nodes/n3", trainyard_shared::health::Kind::Lost)]
+    );
     let workspace = &census.workspaces[0];
     assert_eq!(
         (workspace.running, workspace.queued, workspace.gpus),

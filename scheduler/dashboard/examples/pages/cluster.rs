@@ -74,6 +74,15 @@ pub fn node(number: usize, jobs: &[Job]) -> Node {
                 ..NodeCondition::default()
             }];
         }
+        2 => {
+            node.conditions = vec![NodeCondition {
+                name: "GpuNotOffered".into(),
+                message: "GPU 8 has fallen off the bus".into(),
+                severity: NodeConditionSeverity::Warning.into(),
+                time: ago(300),
+                ..NodeCondition::default()
+            }];
+        }
         230 => {
             node.set_state(NodeState::Lost);
             node.state_reason = "its lease is over: no heartbeat for 40 s".into();

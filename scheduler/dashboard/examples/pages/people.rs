@@ -20,6 +20,9 @@ impl SignIn for Tokens {
         &'a self,
         token: &'a str,
     ) -> Pin<Box<dyn Future<Output = Result<String, Status>> + Send + 'a>> {
+        if token == "ty_leaderless" {
+            return Box::pin(async { Err(Status::unavailable("no member leads")) });
+        }
         let user = token.strip_prefix("ty_").filter(|user| *user != "revoked");
         let user = user
             .map(str::to_owned)

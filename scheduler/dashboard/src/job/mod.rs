@@ -20,6 +20,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::brief::capital;
 use trainyard_shared::facts::has_ended;
+use trainyard_shared::health::Severity;
 use trainyard_shared::json::to_json;
 use trainyard_shared::names::JobName;
 use trainyard_shared::{duration, facts};
@@ -180,6 +181,11 @@ fn explained(it: &JobExplanation, now: &Timestamp) -> Markup {
                 (link(&silent.node)) " has not answered since " (ago(silent.silent_since.as_ref(), now))
                 @if let Some(lost) = &silent.lost_time { "; it counts as lost " (relative(lost, now)) }
                 "."
+            }
+        }
+        @for problem in &it.node_problems {
+            p class=(if problem.severity == Severity::Error.word() { "problem" } else { "remark" }) {
+                (link(&problem.node)) ": " (problem.message)
             }
         }
         @if !it.starts_now_with.is_empty() {

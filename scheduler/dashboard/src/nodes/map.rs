@@ -3,9 +3,11 @@
 use std::collections::HashMap;
 
 use maud::{Markup, html};
+use prost_types::Timestamp;
 use trainyard_proto::v1::{AttemptPhase, Job, Node};
+use trainyard_shared::health;
 
-use crate::condition::Condition;
+use crate::condition::{Condition, needs_attention};
 use crate::text::{count, href, ids, last};
 
 /// Characters of a name in a small tile.
@@ -84,6 +86,7 @@ pub(super) fn boxes(node: &Node, condition: Condition, jobs: &Jobs) -> Markup {
                 None => i class=(otherwise) {},
             }
         }
+        @for _ in 0..health::broken_gpus(node) { i.broken {} }
     }
 }
 
@@ -128,7 +131,13 @@ impl Names {
 }
 
 /// The tile.
-pub(super) fn tile(node: &Node, condition: Condition, jobs: &Jobs, names: &Names) -> Markup {
+pub(super) fn tile(
+    node: &Node,
+    condition: Condition,
+    jobs: &Jobs,
+    names: &Names,
+    now: &Timestamp,
+) -> Markup {
     let gpus = node.inventory.as_ref().map_or(0, |it| it.gpus.len() as u64);
     let holders: Vec<String> = jobs
         .on(&node.name)
@@ -144,14 +153,16 @@ pub(super) fn tile(node: &Node, condition: Condition, jobs: &Jobs, names: &Names
     if !holders.is_empty() {
         title.push_str(&format!(": {}", holders.join(", ")));
     }
-    if !node.state_reason.is_empty() {
-        title.push_str(&format!(". {}", node.state_reason));
+    let reason = health::reason(node, now);
+    if !reason.is_empty() {
+        title.push_str(&format!(". {reason}"));
     }
     html! {
         li class=(format!("tile {}", condition.word())) {
             a href=(href(&node.name)) title=(title) {
                 span.name { (names.short(last(&node.name))) }
                 @if !matches!(condition, Condition::Busy | Condition::Idle) { " " (condition.badge()) }
+                @else if needs_attention(node, now) { " " span.state.warning { "warning" } }
                 span.gpus { (boxes(node, condition, jobs)) }
             }
         }

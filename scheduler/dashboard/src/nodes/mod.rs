@@ -11,7 +11,7 @@ use maud::{Markup, html};
 use trainyard_proto::v1::Node;
 
 use crate::calls;
-use crate::condition::Condition;
+use crate::condition::{Condition, needs_attention};
 use crate::failure::Failure;
 use crate::frame::Page;
 use crate::session::Visitor;
@@ -51,14 +51,14 @@ pub(crate) async fn page(
     for (condition, _) in &conditions {
         *counts.entry(*condition).or_default() += 1;
     }
-    let is_wanted = |condition: Condition| match state {
+    let is_wanted = |condition: Condition, node: &Node| match state {
         "" => true,
-        "bad" => condition.is_bad(),
+        "bad" => needs_attention(node, &now),
         word => condition.word() == word,
     };
     let mut shown: Vec<_> = conditions
         .into_iter()
-        .filter(|(condition, node)| is_wanted(*condition) && node.name.as_str() > from)
+        .filter(|(condition, node)| is_wanted(*condition, node) && node.name.as_str() > from)
         .collect();
     let rest = shown.split_off(shown.len().min(NODES));
     let address = |state: &str, from: &str| {
@@ -109,7 +109,7 @@ pub(crate) async fn page(
                 @let is_dense = shown.len() > ROOMY;
                 @let names = if is_dense { Names::of(nodes.iter().map(|(_, node)| last(&node.name))) } else { Names::default() };
                 ul.map.dense[is_dense] {
-                    @for (condition, node) in nodes { (map::tile(node, *condition, &jobs, &names)) }
+                    @for (condition, node) in nodes { (map::tile(node, *condition, &jobs, &names, &now)) }
                 }
             }
             @if let (Some((_, last)), false) = (shown.last(), rest.is_empty()) {

@@ -7,7 +7,8 @@ use maud::{Markup, html};
 use prost_types::Timestamp;
 use serde_json::{Value, json};
 use trainyard_proto::v1::node_service_client::NodeServiceClient;
-use trainyard_proto::v1::{GetNodeRequest, ListNodeMetricsRequest, Node, NodeConditionSeverity};
+use trainyard_proto::v1::{GetNodeRequest, ListNodeMetricsRequest, Node, NodeState};
+use trainyard_shared::health::{self, Kind, Severity};
 
 use super::map::{Jobs, boxes, colour, sample};
 use crate::actions::is_drain;
@@ -29,18 +30,23 @@ pub(crate) async fn page(visitor: Visitor, Path(id): Path<String>) -> Result<Res
     let (node, jobs) = (node?.into_inner(), Jobs::of(&jobs.unwrap_or_default()));
     let now = now();
     let condition = Condition::of(&node, &now);
+    let since = match condition {
+        Condition::Drained => health::drain(&node, &now).and_then(|it| it.start_time),
+        Condition::Reserved => reservation(&node, &now).and_then(|it| it.start_time),
+        Condition::Silent => node.silent_since,
+        _ => node.state_transition_time,
+    };
     let body = html! {
         div.title #head data-part {
             h1 { (last(&node.name)) }
             (condition.badge())
-            span.quiet { (ago(node.state_transition_time.as_ref(), &now)) }
+            span.quiet { (ago(since.as_ref(), &now)) }
         }
         div.columns {
             div {
                 section.card #state data-part {
                     h2 { "State" }
-                    (state(&node, condition))
-                    (conditions(&node, &now))
+                    (state(&node, &now))
                     p.gpus.large { (boxes(&node, condition, &jobs)) }
                 }
                 section.card #jobs data-part {
@@ -58,7 +64,7 @@ pub(crate) async fn page(visitor: Visitor, Path(id): Path<String>) -> Result<Res
                         }
                     } }
                 }
-                @if visitor.rights().read_site() && !condition.is_bad() && condition != Condition::Off {
+                @if visitor.rights().read_site() && !condition.is_bad() && condition != Condition::Off && node.state() != NodeState::Lost {
                     section.card #metrics data-source=(format!("{}/metrics", href(&name))) {
                         h2 { "Use" }
                         div #curves { p.quiet { "Asking the node…" } }
@@ -79,14 +85,22 @@ pub(crate) async fn page(visitor: Visitor, Path(id): Path<String>) -> Result<Res
     Ok(page.draw(&visitor, &body))
 }
 
-/// What the schedulers say of it, unless a condition of the node says the same.
-fn state(node: &Node, condition: Condition) -> Markup {
-    let reason = node.state_reason.as_str();
-    let mut conditions = node.conditions.iter();
-    let is_said = conditions.any(|it| !it.message.is_empty() && reason.contains(&it.message));
+/// Its problems, worst first.
+fn state(node: &Node, now: &Timestamp) -> Markup {
+    let mut problems = health::of_node(node, now);
+    problems.retain(|problem| problem.kind != Kind::Isolation);
     html! {
-        @if reason.is_empty() && !condition.is_bad() { p { "All is well." } }
-        @else if !reason.is_empty() && !is_said { p { (sentence(reason)) } }
+        @if problems.is_empty() {
+            p { @if node.state_reason.is_empty() { "All is well." } @else { (sentence(&node.state_reason)) } }
+        }
+        @for problem in &problems {
+            p class=(if problem.severity == Severity::Error { "problem" } else { "remark" }) {
+                @if problem.condition.is_empty() { (sentence(&problem.message)) }
+                @else { strong { (problem.condition) } " " (problem.message) }
+                " " span.quiet { (ago(problem.since.as_ref(), now)) }
+            }
+        }
+        @if let Some(lost) = &node.lost_time { p.quiet { "It counts as lost " (relative(lost, now)) " unless its agent answers." } }
     }
 }
 
@@ -132,18 +146,6 @@ pub(crate) async fn metrics(
         .filter(|it| !it.is_empty())
         .collect();
     Ok(Json(json!({ "series": series, "problems": problems })))
-}
-
-fn conditions(node: &Node, now: &Timestamp) -> Markup {
-    html! {
-        @if let Some(lost) = &node.lost_time { p.problem { "It counts as lost " (relative(lost, now)) " unless its agent answers." } }
-        @for condition in &node.conditions {
-            @let is_error = condition.severity() == NodeConditionSeverity::Error;
-            p class=(if is_error { "problem" } else { "remark" }) {
-                strong { (condition.name) } " " (condition.message) " " span.quiet { (ago(condition.time.as_ref(), now)) }
-            }
-        }
-    }
 }
 
 /// Reservations, and for operators what can be done.

@@ -456,3 +456,30 @@ async fn what_is_gone_has_a_page_that_says_so() {
         );
     }
 }
+
+#[tokio::test]
+async fn the_overview_names_what_status_names_and_the_schedulers_page_is_live() {
+    let pages = Pages::open().await;
+    let overview = pages.get("ty_alice", "/ui").await.text;
+    for words in [
+        "scheduler 3 at yard3.example.org:7443 does not answer",
+        "2 nodes (gpu0017, gpu0401): no job starts there: DiskFull",
+        "node gpu0002: GpuNotOffered: GPU 8 has fallen off the bus",
+    ] {
+        assert!(overview.contains(words), "{words}: {overview}");
+    }
+    let bad = pages.get("ty_alice", "/ui/nodes?state=bad").await.text;
+    assert!(bad.contains("gpu0002") && !bad.contains("gpu0003"), "{bad}");
+    let members = pages.get("ty_alice", "/ui/members").await.text;
+    assert!(members.contains("data-live"), "{members}");
+}
+
+#[tokio::test]
+async fn a_page_reloads_only_while_the_schedulers_do_not_answer() {
+    let pages = Pages::open().await;
+    let away = pages.get("ty_leaderless", "/ui").await;
+    assert_eq!(away.status, StatusCode::SERVICE_UNAVAILABLE);
+    assert_eq!(away.headers["refresh"], "5");
+    let missing = pages.get("ty_alice", "/ui/nothing").await;
+    assert!(!missing.headers.contains_key("refresh"));
+}

@@ -3,21 +3,26 @@
 //! Each scheduler speaks for itself: its log, its disk, its calls. What is true of the whole site is told by the leader alone, so that sums
 //! over all schedulers are right. [Monitoring](../../../../docs/monitoring.md) lists every metric.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 use nix::sys::statvfs::statvfs;
-use trainyard_core::census::{Census, ClusterCensus};
+use trainyard_core::census::{Census, ClusterCensus, OTHERS};
 use trainyard_replication::{Part, Status};
 use trainyard_shared::exposition::Page;
+use trainyard_shared::health::{Kind, Problem, Severity};
+use trainyard_shared::names::last_segment;
 use trainyard_shared::web::write_process;
 
 use crate::context::Context;
 use crate::leadership::Leadership;
 use crate::levels::VERSION;
+use crate::{authority, warnings};
 
 /// Most nodes that are named, because something is wrong with them.
 const MOST_NAMED: usize = 100;
+/// Most pairs of node and condition that have a series of their own.
+const MOST_CONDITIONS: usize = 1_000;
 
 /// Everything now. Takes some milliseconds at a large site, so it does not belong on a thread that serves others.
 pub(super) fn page(context: &Context) -> String {
@@ -27,6 +32,12 @@ pub(super) fn page(context: &Context) -> String {
     write_process(&mut page);
     replication(&mut page, context);
     disk(&mut page, context);
+    certificates(&mut page, context);
+    page.gauge(
+        "trainyard_scheduler_warnings",
+        "Warnings that `trainyard status` shows for this scheduler.",
+    )
+    .is(warnings::of(context).len());
     context.meters.calls.write(&mut page);
     context.meters.requests.write(&mut page);
     context.traces.write(&mut page);
@@ -163,6 +174,19 @@ fn disk(page: &mut Page, context: &Context) {
         .is(all * unit);
 }
 
+fn certificates(page: &mut Page, context: &Context) {
+    let mut expiry = page.gauge(
+        "trainyard_certificate_expiry_timestamp_seconds",
+        "When the certificate of this scheduler or of the authority expires, in seconds since 1970.",
+    );
+    let own = warnings::certificate_end(context);
+    expiry.with(&[("certificate", "scheduler")], own.seconds);
+    let authorities = authority::list(context).unwrap_or_default();
+    if let Some(end) = authorities.first().and_then(|newest| newest.expire_time) {
+        expiry.with(&[("certificate", "authority")], end.seconds);
+    }
+}
+
 /// What is true of the whole site.
 fn site(page: &mut Page, context: &Context, leadership: &Leadership) {
     let now = context.clock.now();
@@ -172,7 +196,8 @@ fn site(page: &mut Page, context: &Context, leadership: &Leadership) {
     let captured = state.capture();
     drop(state);
     let silent = leadership.unresponsive(&captured);
-    drop(captured);
+    let remark = |node: &str| leadership.remark(&captured, node);
+    let found = trainyard_core::problems::of_all(&captured, remark, &now);
     page.gauge("trainyard_agent_sessions", "Agents that are connected.")
         .is(leadership.sessions());
     page.gauge(
@@ -187,35 +212,56 @@ fn site(page: &mut Page, context: &Context, leadership: &Leadership) {
     .is(context.clocks.doubt().is_none());
     page.gauge("trainyard_jobs", "Jobs that are kept, finished ones too.")
         .is(census.jobs);
-    problems(page, &census, &silent);
+    problems(page, &found);
     clusters(page, &census.clusters);
     workspaces(page, &census);
     context.changes.attempts.write(page);
 }
 
-fn problems(page: &mut Page, census: &Census, silent: &BTreeSet<String>) {
+/// `found`: worst first, so that the bounds cut off the least important.
+fn problems(page: &mut Page, found: &[(&str, Problem)]) {
     let mut named = page.gauge(
         "trainyard_node_problem",
-        "Nodes that take no jobs because something is wrong with them, the first 100 by name: lost, unusable or silent.",
+        "Nodes that accept no jobs because of a fault, at most 100: lost, silent or unusable. Drained nodes are left out.",
     );
-    let ill = census
-        .ill
+    let mut seen = BTreeSet::new();
+    let errors = found
         .iter()
-        .map(|(node, state)| (node.as_str(), *state));
-    let silent = silent.iter().map(|node| (node.as_str(), "silent"));
-    let known: BTreeSet<&str> = census.ill.iter().map(|(node, _)| node.as_str()).collect();
-    let all = ill.chain(silent.filter(|(node, _)| !known.contains(node)));
-    for (node, state) in all.take(MOST_NAMED) {
-        let node = node.strip_prefix("nodes/").unwrap_or(node);
-        named.with(&[("node", node), ("state", state)], true);
+        .filter(|(_, it)| it.severity == Severity::Error);
+    for (node, problem) in errors
+        .filter(|(node, _)| seen.insert(*node))
+        .take(MOST_NAMED)
+    {
+        let state = match problem.kind {
+            Kind::Lost => "lost",
+            Kind::Silent => "silent",
+            _ => "unusable",
+        };
+        named.with(&[("node", last_segment(node)), ("state", state)], true);
+    }
+    let mut counts: BTreeMap<(&str, &str, Severity), u64> = BTreeMap::new();
+    for (node, problem) in found.iter().filter(|(_, it)| !it.condition.is_empty()) {
+        let mut key = (
+            last_segment(node),
+            problem.condition.as_str(),
+            problem.severity,
+        );
+        if counts.len() >= MOST_CONDITIONS && !counts.contains_key(&key) {
+            key = (OTHERS, OTHERS, problem.severity);
+        }
+        *counts.entry(key).or_default() += 1;
     }
     let mut conditions = page.gauge(
         "trainyard_node_conditions",
-        "What is wrong with nodes, by condition. An error keeps jobs away, a warning does not.",
+        "Conditions of nodes. An error keeps jobs away, a warning does not, and a notice is a condition of a drained node.",
     );
-    for ((condition, is_error), count) in &census.conditions {
-        let severity = if *is_error { "error" } else { "warning" };
-        conditions.with(&[("condition", condition), ("severity", severity)], *count);
+    for ((node, condition, severity), count) in counts {
+        let labels = [
+            ("node", node),
+            ("condition", condition),
+            ("severity", severity.word()),
+        ];
+        conditions.with(&labels, count);
     }
 }
 

@@ -2,7 +2,6 @@
 //! looks at the pace of the clock if there are none.
 
 use trainyard_core::clocks::{Doubt, compare};
-use trainyard_replication::Part;
 
 use crate::clocks::note;
 use crate::context::Context;
@@ -10,7 +9,7 @@ use crate::others;
 
 /// Whether what is too old by this member's clock may be removed.
 pub(super) async fn are_sure(context: &Context) -> bool {
-    let others = other_voters(context);
+    let others = others::voters(context);
     let found = if others.is_empty() {
         look_alone(context).await
     } else {
@@ -31,18 +30,6 @@ async fn look_alone(context: &Context) -> Result<(), Doubt> {
         }
     }
     found
-}
-
-fn other_voters(context: &Context) -> Vec<(u64, String)> {
-    let log = context.log.status();
-    let log = log.borrow();
-    let others = log
-        .members
-        .iter()
-        .filter(|member| member.part == Part::Voter && member.id != log.member_id);
-    others
-        .map(|member| (member.id, member.address.clone()))
-        .collect()
 }
 
 async fn ask(context: &Context, others: Vec<(u64, String)>) -> Result<(), Doubt> {

@@ -9,18 +9,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
+use trainyard_core::deadlines::postpone_evictions;
 use trainyard_core::placement::{self, Next, Planner};
 use trainyard_proto::store::v1::{ApplyPlan, command::Kind};
 
 use super::{After, after, until};
 use crate::context::Context;
 use crate::leadership::Leadership;
+use crate::others;
 
 /// Pause after the log was overloaded.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// Longest sleep, so that a step of the host's clock is noticed.
 const LONGEST: Duration = Duration::from_secs(60);
+/// Longest sleep while only this member's clock says that the deadline of a drain has passed.
+const POSTPONED: Duration = Duration::from_secs(5);
 /// A look that costs no more than this may be repeated at once.
 const BRIEF: Duration = Duration::from_millis(2);
 /// Shortest sleep: what time alone changes is not urgent to the millisecond.
@@ -30,13 +34,18 @@ const SHORTEST: Duration = Duration::from_millis(100);
 pub(super) async fn run(context: Arc<Context>, leadership: Arc<Leadership>) {
     let mut planner = Planner::default();
     loop {
-        let (plan, wait, took) = match plan(&context, &leadership).await {
+        let (mut plan, mut wait, took) = match plan(&context, &leadership).await {
             Ok(planned) => planned,
             Err(error) => {
                 tracing::error!(%error, "placement broke down (a bug); it looks again at the next change");
                 (ApplyPlan::default(), LONGEST, Duration::ZERO)
             }
         };
+        if plan.preemptions.iter().any(|it| !it.node.is_empty()) {
+            let now = others::majority_time(&context).await;
+            postpone_evictions(&context.state(), &mut plan, &now);
+            wait = wait.min(POSTPONED);
+        }
         let plan = match planner.next(plan) {
             Next::Propose(plan) => plan,
             next => {

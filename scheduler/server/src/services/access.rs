@@ -188,7 +188,14 @@ impl AccessService for Accesses {
         let user: UserName = name("parent", &request.parent)?;
         check_request_id(&request.request_id)?;
         let mut token = request.token.unwrap_or_default();
-        token.expire_time = Some(end_of(&token, self.0.clock.now())?);
+        let now = self.0.clock.now();
+        if let Some(lifetime) = request.lifetime {
+            token.expire_time = Some(Timestamp {
+                seconds: now.seconds.saturating_add(lifetime.seconds.max(0)),
+                nanos: 0,
+            });
+        }
+        token.expire_time = Some(end_of(&token, now)?);
         let new = NewToken::make(user.as_str(), &request.request_id)?;
         token.name = child("parent", TokenName::new(&user, &new.id))?.to_string();
         let command = Kind::CreateToken(store::CreateToken {

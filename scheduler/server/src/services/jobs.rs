@@ -304,10 +304,9 @@ impl JobService for Jobs {
         let mut explanation = state
             .explain(&request.name, &unresponsive, &now)
             .ok_or_else(|| status::not_found(&request.name))?;
-        if let Some(leadership) = leadership {
-            let remark = |node: &str| leadership.remark(&state, node);
-            remarks::add_silent_nodes(&state, &mut explanation, remark, &now);
-        }
+        let remark = |node: &str| leadership.as_ref()?.remark(&state, node);
+        remarks::add_silent_nodes(&state, &mut explanation, remark, &now);
+        trainyard_core::problems::add_to(&mut explanation, &state, remark, &now);
         Ok(Response::new(explanation))
     }
 

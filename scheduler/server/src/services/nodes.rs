@@ -20,10 +20,12 @@ use super::{metrics, name, node_classes, required, resource, unexpected};
 use crate::context::Context;
 use crate::front::client_name;
 use crate::page::Listing;
-use crate::status;
+use crate::{others, status};
 
 /// Longest reason of a reservation.
 const MAX_REASON_BYTES: usize = 1_000;
+/// Longest relative deadline of a reservation.
+const MAX_DEADLINE_S: i64 = 3_653 * 86_400;
 
 /// See the module.
 #[derive(Debug, Clone)]
@@ -126,6 +128,15 @@ impl NodeService for Nodes {
         if reservation.reason.len() > MAX_REASON_BYTES {
             let text = format!("at most {MAX_REASON_BYTES} bytes; write it in a sentence");
             return Err(status::invalid_field("reservation.reason", text));
+        }
+        if let Some(after) = request.deadline_after {
+            if !(0..=MAX_DEADLINE_S).contains(&after.seconds) {
+                let text = "must be between zero and ten years";
+                return Err(status::invalid_field("deadline_after", text));
+            }
+            let mut deadline = others::majority_time(&self.0).await;
+            deadline.seconds = deadline.seconds.saturating_add(after.seconds);
+            reservation.deadline = Some(deadline);
         }
         reservation.user = by;
         let command = store::ReserveNode {

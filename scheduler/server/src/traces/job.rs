@@ -23,12 +23,13 @@ pub(super) fn ended(job: &Job, index: u64, time: &Timestamp, reasons: &[Reason])
         if has_just_ended(attempt, time) {
             spans.push(of_attempt(job, attempt, time));
         }
-        waits_since = attempt.end_time;
+        waits_since = released(attempt);
     }
     let info = job.execution_info.as_ref();
     let end = info.and_then(|info| info.end_time);
-    if has_ended(job) && end.as_ref() == Some(time) {
-        let last = job.attempts.last();
+    let last = job.attempts.last();
+    let release = last.and_then(|attempt| attempt.release_time);
+    if has_ended(job) && [end, release].contains(&Some(*time)) {
         if last.is_none_or(|attempt| !has_just_ended(attempt, time)) {
             let number = last.map_or(0, |attempt| attempt.number) + 1;
             let wait = wait(job, number, (waits_since, time), reasons);
@@ -39,8 +40,13 @@ pub(super) fn ended(job: &Job, index: u64, time: &Timestamp, reasons: &[Reason])
     spans
 }
 
+/// The time of the log entry that ended the attempt.
+fn released(attempt: &Attempt) -> Option<Timestamp> {
+    attempt.release_time.or(attempt.end_time)
+}
+
 fn has_just_ended(attempt: &Attempt, time: &Timestamp) -> bool {
-    attempt.phase() == AttemptPhase::Ended && attempt.end_time.as_ref() == Some(time)
+    attempt.phase() == AttemptPhase::Ended && released(attempt) == Some(*time)
 }
 
 /// Whether the job is queued after an attempt.
@@ -288,6 +294,14 @@ mod tests {
         for key in ["trainyard.exit_code", "error.type", "trainyard.cause"] {
             assert!(keys.contains(&key), "{keys:?}");
         }
+    }
+
+    #[test]
+    fn an_end_that_is_reported_after_an_outage_has_its_spans() {
+        let mut job = job();
+        job.attempts[1].release_time = Some(at(90));
+        let spans = ended(&job, 300, &at(90), &[]);
+        assert_eq!(named(&spans), [("attempt 2", 35, 90), ("job", 10, 90)]);
     }
 
     #[test]

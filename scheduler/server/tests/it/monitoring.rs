@@ -10,7 +10,10 @@ use std::time::Duration;
 
 use tokio::process::{Child, Command};
 use trainyard_core::levels::Level;
-use trainyard_proto::v1::{NodeCondition, NodeConditionSeverity};
+use trainyard_proto::v1::node_service_client::NodeServiceClient;
+use trainyard_proto::v1::{
+    NodeCondition, NodeConditionSeverity, NodeReservation, ReserveNodeRequest,
+};
 use trainyard_scheduler::config::HttpConfig;
 use trainyard_shared::web::Settings;
 
@@ -128,6 +131,17 @@ async fn prometheus_knows_every_metric_that_we_name_and_tells_of_a_lost_node() {
     assert!(metrics.len() > 20, "{metrics:?}");
     let quoted: Vec<String> = metrics.iter().map(|name| format!("\"{name}\"")).collect();
     until("/api/v1/label/__name__/values", &quoted).await;
+
+    let drain = ReserveNodeRequest {
+        name: "nodes/node-1".to_owned(),
+        reservation: Some(NodeReservation::default()),
+        deadline_after: None,
+    };
+    let mut nodes = NodeServiceClient::new(admin.clone());
+    nodes.reserve_node(drain).await.unwrap();
+    let only_notices = "trainyard_node_conditions{node=%22node-1%22,severity=%22notice%22}%20unless%20on()%20trainyard_node_problem";
+    let query = format!("/api/v1/query?query={only_notices}");
+    until(&query, &["ClockOff".to_owned()]).await;
 }
 
 #[tokio::test]
@@ -152,6 +166,8 @@ async fn rules_and_metrics_pass_promtool() {
         None,
     )
     .await;
+    let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/alerts.test.yml");
+    check(&["test", "rules", tests], None).await;
     let config = shipped("prometheus.yml");
     check(
         &["check", "config", "--syntax-only", config.to_str().unwrap()],

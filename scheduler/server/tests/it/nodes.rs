@@ -44,6 +44,7 @@ fn reserve(reservation: NodeReservation) -> ReserveNodeRequest {
     ReserveNodeRequest {
         name: NODE.into(),
         reservation: Some(reservation),
+        deadline_after: None,
     }
 }
 

@@ -1,8 +1,9 @@
-//! Schedulers whose clocks are wrong: what is too old by such a clock stays.
+//! Hosts whose clocks are wrong: history stays, no job ends early, and relative times follow the schedulers.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use trainyard_e2e::cluster::{Cluster, JobFile, WORKSPACE, WallClock};
+use serde_json::{Value, json};
+use trainyard_e2e::cluster::{Cluster, JobFile, WORKSPACE, WallClock, run, text};
 use trainyard_e2e::wait_until;
 
 const LIMIT: Duration = Duration::from_secs(60);
@@ -104,4 +105,86 @@ fn a_leader_removes_what_is_too_old_only_if_a_majority_has_the_same_time() {
         .install()
         .join(format!("members/{leader}/data/exports/{WORKSPACE}"));
     assert!(exports.is_dir(), "{}", exports.display());
+}
+
+fn seconds(value: &Value, pointer: &str) -> i64 {
+    let time: prost_types::Timestamp = text(value, pointer).parse().unwrap();
+    time.seconds
+}
+
+#[test]
+fn a_new_leader_that_is_ahead_neither_times_out_nor_evicts_nor_bills_a_job() {
+    let (mut cluster, clocks) = with_history(3);
+    let started = SystemTime::now();
+    let job = JobFile::custom("sleep 600").set("constraints", json!({"maxWallClockTime": "PT1H"}));
+    cluster.submit("hour", &job).unwrap();
+    let phase = "/attempts/0/nodes/0/status/phase";
+    wait_until("the job runs", LIMIT, || {
+        let job = cluster.show("hour")?;
+        Ok((job.pointer(phase) == Some(&json!("running"))).then_some(()))
+    })
+    .unwrap();
+    let drain = ["node", "drain", "-n", "node-1", "--deadline", "1h"];
+    cluster.command(drain).unwrap();
+    let next = cluster.leader().unwrap() % 3 + 1;
+    clocks[usize::try_from(next).unwrap() - 1]
+        .set("+2h")
+        .unwrap();
+    let id = next.to_string();
+    cluster
+        .command(["member", "transfer-leadership", &id])
+        .unwrap();
+    let session = cluster.scheduler(next).wait_log("session begins", LIMIT);
+    session.unwrap();
+    std::thread::sleep(Duration::from_secs(2));
+    assert_eq!(
+        text(&cluster.show("hour").unwrap(), "/executionState"),
+        "running"
+    );
+
+    cluster
+        .command(["node", "drain", "-n", "node-1", "--deadline", "1s"])
+        .unwrap();
+    let job = wait_until("the job is evicted at the new deadline", LIMIT, || {
+        let job = cluster.show("hour")?;
+        Ok(job.pointer("/attempts/0/endTime").is_some().then_some(job))
+    })
+    .unwrap();
+    let ran = seconds(&job, "/attempts/0/endTime") - seconds(&job, "/attempts/0/startTime");
+    let most = started.elapsed().unwrap().as_secs() + 1;
+    assert!(ran >= 2 && ran.unsigned_abs() <= most, "{ran} s");
+}
+
+#[test]
+fn relative_times_and_ages_do_not_depend_on_the_clock_of_the_client() {
+    let cluster = Cluster::builder().schedulers(1).start().unwrap();
+    let ahead = |arguments: &[&str]| {
+        let mut command = cluster.raw_command().unwrap();
+        WallClock::fake(command.args(arguments), "+3h");
+        run(command).unwrap().success().unwrap()
+    };
+    let from_now = |json: &str, pointer: &str| {
+        let now = prost_types::Timestamp::from(SystemTime::now());
+        seconds(&serde_json::from_str(json).unwrap(), pointer) - now.seconds
+    };
+    let node = ahead(&[
+        "node",
+        "drain",
+        "-n",
+        "node-1",
+        "--deadline",
+        "10m",
+        "-o",
+        "json",
+    ]);
+    let deadline = from_now(&node, "/reservations/0/deadline");
+    assert!((540..=600).contains(&deadline), "{deadline}");
+    let token = ahead(&["token", "create", "--expires-after", "10m", "-o", "json"]);
+    let expiry = from_now(&token, "/token/expireTime");
+    assert!((540..=600).contains(&expiry), "{expiry}");
+    let shown = ahead(&["node", "show", "-n", "node-1"]);
+    assert!(
+        shown.contains("drained for") && !shown.contains("for 3h"),
+        "{shown}"
+    );
 }

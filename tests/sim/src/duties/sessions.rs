@@ -120,6 +120,10 @@ impl Member {
         if let Some(agent_message::Kind::Observed(observed)) = &first.kind {
             hello.observed = Some(observed.clone());
         }
+        if let Some(observed) = &mut hello.observed {
+            let state = process.state.read().unwrap_or_else(PoisonError::into_inner);
+            trainyard_core::sessions::leave_out_news(observed, state.feature_level());
+        }
         let register = Kind::RegisterNode(RegisterNode { hello: Some(hello) });
         process.propose(Waiter::Duty(Duty::Register(link)), time, register);
         self.wake(env);

@@ -465,6 +465,12 @@ impl Chaos {
                         phase: phase.into(),
                         exit_code: (phase == AttemptNodePhase::Exited)
                             .then(|| i32::from(s.d.is_multiple_of(3))),
+                        run_time: (phase == AttemptNodePhase::Cleaned && s.d > 60).then(|| {
+                            prost_types::Duration {
+                                seconds: i64::from(s.c) * 30,
+                                nanos: 0,
+                            }
+                        }),
                         ..AttemptNodeStatus::default()
                     }),
                 }

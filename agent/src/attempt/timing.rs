@@ -1,0 +1,53 @@
+//! Measures the run time and the time limit of an attempt with the host's monotonic clock.
+//!
+//! The node only reports that the limit is reached. The leader ends the attempt, because it knows about the other nodes.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use trainyard_proto::v1::JobConstraints;
+
+use super::runner::Runner;
+use crate::os::clock;
+
+/// Seconds that a job may run if it names no limit.
+const DEFAULT_LIMIT_S: i64 = 7 * 86_400;
+/// Time for exits to arrive that happened while the agent was stopped or restarting.
+const CATCH_UP: Duration = Duration::from_millis(200);
+
+/// The time limit of a job, in seconds.
+pub(super) fn limit_s(constraints: Option<&JobConstraints>) -> i64 {
+    let limit = constraints.and_then(|constraints| constraints.max_wall_clock_time);
+    limit.map_or(DEFAULT_LIMIT_S, |limit| limit.seconds)
+}
+
+impl Runner {
+    /// Reports the time limit when it is reached, and never completes. Poll it only while no exit of a task is waiting to be handled.
+    pub(super) fn watch_time_limit(&self) -> impl Future<Output = Infallible> + use<> {
+        let spec = self.assignment.spec.as_ref();
+        let limit_s = limit_s(spec.and_then(|spec| spec.constraints.as_deref()));
+        let limit = Duration::from_secs(u64::try_from(limit_s).unwrap_or(0));
+        let begun_ns = self.progress.begun_ns.unwrap_or_else(clock::boottime_ns);
+        let (host, key) = (Arc::clone(&self.host), self.key.clone());
+        async move {
+            let elapsed = Duration::from_nanos(clock::boottime_ns().saturating_sub(begun_ns));
+            tokio::time::sleep(limit.saturating_sub(elapsed)).await;
+            tokio::time::sleep(CATCH_UP).await;
+            host.observed.set_time_limit_reached(&key);
+            std::future::pending().await
+        }
+    }
+
+    /// Extends the run time up to `end_ns`, or up to now.
+    pub(super) fn count_run_time(&mut self, end_ns: Option<u64>) {
+        // The clock restarts at each boot.
+        let same_boot = self.progress.boot_id == self.host.boot_id;
+        if let Some(begun_ns) = self.progress.begun_ns.filter(|_| same_boot) {
+            let end_ns = end_ns.unwrap_or_else(clock::boottime_ns);
+            let ran = Duration::from_millis(end_ns.saturating_sub(begun_ns) / 1_000_000);
+            let run_time = &mut self.progress.status.run_time;
+            *run_time = (*run_time).max(Some(ran));
+        }
+    }
+}

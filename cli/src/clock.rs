@@ -1,0 +1,32 @@
+//! The present time by the schedulers' clock, which stamped every time that the command shows or compares.
+
+use std::sync::OnceLock;
+use std::time::SystemTime;
+
+use prost_types::Timestamp;
+use trainyard_shared::client::Client;
+
+/// Answers carry whole seconds and take a moment to arrive, so a smaller difference means that this host's clock is right.
+const TOLERANCE_S: u64 = 2;
+
+static SOURCE: OnceLock<Client> = OnceLock::new();
+
+/// Takes the time from the answers that this client gets.
+pub(crate) fn follow(client: &Client) {
+    SOURCE.get_or_init(|| client.clone());
+}
+
+/// The schedulers' time, or this host's before their first answer.
+pub(crate) fn now() -> Timestamp {
+    let mut now = local();
+    let ahead_s = SOURCE.get().map_or(0, Client::schedulers_ahead_s);
+    if ahead_s.unsigned_abs() > TOLERANCE_S {
+        now.seconds = now.seconds.saturating_add(ahead_s);
+    }
+    now
+}
+
+/// This host's time.
+pub(crate) fn local() -> Timestamp {
+    Timestamp::from(SystemTime::now())
+}

@@ -1,0 +1,277 @@
+//! The problems of one node. Conditions are handled by their severity alone, so a new condition needs no change here.
+
+use std::cmp::Reverse;
+
+use prost_types::Timestamp;
+use trainyard_proto::v1::{
+    GpuSource, Node, NodeCondition, NodeConditionSeverity, NodeReservation, NodeState, PowerState,
+};
+
+use super::Severity;
+use crate::names::last_segment;
+
+/// The condition that a node has once for each GPU that it withholds.
+const GPU_WITHHELD: &str = "GpuNotOffered";
+/// Most problems in the one-line [`reason`].
+const MOST_IN_LINE: usize = 3;
+
+const TOLERATED: &str = "it takes jobs all the same, since checks fail on half of its cluster's nodes: look whether they are right";
+const RETRY: &str = "fix the cause; if the node does not recover: trainyard node retry -n NODE";
+
+/// What a problem is about. Problems of equal severity are listed in this order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    /// The node is drained, or in a maintenance window.
+    Drained,
+    /// Its lease has expired.
+    Lost,
+    /// Its agent misses heartbeats.
+    Silent,
+    /// Its setup or its power hook failed.
+    Unusable,
+    /// A condition that keeps new jobs away.
+    Blocking,
+    /// The condition of a withheld GPU.
+    BrokenGpu,
+    /// Any other condition; the node accepts jobs.
+    Degraded,
+    /// Jobs of different users share something on the node.
+    Isolation,
+}
+
+/// A problem of a node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Problem {
+    /// How bad it is.
+    pub severity: Severity,
+    /// What it is about.
+    pub kind: Kind,
+    /// Name of the condition; empty if it is none.
+    pub condition: String,
+    /// What is wrong.
+    pub message: String,
+    /// Since when, if known.
+    pub since: Option<Timestamp>,
+    /// With `NODE` for the name of the node.
+    pub(super) remedy: String,
+}
+
+impl Problem {
+    fn new(severity: Severity, kind: Kind, message: &str, remedy: &str) -> Self {
+        Self {
+            severity,
+            kind,
+            condition: String::new(),
+            message: message.to_owned(),
+            since: None,
+            remedy: remedy.to_owned(),
+        }
+    }
+
+    fn since(self, since: Option<Timestamp>) -> Self {
+        Self { since, ..self }
+    }
+
+    /// The message with its consequence and the name of its condition. Equal for nodes that have the same problem.
+    #[must_use]
+    pub fn headline(&self) -> String {
+        let label = match self.kind {
+            // The message counts seconds, which differ from node to node.
+            Kind::Silent => return "no answer".to_owned(),
+            Kind::Lost => "lost",
+            Kind::Unusable | Kind::Blocking => "no job starts there",
+            Kind::Drained | Kind::BrokenGpu | Kind::Degraded | Kind::Isolation => "",
+        };
+        let mut parts = vec![label, self.condition.as_str(), self.message.as_str()];
+        parts.retain(|part| !part.is_empty());
+        parts.join(": ")
+    }
+
+    /// What to do about it on this node; empty if the message says it.
+    #[must_use]
+    pub fn remedy(&self, node: &str) -> String {
+        remedy_for(&self.remedy, last_segment(node))
+    }
+}
+
+pub(super) fn remedy_for(remedy: &str, node: &str) -> String {
+    remedy.replace("-n NODE", &format!("-n {node}"))
+}
+
+/// All problems of a node, worst first; of equal ones the newest first.
+///
+/// The faults of a drained node are only notices, since an administrator has already taken it out of service. The exception is a silent
+/// node that still holds jobs.
+#[must_use]
+pub fn of_node(node: &Node, now: &Timestamp) -> Vec<Problem> {
+    let asleep = matches!(
+        node.power_state(),
+        PowerState::Off | PowerState::Waking | PowerState::Stopping
+    );
+    let mut problems = isolation(node);
+    if !asleep {
+        problems.extend(of_state(node, now));
+        problems.extend(of_conditions(&node.conditions));
+    }
+    if let Some(drain) = drain(node, now) {
+        for problem in &mut problems {
+            if problem.kind != Kind::Silent || node.attempts.is_empty() {
+                problem.severity = Severity::Notice;
+            }
+        }
+        let message = match drain.reason.as_str() {
+            "" => "drained".to_owned(),
+            reason => format!("drained: {reason}"),
+        };
+        let drained = Problem::new(Severity::Notice, Kind::Drained, &message, "");
+        problems.push(drained.since(drain.start_time));
+    }
+    sort(&mut problems);
+    problems
+}
+
+fn sort(problems: &mut [Problem]) {
+    problems.sort_by_key(|it| {
+        let since = it.since.map(|time| (time.seconds, time.nanos));
+        (it.severity, it.kind, Reverse(since))
+    });
+}
+
+/// The problems that these conditions stand for, worst first.
+#[must_use]
+pub fn of_conditions(conditions: &[NodeCondition]) -> Vec<Problem> {
+    let problem = |condition: &NodeCondition| {
+        let (severity, kind, remedy) = match condition.name.as_str() {
+            _ if blocks(condition) => (Severity::Error, Kind::Blocking, RETRY),
+            GPU_WITHHELD => (Severity::Warning, Kind::BrokenGpu, ""),
+            _ => (Severity::Warning, Kind::Degraded, ""),
+        };
+        let message = match condition.tolerated {
+            true => format!("{}; {TOLERATED}", condition.message),
+            false => condition.message.clone(),
+        };
+        Problem {
+            condition: condition.name.clone(),
+            ..Problem::new(severity, kind, &message, remedy).since(condition.time)
+        }
+    };
+    let mut problems: Vec<Problem> = conditions.iter().map(problem).collect();
+    sort(&mut problems);
+    problems
+}
+
+fn blocks(condition: &NodeCondition) -> bool {
+    condition.severity() == NodeConditionSeverity::Error && !condition.tolerated
+}
+
+/// What no condition explains.
+fn of_state(node: &Node, now: &Timestamp) -> Option<Problem> {
+    if let Some(message) = silence(node, now) {
+        let remedy =
+            "check the host and its network; if the host is off: trainyard node lost -n NODE";
+        let problem = Problem::new(Severity::Error, Kind::Silent, &message, remedy);
+        return Some(problem.since(node.silent_since));
+    }
+    let (severity, kind, remedy) = match node.state() {
+        NodeState::Lost => (
+            Severity::Error,
+            Kind::Lost,
+            "start its agent again; if the host is gone for good: trainyard node delete -n NODE",
+        ),
+        NodeState::Unusable if !node.conditions.iter().any(blocks) => {
+            (Severity::Error, Kind::Unusable, RETRY)
+        }
+        // The power hook could not switch it off.
+        NodeState::Ready if node.power_state() == PowerState::Failed => {
+            (Severity::Warning, Kind::Degraded, RETRY)
+        }
+        _ => return None,
+    };
+    let problem = Problem::new(severity, kind, &node.state_reason, remedy);
+    Some(problem.since(node.state_transition_time))
+}
+
+/// For how long the agent has not answered and what follows from that; `None` while it answers.
+#[must_use]
+pub fn silence(node: &Node, now: &Timestamp) -> Option<String> {
+    let ms = |from: &Timestamp, to: &Timestamp| {
+        let at = |t: &Timestamp| i128::from(t.seconds) * 1_000 + i128::from(t.nanos / 1_000_000);
+        u64::try_from(at(to) - at(from)).unwrap_or(0)
+    };
+    let seconds = ms(node.silent_since.as_ref()?, now) / 1_000;
+    let jobs = match node.lost_time.filter(|_| !node.attempts.is_empty()) {
+        Some(lost) => format!(
+            ", and its jobs are queued again in {} s unless it does",
+            ms(now, &lost).div_ceil(1_000)
+        ),
+        None => String::new(),
+    };
+    Some(format!(
+        "its agent has not answered for {seconds} s: it gets no new work{jobs}"
+    ))
+}
+
+fn isolation(node: &Node) -> Vec<Problem> {
+    let Some(inventory) = &node.inventory else {
+        return Vec::new();
+    };
+    let notice = |message: &str, fix| Problem::new(Severity::Notice, Kind::Isolation, message, fix);
+    let gaps = inventory.isolation_gaps.iter();
+    let mut problems: Vec<Problem> = gaps.map(|gap| notice(&gap.problem, &gap.fix)).collect();
+    if let Some(filter) = &inventory.gpu_filter
+        && inventory.gpu_source() == GpuSource::Nvml
+        && !filter.active()
+    {
+        problems.push(notice(
+            &format!("jobs can open each other's GPUs: {}", filter.reason),
+            "the filter needs an agent that is root, cgroups, and no line gpu_filter = false in agent.toml",
+        ));
+    }
+    problems
+}
+
+/// The reservation that keeps all jobs off the node now: a drain, or a maintenance window. Of several, the latest.
+#[must_use]
+pub fn drain<'a>(node: &'a Node, now: &Timestamp) -> Option<&'a NodeReservation> {
+    let is_past = |time: Timestamp| time.seconds <= now.seconds;
+    node.reservations.iter().rfind(|it| {
+        it.workspace.is_empty()
+            && it.start_time.is_none_or(is_past)
+            && !it.end_time.is_some_and(is_past)
+    })
+}
+
+/// Whether new jobs can start on the node.
+#[must_use]
+pub fn takes_jobs(node: &Node, now: &Timestamp) -> bool {
+    node.state() == NodeState::Ready
+        && node.silent_since.is_none()
+        && !node.leaving
+        && drain(node, now).is_none()
+}
+
+/// How many GPUs the node withholds. They are not in its inventory.
+#[must_use]
+pub fn broken_gpus(node: &Node) -> u64 {
+    let conditions = node.conditions.iter();
+    conditions.filter(|it| it.name == GPU_WITHHELD).count() as u64
+}
+
+/// One line for lists of nodes: the worst problems, without those of isolation. Empty if all is well.
+#[must_use]
+pub fn reason(node: &Node, now: &Timestamp) -> String {
+    let problems = of_node(node, now);
+    let problems = problems.iter().filter(|it| it.kind != Kind::Isolation);
+    let mut parts: Vec<&str> = problems.map(|it| it.message.as_str()).collect();
+    // States that are no problem have a reason too: being set up, cleaning up, switched off.
+    let is_in_transit = matches!(node.state(), NodeState::Preparing | NodeState::Cleaning);
+    let is_off = node.state() == NodeState::Lost && !parts.contains(&node.state_reason.as_str());
+    if parts.is_empty() || node.silent_since.is_none() && (is_in_transit || is_off) {
+        parts.push(&node.state_reason);
+    }
+    let line = parts[..parts.len().min(MOST_IN_LINE)].join("; ");
+    match parts.len().saturating_sub(MOST_IN_LINE) {
+        0 => line,
+        more => format!("{line}; and {more} more"),
+    }
+}

@@ -1,0 +1,124 @@
+//! The problems of the schedulers. `deploy/monitoring/alerts.yml` uses the same thresholds.
+
+use prost_types::Timestamp;
+use trainyard_proto::v1::{Member, MemberRole};
+
+use super::{Finding, Severity};
+
+/// Age from which the last backup is too old. The packaged timer makes one a day.
+const BACKUP_DAYS: u64 = 2;
+/// Log entries that a scheduler may lack without being behind.
+const LAG_MAX: u64 = 10_000;
+/// The clocks of all schedulers are read within half a second.
+const CLOCKS_APART_S: u64 = 5;
+
+/// All problems of the schedulers.
+#[must_use]
+pub fn of_schedulers(members: &[Member], now: &Timestamp) -> Vec<Finding> {
+    let mut found = Vec::new();
+    let mut add = |severity, problem: String, remedy: String, resources: Vec<String>| {
+        found.push(Finding {
+            severity,
+            problem,
+            remedy,
+            resources,
+            since: None,
+        });
+    };
+    let leads = members.iter().any(|m| m.role() == MemberRole::Leader);
+    if !leads {
+        add(
+            Severity::Error,
+            "no scheduler leads: nothing new starts, and jobs end when their leases do".into(),
+            "start schedulers until a majority runs; where that cannot be, restore a backup: trainyard-scheduler restore".into(),
+            Vec::new(),
+        );
+    }
+    for member in members {
+        let who = format!("scheduler {} at {}", member.id, member.address);
+        let about = || vec![member.name.clone()];
+        // Only a leader hears of the others.
+        if leads && !member.healthy {
+            let id = member.id;
+            add(
+                Severity::Error,
+                format!("{who} does not answer"),
+                format!(
+                    "start it again on its host; if that is gone: trainyard member replace {id} NEW=HOST:PORT"
+                ),
+                about(),
+            );
+        } else if member.lag_entries > LAG_MAX {
+            add(
+                Severity::Warning,
+                format!("{who} is {} entries behind", member.lag_entries),
+                "wait; if the number grows, check its disk and network".into(),
+                about(),
+            );
+        }
+        for warning in &member.warnings {
+            add(
+                Severity::Warning,
+                format!("{who}: {warning}"),
+                String::new(),
+                about(),
+            );
+        }
+    }
+    let mut releases: Vec<&str> = members.iter().map(|m| m.version.as_str()).collect();
+    releases.retain(|release| !release.is_empty());
+    releases.sort_unstable();
+    releases.dedup();
+    if releases.len() > 1 {
+        add(
+            Severity::Warning,
+            format!("the schedulers run releases {}", releases.join(" and ")),
+            "upgrade the older schedulers; new features work from then on".into(),
+            Vec::new(),
+        );
+    }
+    let clocks = members.iter().filter_map(|member| member.time);
+    let (first, last) = (
+        clocks.clone().min_by_key(|time| time.seconds),
+        clocks.max_by_key(|time| time.seconds),
+    );
+    if let Some(apart) = first.zip(last).map(|(a, b)| seconds_between(&a, &b))
+        && apart > CLOCKS_APART_S
+    {
+        add(
+            Severity::Warning,
+            format!("the clocks of the schedulers differ by {apart} seconds"),
+            "check the time service (chrony, ntpd) of their hosts".into(),
+            Vec::new(),
+        );
+    }
+    let last = last_backup(members);
+    let old = last.is_none_or(|last| seconds_between(&last, now) > BACKUP_DAYS * 86_400);
+    if leads && old {
+        let problem = match last {
+            None => "there is no backup".to_owned(),
+            Some(last) => format!(
+                "the last backup is {} days old",
+                seconds_between(&last, now) / 86_400
+            ),
+        };
+        add(
+            Severity::Warning,
+            problem,
+            "trainyard backup save FILE; the packages have a timer for it: systemctl status trainyard-backup.timer".into(),
+            Vec::new(),
+        );
+    }
+    found
+}
+
+/// The time of the latest backup from any scheduler.
+#[must_use]
+pub fn last_backup(members: &[Member]) -> Option<Timestamp> {
+    let times = members.iter().filter_map(|member| member.last_backup_time);
+    times.max_by_key(|time| time.seconds)
+}
+
+fn seconds_between(from: &Timestamp, to: &Timestamp) -> u64 {
+    u64::try_from(to.seconds.saturating_sub(from.seconds)).unwrap_or(0)
+}

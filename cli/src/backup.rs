@@ -11,8 +11,10 @@ use serde_json::json;
 use tonic::Streaming;
 use trainyard_proto::v1::backup_service_client::BackupServiceClient;
 use trainyard_proto::v1::{Backup, BackupChunk, StreamBackupRequest};
+use trainyard_shared::join::what_to_keep;
 use trainyard_shared::time;
 
+use crate::console::note;
 use crate::context::Context;
 use crate::error::Error;
 use crate::flags::Format;
@@ -28,7 +30,7 @@ pub(crate) enum Command {
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "To make a new group of it: trainyard-scheduler restore FILE --out DIR --member 1=HOST:PORT ..."
+    after_help = "To restore it: trainyard-scheduler restore FILE --here --secrets-key secrets.pem"
 )]
 pub(crate) struct SaveArgs {
     /// File to write; one that is there is replaced once the new one is complete
@@ -56,6 +58,9 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
     let saved = save(chunks, target).await?;
     let at = saved.time.as_ref().map_or_else(String::new, time::format);
     let output = context.output();
+    if output.format() == Format::Table {
+        note(&what_to_keep(&saved.key_file));
+    }
     match output.format() {
         Format::Table => write(&format!(
             "saved {}: revision {} of {at}, {}\n",
@@ -70,6 +75,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
             "revision": saved.revision.to_string(),
             "time": at,
             "release": saved.release,
+            "keyFile": saved.key_file,
             "totalBytes": saved.total_bytes.to_string(),
         }))?,
     }

@@ -240,6 +240,20 @@ pub fn with_schedulers(file: &str, schedulers: &[String]) -> Option<String> {
     Some(lines.collect())
 }
 
+/// What an administrator must keep to restore a backup whose keys `key_file` decrypts. An empty path: the backup has no keys.
+#[must_use]
+pub fn what_to_keep(key_file: &str) -> String {
+    match key_file {
+        "" => "this backup holds no keys or settings, so hosts and users need new certificates after a restore; to include them, the \
+               scheduler needs a current release and a secrets.pem"
+            .to_owned(),
+        _ => format!(
+            "to recover from the loss of all schedulers, keep two things on other hosts, apart from each other: a recent backup, and \
+             the scheduler's {key_file}, which decrypts the keys in it"
+        ),
+    }
+}
+
 /// Addresses as TOML has them.
 #[must_use]
 pub fn list(addresses: &[String]) -> String {

@@ -87,6 +87,14 @@ impl State {
             ));
             return blockers;
         }
+        if job.awaits_recovery {
+            blockers.push(blocker(
+                Reason::Held(JobHeld {}),
+                "nothing to do: it was restored from a backup and is released automatically once it cannot still be running on a node; \
+                 trainyard status says when",
+            ));
+            return blockers;
+        }
         if let Some(ending) = ending_attempt(job) {
             blockers.push(blocker(
                 Reason::EndingPreviousAttempt(ending),

@@ -32,6 +32,7 @@ pub(crate) fn cluster_of(job: &Job) -> &str {
 pub(crate) fn is_startable(job: &Job) -> bool {
     job.execution_state() == ExecutionState::Queued
         && !job.held
+        && !job.awaits_recovery
         && job.waiting_for.is_empty()
         && job
             .attempts

@@ -260,6 +260,7 @@ fn is_rest_equal(one: &Job, other: &Job) -> bool {
         avoided_nodes,
         ended_by,
         held,
+        awaits_recovery,
     } = one;
     let same_array = match (array, &other.array) {
         (Some(one), Some(other)) => {
@@ -293,4 +294,5 @@ fn is_rest_equal(one: &Job, other: &Job) -> bool {
         && *avoided_nodes == other.avoided_nodes
         && *ended_by == other.ended_by
         && *held == other.held
+        && *awaits_recovery == other.awaits_recovery
 }

@@ -71,6 +71,8 @@ pub struct Silence {
 pub struct LeaseTable {
     times: LeaseTimes,
     since_ms: u64,
+    /// See [`LeaseTable::honour`].
+    earlier_ms: u64,
     renewed: BTreeMap<String, Renewal>,
 }
 
@@ -87,8 +89,22 @@ impl LeaseTable {
         Self {
             times,
             since_ms: now_ms,
+            earlier_ms: 0,
             renewed: BTreeMap::new(),
         }
+    }
+
+    /// Earlier leaders may have granted leases that last this long, with their fencing time. No node is lost before they have expired,
+    /// even if it renews here: an agent never moves its deadline back.
+    pub fn honour(&mut self, earlier_ms: u64) {
+        self.earlier_ms = earlier_ms;
+    }
+
+    /// Whether an agent may hold a lease from this leader without having told it which tasks it runs.
+    pub fn has_unregistered(&self, now_ms: u64) -> bool {
+        let span_ms = self.times.lease_ms.saturating_add(self.times.fence_ms);
+        let mut renewals = self.renewed.values();
+        renewals.any(|r| r.session_epoch == 0 && now_ms < r.at_ms.saturating_add(span_ms))
     }
 
     /// A heartbeat, or Hello, of the session `session_epoch` arrived. One of an older session is ignored.
@@ -194,10 +210,11 @@ impl LeaseTable {
         renewed
             .saturating_add(self.times.lease_ms)
             .saturating_add(self.times.fence_ms)
+            .max(self.since_ms.saturating_add(self.earlier_ms))
     }
 }
 
-fn live_nodes(state: &State) -> impl Iterator<Item = &Node> {
+pub(crate) fn live_nodes(state: &State) -> impl Iterator<Item = &Node> {
     state.nodes.values().filter(|node| is_live(node))
 }
 

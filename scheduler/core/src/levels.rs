@@ -97,6 +97,14 @@ impl Level {
     pub const SHORT_JOBS_BLAME: Self = Self(10);
     /// From here on jobs that fail on a node are not counted against it while its agent reports an error itself.
     pub const KNOWN_FAULTS: Self = Self(10);
+    /// From here on leases and retention are set in the state, and not by each leader's file.
+    pub const SITE_SETTINGS: Self = Self(11);
+    /// From here on a node can be lost because the fence command switched its host off.
+    pub const FENCING: Self = Self(11);
+    /// From here on a backup can be restored for the same nodes.
+    pub const RECOVERY: Self = Self(11);
+    /// From here on a job that never started is not retried if a job whose success it needs no longer exists.
+    pub const MISSING_DEPENDENCIES: Self = Self(11);
 
     /// The level of this number; 0, which is what an older release says, is the lowest.
     pub fn new(number: u32) -> Self {
@@ -207,6 +215,9 @@ pub fn level_of(kind: &Kind) -> Level {
         | Kind::IssueCertificate(_)
         | Kind::RevokeCertificate(_) => Level::JOINING,
         Kind::ReplaceAuthority(_) | Kind::RemoveAuthority(_) => Level::AUTHORITIES,
+        Kind::SetSiteSettings(_) => Level::SITE_SETTINGS,
+        Kind::MarkNodesFenced(_) => Level::FENCING,
+        Kind::StartRecovery(_) | Kind::EndRecovery(_) => Level::RECOVERY,
         Kind::UpdateJob(_) | Kind::RetryJob(_) => Level::JOB_CHANGES,
         // Whoever applies it must know what may follow.
         Kind::RaiseFeatureLevel(raise) => Level(2).max(Level(raise.level)),

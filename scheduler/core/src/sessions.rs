@@ -99,6 +99,22 @@ impl<T> SessionTable<T> {
         }
     }
 
+    /// See [`LeaseTable::honour`].
+    pub fn honour(&mut self, earlier_ms: u64) {
+        self.leases.honour(earlier_ms);
+    }
+
+    /// The leases of this term.
+    pub fn leases(&self) -> &LeaseTable {
+        &self.leases
+    }
+
+    /// Whether a majority has confirmed the leadership recently enough to renew leases.
+    pub fn is_proven(&self, now_ms: u64) -> bool {
+        let proven = |at: u64| now_ms < at.saturating_add(self.times.trust_ms());
+        self.proven_ms.is_some_and(proven)
+    }
+
     /// A majority has confirmed the leadership in answer to a question that was asked at `asked_ms`.
     pub fn prove(&mut self, asked_ms: u64) {
         self.proven_ms = self.proven_ms.max(Some(asked_ms));
@@ -195,15 +211,14 @@ impl<T> SessionTable<T> {
 
     /// A heartbeat: renews the lease, if this member leads for certain.
     pub fn renew(&mut self, node: &str, epoch: u64, now_ms: u64) -> Result<Heard, Superseded> {
+        let is_proven = self.is_proven(now_ms);
         let live = self
             .live
             .get_mut(node)
             .filter(|live| live.epoch == epoch)
             .ok_or(Superseded)?;
         live.spoke_ms = now_ms;
-        let trust_ms = self.times.trust_ms();
-        let proven = |at: u64| now_ms < at.saturating_add(trust_ms);
-        if !self.proven_ms.is_some_and(proven) {
+        if !is_proven {
             return Ok(Heard::Unproven);
         }
         let was_silent = now_ms.saturating_sub(live.heard_ms) >= self.times.silent_ms();

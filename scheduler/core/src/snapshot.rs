@@ -91,6 +91,9 @@ impl State {
             certificates: self.certificates.issued.values().cloned().collect(),
             revoked: self.certificates.revoked.values().cloned().collect(),
             authorities: self.certificates.authorities.clone(),
+            site_settings: self.site_settings,
+            earlier_lease_ms: self.earlier_lease_ms,
+            recovery: self.recovery,
             limited_users: self.access.limited.iter().cloned().collect(),
             unlimited_users: self.access.unlimited.iter().cloned().collect(),
             deleted_users: (self.access.deleted.iter())
@@ -129,6 +132,9 @@ impl State {
         let mut state = Self {
             index: snapshot.index,
             level,
+            site_settings: snapshot.site_settings,
+            earlier_lease_ms: snapshot.earlier_lease_ms,
+            recovery: snapshot.recovery,
             ..Self::default()
         };
         state.workspaces = snapshot

@@ -15,9 +15,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use trainyard_proto::store::v1::Recovery;
 use trainyard_proto::v1::{
     Cluster, ExecutionState, Experiment, FileServer, Job, Node, NodeClass, ProvisioningState,
-    Quota, Workspace,
+    Quota, SiteSettings, Workspace,
 };
 use trainyard_shared::facts::has_ended;
 
@@ -58,6 +59,10 @@ pub struct State {
     pub(crate) secrets: OrdMap<String, Arc<[u8]>>,
     pub(crate) access: Access,
     pub(crate) certificates: Certificates,
+    pub(crate) site_settings: Option<SiteSettings>,
+    /// See [`State::earlier_lease_ms`].
+    pub(crate) earlier_lease_ms: u64,
+    pub(crate) recovery: Option<Recovery>,
     pub(crate) indexes: Indexes,
 }
 
@@ -134,6 +139,9 @@ impl State {
             secrets: self.secrets.clone(),
             access: self.access.clone(),
             certificates: self.certificates.clone(),
+            site_settings: self.site_settings,
+            earlier_lease_ms: self.earlier_lease_ms,
+            recovery: self.recovery,
             indexes: Indexes::default(),
         }
     }

@@ -43,6 +43,6 @@ pub use machine::{Applied, AppliedEntry, StateMachine};
 pub use membership::{Change, MAX_VOTERS, Peer, Roster, member_of, raft_id};
 pub use options::{Limits, MAX_MEMBER_ID, Member, Options, Release};
 pub use peer_directory::PeerDirectory;
-pub use seed::seed;
+pub use seed::{seed, seed_successor};
 pub use status::{MemberProgress, Part, Role, Run, Status};
 pub use times::Times;

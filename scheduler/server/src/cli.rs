@@ -5,13 +5,14 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::{Args, CommandFactory, Parser, Subcommand};
+use clap::{ArgGroup, Args, CommandFactory, Parser, Subcommand};
 use trainyard_shared::manual::{DAEMONS, ManualArgs};
 use trainyard_shared::stop::Asked;
-use trainyard_shared::telemetry;
 use trainyard_shared::tls::Site;
+use trainyard_shared::{duration, telemetry};
 
 use crate::backup::keep::{KeepArgs, keep};
+use crate::backup::recover::{RecoverArgs, recover};
 use crate::backup::restore::{RestoreArgs, RestoreError, restore};
 use crate::config::{Config, Overrides};
 use crate::{init, join, run, site};
@@ -65,8 +66,8 @@ enum Command {
         #[command(flatten)]
         kept: KeepArgs,
     },
-    /// Make a new installation that begins with the state of a backup
-    Restore(RestoreArgs),
+    /// Bring the site back from a backup on this host; or with --out make a new installation from it
+    Restore(RestoreCommand),
     /// Write the manual pages and completion scripts, for packages
     #[command(hide = true)]
     Manual(ManualArgs),
@@ -113,6 +114,75 @@ impl InitCommand {
         };
         init::create(&args, site.as_ref(), |_, _| Ok(()))
     }
+}
+
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("how").args(["here", "out"]).required(true))]
+struct RestoreCommand {
+    /// Backup that `trainyard backup save` or the daily timer wrote
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// Make this host the site's only scheduler, with the same authority, settings and secrets, and start it
+    #[arg(long)]
+    here: bool,
+    /// The secrets.pem of the old schedulers. It decrypts the keys in the backup and the secrets of jobs [default with --here:
+    /// tls/secrets.pem in --dir]
+    #[arg(long, value_name = "FILE")]
+    secrets_key: Option<PathBuf>,
+    /// With --here: set aside the files of a stopped scheduler on this host
+    #[arg(long, conflicts_with = "out")]
+    replace: bool,
+    /// With --here: for how long all old schedulers have certainly been down, such as 20m. Jobs from the backup wait that much less
+    #[arg(long, value_name = "DURATION", conflicts_with = "out", value_parser = parse_ms)]
+    down_for: Option<u64>,
+    #[command(flatten)]
+    place: site::Place,
+    /// Directory to make for the files of a new installation with a new authority; it must not exist or be empty
+    #[arg(long, value_name = "DIR", requires = "members", conflicts_with_all = ["listen", "dir"])]
+    out: Option<PathBuf>,
+    /// With --out: a scheduler and the address where everyone reaches it; once for each member
+    #[arg(long = "member", value_name = "ID=HOST:PORT", conflicts_with = "here", value_parser = init::parse_member)]
+    members: Vec<(u64, String)>,
+    /// With --out: a node that will run an agent; may be repeated
+    #[arg(long = "node", value_name = "NAME", conflicts_with = "here")]
+    nodes: Vec<String>,
+    /// With --out: a person or program that will use the command or the API; may be repeated
+    #[arg(long = "client", value_name = "NAME", conflicts_with = "here")]
+    clients: Vec<String>,
+}
+
+impl RestoreCommand {
+    async fn run(self) -> Result<(), RestoreError> {
+        let (file, secrets_key) = (self.file, self.secrets_key);
+        if let Some(out) = self.out {
+            let group = init::InitArgs {
+                out,
+                members: self.members,
+                nodes: self.nodes,
+                clients: self.clients,
+            };
+            return restore(&RestoreArgs {
+                file,
+                secrets_key,
+                group,
+            });
+        }
+        let args = RecoverArgs {
+            file,
+            secrets_key,
+            place: self.place,
+            replace: self.replace,
+            down_for_ms: self.down_for.unwrap_or_default(),
+        };
+        println!("{}", recover(&args).await?);
+        Ok(())
+    }
+}
+
+fn parse_ms(text: &str) -> Result<u64, String> {
+    let length = duration::parse(text).map_err(|error| error.to_string())?;
+    let seconds = u64::try_from(length.seconds).map_err(|_| "must not be negative")?;
+    Ok(seconds.saturating_mul(1000))
 }
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
@@ -237,20 +307,25 @@ fn dispatch(command: Command) -> Result<(), Failure> {
         Command::Issue(args) => init::issue(&args).map_err(init_failure),
         Command::Backup { config, kept } => {
             let config = config.load().map_err(Failure::Usage)?;
-            let path = runtime()?
+            let (path, advice) = runtime()?
                 .block_on(keep(&config, &kept))
                 .map_err(Failure::Runtime)?;
             println!("saved {}", path.display());
+            eprintln!("{advice}");
             Ok(())
         }
         Command::Manual(manual) => manual
             .write(&Cli::command(), DAEMONS)
             .map_err(Failure::Runtime),
-        Command::Restore(args) => restore(&args).map_err(|error| match error {
-            RestoreError::Init(error) => init_failure(error),
-            RestoreError::File(error) => Failure::Runtime(error.to_string()),
-            error @ RestoreError::Key(_) => Failure::Usage(error.to_string()),
-        }),
+        Command::Restore(command) => {
+            runtime()?
+                .block_on(command.run())
+                .map_err(|error| match error {
+                    RestoreError::Init(error) => init_failure(error),
+                    RestoreError::File(error) => Failure::Runtime(error.to_string()),
+                    error @ RestoreError::Key(_) => Failure::Usage(error.to_string()),
+                })
+        }
     }
 }
 

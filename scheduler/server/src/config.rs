@@ -26,10 +26,10 @@ use trainyard_shared::traces::{Settings as TraceSettings, Table as TraceTable};
 use trainyard_shared::{settings, telemetry};
 
 pub use batchai::BatchAiConfig;
-pub use http::HttpConfig;
+pub use http::{HttpConfig, is_loopback};
 use members::{check_join, check_members};
 use mistakes::{Mistakes, explain};
-pub use power::{PowerConfig, Wake};
+pub use power::{FenceConfig, PowerConfig, Wake};
 
 /// What one member is told when it starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,6 +64,8 @@ pub struct Config {
     pub retention: RetentionPolicy,
     /// How hosts are switched on and off; `None`: they are not.
     pub power: Option<PowerConfig>,
+    /// How silent hosts are switched off; `None`: they are not.
+    pub fence: Option<FenceConfig>,
     /// Where browsers, monitoring and programs of Batch AI are answered; `None`: nowhere.
     pub http: Option<HttpConfig>,
     /// Where traces of jobs go; `None`: nowhere.
@@ -79,6 +81,23 @@ pub struct Config {
     pub log: String,
     /// The newest feature level that this member knows: that of its release, unless a test has it stand in for an older one.
     pub feature_level: Level,
+    /// The file as it was read.
+    pub source: Source,
+}
+
+/// A configuration file as it was read.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Source {
+    /// The directory that its paths are relative to.
+    pub base: PathBuf,
+    /// Its text, which may contain tokens.
+    pub text: String,
+}
+
+impl std::fmt::Debug for Source {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Source").finish_non_exhaustive()
+    }
 }
 
 /// One member of the replication group.
@@ -382,7 +401,7 @@ impl Config {
         let (
             Some((lease, lease_is_set)),
             Some(retention),
-            Some(power),
+            Some((power, fence)),
             Some(http),
             Some(traces),
             Some(administrators),
@@ -426,11 +445,16 @@ impl Config {
             restrict_local_metrics: file.restrict_local_metrics,
             retention,
             power,
+            fence,
             http,
             traces,
             batchai,
             log: file.log.map_or_else(String::new, Spanned::into_inner),
             feature_level: overrides.feature_level.map_or(Level::NEWEST, Level::new),
+            source: Source {
+                base: base.to_owned(),
+                text: text.to_owned(),
+            },
         })
     }
 }

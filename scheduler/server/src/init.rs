@@ -16,6 +16,10 @@ use trainyard_replication::MAX_MEMBER_ID;
 
 use crate::config::check_address;
 use crate::secrets::{KEY_FILE, new_key};
+use crate::site::listen_at;
+
+/// Where the scheduler of this host has the authority.
+const LOCAL_AUTHORITY: &str = "/etc/trainyard/scheduler/tls";
 
 /// Arguments of `init`.
 #[derive(Debug, Args)]
@@ -38,7 +42,7 @@ pub struct InitArgs {
 #[derive(Debug, Args)]
 pub struct IssueArgs {
     /// Directory of the authority: ca.pem and ca.key
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", default_value = LOCAL_AUTHORITY)]
     pub authority: PathBuf,
     /// Whom the certificate is for
     #[command(flatten)]
@@ -277,6 +281,11 @@ pub fn issue(args: &IssueArgs) -> Result<(), InitError> {
         }
     };
     check_free(&args.out)?;
+    if args.authority == Path::new(LOCAL_AUTHORITY) && !args.authority.exists() {
+        return Err(InitError::Usage(format!(
+            "{LOCAL_AUTHORITY} cannot be read: run this as root on a scheduler's host, or name the authority's directory with --authority"
+        )));
+    }
     let authority = Authority::load(&args.authority)?;
     make_private_dir(&args.out)?;
     save_identity(&authority, &role, &args.out)?;
@@ -343,6 +352,12 @@ fn scheduler_toml(id: u64, members: &[(u64, String)], clients: &[String]) -> Str
         "# Trainyard scheduler. Every key is explained in the manual; paths are relative to this file.\n\
          member_id = {id}\ndata_dir = \"data\"\ntls_dir = \"tls\"\nrestrict_local_metrics = true\n"
     );
+    for (_, address) in members.iter().filter(|(member, _)| *member == id) {
+        let listen = listen_at(address);
+        if listen != *address {
+            let _ = writeln!(text, "listen = \"{listen}\"");
+        }
+    }
     if !clients.is_empty() {
         // Nobody else may do anything until one of them says so.
         let _ = writeln!(text, "administrators = {}", list(clients));
@@ -358,7 +373,8 @@ fn scheduler_toml(id: u64, members: &[(u64, String)], clients: &[String]) -> Str
 fn joining_toml(id: u64, address: &str, schedulers: &[String]) -> String {
     format!(
         "# Trainyard scheduler. Every key is explained in the manual; paths are relative to this file.\n\
-         member_id = {id}\nlisten = \"{address}\"\njoin = {}\ndata_dir = \"data\"\ntls_dir = \"tls\"\nrestrict_local_metrics = true\n",
+         member_id = {id}\nlisten = \"{}\"\njoin = {}\ndata_dir = \"data\"\ntls_dir = \"tls\"\nrestrict_local_metrics = true\n",
+        listen_at(address),
         list(schedulers)
     )
 }
@@ -386,7 +402,8 @@ fn summary(args: &InitArgs) -> String {
     }
     let _ = write!(
         text,
-        "  authority: keep it offline; `trainyard-scheduler issue --authority {out}/authority` makes further certificates"
+        "  authority: keep it offline; `trainyard-scheduler issue --authority {out}/authority` makes further certificates, and its {KEY_FILE} \
+         is needed to restore a backup"
     );
     text
 }
@@ -466,6 +483,15 @@ mod tests {
         assert_eq!(member.cluster_id(), node.cluster_id());
         let again = init(&args(&out)).unwrap_err();
         assert!(again.to_string().contains("is not empty"), "{again}");
+    }
+
+    #[test]
+    fn a_scheduler_with_a_name_does_not_listen_on_what_the_name_means_locally() {
+        let first = scheduler_toml(1, &[(1, "s1:7400".into())], &[]);
+        for text in [first, joining_toml(4, "s4:7400", &["s1:7400".into()])] {
+            let config = Config::parse(Path::new("s.toml"), &text, &Overrides::default());
+            assert_eq!(config.unwrap().listen, "0.0.0.0:7400");
+        }
     }
 
     #[test]

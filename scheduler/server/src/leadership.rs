@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use trainyard_core::State;
 use trainyard_core::identity::Doubt;
@@ -23,6 +24,10 @@ pub struct Leadership {
     pub term: u64,
     /// Cancelled when the term is over.
     pub ended: CancellationToken,
+    /// The lease times of this term.
+    pub lease: LeaseTimes,
+    /// What the fencing loop wants administrators to know.
+    pub fence_warnings: watch::Sender<Vec<String>>,
     began: Instant,
     table: Mutex<SessionTable<CancellationToken>>,
 }
@@ -33,9 +38,23 @@ impl Leadership {
         Self {
             term,
             ended: CancellationToken::new(),
+            lease,
+            fence_warnings: watch::Sender::default(),
             began: Instant::now(),
             table: Mutex::new(SessionTable::new(lease, 0)),
         }
+    }
+
+    /// Starts a term with the lease times of the state, and respects leases that were granted under earlier settings.
+    pub fn of_state(term: u64, state: &State, own: LeaseTimes) -> Self {
+        let leadership = Self::new(term, state.lease_times(own));
+        leadership.lock().honour(state.earlier_lease_ms());
+        leadership
+    }
+
+    /// Reads the sessions and leases, with the present time. No heartbeat is processed meanwhile.
+    pub fn read<R>(&self, read: impl FnOnce(&SessionTable<CancellationToken>, u64) -> R) -> R {
+        read(&self.lock(), self.now_ms())
     }
 
     /// Milliseconds since the term began. Never goes back.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use prost_types::Timestamp;
 use tokio::task::JoinSet;
 use tonic::metadata::{MetadataMap, MetadataValue};
+use tonic::transport::Channel;
 use tonic::{Request, Status};
 use trainyard_core::clocks::correction_s;
 use trainyard_proto::v1::member_service_client::MemberServiceClient;
@@ -14,11 +15,14 @@ use trainyard_proto::v1::workspace_service_client::WorkspaceServiceClient;
 use trainyard_proto::v1::{ListMembersRequest, ListWorkspacesRequest, Member};
 use trainyard_replication::Part;
 
+use crate::channels::Channels;
 use crate::context::{CONSISTENCY_METADATA, Context};
 use crate::status;
 
 /// How long another member may take to answer.
 const ASK_WAIT: Duration = Duration::from_millis(500);
+/// The same when its silence is taken to mean that it is down.
+const PROBE_WAIT: Duration = Duration::from_secs(3);
 
 /// Waits until the state here holds everything that was acknowledged before the call. A follower asks the leader how far that is.
 pub async fn catch_up(context: &Context) -> Result<(), Status> {
@@ -84,13 +88,8 @@ pub async fn ask(
         let Ok(channel) = context.channels.member(id, &address) else {
             continue;
         };
-        let mut request = Request::new(ListMembersRequest {});
-        let stale = MetadataValue::from_static("stale");
-        request.metadata_mut().insert(CONSISTENCY_METADATA, stale);
         asked.spawn(async move {
-            let mut client = MemberServiceClient::new(channel);
-            let answer = tokio::time::timeout(ASK_WAIT, client.list_members(request)).await;
-            let members = answer.ok()?.ok()?.into_inner().members;
+            let members = own_view(channel, ASK_WAIT).await?;
             members.into_iter().find(|member| member.id == id)
         });
     }
@@ -104,4 +103,25 @@ pub async fn ask(
         }
     }
     answers
+}
+
+/// The first of these addresses at which a scheduler of this group answers, whether or not it has a leader.
+pub async fn first_that_answers(channels: &Channels, addresses: &[String]) -> Option<String> {
+    let mut asked = JoinSet::new();
+    for (id, address) in (0..).zip(addresses.iter().cloned()) {
+        if let Ok(channel) = channels.member(id, &address) {
+            asked.spawn(async { own_view(channel, PROBE_WAIT).await.map(|_| address) });
+        }
+    }
+    asked.join_all().await.into_iter().flatten().next()
+}
+
+/// The members as the one behind the channel sees them.
+async fn own_view(channel: Channel, wait: Duration) -> Option<Vec<Member>> {
+    let mut request = Request::new(ListMembersRequest {});
+    let stale = MetadataValue::from_static("stale");
+    request.metadata_mut().insert(CONSISTENCY_METADATA, stale);
+    let mut client = MemberServiceClient::new(channel);
+    let answer = tokio::time::timeout(wait, client.list_members(request)).await;
+    Some(answer.ok()?.ok()?.into_inner().members)
 }

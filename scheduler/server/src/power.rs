@@ -60,9 +60,14 @@ impl Drop for Group {
 }
 
 /// Runs a command with the node's name appended.
-async fn run(command: &[String], host: &Host, deadline: Duration) -> Result<(), String> {
+pub async fn run(command: &[String], host: &Host, deadline: Duration) -> Result<(), String> {
     let (program, arguments) = command.split_first().ok_or("the command is empty")?;
     let node = last_segment(&host.node);
+    if node.starts_with('-') {
+        return Err(format!(
+            "{program} would read the name {node} as an option; give the node another name"
+        ));
+    }
     let mut child = Command::new(program)
         .args(arguments)
         .arg(node)
@@ -219,6 +224,17 @@ mod tests {
         let command = ["/bin/sh", "-c", text, "hook"].map(String::from);
         let deadline = Duration::from_millis(deadline_ms);
         run(&command, &host(), deadline).await
+    }
+
+    #[tokio::test]
+    async fn a_name_that_looks_like_an_option_is_not_passed_on() {
+        let host = Host {
+            node: "nodes/--all".into(),
+            mac: String::new(),
+            address: String::new(),
+        };
+        let refused = run(&["/bin/true".into()], &host, Duration::from_secs(5)).await;
+        assert!(refused.unwrap_err().contains("as an option"));
     }
 
     #[tokio::test]

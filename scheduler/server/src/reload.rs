@@ -66,6 +66,7 @@ fn waiting(old: &Config, new: &Config) -> Vec<&'static str> {
         "usage_retention_days": usage_retention_days,
         "keep_jobs": retention,
         "power": power,
+        "power.fence_command": fence,
         "http": http,
         "restrict_local_metrics": restrict_local_metrics,
         "traces": traces,

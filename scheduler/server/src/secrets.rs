@@ -113,12 +113,20 @@ impl Keyring {
 
     /// Seals values. Nothing for none.
     pub fn seal(&self, values: &SecretValues) -> Option<Vec<u8>> {
+        self.seal_for("", values.encode_to_vec())
+    }
+
+    /// Seals bytes so that only [`Keyring::open_for`] with the same purpose opens them. `None`: there is no key.
+    pub fn seal_for(&self, purpose: &str, mut text: Vec<u8>) -> Option<Vec<u8>> {
         let Key { id, key, .. } = self.0.first()?;
         let mut nonce = [0; NONCE_LEN];
         SystemRandom::new().fill(&mut nonce).ok()?;
-        let mut text = values.encode_to_vec();
-        key.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut text)
-            .ok()?;
+        key.seal_in_place_append_tag(
+            Nonce::assume_unique_for_key(nonce),
+            Aad::from(purpose),
+            &mut text,
+        )
+        .ok()?;
         Some([id.as_slice(), &nonce, &text].concat())
     }
 
@@ -127,6 +135,15 @@ impl Keyring {
     /// # Errors
     /// It cannot be.
     pub fn open(&self, sealed: &[u8]) -> Result<SecretValues, Unopened> {
+        let opened = self.open_for("", sealed)?;
+        SecretValues::decode(opened.as_slice()).map_err(|_| Unopened::Damaged)
+    }
+
+    /// Opens what [`Keyring::seal_for`] sealed.
+    ///
+    /// # Errors
+    /// The key is not here, or the bytes have changed.
+    pub fn open_for(&self, purpose: &str, sealed: &[u8]) -> Result<Vec<u8>, Unopened> {
         let (id, rest) = sealed
             .split_first_chunk::<ID_LEN>()
             .ok_or(Unopened::Damaged)?;
@@ -137,9 +154,8 @@ impl Keyring {
         let key = keys.find(|key| key.id == *id).ok_or(Unopened::OtherKey)?;
         let mut text = text.to_vec();
         let nonce = Nonce::assume_unique_for_key(*nonce);
-        let opened = key.key.open_in_place(nonce, Aad::empty(), &mut text);
-        let opened = opened.map_err(|_| Unopened::Damaged)?;
-        SecretValues::decode(&*opened).map_err(|_| Unopened::Damaged)
+        let opened = key.key.open_in_place(nonce, Aad::from(purpose), &mut text);
+        Ok(opened.map_err(|_| Unopened::Damaged)?.to_vec())
     }
 
     /// Takes the values of secrets out of a new job or cluster, and gives them sealed; empty if it has none.

@@ -136,7 +136,7 @@ async fn serve(
     let trust = context.changes.trust.subscribe();
     let version = hello.agent_version.clone();
     leadership.hello_received(&node);
-    let granted_ms = lease_ms(context);
+    let granted_ms = lease_ms(context, leadership);
     // Welcome gives a lease, which a leader that was deposed meanwhile must not.
     context.catch_up(&MetadataMap::new()).await?;
     let Some(answer) = welcome(context, leadership, &mut inbound, outbound).await? else {
@@ -194,8 +194,8 @@ async fn welcome(
     inbound: &mut Streaming<AgentMessage>,
     outbound: &Outbound,
 ) -> Result<Option<AgentMessage>, Status> {
-    let lease = &context.config.lease;
-    let lease_ms = lease_ms(context);
+    let lease = &leadership.lease;
+    let lease_ms = lease_ms(context, leadership);
     let nodes = context.state().node_count();
     let window = return_window(nodes, Duration::from_millis(lease_ms));
     let welcome = scheduler_message::Kind::Welcome(Welcome {
@@ -214,8 +214,9 @@ async fn welcome(
 }
 
 /// How long an acknowledged heartbeat keeps a lease now. Grows once, at the end of an upgrade.
-fn lease_ms(context: &Context) -> u64 {
-    context.config.lease_ms(context.state().feature_level())
+fn lease_ms(context: &Context, leadership: &Leadership) -> u64 {
+    let level = context.state().feature_level();
+    context.config.lease_ms(&leadership.lease, level)
 }
 
 async fn hello(inbound: &mut Streaming<AgentMessage>) -> Result<Hello, Status> {
@@ -338,9 +339,9 @@ impl Session<'_> {
 
     /// Whether the agent would get a longer lease now. Must not wait for the state: heartbeats are answered while it is busy.
     fn lease_grows(&self) -> bool {
-        let config = &self.context.config;
-        let grown = |state: &State| self.granted_ms < config.lease_ms(state.feature_level());
-        self.granted_ms < config.lease.lease_ms
+        let (config, lease) = (&self.context.config, &self.leadership.lease);
+        let grown = |state: &State| self.granted_ms < config.lease_ms(lease, state.feature_level());
+        self.granted_ms < lease.lease_ms
             && self
                 .context
                 .state

@@ -12,14 +12,15 @@ use clap::Args;
 use prost::Message as _;
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::{CreateJoinToken, KeptJoinToken};
-use trainyard_proto::v1::{JoinGroupRequest, JoinToken as Token, JoinTokenKind};
+use trainyard_proto::v1::{JoinGroupRequest, JoinToken as Token, JoinTokenKind, PortableSettings};
 use trainyard_shared::client::ConfigFile;
-use trainyard_shared::join::{self, JoinError, client_toml, list};
+use trainyard_shared::join::{self, JoinError, client_toml, list, what_to_keep};
 use trainyard_shared::tls::{Authority, JoinToken, Role, Site, write_key};
 
 use crate::config::check_address;
 use crate::init::{InitError, make_private_dir, new_authority, save_identity, write};
 use crate::loops::FIRST_TOKENS;
+use crate::portable;
 use crate::secrets::{KEY_FILE, new_key};
 
 /// Where the unit expects the files of a scheduler.
@@ -27,7 +28,7 @@ const DIR: &str = "/etc/trainyard/scheduler";
 /// And where a scheduler from there keeps its data.
 const DATA: &str = "/var/lib/trainyard-scheduler";
 /// Name of the one who makes a group, as a client.
-const ADMINISTRATOR: &str = "admin";
+pub(crate) const ADMINISTRATOR: &str = "admin";
 const UNIT: &str = "trainyard-scheduler";
 /// Port of the schedulers.
 const PORT: u16 = 7400;
@@ -43,10 +44,10 @@ const FIRST_MEMBERS: u32 = 4;
 pub struct Place {
     /// Address where everybody reaches this scheduler [default: the host's name, port 7400]
     #[arg(long, value_name = "HOST:PORT")]
-    listen: Option<String>,
+    pub listen: Option<String>,
     /// Directory for its files
     #[arg(long, value_name = "DIR", default_value = DIR)]
-    dir: PathBuf,
+    pub dir: PathBuf,
 }
 
 /// Arguments of `join`.
@@ -69,7 +70,7 @@ pub struct JoinArgs {
 
 impl Place {
     /// Where everybody reaches the scheduler.
-    fn address(&self) -> Result<String, InitError> {
+    pub(crate) fn address(&self) -> Result<String, InitError> {
         let address = match &self.listen {
             Some(address) => address.clone(),
             None => {
@@ -101,18 +102,27 @@ impl Place {
         self.dir == Path::new(DIR)
     }
 
+    /// Where the scheduler keeps its data.
+    pub(crate) fn data_dir(&self) -> PathBuf {
+        self.dir.join(self.data_setting())
+    }
+
+    fn data_setting(&self) -> &'static str {
+        if self.is_default() { DATA } else { "data" }
+    }
+
     /// The beginning of the configuration file.
-    fn settings(&self, id: u64, address: &str) -> String {
-        let data = if self.is_default() { DATA } else { "data" };
+    pub(crate) fn settings(&self, id: u64, address: &str) -> String {
+        let data = self.data_setting();
         format!(
             "# Trainyard scheduler. Every key is explained in the manual; paths are relative to this file.\n\
-             member_id = {id}\nlisten = \"{}\"\ndata_dir = \"{data}\"\ntls_dir = \"tls\"\nrestrict_local_metrics = true\n",
+             member_id = {id}\nlisten = \"{}\"\ndata_dir = \"{data}\"\ntls_dir = \"tls\"\n",
             listen_at(address)
         )
     }
 
     /// Starts the unit, or says what to type instead.
-    fn start(&self) -> String {
+    pub(crate) fn start(&self) -> String {
         if self.is_default() && join::start_unit(UNIT) {
             return format!("{UNIT} runs, and starts with this host");
         }
@@ -125,7 +135,7 @@ impl Place {
 }
 
 /// An address is listened on as it is. What a name means on its own host may be the loopback address.
-fn listen_at(address: &str) -> String {
+pub(crate) fn listen_at(address: &str) -> String {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     let bare = host.trim_matches(['[', ']']);
     if bare.parse::<IpAddr>().is_ok() || bare == "localhost" {
@@ -153,15 +163,20 @@ pub fn found(place: &Place, site: Option<&Site>) -> Result<(), InitError> {
     let (members, kept) = first_token(&authority, JoinTokenKind::Member, FIRST_MEMBERS)?;
     first.extend(kept.encode_length_delimited_to_vec());
     std::fs::write(tls.join(FIRST_TOKENS), first).map_err(unwritable(&tls))?;
-    let client = make_client(place, &authority, &address)?;
+    let client = make_client(
+        place,
+        &authority,
+        ADMINISTRATOR,
+        std::slice::from_ref(&address),
+    )?;
     let settings = format!(
-        "{}administrators = [\"{ADMINISTRATOR}\"]\n\n[[members]]\nid = 1\naddress = \"{address}\"\n",
+        "{}restrict_local_metrics = true\nadministrators = [\"{ADMINISTRATOR}\"]\n\n[[members]]\nid = 1\naddress = \"{address}\"\n",
         place.settings(1, &address)
     );
     // The last one: a scheduler that is half made does not start.
     write(&place.dir.join("scheduler.toml"), &settings)?;
     println!(
-        "made {}; {}\nthe command `trainyard` is an administrator's with {}\n\n\
+        "made {}; {}\n{client}\n{}\n\n\
          further schedulers, as root on each host (three go on without one of them):\n  \
          trainyard-scheduler join --scheduler {address} --token {}\n\
          hosts that run jobs, as root on each:\n  \
@@ -169,7 +184,7 @@ pub fn found(place: &Place, site: Option<&Site>) -> Result<(), InitError> {
          Both lines can be used for 24 hours; `trainyard member token create` and `trainyard node token create` make others.",
         place.dir.display(),
         place.start(),
-        client.display(),
+        what_to_keep(&tls.join(KEY_FILE).display().to_string()),
         members.value(),
         hosts.value(),
     );
@@ -206,15 +221,23 @@ fn first_token(
     Ok((value, kept))
 }
 
-/// Makes the files of an administrator: where the command looks for them, unless somebody's are there. Tells where.
-fn make_client(place: &Place, authority: &Authority, address: &str) -> Result<PathBuf, InitError> {
+/// Makes the files of an administrator: where the command looks for them, unless somebody's are there. Returns a sentence that says where.
+pub(crate) fn make_client(
+    place: &Place,
+    authority: &Authority,
+    name: &str,
+    schedulers: &[String],
+) -> Result<String, InitError> {
     let home = ConfigFile::default_path().filter(|path| place.is_default() && !path.exists());
     let file = home.unwrap_or_else(|| place.dir.join("client/config.toml"));
     let dir = file.parent().unwrap_or(&place.dir);
     make_private_dir(dir)?;
-    save_identity(authority, &Role::Client(ADMINISTRATOR.to_owned()), dir)?;
-    write(&file, &client_toml(&[address.to_owned()]))?;
-    Ok(file)
+    save_identity(authority, &Role::Client(name.to_owned()), dir)?;
+    write(&file, &client_toml(schedulers))?;
+    Ok(format!(
+        "the command `trainyard` acts as the administrator {name} with {}",
+        file.display()
+    ))
 }
 
 /// Makes this host a further scheduler of a group that runs.
@@ -238,7 +261,8 @@ pub async fn join(args: &JoinArgs) -> Result<(), InitError> {
         error => InitError::Refused(error.to_string()),
     })?;
     let chain = answer.authority_chain.clone();
-    Authority::parse(&answer.authority, chain, &answer.authority_key)?.save_key(&tls)?;
+    let authority = Authority::parse(&answer.authority, chain, &answer.authority_key)?;
+    authority.save_key(&tls)?;
     if !answer.secrets_key.is_empty() {
         write_key(&tls.join(KEY_FILE), &answer.secrets_key)?;
     }
@@ -248,12 +272,27 @@ pub async fn join(args: &JoinArgs) -> Result<(), InitError> {
         .filter(|other| *other != address)
         .collect();
     let id = answer.member_id;
-    let settings = format!("{}join = {}\n", place.settings(id, &address), list(&others));
-    write(&place.dir.join("scheduler.toml"), &settings)?;
+    // A leader of an older release sends none.
+    let copied = answer.settings.unwrap_or_else(|| PortableSettings {
+        administrator: ADMINISTRATOR.to_owned(),
+        ..PortableSettings::default()
+    });
+    let (mut table, notes) = portable::install(&copied, &place.dir, &listen_at(&address))?;
+    table.entry("restrict_local_metrics").or_insert(true.into());
+    let all = [others.as_slice(), std::slice::from_ref(&address)].concat();
+    let client = make_client(place, &authority, &copied.administrator, &all)?;
+    let head = place.settings(id, &address);
+    let settings = format!("{head}join = {}\n{table}", list(&others));
+    // It may contain tokens.
+    write_key(&place.dir.join("scheduler.toml"), &settings)?;
     println!(
-        "this host is scheduler {id} at {address}; {}\nit votes as soon as it has caught up: `trainyard member list` shows how far it is",
+        "this host is scheduler {id} at {address}; {}\nit votes as soon as it has caught up: `trainyard member list` shows how far it is\n\
+         {client}",
         place.start()
     );
+    for note in notes {
+        println!("note: {note}");
+    }
     Ok(())
 }
 

@@ -11,8 +11,9 @@ use nix::sys::statvfs::statvfs;
 use prost_types::Timestamp;
 use trainyard_shared::time;
 
-use crate::authority;
+use crate::backup::recover;
 use crate::context::Context;
+use crate::{authority, site_settings};
 
 /// Bytes that the log may grow to while another scheduler catches up.
 const LOG_MAX: u64 = 512 << 20;
@@ -30,8 +31,23 @@ pub fn of(context: &Context) -> Vec<String> {
     let all = kept.into_iter().chain(disk).chain(certificate);
     let all = all
         .chain(authority::warning(context))
-        .chain(of_metrics(context));
+        .chain(of_metrics(context))
+        .chain(site_settings::warnings(context))
+        .chain(of_leader(context));
     all.chain(of_history(context)).collect()
+}
+
+/// A recovery in progress, and what keeps silent hosts from being fenced.
+fn of_leader(context: &Context) -> Vec<String> {
+    let Some(leadership) = context.leadership.borrow().clone() else {
+        return Vec::new();
+    };
+    let waits = recover::waits_for(&context.state(), &leadership);
+    let recovery = waits.map(|what| {
+        format!("the site was restored from a backup, and jobs from that backup wait {what}")
+    });
+    let fencing = leadership.fence_warnings.borrow().clone();
+    recovery.into_iter().chain(fencing).collect()
 }
 
 /// Metrics name every workspace, and jobs share the network of their host.

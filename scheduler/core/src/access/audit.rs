@@ -252,6 +252,10 @@ fn asked(kind: &Kind) -> Option<(&'static str, &str)> {
         | Kind::SetPower(_)
         | Kind::DropUsage(_)
         | Kind::RaiseFeatureLevel(_)
+        | Kind::SetSiteSettings(_)
+        | Kind::MarkNodesFenced(_)
+        | Kind::StartRecovery(_)
+        | Kind::EndRecovery(_)
         | Kind::TakeAudit(_)
         | Kind::DropAudit(_) => return None,
     })

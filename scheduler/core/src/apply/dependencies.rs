@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use trainyard_proto::v1::{
-    BatchAiError, DependencyCondition, ExecutionState, JobDependency, ResourceId,
+    BatchAiError, DependencyCondition, ExecutionState, Job, JobDependency, ResourceId,
 };
 use trainyard_shared::facts::has_ended;
 use trainyard_shared::names::JobName;
@@ -14,6 +14,7 @@ use trainyard_shared::validate::FieldViolation;
 
 use super::{Context, fail_unstarted};
 use crate::attempt;
+use crate::levels::Level;
 use crate::state::State;
 
 /// What a new job waits for.
@@ -72,6 +73,19 @@ impl State {
             }
         }
         Waits::For(waiting)
+    }
+
+    /// A job whose success `job` needs, and whose result is unknown because it was deleted or removed by retention. A job that has
+    /// started before is known to have had its dependencies satisfied.
+    pub(super) fn missing_dependency<'a>(&self, job: &'a Job) -> Option<&'a str> {
+        if self.level < Level::MISSING_DEPENDENCIES || !job.attempts.is_empty() {
+            return None;
+        }
+        let dependencies = job.spec.as_ref()?.depends_on.iter();
+        dependencies
+            .filter(|dependency| dependency.condition() != DependencyCondition::End)
+            .filter_map(|dependency| Some(dependency.job.as_ref()?.id.as_str()))
+            .find(|name| !self.jobs.contains(name))
     }
 
     /// Tells the jobs that wait for `name` that it has ended. Returns those that changed.

@@ -121,6 +121,12 @@ impl State {
         }
         self.usable_cluster(&parsed, spec.cluster.as_ref())
             .map_err(|violation| Refusal::invalid(name, vec![violation]))?;
+        if let Some(on) = self.missing_dependency(&job) {
+            return refuse(format!(
+                "{name} depends on {on}, which no longer exists and is not known to have succeeded; create that job again first, or \
+                 create this one again without the dependency"
+            ));
+        }
         let waiting_for = match self.wait_for(&spec.depends_on) {
             Waits::For(jobs) => jobs,
             Waits::InVain(error) => {

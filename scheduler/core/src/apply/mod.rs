@@ -23,6 +23,7 @@ mod nodes;
 mod plan;
 mod power;
 mod quotas;
+mod recovery;
 mod reservations;
 mod retention;
 mod revocation;
@@ -50,6 +51,8 @@ struct Context {
     now: Timestamp,
     /// Who asked for it; empty: nobody.
     user: String,
+    /// Jobs created before this index are from a restored backup and must not start yet; 0: there are none.
+    restored_before: u64,
     /// What changed so far.
     changes: BTreeSet<Change>,
 }
@@ -63,6 +66,7 @@ impl Context {
                 .caller
                 .as_ref()
                 .map_or_else(String::new, |caller| caller.user.clone()),
+            restored_before: 0,
             changes: BTreeSet::new(),
         }
     }
@@ -101,6 +105,7 @@ impl State {
     pub fn apply(&mut self, index: u64, command: &Command) -> Outcome {
         self.index = index;
         let mut context = Context::new(index, command);
+        context.restored_before = self.recovery.map_or(0, |recovery| recovery.index);
         let made = self.about_to_create(command);
         let reply = self.dispatch(&mut context, command);
         if let Some(caller) = &command.caller {
@@ -194,6 +199,14 @@ impl State {
             Kind::RevokeCertificate(c) => self.revoke_certificate(context, c),
             Kind::ReplaceAuthority(c) => self.replace_authority(context, c),
             Kind::RemoveAuthority(c) => self.remove_authority(context, c),
+            Kind::SetSiteSettings(c) => {
+                let settings = c.settings.ok_or_else(|| incomplete("settings"))?;
+                self.set_site_settings(settings, c.earlier_leases_expired);
+                Ok(Reply::None)
+            }
+            Kind::MarkNodesFenced(c) => self.mark_nodes_fenced(context, c),
+            Kind::StartRecovery(c) => self.start_recovery(context, c),
+            Kind::EndRecovery(_) => self.end_recovery(context),
             Kind::RaiseFeatureLevel(c) => {
                 self.level = self.level.max(Level::new(c.level));
                 Ok(Reply::None)
@@ -292,5 +305,6 @@ fn fail_unstarted(job: &mut Job, error: BatchAiError, context: &Context) {
 /// Changes the state of a job, and says when.
 fn set_state(job: &mut Job, state: ExecutionState, context: &Context) {
     job.set_execution_state(state);
+    job.awaits_recovery = state == ExecutionState::Queued && job.sequence < context.restored_before;
     job.execution_state_transition_time = Some(context.now);
 }

@@ -73,6 +73,7 @@ impl State {
         let conditions = hello.observed.as_ref().map(|o| o.conditions.as_slice());
         self.merge_conditions(context, &name, conditions.unwrap_or_default());
         let setup = hello.observed.as_ref().and_then(|o| o.setup.as_ref());
+        self.overtake_setup(context, &name, setup);
         self.merge_setup(context, &name, setup);
         self.settle_node(context, &name, observed, true);
         if moved {
@@ -155,6 +156,26 @@ impl State {
             self.finish_deletion(context, &lost.node);
         }
         Ok(Reply::None)
+    }
+
+    /// As [`State::mark_nodes_lost`], with another reason.
+    pub(super) fn mark_nodes_fenced(
+        &mut self,
+        context: &mut Context,
+        command: &MarkNodesLost,
+    ) -> Applied {
+        let reply = self.mark_nodes_lost(context, command)?;
+        for fenced in &command.nodes {
+            if context.changes.contains(&Change::Node(fenced.node.clone()))
+                && let Some(node) = self.nodes.get_mut(&fenced.node)
+                && node.state() == NodeState::Lost
+            {
+                node.state_reason =
+                    "its agent did not answer, so power.fence_command switched the host off"
+                        .to_owned();
+            }
+        }
+        Ok(reply)
     }
 
     /// Writes off this node's part of attempts that had begun on it and of which nothing is there any more: all of

@@ -160,6 +160,52 @@ fn a_chain_is_retried_from_its_beginning() {
 }
 
 #[test]
+fn a_dependency_that_is_gone_does_not_count_as_satisfied() {
+    let needs = |id: &str, condition: DependencyCondition| JobSpec {
+        depends_on: vec![JobDependency {
+            job: Some(ResourceId { id: job(id) }),
+            condition: condition.into(),
+        }],
+        ..spec(1)
+    };
+    for by_retention in [false, true] {
+        let mut w = World::new(1, 0);
+        w.rise();
+        w.submit("bad", 1);
+        w.submit("good", 1);
+        for (id, on, condition) in [
+            ("blocked", "bad", DependencyCondition::Success),
+            ("cancelled", "bad", DependencyCondition::Unspecified),
+            ("cleanup", "bad", DependencyCondition::End),
+            ("started", "good", DependencyCondition::Success),
+        ] {
+            w.try_job(id, needs(on, condition), "").unwrap();
+        }
+        w.terminate("cancelled");
+        w.terminate("cleanup");
+        w.run("bad", 1);
+        w.run("good", 0);
+        w.run("started", 1);
+        for id in ["bad", "good"] {
+            if by_retention {
+                let (name, uid) = (job(id), w.job(id).uid);
+                let jobs = vec![store::JobReference { name, uid }];
+                w.ok(Kind::RemoveJobs(store::RemoveJobs { jobs }));
+            } else {
+                w.delete(&job(id)).unwrap();
+            }
+        }
+        refused(retry(&mut w, "blocked"), "no longer exists");
+        refused(retry(&mut w, "cancelled"), "no longer exists");
+        retry(&mut w, "cleanup").unwrap();
+        retry(&mut w, "started").unwrap();
+        w.submit("bad", 1);
+        retry(&mut w, "blocked").unwrap();
+        assert_eq!(w.job("blocked").waiting_for, [job("bad")]);
+    }
+}
+
+#[test]
 fn a_job_whose_secrets_are_forgotten_cannot_be_retried() {
     let mut w = World::new(1, 0);
     let secret = EnvironmentVariableWithSecretValue {

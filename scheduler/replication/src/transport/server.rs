@@ -74,6 +74,13 @@ impl PeerServer {
                 self.cluster_id
             ));
         }
+        check_caller(caller, member_of(from))?;
+        // First of all: one that was away for long knows its peers by disks that they had then, and nobody else will tell it.
+        if self.inbound.status().borrow().has_removed(from) {
+            return Err(to_status(InboundError::Removed {
+                member: member_of(from),
+            }));
+        }
         let own = self.inbound.raft_id();
         if member_of(to) != member_of(own) {
             return wrong(format!(
@@ -81,13 +88,6 @@ impl PeerServer {
                 member_of(own),
                 member_of(to)
             ));
-        }
-        check_caller(caller, member_of(from))?;
-        // First of all: one that was away for long knows its peers by disks that they had then, and nobody else will tell it.
-        if self.inbound.status().borrow().has_removed(from) {
-            return Err(to_status(InboundError::Removed {
-                member: member_of(from),
-            }));
         }
         if to != own {
             return wrong(format!(

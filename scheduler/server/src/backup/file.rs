@@ -86,6 +86,14 @@ pub fn head(mut header: BackupHeader, state: &[u8]) -> Vec<u8> {
 
 /// Reads and checks a whole file.
 pub fn read(path: &Path) -> Result<(BackupHeader, State), BackupError> {
+    read_with(path, |_| ()).map(|(header, state, ())| (header, state))
+}
+
+/// As [`read`], and returns what `inspect` makes of the encoded state.
+pub fn read_with<T>(
+    path: &Path,
+    inspect: impl FnOnce(&[u8]) -> T,
+) -> Result<(BackupHeader, State, T), BackupError> {
     let bytes = std::fs::read(path).map_err(|source| BackupError::Read {
         path: path.to_owned(),
         source,
@@ -134,7 +142,7 @@ pub fn read(path: &Path) -> Result<(BackupHeader, State), BackupError> {
         return Err(damaged("the checksum of the state does not match"));
     }
     match State::from_snapshot(state) {
-        Ok(state) => Ok((header, state)),
+        Ok(decoded) => Ok((header, decoded, inspect(state))),
         Err(SnapshotError::Newer { .. }) => Err(newer()),
         Err(SnapshotError::Damaged(why)) => Err(damaged(&why)),
     }

@@ -13,6 +13,7 @@ use tonic::Status;
 use trainyard_proto::v1::StreamBackupRequest;
 use trainyard_proto::v1::backup_service_client::BackupServiceClient;
 use trainyard_shared::atomic_file::replace_durably;
+use trainyard_shared::join::what_to_keep;
 use trainyard_shared::time;
 use trainyard_shared::tls::Live;
 
@@ -45,11 +46,11 @@ pub struct KeepArgs {
     keep: u16,
 }
 
-/// Saves one and removes the oldest. Tells which file it wrote.
+/// Saves one and removes the oldest. Tells which file it wrote, and what to keep with it.
 ///
 /// # Errors
 /// One sentence with the way out.
-pub async fn keep(config: &Config, args: &KeepArgs) -> Result<PathBuf, String> {
+pub async fn keep(config: &Config, args: &KeepArgs) -> Result<(PathBuf, String), String> {
     let identity = load_identity(config).map_err(|error| error.to_string())?;
     let address = address(&config.listen)?;
     let live = Live::new(identity).map_err(|error| error.to_string())?;
@@ -65,9 +66,9 @@ pub async fn keep(config: &Config, args: &KeepArgs) -> Result<PathBuf, String> {
         }
         let whole = backup.filter(|backup| backup.total_bytes == bytes.len() as u64);
         let whole = whole.ok_or_else(|| Status::data_loss("the backup ended too early"))?;
-        Ok::<_, Status>((bytes, whole.time.unwrap_or_default()))
+        Ok::<_, Status>((bytes, whole))
     };
-    let (bytes, taken) = read.await.map_err(|status| {
+    let (bytes, backup) = read.await.map_err(|status| {
         format!(
             "the scheduler at {address} gave no backup: {}",
             status.message()
@@ -78,10 +79,10 @@ pub async fn keep(config: &Config, args: &KeepArgs) -> Result<PathBuf, String> {
         format!("{dir}: cannot keep a backup there: {error}; name another directory with --dir")
     };
     fs::create_dir_all(&args.dir).map_err(cannot)?;
-    let path = args.dir.join(name(taken));
+    let path = args.dir.join(name(backup.time.unwrap_or_default()));
     replace_durably(&path, &bytes, 0o600).map_err(cannot)?;
     remove_oldest(&args.dir, args.keep.into()).map_err(cannot)?;
-    Ok(path)
+    Ok((path, what_to_keep(&backup.key_file)))
 }
 
 fn address(listen: &str) -> Result<SocketAddr, String> {

@@ -1,4 +1,4 @@
-//! `restore`: a new group that begins with the state of a backup.
+//! `restore --out`: a new group that begins with the state of a backup.
 //!
 //! The group gets an authority and an identity of its own, as `init` makes them, so that schedulers, agents and clients of the
 //! old one cannot speak to it. What cannot be true any more is settled by the rules that hold anyway: every node is lost until its
@@ -7,7 +7,6 @@
 
 use std::path::{Path, PathBuf};
 
-use clap::Args;
 use prost_types::Timestamp;
 use trainyard_core::{State, levels};
 use trainyard_proto::store::v1::command::Kind;
@@ -20,18 +19,14 @@ use super::file::{self, BackupError};
 use crate::init::{self, InitArgs, InitError};
 use crate::secrets::Keyring;
 
-/// Arguments of `restore`.
-#[derive(Debug, Args)]
+/// Arguments of `restore --out`.
+#[derive(Debug)]
 pub struct RestoreArgs {
-    /// Backup that `trainyard backup save` wrote
-    #[arg(value_name = "FILE")]
+    /// The backup.
     pub file: PathBuf,
-    /// The secrets.pem of the old group, from the directory of its authority or any of its schedulers: without it, what has secrets
-    /// cannot run any more
-    #[arg(long, value_name = "FILE")]
+    /// The `secrets.pem` of the old group.
     pub secrets_key: Option<PathBuf>,
-    #[command(flatten)]
-    #[allow(missing_docs)]
+    /// The new group.
     pub group: InitArgs,
 }
 
@@ -57,7 +52,10 @@ pub fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
         None => None,
     };
     let lost = unopened(&state, old_key.as_ref().map(|(keyring, _)| keyring));
-    settle(&mut state, header.time.unwrap_or_default());
+    state.forget_authorities();
+    // A new log starts after index 1.
+    let index = state.index().max(1) + 1;
+    lose_all_nodes(&mut state, index, header.time.unwrap_or_default());
     let bytes = bytes::Bytes::from(state.to_snapshot());
     init::create(&args.group, None, |out, cluster_id| {
         if let Some((_, text)) = &old_key {
@@ -78,6 +76,10 @@ pub fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
          nodes of the old group go on with the same jobs",
         args.file.display(),
         header.index
+    );
+    println!(
+        "it has a new authority and default settings: every user needs the new ca.pem, also with an API token. `restore --here` keeps \
+         the authority and the settings"
     );
     if let Some(first) = lost.first() {
         eprintln!(
@@ -101,8 +103,7 @@ fn unopened(state: &State, keyring: Option<&Keyring>) -> Vec<String> {
 }
 
 /// All nodes are lost as of the moment of the backup, so that nobody is charged for the time since.
-fn settle(state: &mut State, time: Timestamp) {
-    state.forget_authorities();
+pub(super) fn lose_all_nodes(state: &mut State, index: u64, time: Timestamp) {
     let nodes = state.nodes("", usize::MAX);
     let connected = nodes.iter().filter(|node| node.state() != NodeState::Lost);
     let lost = connected.map(|node| LostNode {
@@ -112,8 +113,6 @@ fn settle(state: &mut State, time: Timestamp) {
     let command = Kind::MarkNodesLost(MarkNodesLost {
         nodes: lost.collect(),
     });
-    // A new log begins behind index 1.
-    let index = state.index().max(1) + 1;
     state.apply(index, &levels::command(command, time));
 }
 

@@ -14,8 +14,9 @@ use trainyard_proto::store::v1::BackupHeader;
 use trainyard_proto::v1::backup_service_server::BackupService;
 use trainyard_proto::v1::{Backup, BackupChunk, Role, StreamBackupRequest};
 
-use super::file;
+use super::{file, keys};
 use crate::context::Context;
+use crate::secrets::KEY_FILE;
 use crate::{levels, others, streams};
 
 const CHUNK_BYTES: usize = 256 * 1024;
@@ -71,13 +72,13 @@ impl BackupService for Backups {
             revision: state.index(),
             time: Some(self.context.clock.now()),
             release: levels::VERSION.to_owned(),
-            total_bytes: 0,
+            ..Backup::default()
         };
         let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
         let context = Arc::clone(&self.context);
         tokio::task::spawn_blocking(move || {
             let time = backup.time.unwrap_or_default();
-            if send(&state, backup, &sender, turn) {
+            if send(&context, &state, backup, &sender, turn) {
                 context.meters.backed_up(&time);
             }
         });
@@ -87,13 +88,21 @@ impl BackupService for Backups {
 
 /// Encodes and sends; a reader that hangs up ends it. Tells whether all was sent.
 fn send(
+    context: &Context,
     state: &State,
     mut backup: Backup,
     chunks: &mpsc::Sender<Result<BackupChunk, Status>>,
     _turn: OwnedSemaphorePermit,
 ) -> bool {
     let bytes = state.to_snapshot();
+    let sealed_site = keys::seal(context, &bytes);
+    if sealed_site.is_some() {
+        let key = context.config.tls_dir.join(KEY_FILE);
+        let key = std::path::absolute(&key).unwrap_or(key);
+        backup.key_file = key.display().to_string();
+    }
     let header = BackupHeader {
+        sealed_site: sealed_site.unwrap_or_default(),
         cluster_id: backup.cluster_id.clone(),
         index: backup.revision,
         time: backup.time,

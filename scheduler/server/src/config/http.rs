@@ -89,7 +89,8 @@ pub(super) fn check(
     }))
 }
 
-fn is_loopback(address: &str) -> bool {
+/// Whether only this host reaches `HOST:PORT`.
+pub fn is_loopback(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
     host == "localhost"

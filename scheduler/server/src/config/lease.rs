@@ -30,11 +30,11 @@ pub(super) struct FileLease {
 }
 
 impl Config {
-    /// How long a lease lasts while the group is at this feature level.
-    pub fn lease_ms(&self, group: Level) -> u64 {
+    /// How long a lease of `times` lasts while the group is at this feature level.
+    pub fn lease_ms(&self, times: &LeaseTimes, group: Level) -> u64 {
         match group >= Level::PATIENT_LEASES || self.lease_is_set {
-            true => self.lease.lease_ms,
-            false => self.lease.lease_ms.min(OLDER_LEASE_MS),
+            true => times.lease_ms,
+            false => times.lease_ms.min(OLDER_LEASE_MS),
         }
     }
 }

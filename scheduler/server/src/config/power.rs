@@ -1,6 +1,6 @@
-//! The section `[power]`: how hosts are switched on and off.
+//! The section `[power]`: how hosts are switched on and off, and how silent ones are fenced.
 //!
-//! A section that could switch hosts off but never on again must be refused here.
+//! A section that could switch idle hosts off but never on again must be refused here.
 
 use std::time::Duration;
 
@@ -24,6 +24,19 @@ pub struct PowerConfig {
     pub command_deadline: Duration,
 }
 
+/// How a silent host is switched off, so that its node can be declared lost.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FenceConfig {
+    /// Program and arguments; the node's name is appended. It must succeed only when the host is off.
+    pub command: Vec<String>,
+    /// How long the node must be silent.
+    pub after: Duration,
+    /// Most nodes that may be silent or recently lost.
+    pub max_nodes: usize,
+    /// How long the command may run.
+    pub command_deadline: Duration,
+}
+
 /// How to switch a host on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Wake {
@@ -44,6 +57,9 @@ pub(super) struct FilePower {
     stop_command: Option<Spanned<Vec<String>>>,
     stop_after_idle_s: Option<Spanned<u64>>,
     command_deadline_s: Option<Spanned<u64>>,
+    fence_command: Option<Spanned<Vec<String>>>,
+    fence_after_s: Option<Spanned<u64>>,
+    fence_max_nodes: Option<Spanned<usize>>,
 }
 
 type At<'a> = &'a dyn Fn(usize, String) -> ConfigError;
@@ -51,12 +67,63 @@ type At<'a> = &'a dyn Fn(usize, String) -> ConfigError;
 pub(super) fn check(
     section: Option<&Spanned<FilePower>>,
     at: At<'_>,
-) -> Result<Option<PowerConfig>, ConfigError> {
+) -> Result<(Option<PowerConfig>, Option<FenceConfig>), ConfigError> {
     let Some(section) = section else {
-        return Ok(None);
+        return Ok((None, None));
     };
-    let start = section.span().start;
     let file = section.get_ref();
+    let given = file.command_deadline_s.as_ref();
+    let deadline = seconds("command_deadline_s", given, 1, 3_600, at)?;
+    let deadline = deadline.unwrap_or(Duration::from_secs(60));
+    let fence = fence(file, deadline, at)?;
+    let saves_power = file.wake_command.is_some()
+        || file.wake_on_lan.as_ref().is_some_and(|on| *on.get_ref())
+        || file.wake_on_lan_address.is_some()
+        || file.wake_deadline_s.is_some()
+        || file.stop_command.is_some()
+        || file.stop_after_idle_s.is_some();
+    if fence.is_some() && !saves_power {
+        return Ok((None, fence));
+    }
+    let power = power(file, section.span().start, deadline, at)?;
+    Ok((Some(power), fence))
+}
+
+fn fence(
+    file: &FilePower,
+    command_deadline: Duration,
+    at: At<'_>,
+) -> Result<Option<FenceConfig>, ConfigError> {
+    let after = file.fence_after_s.as_ref();
+    let max_nodes = file.fence_max_nodes.as_ref();
+    let Some(command) = command("fence_command", file.fence_command.as_ref(), at)? else {
+        let after = after.map(|given| ("fence_after_s", given.span()));
+        return match after.or(max_nodes.map(|given| ("fence_max_nodes", given.span()))) {
+            None => Ok(None),
+            Some((key, span)) => Err(at(
+                span.start,
+                format!("power.{key}: has no effect without power.fence_command"),
+            )),
+        };
+    };
+    if let Some(none) = max_nodes.filter(|given| *given.get_ref() == 0) {
+        let problem = "power.fence_max_nodes: must be at least 1; to turn fencing off, remove power.fence_command";
+        return Err(at(none.span().start, problem.into()));
+    }
+    Ok(Some(FenceConfig {
+        command,
+        after: seconds("fence_after_s", after, 2, 86_400, at)?.unwrap_or(Duration::from_secs(15)),
+        max_nodes: max_nodes.map_or(2, |given| *given.get_ref()),
+        command_deadline,
+    }))
+}
+
+fn power(
+    file: &FilePower,
+    start: usize,
+    command_deadline: Duration,
+    at: At<'_>,
+) -> Result<PowerConfig, ConfigError> {
     let stop_command = command("stop_command", file.stop_command.as_ref(), at)?;
     let wake = wake(file, start, at)?;
     let stop_after_idle = match &file.stop_after_idle_s {
@@ -83,20 +150,13 @@ pub(super) fn check(
         86_400,
         at,
     )?;
-    let command_deadline = seconds(
-        "command_deadline_s",
-        file.command_deadline_s.as_ref(),
-        1,
-        3_600,
-        at,
-    )?;
-    Ok(Some(PowerConfig {
+    Ok(PowerConfig {
         wake,
         stop_command,
         wake_deadline: wake_deadline.unwrap_or(Duration::from_secs(600)),
         stop_after_idle,
-        command_deadline: command_deadline.unwrap_or(Duration::from_secs(60)),
-    }))
+        command_deadline,
+    })
 }
 
 fn wake(file: &FilePower, start: usize, at: At<'_>) -> Result<Wake, ConfigError> {

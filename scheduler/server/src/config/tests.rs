@@ -35,7 +35,7 @@ fn paths_are_relative_to_the_file_and_defaults_fill_the_rest() {
     assert_eq!(config.members[0].id, 1);
     assert_eq!(config.lease.lease_ms, 6_000);
     assert_eq!(config.lease.fence_ms, 10_000);
-    assert_eq!(config.lease_ms(Level::LOWEST), 6_000);
+    assert_eq!(config.lease_ms(&config.lease, Level::LOWEST), 6_000);
     assert_eq!(config.raft, RaftConfig::default());
     assert_eq!(config.members[1].address, "b.example:7700");
 }
@@ -250,6 +250,41 @@ fn power_is_taken_by_command_or_by_lan() {
 }
 
 #[test]
+fn fencing_needs_no_way_to_switch_hosts_on() {
+    let section = |keys: &str| parse(&format!("{GOOD}[power]\n{keys}\n"));
+    let alone = section("fence_command = [\"/off\"]").unwrap();
+    let fence = alone.fence.unwrap();
+    assert_eq!(
+        (alone.power, fence.after.as_secs(), fence.max_nodes),
+        (None, 15, 2)
+    );
+    let both = section("fence_command = [\"/off\"]\nwake_on_lan = true").unwrap();
+    assert!(both.power.is_some() && both.fence.is_some());
+    for (keys, expected) in [
+        ("fence_command = [\"off\"]", "absolute path"),
+        (
+            "fence_after_s = 20",
+            "no effect without power.fence_command",
+        ),
+        (
+            "fence_command = [\"/off\"]\nfence_after_s = 0",
+            "between 2 and",
+        ),
+        (
+            "fence_command = [\"/off\"]\nfence_max_nodes = 0",
+            "at least 1",
+        ),
+        (
+            "fence_command = [\"/off\"]\nwake_deadline_s = 9",
+            "switched on",
+        ),
+    ] {
+        let error = section(keys).unwrap_err();
+        assert!(error.contains(expected), "{keys}: {error}");
+    }
+}
+
+#[test]
 fn mistakes_of_power_are_named_with_their_place() {
     let on = "wake_on_lan = true\n";
     let cases = [
@@ -298,6 +333,9 @@ fn leases_grow_only_when_no_member_of_an_older_release_can_lead() {
     let mut config = parse(GOOD).unwrap();
     config.lease_is_set = false;
     config.lease.lease_ms = 300_000;
-    assert_eq!(config.lease_ms(Level::JOB_FIELDS), 20_000);
-    assert_eq!(config.lease_ms(Level::PATIENT_LEASES), 300_000);
+    assert_eq!(config.lease_ms(&config.lease, Level::JOB_FIELDS), 20_000);
+    assert_eq!(
+        config.lease_ms(&config.lease, Level::PATIENT_LEASES),
+        300_000
+    );
 }

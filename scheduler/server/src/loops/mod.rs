@@ -7,13 +7,16 @@ mod access;
 mod audit;
 mod clocks;
 mod deadlines;
+mod fence;
 mod first_tokens;
 mod leases;
 mod levels;
 mod placement;
 mod power;
 mod proof;
+mod recovery;
 mod retention;
+mod site_settings;
 mod sweep;
 
 use std::sync::Arc;
@@ -42,7 +45,8 @@ pub async fn supervise(context: Arc<Context>, published: watch::Sender<Option<Ar
             },
             () = context.stopping.cancelled() => return,
         };
-        let leadership = Arc::new(Leadership::new(term, context.config.lease));
+        let leadership = Leadership::of_state(term, &context.state(), context.config.lease);
+        let leadership = Arc::new(leadership);
         tracing::info!(term, "leads");
         published.send_replace(Some(Arc::clone(&leadership)));
         let mut loops: JoinSet<()> = all(&context, &leadership).into_iter().collect();
@@ -50,6 +54,8 @@ pub async fn supervise(context: Arc<Context>, published: watch::Sender<Option<Ar
         tokio::select! {
             _ = log.wait_for(|status| !leads(status) || status.term != term) => {}
             () = context.stopping.cancelled() => {}
+            // The lease times have changed: the same member starts its term again.
+            () = leadership.ended.cancelled() => {}
             () = defect(&mut loops) => {}
         }
         tracing::info!(term, "leads no more");
@@ -67,6 +73,8 @@ fn all(context: &Arc<Context>, leadership: &Arc<Leadership>) -> Vec<Boxed<()>> {
         boxed(leases::run(context(), leadership())),
         boxed(proof::run(context(), leadership())),
         boxed(levels::run(context())),
+        boxed(site_settings::run(context(), leadership())),
+        boxed(recovery::run(context(), leadership())),
         boxed(access::run(context())),
         boxed(audit::run(context())),
         boxed(first_tokens::run(context())),
@@ -78,6 +86,9 @@ fn all(context: &Arc<Context>, leadership: &Arc<Leadership>) -> Vec<Boxed<()>> {
     ];
     if let Some(config) = context().config.power.clone() {
         loops.push(boxed(power::run(context(), leadership(), config)));
+    }
+    if let Some(config) = context().config.fence.clone() {
+        loops.push(boxed(fence::run(context(), leadership(), config)));
     }
     loops
 }

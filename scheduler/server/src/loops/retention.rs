@@ -16,7 +16,7 @@ use trainyard_proto::v1::Job;
 use super::{After, after, clocks, until};
 use crate::context::Context;
 use crate::export::{self, ExportError};
-use crate::warnings;
+use crate::{site_settings, warnings};
 
 /// Jobs that are exported and removed in one go.
 const JOBS: usize = 100;
@@ -123,8 +123,11 @@ pub(super) async fn usage(context: Arc<Context>) {
     loop {
         let now = context.clock.now();
         let today_s = now.seconds - now.seconds.rem_euclid(DAY_S);
+        // A longer time in this member's file may be about to take effect.
+        let days = site_settings::in_force(&context).usage_retention_days;
+        let days = days.max(context.config.usage_retention_days);
         let before = Timestamp {
-            seconds: today_s - i64::from(context.config.usage_retention_days) * DAY_S,
+            seconds: today_s - i64::from(days) * DAY_S,
             nanos: 0,
         };
         let tomorrow = Timestamp {

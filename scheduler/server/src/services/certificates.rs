@@ -29,7 +29,7 @@ use crate::context::Context;
 use crate::front::{certified_role, client_address, client_name};
 use crate::loops::FIRST_TOKENS;
 use crate::secrets::KEY_FILE;
-use crate::{access, authority, certificates, status};
+use crate::{access, authority, certificates, portable, status};
 
 /// How long a join token lasts that does not say it.
 const DEFAULT_LIFE_S: i64 = 3_600;
@@ -297,6 +297,7 @@ impl Certificates {
         members.add_member(Request::new(add)).await?;
         answer.authority_key = authority.key();
         answer.authority_chain = authority.chain().to_owned();
+        answer.settings = Some(portable::for_join(&self.0));
         let secrets = self.0.config.tls_dir.join(KEY_FILE);
         if secrets.exists() {
             answer.secrets_key = read_key(&secrets, "").map_err(internal)?;

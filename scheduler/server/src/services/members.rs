@@ -22,7 +22,7 @@ use trainyard_shared::reason;
 use super::name;
 use crate::config::check_address;
 use crate::context::{Context, wants_stale};
-use crate::{levels, others, status, warnings};
+use crate::{access, levels, others, site_settings, status, warnings};
 
 /// How long the next leader may take to be known here.
 const SUCCESSOR_WAIT: Duration = Duration::from_secs(2);
@@ -185,6 +185,9 @@ impl Members {
                         .map(|seconds| Timestamp { seconds, nanos: 0 }),
                     false => None,
                 },
+                // Hashes of commands with passwords in them are not for users.
+                settings: (own && access::caller().is_none())
+                    .then(|| site_settings::describe(&self.0)),
             })
         };
         newest.into_values().map(describe).collect()
@@ -203,10 +206,13 @@ impl Members {
         let others = members.iter().filter(|m| m.healthy && m.id != own);
         let others = others.map(|m| (m.id, m.address.clone()));
         let mut answers = others::ask(&self.0, others.collect::<Vec<_>>()).await;
+        let this = members.iter().find(|member| member.id == own).cloned();
         for member in members {
             let Some(answer) = answers.remove(&member.id) else {
                 continue;
             };
+            let difference = (this.as_ref())
+                .and_then(|this| site_settings::difference(&self.0, this, &answer.member));
             member.disk_bytes = answer.member.disk_bytes;
             member.time = answer.member.time;
             member.free_disk_bytes = answer.member.free_disk_bytes;
@@ -214,6 +220,7 @@ impl Members {
             member.last_backup_time = answer.member.last_backup_time;
             member.warnings = answer.member.warnings;
             member.warnings.extend(answer.ahead_s.and_then(remark));
+            member.warnings.extend(difference);
         }
     }
 

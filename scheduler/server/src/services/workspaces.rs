@@ -96,8 +96,8 @@ impl WorkspaceService for Workspaces {
         workspace.name = name.to_string();
         workspace.uid = new_uid();
         // Decided here, so that the log holds it and every member does the same.
-        let default = self.0.config.retention;
-        workspace.retention = Some(workspace.retention.unwrap_or(default));
+        let default = crate::site_settings::in_force(&self.0).retention;
+        workspace.retention = workspace.retention.or(default);
         let command = Kind::CreateWorkspace(store::CreateWorkspace {
             workspace: Some(workspace),
             request_id: request.request_id,

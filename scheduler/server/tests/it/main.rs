@@ -28,5 +28,6 @@ mod roles;
 mod services;
 mod sessions;
 mod single;
+mod site_settings;
 mod streams;
 mod watch;

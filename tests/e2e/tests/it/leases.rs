@@ -132,6 +132,67 @@ fn the_job_of_a_dead_host_starts_again_as_soon_as_somebody_says_that_it_is_dead(
     cluster.wait_node(dead, "ready").unwrap();
 }
 
+/// Two nodes, and a fence command that notes its arguments in `fenced` and then runs the script `fence`.
+fn fencing(timing: Timing, keys: &str) -> Cluster {
+    let builder = Cluster::builder().nodes(2).timing(timing);
+    let mut cluster = builder.prepare().unwrap();
+    let dir = cluster.folder().display().to_string();
+    cluster.write("fence", "exit 0").unwrap();
+    let file = cluster.scheduler_config(1);
+    let script = format!("echo \"$@\" >>{dir}/fenced; . {dir}/fence");
+    let power = format!("[power]\nfence_command = ['/bin/sh', '-c', '{script}', 'sh']\n{keys}");
+    fs::write(&file, fs::read_to_string(&file).unwrap() + &power).unwrap();
+    cluster.scheduler(1).daemon.start().unwrap();
+    for node in cluster.nodes() {
+        node.daemon.start().unwrap();
+    }
+    cluster.wait_ready().unwrap();
+    cluster.open_workspace(2).unwrap();
+    cluster
+}
+
+#[test]
+fn the_fence_command_moves_the_job_of_a_dead_host_with_default_times() {
+    let defaults = Timing {
+        lease_ms: 300_000,
+        fence_ms: 45_000,
+        heartbeat_ms: 2_000,
+        tick_ms: 50,
+    };
+    let mut cluster = fencing(defaults, "");
+    let beats = Beats::start(&cluster);
+    let (dead, other) = beats.place();
+    cluster.node(dead).kill_all().unwrap();
+    let died = std::time::Instant::now();
+    beats.wait(other, 1);
+    println!("the job ran again after {:.1?}", died.elapsed());
+    let fenced = fs::read_to_string(cluster.folder().join("fenced")).unwrap();
+    assert_eq!(fenced, format!("{dead}\n"));
+    let node = cluster.show_node(dead).unwrap();
+    assert!(
+        text(&node, "/stateReason").contains("fence_command"),
+        "{node:#}"
+    );
+    assert_eq!(attempts(&beats.end(&cluster)), 2);
+}
+
+#[test]
+fn a_fence_command_that_hangs_loses_no_node_and_shows_in_the_status() {
+    let mut cluster = fencing(patient(), "fence_after_s = 2\ncommand_deadline_s = 1\n");
+    cluster.write("fence", "echo no answer; sleep 600").unwrap();
+    let beats = Beats::start(&cluster);
+    let (silent, _) = beats.place();
+    cluster.node(silent).host.cut().unwrap();
+    let status = wait_until("the status names the failure", TIMEOUT, || {
+        let status = cluster.attempt(["status"])?.stdout;
+        Ok(status.contains("fence_command failed").then_some(status))
+    })
+    .unwrap();
+    assert!(status.contains("no answer"), "{status}");
+    cluster.node(silent).host.heal().unwrap();
+    assert_eq!(attempts(&beats.end(&cluster)), 1);
+}
+
 #[test]
 fn a_second_host_with_the_identity_of_a_node_is_refused_and_the_first_works_on() {
     let builder = Cluster::builder().timing(patient());

@@ -46,6 +46,7 @@ mod node_setup;
 mod nodes;
 mod office;
 mod packages;
+mod recovery;
 mod robustness;
 mod secrets;
 mod storage;

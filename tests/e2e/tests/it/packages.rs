@@ -78,10 +78,15 @@ fn the_life_of_a_site_with_its_own_kernel_goes_as_it_is_printed() {
     assert!(said.contains("new disks"), "{said}");
     a_job_outlives_an_upgrade(&page, &mut s1, &mut gpu01);
 
-    let title = "Begin again from a backup";
-    let said = s1.run(page.commands(title));
-    assert!(said.contains("succeeded"), "{said}");
-    gpu01.run(page.line_of(title, &said));
+    s1.run(page.commands("Keep what a recovery needs"));
+    s1.run(
+        "systemctl disable --now trainyard-scheduler\n\
+         rm -r /etc/trainyard/scheduler /var/lib/trainyard-scheduler/* /root/.config/trainyard",
+    );
+    let said = s1.run(page.commands("Recover from the loss of all schedulers"));
+    for words in ["starts with this host", "know this address", "succeeded"] {
+        assert!(said.contains(words), "{words:?} is not in\n{said}");
+    }
     let said = s1.run("trainyard run -- hostname");
     assert!(said.contains("\ngpu01\n"), "{said}");
     a_removal_leaves_data_and_names_it(&page, &mut s1, &mut gpu01);

@@ -317,16 +317,8 @@ impl Chaos {
                 hello: Some(self.hello(s)),
             }),
             50..68 => self.report(s)?,
-            68 | 69 => Kind::MarkNodesLost(store::MarkNodesLost {
-                nodes: vec![store::LostNode {
-                    node: format!("nodes/{}", node(a)),
-                    session_epoch: self
-                        .state
-                        .node(&format!("nodes/{}", node(a)))?
-                        .session_epoch
-                        - u64::from(b < 20),
-                }],
-            }),
+            69 if c.is_multiple_of(2) => Kind::MarkNodesFenced(self.lost(a, b)?),
+            68 | 69 => Kind::MarkNodesLost(self.lost(a, b)?),
             70 => Kind::DeleteNode(delete(format!("nodes/{}", node(a)))),
             71..88 => {
                 let unresponsive: BTreeSet<String> = (a < 30)
@@ -345,6 +337,7 @@ impl Chaos {
                 self.stale.clone_from(&plan);
                 Kind::ApplyPlan(plan)
             }
+            88 | 97 if self.state.recovery().is_some() => Kind::EndRecovery(store::EndRecovery {}),
             88 => Kind::ApplyPlan(self.stale.clone()),
             89 => Kind::ApplyPlan(self.wild_plan(s)),
             90 | 91 => Kind::UpdateQuota(store::UpdateQuota {
@@ -412,6 +405,14 @@ impl Chaos {
                 reason: "because".to_owned(),
             }),
             96 => people(s, self.after(0), request_id),
+            97 if c % 4 == 1 => Kind::StartRecovery(store::StartRecovery { wait_ms: b.into() }),
+            97 if c % 4 == 2 => Kind::SetSiteSettings(store::SetSiteSettings {
+                settings: Some(SiteSettings {
+                    lease_ms: b.into(),
+                    ..SiteSettings::default()
+                }),
+                earlier_leases_expired: a.is_multiple_of(2),
+            }),
             97 => Kind::DropUsage(store::DropUsage {
                 before: Some(Timestamp {
                     seconds: 1_000_000 + self.now - i64::from(a),
@@ -424,6 +425,16 @@ impl Chaos {
             98 => return Some(None),
             _ => hollow(a),
         }))
+    }
+
+    fn lost(&self, a: u8, b: u8) -> Option<store::MarkNodesLost> {
+        let node = format!("nodes/{}", node(a));
+        let session_epoch = self.state.node(&node)?.session_epoch - u64::from(b < 20);
+        let nodes = vec![store::LostNode {
+            node,
+            session_epoch,
+        }];
+        Some(store::MarkNodesLost { nodes })
     }
 
     fn after(&self, seconds: i64) -> Timestamp {

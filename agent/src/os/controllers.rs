@@ -15,7 +15,7 @@ use super::confinement::BASE_GROUP;
 use super::device_filter;
 use super::user::Credentials;
 
-/// Top-level group of all jobs with cgroup v2. systemd leaves slices alone that it has not made.
+/// Top-level group of all jobs with cgroup v2.
 const SLICE: &str = "trainyard.slice";
 /// Microseconds in which a job may use its processors once.
 const PERIOD_US: u64 = 100_000;
@@ -161,11 +161,16 @@ impl Bound {
             io::Error::new(error.kind(), format!("{}: {error}", path.display()))
         };
         fs::create_dir_all(&self.group).map_err(|error| named(&self.group, error))?;
+        let is_missing = |(name, _): &(String, String)| {
+            !SWAP_FILES.contains(&name.as_str()) && !self.group.join(name).exists()
+        };
+        if !self.joined && self.settings.iter().any(is_missing) {
+            // systemd takes the controllers away when it changes the slice. If this fails, the missing file is reported.
+            let _ = self.group.ancestors().nth(2).and_then(prepare);
+        }
         for (name, value) in &self.settings {
             let path = self.group.join(name);
-            // With `O_CREAT` the cgroup file system reports a missing file as `EACCES`.
-            let file = fs::File::options().write(true).open(&path);
-            match file.and_then(|mut file| file.write_all(value.as_bytes())) {
+            match set(&path, value) {
                 Err(error)
                     if error.kind() == io::ErrorKind::NotFound
                         && SWAP_FILES.contains(&name.as_str()) => {}
@@ -212,6 +217,12 @@ impl Bound {
     }
 }
 
+/// Writes a file of a cgroup. With `O_CREAT` the cgroup file system would report a missing file as `EACCES`.
+fn set(path: &Path, value: &str) -> io::Result<()> {
+    let mut file = fs::File::options().write(true).open(path)?;
+    file.write_all(value.as_bytes())
+}
+
 /// Where a hierarchy is mounted as a whole: one of this type, and with this option where one is named.
 pub(super) fn mounted(mountinfo: &str, kind: &str, option: &str) -> Option<PathBuf> {
     mountinfo.lines().find_map(|line| {
@@ -246,7 +257,7 @@ fn prepare(root: &Path) -> Option<PathBuf> {
         ["cpu", "memory", "pids"].iter().all(found)
     };
     // The kernel refuses what a group does not have, and asking again changes nothing.
-    let ask = |group: &Path| fs::write(group.join("cgroup.subtree_control"), "+cpu +memory +pids");
+    let ask = |group: &Path| set(&group.join("cgroup.subtree_control"), "+cpu +memory +pids");
     let made = there(root)
         && ask(root).is_ok()
         && fs::create_dir_all(&base).is_ok()

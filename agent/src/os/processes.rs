@@ -78,6 +78,20 @@ pub fn reads_pipe(process: &Process) -> bool {
     stdin.is_ok_and(|file| file.to_string_lossy().starts_with("pipe:"))
 }
 
+/// Bytes that this process and the children it has collected wrote; 0 if the kernel does not count them.
+#[must_use]
+pub fn written_bytes() -> u64 {
+    let counters = std::fs::read_to_string("/proc/self/io").unwrap_or_default();
+    // The first misses mapped files, the second file systems in memory.
+    let counts = counters
+        .lines()
+        .filter_map(|line| match line.split_once(": ")? {
+            ("wchar" | "write_bytes", count) => count.parse().ok(),
+            _ => None,
+        });
+    counts.max().unwrap_or(0)
+}
+
 /// All processes.
 #[must_use]
 pub fn all() -> Vec<Process> {

@@ -5,7 +5,7 @@
 
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, OwnedFd, RawFd};
 use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
@@ -50,8 +50,9 @@ pub(super) struct Copier {
 }
 
 impl Copier {
-    /// Starts one, if any stream has a file on a share. To be called while the process has one thread.
-    pub(super) fn start(spec: &TaskSpec) -> io::Result<Option<Self>> {
+    /// Starts one, if any stream has a file on a share. To be called while the process has one thread. `closed`: a descriptor that the
+    /// copier must not keep open.
+    pub(super) fn start(spec: &TaskSpec, closed: Option<RawFd>) -> io::Result<Option<Self>> {
         let mut streams = Vec::new();
         let inotify = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK).ok();
         for stream in [&spec.stdout, &spec.stderr] {
@@ -78,6 +79,13 @@ impl Copier {
         let (report, report_write) = nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC)?;
         let pid = sys::fork_unseen()?;
         if pid == 0 {
+            if let Some(closed) = closed {
+                // SAFETY: this process exits without using or dropping the descriptor's owner.
+                #[allow(unsafe_code)]
+                unsafe {
+                    libc::close(closed);
+                }
+            }
             drop(control);
             drop(report);
             let mut report = File::from(report_write);

@@ -232,7 +232,7 @@ fn find(dir: &Path) -> io::Result<Found> {
     }
 }
 
-/// Ends what a dead shim left behind: its task's first process died with it by the kernel's doing, others may live.
+/// Ends what a dead shim left behind: its task's first process died with it, and its guard kills the others unless it was killed too.
 fn lost(dir: &Path, why: &str) -> TaskLost {
     let mut killed = Vec::new();
     if let Ok(Some(file)) = read_pid(dir) {
@@ -360,7 +360,7 @@ fn start(program: &Program, spec: &TaskSpec) -> Result<(i32, OwnedFd), SpawnErro
         .recursive(true)
         .mode(0o700)
         .create(&spec.dir)
-        .map_err(shim)?;
+        .map_err(|error| SpawnError::Node(format!("{}: {error}", spec.dir.display())))?;
     let text = serde_json::to_vec(spec).map_err(|error| SpawnError::Shim(error.into()))?;
     let Started {
         pid,
@@ -416,7 +416,7 @@ pub enum SpawnError {
     /// The task itself: its message names the path.
     #[error("{0}")]
     Task(String),
-    /// The node cannot set up the job's cgroups.
+    /// The node cannot set the task up: its files, its cgroups or its guard.
     #[error("{0}")]
     Node(String),
     /// The shim.

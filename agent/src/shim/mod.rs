@@ -3,6 +3,7 @@
 //! ```text
 //! agent --spawn--> shim (own session, subreaper) --fork--> task (own process group, job's user)
 //!                   |  \--clone--> copier (job's user): spool -> stdouterr directory
+//!                   |  \--exec--> guard: kills the task if the shim dies
 //!                   `-- DIR/pid, DIR/exit
 //! ```
 //!
@@ -16,7 +17,10 @@
 //! threads or tokio (it forks, and there is one per task), and never keep a task alive without a lease.
 
 mod copier;
+mod exit;
+mod guard;
 mod handle;
+mod lease;
 mod limits;
 mod ranks;
 mod stop;
@@ -34,7 +38,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::container::Container;
 use crate::os::controllers::Bound;
-use crate::os::file::replace;
 use crate::os::user::Credentials;
 use crate::os::{clock, processes};
 use crate::paths::UserPath;
@@ -169,6 +172,9 @@ pub struct ExitRecord {
     /// The kernel killed a process of its job meanwhile, because there was no memory for it.
     #[serde(default)]
     pub out_of_memory: bool,
+    /// Bytes that its processes wrote, to any file system.
+    #[serde(default)]
+    pub written_bytes: u64,
 }
 
 impl ExitRecord {
@@ -266,10 +272,7 @@ pub fn main() -> ExitCode {
         Err(error) => {
             let message = error.to_string();
             note(&spec.dir.join("shim.log"), &message);
-            if matches!(
-                error,
-                supervise::RunError::Start(task::StartError::Bound(_))
-            ) {
+            if error.is_of_node() {
                 answer(&Answer::NodeFailed { message });
                 return ExitCode::FAILURE;
             }
@@ -308,10 +311,6 @@ fn pid_path(dir: &Path) -> PathBuf {
     dir.join("pid")
 }
 
-fn exit_path(dir: &Path) -> PathBuf {
-    dir.join("exit")
-}
-
 /// Makes `DIR/pid` unless there is one: `Ok(false)`. The file appears with its content.
 fn claim(dir: &Path, content: &PidFile) -> io::Result<bool> {
     let temporary = dir.join(format!("pid.{}", std::process::id()));
@@ -341,13 +340,13 @@ fn read_pid(dir: &Path) -> io::Result<Option<PidFile>> {
 /// # Errors
 /// Those of the file system; a damaged record.
 pub fn read_exit(dir: &Path) -> io::Result<Option<ExitRecord>> {
-    read_json(&exit_path(dir))
+    read_json(&exit::path(dir))
 }
 
 fn read_json<T: serde::de::DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     match std::fs::read(path) {
-        // A power cut can leave the name without the bytes.
-        Ok(bytes) if bytes.iter().all(|byte| *byte == 0) => Ok(None),
+        // Reserved and not written yet, or a power cut left the name without the bytes.
+        Ok(bytes) if bytes.first().is_none_or(|byte| *byte == 0) => Ok(None),
         Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes).map_err(|error| {
             io::Error::new(
                 io::ErrorKind::InvalidData,
@@ -360,12 +359,6 @@ fn read_json<T: serde::de::DeserializeOwned>(path: &Path) -> io::Result<Option<T
             format!("{}: {error}", path.display()),
         )),
     }
-}
-
-/// Writes the exit record. It survives the death of everybody here, but no power cut: after one nobody asks how a task ended, since its
-/// attempt counts as lost.
-fn write_exit(dir: &Path, record: &ExitRecord) -> io::Result<()> {
-    replace(&exit_path(dir), &serde_json::to_vec(record)?)
 }
 
 /// Leaves a record for a task whose shim could not. Whoever waits for it looks at the file.
@@ -382,8 +375,9 @@ pub(crate) fn write_lost(dir: &Path, lost: &TaskLost) {
         overdue: Vec::new(),
         failed_ms: None,
         out_of_memory: false,
+        written_bytes: 0,
     };
-    if let Err(error) = write_exit(dir, &record) {
+    if let Err(error) = exit::ExitFile::reserve(dir).and_then(|file| file.write(&record)) {
         tracing::warn!(dir = %dir.display(), %error, "the end of a task cannot be recorded");
     }
 }
@@ -406,6 +400,7 @@ mod tests {
             overdue: Vec::new(),
             failed_ms,
             out_of_memory: false,
+            written_bytes: 0,
         };
         for reason in [ExitReason::Stopped, ExitReason::Killed] {
             let ended = record(reason, Some(8)).of_ranks();

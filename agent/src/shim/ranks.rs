@@ -59,7 +59,7 @@ impl Ranks {
 }
 
 /// Children of a process's first thread.
-fn children(pid: i32) -> Vec<i32> {
+pub(super) fn children(pid: i32) -> Vec<i32> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
     let text = text.unwrap_or_default();
     text.split_ascii_whitespace()

@@ -3,25 +3,24 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
-use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
-use nix::sys::time::TimeSpec;
-use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, getpid, getppid, getsid, setsid};
 
 use super::copier::{Copier, timeout_until};
-use super::ranks::{LOOK_AGAIN, Ranks};
+use super::exit::ExitFile;
+use super::guard::Guard;
+use super::lease::Lease;
+use super::ranks::{LOOK_AGAIN, Ranks, children};
 use super::{
     Answer, ExitReason, ExitRecord, Leftover, PidFile, READY, TaskSpec, Warning, answer, claim,
-    limits, stop, task, write_exit,
+    limits, stop, task,
 };
 use crate::os::controllers::Bound;
 use crate::os::processes::{self, Process, descendants, signal_all};
@@ -65,30 +64,29 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
         Ok(false) => return Err(RunError::Taken(spec.dir.display().to_string())),
         Err(error) => return Err(RunError::Claim(spec.dir.display().to_string(), error)),
     }
-    let lease = spec.lease_file.as_deref().map(Lease::open);
-    let mut lease = match lease.transpose() {
-        Ok(lease) => lease,
-        Err(error) => return Err(not_started(spec, RunError::Lease(error))),
-    };
-    if let Some(lease) = &mut lease
-        && lease.has_passed()
-    {
-        return Err(not_started(spec, RunError::LeasePassed));
+    let exit = ExitFile::reserve(&spec.dir).map_err(RunError::Record)?;
+    let not_started = |error| not_started(spec, &exit, error);
+    let lease = spec.lease_file.as_deref().map(Lease::open).transpose();
+    let lease = lease.map_err(|error| not_started(RunError::Lease(error)))?;
+    if lease.as_ref().is_some_and(Lease::has_passed) {
+        return Err(not_started(RunError::LeasePassed));
     }
-    let attendant = match spec.attendant.map(attendant).transpose() {
-        Ok(attendant) => attendant,
-        Err(error) => return Err(not_started(spec, RunError::Alone(error))),
-    };
+    let attendant = spec.attendant.map(attendant).transpose();
+    let attendant = attendant.map_err(|error| not_started(RunError::Alone(error)))?;
+    let guard = Guard::start(spec).map_err(|error| not_started(RunError::Guard(error)))?;
     limits::raise();
     let killed_before = killed_for_memory(spec);
     let (main, input) = match task::start(spec) {
         Ok(started) => started,
-        Err(error) => return Err(not_started(spec, RunError::Start(error))),
+        Err(error) => {
+            guard.dismiss();
+            return Err(not_started(RunError::Start(error)));
+        }
     };
     answer(&Answer::Started { task_pid: main });
     let _ = leave_pipes();
 
-    let (copier, mut share_error) = match Copier::start(spec) {
+    let (copier, mut share_error) = match Copier::start(spec, guard.pipe()) {
         Ok(copier) => (copier, None),
         Err(error) => (
             None,
@@ -102,6 +100,7 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
         input,
         lease,
         attendant,
+        guard: Some(guard),
         copier: copier.as_ref().map(Copier::pid),
         ending: None,
         stop: None,
@@ -113,6 +112,9 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
         killed_before,
     };
     let leftover = supervisor.watch();
+    supervisor.dismiss_guard();
+    // Nothing is left to fence, and the copier may outlast the lease.
+    supervisor.lease = None;
     let mut record = supervisor.record(leftover);
     if let Some(copier) = copier {
         let finished = copier.finish(Duration::from_millis(spec.copy_deadline_ms));
@@ -122,7 +124,7 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
     if let Some(group) = &spec.group {
         let _ = std::fs::remove_dir(group);
     }
-    write_exit(&spec.dir, &record).map_err(RunError::Record)
+    exit.write(&record).map_err(RunError::Record)
 }
 
 /// The parent, unless that has ended already.
@@ -163,7 +165,7 @@ fn leave_pipes() -> io::Result<()> {
     Ok(())
 }
 
-fn not_started(spec: &TaskSpec, error: RunError) -> RunError {
+fn not_started(spec: &TaskSpec, exit: &ExitFile, error: RunError) -> RunError {
     let reason = if matches!(error, RunError::LeasePassed) {
         ExitReason::Lease
     } else {
@@ -181,11 +183,12 @@ fn not_started(spec: &TaskSpec, error: RunError) -> RunError {
         overdue: Vec::new(),
         failed_ms: None,
         out_of_memory: false,
+        written_bytes: 0,
     };
     if let Some(group) = &spec.group {
         let _ = std::fs::remove_dir(group);
     }
-    match write_exit(&spec.dir, &record) {
+    match exit.write(&record) {
         Ok(()) => error,
         Err(error) => RunError::Record(error),
     }
@@ -220,6 +223,8 @@ struct Supervisor<'a> {
     /// The process with which the task ends.
     attendant: Option<OwnedFd>,
     /// Not part of the task.
+    guard: Option<Guard>,
+    /// Not part of the task either.
     copier: Option<i32>,
     /// Why we end the task; none while it runs or when it ended by itself.
     ending: Option<ExitReason>,
@@ -242,11 +247,16 @@ struct Supervisor<'a> {
 impl Supervisor<'_> {
     /// Returns when nothing of the task is left, with what could not be ended.
     fn watch(&mut self) -> Vec<Process> {
+        self.check_lease();
         loop {
             if self.spec.has_ranks {
                 self.ranks.look(self.main.as_raw(), self.ending.is_some());
             }
-            let empty = self.reap();
+            let mut empty = self.reap();
+            if self.status.is_some() && self.is_only_guard_left() {
+                self.dismiss_guard();
+                empty = self.reap();
+            }
             if self.status.is_some() && empty {
                 return Vec::new();
             }
@@ -313,7 +323,32 @@ impl Supervisor<'_> {
         }
     }
 
+    fn is_only_guard_left(&self) -> bool {
+        let Some(guard) = self.guard.as_ref().map(Guard::pid) else {
+            return false;
+        };
+        let children = children(getpid().as_raw());
+        // Some kernels do not list children.
+        match children.contains(&guard) {
+            true => children
+                .iter()
+                .all(|pid| *pid == guard || Some(*pid) == self.copier),
+            false => self.living().is_empty(),
+        }
+    }
+
+    fn dismiss_guard(&mut self) {
+        if let Some(guard) = self.guard.take() {
+            guard.dismiss();
+        }
+    }
+
     fn ended(&mut self, pid: Pid, code: i32, signal: Option<i32>) {
+        let guard = self.guard.take_if(|guard| guard.pid() == pid.as_raw());
+        // A shell that fails would fail again at once.
+        if guard.is_some() && signal == Some(Signal::SIGKILL as i32) {
+            self.guard = Guard::start(self.spec).ok();
+        }
         if pid == self.main {
             self.status = Some(Status {
                 code,
@@ -337,7 +372,7 @@ impl Supervisor<'_> {
     fn sleep(&self, timeout: PollTimeout) {
         let mut fds = vec![PollFd::new(self.signals.as_fd(), PollFlags::POLLIN)];
         if let Some(lease) = &self.lease {
-            fds.push(PollFd::new(lease.timer.as_fd(), PollFlags::POLLIN));
+            fds.push(PollFd::new(lease.alarm(), PollFlags::POLLIN));
         }
         let attendant = self.attendant.iter();
         fds.extend(attendant.map(|process| PollFd::new(process.as_fd(), PollFlags::POLLIN)));
@@ -384,7 +419,7 @@ impl Supervisor<'_> {
         if !stop.asked.is_empty() {
             return;
         }
-        let task = descendants(&processes::all(), getpid().as_raw(), self.copier);
+        let task = living(self.copier, self.guard.as_ref());
         let is_open = |process: &Process| stop.open.contains(&identity(process));
         let signal = self.spec.stop_signal.and_then(|n| Signal::try_from(n).ok());
         let signal = signal.unwrap_or(Signal::SIGTERM);
@@ -408,7 +443,7 @@ impl Supervisor<'_> {
     fn check_lease(&mut self) {
         if let Some(lease) = &mut self.lease
             && self.ending != Some(ExitReason::Lease)
-            && lease.has_passed()
+            && !lease.keep()
         {
             self.ending = Some(ExitReason::Lease);
             self.lease = None;
@@ -446,9 +481,8 @@ impl Supervisor<'_> {
         signal_all(&living, Signal::SIGKILL);
     }
 
-    /// What lives of the task.
     fn living(&self) -> Vec<Process> {
-        descendants(&processes::all(), getpid().as_raw(), self.copier)
+        living(self.copier, self.guard.as_ref())
     }
 
     fn record(&self, leftover: Vec<Process>) -> ExitRecord {
@@ -499,8 +533,16 @@ impl Supervisor<'_> {
             overdue: self.overdue.clone(),
             failed_ms: self.ranks.failed_ms(),
             out_of_memory: killed_for_memory(self.spec) > self.killed_before,
+            written_bytes: processes::written_bytes(),
         }
     }
+}
+
+/// What lives of the task.
+fn living(copier: Option<i32>, guard: Option<&Guard>) -> Vec<Process> {
+    let mut task = descendants(&processes::all(), getpid().as_raw(), copier);
+    task.retain(|process| Some(process.pid) != guard.map(Guard::pid));
+    task
 }
 
 fn identity(process: &Process) -> (i32, u64) {
@@ -512,57 +554,6 @@ fn signal_name(signal: i32) -> String {
         |_| format!("signal {signal}"),
         |signal| signal.as_str().to_owned(),
     )
-}
-
-/// The node's lease, as its file says.
-struct Lease {
-    file: File,
-    timer: TimerFd,
-}
-
-impl Lease {
-    fn open(path: &Path) -> io::Result<Self> {
-        let named =
-            |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
-        Ok(Self {
-            file: File::open(path).map_err(named)?,
-            timer: TimerFd::new(
-                ClockId::CLOCK_BOOTTIME,
-                TimerFlags::TFD_CLOEXEC | TimerFlags::TFD_NONBLOCK,
-            )?,
-        })
-    }
-
-    /// Whether the deadline is over; else sets the timer to it. Renewals only move it on, so that it is enough to look
-    /// again when the known one is over.
-    fn has_passed(&mut self) -> bool {
-        let mut bytes = [0; 8];
-        let deadline_ns = match self.file.read_exact_at(&mut bytes, 0) {
-            Ok(()) => u64::from_le_bytes(bytes),
-            Err(_) => 0,
-        };
-        if deadline_ns <= clock::boottime_ns() {
-            return true;
-        }
-        let seconds = i64::try_from(deadline_ns / 1_000_000_000).unwrap_or(i64::MAX);
-        let nanos = i64::try_from(deadline_ns % 1_000_000_000).unwrap_or(0);
-        let at = Expiration::OneShot(TimeSpec::from(libc::timespec {
-            tv_sec: seconds,
-            tv_nsec: nanos,
-        }));
-        // Without a timer there would be no fence.
-        self.timer
-            .set(at, TimerSetTimeFlags::TFD_TIMER_ABSTIME)
-            .is_err()
-    }
-}
-
-impl std::fmt::Debug for Lease {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Lease")
-            .field("file", &self.file.as_raw_fd())
-            .finish_non_exhaustive()
-    }
 }
 
 /// Why a task did not start.
@@ -580,8 +571,25 @@ pub(super) enum RunError {
     LeasePassed,
     #[error("who asked for the task is gone: {0}")]
     Alone(io::Error),
+    #[error("cannot start /bin/sh as the guard of the task: {0}")]
+    Guard(io::Error),
     #[error(transparent)]
     Start(task::StartError),
     #[error("cannot write the exit record: {0}")]
     Record(io::Error),
+}
+
+impl RunError {
+    /// Whether the node is at fault, whatever the job is.
+    pub(super) fn is_of_node(&self) -> bool {
+        match self {
+            Self::Setup(_)
+            | Self::Claim(..)
+            | Self::Lease(_)
+            | Self::Guard(_)
+            | Self::Record(_) => true,
+            Self::Taken(_) | Self::LeasePassed | Self::Alone(_) => false,
+            Self::Start(error) => error.is_of_node(),
+        }
+    }
 }

@@ -24,6 +24,9 @@ use crate::paths::AsUser;
 /// `linux/sched.h`; does not fit the type that libc has for it.
 const CLONE_INTO_CGROUP: u64 = 0x2_0000_0000;
 
+/// Starts the child's report of an error for which the node is at fault.
+const OF_NODE: &str = "\0";
+
 /// Everything that the child needs, made before it is.
 struct Image<'a> {
     spec: &'a TaskSpec,
@@ -102,7 +105,10 @@ pub(super) fn start(spec: &TaskSpec) -> Result<(i32, Option<File>), StartError> 
         return Ok((pid, input));
     }
     let _ = nix::sys::wait::waitpid(nix::unistd::Pid::from_raw(pid), None);
-    Err(StartError::Child(why))
+    Err(match why.strip_prefix(OF_NODE) {
+        Some(why) => StartError::ChildOfNode(why.to_owned()),
+        None => StartError::Child(why),
+    })
 }
 
 /// The group of a task.
@@ -188,7 +194,8 @@ fn become_task(
         }
         Err(error) => error,
     };
-    let _ = (&image.report).write_all(failed.to_string().as_bytes());
+    let mark = if failed.is_of_node() { OF_NODE } else { "" };
+    let _ = (&image.report).write_all(format!("{mark}{failed}").as_bytes());
     // SAFETY: ends the child without running anything of the shim's.
     unsafe { libc::_exit(127) }
 }
@@ -207,7 +214,8 @@ fn enter(image: &Image<'_>, procs: Option<&CString>) -> Result<(), StartError> {
     // SAFETY: plain system calls; the pointers are to live, NUL-terminated or sized data of the parent's memory image.
     unsafe {
         for procs in procs.into_iter().chain(&image.joined) {
-            write_file(procs.as_ptr(), b"0")?;
+            write_file(procs.as_ptr(), b"0")
+                .map_err(|error| StartError::Join(procs.to_string_lossy().into_owned(), error))?;
         }
         for (from, to) in [(&image.stdin, 0), (&image.stdout, 1), (&image.stderr, 2)] {
             check(libc::dup2(from.as_raw_fd(), to))?;
@@ -347,6 +355,8 @@ pub(super) enum StartError {
     Spool(String, io::Error),
     #[error("cannot make the cgroup {0}: {1}")]
     Group(String, io::Error),
+    #[error("cannot join the cgroup {0}: {1}")]
+    Join(String, io::Error),
     #[error("cannot hold the job to its part of the host: {0}")]
     Bound(io::Error),
     #[error("cannot give the job its own /dev/shm, /tmp or /proc: {0}")]
@@ -356,10 +366,27 @@ pub(super) enum StartError {
     /// One of the others, as the child reported it.
     #[error("{0}")]
     Child(String),
+    /// The same, where the node is at fault.
+    #[error("{0}")]
+    ChildOfNode(String),
     #[error("cannot enter the working directory {0}: {1}")]
     Cwd(String, io::Error),
     #[error("cannot run {0}: {1}")]
     Exec(String, io::Error),
     #[error("cannot run {0} in the job's container: {1}; its image must have it")]
     Inside(String, io::Error),
+}
+
+impl StartError {
+    /// Whether the node is at fault, whatever the job is.
+    pub(super) fn is_of_node(&self) -> bool {
+        matches!(
+            self,
+            Self::Spool(..)
+                | Self::Group(..)
+                | Self::Join(..)
+                | Self::Bound(_)
+                | Self::ChildOfNode(_)
+        )
+    }
 }

@@ -96,7 +96,7 @@ pub(super) async fn wait(handle: &mut Handle) -> ExitRecord {
         .unwrap()
 }
 
-async fn until<T>(mut found: impl FnMut() -> Option<T>) -> T {
+pub(super) async fn until<T>(mut found: impl FnMut() -> Option<T>) -> T {
     let end = Instant::now() + Duration::from_secs(90);
     loop {
         if let Some(found) = found() {
@@ -107,11 +107,11 @@ async fn until<T>(mut found: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-fn lives(pid: i32) -> bool {
+pub(super) fn lives(pid: i32) -> bool {
     processes::get(pid).is_some_and(|process| process.state != 'Z')
 }
 
-fn lease(scene: &mut Scene, left: Duration) -> PathBuf {
+pub(super) fn lease(scene: &mut Scene, left: Duration) -> PathBuf {
     let path = scene.path("lease");
     scene.spec.lease_file = Some(path.clone());
     renew(&path, left);

@@ -83,6 +83,10 @@ fn a_job_is_bound_by_cgroups_of_version_2() {
     let mut cluster = Cluster::builder().nodes(0).machines(1).start().unwrap();
     cluster.machine("machine-1").wait_ready(1).unwrap();
     cluster.open_workspace(1).unwrap();
+    // As systemd does when it changes a property of the slice.
+    let take = "echo -cpu -memory -pids >/sys/fs/cgroup/trainyard.slice/cgroup.subtree_control";
+    let uml = &mut cluster.machine("machine-1").uml;
+    uml.run(take, SECONDS).unwrap();
     let own = "own=/sys/fs/cgroup$(sed -n s/^0:://p /proc/self/cgroup); cd $own/.. && cat cpu.max pids.max; basename $(dirname $PWD)";
     let part = json!({"gpus": 1, "cpus": 1});
     let job = JobFile::custom(own).set("resourcesPerNode", part);

@@ -97,6 +97,12 @@ pub(super) fn file(state: &State, name: &str, uid: &str, number: u32, wanted: &W
     } else {
         Vec::new()
     };
+    if writers.is_empty() && is_of_other_attempt(job, attempt, wanted, &file) {
+        let number = attempt.number;
+        let text = format!("attempt {number} of {name} did not start the task that writes {file}");
+        let facts = [("attempt", number.to_string())];
+        return Place::Never(status::precondition("NO_FILE", name, text, facts));
+    }
     let written_to = (!writers.is_empty()).then(|| path_on_share(job, wanted, &file));
     // A file that no agent reported, such as one of an output directory, may lie on a share that all nodes mount.
     let candidates = if writers.is_empty() {
@@ -131,6 +137,18 @@ pub(super) fn file(state: &State, name: &str, uid: &str, number: u32, wanted: &W
             lost,
         })),
     }
+}
+
+/// Whether a task's log that no node of an ended attempt has reported can only be another attempt's: all attempts write to one directory
+/// on the share.
+fn is_of_other_attempt(job: &Job, attempt: &Attempt, wanted: &Wanted, file: &str) -> bool {
+    let is_log =
+        (file.starts_with("stdout") || file.starts_with("stderr")) && file.ends_with(".txt");
+    let has_reported = |node| phase(node) == AttemptNodePhase::Cleaned;
+    wanted.is_reported()
+        && is_log
+        && attempt.nodes.iter().all(has_reported)
+        && (job.attempts.len() > 1 || !has_ended(job))
 }
 
 /// Where the directory lies for nodes that the job was not on, and those nodes; `None`: it lies on a volume that only the job had.
@@ -351,6 +369,20 @@ mod tests {
 
     fn wanted(file: &str) -> Wanted {
         Wanted::check("", "", file).unwrap()
+    }
+
+    #[test]
+    fn the_log_of_a_task_that_never_started_is_not_read_from_the_share() {
+        let is_of_other = |state, phase, file| {
+            let nodes = vec![node("a", phase, &["execution.log"])];
+            let job = job(state, nodes, AttemptPhase::Ended);
+            is_of_other_attempt(&job, &job.attempts[0], &wanted(file), file)
+        };
+        let (queued, cleaned) = (ExecutionState::Queued, AttemptNodePhase::Cleaned);
+        assert!(is_of_other(queued, cleaned, "stdout.txt"));
+        assert!(!is_of_other(queued, cleaned, "events.json"));
+        assert!(!is_of_other(queued, AttemptNodePhase::Lost, "stdout.txt"));
+        assert!(!is_of_other(ExecutionState::Failed, cleaned, "stdout.txt"));
     }
 
     #[test]

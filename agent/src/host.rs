@@ -6,6 +6,7 @@ use tracing::warn;
 use trainyard_shared::traces::Traces;
 
 use crate::container::Runtime;
+use crate::disk::Disk;
 use crate::helper::Helper;
 use crate::hooks::Hooks;
 use crate::inventory::driver::Driver;
@@ -56,6 +57,8 @@ pub struct Host {
     pub gpu_filter: GpuFilter,
     /// Prolog, epilog and required mounts.
     pub hooks: Hooks,
+    /// The disk of the data directory.
+    pub disk: Disk,
     /// What jobs use.
     pub metrics: Metrics,
     /// Takes spans of jobs to a collector.

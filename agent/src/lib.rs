@@ -14,6 +14,7 @@ mod condition;
 pub mod config;
 pub mod container;
 pub mod daemon;
+pub mod disk;
 pub mod environment;
 pub mod exports;
 pub mod files;

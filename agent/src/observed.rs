@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::watch;
 use trainyard_proto::v1::{
-    AttemptNodePhase, AttemptNodeStatus, ExportStatus, NodeCondition, Observed, ObservedAttempt,
-    ObservedSetup, PrintedMetric,
+    AttemptNodePhase, AttemptNodeStatus, ExportStatus, KeptResults, NodeCondition, Observed,
+    ObservedAttempt, ObservedSetup, PrintedMetric,
 };
 
 use crate::os::user::Credentials;
@@ -34,6 +34,8 @@ pub struct AttemptFiles {
     pub alive: bool,
     /// Bytes that are kept of its working directory; `None`: nothing is.
     pub left_bytes: Option<u64>,
+    /// Files that are kept there.
+    pub left_files: u64,
 }
 
 impl AttemptFiles {
@@ -80,6 +82,8 @@ struct OfNode {
     conditions: BTreeMap<String, Vec<NodeCondition>>,
     /// Whether the schedulers want no more of the node.
     dismissed: bool,
+    shut_down: bool,
+    kept: Vec<KeptResults>,
 }
 
 /// The observed state. Cheap to share.
@@ -261,6 +265,21 @@ impl ObservedState {
         }
     }
 
+    /// Says that the host is shutting down and that all its tasks are dead.
+    pub(crate) fn set_shut_down(&self) {
+        self.of_node().shut_down = true;
+        self.touch();
+    }
+
+    /// Asks the scheduler which of these jobs were deleted. Each call with any job asks again.
+    pub(crate) fn set_kept(&self, kept: Vec<KeptResults>) {
+        let asks = !kept.is_empty();
+        self.of_node().kept = kept;
+        if asks {
+            self.touch();
+        }
+    }
+
     /// What is wrong with the host, as the scheduler is told.
     #[must_use]
     pub fn conditions(&self) -> Vec<NodeCondition> {
@@ -287,13 +306,19 @@ impl ObservedState {
     /// The whole observed view.
     #[must_use]
     pub fn view(&self, sequence: u64) -> Observed {
+        let (dismissed, shut_down, kept) = {
+            let node = self.of_node();
+            (node.dismissed, node.shut_down, node.kept.clone())
+        };
         Observed {
             sequence,
             attempts: self.attempts(),
             setup: self.setup(),
             exports: self.exports(),
             conditions: self.conditions(),
-            dismissed: self.of_node().dismissed,
+            dismissed,
+            shut_down,
+            kept,
         }
     }
 
@@ -311,6 +336,11 @@ impl ObservedState {
                 observed
             })
             .collect()
+    }
+
+    /// An attempt, also one that has left the observed view.
+    pub(crate) fn attempt(&self, key: &AttemptKey) -> Option<ObservedAttempt> {
+        Some(self.entries().get(key)?.observed.clone())
     }
 
     /// How far an attempt is.

@@ -18,6 +18,7 @@ use trainyard_proto::v1::{
 };
 
 use crate::container::Container;
+use crate::disk::Amount;
 use crate::inventory::filter::JobGpus;
 use crate::isolation::Private;
 use crate::layout::{Dirs, attempt_of};
@@ -74,6 +75,9 @@ pub struct Progress {
     /// What it has to itself.
     #[serde(default)]
     pub private: Private,
+    /// Free space of the node's disk when the attempt started.
+    #[serde(default)]
+    pub free: Option<Amount>,
     /// What the scheduler is told.
     pub status: Status,
 }

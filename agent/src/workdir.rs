@@ -60,11 +60,7 @@ impl Left {
             names.push_str(", ...");
         }
         let files = if self.files == 1 { "file" } else { "files" };
-        let kib = self.bytes.div_ceil(1024);
-        let size = match kib {
-            0..10_240 => format!("{kib} KiB"),
-            _ => format!("{} MiB", kib / 1024),
-        };
+        let size = crate::disk::size(self.bytes);
         format!("{} {files}, {size} ({names})", self.files)
     }
 }

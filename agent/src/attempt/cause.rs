@@ -26,7 +26,7 @@ use crate::share::Root;
 const NOT_RUN: [i32; 2] = [126, 127];
 /// Bytes of stderr that are looked at for what a shell says, and for known words.
 const TAIL: u64 = 2_048;
-const LONG_TAIL: u64 = 32_768;
+pub(super) const LONG_TAIL: u64 = 32_768;
 /// Letters of a line that are told.
 const LINE_MAX: usize = 200;
 /// Words that frameworks and systems print when they fail, in small letters, and what they mostly mean. The first that is found counts.
@@ -200,7 +200,7 @@ fn printed(said: &str) -> Option<String> {
     said.lines().rev().find_map(known)
 }
 
-fn tail(path: &Path, most: u64) -> std::io::Result<String> {
+pub(super) fn tail(path: &Path, most: u64) -> std::io::Result<String> {
     let file = File::open(path)?;
     let length = file.metadata()?.len();
     let mut text = vec![0; usize::try_from(length.min(most)).unwrap_or(0)];

@@ -13,6 +13,7 @@ use trainyard_proto::v1::AttemptNodePhase;
 
 use super::problem::Problem;
 use super::runner::Runner;
+use crate::disk;
 use crate::isolation::Private;
 use crate::launch::{self, Purpose, TaskPlan};
 use crate::os::removal::remove_tree;
@@ -41,6 +42,8 @@ impl Runner {
         self.end_tasks().await;
         self.say_killed();
         self.say_gpu_fault();
+        self.say_disk_full().await;
+        self.forget_unwritten_files();
         self.outlast().await;
         if self.layout.is_none() {
             // Stopped before the first step, or resumed only to be ended.
@@ -55,8 +58,13 @@ impl Runner {
                 .line(&format!("the log ends here on the share: {error}"));
         }
         let mut pause = RETRY_MIN;
-        while let Err(message) = self.remove().await {
+        while let Err(message) = self.remove(false).await {
             self.log.line(&format!("not clean yet: {message}"));
+            // The job must not wait for a repair. The node's condition keeps other jobs away.
+            if disk::probe(&self.host).await {
+                let _ = self.remove(true).await;
+                break;
+            }
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(RETRY_MAX);
         }
@@ -77,6 +85,7 @@ impl Runner {
         self.host.observed.set_files(&self.key, |files| {
             files.alive = false;
             files.directories = directories;
+            files.left_files = left.as_ref().map_or(0, |left| left.files);
             files.left_bytes = left.map(|left| left.bytes);
         });
         self.look_for_broken_gpus().await;
@@ -127,6 +136,18 @@ impl Runner {
                 status.errors.push((&problem.error).into());
             }
         }
+    }
+
+    /// Stops naming the logs of tasks that never started: on the share, files of those names are other attempts'.
+    fn forget_unwritten_files(&mut self) {
+        if self.progress.launched && (self.resumed || self.tasks.had_any()) {
+            return;
+        }
+        let spool = self.host.dirs.spool_dir(&self.key.uid, self.key.attempt);
+        self.progress
+            .status
+            .files
+            .retain(|name| spool.join(name).exists());
     }
 
     /// Adds the tasks that did not end in time to what is reported.
@@ -256,29 +277,37 @@ impl Runner {
         )
     }
 
-    /// Unmounts and removes everything but the logs. What is done already is done again without harm.
-    async fn remove(&mut self) -> Result<(), String> {
+    /// Unmounts and removes everything but the logs. What is done already is done again without harm. `skips`: a step that fails does not stop the
+    /// others.
+    async fn remove(&mut self, skips: bool) -> Result<(), String> {
+        let step = |result: Result<(), String>| if skips { Ok(()) } else { result };
         if let Some(layout) = self.layout.clone() {
             // First of all: it holds the mounts.
-            self.discard_container(&layout).await?;
+            step(self.discard_container(&layout).await)?;
             let user = &layout.user.credentials;
             for mount in layout.job_mounts(&self.assignment).iter().rev() {
-                self.unmount(&mount.target, user).await?;
+                step(self.unmount(&mount.target, user).await)?;
             }
             self.end_mount_commands(&layout).await;
             for mount in layout.cluster_mounts(&self.assignment).iter().rev() {
-                self.release(&mount.target, user).await?;
+                step(self.release(&mount.target, user).await)?;
             }
             let tidied = workdir::tidy(&self.host.helper, &layout, user).await;
-            let left = tidied.map_err(|error| error.to_string())?;
-            self.tell_left(&left.mounted);
-            self.progress.left = (left.files > 0).then_some(left);
+            match tidied {
+                Ok(left) => {
+                    self.tell_left(&left.mounted);
+                    self.progress.left = (left.files > 0).then_some(left);
+                }
+                // It counts as kept, so that it is removed later.
+                Err(_) if skips => self.progress.left = Some(workdir::Left::default()),
+                Err(error) => return Err(error.to_string()),
+            }
         }
         self.host.unlink_temp(&self.key.uid, self.key.attempt);
         let state_dir = self.host.dirs.state_dir(&self.key.uid, self.key.attempt);
         if self.progress.private != Private::default() {
             let released = sandbox::release(&self.host.helper, &state_dir).await;
-            released.map_err(|error| error.to_string())?;
+            step(released.map_err(|error| error.to_string()))?;
         }
         let tasks = state_dir.join("tasks");
         shim::remove_groups(&tasks);

@@ -496,8 +496,9 @@ impl Runner {
                     };
                     if record.out_of_memory {
                         problem.blame_memory(&self.assignment);
-                    } else {
+                    } else if !self.blame_disk(&mut problem, record.written_bytes).await {
                         self.explain(&mut problem, &plan.stderr).await;
+                        self.wait_for_first_cause(&mut problem, &plan.stderr).await;
                     }
                     Some(problem)
                 }

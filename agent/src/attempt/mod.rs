@@ -16,6 +16,7 @@
 mod cause;
 mod cleanup;
 pub(crate) mod contain;
+pub(crate) mod disk;
 mod enter;
 mod event;
 mod execute;
@@ -23,6 +24,7 @@ mod gpus;
 mod hooks;
 pub(crate) mod log;
 mod mounts;
+mod peers;
 mod prepare;
 pub(crate) mod problem;
 mod runner;
@@ -141,6 +143,9 @@ pub fn show(host: &Host, assignment: &Assignment, found: Option<&Progress>, repo
             .and_then(|p| p.left.as_ref())
             .filter(|_| cleaned)
             .map(|left| left.bytes),
+        left_files: found
+            .and_then(|p| p.left.as_ref())
+            .map_or(0, |left| left.files),
     };
     let observed = ObservedAttempt {
         job: assignment.job.clone(),

@@ -15,6 +15,7 @@ use super::problem::{Killed, Problem, node_name};
 use super::step::{Interrupt, Step};
 use super::tasks::{End, Tasks};
 use crate::container::Container;
+use crate::disk::Space;
 use crate::host::Host;
 use crate::inventory::filter::JobGpus;
 use crate::launch::{self, Purpose, TaskPlan};
@@ -83,6 +84,7 @@ impl Runner {
             gpus: super::gpus::filter_for(&host, &assignment),
             user: host.facts.user_of(&assignment).ok(),
             private: host.facts.isolation.private,
+            free: Space::of(&host.dirs.jobs()).map(|space| space.free),
             ..Progress::default()
         });
         let facts = facts_of(&host, &progress);
@@ -130,7 +132,11 @@ impl Runner {
                 let problem = Problem::node_lost(&self.assignment, why);
                 self.fail(problem);
             }
-            Err(Interrupt::Failed(problem)) => {
+            Err(Interrupt::Failed(mut problem)) => {
+                // The failure of a program has been looked at when it exited.
+                if problem.exit_code.is_none() {
+                    Box::pin(self.blame_disk(&mut problem, 0)).await;
+                }
                 self.fail(*problem);
                 self.tasks.stop();
             }
@@ -239,6 +245,7 @@ impl Runner {
         }
         self.check_complete()?;
         self.check_gpus()?;
+        self.check_address().await?;
         let layout = self.first_layout.clone();
         let layout = layout.map_err(|error| Problem::layout(&self.assignment, &error))?;
         self.layout = Some(Arc::clone(&layout));

@@ -80,6 +80,11 @@ impl Tasks {
         self.known.values().any(counts)
     }
 
+    /// Whether any task was ever started.
+    pub(super) fn had_any(&self) -> bool {
+        !self.known.is_empty()
+    }
+
     /// How many run.
     pub(super) fn len(&self) -> usize {
         self.waiting.len()

@@ -199,19 +199,27 @@ async fn serve(config: Config, node: Prepared, recovered: Recovered) -> Result<A
     };
     let mut asked = Asked::Terminate;
     let until_stopped = async { asked = stop.asked().await };
-    tokio::select! {
-        () = recovered.supervisor.run(events, deadline_receiver, on_ready, until_stopped) => {}
-        served = serving => served.map_err(io::Error::other)??,
+    let events = tokio::select! {
+        events = recovered.supervisor.run(events, deadline_receiver, on_ready, until_stopped) => Some(events),
+        served = serving => {
+            served.map_err(io::Error::other)??;
+            None
+        }
+    };
+    match events {
+        Some(events) if systemd::host_goes_down().await => {
+            info!(
+                "{}: the host is shutting down; stopping its tasks",
+                asked.name()
+            );
+            shutdown::leave(host, events).await;
+        }
+        _ => info!(
+            "{}: stopping; tasks run on under their supervisors",
+            asked.name()
+        ),
     }
     session.abort();
-    info!(
-        "{}: stopping; tasks run on under their supervisors",
-        asked.name()
-    );
-    if systemd::host_goes_down().await {
-        info!("the host goes down: ending its tasks");
-        shutdown::end_tasks(&host.dirs).await;
-    }
     host.traces.finish().await;
     Ok(asked)
 }

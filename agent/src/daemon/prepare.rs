@@ -18,6 +18,7 @@ use super::error::{DaemonError, data};
 use super::owner;
 use crate::config::Config;
 use crate::container::Runtime;
+use crate::disk::Disk;
 use crate::files::Watcher;
 use crate::helper::Helper;
 use crate::hooks::Hooks;
@@ -30,7 +31,7 @@ use crate::metrics::Metrics;
 use crate::observed::ObservedState;
 use crate::os::confinement::Confinement;
 use crate::os::controllers::Controllers;
-use crate::os::file::replace;
+use crate::os::file::replace_line;
 use crate::os::user::{Credentials, TaskUser};
 use crate::os::{clock, network, sys, systemd};
 use crate::program::Program;
@@ -180,6 +181,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         driver,
         gpu_filter,
         hooks: Hooks::new(config.hooks.clone()),
+        disk: Disk::default(),
         metrics: Metrics::default(),
         traces,
     });
@@ -239,8 +241,8 @@ async fn own_address(config: &Config) -> Result<String, DaemonError> {
     }
     let mut said = false;
     loop {
-        let schedulers = config.schedulers.clone();
-        let found = tokio::task::spawn_blocking(move || network::address_towards(&schedulers));
+        let (schedulers, listen) = (config.schedulers.clone(), config.listen.ip());
+        let found = tokio::task::spawn_blocking(move || network::own_address(&schedulers, listen));
         if let Some(address) = found.await.map_err(io::Error::other)? {
             return Ok(address.to_string());
         }
@@ -270,7 +272,7 @@ fn forget_other_boot(dirs: &Dirs, boot_id: &str, lease: &LeaseFile) -> io::Resul
     let last = std::fs::read_to_string(&path).unwrap_or_default();
     if last.trim_end() != boot_id {
         lease.write(0)?;
-        replace(&path, format!("{boot_id}\n").as_bytes())?;
+        replace_line(&path, boot_id)?;
     }
     Ok(())
 }

@@ -1,35 +1,81 @@
-//! Ends the tasks of all attempts before the host goes down.
+//! Stops the tasks of all attempts before the host shuts down, and tells the schedulers.
 //!
 //! An agent that stops leaves its tasks running, but here they would hear of it only once the network and all mounts have gone: too
 //! late to save anything, and the shutdown would wait for them. So the agent asks them to end first.
 //!
-//! Their jobs are queued again, since the host comes back with another boot id. Nothing here touches a record.
+//! The schedulers then queue the jobs again at once, so they are told only if every task is known to be dead. Otherwise the lease or the next
+//! boot id proves it. The supervisor has stopped by now, and nothing here touches a record.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use tracing::warn;
+use tokio::time::timeout;
+use tracing::{info, warn};
+use trainyard_shared::task;
 
+use crate::condition::error;
+use crate::host::Host;
 use crate::layout::Dirs;
-use crate::shim::{self, Adopted};
+use crate::session::Event;
+use crate::shim::{self, Adopted, ExitRecord, Handle, Leftover};
 
-/// Longest wait for all of them. The unit's `TimeoutStopSec` is a little more.
-const END_MAX: Duration = Duration::from_secs(40);
+/// Longest waits for tasks to stop, for them to be killed, and for the schedulers. The unit's `TimeoutStopSec` is more than their sum.
+const STOP_MAX: Duration = Duration::from_secs(40);
+const KILL_MAX: Duration = Duration::from_secs(5);
+const TELL_MAX: Duration = Duration::from_secs(4);
 
-/// Asks the tasks of all attempts to end, and waits until they have. Their shims kill those that do not listen.
-pub(super) async fn end_tasks(dirs: &Dirs) {
+/// Stops all tasks and reports the shutdown over the session whose events these are.
+pub(super) async fn leave(host: &Host, mut events: mpsc::Receiver<Event>) {
+    let (lost, mut is_lost) = watch::channel(false);
+    // The session renews the lease only while its events are taken.
+    task::spawn(async move {
+        while let Some(event) = events.recv().await {
+            if let Event::Desired(desired) = event {
+                lost.send_replace(desired.lost);
+            }
+        }
+    });
+    if !host.observed.attempts().is_empty() {
+        let condition = error("ShuttingDown", "the host is shutting down".to_owned());
+        host.observed.set_conditions("shutdown", vec![condition]);
+    }
+    let _ = timeout(STOP_MAX, end_tasks(&host.dirs, Handle::stop)).await;
+    if timeout(KILL_MAX, end_tasks(&host.dirs, Handle::kill)).await != Ok(true) {
+        warn!(
+            "some tasks may still be running; their jobs are queued again after the lease or the next boot"
+        );
+        return;
+    }
+    host.observed.set_shut_down();
+    let told = timeout(TELL_MAX, is_lost.wait_for(|lost| *lost)).await;
+    match told.is_ok_and(|told| told.is_ok()) {
+        true => info!("the schedulers know that the host is shutting down"),
+        false => info!("no scheduler confirmed the shutdown"),
+    }
+}
+
+/// Signals the tasks of all attempts and waits for them. Returns whether all are dead.
+async fn end_tasks(dirs: &Dirs, signal: fn(&Handle)) -> bool {
+    let is_dead = |record: ExitRecord| !record.leftover.iter().any(Leftover::is_alive);
+    let mut all_dead = true;
     let mut ending = JoinSet::new();
     for task in tasks(dirs) {
-        if let Ok(Adopted::Running(mut handle)) = shim::adopt(&task).await {
-            handle.stop();
-            ending.spawn(async move { handle.wait().await });
+        match shim::adopt(&task).await {
+            Ok(Adopted::Running(mut handle)) => {
+                signal(&handle);
+                ending.spawn(async move { handle.wait().await.ok().is_none_or(is_dead) });
+            }
+            Ok(Adopted::Ended(record)) => all_dead &= is_dead(record),
+            Ok(Adopted::Lost(_) | Adopted::NeverStarted) => {}
+            Err(_) => all_dead = false,
         }
     }
-    let all = async { while ending.join_next().await.is_some() {} };
-    if tokio::time::timeout(END_MAX, all).await.is_err() {
-        warn!("some tasks have not ended; the host goes down without waiting for them");
+    while let Some(ended) = ending.join_next().await {
+        all_dead &= ended.unwrap_or(false);
     }
+    all_dead
 }
 
 /// The state directories of tasks, of those that have ended too.

@@ -5,38 +5,26 @@
 
 mod certificate;
 pub(crate) mod clock;
-mod disk;
 mod processes;
 pub mod program;
 mod volumes;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use trainyard_shared::task;
 use trainyard_shared::tls::Live;
 
 use crate::condition::warning;
 use crate::container::Runtime;
+use crate::disk;
 use crate::host::Host;
 use program::Check;
 pub(crate) use volumes::{VolumeRequest, broken as broken_volume};
 
-/// Time between two looks at the disk.
-const DISK_INTERVAL: Duration = Duration::from_secs(10);
-
 /// Begins to look, and goes on for as long as the runtime lives. What is wrong with the disk is known when this returns.
 pub fn start(host: &Arc<Host>, checks: &[Check], tls: Live) {
-    let (observed, data) = (host.observed.clone(), host.dirs.data.clone());
-    let mut found = disk::look(&data, None);
-    observed.set_conditions("disk", found.clone().into_iter().collect());
-    task::spawn(async move {
-        loop {
-            tokio::time::sleep(DISK_INTERVAL).await;
-            found = disk::look(&data, found.as_ref());
-            observed.set_conditions("disk", found.clone().into_iter().collect());
-        }
-    });
+    disk::glance(host);
+    task::spawn(disk::watch(Arc::clone(host)));
     let lacks = host.containers.as_ref().and_then(Runtime::shortcoming);
     let lacks = lacks.map(|lacks| {
         let message = format!("containers may get no GPU: {lacks}; then start the agent again");

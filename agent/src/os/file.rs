@@ -20,6 +20,17 @@ pub(crate) fn replace_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
+/// Durably replaces a file of one short line, also on a full disk: there the line is written into the block of the old one.
+pub(crate) fn replace_line(path: &Path, line: &str) -> io::Result<()> {
+    let text = format!("{line}\n");
+    replace_durably(path, text.as_bytes()).or_else(|error| {
+        let mut file = File::options().write(true).open(path).map_err(|_| error)?;
+        file.write_all(text.as_bytes())?;
+        file.set_len(text.len() as u64)?;
+        file.sync_all()
+    })
+}
+
 fn write_beside(path: &Path, bytes: &[u8]) -> io::Result<(PathBuf, File)> {
     let mut name = path.as_os_str().to_owned();
     name.push(".new");

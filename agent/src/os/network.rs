@@ -4,10 +4,13 @@ use std::borrow::Cow;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
 
-use nix::ifaddrs::getifaddrs;
+use nix::ifaddrs::{InterfaceAddress, getifaddrs};
+use nix::net::if_::InterfaceFlags;
 
 /// Most places where a run of free ports is looked for.
 const PORT_TRIES: usize = 100;
+/// How the names of bridges for containers and virtual machines start, which other hosts do not reach.
+const GUEST_BRIDGES: [&str; 6] = ["docker", "br-", "podman", "cni", "virbr", "lxdbr"];
 
 /// The network interface that holds an address, given as an IP address or a host name.
 #[must_use]
@@ -21,16 +24,63 @@ pub fn interface_of(address: &str) -> Option<String> {
             .collect(),
     };
     getifaddrs().ok()?.find_map(|interface| {
-        let storage = interface.address?;
-        let ip: IpAddr = match (storage.as_sockaddr_in(), storage.as_sockaddr_in6()) {
-            (Some(v4), _) => v4.ip().into(),
-            (None, Some(v6)) => v6.ip().into(),
-            (None, None) => return None,
-        };
+        let ip = ip_of(&interface)?;
         // All of 127.0.0.0/8 is the loopback interface's, which names one of it only.
         let loopback = ip.is_loopback() && wanted.iter().any(IpAddr::is_loopback);
         (loopback || wanted.contains(&ip)).then_some(interface.interface_name)
     })
+}
+
+fn ip_of(interface: &InterfaceAddress) -> Option<IpAddr> {
+    let storage = interface.address?;
+    let v4 = storage.as_sockaddr_in().map(|v4| v4.ip().into());
+    v4.or_else(|| storage.as_sockaddr_in6().map(|v6| v6.ip().into()))
+}
+
+/// The address that an agent which listens on `listen` reports: that of [`address_towards`], unless the schedulers are on this host and
+/// that is a loopback address. It stays one only if the agent listens there alone, or the host has no other.
+#[must_use]
+pub fn own_address(schedulers: &[String], listen: IpAddr) -> Option<IpAddr> {
+    let towards = address_towards(schedulers)?;
+    if !towards.is_loopback() || listen.is_loopback() {
+        return Some(towards);
+    }
+    if !listen.is_unspecified() {
+        return Some(listen);
+    }
+    let interfaces = getifaddrs().into_iter().flatten();
+    let up = interfaces.filter(|it| it.flags.contains(InterfaceFlags::IFF_UP));
+    let addresses = up.filter_map(|it| Some((ip_of(&it)?, it.interface_name)));
+    let routes = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
+    Some(best_address(addresses, &routes, listen).unwrap_or(towards))
+}
+
+/// Of addresses with their interfaces, the one that other hosts most probably reach. `routes`: the text of `/proc/net/route`.
+fn best_address(
+    addresses: impl Iterator<Item = (IpAddr, String)>,
+    routes: &str,
+    listen: IpAddr,
+) -> Option<IpAddr> {
+    // The kernel lists the default route with the lowest metric first.
+    let default = routes.lines().find_map(|line| {
+        let fields: Vec<&str> = line.split_ascii_whitespace().collect();
+        matches!(fields[..], [_, "00000000", _, _, _, _, _, "00000000", ..]).then(|| fields[0])
+    });
+    let usable = addresses.filter(|(ip, interface)| {
+        let is_link_local = match ip {
+            IpAddr::V4(ip) => ip.is_link_local(),
+            IpAddr::V6(ip) => ip.is_unicast_link_local(),
+        };
+        let is_of_guests = GUEST_BRIDGES.iter().any(|name| interface.starts_with(name));
+        let is_heard = ip.is_ipv4() || listen.is_ipv6();
+        is_heard
+            && !ip.is_loopback()
+            && !is_link_local
+            && (!is_of_guests || Some(interface.as_str()) == default)
+    });
+    let best =
+        usable.min_by_key(|(ip, interface)| (Some(interface.as_str()) != default, ip.is_ipv6()));
+    best.map(|(ip, _)| ip)
 }
 
 /// Whether the host has devices for RDMA, such as InfiniBand.
@@ -144,6 +194,34 @@ mod tests {
     fn addresses_of_both_families() {
         assert_eq!(host_port("10.0.0.1", 7), "10.0.0.1:7");
         assert_eq!(host_port("fe80::1", 7), "[fe80::1]:7");
+    }
+
+    #[test]
+    fn the_host_of_a_scheduler_reports_an_address_that_others_reach() {
+        let all = [
+            ("127.0.0.1", "lo"),
+            ("172.17.0.1", "docker0"),
+            ("169.254.0.5", "usb0"),
+            ("fd00::5", "ib0"),
+            ("10.1.0.5", "ib0"),
+            ("10.2.0.5", "eth0"),
+        ];
+        let best = |count, routes| {
+            let addresses = all
+                .iter()
+                .take(count)
+                .map(|(ip, name)| (ip.parse().unwrap(), (*name).to_owned()));
+            best_address(addresses, routes, Ipv4Addr::UNSPECIFIED.into()).map(|ip| ip.to_string())
+        };
+        let routes = "eth0\t00000000\t0100020A\t0003\t0\t0\t0\t00000000\t0\t0\t0\n";
+        assert_eq!(best(6, routes).as_deref(), Some("10.2.0.5"));
+        assert_eq!(best(6, "").as_deref(), Some("10.1.0.5"));
+        assert_eq!(best(4, ""), None);
+        let own = |listen: &str| {
+            own_address(&["127.0.0.1:7401".to_owned()], listen.parse().unwrap()).unwrap()
+        };
+        assert!(own("127.0.0.1").is_loopback());
+        assert_eq!(own("10.2.0.5").to_string(), "10.2.0.5");
     }
 
     #[test]

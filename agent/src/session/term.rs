@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use crate::os::file::replace_durably;
+use crate::os::file::replace_line;
 
 /// A leader that the node must not follow.
 #[derive(Debug, thiserror::Error)]
@@ -12,8 +12,6 @@ pub(super) enum TermError {
         "term {term} is below {highest}, the highest seen: a leader that was deposed, or a store that was set back"
     )]
     Old { term: u64, highest: u64 },
-    #[error("the term cannot be stored: {0}")]
-    Store(io::Error),
 }
 
 /// The highest term the node has seen, kept on the disk: a deposed leader must stay powerless across restarts.
@@ -23,6 +21,8 @@ pub struct TermFile {
     path: PathBuf,
     cluster_id: String,
     highest: u64,
+    /// The term in the file.
+    stored: u64,
 }
 
 impl TermFile {
@@ -49,13 +49,14 @@ impl TermFile {
             path,
             cluster_id: cluster_id.to_owned(),
             highest,
+            stored: highest,
         })
     }
 
     /// Notes the term of a leader.
     ///
     /// # Errors
-    /// A later leader was seen before, or the term cannot be stored.
+    /// A later leader was seen before.
     pub(super) fn accept(&mut self, term: u64) -> Result<(), TermError> {
         if term < self.highest {
             return Err(TermError::Old {
@@ -63,16 +64,15 @@ impl TermFile {
                 highest: self.highest,
             });
         }
-        if term > self.highest {
-            self.store(term).map_err(TermError::Store)?;
-            self.highest = term;
+        self.highest = term;
+        if term > self.stored {
+            match replace_line(&self.path, &format!("{} {term}", self.cluster_id)) {
+                Ok(()) => self.stored = term,
+                // Such a disk starts no task either, and without a session the node could not report it.
+                Err(error) => tracing::warn!(%error, "the term cannot be stored"),
+            }
         }
         Ok(())
-    }
-
-    fn store(&self, term: u64) -> io::Result<()> {
-        let text = format!("{} {term}\n", self.cluster_id);
-        replace_durably(&self.path, text.as_bytes())
     }
 }
 

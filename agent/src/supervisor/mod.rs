@@ -4,36 +4,34 @@
 //! the work itself. When it returns, tasks run on under their shims: the next life of the agent takes them over.
 
 mod ended;
+mod reclaim;
 mod retention;
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
 use tracing::{debug, info, warn};
 use trainyard_proto::v1::{
     Assignment, AttemptNodePhase, AttemptNodeStatus, Desired, ObservedAttempt,
 };
-use trainyard_shared::task;
 
 use crate::attempt::{self, Attempt};
 use crate::exports::Exports;
 use crate::host::Host;
 use crate::observed::AttemptFiles;
 use crate::os::clock;
-use crate::os::removal::remove_tree;
 use crate::reconcile::{Action, AttemptKey, Held, Holding, Node, Reason, reconcile};
 use crate::record::Found;
 use crate::session::Event;
 use crate::setup::Setup;
-use crate::workdir;
 use ended::EndedAttempts;
 pub use retention::Limits;
 pub(crate) use retention::spooled_bytes;
-use retention::{Ended, Moment, Surplus};
+use retention::{Ended, Moment};
 
 /// Runs attempts.
 pub struct Supervisor {
@@ -48,6 +46,10 @@ pub struct Supervisor {
     waits_for_lease: bool,
     setup: Setup,
     exports: Exports,
+    /// Removals that may still be under way.
+    removals: Vec<JoinHandle<()>>,
+    /// The caches were removed since the disk became full.
+    cleared_caches: bool,
 }
 
 /// An attempt that the node holds.
@@ -105,6 +107,8 @@ impl Supervisor {
             waits_for_lease: false,
             setup,
             exports,
+            removals: Vec::new(),
+            cleared_caches: false,
         };
         for found in found {
             let key = AttemptKey::of(&found.assignment);
@@ -127,14 +131,15 @@ impl Supervisor {
         supervisor
     }
 
-    /// Runs until `stop` is ready.
+    /// Runs until `stop` is ready. Returns the events, since the session ends when they are dropped.
     pub async fn run(
         mut self,
         mut events: mpsc::Receiver<Event>,
         mut deadline: watch::Receiver<u64>,
         on_ready: impl FnOnce(),
         stop: impl Future<Output = ()>,
-    ) {
+    ) -> mpsc::Receiver<Event> {
+        let mut shortage = self.host.disk.shortage();
         let mut progress = self.host.observed.changes();
         let mut on_ready = Some(on_ready);
         tokio::pin!(stop);
@@ -142,7 +147,7 @@ impl Supervisor {
             let lease = *deadline.borrow_and_update();
             let woken = tokio::select! {
                 biased;
-                () = &mut stop => return,
+                () = &mut stop => return events,
                 event = events.recv() => match event {
                     Some(Event::Welcomed) => {
                         // A new leader's view counts from its own beginning.
@@ -166,11 +171,16 @@ impl Supervisor {
                         false
                     }
                     // The session ends with the runtime only.
-                    None => return,
+                    None => return events,
                 },
                 _ = progress.changed() => self.note_cleaned(),
                 _ = deadline.changed() => self.waits_for_lease,
                 () = until(lease), if self.must_watch() => true,
+                _ = shortage.changed() => {
+                    let lacking = *shortage.borrow_and_update();
+                    self.reclaim(lacking);
+                    false
+                }
             };
             if woken {
                 self.reconcile(*deadline.borrow());
@@ -415,7 +425,9 @@ impl Supervisor {
             .host
             .observed
             .files(&key)
-            .and_then(|files| files.borrow().left_bytes);
+            .and_then(|files| files.borrow().left_bytes)
+            // The record of an attempt still names a working directory that was removed since.
+            .filter(|_| self.host.dirs.scratch_dir(&key.uid, key.attempt).exists());
         let ended = Ended {
             log_bytes: retention::spooled_bytes(&spool),
             left_bytes,
@@ -423,76 +435,6 @@ impl Supervisor {
             epoch,
         };
         self.ended.insert(ended);
-    }
-
-    /// Removes what is too old or too much of ended attempts.
-    fn drop_surplus(&mut self, moment: Moment) {
-        let surplus = match self.ended.may_exceed(self.keep, moment) {
-            true => retention::surplus(&self.ended.all(), self.keep, moment),
-            false => Surplus::default(),
-        };
-        let mut left = Vec::new();
-        for key in surplus.left.iter().chain(&surplus.records) {
-            if self.ended.forget_left(key) {
-                self.host.observed.set_files(key, AttemptFiles::forget_left);
-                left.push(self.host.dirs.scratch_dir(&key.uid, key.attempt));
-            }
-        }
-        for key in &surplus.logs {
-            self.ended.forget_logs(key);
-        }
-        for key in &surplus.records {
-            self.ended.remove(key);
-            self.host.observed.remove(key);
-        }
-        let is_idle = |slot: &Slot| matches!(slot.state, State::Cleaned);
-        if moment == Moment::End
-            && self.slots.values().all(is_idle)
-            && retention::is_short(&self.host.dirs.data, self.keep)
-        {
-            // Programs make them again. Nobody uses them now.
-            let caches = std::fs::read_dir(self.host.dirs.caches())
-                .into_iter()
-                .flatten();
-            left.extend(caches.flatten().map(|cache| cache.path()));
-        }
-        if !left.is_empty() {
-            let helper = self.host.helper.clone();
-            task::spawn(async move {
-                for directory in left {
-                    info!(dir = %directory.display(), "making room");
-                    if let Err(error) = workdir::remove(&helper, &directory, None).await {
-                        warn!(dir = %directory.display(), %error, "it cannot be removed");
-                    }
-                }
-            });
-        }
-        let dirs = self.host.dirs.clone();
-        let spool = |key: &AttemptKey| dirs.spool_dir(&key.uid, key.attempt);
-        let state = |key: &AttemptKey| dirs.state_dir(&key.uid, key.attempt);
-        let mut gone: Vec<PathBuf> = surplus.logs.iter().map(spool).collect();
-        // The spool first: a record without spool is removed next time, a spool without record never.
-        gone.extend(
-            surplus
-                .records
-                .iter()
-                .flat_map(|key| [spool(key), state(key)]),
-        );
-        if gone.is_empty() {
-            return;
-        }
-        // Gigabytes of logs take a while to remove.
-        tokio::task::spawn_blocking(move || {
-            for dir in gone {
-                match remove_tree(&dir) {
-                    Ok(left) if left.is_empty() => {}
-                    Ok(left) => {
-                        warn!(mounted = ?left, "old logs stay, since somebody mounted something there");
-                    }
-                    Err(error) => warn!(%error, "old logs cannot be removed"),
-                }
-            }
-        });
     }
 }
 

@@ -93,6 +93,38 @@ pub(super) fn surplus(ended: &[Ended], limits: Limits, moment: Moment) -> Surplu
     surplus
 }
 
+/// Picks what goes from a full disk: working directories that are expendable or beyond the limit. Once none is left, the largest logs,
+/// if they hold the bytes that are lacking. Other working directories are results that only their users give up.
+#[must_use]
+pub(super) fn for_full_disk(
+    ended: &[Ended],
+    limits: Limits,
+    lacking_bytes: u64,
+    is_expendable: impl Fn(&AttemptKey) -> bool,
+) -> Surplus {
+    let mut picked = surplus(ended, limits, Moment::Begin { short: false });
+    let kept = ended.iter().filter(|attempt| attempt.left_bytes.is_some());
+    let expendable = kept
+        .map(|attempt| &attempt.key)
+        .filter(|key| is_expendable(key));
+    picked.left.extend(expendable.cloned());
+    if picked != Surplus::default() {
+        return picked;
+    }
+    let logs = ended.iter().filter_map(|it| Some((it.log_bytes?, &it.key)));
+    let mut logs: Vec<(u64, &AttemptKey)> = logs.collect();
+    logs.sort_unstable();
+    let mut lacking = lacking_bytes;
+    while lacking > 0 {
+        let Some((bytes, key)) = logs.pop() else {
+            return Surplus::default();
+        };
+        picked.logs.push(key.clone());
+        lacking = lacking.saturating_sub(bytes);
+    }
+    picked
+}
+
 /// What still fits a limit.
 struct Room {
     most_bytes: u64,
@@ -205,6 +237,24 @@ mod tests {
         let surplus = picked(&ended(&many), 1, Moment::End);
         assert_eq!(names(surplus.records), ["job2", "job1"]);
         assert_eq!(surplus.logs.len(), RECORDS_MAX - LOGS_MAX);
+    }
+
+    #[test]
+    fn a_full_disk_costs_expendable_directories_first_and_logs_only_if_that_helps() {
+        let limits = Limits {
+            log_bytes: 1_000,
+            left_bytes: 100,
+            free_part: 0,
+        };
+        let picked = |attempts: &[(u64, u64, Option<u64>)], lacking| {
+            let surplus = for_full_disk(&ended(attempts), limits, lacking, |key| key.uid == "job2");
+            (names(surplus.left).join(" "), names(surplus.logs).join(" "))
+        };
+        let all = [(3, 50, Some(500)), (2, 9, Some(10)), (1, 30, Some(60))];
+        assert_eq!(picked(&all, 60), ("job3 job2".to_owned(), String::new()));
+        let rest = [(3, 50, None), (2, 9, None), (1, 30, Some(60))];
+        assert_eq!(picked(&rest, 60), (String::new(), "job3 job1".to_owned()));
+        assert_eq!(picked(&rest, 90), (String::new(), String::new()));
     }
 
     #[test]

@@ -191,6 +191,7 @@ pub(crate) fn host(place: &Place) -> Host {
         driver: Driver::default(),
         gpu_filter: trainyard_agent::inventory::filter::GpuFilter::default(),
         hooks: Hooks::default(),
+        disk: Default::default(),
         metrics: Metrics::default(),
         traces: trainyard_shared::traces::Traces::default(),
     }
@@ -203,7 +204,7 @@ pub(crate) struct Agent {
     deadline: watch::Sender<u64>,
     lease: LeaseFile,
     stop: Option<oneshot::Sender<()>>,
-    run: tokio::task::JoinHandle<()>,
+    run: tokio::task::JoinHandle<mpsc::Receiver<Event>>,
     revision: u64,
 }
 

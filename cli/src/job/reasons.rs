@@ -17,7 +17,9 @@ pub(super) fn result(job: &Job) -> Vec<String> {
     let took = took(info.start_time.as_ref(), info.end_time.as_ref());
     let name = last_segment(&job.name);
     if job.execution_state() == ExecutionState::Succeeded {
-        return vec![format!("{name} succeeded{took}")];
+        let mut lines = vec![format!("{name} succeeded{took}")];
+        lines.extend(disk_warnings(job));
+        return lines;
     }
     let how = match info.exit_code {
         Some(code) => format!("failed with exit code {code}{took}"),
@@ -33,7 +35,18 @@ pub(super) fn result(job: &Job) -> Vec<String> {
         .unwrap_or_default();
     let mut lines = vec![format!("{name} {how}{first}")];
     lines.extend(errors.map(|error| format!("  {error}")));
+    lines.extend(disk_warnings(job));
     lines
+}
+
+/// What the nodes of the last attempt say of their full disks, which is no part of the job's result.
+fn disk_warnings(job: &Job) -> impl Iterator<Item = String> {
+    let nodes = job.attempts.last().into_iter().flat_map(|it| &it.nodes);
+    let errors = nodes
+        .filter_map(|node| node.status.as_ref())
+        .flat_map(|it| &it.errors);
+    let warnings = errors.filter(|error| error.code == "DiskFull");
+    warnings.map(|warning| format!("  {}: {}", warning.code, warning.message))
 }
 
 fn took(start: Option<&Timestamp>, end: Option<&Timestamp>) -> String {

@@ -34,6 +34,9 @@ impl State {
                 .nodes
                 .get(node)
                 .is_some_and(|node| self.is_dismissed(node)),
+            lost: self.nodes.get(node).is_some_and(|node| !is_live(node)),
+            // Only the session knows what the node keeps.
+            deleted_jobs: Vec::new(),
         }
     }
 

@@ -93,6 +93,10 @@ impl Level {
     pub const CLEANED_UNSEEN: Self = Self(9);
     /// From here on deleting a user, revoking a role and revoking a certificate also stop the jobs, tokens and exports that depend on them.
     pub const REVOCATION: Self = Self(10);
+    /// From here on a node whose agent reports the shutdown of its host is lost at once.
+    pub const SHUTDOWN: Self = Self(11);
+    /// From here on the refusal to retry an unusable node names the error that its agent reports.
+    pub const RETRY_NAMES_ERROR: Self = Self(11);
     /// From here on a job that succeeds before its node has reported it running also blames the nodes that could not run it.
     pub const SHORT_JOBS_BLAME: Self = Self(10);
     /// From here on jobs that fail on a node are not counted against it while its agent reports an error itself.
@@ -138,6 +142,7 @@ pub(crate) const SHARING: [&str; 2] = ["weight", "guaranteed_nodes"];
 /// The level that a member must know to apply this command: that of its kind, or of the newest field in it that changes what it does.
 pub fn level_of(kind: &Kind) -> Level {
     match kind {
+        Kind::ReportAttempts(report) if report.shut_down => Level::SHUTDOWN,
         Kind::ReportAttempts(report) if report.dismissed => Level::NODE_DELETION,
         Kind::DeleteWorkspace(_)
         | Kind::DeleteCluster(_)

@@ -5,7 +5,9 @@
 use std::ops::Deref;
 
 use imbl::OrdMap;
-use trainyard_proto::v1::Node;
+use trainyard_proto::v1::{Node, PowerState};
+
+use crate::lease::is_live;
 
 /// See the module. Reads like the map that it is.
 #[derive(Debug, Clone, Default)]
@@ -78,4 +80,10 @@ impl PartialEq for NodeTable {
     fn eq(&self, other: &Self) -> bool {
         self.by_name == other.by_name
     }
+}
+
+/// Whether the shutdown of its host makes a node lost now. A host that the power hook switches off waits for its lease instead: it
+/// cannot be switched on again before it is off.
+pub(crate) fn is_lost_by_shutdown(node: &Node) -> bool {
+    is_live(node) && node.power_state() != PowerState::Stopping
 }

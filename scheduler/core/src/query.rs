@@ -137,6 +137,9 @@ impl State {
         if known.session_epoch != session_epoch {
             return true;
         }
+        if observed.shut_down {
+            return crate::nodes::is_lost_by_shutdown(known);
+        }
         if known.state() == NodeState::Cleaning && self.is_clean(node, attempts) {
             return true;
         }

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trainyard_proto::store::v1::{LostNode, ReportAttempts};
 use trainyard_proto::v1::{
-    Assignment, HeartbeatAck, Hello, Observed, SchedulerMessage, scheduler_message,
+    Assignment, HeartbeatAck, Hello, KeptResults, Observed, SchedulerMessage, scheduler_message,
 };
 use trainyard_shared::validate::stop_grace_ms;
 
@@ -336,6 +336,8 @@ pub struct Session {
     push: bool,
     /// The newest view that was not compared with the state yet.
     observed: Option<Observed>,
+    /// UUIDs of the deleted jobs whose working directories the node keeps.
+    deleted_jobs: Vec<String>,
 }
 
 impl Session {
@@ -348,6 +350,7 @@ impl Session {
             ack: None,
             push: true,
             observed: None,
+            deleted_jobs: Vec::new(),
         }
     }
 
@@ -403,6 +406,7 @@ impl Session {
         }
         self.push = false;
         let mut desired = state.desired(&self.node);
+        desired.deleted_jobs.clone_from(&self.deleted_jobs);
         for assignment in &mut desired.assignments {
             assignment.stop_grace_ms = own_grace_ms(assignment).unwrap_or(usual_grace_ms);
         }
@@ -420,6 +424,7 @@ impl Session {
     pub fn next_report(&mut self, state: &State) -> Option<ReportAttempts> {
         let mut observed = self.observed.take()?;
         leave_out_news(&mut observed, state.feature_level());
+        self.note_deleted_jobs(state, &observed.kept);
         state
             .report_differs(&self.node, self.epoch, &observed)
             .then(|| ReportAttempts {
@@ -430,12 +435,24 @@ impl Session {
                 exports: observed.exports,
                 conditions: observed.conditions,
                 dismissed: observed.dismissed,
+                shut_down: observed.shut_down,
             })
+    }
+
+    fn note_deleted_jobs(&mut self, state: &State, kept: &[KeptResults]) {
+        let deleted = kept.iter().filter(|kept| {
+            let job = state.jobs.lean(&kept.job);
+            job.is_none_or(|job| job.uid != kept.uid)
+        });
+        let deleted: Vec<String> = deleted.map(|kept| kept.uid.clone()).collect();
+        self.push |= !deleted.is_empty() && deleted != self.deleted_jobs;
+        self.deleted_jobs = deleted;
     }
 }
 
 /// Takes out of a view what members of older releases would not keep. To be done to each view before the log learns of it.
 pub fn leave_out_news(observed: &mut Observed, group: Level) {
+    observed.shut_down &= group >= Level::SHUTDOWN;
     let statuses = observed.attempts.iter_mut();
     for status in statuses.filter_map(|attempt| attempt.status.as_mut()) {
         if group < Level::NODE_CLOCKS {

@@ -13,6 +13,7 @@ use super::node_deletion::Remains;
 use super::{Applied, Context, incomplete, parse, setup};
 use crate::attempt::{advance, blame_first, mark_lost, merge_status, phase_of};
 use crate::levels::Level;
+use crate::nodes::is_lost_by_shutdown;
 use crate::outcome::{Change, Refusal, RefusalKind, Reply};
 use crate::state::State;
 
@@ -105,6 +106,15 @@ impl State {
                 ),
             ));
         }
+        if command.shut_down {
+            if is_lost_by_shutdown(node) {
+                self.merge_report(context, &command.node, &command.attempts);
+                self.merge_conditions(context, &command.node, &[]);
+                self.lose_node(context, &command.node, "the host shut down");
+                context.changed(Change::Desired(command.node.clone()));
+            }
+            return Ok(Reply::None);
+        }
         if self.take_exports(&command.node, &command.exports) {
             context.changed(Change::Node(command.node.clone()));
         }
@@ -139,21 +149,8 @@ impl State {
             if node.session_epoch != lost.session_epoch || node.state() == NodeState::Lost {
                 continue;
             }
-            node.set_state(NodeState::Lost);
-            if node.power_state() == PowerState::Stopping {
-                node.set_power_state(PowerState::Off);
-                node.power_state_transition_time = Some(context.now);
-                node.state_reason = "it was switched off, since it was idle".to_owned();
-            } else {
-                node.state_reason =
-                    "no heartbeat within the lease and the fencing time: the host or its network is down".to_owned();
-            }
-            node.state_transition_time = Some(context.now);
-            context.changed(Change::Node(lost.node.clone()));
-            self.write_off_vanished(context, &lost.node, &[], true);
-            self.finish_leaving(context, &lost.node);
-            self.node_counts_changed(context, &lost.node);
-            self.finish_deletion(context, &lost.node);
+            let reason = "no heartbeat within the lease and the fencing time: the host or its network is down";
+            self.lose_node(context, &lost.node, reason);
         }
         Ok(Reply::None)
     }
@@ -176,6 +173,27 @@ impl State {
             }
         }
         Ok(reply)
+    }
+
+    /// Marks a node as lost. Its tasks must be dead.
+    fn lose_node(&mut self, context: &mut Context, name: &str, reason: &str) {
+        let Some(node) = self.nodes.get_mut(name) else {
+            return;
+        };
+        node.set_state(NodeState::Lost);
+        if node.power_state() == PowerState::Stopping {
+            node.set_power_state(PowerState::Off);
+            node.power_state_transition_time = Some(context.now);
+            node.state_reason = "it was switched off, since it was idle".to_owned();
+        } else {
+            reason.clone_into(&mut node.state_reason);
+        }
+        node.state_transition_time = Some(context.now);
+        context.changed(Change::Node(name.to_owned()));
+        self.write_off_vanished(context, name, &[], true);
+        self.finish_leaving(context, name);
+        self.node_counts_changed(context, name);
+        self.finish_deletion(context, name);
     }
 
     /// Writes off this node's part of attempts that had begun on it and of which nothing is there any more: all of

@@ -4,6 +4,7 @@ use trainyard_proto::store::v1::{RetryNode, SetPower};
 use trainyard_proto::v1::{NodeSetupPhase, NodeState, PowerState};
 
 use super::{Applied, Context};
+use crate::levels::Level;
 use crate::outcome::{Change, Refusal, Reply};
 use crate::power;
 use crate::state::State;
@@ -63,6 +64,8 @@ impl State {
             .setup
             .as_ref()
             .is_some_and(|s| s.phase() == NodeSetupPhase::Failed);
+        let reported = (is_unusable(node) && self.level >= Level::RETRY_NAMES_ERROR)
+            .then(|| node.state_reason.clone());
         if node.power_state() == PowerState::Failed {
             // As if it had just been switched off: it is switched on when it is needed.
             let gone = node.state() != NodeState::Ready;
@@ -85,6 +88,11 @@ impl State {
             self.order_setup(context, name);
         } else if self.forgive(context, name) {
             // What its agent finds is told by the agent alone.
+        } else if let Some(reason) = reported {
+            let message = format!(
+                "{name} is unusable, and recovers without a retry once the error that its agent reports is fixed: {reason}"
+            );
+            return Err(Refusal::precondition(name, message));
         } else {
             return Err(Refusal::precondition(
                 name,

@@ -368,3 +368,22 @@ fn checks_that_fail_everywhere_leave_half_of_the_nodes_at_work() {
         assert_eq!(node(&older, id).state(), NodeState::Unusable);
     }
 }
+
+#[test]
+fn a_retry_of_a_node_with_an_error_of_its_agent_names_that_error() {
+    let mut w = of_level(1, Level::RETRY_NAMES_ERROR);
+    let full = NodeCondition {
+        name: "DiskFull".into(),
+        severity: NodeConditionSeverity::Error.into(),
+        message: "the disk is full".into(),
+        ..NodeCondition::default()
+    };
+    says(&mut w, "n1", vec![full]);
+    let name = "nodes/n1".to_owned();
+    let refused = w.apply(Kind::RetryNode(store::RetryNode { name })).reply;
+    let said = refused.unwrap_err().to_string();
+    assert!(
+        said.contains("is unusable") && said.contains("the disk is full"),
+        "{said}"
+    );
+}

@@ -44,6 +44,7 @@ mod scale;
 mod scenarios;
 mod secrets;
 mod sharing;
+mod shutdown;
 mod site_settings;
 mod time_limits;
 mod usage;

@@ -100,6 +100,9 @@ fn a_host_that_goes_down_lets_tasks_save_their_state(cluster: &mut Cluster, fold
     // As far as systemd comes before it ends everything: services have stopped, mounts and network are still there.
     on_machine(cluster, "systemctl start shutdown.target");
     assert!(saved.exists());
+    let node = cluster.show_node(MACHINE).unwrap();
+    assert_eq!(node["stateReason"], "the host shut down", "{node:#}");
+    assert_eq!(cluster.show("saving").unwrap()["executionState"], "queued");
 
     let start = format!("systemctl stop shutdown.target && systemctl start {UNIT}");
     on_machine(cluster, &start);

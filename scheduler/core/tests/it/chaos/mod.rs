@@ -528,6 +528,8 @@ impl Chaos {
             exports,
             conditions: condition.into_iter().collect(),
             dismissed: desired.dismissed,
+            shut_down: s.b % 23 == 5 && self.state.feature_level() >= Level::SHUTDOWN,
+            kept: Vec::new(),
         }
     }
 
@@ -569,6 +571,7 @@ impl Chaos {
             exports: observed.exports,
             conditions: observed.conditions,
             dismissed: observed.dismissed,
+            shut_down: observed.shut_down,
         }))
     }
 

@@ -1,0 +1,252 @@
+//! Watches the disk of the data directory, and reports it as a condition of the node when jobs would fail there.
+//!
+//! The supervisor frees what it may when the disk is full, and runners ask whether the disk explains a failure. Nothing is removed here.
+
+mod space;
+mod usage;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use trainyard_proto::v1::NodeCondition;
+use trainyard_shared::names::JobName;
+
+use crate::condition::error;
+use crate::host::Host;
+use crate::os::clock;
+pub use space::Amount;
+use space::LEAST;
+pub(crate) use space::Space;
+pub(crate) use usage::usage;
+
+/// Time between two checks.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// A full disk recovers with twice the least space, so that the node does not come and go.
+const ENOUGH: Amount = Amount {
+    bytes: 2 * LEAST.bytes,
+    files: 2 * LEAST.files,
+};
+/// Most jobs that the condition names.
+const NAMED_MAX: usize = 3;
+/// Smaller results are not worth naming.
+const NAMED_MIN: Amount = Amount {
+    bytes: 1 << 20,
+    files: 100,
+};
+
+/// What is known of the disk.
+#[derive(Debug)]
+pub struct Disk {
+    known: Mutex<Known>,
+    /// What a full disk lacks to recover. Sent at every check while it is full.
+    shortage: watch::Sender<Option<Amount>>,
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    /// When it last refused writes, by [`clock::boottime_ns`].
+    refused: Option<(u64, Space)>,
+    kept: Vec<Kept>,
+}
+
+/// The working directory of a finished job, which only its user may give up.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Kept {
+    /// Resource name of the job.
+    pub(crate) job: String,
+    pub(crate) size: Amount,
+}
+
+impl Default for Disk {
+    fn default() -> Disk {
+        Disk {
+            known: Mutex::default(),
+            shortage: watch::Sender::new(None),
+        }
+    }
+}
+
+impl Disk {
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Wakes at every check of a full disk, and once when it recovers.
+    pub(crate) fn shortage(&self) -> watch::Receiver<Option<Amount>> {
+        self.shortage.subscribe()
+    }
+
+    /// The last state in which it refused writes, unless that was before this time.
+    pub(crate) fn refused_since(&self, since_ns: u64) -> Option<Space> {
+        let refused = self.known().refused.clone();
+        refused
+            .filter(|(at_ns, _)| *at_ns >= since_ns)
+            .map(|(_, space)| space)
+    }
+
+    /// Sets the results that the condition names from the next check on.
+    pub(crate) fn set_kept(&self, kept: Vec<Kept>) {
+        self.known().kept = kept;
+    }
+}
+
+/// Checks the disk for as long as the runtime lives.
+pub async fn watch(host: Arc<Host>) {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        probe(&host).await;
+    }
+}
+
+/// Checks the disk now, also by creating a file, and updates the node's condition. Returns whether it cannot be written at all.
+pub async fn probe(host: &Host) -> bool {
+    let dirs = host.dirs.clone();
+    let space = tokio::task::spawn_blocking(move || Space::worst(&dirs, true)).await;
+    let Ok(Some(space)) = space else {
+        return false;
+    };
+    let fails = space.failure.is_some();
+    note(host, space);
+    fails
+}
+
+/// Updates the node's condition at once if the disk is short of space. Cheap enough for the end of every attempt.
+pub(crate) fn glance(host: &Host) {
+    let space = Space::worst(&host.dirs, false);
+    if let Some(space) = space.filter(|space| shortage(space, false).is_some()) {
+        note(host, space);
+    }
+}
+
+fn note(host: &Host, space: Space) {
+    let disk = &host.disk;
+    let was_full = disk.shortage.borrow().is_some();
+    let lacking = shortage(&space, was_full);
+    let mut known = disk.known();
+    let found = condition(&space, lacking, &known.kept);
+    if space.refuses() {
+        known.refused = Some((clock::boottime_ns(), space));
+    }
+    drop(known);
+    host.observed
+        .set_conditions("disk", found.into_iter().collect());
+    if was_full || lacking.is_some() {
+        disk.shortage.send_replace(lacking);
+    }
+}
+
+/// What must be freed; `None` if the disk is not full, or if freeing cannot help.
+fn shortage(space: &Space, was_full: bool) -> Option<Amount> {
+    let least = if was_full { ENOUGH } else { LEAST };
+    let is_full = space.free.bytes < least.bytes || space.free.files < least.files;
+    (is_full && space.failure.is_none()).then(|| Amount {
+        bytes: ENOUGH.bytes.saturating_sub(space.free.bytes),
+        files: ENOUGH.files.saturating_sub(space.free.files),
+    })
+}
+
+/// The message has no current figures: each change of it is an entry in the schedulers' log.
+fn condition(space: &Space, lacking: Option<Amount>, kept: &[Kept]) -> Option<NodeCondition> {
+    let directory = space.directory.display();
+    if let Some(failure) = space.failure {
+        let why = failure.desc();
+        let message = format!(
+            "the disk of {directory} cannot be written ({why}): check the kernel's log, then repair or remount the file system"
+        );
+        return Some(error("DiskFails", message));
+    }
+    let by_bytes = lacking?.bytes > 0;
+    let mut message = match by_bytes {
+        true => format!(
+            "the disk of {directory} is full: jobs need {} of free space",
+            size(ENOUGH.bytes)
+        ),
+        false => format!(
+            "the disk of {directory} is out of inodes: jobs need {} free inodes",
+            ENOUGH.files
+        ),
+    };
+    let weight = |amount: Amount| if by_bytes { amount.bytes } else { amount.files };
+    let mut largest: Vec<&Kept> = kept.iter().collect();
+    largest.retain(|kept| weight(kept.size) >= weight(NAMED_MIN));
+    largest.sort_by_key(|kept| std::cmp::Reverse(weight(kept.size)));
+    for kept in largest.into_iter().take(NAMED_MAX) {
+        let Ok(job) = kept.job.parse::<JobName>() else {
+            continue;
+        };
+        let amount = match by_bytes {
+            true => size(kept.size.bytes),
+            false => format!("{} files", kept.size.files),
+        };
+        let (workspace, experiment) = (job.workspace(), job.experiment());
+        let (workspace, experiment, job) = (workspace.id(), experiment.id(), job.id());
+        message.push_str(&format!(
+            "; job {job} keeps {amount} of results there, which `trainyard job delete -w {workspace} -e {experiment} -n {job}` removes"
+        ));
+    }
+    Some(error("DiskFull", message))
+}
+
+/// Bytes, for people.
+pub(crate) fn size(bytes: u64) -> String {
+    match bytes.div_ceil(1024) {
+        kib @ 0..10_240 => format!("{kib} KiB"),
+        kib => format!("{} MiB", kib / 1024),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn space(mib: u64, files: u64) -> Space {
+        Space {
+            directory: "/data".into(),
+            free: Amount {
+                bytes: mib << 20,
+                files,
+            },
+            ..Space::default()
+        }
+    }
+
+    #[test]
+    fn a_disk_is_full_until_there_is_twice_the_room() {
+        let lacks = |mib, files, was_full| {
+            shortage(&space(mib, files), was_full).map(|it| (it.bytes >> 20, it.files))
+        };
+        assert_eq!(lacks(64, 5_000, false), None);
+        assert_eq!(lacks(63, 5_000, false), Some((65, 0)));
+        assert_eq!(lacks(100, 5_000, true), Some((28, 0)));
+        assert_eq!(lacks(128, 5_000, true), None);
+        assert_eq!(lacks(500, 999, false), Some((0, 1_001)));
+    }
+
+    #[test]
+    fn the_condition_names_the_results_that_hold_what_is_lacking() {
+        let kept = |id: &str, mib: u64, files| Kept {
+            job: format!("workspaces/w/experiments/e/jobs/{id}"),
+            size: Amount {
+                bytes: mib << 20,
+                files,
+            },
+        };
+        let kept = [kept("many", 0, 9_000), kept("large", 200, 1)];
+        let said = |space: Space| {
+            condition(&space, shortage(&space, false), &kept)
+                .unwrap()
+                .message
+        };
+        assert_eq!(
+            said(space(1, 5_000)),
+            "the disk of /data is full: jobs need 128 MiB of free space; job large keeps 200 MiB of results there, \
+             which `trainyard job delete -w w -e e -n large` removes"
+        );
+        let inodes = said(space(500, 0));
+        assert!(
+            inodes.contains("job many keeps 9000 files") && !inodes.contains("large"),
+            "{inodes}"
+        );
+    }
+}

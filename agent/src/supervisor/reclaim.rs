@@ -1,0 +1,141 @@
+//! Removes what [`retention`] picks of ended attempts: at the start and the end of each attempt, and while the disk is full.
+
+use std::path::PathBuf;
+
+use tracing::{info, warn};
+use trainyard_proto::v1::KeptResults;
+use trainyard_shared::task;
+
+use super::retention::{self, Moment, Surplus};
+use super::{Slot, State, Supervisor};
+use crate::attempt::disk::is_expendable;
+use crate::disk::{Amount, Kept};
+use crate::observed::AttemptFiles;
+use crate::os::removal::remove_tree;
+use crate::reconcile::AttemptKey;
+use crate::workdir;
+
+impl Supervisor {
+    /// Removes what is too old or too much of ended attempts.
+    pub(super) fn drop_surplus(&mut self, moment: Moment) {
+        let surplus = match self.ended.may_exceed(self.keep, moment) {
+            true => retention::surplus(&self.ended.all(), self.keep, moment),
+            false => Surplus::default(),
+        };
+        let caches = moment == Moment::End
+            && self.is_idle()
+            && retention::is_short(&self.host.dirs.data, self.keep);
+        self.remove(&surplus, caches);
+    }
+
+    /// Takes one step towards freeing what a full disk lacks. The next check of the disk shows whether another is needed.
+    pub(super) fn reclaim(&mut self, lacking: Option<Amount>) {
+        let Some(lacking) = lacking else {
+            self.cleared_caches = false;
+            self.host.disk.set_kept(Vec::new());
+            self.host.observed.set_kept(Vec::new());
+            return;
+        };
+        if self.removals.iter().all(|removal| removal.is_finished()) {
+            let caches = self.is_idle() && !self.cleared_caches;
+            self.cleared_caches |= caches;
+            let deleted = self.desired.as_ref().map(|it| it.deleted_jobs.as_slice());
+            let is_expendable = |key: &AttemptKey| {
+                let status = self.host.observed.attempt(key).and_then(|it| it.status);
+                deleted.unwrap_or_default().contains(&key.uid)
+                    || status.as_ref().is_some_and(is_expendable)
+            };
+            // The caches may be enough.
+            let bytes = if caches { 0 } else { lacking.bytes };
+            let surplus =
+                retention::for_full_disk(&self.ended.all(), self.keep, bytes, is_expendable);
+            self.remove(&surplus, caches);
+        }
+        self.report_kept();
+    }
+
+    /// Names the results that stay in the node's condition, and asks the scheduler whether their jobs still exist.
+    fn report_kept(&self) {
+        let observed = &self.host.observed;
+        let kept = self.ended.all().into_iter().filter_map(|ended| {
+            let size = Amount {
+                bytes: ended.left_bytes?,
+                files: observed.files(&ended.key)?.borrow().left_files,
+            };
+            let job = observed.attempt(&ended.key)?.job;
+            let asked = KeptResults {
+                job: job.clone(),
+                uid: ended.key.uid,
+            };
+            Some((Kept { job, size }, asked))
+        });
+        let (named, asked) = kept.unzip();
+        self.host.disk.set_kept(named);
+        observed.set_kept(asked);
+    }
+
+    fn is_idle(&self) -> bool {
+        let is_cleaned = |slot: &Slot| matches!(slot.state, State::Cleaned);
+        self.slots.values().all(is_cleaned)
+    }
+
+    /// `caches`: also those of users without a home. Programs create them again.
+    fn remove(&mut self, surplus: &Surplus, caches: bool) {
+        let dirs = &self.host.dirs;
+        let mut left = Vec::new();
+        for key in surplus.left.iter().chain(&surplus.records) {
+            if self.ended.forget_left(key) {
+                self.host.observed.set_files(key, AttemptFiles::forget_left);
+                left.push(dirs.scratch_dir(&key.uid, key.attempt));
+            }
+        }
+        for key in &surplus.logs {
+            self.ended.forget_logs(key);
+        }
+        for key in &surplus.records {
+            self.ended.remove(key);
+            self.host.observed.remove(key);
+        }
+        if caches {
+            let caches = std::fs::read_dir(dirs.caches()).into_iter().flatten();
+            left.extend(caches.flatten().map(|cache| cache.path()));
+        }
+        self.removals.retain(|removal| !removal.is_finished());
+        if !left.is_empty() {
+            let helper = self.host.helper.clone();
+            self.removals.push(task::spawn(async move {
+                for directory in left {
+                    info!(dir = %directory.display(), "making room");
+                    if let Err(error) = workdir::remove(&helper, &directory, None).await {
+                        warn!(dir = %directory.display(), %error, "it cannot be removed");
+                    }
+                }
+            }));
+        }
+        let spool = |key: &AttemptKey| dirs.spool_dir(&key.uid, key.attempt);
+        let state = |key: &AttemptKey| dirs.state_dir(&key.uid, key.attempt);
+        let mut gone: Vec<PathBuf> = surplus.logs.iter().map(spool).collect();
+        // The spool first: a record without spool is removed next time, a spool without record never.
+        gone.extend(
+            surplus
+                .records
+                .iter()
+                .flat_map(|key| [spool(key), state(key)]),
+        );
+        if !gone.is_empty() {
+            // Gigabytes of logs take a while to remove.
+            self.removals
+                .push(tokio::task::spawn_blocking(move || remove_logs(&gone)));
+        }
+    }
+}
+
+fn remove_logs(directories: &[PathBuf]) {
+    for directory in directories {
+        match remove_tree(directory) {
+            Ok(left) if left.is_empty() => {}
+            Ok(left) => warn!(mounted = ?left, "old logs stay, since something is mounted there"),
+            Err(error) => warn!(%error, "old logs cannot be removed"),
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! What agents say beside their attempts: that the host shuts down, and which results they keep.
+
+use trainyard_core::levels::Level;
+use trainyard_core::sessions::Session;
+use trainyard_proto::store::v1::{RaiseFeatureLevel, command::Kind};
+use trainyard_proto::v1::*;
+
+use crate::world::{World, job};
+
+fn session(w: &World, node: &str) -> Session {
+    Session::new(node, w.state.node(node).unwrap().session_epoch)
+}
+
+#[test]
+fn the_jobs_of_a_host_that_shuts_down_move_at_once_and_keep_their_retries() {
+    let mut w = World::new(2, 4);
+    w.submit("j", 1);
+    w.plan();
+    let id = w.nodes_of("j").remove(0);
+    w.report(&id, "j", AttemptNodePhase::Running);
+    let name = format!("nodes/{id}");
+    let mut session = session(&w, &name);
+    let mut says = |w: &World| {
+        session.observed(Observed {
+            shut_down: true,
+            ..Observed::default()
+        });
+        session.next_report(&w.state)
+    };
+    assert_eq!(says(&w), None, "older schedulers would not apply it");
+    let level = Level::SHUTDOWN.number();
+    w.ok(Kind::RaiseFeatureLevel(RaiseFeatureLevel { level }));
+    assert!(!w.state.desired(&name).lost);
+
+    let report = says(&w).unwrap();
+    // A repeated report must not make the node ready again.
+    for _ in 0..2 {
+        w.ok(Kind::ReportAttempts(report.clone()));
+        let node = w.state.node(&name).unwrap();
+        assert_eq!(
+            (node.state(), node.state_reason.as_str()),
+            (NodeState::Lost, "the host shut down")
+        );
+    }
+    assert_eq!(says(&w), None);
+    assert!(w.state.desired(&name).lost);
+    w.plan();
+    assert_eq!(w.execution("j"), ExecutionState::Running);
+    assert_ne!(w.nodes_of("j"), [id]);
+    assert_eq!(w.job("j").retry_count, 0);
+    w.check();
+}
+
+#[test]
+fn a_node_learns_which_of_its_kept_results_belong_to_deleted_jobs() {
+    let mut w = World::new(1, 4);
+    w.submit("j", 1);
+    let uid = w.job("j").uid;
+    let kept = [("j", uid.as_str()), ("j", "earlier"), ("gone", "gone")];
+    let kept = kept.map(|(id, uid)| KeptResults {
+        job: job(id),
+        uid: uid.to_owned(),
+    });
+    let mut session = session(&w, "nodes/n1");
+    session.next_message(&w.state, 0);
+    session.observed(Observed {
+        kept: kept.into(),
+        ..Observed::default()
+    });
+    assert_eq!(session.next_report(&w.state), None);
+    assert!(session.has_message());
+    let Some(scheduler_message::Kind::Desired(desired)) = session.next_message(&w.state, 0).kind
+    else {
+        panic!("no view");
+    };
+    assert_eq!(desired.deleted_jobs, ["earlier", "gone"]);
+}

@@ -7,6 +7,7 @@ use trainyard_shared::traces::Traces;
 
 use crate::container::Runtime;
 use crate::disk::Disk;
+use crate::health::storage::HungStorage;
 use crate::helper::Helper;
 use crate::hooks::Hooks;
 use crate::inventory::driver::Driver;
@@ -59,6 +60,8 @@ pub struct Host {
     pub hooks: Hooks,
     /// The disk of the data directory.
     pub disk: Disk,
+    /// Storage that does not answer.
+    pub hung_storage: HungStorage,
     /// What jobs use.
     pub metrics: Metrics,
     /// Takes spans of jobs to a collector.

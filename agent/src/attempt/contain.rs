@@ -62,7 +62,7 @@ impl Runner {
         if registry.is_some_and(|registry| registry.image == self.assignment.image)
             && let Err(error) = Reference::parse(&self.assignment.image)
         {
-            return Err(refuse(&error.to_string()).into());
+            return Err(refuse(&error.to_string()).of_definition().into());
         }
         let image = qualified(&self.assignment.image);
         let wanted = Wanted {

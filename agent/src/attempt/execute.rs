@@ -48,18 +48,7 @@ impl Runner {
         let preparation = launch::preparation(&self.assignment, layout);
         self.name_files(preparation.iter().chain(&plan.tasks));
         if !self.progress.launched {
-            let (helper, preflight) = (self.host.helper.clone(), plan.preflight.clone());
-            let credentials = layout.user.credentials.clone();
-            let (container, sandbox) = (self.progress.container, self.sandbox(layout));
-            let checking = async move {
-                preflight
-                    .check(&helper, &credentials, container, sandbox)
-                    .await
-            };
-            if let Err(error) = interruptible(&mut self.goal, checking).await? {
-                self.log.line(&format!("launch refused: {error}"));
-                return Err(Problem::launch(&self.assignment, error.to_string()).into());
-            }
+            self.preflight(layout, &plan.preflight).await?;
             self.progress.launched = true;
             self.store();
         }
@@ -160,7 +149,7 @@ impl Runner {
     }
 
     /// What the job has to itself on the host.
-    fn sandbox(&self, layout: &Layout) -> Sandbox {
+    pub(super) fn sandbox(&self, layout: &Layout) -> Sandbox {
         let private = self.progress.private;
         let mut visible = layout.visible_directories(&self.assignment);
         visible.extend(

@@ -29,6 +29,7 @@ mod prepare;
 pub(crate) mod problem;
 mod runner;
 mod step;
+mod storage;
 mod tasks;
 mod timing;
 

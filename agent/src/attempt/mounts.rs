@@ -8,6 +8,7 @@ use trainyard_proto::v1::volume;
 use super::problem::Problem;
 use super::runner::Runner;
 use super::step::{Step, interruptible, took};
+use crate::health::storage::{self, Storage};
 use crate::launch::{Purpose, SpecOptions, TaskPlan};
 use crate::layout::{Layout, MountPoint};
 use crate::sandbox::Sandbox;
@@ -57,14 +58,22 @@ impl Runner {
         let mounted = interruptible(&mut self.goal, mounting).await?;
         let what = format!("{} at {}", volumes::describe(mount), mount.target.display());
         let took = took(started);
+        let storage = Storage {
+            name: volumes::describe(mount),
+            uid: 0,
+        };
         match mounted {
             Ok(()) => {
+                storage::clear(&self.host, &storage);
                 self.log.line(&format!("mounted {what} in {took}"));
                 Ok(())
             }
             Err(error) => {
                 self.log
                     .line(&format!("mounting {what} failed after {took}: {error}"));
+                if error.is_timeout() {
+                    storage::mount_timed_out(&self.host, storage);
+                }
                 Err(Problem::mount(&self.assignment, &error).into())
             }
         }

@@ -6,13 +6,15 @@ use std::time::{Duration, Instant};
 use tokio::time::timeout;
 use trainyard_proto::v1::{Assignment, AttemptNodePhase, AttemptPhase, volume};
 
-use super::problem::Problem;
+use super::problem::{DIRECTORY_ERROR, LAUNCH_ERROR, Problem};
 use super::runner::Runner;
 use super::step::{Interrupt, Step, interruptible, took};
-use crate::launch;
+use crate::helper::Helper;
+use crate::launch::{self, Preflight};
 use crate::layout::Layout;
 use crate::os::network::free_ports;
 use crate::paths::UserPath;
+use crate::paths::job_dirs::JobDirectory;
 use crate::record::Directory;
 use crate::share::ShareError;
 use crate::traces;
@@ -75,9 +77,13 @@ impl Runner {
         if path == layout.job_root || layout.volume_of(&path).is_some() != on_volume {
             return Ok(());
         }
-        let share = Arc::clone(&self.share);
-        let entering = async move { share.enter(&path).await };
-        let error = match interruptible(&mut self.goal, entering).await? {
+        let (share, paths) = (Arc::clone(&self.share), [path.clone()]);
+        let enter = move |deadline| {
+            let (share, path) = (share.within(deadline), path.clone());
+            async move { share.enter(&path).await }
+        };
+        let usual = self.host.share.deadline;
+        let error = match self.on_storage(LAUNCH_ERROR, &paths, usual, enter).await? {
             Ok(()) | Err(ShareError::Missing(_)) => return Ok(()),
             Err(error) => error,
         };
@@ -90,17 +96,38 @@ impl Runner {
     pub(super) async fn check_host_directories(&mut self, layout: &Layout) -> Step<()> {
         let mut wanted = layout.directories.clone();
         wanted.retain(|directory| directory.volume.is_none());
-        let share = Arc::clone(&self.share);
-        let checking = async move { share.check_directories(wanted).await };
-        let checked = interruptible(&mut self.goal, checking).await?;
+        let checked = self.use_directories(wanted, false).await?;
         checked.map_err(|error| Problem::directory(&self.assignment, &error).into())
+    }
+
+    /// Creates directories, or only checks that they could be created.
+    async fn use_directories(
+        &mut self,
+        wanted: Vec<JobDirectory>,
+        creates: bool,
+    ) -> Step<Result<(), ShareError>> {
+        let paths: Vec<UserPath> = wanted.iter().map(JobDirectory::path).collect();
+        let share = Arc::clone(&self.share);
+        let call = move |deadline| {
+            let (share, wanted) = (share.within(deadline), wanted.clone());
+            async move {
+                match creates {
+                    true => share.make_directories(wanted).await,
+                    false => share.check_directories(wanted).await,
+                }
+            }
+        };
+        let usual = self.host.share.deadline;
+        self.on_storage(DIRECTORY_ERROR, &paths, usual, call).await
     }
 
     async fn make_directories(&mut self, layout: &Layout) -> Step<()> {
         let started = Instant::now();
-        let (share, wanted) = (Arc::clone(&self.share), layout.directories.clone());
-        let making = async move { share.make_directories(wanted).await };
-        if let Err(error) = interruptible(&mut self.goal, making).await? {
+        let made = self.use_directories(layout.directories.clone(), true).await;
+        if made.is_err() {
+            self.host.cluster_mounts.doubt();
+        }
+        if let Err(error) = made? {
             self.log
                 .line(&format!("making directories failed: {error}"));
             self.host.cluster_mounts.doubt();
@@ -119,6 +146,34 @@ impl Runner {
             .observed
             .set_files(&self.key, |files| files.directories = directories);
         Ok(())
+    }
+
+    /// Fails the attempt if its script, interpreter or working directory is missing.
+    pub(super) async fn preflight(&mut self, layout: &Layout, preflight: &Preflight) -> Step<()> {
+        let files = preflight
+            .files
+            .iter()
+            .map(|(_, file)| preflight.cwd.join(file.clone()));
+        let programs = preflight.programs.iter().map(|(_, program)| program);
+        let programs = programs.map(|program| preflight.cwd.join(program.as_str()));
+        let paths = files.chain(programs).chain(preflight.directory.clone());
+        let paths: Vec<UserPath> = paths.collect();
+        let (program, usual) = (
+            self.host.helper.program().clone(),
+            self.host.helper.deadline(),
+        );
+        let (preflight, user) = (preflight.clone(), layout.user.credentials.clone());
+        let (container, sandbox) = (self.progress.container, self.sandbox(layout));
+        let check = move |deadline| {
+            let helper = Helper::new(&program, deadline);
+            let (preflight, user, sandbox) = (preflight.clone(), user.clone(), sandbox.clone());
+            async move { preflight.check(&helper, &user, container, sandbox).await }
+        };
+        let checked = self.on_storage(LAUNCH_ERROR, &paths, usual, check).await?;
+        checked.map_err(|error| {
+            self.log.line(&format!("launch refused: {error}"));
+            Problem::launch(&self.assignment, error.to_string()).into()
+        })
     }
 
     /// Reports that this node is prepared and waits until all are.

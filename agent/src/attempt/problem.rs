@@ -2,6 +2,8 @@
 //!
 //! Codes are stable: people match on them. Messages name the file, volume or node and what to do next.
 
+use std::time::Duration;
+
 use prost_types::Timestamp;
 use trainyard_proto::v1::{Assignment, BatchAiError, NameValuePair};
 
@@ -19,6 +21,14 @@ const KILLED: &str = " (SIGKILL: killed from outside, often for lack of memory)"
 
 /// Value of the detail `cause` by which schedulers know that a GPU failed.
 const GPU_FAULT: &str = "GpuFault";
+
+/// Value of the detail `cause` when storage did not answer: schedulers queue the job again.
+const STORAGE_TIMEOUT: &str = "StorageTimeout";
+/// Value of the detail `cause` when the job would fail in the same way on every node: schedulers try no other.
+const JOB_DEFINITION: &str = "JobDefinition";
+
+pub(super) const LAUNCH_ERROR: &str = "LaunchError";
+pub(super) const DIRECTORY_ERROR: &str = "OutputDirectoryError";
 
 /// A task that was killed because the time to end by itself was over.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -199,6 +209,9 @@ impl Problem {
     pub(super) fn mount(assignment: &Assignment, error: &MountError) -> Problem {
         let mut details = error.details();
         details.push(detail("node", node_name(assignment)));
+        if error.is_timeout() {
+            details.push(detail("cause", STORAGE_TIMEOUT));
+        }
         Problem::new(error.code(), error.to_string(), details)
     }
 
@@ -216,7 +229,7 @@ impl Problem {
     pub(super) fn launch(assignment: &Assignment, message: String) -> Problem {
         let node = node_name(assignment);
         Problem::new(
-            "LaunchError",
+            LAUNCH_ERROR,
             format!("{node}: {message}"),
             vec![detail("node", node)],
         )
@@ -228,8 +241,30 @@ impl Problem {
         if error.field == USER {
             // Another node may know the user.
             "JobUserError".clone_into(&mut problem.error.code);
+            return problem;
         }
-        problem
+        problem.of_definition()
+    }
+
+    /// Adds that no node could run the job as it is defined.
+    pub(super) fn of_definition(mut self) -> Problem {
+        self.error.details.push(detail("cause", JOB_DEFINITION));
+        self
+    }
+
+    /// Storage did not answer. `storage`: its name.
+    pub(super) fn storage(
+        assignment: &Assignment,
+        code: &str,
+        storage: &str,
+        waited: Duration,
+    ) -> Problem {
+        let (node, seconds) = (node_name(assignment), waited.as_secs());
+        let message = format!(
+            "{node}: {storage} did not answer within {seconds} s; check its server and the network."
+        );
+        let details = vec![detail("node", node), detail("cause", STORAGE_TIMEOUT)];
+        Problem::new(code, message, details)
     }
 
     /// The plan of the launch is refused.
@@ -241,7 +276,7 @@ impl Problem {
     pub(super) fn directory(assignment: &Assignment, error: &ShareError) -> Problem {
         let node = node_name(assignment);
         let message = format!("{node}: an output directory cannot be made: {error}.");
-        Problem::new("OutputDirectoryError", message, vec![detail("node", node)])
+        Problem::new(DIRECTORY_ERROR, message, vec![detail("node", node)])
     }
 
     /// The node's own disk refuses.

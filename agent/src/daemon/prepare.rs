@@ -20,6 +20,7 @@ use crate::config::Config;
 use crate::container::Runtime;
 use crate::disk::Disk;
 use crate::files::Watcher;
+use crate::health::storage::HungStorage;
 use crate::helper::Helper;
 use crate::hooks::Hooks;
 use crate::host::Host;
@@ -182,6 +183,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         gpu_filter,
         hooks: Hooks::new(config.hooks.clone()),
         disk: Disk::default(),
+        hung_storage: HungStorage::default(),
         metrics: Metrics::default(),
         traces,
     });

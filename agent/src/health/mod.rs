@@ -7,6 +7,7 @@ mod certificate;
 pub(crate) mod clock;
 mod processes;
 pub mod program;
+pub mod storage;
 mod volumes;
 
 use std::sync::Arc;

@@ -112,6 +112,16 @@ impl Share {
         }
     }
 
+    /// The same with another deadline for each call.
+    #[must_use]
+    pub fn within(&self, deadline: Duration) -> Share {
+        let program = ShareProgram {
+            deadline,
+            ..self.program.clone()
+        };
+        Share::new(program, self.credentials.clone())
+    }
+
     /// Checks that the user may enter a directory.
     ///
     /// # Errors

@@ -309,6 +309,7 @@ fn unmount_error(target: &Path, error: HelperError) -> MountError {
         detail("output", &output),
     ];
     MountError {
+        is_timeout: false,
         code: "UnmountError",
         message,
         details: without_empty(details),
@@ -377,9 +378,16 @@ pub struct MountError {
     code: &'static str,
     message: String,
     details: Vec<NameValuePair>,
+    is_timeout: bool,
 }
 
 impl MountError {
+    /// Whether a file server or a directory of the host did not answer. A mount command that takes too long does not count.
+    #[must_use]
+    pub fn is_timeout(&self) -> bool {
+        self.is_timeout
+    }
+
     /// Stable code: `FileServerMountError` for NFS, else `MountError`; `UnmountError`.
     #[must_use]
     pub fn code(&self) -> &'static str {
@@ -399,6 +407,8 @@ impl MountError {
     }
 
     fn from_helper(point: &MountPoint, error: HelperError) -> Self {
+        let is_command = matches!(point.volume.source, Some(volume::Source::MountCommand(_)));
+        let is_timeout = matches!(error, HelperError::Deadline { .. }) && !is_command;
         let (mut message, output) = match error {
             HelperError::Deadline { deadline_ms, .. } => {
                 (format!("no answer within {deadline_ms} ms"), String::new())
@@ -414,7 +424,10 @@ impl MountError {
                 nfs.file_server
             );
         }
-        Self::of(point, message, output)
+        Self {
+            is_timeout,
+            ..Self::of(point, message, output)
+        }
     }
 
     fn of(point: &MountPoint, message: String, output: String) -> Self {
@@ -444,6 +457,7 @@ impl MountError {
             code,
             message: format!("volume {}: {message}", volume.relative_mount_path),
             details: without_empty(details),
+            is_timeout: false,
         }
     }
 }

@@ -192,6 +192,7 @@ pub(crate) fn host(place: &Place) -> Host {
         gpu_filter: trainyard_agent::inventory::filter::GpuFilter::default(),
         hooks: Hooks::default(),
         disk: Default::default(),
+        hung_storage: trainyard_agent::health::storage::HungStorage::default(),
         metrics: Metrics::default(),
         traces: trainyard_shared::traces::Traces::default(),
     }

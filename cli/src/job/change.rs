@@ -16,7 +16,7 @@ use crate::context::Context;
 use crate::error::Error;
 use crate::flags::{ExperimentArg, duration};
 use crate::job_name::find;
-use crate::scope::{experiment, reference_to_cluster};
+use crate::scope::{any_experiment, experiment, node_name, reference_to_cluster};
 use crate::status::describe;
 
 #[derive(Debug, Args)]
@@ -76,7 +76,7 @@ pub(crate) struct RetryArgs {
         alias = "job",
         value_name = "JOB",
         num_args = 1..,
-        required_unless_present_any = ["filter", "all"]
+        required_unless_present_any = ["filter", "all", "blamed_node"]
     )]
     names: Vec<String>,
     /// Instead of names: all jobs of the experiment that have failed and match, as `exit_code = 137` or `array = "UUID"`
@@ -85,6 +85,9 @@ pub(crate) struct RetryArgs {
     /// Instead of names: all jobs of the experiment that have failed
     #[arg(long, conflicts_with_all = ["names", "filter"])]
     all: bool,
+    /// Instead of names: the jobs whose failure is blamed on this quarantined node, in all experiments unless one is set
+    #[arg(long, value_name = "NODE", conflicts_with_all = ["names", "filter", "all"])]
+    blamed_node: Option<String>,
 }
 
 /// What came of a change of several jobs. One that cannot be changed does not keep the others.
@@ -158,7 +161,10 @@ pub(super) async fn retry(context: &Context, args: &RetryArgs) -> Result<u8, Err
         names.push(find(context, &args.experiment, name).await?.to_string());
     }
     let api = context.api()?;
-    if names.is_empty() {
+    if let Some(node) = &args.blamed_node {
+        let filter = format!("blamed_node = \"{}\"", node_name(node)?);
+        names = failed(&api, any_experiment(&args.experiment)?, &filter).await?;
+    } else if names.is_empty() {
         let parent = experiment(&args.experiment)?.to_string();
         names = failed(&api, parent, args.filter.as_deref().unwrap_or_default()).await?;
     }

@@ -236,6 +236,7 @@ fn blocker_text(blocker: &Blocker) -> String {
         Some(Reason::ClusterDeleting(it)) => {
             format!("cluster {} is being deleted", ids(&it.cluster))
         }
+        Some(Reason::WaitingForStorage(it)) => format!("it waits for storage: {}", it.message),
         Some(Reason::Held(_)) => "it is held".to_owned(),
         None => "a reason that this command does not know: upgrade it".to_owned(),
     }
@@ -250,6 +251,7 @@ fn not_enough(it: &NotEnoughNodes) -> String {
     ];
     let passing = [
         (it.preparing, "being set up or switched on"),
+        (it.avoided, "avoided"),
         (it.leaving, "leaving"),
         (it.reserved, "reserved for others"),
     ];

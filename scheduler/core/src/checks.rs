@@ -47,13 +47,18 @@ impl FailedChecks {
 
     /// The nodes of a cluster of so many that must begin to take jobs all the same (`true`), or cease to.
     pub(crate) fn misjudged(&self, cluster: &str, nodes: usize) -> Vec<(String, bool)> {
-        let most = (nodes / 2).max(1);
+        let most = budget(nodes);
         let failed = self.0.get(cluster).into_iter().flatten().enumerate();
         failed
             .filter(|(place, (_, tolerated))| (*place >= most) != **tolerated)
             .map(|(_, ((_, _, name), tolerated))| (name.clone(), !tolerated))
             .collect()
     }
+}
+
+/// How many of so many nodes may be kept out of service on evidence that could be wrong.
+pub(crate) fn budget(nodes: usize) -> usize {
+    (nodes / 2).max(1)
 }
 
 fn entry(node: &Node) -> Option<(Since, bool)> {

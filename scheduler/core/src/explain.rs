@@ -131,7 +131,7 @@ impl State {
         }
         if look.free < fewest {
             blockers.extend(self.shared_nodes(held, fewest, unresponsive, now));
-            blockers.push(self.not_enough(spec, look.free, held, unresponsive, now));
+            blockers.push(self.not_enough(spec, look, held, unresponsive, now));
         }
         let has_room = look.found == Found::Waits && look.free >= fewest;
         if let Some(seconds) = look.kept_from.filter(|_| has_room && look.first.is_none()) {
@@ -191,15 +191,17 @@ impl State {
     fn not_enough(
         &self,
         spec: &JobSpec,
-        free: u32,
+        look: &Look,
         cluster: &Cluster,
         unresponsive: &BTreeSet<String>,
         now: &Timestamp,
     ) -> Blocker {
         let (part, wanted) = (capacity::Part::of(spec), capacity::fewest_nodes(spec));
+        let free = look.free;
         let mut found = NotEnoughNodes {
             wanted,
             free,
+            avoided: u32::try_from(look.avoided.len()).unwrap_or(u32::MAX),
             ..NotEnoughNodes::default()
         };
         let closed = |node| windows::closed(node, workspace_of(&cluster.name), now);
@@ -252,6 +254,7 @@ impl State {
         found.missing = goal.saturating_sub(staying);
         found.busy = staying
             .saturating_sub(free)
+            .saturating_sub(found.avoided)
             .saturating_sub(found.unusable)
             .saturating_sub(found.reserved)
             .saturating_sub(found.preparing);
@@ -260,7 +263,11 @@ impl State {
             .saturating_add(found.busy)
             .saturating_add(found.preparing);
         let is_short = in_service < wanted && found.reserved + found.unusable > 0;
-        let remedy = if found.busy > 0 && !is_short {
+        let remedy = if let Some(node) = look.avoided.first() {
+            format!(
+                "it avoids {node}, where it or similar jobs failed, and starts when another node is free; trainyard job show lists its attempts"
+            )
+        } else if found.busy > 0 && !is_short {
             "it starts when running jobs end".to_owned()
         } else if found.preparing > 0 && !is_short {
             "it starts when the nodes are set up; trainyard node list says how far they are"
@@ -402,6 +409,7 @@ fn summary(blocker: &Blocker) -> String {
         Some(Reason::NotEnoughNodes(r)) => {
             let counts = [
                 (r.busy, "busy"),
+                (r.avoided, "avoided"),
                 (r.reserved, "reserved for others"),
                 (r.preparing, "being set up"),
                 (r.leaving, "leaving"),
@@ -458,6 +466,9 @@ fn summary(blocker: &Blocker) -> String {
             r.workspace, r.nodes, r.share
         ),
         Some(Reason::ClusterDeleting(r)) => format!("{} is being deleted", r.cluster),
+        Some(Reason::WaitingForStorage(r)) => {
+            format!("it waits for storage: {}", r.message.trim_end_matches('.'))
+        }
         Some(Reason::Held(_)) => "it is held".to_owned(),
         None => "unknown".to_owned(),
     };
@@ -467,6 +478,10 @@ fn summary(blocker: &Blocker) -> String {
 /// What helps against a limit.
 fn limit_remedy(reason: &Reason) -> String {
     match reason {
+        Reason::WaitingForStorage(_) => {
+            "it is tried again within 30 s, until the storage answers or the job is cancelled"
+                .to_owned()
+        }
         Reason::ArrayLimit(_) => "it starts when another job of its array ends".to_owned(),
         _ => "it starts when others have ended, or when the administrator raises the limit"
             .to_owned(),

@@ -20,6 +20,7 @@ use trainyard_proto::v1::{
 use trainyard_shared::ids::{self, spelled_out};
 use trainyard_shared::names::last_segment;
 
+use crate::cause::blamed_node;
 use crate::facts::cluster_of;
 use reader::{Reader, at, shorten};
 
@@ -84,6 +85,7 @@ enum Field {
     CreationTime,
     ExitCode,
     Array,
+    BlamedNode,
     NodeClass,
     PowerState,
     VmSize,
@@ -136,6 +138,7 @@ impl Kind {
                 ("creation_time", Field::CreationTime),
                 ("exit_code", Field::ExitCode),
                 ("array", Field::Array),
+                ("blamed_node", Field::BlamedNode),
             ],
             Self::Node => &[
                 ("name", Field::Name),
@@ -334,6 +337,9 @@ impl Filter {
                     .array
                     .as_ref()
                     .map_or(Actual::Absent, |array| Actual::Text(&array.uid)),
+                Field::BlamedNode => (job.attempts.last())
+                    .and_then(blamed_node)
+                    .map_or(Actual::Absent, Actual::Text),
                 _ => Actual::Absent,
             })
         })

@@ -109,6 +109,8 @@ impl Level {
     pub const RECOVERY: Self = Self(11);
     /// From here on a job that never started is not retried if a job whose success it needs no longer exists.
     pub const MISSING_DEPENDENCIES: Self = Self(11);
+    /// From here on failures are blamed by evidence from other nodes, and a quarantine ends automatically.
+    pub const QUARANTINE: Self = Self(11);
 
     /// The level of this number; 0, which is what an older release says, is the lowest.
     pub fn new(number: u32) -> Self {
@@ -198,6 +200,7 @@ pub fn level_of(kind: &Kind) -> Level {
             Some(mask) if mask.paths.iter().any(|path| path == POLICY) => Level::SCHEDULING_POLICY,
             _ => Level(1),
         },
+        Kind::ApplyPlan(plan) if !plan.verdicts.is_empty() => Level::QUARANTINE,
         Kind::ApplyPlan(plan) if has(plan, ReleaseCause::Reclaimed) => Level::SHARED_POOL,
         Kind::ApplyPlan(plan) if !plan.preemptions.is_empty() => Level::PREEMPTION,
         Kind::ApplyPlan(plan) if has(plan, ReleaseCause::Pooled) => Level::POOLED_GANGS,

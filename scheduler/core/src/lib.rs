@@ -64,6 +64,7 @@ mod runs;
 mod scale;
 mod sealed;
 pub mod sessions;
+mod similar;
 pub mod site_settings;
 mod snapshot;
 mod state;

@@ -83,6 +83,7 @@ impl State {
                     sealed: sealed.to_vec(),
                 })
                 .collect(),
+            similar_jobs: self.similar.all().cloned().collect(),
             users: self.access.users.values().cloned().collect(),
             tokens: self.access.tokens().cloned().collect(),
             roles_enforced: self.access.enforced,
@@ -173,6 +174,7 @@ impl State {
             .into_iter()
             .map(|s| (s.resource, Arc::<[u8]>::from(s.sealed)))
             .collect();
+        state.similar = snapshot.similar_jobs.into_iter().collect();
         state.access = Access::new(snapshot.users, snapshot.tokens, snapshot.roles_enforced);
         state.access.audit = Audit::new(snapshot.audit);
         state.access.limited = snapshot.limited_users.into_iter().collect();

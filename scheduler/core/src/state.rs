@@ -38,6 +38,7 @@ use crate::nodes::NodeTable;
 use crate::placement::{Fleet, Line, Run};
 use crate::requests::Requests;
 use crate::runs::Runs;
+use crate::similar::SimilarTable;
 use crate::variables::Variables;
 
 /// The state at one index of the log.
@@ -57,6 +58,7 @@ pub struct State {
     pub(crate) requests: Requests,
     /// Sealed secrets by resource name, of clusters and of jobs that are not over.
     pub(crate) secrets: OrdMap<String, Arc<[u8]>>,
+    pub(crate) similar: SimilarTable,
     pub(crate) access: Access,
     pub(crate) certificates: Certificates,
     pub(crate) site_settings: Option<SiteSettings>,
@@ -85,6 +87,8 @@ pub(crate) struct Indexes {
     pub(crate) failed_checks: FailedChecks,
     /// Nodes that are kept for some for a time. As up to date as `fleets`.
     pub(crate) reserved: BTreeSet<String>,
+    /// Nodes that are quarantined or on probation. As up to date as `fleets`.
+    pub(crate) quarantined: BTreeSet<String>,
     /// Nodes that no cluster holds.
     pub(crate) pool: BTreeSet<String>,
     /// Jobs whose latest attempt has not ended, and what they hold.
@@ -137,6 +141,7 @@ impl State {
             usage: self.usage.clone(),
             requests: self.requests.capture(),
             secrets: self.secrets.clone(),
+            similar: self.similar.clone(),
             access: self.access.clone(),
             certificates: self.certificates.clone(),
             site_settings: self.site_settings,

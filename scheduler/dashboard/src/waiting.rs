@@ -64,6 +64,7 @@ pub(crate) fn label(blocker: Option<&Blocker>) -> &'static str {
         None => "Nothing: starts at once",
         Some(Why::LargerThanCluster(_)) => "Larger than its cluster",
         Some(Why::LargerThanNode(_)) => "Larger than any node",
+        Some(Why::NotEnoughNodes(it)) if it.avoided > 0 => "Avoids the free nodes",
         Some(Why::NotEnoughNodes(it)) if it.busy > 0 => "Nodes are busy",
         Some(Why::NotEnoughNodes(it)) if it.preparing > 0 => "Nodes are being prepared",
         Some(Why::NotEnoughNodes(it)) if it.reserved > 0 => "Nodes are reserved or drained",
@@ -76,6 +77,7 @@ pub(crate) fn label(blocker: Option<&Blocker>) -> &'static str {
         Some(Why::ArrayLimit(_)) => "The limit of its array",
         Some(Why::ClusterDeleting(_)) => "Its cluster is being deleted",
         Some(Why::RoomKept(_)) => "Nodes are reserved before it would end",
+        Some(Why::WaitingForStorage(_)) => "Its storage does not answer",
         Some(Why::Held(_)) => "Held by its user",
         Some(Why::SharedNodes(_)) => "Other workspaces have the shared nodes",
     }

@@ -532,7 +532,21 @@ fn last_spec() -> JobSpec {
     job(200, 0)
 }
 
+/// A job that succeeds on every host that works.
+fn sound_spec(env: &mut Env) -> JobSpec {
+    JobSpec {
+        constraints: Some(Box::new(JobConstraints {
+            max_retry_count: env.rng.u32(..2),
+            ..JobConstraints::default()
+        })),
+        ..job(*pick(&mut env.rng, &[10, 300, 2_000, 8_000]), 0)
+    }
+}
+
 fn spec(env: &mut Env) -> JobSpec {
+    if env.conditions.bad_host.is_some() {
+        return sound_spec(env);
+    }
     let hosts = u32::try_from(env.conditions.hosts).unwrap_or(1);
     let endless = env.rng.u32(..10) == 0;
     // In these histories some run through an outage.

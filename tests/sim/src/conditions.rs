@@ -75,6 +75,8 @@ pub struct Conditions {
     pub copies: Nanos,
     /// Between full disks of GPU hosts.
     pub full_hosts: Nanos,
+    /// Every job fails on one host until the history heals, and on no other. No host loses its power then.
+    pub bad_host: Option<BadHost>,
 }
 
 impl Conditions {
@@ -144,12 +146,17 @@ impl Conditions {
             true => own.u64(60..=180),
             false => rng.u64(30..=90),
         };
-        // What jobs said of a host is forgotten when it boots, which a patient history does not have.
         let full_hosts = match patient {
             true => 0,
             false if own.u32(..4) == 0 => own.u64(5..=30) * SECOND,
             false => 0,
         };
+        let bad_host = (patient && !shared && hosts > 1 && own.bool()).then(|| BadHost {
+            index: own.usize(..hosts),
+            starts_programs: own.bool(),
+        });
+        let unless_bad = |mean: Nanos| if bad_host.is_some() { 0 } else { mean };
+        let [host_crashes, wall_jumps, copies] = [host_crashes, wall_jumps, copies].map(unless_bad);
         Conditions {
             members,
             hosts,
@@ -195,6 +202,7 @@ impl Conditions {
             outages,
             copies,
             full_hosts,
+            bad_host,
         }
     }
 
@@ -205,6 +213,15 @@ impl Conditions {
         self.delay.1 = self.delay.1.min(20 * MS);
         self.sync_max = self.sync_max.min(5 * MS);
     }
+}
+
+/// A host on which every job fails, though its agent reports nothing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct BadHost {
+    /// Which one.
+    pub index: usize,
+    /// Programs start and fail at once. Otherwise they cannot start.
+    pub starts_programs: bool,
 }
 
 /// One of several.

@@ -1,11 +1,12 @@
-//! Hosts that cannot run jobs for a while, because their disk is full: what their agents say of it.
+//! Hosts that cannot run jobs for a while, because their disk is full or something is missing: what their agents say of it.
 
 use trainyard_agent::reconcile::AttemptKey;
 use trainyard_proto::v1::{
-    AttemptNodePhase, BatchAiError, NameValuePair, NodeCondition, NodeConditionSeverity,
+    AttemptNodePhase, BatchAiError, Job, NameValuePair, NodeCondition, NodeConditionSeverity,
 };
 
 use crate::clock::SECOND;
+use crate::conditions::BadHost;
 use crate::env::Env;
 use crate::event::{Event, Fault};
 use crate::host::{At, Host};
@@ -26,6 +27,24 @@ impl Host {
     pub(crate) fn make_room(&mut self, env: &mut Env) {
         self.is_full = false;
         self.report(env);
+    }
+
+    /// Fails an attempt that is about to start, if this is the bad host. Returns whether it did.
+    pub(crate) fn spoil(&mut self, env: &mut Env, key: &AttemptKey) -> bool {
+        let is_bad = |bad: &BadHost| bad.index == self.index && !env.healed;
+        let Some(bad) = env.conditions.bad_host.filter(is_bad) else {
+            return false;
+        };
+        // There is no evidence against the only node of a cluster.
+        let nodes = env.witness.with_state(|state| state.nodes("", usize::MAX));
+        if nodes.iter().filter(|node| !node.cluster.is_empty()).count() < 2 {
+            return false;
+        }
+        match bad.starts_programs {
+            true => self.fail(env, key, "JobFailed", Some(127)),
+            false => self.fail(env, key, "LaunchError", None),
+        }
+        true
     }
 
     /// What its agent finds wrong with it.
@@ -66,4 +85,18 @@ impl Host {
             status.set_phase(AttemptNodePhase::Failed);
         });
     }
+}
+
+/// What is wrong with the end of a job in a history with a bad host, where no job fails by its own fault.
+pub(crate) fn wrongly_failed(job: &Job) -> Option<String> {
+    let error = job.execution_info.as_ref()?.errors.first()?;
+    let constraints = job.spec.as_ref()?.constraints.as_ref();
+    let has_retry = constraints.is_some_and(|it| it.max_retry_count > 0);
+    let is_wrong = error.code == "LaunchError" || error.code == "JobFailed" && has_retry;
+    is_wrong.then(|| {
+        format!(
+            "{} has failed by one bad host: {:?}",
+            job.name, job.attempts
+        )
+    })
 }

@@ -519,7 +519,11 @@ impl Host {
     }
 
     fn prepared(&mut self, env: &mut Env, key: &AttemptKey) {
-        let fails = env.chance(10);
+        let fails = env.chance(10) && env.conditions.bad_host.is_none();
+        let is_new = self.disk.records.get(key).is_some_and(|it| !it.prepared);
+        if is_new && self.spoil(env, key) {
+            return;
+        }
         let index = u32::try_from(self.index).unwrap_or(0);
         let Some(record) = self.disk.records.get_mut(key) else {
             return;

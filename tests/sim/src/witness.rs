@@ -10,6 +10,7 @@
 //! * No attempt is ended for its time limit early or after an exit in time, and no run time depends on a wall clock.
 //!
 //! * Where leases outlast every fault, no job loses its attempt unless one of its hosts has lost its power.
+//! * Where one host fails every job, no job with a retry fails, and none whose program never started.
 //!
 //! It never takes part: nothing in the cluster may ask it.
 
@@ -59,6 +60,8 @@ pub(crate) struct Witness {
     pub(crate) rebooted: Option<BTreeSet<String>>,
     /// When attempts really started and exited.
     pub(crate) timing: Timing,
+    /// One host fails every job, and no job fails by its own fault.
+    pub(crate) has_bad_host: bool,
     /// Tasks that were started.
     pub(crate) tasks_started: u64,
     /// What clients asked and were told of registers.
@@ -211,6 +214,9 @@ impl Witness {
             let level = ledger.state.feature_level();
             violation = violation.or_else(|| self.timing.judge(job.as_ref()?, level, now));
             let ended = job.as_ref().is_none_or(|job| has_ended(job));
+            if self.has_bad_host && violation.is_none() {
+                violation = job.as_deref().and_then(crate::health::wrongly_failed);
+            }
             let task = self.tasks.iter().find(|(_, task)| task.job == name);
             if let Some(((uid, attempt, host), _)) = task
                 && ended

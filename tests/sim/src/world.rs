@@ -107,6 +107,7 @@ impl World {
             cut_number: 0,
             done: (0, 0),
         };
+        world.env.witness.has_bad_host = world.env.conditions.bad_host.is_some();
         for fault in [
             Fault::Partition,
             Fault::MemberCrash,

@@ -32,7 +32,12 @@ impl Story {
     pub(super) fn tell(&mut self, job: &Job) -> Vec<Line> {
         let mut lines = Vec::new();
         for attempt in &job.attempts {
-            self.tell_attempt(attempt, &mut lines);
+            let is_last = job
+                .attempts
+                .last()
+                .is_some_and(|last| last.number == attempt.number);
+            let runs_again = !is_last || job.execution_state() == ExecutionState::Queued;
+            self.tell_attempt(attempt, runs_again, &mut lines);
         }
         let state = job.execution_state();
         if state != self.state {
@@ -50,7 +55,7 @@ impl Story {
         lines
     }
 
-    fn tell_attempt(&mut self, attempt: &Attempt, lines: &mut Vec<Line>) {
+    fn tell_attempt(&mut self, attempt: &Attempt, runs_again: bool, lines: &mut Vec<Line>) {
         let now = (attempt.phase(), attempt.outcome());
         let before = self.attempts.insert(attempt.number, now);
         if before.is_none() {
@@ -73,6 +78,14 @@ impl Story {
                 AttemptPhase::Stop => lines.push(Line::Lasts("stopping".to_owned())),
                 AttemptPhase::Unspecified | AttemptPhase::Ended => {}
             }
+        }
+        // The result of the job stands at the end, but not why an earlier attempt failed.
+        let has_ended =
+            now.0 == AttemptPhase::Ended && before.is_none_or(|(phase, _)| phase != now.0);
+        if has_ended && now.1 == AttemptOutcome::Failed && runs_again {
+            let errors = attempt.errors.iter().map(error_text);
+            let told = errors.map(|error| format!("attempt {} failed: {error}", attempt.number));
+            lines.extend(told.map(Line::Happened));
         }
         if now.1 == AttemptOutcome::NodeLost && before.is_none_or(|(_, outcome)| outcome != now.1) {
             let text = match attempt.errors.first() {

@@ -35,7 +35,7 @@ const AGE_EVERY: Duration = Duration::from_secs(1);
 #[derive(Debug, Args)]
 #[command(
     after_help = "FILTER: comparisons (= != < <= > >=, and : for contains) joined by AND, of name, state, cluster, tool_type, \
-                  user, node_count, priority, creation_time, exit_code and array, as in\n  --filter 'state = running AND \
+                  user, node_count, priority, creation_time, exit_code, array and blamed_node, as in\n  --filter 'state = running AND \
                   cluster = gpu AND creation_time > \"2031-05-17T08:30:00Z\"'\n\nOn a terminal jobs of an array share a row, and columns that do not fit are left out; `-o wide` shows \
                   everything.\n\nWith --watch a terminal shows the list as it \
                   changes. Elsewhere the list comes first and then a line for each change (with -o json a job per line; \

@@ -1,13 +1,6 @@
-//! Health of nodes: conditions that their agents report, and jobs that fail by a node's own fault.
+//! Health of nodes: the conditions that their agents report.
 //!
-//! | a job cannot run because | the job | the node |
-//! |---|---|---|
-//! | its node says that it is to blame (`NodeError`) | is queued again, and goes elsewhere | has one fault more |
-//! | of a volume, directory or user that this node does not have | goes elsewhere twice, then fails | has one fault more once the job runs elsewhere |
-//! | a GPU failed, as the kernel has it | is queued again, and goes elsewhere; the third time in a row within minutes it fails | looks after its GPUs itself |
-//!
-//! After three faults in a row nothing new starts on a node before somebody has looked at it. None of this costs a job a retry.
-//! Faults are not counted while the node's agent reports an error that keeps jobs away.
+//! It also has the rules that blame a failure by its error code. They apply below [`Level::QUARANTINE`], and `blame` has the current ones.
 //!
 //! It and `setup` import each other: the state of a node follows from both, whichever has changed.
 
@@ -20,8 +13,9 @@ use trainyard_proto::v1::{
 };
 
 use super::Context;
+use super::quarantine::end_with_storage;
 use crate::attempt::phase_of;
-use crate::cause::{DIRECTORY_ERROR, MOUNT_ERROR, NODE_ERROR, USER_ERROR, gpu_fault};
+use crate::cause::{DIRECTORY_ERROR, MOUNT_ERROR, NODE_ERROR, USER_ERROR, gpu_fault, node_in};
 use crate::checks::is_doubtful;
 use crate::facts::cluster_of;
 use crate::levels::Level;
@@ -29,11 +23,11 @@ use crate::outcome::Change;
 use crate::state::State;
 
 /// Name of the condition of a node on which jobs cannot run.
-const JOBS_FAIL: &str = "JobsFail";
+pub(super) const JOBS_FAIL: &str = "JobsFail";
 /// Faults in a row after which a node gets that condition.
-const MOST_FAULTS: u32 = 3;
+pub(super) const MOST_FAULTS: u32 = 3;
 /// Nodes on which a job is tried that may be to blame itself.
-const MOST_TRIED: usize = 3;
+pub(super) const MOST_TRIED: usize = 3;
 /// A GPU that fails the job earlier than this may do so because of what the program does with it.
 const SOON_S: i64 = 600;
 /// Nodes that a job remembers.
@@ -83,7 +77,7 @@ fn provokes_faults(job: &Job) -> bool {
 }
 
 /// Whether a job whose latest attempt has failed is queued again because a GPU was to blame; it remembers the node.
-fn leaves_gpu(job: &mut Job) -> bool {
+pub(super) fn leaves_gpu(job: &mut Job) -> bool {
     let attempt = job.attempts.last();
     let fault = attempt.filter(|attempt| attempt.cause() == FailureCause::Gpu);
     let Some(error) = fault.and_then(gpu_fault) else {
@@ -94,6 +88,7 @@ fn leaves_gpu(job: &mut Job) -> bool {
         reason: error.message.clone(),
         // The node withholds a GPU that is of no use. Its others are good.
         counted: true,
+        time: None,
     };
     if provokes_faults(job) {
         return false;
@@ -107,14 +102,13 @@ fn leaves_gpu(job: &mut Job) -> bool {
     true
 }
 
-/// The node that an error names.
-fn node_in(error: &BatchAiError) -> Option<&str> {
-    let mut details = error.details.iter();
-    let node = details.find(|detail| detail.name == "node")?;
-    Some(node.value.as_str())
+/// Whether the node's agent reports an error that keeps jobs away. Such an error explains failures, and clears automatically.
+pub(super) fn reports_error(node: &Node) -> bool {
+    let mut reported = node.conditions.iter().filter(|c| is_agents(c));
+    reported.any(|c| c.severity() == NodeConditionSeverity::Error && !c.tolerated)
 }
 
-fn avoid(job: &mut Job, found: AvoidedNode) {
+pub(super) fn avoid(job: &mut Job, found: AvoidedNode) {
     job.avoided_nodes.push(found);
     if job.avoided_nodes.len() > MOST_AVOIDED {
         job.avoided_nodes.remove(0);
@@ -133,6 +127,7 @@ pub(super) fn is_queued_again(job: &mut Job, nodes: usize) -> bool {
         node: node.to_owned(),
         reason: error.message.clone(),
         counted: false,
+        time: None,
     };
     let tried = job.avoided_nodes.len() + 1;
     if !certain && (tried >= MOST_TRIED || tried >= nodes) {
@@ -160,7 +155,7 @@ impl State {
 
     /// Counts the faults of nodes that a job has come to know.
     pub(super) fn count_faults(&mut self, context: &mut Context, name: &str) {
-        if self.level < Level::NODE_CONDITIONS {
+        if !(Level::NODE_CONDITIONS..Level::QUARANTINE).contains(&self.level) {
             return;
         }
         let Some(job) = self.jobs.open(name) else {
@@ -210,11 +205,7 @@ impl State {
         let Some(node) = self.nodes.get_mut(name) else {
             return;
         };
-        // That condition keeps jobs away already and clears automatically; `JobsFail` would outlast it.
-        let keeps_away = |c: &NodeCondition| {
-            is_agents(c) && c.severity() == NodeConditionSeverity::Error && !c.tolerated
-        };
-        if self.level >= Level::KNOWN_FAULTS && node.conditions.iter().any(keeps_away) {
+        if self.level >= Level::KNOWN_FAULTS && reports_error(node) {
             return;
         }
         node.faults = node.faults.saturating_add(1);
@@ -236,12 +227,14 @@ impl State {
     }
 
     /// A task of a job has ended well on the node: it works.
-    pub(super) fn forget_faults(&mut self, name: &str) {
+    pub(super) fn forget_faults(&mut self, context: &Context, name: &str) {
+        let level = self.level;
         let has_some = |node: &Node| (1..MOST_FAULTS).contains(&node.faults);
         if self.nodes.get(name).is_some_and(has_some)
             && let Some(node) = self.nodes.get_mut(name)
         {
             node.faults = 0;
+            node.faults_since = (level >= Level::QUARANTINE).then_some(context.now);
         }
     }
 
@@ -255,6 +248,11 @@ impl State {
             .retain(|condition| condition.name != JOBS_FAIL);
         node.faults = 0;
         let forgiven = node.conditions.len() < before;
+        if self.level >= Level::QUARANTINE && forgiven {
+            node.quarantine = None;
+            node.faults_since = Some(context.now);
+            self.similar.forget_node(name);
+        }
         if forgiven {
             self.conditions_changed(context, name);
         }
@@ -283,6 +281,7 @@ impl State {
             condition.time = before.map_or(Some(context.now), |before| before.time);
             condition.tolerated = tolerated && is_doubtful(condition);
         }
+        end_with_storage(node, &known, &context.now);
         let own = known.into_iter().filter(|other| !is_agents(other));
         node.conditions.extend(own);
         self.indexes.failed_checks.insert(node);
@@ -325,7 +324,7 @@ impl State {
         self.level >= Level::NODE_CONDITIONS && !known.map(said).eq(observed.map(said))
     }
 
-    fn conditions_changed(&mut self, context: &mut Context, name: &str) {
+    pub(super) fn conditions_changed(&mut self, context: &mut Context, name: &str) {
         context.changed(Change::Node(name.to_owned()));
         let Some(node) = self.nodes.get(name) else {
             return;

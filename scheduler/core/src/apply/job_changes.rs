@@ -10,6 +10,7 @@ use trainyard_shared::names::JobName;
 use super::dependencies::Waits;
 use super::{Applied, Context, alive, check_etag, incomplete, parse, set_state};
 use crate::facts::is_over;
+use crate::levels::Level;
 use crate::outcome::{Refusal, Reply};
 use crate::state::State;
 
@@ -143,6 +144,9 @@ impl State {
         drop(job);
         self.reopen_job(name);
         if let Some(job) = self.jobs.get_mut(name) {
+            if self.level >= Level::QUARANTINE {
+                job.avoided_nodes.clear();
+            }
             job.execution_info = None;
             job.retry_count = 0;
             job.held = false;

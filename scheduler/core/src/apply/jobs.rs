@@ -4,7 +4,7 @@
 //!
 //! | the job | what happens | the job then |
 //! |---|---|---|
-//! | runs | cannot run by the fault of a node | queued again, `retryCount` as before, and goes elsewhere: see `health` |
+//! | runs | cannot run by the fault of a node | queued again, `retryCount` as before, and goes elsewhere: see `blame` |
 //! | runs | fails because a GPU did | the same, unless it does so at once wherever it runs |
 //! | runs | fails for a cause of `retryOn`, retries left | queued again once its nodes are clean, `retryCount` + 1 |
 //! | runs | fails for another cause, or no retry left | `failed` with the error of the last attempt |
@@ -348,6 +348,7 @@ impl State {
             leaves_nodes: self.level >= Level::NODE_CONDITIONS,
             level: self.level,
             nodes: self.nodes_to_choose(name),
+            is_excused: self.assign_blame(context, name),
         };
         let (state, nodes, gone, cluster) = self.jobs.edit(name, |job| {
             if rules.leaves_nodes
@@ -425,6 +426,8 @@ struct Rules {
     leaves_nodes: bool,
     /// Nodes of its cluster then.
     nodes: usize,
+    /// The attempt that has just failed is not held against the job.
+    is_excused: bool,
     /// The group's level itself.
     level: Level,
 }
@@ -452,7 +455,8 @@ fn conclude(job: &mut Job, context: &Context, rules: &Rules) {
             if job.execution_state() == ExecutionState::Queued {
                 return;
             }
-            if rules.leaves_nodes && health::is_queued_again(job, rules.nodes) {
+            let by_code = rules.leaves_nodes && rules.level < Level::QUARANTINE;
+            if rules.is_excused || by_code && health::is_queued_again(job, rules.nodes) {
                 set_state(job, ExecutionState::Queued, context);
                 return;
             }

@@ -280,7 +280,7 @@ impl State {
                 }
                 self.job_changed(context, &report.job);
                 if works {
-                    self.forget_faults(node);
+                    self.forget_faults(context, node);
                 }
             }
         }

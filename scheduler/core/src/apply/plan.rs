@@ -22,6 +22,9 @@ use crate::{attempt, capacity, scale, windows};
 
 impl State {
     pub(super) fn apply_plan(&mut self, context: &mut Context, command: &ApplyPlan) -> Applied {
+        for verdict in &command.verdicts {
+            self.apply_verdict(context, verdict);
+        }
         for target in &command.targets {
             self.set_target(context, target);
         }

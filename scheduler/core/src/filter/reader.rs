@@ -63,7 +63,7 @@ impl<'a> Reader<'a> {
         let text = self.value(word)?;
         let error = |message| at(self.text, value_at, message);
         let value = match field {
-            Field::Name | Field::Cluster => {
+            Field::Name | Field::Cluster | Field::BlamedNode => {
                 Value::Name(kind.name_of(field, &text, operator).map_err(error)?)
             }
             Field::NodeCount | Field::ExitCode => Value::Number(

@@ -177,6 +177,11 @@ impl State {
             } else {
                 self.indexes.reserved.remove(&name);
             }
+            if node.is_some_and(|node| node.quarantine.is_some()) {
+                self.indexes.quarantined.insert(name.clone());
+            } else {
+                self.indexes.quarantined.remove(&name);
+            }
             let Some(node) = node.filter(|node| !node.cluster.is_empty()) else {
                 continue;
             };
@@ -194,6 +199,7 @@ impl State {
     pub(super) fn note_nodes_anew(&mut self) {
         self.indexes.fleets.clear();
         self.indexes.reserved.clear();
+        self.indexes.quarantined.clear();
         let names: Vec<String> = self.nodes.keys().cloned().collect();
         for name in names {
             self.nodes.touch(&name);

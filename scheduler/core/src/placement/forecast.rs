@@ -46,7 +46,8 @@ pub(crate) fn forecast<'a>(
                     room.look_ahead(now.seconds);
                 }
                 kept += 1;
-                let earliest = room.earliest(&waits.shape, now.seconds, waits.length);
+                let avoided = walk.avoided(&waits);
+                let earliest = room.earliest(&waits.shape, now.seconds, waits.length, &avoided);
                 earliest.map(|mut reservation| {
                     room.keep(waits.job.name(), &reservation, Hold::Fair);
                     if in_turn {

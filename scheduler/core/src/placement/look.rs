@@ -34,6 +34,8 @@ pub(crate) struct Look {
     pub(crate) found: Found,
     /// Nodes that could take a part of it now, whatever is kept for others.
     pub(crate) free: u32,
+    /// Nodes that have room for it too, but which it avoids.
+    pub(crate) avoided: Vec<String>,
     /// Jobs before it that could run some time, and the first of them.
     pub(crate) before: u64,
     /// See above.
@@ -61,11 +63,14 @@ pub(crate) fn look(
     let (mut before, mut first) = (0, None);
     for (index, waits) in walk.queue(now).enumerate() {
         let is_asked = waits.job.name() == job;
-        let free = if is_asked {
-            walk.room.count(waits.shape.part)
-        } else {
-            0
-        };
+        let (mut free, mut avoided) = (0, Vec::new());
+        if is_asked {
+            let (part, all) = (waits.shape.part, walk.avoided(&waits));
+            free = walk.room.count(part, &all);
+            let nodes = walk.room.nodes().filter(|(_, free)| part.is_in(*free));
+            let names = nodes.map(|(node, _)| &*node.name);
+            avoided.extend(names.filter(|name| all.contains(name)).map(str::to_owned));
+        }
         let found = walk.next(&waits, &mut admission);
         if !is_asked {
             if found != Found::NeverFits {
@@ -86,6 +91,7 @@ pub(crate) fn look(
             length,
             found,
             free,
+            avoided,
             before,
             first,
             kept_from,
@@ -123,6 +129,7 @@ fn starts_now_with<'a>(
     now: &Timestamp,
 ) -> Vec<StartOption> {
     let mut changes = Vec::new();
+    let avoided = walk.avoided(waits);
     let shorter = |limit: &i64| {
         let length = Length {
             limit: *limit,
@@ -130,7 +137,7 @@ fn starts_now_with<'a>(
             typical: *limit,
             basis: EstimateBasis::Limit,
         };
-        walk.could_start(&waits.shape, length)
+        walk.could_start(&waits.shape, length, &avoided)
     };
     let from = walk.room.kept_from(now.seconds).into_iter();
     let mut limits = from.map(|from| from - now.seconds);
@@ -141,9 +148,9 @@ fn starts_now_with<'a>(
         }));
     }
     let Shape { part, fewest, .. } = waits.shape;
-    let free = walk.room.count(part);
+    let free = walk.room.count(part, &avoided);
     let fewer = Shape::new(part, free);
-    if free > 0 && free < fewest && walk.could_start(&fewer, waits.length) {
+    if free > 0 && free < fewest && walk.could_start(&fewer, waits.length, &avoided) {
         changes.push(Change::NodeCount(free));
     }
     if part.gpus > 1 {
@@ -152,7 +159,7 @@ fn starts_now_with<'a>(
                 gpus: *gpus,
                 ..part
             };
-            walk.could_start(&Shape::new(part, fewest), waits.length)
+            walk.could_start(&Shape::new(part, fewest), waits.length, &avoided)
         });
         changes.extend(fewer.map(Change::GpusPerNode));
     }

@@ -11,6 +11,7 @@
 //! | 2 | `order` | the queue of each cluster: priority, then what its `policy` says, then age |
 //! | 3, 4 | `room` | which nodes have room for a part of a job, and which of them a gang gets: all or none |
 //! | | `topology` | of the nodes with room, those of the fewest switches |
+//! | | `suspects` | nodes on which jobs failed: which ones a job avoids, and which are quarantined |
 //! | 5 | `queue` | who starts, who waits with a reservation, and who may pass |
 //! | 6 | `preempt` | who gives way to a job of a higher priority |
 //! | | `early` | the same walk for a job that is about to be made |
@@ -41,6 +42,7 @@ mod reclaim;
 mod replace;
 mod room;
 mod shares;
+mod suspects;
 mod topology;
 
 use std::collections::BTreeSet;
@@ -105,6 +107,7 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
         targets,
         replacements: Vec::new(),
         preemptions: evictions(state, now),
+        verdicts: suspects::verdicts(state, now),
     };
     let leaving: BTreeSet<String> = plan.releases.iter().map(|r| r.node.clone()).collect();
     plan.replacements = replacements(state, unresponsive, &leaving, now);
@@ -162,6 +165,7 @@ pub fn is_empty(plan: &ApplyPlan) -> bool {
         && plan.targets.is_empty()
         && plan.replacements.is_empty()
         && plan.preemptions.is_empty()
+        && plan.verdicts.is_empty()
 }
 
 /// Remembers the last plan, so that the same one is never proposed twice in a row: what did not change the state the first
@@ -209,6 +213,7 @@ pub fn next_change(state: &State, now: &Timestamp) -> Option<Timestamp> {
         scale::next_change(state, now),
         state.next_quota_period(now),
         windows::next_change(state, now),
+        suspects::next_change(state, now),
     ];
     changes.into_iter().flatten().min_by_key(time::key)
 }

@@ -25,6 +25,7 @@ pub(super) fn give_way<'a>(
     state: &'a State,
     room: &Room<'a>,
     waits: &Waiting<'a>,
+    avoided: &[&str],
     after: i64,
     now: i64,
 ) -> Vec<Preemption> {
@@ -47,7 +48,7 @@ pub(super) fn give_way<'a>(
     };
     let mut prices: Vec<Price<'a>> = room
         .nodes()
-        .filter(|(node, _)| part.is_within(node.size))
+        .filter(|(node, _)| part.is_within(node.size) && !avoided.contains(&&*node.name))
         .filter_map(|(node, free)| {
             let held = state.indexes.holdings.get(&*node.name);
             let mut holders: Vec<(i64, &'a str, Part)> = held

@@ -20,6 +20,7 @@ use super::order::{Hardware, InOrder, Waiting};
 use super::policy::Policy;
 use super::preempt::give_way;
 use super::room::{Hold, Reservation, Room};
+use super::suspects::{Suspects, storage_pause};
 use crate::admission::Admission;
 use crate::capacity::Part;
 use crate::facts::workspace_of;
@@ -44,6 +45,7 @@ pub(crate) struct Walk<'a> {
     policy: Policy,
     bounds: Bounds,
     pub(crate) room: Room<'a>,
+    suspects: Suspects<'a>,
     /// The first jobs that do not fit: they hold, or are to get, a reservation.
     blocked: Vec<Waiting<'a>>,
     /// GPU-seconds that the others will take.
@@ -88,6 +90,7 @@ impl<'a> Walk<'a> {
             policy: Policy::of(cluster),
             bounds: Bounds::of(state, cluster),
             room: Room::new(state, &cluster.name, now, absent),
+            suspects: Suspects::new(state, &cluster.name, now.seconds),
             blocked: Vec::new(),
             beyond: 0,
             kept: 0,
@@ -147,7 +150,7 @@ impl<'a> Walk<'a> {
         };
         if !hopeful.is_empty() {
             self.keep(self.policy.depth);
-            hopeful.retain(|(shape, length)| self.could_start(shape, *length));
+            hopeful.retain(|(shape, length)| self.could_start(shape, *length, &[]));
         }
         let is_hopeless = hopeful.is_empty();
         self.hopeful = Some(hopeful);
@@ -191,6 +194,9 @@ impl<'a> Walk<'a> {
         if let Err(reason) = admission.admits(self.state, waits.job.model(), waits.gpus) {
             return Found::Limited(reason);
         }
+        if let Some(pause) = storage_pause(waits.job.model(), self.now) {
+            return Found::Limited(Reason::WaitingForStorage(pause));
+        }
         match self.place(waits) {
             Some(nodes) => {
                 admission.take(self.state, waits.job.model(), waits.gpus);
@@ -223,11 +229,18 @@ impl<'a> Walk<'a> {
         if self.room.has(&waits.shape) {
             self.keep(self.policy.depth);
             let name = waits.job.name();
-            let avoided = self.room.avoided(waits.job.model(), &waits.shape);
-            let allowed = |node: &str| !avoided.contains(&node);
-            let placed = self
-                .room
-                .place(name, &waits.shape, self.now, waits.length, allowed);
+            let mut avoided = self.avoided(waits);
+            let required = avoided.len();
+            avoided.extend(self.suspects.last_choices(waits.job.model(), &waits.shape));
+            let mut place = |avoided: &[&str]| {
+                let allowed = |node: &str| !avoided.contains(&node);
+                (self.room).place(name, &waits.shape, self.now, waits.length, allowed)
+            };
+            let mut placed = place(&avoided);
+            if placed.is_none() && avoided.len() > required {
+                avoided.truncate(required);
+                placed = place(&avoided);
+            }
             if placed.is_some() || !avoided.is_empty() {
                 return placed;
             }
@@ -236,13 +249,23 @@ impl<'a> Walk<'a> {
         None
     }
 
+    /// Nodes on which the job does not start, even if it has to wait for others. None if too few others could take it.
+    pub(crate) fn avoided(&self, waits: &Waiting<'a>) -> Vec<&'a str> {
+        let mut avoided = self.suspects.avoided(waits.job.model());
+        if !avoided.is_empty() && !self.room.has_others(&waits.shape, &avoided) {
+            avoided.clear();
+        }
+        avoided
+    }
+
     /// Keeps room for the first `depth` of the blocked jobs.
     fn keep(&mut self, depth: usize) {
         let waiting = self.blocked.iter().take(depth).skip(self.kept);
         let waiting: Vec<Waiting<'a>> = waiting.copied().collect();
         for waits in waiting {
             self.kept += 1;
-            let earliest = self.room.earliest(&waits.shape, self.now, waits.length);
+            let avoided = self.avoided(&waits);
+            let earliest = (self.room).earliest(&waits.shape, self.now, waits.length, &avoided);
             let Some(reservation) = earliest else {
                 continue;
             };
@@ -267,7 +290,8 @@ impl<'a> Walk<'a> {
     /// The running jobs that give way to one that waits.
     pub(crate) fn give_way(&self, waits: &Waiting<'a>) -> Vec<Preemption> {
         let after = self.policy.gives_way_after.unwrap_or(i64::MAX);
-        give_way(self.state, &self.room, waits, after, self.now)
+        let avoided = self.avoided(waits);
+        give_way(self.state, &self.room, waits, &avoided, after, self.now)
     }
 
     /// Keeps room for those before a job that waits, which the walk has just come to: what it would have to respect now.
@@ -282,8 +306,9 @@ impl<'a> Walk<'a> {
     }
 
     /// Whether a job like this could start now beside all that is kept for others.
-    pub(crate) fn could_start(&self, shape: &Shape, length: Length) -> bool {
-        let choose = || self.room.choose(shape, self.now, length, |_| true);
+    pub(crate) fn could_start(&self, shape: &Shape, length: Length, avoided: &[&str]) -> bool {
+        let allowed = |node: &str| !avoided.contains(&node);
+        let choose = || self.room.choose(shape, self.now, length, allowed);
         !self.is_over() && choose().is_some()
     }
 
@@ -291,7 +316,8 @@ impl<'a> Walk<'a> {
     /// be called after [`Walk::keep_before`].
     pub(crate) fn estimate(mut self, waits: &Waiting<'a>) -> Option<Reservation<'a>> {
         self.keep(LOOKED_AT);
-        let mut found = self.room.earliest(&waits.shape, self.now, waits.length)?;
+        let avoided = self.avoided(waits);
+        let mut found = (self.room).earliest(&waits.shape, self.now, waits.length, &avoided)?;
         if self.policy.depth == 0 {
             found.from = found.from.max(self.latest);
         }

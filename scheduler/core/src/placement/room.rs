@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::StartNode;
-use trainyard_proto::v1::{EstimateBasis, Job, Node};
+use trainyard_proto::v1::{EstimateBasis, Node, NodeState};
 
 use super::ahead::{Ahead, End, NEVER};
 use super::fleet::{Berth, Fleet};
@@ -55,6 +55,8 @@ struct Spot {
     free: Part,
     /// Whether it takes work.
     serves: bool,
+    /// Whether it is drained, or reserved for others now.
+    is_closed: bool,
     /// Whether it has uses beyond what runs.
     is_planned: bool,
 }
@@ -128,6 +130,7 @@ impl<'a> Room<'a> {
             let mut spot = Spot {
                 free: berth.free,
                 serves: berth.serves && !absent(&berth.name),
+                is_closed: false,
                 is_planned: false,
             };
             if spot.serves {
@@ -161,6 +164,7 @@ impl<'a> Room<'a> {
         };
         if windows::closed(node, self.workspace, now).is_some() {
             spot.free = Part::default();
+            spot.is_closed = true;
         }
         let closed = windows::foreign(node, self.workspace, now).map(|kept| Use {
             job: "",
@@ -208,24 +212,30 @@ impl<'a> Room<'a> {
         }
     }
 
-    /// Nodes that could take such a part now, whatever is kept for others.
-    pub(crate) fn count(&self, part: Part) -> u32 {
+    /// Nodes that could take such a part now, whatever is kept for others, except the `avoided` ones.
+    pub(crate) fn count(&self, part: Part, avoided: &[&str]) -> u32 {
         let fitting = self.nodes().filter(|(_, free)| part.is_in(*free));
-        u32::try_from(fitting.count()).unwrap_or(u32::MAX)
+        let allowed = fitting.filter(|(node, _)| !avoided.contains(&&*node.name));
+        u32::try_from(allowed.count()).unwrap_or(u32::MAX)
     }
 
-    /// Nodes that the job keeps away from because they could not run it: none, where too few others could ever take it.
-    pub(crate) fn avoided(&self, job: &'a Job, shape: &Shape) -> Vec<&'a str> {
-        let avoided = job.avoided_nodes.iter();
-        let avoided: Vec<&str> = avoided.map(|avoided| avoided.node.as_str()).collect();
-        if avoided.is_empty() {
-            return avoided;
-        }
-        let others = self.berths.iter().filter(|berth| {
-            berth.serves && shape.part.is_within(berth.size) && !avoided.contains(&&*berth.name)
+    /// Whether enough nodes other than the `avoided` ones could take such a job once their running jobs have ended.
+    pub(crate) fn has_others(&self, shape: &Shape, avoided: &[&str]) -> bool {
+        // A node that is silent, or is being set up or cleaned, usually accepts jobs again soon.
+        let returns_soon = |name: &str| {
+            self.state.nodes.get(name).is_some_and(|node| {
+                !node.leaving && matches!(node.state(), NodeState::Preparing | NodeState::Cleaning)
+            })
+        };
+        let nodes = self.berths.iter().zip(&self.spots);
+        let others = nodes.filter(|(node, spot)| {
+            (node.serves || returns_soon(&node.name))
+                && !spot.is_closed
+                && shape.part.is_within(node.size)
+                && !avoided.contains(&&*node.name)
         });
-        let enough = u32::try_from(others.count()).is_ok_and(|n| n >= shape.fewest);
-        if enough { avoided } else { Vec::new() }
+        let fewest = usize::try_from(shape.fewest).unwrap_or(usize::MAX);
+        others.take(fewest).count() >= fewest
     }
 
     /// Whether there are enough nodes for such a job to begin now, whatever is kept for others.
@@ -381,12 +391,17 @@ impl<'a> Room<'a> {
         shape: &Shape,
         now: i64,
         length: Length,
+        avoided: &[&str],
     ) -> Option<Reservation<'a>> {
         let part = shape.part;
         let count = usize::try_from(shape.fewest)
             .ok()
             .filter(|count| *count > 0)?;
-        let mut times = self.free_times(part, count, now, length);
+        let mut times = self.free_times(part, count.saturating_add(avoided.len()), now, length);
+        if !avoided.is_empty() {
+            let is_avoided = |node: &Berth| avoided.contains(&&*node.name);
+            times.retain(|(_, index)| !self.berths.get(*index).is_some_and(is_avoided));
+        }
         for _ in 0..TRIES {
             if times.len() < count {
                 return None;

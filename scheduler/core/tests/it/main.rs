@@ -32,6 +32,7 @@ mod policy;
 mod power;
 mod problems;
 mod properties;
+mod quarantine;
 mod queues;
 mod quotas;
 mod recovery;

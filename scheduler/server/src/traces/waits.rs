@@ -156,6 +156,7 @@ fn code(reason: &Blocked) -> &'static str {
         Blocked::RoomKept(_) => "roomKept",
         Blocked::SharedNodes(_) => "sharedNodes",
         Blocked::Held(_) => "held",
+        Blocked::WaitingForStorage(_) => "waitingForStorage",
     }
 }
 

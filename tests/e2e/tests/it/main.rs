@@ -24,6 +24,7 @@ mod dashboard;
 mod documented;
 mod durability;
 mod failover;
+mod fault_matrix;
 mod file_server;
 mod files;
 mod first_start;

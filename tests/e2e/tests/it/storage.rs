@@ -153,21 +153,26 @@ fn a_mount_that_fails_says_which_and_why_and_the_node_takes_the_next_job() {
 }
 
 #[test]
-fn a_mount_that_hangs_fails_its_job_and_hangs_nothing_else() {
+fn a_mount_that_hangs_is_waited_for_and_hangs_nothing_else() {
     let mut storage = Storage::start();
     storage.server.daemon().signal(Signal::SIGSTOP).unwrap();
-    let job = Storage::job("nfs", "echo never");
+    let job = Storage::job("nfs", "echo at last");
     storage.cluster.submit("hangs", &job).unwrap();
-    assert_ne!(storage.cluster.wait("hangs").unwrap(), 0);
-    check_mount_error(&storage.cluster, "hangs", &["storage", "/export"]);
+    let has_failed = |job: &serde_json::Value| text(job, "/attempts/0/cause") == "storage";
+    let job = storage.cluster.wait_job("hangs", "times out", has_failed);
+    let error = job.unwrap()["attempts"][0]["errors"][0].to_string();
+    for words in ["FileServerMountError", "StorageTimeout", "/export"] {
+        assert!(error.contains(words), "{error}");
+    }
+    let node = storage.cluster.show_node(MACHINE).unwrap();
+    let conditions = node["conditions"].to_string();
+    assert!(conditions.contains("StorageHangs") && conditions.contains("/export"));
     storage.check_node_works("meanwhile");
 
     storage.server.daemon().signal(Signal::SIGCONT).unwrap();
-    let job = Storage::job("nfs", "echo at last");
-    storage.cluster.submit("later", &job).unwrap();
-    assert_eq!(storage.cluster.wait("later").unwrap(), 0);
+    assert_eq!(storage.cluster.wait("hangs").unwrap(), 0);
     assert_eq!(
-        storage.cluster.log("later", "stdout.txt").unwrap(),
+        storage.cluster.log("hangs", "stdout.txt").unwrap(),
         "at last\n"
     );
 }

@@ -312,10 +312,10 @@ impl World {
         }
         for host in &mut self.hosts {
             host.clock.set_wall(0);
-            host.is_full = false;
-            // Somebody mends the hosts on which jobs could not run, and boots them.
-            if host.is_copy() || env.conditions.full_hosts > 0 {
+            if host.is_copy() {
                 host.lose_power(env);
+            } else if env.conditions.full_hosts > 0 {
+                host.make_room(env);
             }
         }
         env.after(SECOND, Event::Look);

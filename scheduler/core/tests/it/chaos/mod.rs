@@ -598,6 +598,11 @@ impl Chaos {
                 })
                 .collect(),
             starts,
+            verdicts: vec![store::NodeVerdict {
+                node: format!("nodes/{}", node(s.a)),
+                verdict: i32::from(s.d % 5),
+                similar_jobs: u64::from(s.b),
+            }],
             releases: vec![store::NodeRelease {
                 node: format!("nodes/{}", node(s.c)),
                 cluster: cluster(s.a, s.b),

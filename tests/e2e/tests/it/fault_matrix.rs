@@ -1,0 +1,356 @@
+//! One fault on one of four nodes, with 60 jobs queued. In every row no job with a retry fails, few without one do, `trainyard status`
+//! names the fault within a minute, and the node returns automatically.
+
+use std::fs;
+use std::process::Command;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use trainyard_e2e::cluster::{CLUSTER, Cluster, JobFile, WORKSPACE, in_experiment, text};
+use trainyard_e2e::{output, wait_until};
+
+use crate::containers::{Image, TOOLS, in_image};
+
+const BAD: &str = "node-2";
+const CLIENT: &str = "admin";
+const NODES: usize = 4;
+const GPUS: u32 = 2;
+const JOBS: usize = 60;
+const NAMED_WITHIN: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(300);
+/// What a job does on a node that works.
+const WORK: &str = "exec sleep 1.5";
+
+/// Scripts run on a host, in the cluster's directory.
+#[derive(Default)]
+struct Row {
+    /// Lines for the `agent.toml` of each node. `DIR` stands for the cluster's directory.
+    settings: &'static str,
+    /// Runs on each host before its agent starts.
+    setup: &'static str,
+    /// Runs on the bad host before its agent starts.
+    setup_bad: &'static str,
+    fault: &'static str,
+    repair: &'static str,
+    /// What `trainyard status` says.
+    words: &'static str,
+    /// Whether the fault strikes after the program has started.
+    fails_programs: bool,
+}
+
+/// Repairs the host when the test ends: a frozen file system would outlive it.
+struct Repair(Command);
+
+impl Drop for Repair {
+    fn drop(&mut self) {
+        let _ = self.0.output();
+    }
+}
+
+fn script(cluster: &mut Cluster, node: &str, script: &str) -> Command {
+    let directory = cluster.folder().to_owned();
+    let mut command = cluster.node(node).host.command("/bin/sh");
+    let script = format!("cd \"$0\"; {script}");
+    command.args(["-ec", &script]).arg(directory);
+    command
+}
+
+fn start(row: &Row) -> Cluster {
+    let builder = Cluster::builder().nodes(NODES).gpus(GPUS);
+    let mut cluster = builder.prepare().unwrap();
+    for name in ["home/project", "logs", "data/node-2"] {
+        cluster.open_folder(name).unwrap();
+    }
+    cluster.write("home/project/train.py", WORK).unwrap();
+    let directory = cluster.folder().display().to_string();
+    output(&mut script(&mut cluster, BAD, row.setup_bad)).unwrap();
+    for number in 1..=NODES {
+        let node = format!("node-{number}");
+        let file = cluster.install().join(format!("nodes/{node}/agent.toml"));
+        let settings =
+            fs::read_to_string(&file).unwrap() + &row.settings.replace("DIR", &directory);
+        fs::write(&file, settings).unwrap();
+        let mut setup = script(&mut cluster, &node, row.setup);
+        output(setup.env("CLIENT", CLIENT)).unwrap();
+    }
+    cluster.scheduler(1).daemon.start().unwrap();
+    for node in cluster.nodes() {
+        node.daemon.start().unwrap();
+    }
+    cluster.wait_ready().unwrap();
+    cluster.open_workspace(NODES).unwrap();
+    wait_until("the cluster has its nodes", TIMEOUT, || {
+        let shown = cluster.json(vec!["cluster", "show", "-w", WORKSPACE, "-n", CLUSTER])?;
+        Ok((shown["currentNodeCount"] == NODES).then_some(()))
+    })
+    .unwrap();
+    cluster
+}
+
+fn submit(cluster: &Cluster, name: &str, job: &JobFile, count: usize, retries: u32) {
+    let job = (job.clone())
+        .set("resourcesPerNode", json!({"gpus": 1}))
+        .set("constraints", json!({"maxRetryCount": retries}));
+    let (path, values) = (
+        cluster.write_job(name, &job).unwrap(),
+        format!("N=1:{count}:{count}"),
+    );
+    let rest = ["-n", name, "-c", CLUSTER, "-f", &path, "--param", &values];
+    let create = in_experiment(&["job", "create"], &rest);
+    cluster.command(create).unwrap();
+}
+
+fn jobs(cluster: &Cluster, filter: &str) -> trainyard_e2e::Result<Vec<Value>> {
+    let listed = cluster.json(in_experiment(&["job", "list"], &["--filter", filter]))?;
+    Ok(listed.as_array().cloned().unwrap_or_default())
+}
+
+/// Waits until all jobs have ended, and returns those that failed.
+fn finish(cluster: &Cluster) -> Vec<Value> {
+    wait_until("all jobs have ended", TIMEOUT, || {
+        std::thread::sleep(Duration::from_millis(500));
+        let open = jobs(cluster, "state != succeeded AND state != failed")?;
+        Ok(open.is_empty().then_some(()))
+    })
+    .unwrap();
+    jobs(cluster, "state = failed").unwrap()
+}
+
+fn check(row: &Row, job: impl FnOnce(&Cluster) -> JobFile) {
+    let mut cluster = start(row);
+    let job = job(&cluster);
+    for retries in [0, 1] {
+        output(&mut script(&mut cluster, BAD, row.fault)).unwrap();
+        let repair = Repair(script(&mut cluster, BAD, row.repair));
+        submit(&cluster, &format!("retries{retries}"), &job, JOBS, retries);
+        let mut status = String::new();
+        wait_until("status names the fault", NAMED_WITHIN, || {
+            std::thread::sleep(Duration::from_millis(500));
+            status = cluster.attempt(["status"])?.stdout;
+            let names = |line: &str| line.contains(BAD) && line.contains(row.words);
+            Ok(status.lines().any(names).then_some(()))
+        })
+        .unwrap_or_else(|error| panic!("{error}\n{status}"));
+
+        let failed = finish(&cluster);
+        let most = match row.fails_programs && retries == 0 {
+            true => 2 * GPUS as usize,
+            false => 0,
+        };
+        println!(
+            "{} of {JOBS} jobs with {retries} retries failed",
+            failed.len()
+        );
+        assert!(
+            failed.len() <= most,
+            "{} failed: {:#}",
+            failed.len(),
+            failed[0]
+        );
+        for job in &failed {
+            let advice = text(job, "/executionInfo/errors/1/message");
+            assert!(advice.contains("job retry --blamed-node node-2"), "{job:#}");
+        }
+        drop(repair);
+        if !failed.is_empty() {
+            let retry = ["job", "retry", "-w", WORKSPACE, "--blamed-node", BAD];
+            cluster.command(retry).unwrap();
+        }
+        cluster.wait_node(BAD, "ready").unwrap();
+        // Enough jobs to fill the cluster, until one has ended the node's probation.
+        let mut round = 0;
+        wait_until("the node has no condition", TIMEOUT, || {
+            round += 1;
+            let name = format!("after{retries}-{round}");
+            submit(&cluster, &name, &job, NODES * GPUS as usize, 0);
+            assert_eq!(finish(&cluster), [Value::Null; 0]);
+            let conditions = &cluster.show_node(BAD)?["conditions"];
+            let names = conditions.as_array().into_iter().flatten();
+            let mut names = names.map(|condition| text(condition, "/name"));
+            // A loaded machine may warn of that on any node.
+            Ok(names
+                .all(|name| name == "ProcessesStartSlowly")
+                .then_some(()))
+        })
+        .unwrap();
+    }
+}
+
+fn plain(_: &Cluster) -> JobFile {
+    JobFile::custom(WORK)
+}
+
+fn project(cluster: &Cluster) -> String {
+    cluster.folder().join("home/project").display().to_string()
+}
+
+/// As on a host where `/home` was not mounted.
+fn without_home(words: &'static str) -> Row {
+    Row {
+        fault: "mount -t tmpfs none home",
+        repair: "umount home",
+        words,
+        ..Row::default()
+    }
+}
+
+/// The agent's data directory is a small disk.
+fn on_data_disk(fault: &'static str, repair: &'static str) -> Row {
+    Row {
+        setup_bad: "mount -t tmpfs -o size=200m,nr_inodes=8000,mode=755 none data/node-2",
+        fault,
+        repair,
+        words: "data/node-2",
+        ..Row::default()
+    }
+}
+
+/// Stops a loop that a fault has started, and waits for its end.
+const UNTIL_STOPPED: &str = "touch stop; while [ -e stop ]; do sleep 0.1; done";
+
+#[test]
+fn missing_home() {
+    check(&without_home("home/project"), |cluster| {
+        plain(cluster).set("workingDirectory", json!(project(cluster)))
+    });
+}
+
+#[test]
+fn failing_program() {
+    let row = Row {
+        fails_programs: true,
+        ..without_home("status 127")
+    };
+    check(&row, |cluster| {
+        JobFile::custom(&format!("test -e {} || exit 127; {WORK}", project(cluster)))
+    });
+}
+
+#[test]
+fn hung_share() {
+    let row = Row {
+        setup_bad: "truncate -s 64M disk; mkfs.ext4 -q disk; mount -o loop disk logs; chmod 777 logs",
+        fault: "fsfreeze --freeze logs",
+        repair: "fsfreeze --unfreeze logs",
+        words: "/dev/loop",
+        ..Row::default()
+    };
+    check(&row, |cluster| {
+        plain(cluster).log_below(&cluster.logs().display().to_string())
+    });
+}
+
+#[test]
+fn nightly_missing_interpreter() {
+    let row = Row {
+        setup_bad: "mkdir home/bin; ln -s /bin/sh home/bin/python",
+        fault: "mount -t tmpfs none home/bin",
+        repair: "umount home/bin",
+        words: "bin/python",
+        ..Row::default()
+    };
+    check(&row, |cluster| {
+        let settings = json!({
+            "pythonScriptFilePath": format!("{}/train.py", project(cluster)),
+            "pythonInterpreterPath": cluster.folder().join("home/bin/python"),
+        });
+        JobFile::of("caffe2Settings", settings)
+    });
+}
+
+#[test]
+fn nightly_missing_user() {
+    let row = Row {
+        settings: "job_users = \"same\"\n",
+        setup: "cp /etc/passwd passwd-$(hostname); mount --bind passwd-$(hostname) /etc/passwd; \
+                echo \"$CLIENT:x:4321:4321::/:/bin/sh\" >>/etc/passwd",
+        fault: "cp /etc/passwd passwd-whole; sed '$d' passwd-whole >/etc/passwd",
+        repair: "cat passwd-whole >/etc/passwd",
+        words: "has no user",
+        ..Row::default()
+    };
+    check(&row, plain);
+}
+
+#[test]
+fn nightly_read_only_share() {
+    let row = Row {
+        fault: "mount --bind -o ro logs logs",
+        repair: "umount --lazy logs",
+        words: "Read-only file system",
+        ..Row::default()
+    };
+    check(&row, plain);
+}
+
+#[test]
+fn nightly_full_disk() {
+    let fill = "cat /dev/zero >data/node-2/filler || true";
+    check(&on_data_disk(fill, "rm data/node-2/filler"), plain);
+}
+
+#[test]
+fn nightly_no_free_inodes() {
+    let fill = "mkdir data/node-2/filler; cd data/node-2/filler; seq 8000 | xargs touch 2>/dev/null || true";
+    check(&on_data_disk(fill, "rm -r data/node-2/filler"), plain);
+}
+
+#[test]
+fn nightly_read_only_disk() {
+    let row = Row {
+        // As a file system does after an error, whatever is open on it.
+        setup_bad: "truncate -s 300M disk; mkfs.ext4 -q disk; mount -o loop disk data/node-2; rmdir data/node-2/lost+found",
+        ..on_data_disk(
+            "chattr -R +i data/node-2 || true",
+            "chattr -R -i data/node-2 || true",
+        )
+    };
+    check(&row, plain);
+}
+
+#[test]
+fn nightly_broken_container_runtime() {
+    let image = Image::make("matrix", TOOLS, &[]);
+    let row = Row {
+        fault: "mount --bind /bin/false $(command -v podman)",
+        repair: "umount $(command -v podman)",
+        words: "no container of",
+        ..Row::default()
+    };
+    check(&row, |cluster| in_image(plain(cluster), &image.0));
+}
+
+/// The kernel's OOM killer is imitated: the hosts of this test share one kernel.
+#[test]
+fn nightly_host_out_of_memory() {
+    let row = Row {
+        fault: "(while [ ! -e stop ]; do pkill -KILL -xf 'sleep 1.5' || true; sleep 0.1; done; rm stop) >/dev/null 2>&1 &",
+        repair: UNTIL_STOPPED,
+        words: "status 137",
+        fails_programs: true,
+        ..Row::default()
+    };
+    check(&row, plain);
+}
+
+#[test]
+fn nightly_failing_prolog() {
+    let row = Row {
+        settings: "prolog = [\"/usr/bin/test\", \"-e\", \"DIR/home/project\"]\n",
+        ..without_home("prolog")
+    };
+    check(&row, plain);
+}
+
+#[test]
+fn nightly_missing_required_mount() {
+    let row = Row {
+        settings: "required_mounts = [\"DIR/home\"]\n",
+        setup: "mount --bind home home",
+        fault: "umount home",
+        repair: "mount --bind home home",
+        words: "is not mounted",
+        ..Row::default()
+    };
+    check(&row, plain);
+}

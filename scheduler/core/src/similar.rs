@@ -84,6 +84,7 @@ impl SimilarTable {
         }
         tally.failures = tally.failures.saturating_add(1);
         tally.last_failure = now;
+        tally.has_started |= attempt.exit_code.is_some();
         if attempt.launch_time.is_some() {
             tally.longest_s = tally.longest_s.max(run_time_s(attempt));
         }

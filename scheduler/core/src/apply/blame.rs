@@ -110,7 +110,7 @@ impl State {
         }
         let earlier = job.avoided_nodes.iter().filter(|it| !it.counted).count();
         let tries_again = kind == Failure::Start && earlier + 1 < MOST_TRIED.min(nodes);
-        if tries_again {
+        if kind == Failure::Start && nodes > 1 {
             self.jobs.edit(name, |job| avoid(job, uncounted));
         }
         tries_again || kind == Failure::StorageTimeout

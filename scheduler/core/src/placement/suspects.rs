@@ -150,7 +150,8 @@ impl<'a> Trial<'a> {
         let in_a_row = failing().filter(|it| it.failures >= needed).count();
         if tally.failures < needed {
             Finding::Nothing
-        } else if witnesses.len() >= in_a_row {
+        } else if witnesses.len() >= in_a_row || !tally.has_started {
+            // A program that fails on most nodes is more likely at fault. One that does not start is safe to try again.
             Finding::Verdict(Verdict::Suspect)
         } else {
             Finding::LastChoice

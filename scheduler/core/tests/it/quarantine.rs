@@ -357,12 +357,12 @@ fn one_users_failures_take_no_node_from_another() {
 #[test]
 fn at_most_half_of_the_nodes_are_quarantined_on_evidence() {
     let mut site = Site::new(4, 2);
-    site.submit("sweep", "ann", 40, 3);
+    site.submit("sweep", "ann", 40, 0);
     site.run(|_, node| match node {
         "n4" => End::Exit(5, 0),
         _ => End::NoStart("LaunchError"),
     });
-    assert_eq!(site.most_unusable, 2);
+    assert_eq!((site.failed().len(), site.most_unusable), (0, 2));
 
     let mut site = Site::new(4, 2);
     site.submit("sweep", "ann", 40, 1);

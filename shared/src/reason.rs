@@ -31,3 +31,6 @@ pub const IDENTITY_IN_USE: &str = "IDENTITY_IN_USE";
 
 /// With FAILED_PRECONDITION, to an agent: its node was deleted. It stays away until it is started again.
 pub const NODE_DELETED: &str = "NODE_DELETED";
+
+/// A node, or the storage behind it, does not answer. The schedulers do.
+pub const NODE_UNREACHABLE: &str = "NODE_UNREACHABLE";

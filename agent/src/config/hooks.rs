@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use super::{ConfigError, Settings, has_parent, value};
+use super::values::{has_parent, value};
+use super::{ConfigError, Settings};
 
 /// Default of `hook_deadline_s`.
 const DEADLINE_S: u64 = 300;

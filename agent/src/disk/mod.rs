@@ -5,14 +5,15 @@
 mod space;
 mod usage;
 
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 use trainyard_proto::v1::NodeCondition;
 use trainyard_shared::names::JobName;
 
-use crate::condition::error;
+use crate::condition::{error, warning};
 use crate::host::Host;
 use crate::os::clock;
 pub use space::Amount;
@@ -22,6 +23,10 @@ pub(crate) use usage::usage;
 
 /// Time between two checks.
 const INTERVAL: Duration = Duration::from_secs(5);
+/// A disk that needs this long for a check is slow.
+const SLOW: Duration = Duration::from_secs(3);
+/// How long it is reported after the last such check.
+const SLOW_REPORTED: Duration = Duration::from_secs(30);
 /// A full disk recovers with twice the least space, so that the node does not come and go.
 const ENOUGH: Amount = Amount {
     bytes: 2 * LEAST.bytes,
@@ -93,9 +98,27 @@ impl Disk {
 
 /// Checks the disk for as long as the runtime lives.
 pub async fn watch(host: Arc<Host>) {
+    let report = |is_slow: bool| {
+        let message = format!(
+            "the disk of {} took more than {} s to create a file, which delays jobs and their logs: check its health and what else writes to it",
+            host.dirs.data.display(),
+            SLOW.as_secs()
+        );
+        let slow = is_slow.then(|| warning("DiskSlow", message));
+        (host.observed).set_conditions("disk speed", slow.into_iter().collect());
+    };
+    let mut slow_at = None;
     loop {
         tokio::time::sleep(INTERVAL).await;
-        probe(&host).await;
+        let (started, mut probing) = (Instant::now(), pin!(probe(&host)));
+        if tokio::time::timeout(SLOW, &mut probing).await.is_err() {
+            report(true);
+            probing.await;
+        }
+        if started.elapsed() >= SLOW {
+            slow_at = Some(Instant::now());
+        }
+        report(slow_at.is_some_and(|time| time.elapsed() < SLOW_REPORTED));
     }
 }
 

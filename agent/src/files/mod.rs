@@ -40,6 +40,8 @@ pub use watch::Watcher;
 pub const CHUNK_MAX: usize = 64 * 1024;
 /// Chunks on their way to one reader; the file itself is the queue behind them.
 const CHUNKS_QUEUED: usize = 4;
+/// How long a list of logs waits for the other files on the share. The schedulers must get it before their own deadline.
+const OTHER_FILES_MAX: std::time::Duration = std::time::Duration::from_secs(3);
 /// Readers at a time, over all files.
 const READERS_MAX: usize = 512;
 /// Helper processes at a time.
@@ -108,7 +110,8 @@ impl Files {
         // An attempt that never began has no spool.
         let mut entries = listed.await.map_err(internal)?.unwrap_or_default();
         // What the job wrote there by itself. A share that does not answer hides only that.
-        if let Ok(others) = self.list_share(&key, &files, STDOUTERR, &directory).await {
+        let listing = self.list_share(&key, &files, STDOUTERR, &directory);
+        if let Ok(Ok(others)) = tokio::time::timeout(OTHER_FILES_MAX, listing).await {
             let ours: Vec<String> = entries.iter().map(|entry| entry.name.clone()).collect();
             entries.extend(
                 others

@@ -15,6 +15,8 @@ pub(crate) const USER_ERROR: &str = "JobUserError";
 pub(crate) const MOUNT_ERROR: &str = "MountError";
 /// Code of a job preparation that ended with another status than 0.
 pub(crate) const PREPARATION_FAILED: &str = "JobPreparationFailed";
+/// Code of a task that could not be started.
+const LAUNCH_ERROR: &str = "LaunchError";
 /// Code of a task that ended without leaving an exit status.
 const TASK_LOST: &str = "TaskLost";
 
@@ -40,7 +42,9 @@ pub(crate) enum Failure {
     Gpu,
     /// Storage did not answer.
     StorageTimeout,
-    /// The program could not be started, or was lost. Every code that this release does not know belongs here.
+    /// The program had started, and then its node, a volume or Trainyard failed it.
+    Interrupted,
+    /// The program could not be started. Every code that this release does not know belongs here.
     Start,
     /// The user's program exited with an error soon after its start.
     QuickExit,
@@ -61,12 +65,30 @@ pub(crate) fn failure(attempt: &Attempt) -> Option<(Failure, &BatchAiError, &str
         _ if gpu.is_some() => Failure::Gpu,
         _ if has_cause(error, STORAGE_TIMEOUT) => Failure::StorageTimeout,
         _ if has_cause(error, JOB_DEFINITION) => Failure::Job,
-        NODE_ERROR => Failure::Node,
         JOB_FAILED | PREPARATION_FAILED if run_time_s(attempt) < QUICK_S => Failure::QuickExit,
         JOB_FAILED | PREPARATION_FAILED => Failure::Job,
+        TASK_LOST => Failure::Interrupted,
+        _ if attempt.launch_time.is_some() || attempt.exit_code.is_some() => Failure::Interrupted,
+        NODE_ERROR => Failure::Node,
         _ => Failure::Start,
     };
     Some((failure, error, node))
+}
+
+/// The error of a node that could not do its part of a gang, if the attempt is attributed to a program that only missed that node.
+pub(crate) fn hidden_cause(attempt: &Attempt) -> Option<BatchAiError> {
+    let first = attempt.errors.first()?;
+    let statuses = attempt.nodes.iter().filter_map(|node| node.status.as_ref());
+    let failed = statuses.filter(|status| status.failure_time.is_some());
+    let mut errors = failed.filter_map(|status| status.errors.first());
+    let is_cause = |error: &&BatchAiError| {
+        matches!(&*error.code, NODE_ERROR | TASK_LOST | LAUNCH_ERROR)
+            || error.code.ends_with(MOUNT_ERROR)
+    };
+    errors
+        .find(is_cause)
+        .filter(|_| first.code == JOB_FAILED)
+        .cloned()
 }
 
 /// Seconds for which the tasks of an ended attempt ran.

@@ -127,6 +127,11 @@ impl Failure {
         matches!(self.kind, Kind::Busy(_))
     }
 
+    /// Whether the scheduler answers, but a node that it asked does not.
+    pub(super) fn is_of_node(&self) -> bool {
+        has_reason(&self.status, reason::NODE_UNREACHABLE)
+    }
+
     /// Whether the connection is of no more use.
     pub(super) fn is_broken(&self) -> bool {
         matches!(self.kind, Kind::Broken | Kind::Certificate | Kind::Silent)

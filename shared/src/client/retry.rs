@@ -31,6 +31,8 @@ pub(super) struct Retry {
     failures: usize,
     certificate_failures: usize,
     backoff: Backoff,
+    /// The last answer, if it was that a node does not answer.
+    of_node: Option<Status>,
 }
 
 impl Retry {
@@ -44,6 +46,7 @@ impl Retry {
             failures: 0,
             certificate_failures: 0,
             backoff: Backoff::new(FIRST_PAUSE, LAST_PAUSE),
+            of_node: None,
         }
     }
 
@@ -53,6 +56,7 @@ impl Retry {
         self.failures = 0;
         self.certificate_failures = 0;
         self.backoff.reset();
+        self.of_node = None;
     }
 
     /// What to do after this failure.
@@ -74,12 +78,16 @@ impl Retry {
                 failure.text
             )));
         }
+        if failure.kind == Kind::Unavailable {
+            self.of_node = failure.is_of_node().then(|| failure.status.clone());
+        }
         let pause = self.pause(failure.kind, fastrand::f64());
         if failure.is_busy() && now + pause >= deadline {
             return Next::GiveUp(failure.status);
         }
         if failure.kind == Kind::Silent || now + pause >= deadline {
-            return Next::GiveUp(self.exhausted(&failure));
+            let of_node = self.of_node.take();
+            return Next::GiveUp(of_node.unwrap_or_else(|| self.exhausted(&failure)));
         }
         Next::Wait(pause)
     }

@@ -29,6 +29,7 @@ mod env;
 mod event;
 mod health;
 mod host;
+mod jobs;
 mod member;
 mod membership;
 mod peers;

@@ -5,12 +5,12 @@ use trainyard_agent::reconcile::AttemptKey;
 use trainyard_planted::{Fault, is_planted};
 use trainyard_proto::v1::{Assignment, AttemptNodePhase, BatchAiError, Job};
 
-use crate::client::script;
 use crate::clock::{MS, Nanos};
 use crate::duties::STOP_GRACE_MS;
 use crate::env::Env;
 use crate::event::{AgentStep, Event, TaskStep};
 use crate::host::{At, Host};
+use crate::jobs::script;
 
 /// How a task ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,9 +5,10 @@
 //! | the node reports its own fault | is queued again and avoids the node | gets a fault |
 //! | a GPU failed | the same, unless GPUs fail it quickly on three nodes | gets a fault if that was quick and the job then succeeds elsewhere |
 //! | storage did not answer | is queued again | is compared with others, see `similar` |
-//! | the program did not start, or was lost | tries three nodes, then it has failed | is compared with others, and gets a fault once the job runs elsewhere |
+//! | the program did not start | tries three nodes, then it has failed | is compared with others, and gets a fault once the job runs elsewhere |
+//! | a node, a volume or Trainyard failed the running program | is queued again, but not after the third time in a row | is compared with others |
 //! | the program failed quickly | has failed | is compared with others, and gets a fault if a retry succeeds elsewhere |
-//! | one of the last three, on a suspected node | is queued again and avoids the node | is quarantined |
+//! | one of the last four, on a suspected node | is queued again and avoids the node | is quarantined |
 //!
 //! A job that is queued again here keeps its retries. Three faults in a row quarantine a node: see `quarantine`.
 
@@ -21,7 +22,7 @@ use super::Context;
 use super::health::{MOST_FAULTS, MOST_TRIED, avoid, leaves_gpu, reports_error};
 use super::quarantine::{Evidence, blame};
 use crate::attempt::{is_vacant, phase_of};
-use crate::cause::{Failure, QUICK_S, blamed_node, failure, run_time_s};
+use crate::cause::{Failure, MOUNT_ERROR, QUICK_S, blamed_node, failure, hidden_cause, run_time_s};
 use crate::facts::cluster_of;
 use crate::levels::Level;
 use crate::similar::key_of;
@@ -52,7 +53,14 @@ impl State {
                 self.note_success(context, name);
                 false
             }
-            AttemptOutcome::Failed if has_ended => self.note_failure(context, name),
+            AttemptOutcome::Failed if has_ended => {
+                self.edit_attempt(name, |attempt| {
+                    if let Some(cause) = hidden_cause(attempt) {
+                        attempt.errors.insert(0, cause);
+                    }
+                });
+                self.note_failure(context, name)
+            }
             _ => false,
         }
     }
@@ -84,7 +92,10 @@ impl State {
                 self.add_fault(context, &evidence, &now);
                 return true;
             }
-            Failure::StorageTimeout | Failure::Start | Failure::QuickExit => {}
+            Failure::StorageTimeout
+            | Failure::Interrupted
+            | Failure::Start
+            | Failure::QuickExit => {}
         }
         let now = context.now.seconds;
         let nodes = self.node_counts(cluster_of(&job)).0;
@@ -108,12 +119,28 @@ impl State {
         if let Some(blamed) = previous.and_then(blamed_node).filter(|it| *it != node) {
             self.acquit(context, blamed, evidence.key);
         }
-        let earlier = job.avoided_nodes.iter().filter(|it| !it.counted).count();
-        let tries_again = kind == Failure::Start && earlier + 1 < MOST_TRIED.min(nodes);
-        if kind == Failure::Start && nodes > 1 {
-            self.jobs.edit(name, |job| avoid(job, uncounted));
+        match kind {
+            Failure::Start => {
+                let earlier = job.avoided_nodes.iter().filter(|it| !it.counted).count();
+                if nodes > 1 {
+                    self.jobs.edit(name, |job| avoid(job, uncounted));
+                }
+                earlier + 1 < MOST_TRIED.min(nodes)
+            }
+            Failure::Interrupted => {
+                let attempts = job.attempts.iter().rev().map_while(failure);
+                let in_a_row = attempts.take_while(|(other, ..)| *other == kind).count();
+                // A volume that has broken is of no more use on the same node.
+                let is_volume = error.code.ends_with(MOUNT_ERROR);
+                in_a_row
+                    < if is_volume {
+                        MOST_TRIED.min(nodes)
+                    } else {
+                        MOST_TRIED
+                    }
+            }
+            _ => kind == Failure::StorageTimeout,
         }
-        tries_again || kind == Failure::StorageTimeout
     }
 
     /// Whether a quick failure on this node is more likely the node's fault than the job's.
@@ -185,7 +212,9 @@ impl State {
         let (kind, error, node) = failure(previous)?;
         let is_quick = match kind {
             Failure::QuickExit => blamed_node(previous).is_none(),
-            Failure::Gpu => run_time_s(previous) < QUICK_S,
+            Failure::Gpu | Failure::Interrupted => {
+                run_time_s(previous) < QUICK_S && blamed_node(previous).is_none()
+            }
             _ => false,
         };
         // Jobs that also fail where this one succeeded are flaky.
@@ -230,6 +259,7 @@ fn reason(kind: Failure, error: &BatchAiError, job: &Job) -> String {
         (Failure::Gpu, _) => "the kernel reported a fault of a GPU".to_owned(),
         (Failure::QuickExit, Some(code)) => format!("the program exited with status {code}"),
         (Failure::QuickExit, None) => "the program failed".to_owned(),
+        (Failure::Interrupted, _) => format!("a running job failed with {}", error.code),
         _ => error.message.clone(),
     }
 }

@@ -263,7 +263,13 @@ impl State {
             };
             let failed = failure(attempt).filter(|(.., on)| *on == node);
             job.execution_state() == ExecutionState::Failed
-                && matches!(failed, Some((Failure::QuickExit | Failure::Start, ..)))
+                && matches!(
+                    failed,
+                    Some((
+                        Failure::QuickExit | Failure::Start | Failure::Interrupted,
+                        ..
+                    ))
+                )
                 && blamed_node(attempt).is_some() != is_blamed
                 && key_of(job) == key
         };

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::{Preemption, StartNode};
-use trainyard_proto::v1::{Cluster, EstimateBasis, blocker::Reason};
+use trainyard_proto::v1::{Cluster, EstimateBasis, NodeState, blocker::Reason};
 
 use super::bounds::Bounds;
 use super::length::Length;
@@ -252,10 +252,27 @@ impl<'a> Walk<'a> {
     /// Nodes on which the job does not start, even if it has to wait for others. None if too few others could take it.
     pub(crate) fn avoided(&self, waits: &Waiting<'a>) -> Vec<&'a str> {
         let mut avoided = self.suspects.avoided(waits.job.model());
-        if !avoided.is_empty() && !self.room.has_others(&waits.shape, &avoided) {
+        if !avoided.is_empty() && !self.has_others(&waits.shape, &avoided) {
             avoided.clear();
         }
         avoided
+    }
+
+    /// Whether enough nodes other than the `avoided` ones could take such a job once their running jobs have ended.
+    fn has_others(&self, shape: &Shape, avoided: &[&str]) -> bool {
+        // A node that is silent, or is being set up or cleaned, usually accepts jobs again soon.
+        let returns_soon = |name: &str| {
+            self.state.nodes.get(name).is_some_and(|node| {
+                !node.leaving && matches!(node.state(), NodeState::Preparing | NodeState::Cleaning)
+            })
+        };
+        let others = self.room.open_nodes().filter(|node| {
+            (node.serves || returns_soon(&node.name))
+                && shape.part.is_within(node.size)
+                && !avoided.contains(&&*node.name)
+        });
+        let fewest = usize::try_from(shape.fewest).unwrap_or(usize::MAX);
+        others.take(fewest).count() >= fewest
     }
 
     /// Keeps room for the first `depth` of the blocked jobs.

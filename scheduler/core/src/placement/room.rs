@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::StartNode;
-use trainyard_proto::v1::{EstimateBasis, Node, NodeState};
+use trainyard_proto::v1::{EstimateBasis, Node};
 
 use super::ahead::{Ahead, End, NEVER};
 use super::fleet::{Berth, Fleet};
@@ -219,23 +219,10 @@ impl<'a> Room<'a> {
         u32::try_from(allowed.count()).unwrap_or(u32::MAX)
     }
 
-    /// Whether enough nodes other than the `avoided` ones could take such a job once their running jobs have ended.
-    pub(crate) fn has_others(&self, shape: &Shape, avoided: &[&str]) -> bool {
-        // A node that is silent, or is being set up or cleaned, usually accepts jobs again soon.
-        let returns_soon = |name: &str| {
-            self.state.nodes.get(name).is_some_and(|node| {
-                !node.leaving && matches!(node.state(), NodeState::Preparing | NodeState::Cleaning)
-            })
-        };
+    /// All nodes that are neither drained nor reserved for others now.
+    pub(crate) fn open_nodes(&self) -> impl Iterator<Item = &'a Berth> {
         let nodes = self.berths.iter().zip(&self.spots);
-        let others = nodes.filter(|(node, spot)| {
-            (node.serves || returns_soon(&node.name))
-                && !spot.is_closed
-                && shape.part.is_within(node.size)
-                && !avoided.contains(&&*node.name)
-        });
-        let fewest = usize::try_from(shape.fewest).unwrap_or(usize::MAX);
-        others.take(fewest).count() >= fewest
+        nodes.filter_map(|(node, spot)| (!spot.is_closed).then_some(node))
     }
 
     /// Whether there are enough nodes for such a job to begin now, whatever is kept for others.

@@ -202,7 +202,11 @@ impl<'a> Suspects<'a> {
         });
         avoided.extend(waiting.map(|(node, _)| node));
         if let Some(attempt) = job.attempts.last()
-            && let Some((Failure::QuickExit | Failure::StorageTimeout, _, node)) = failure(attempt)
+            && let Some((kind, _, node)) = failure(attempt)
+            && matches!(
+                kind,
+                Failure::QuickExit | Failure::Interrupted | Failure::StorageTimeout
+            )
         {
             let waited = since_release(attempt, self.now);
             if waited < RETRY_S || waited < RETRY_WITH_WITNESS_S && trial.runs_elsewhere() {

@@ -428,3 +428,45 @@ fn a_job_does_not_wait_for_a_drained_node_to_try_again() {
     site.submit("typo", "ann", 1, 0);
     assert_eq!(site.run(|_, _| End::NoStart("LaunchError")), 1);
 }
+
+#[test]
+fn a_job_whose_task_is_lost_again_and_again_fails_the_third_time() {
+    for nodes in [1, 5] {
+        let mut site = Site::new(nodes, 1);
+        site.submit("lone", "ann", 1, 0);
+        site.run(|_, _| End::NoStart("TaskLost"));
+        let attempts = site.failed().remove(0).attempts;
+        assert_eq!((attempts.len(), site.named), (3, None));
+        assert_eq!(attempts[2].cause(), FailureCause::Platform);
+    }
+}
+
+#[test]
+fn a_gang_is_not_blamed_for_missing_a_node_that_could_not_start() {
+    let mut w = World::new(3, 1);
+    w.rise();
+    w.submit("gang", 2);
+    w.plan();
+    for node in ["n1", "n2"] {
+        w.report(node, "gang", AttemptNodePhase::Prepared);
+    }
+    w.exit("n1", "gang", 1);
+    let error = BatchAiError {
+        code: "LaunchError".into(),
+        details: vec![NameValuePair {
+            name: "node".into(),
+            value: "nodes/n2".into(),
+        }],
+        ..Default::default()
+    };
+    let cleaned = AttemptNodeStatus {
+        errors: vec![error],
+        failure_time: Some(w.time()),
+        ..status(AttemptNodePhase::Cleaned)
+    };
+    w.report_status("n2", "gang", cleaned);
+    w.report("n1", "gang", AttemptNodePhase::Cleaned);
+    w.plan();
+    assert_eq!(w.nodes_of("gang"), ["n1", "n3"]);
+    assert_eq!(w.job("gang").retry_count, 0);
+}

@@ -24,6 +24,7 @@ use trainyard_proto::v1::{
     NodeForwardRequest, Role, exec_request, forward_request,
 };
 use trainyard_shared::overload;
+use trainyard_shared::reason::NODE_UNREACHABLE;
 use trainyard_shared::task;
 
 use crate::access::audit;
@@ -258,13 +259,13 @@ fn lost(context: &Context, place: &Place, error: &Status) -> Status {
     let node = &place.node;
     if place.may_repeat {
         let text = format!("{node} does not answer: {}", error.message());
-        return status::unavailable("NODE_UNREACHABLE", text);
+        return status::unavailable(NODE_UNREACHABLE, text);
     }
     let text = format!(
         "{node} does not answer any more: {}; what was begun there ends by itself, and can be begun again when the node is back",
         error.message()
     );
-    status::precondition("NODE_UNREACHABLE", node, text, [])
+    status::precondition(NODE_UNREACHABLE, node, text, [])
 }
 
 impl Place {

@@ -8,6 +8,7 @@ use trainyard_proto::v1::node_file_service_client::NodeFileServiceClient;
 use trainyard_proto::v1::{
     Attempt, FileInfo, ListJobFilesRequest, ListJobFilesResponse, ListNodeFilesRequest,
 };
+use trainyard_shared::reason::NODE_UNREACHABLE;
 
 use super::locate::{self, Place};
 use super::{Wanted, list_command};
@@ -124,7 +125,7 @@ fn merge(
         (true, _) => Ok(ListJobFilesResponse {
             files: files.into_values().collect(),
         }),
-        (false, false) => Err(status::unavailable("NODE_UNREACHABLE", silent.join("; "))),
+        (false, false) => Err(status::unavailable(NODE_UNREACHABLE, silent.join("; "))),
         // The node has answered, so asking again would not help.
         (false, true) if !refusals.is_empty() => {
             Err(Status::failed_precondition(refusals.join("; ")))

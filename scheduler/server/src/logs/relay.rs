@@ -10,6 +10,7 @@ use trainyard_core::access::Need;
 use trainyard_proto::v1::node_file_service_client::NodeFileServiceClient;
 use trainyard_proto::v1::{ReadNodeFileRequest, Role, StreamLogsRequest, StreamLogsResponse};
 use trainyard_shared::overload;
+use trainyard_shared::reason::NODE_UNREACHABLE;
 use trainyard_shared::task;
 
 use super::locate::{self, Found, Place};
@@ -161,7 +162,7 @@ impl Relay {
             Try::Broken(error) => {
                 let nodes: Vec<&str> = found.nodes.iter().map(|(node, _)| node.as_str()).collect();
                 Err(status::unavailable(
-                    "NODE_UNREACHABLE",
+                    NODE_UNREACHABLE,
                     format!(
                         "{} does not answer: {}; the file can be read when it is back",
                         nodes.join(", "),

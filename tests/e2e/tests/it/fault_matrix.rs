@@ -205,6 +205,7 @@ fn on_data_disk(fault: &'static str, repair: &'static str) -> Row {
     }
 }
 
+const DATA_ON_EXT4: &str = "truncate -s 300M disk; mkfs.ext4 -q disk; mount -o loop disk data/node-2; rmdir data/node-2/lost+found";
 /// Stops a loop that a fault has started, and waits for its end.
 const UNTIL_STOPPED: &str = "touch stop; while [ -e stop ]; do sleep 0.1; done";
 
@@ -298,12 +299,24 @@ fn nightly_no_free_inodes() {
 #[test]
 fn nightly_read_only_disk() {
     let row = Row {
-        // As a file system does after an error, whatever is open on it.
-        setup_bad: "truncate -s 300M disk; mkfs.ext4 -q disk; mount -o loop disk data/node-2; rmdir data/node-2/lost+found",
+        // A file system with open files cannot be mounted read-only.
+        setup_bad: DATA_ON_EXT4,
         ..on_data_disk(
             "chattr -R +i data/node-2 || true",
             "chattr -R -i data/node-2 || true",
         )
+    };
+    check(&row, plain);
+}
+
+#[test]
+fn nightly_slow_disk() {
+    let row = Row {
+        setup_bad: DATA_ON_EXT4,
+        fault: "(while [ ! -e stop ]; do fsfreeze --freeze data/node-2; sleep 9; fsfreeze --unfreeze data/node-2; sleep 0.5; done; rm stop) >/dev/null 2>&1 &",
+        repair: UNTIL_STOPPED,
+        words: "DiskSlow",
+        ..Row::default()
     };
     check(&row, plain);
 }

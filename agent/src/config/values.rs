@@ -1,0 +1,179 @@
+//! Checks each value of the agent's settings, whichever source gave it.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use trainyard_shared::{telemetry, traces};
+
+use super::{ConfigError, HttpSettings, Settings};
+use crate::health::program;
+use crate::inventory::image;
+use crate::job_users::JobUsers;
+
+/// Longest place in the network.
+const TOPOLOGY_MAX_BYTES: usize = 128;
+
+impl Settings {
+    /// Checks each value that is there.
+    pub(super) fn mistakes(&self) -> Vec<ConfigError> {
+        let mut wrong = Vec::new();
+        if let Some(node) = &self.node {
+            wrong.extend(check_node(node).err());
+        }
+        for server in &self.schedulers {
+            wrong.extend(check_server(server).err());
+        }
+        if let Some(listen) = &self.listen {
+            wrong.extend(listen_address(listen).err());
+        }
+        if let Some(address) = &self.address {
+            if address.is_empty() || address.contains(|c: char| c.is_whitespace() || c == '/') {
+                wrong.push(value(
+                    "address",
+                    format!("{address:?} is neither a host name nor an IP address"),
+                ));
+            }
+            if address.matches(':').count() == 1 {
+                wrong.push(value(
+                    "address",
+                    format!("{address:?} has a port; give host name or IP address alone"),
+                ));
+            }
+        }
+        if self.gpus.is_some_and(|gpus| gpus > 64) {
+            wrong.push(value("gpus", "more than 64 on one node"));
+        }
+        if self.node_class.as_deref() == Some("") {
+            wrong.push(value("node_class", "empty; leave it out to derive it"));
+        }
+        if let Some(topology) = &self.topology {
+            wrong.extend(check_topology(topology).err());
+        }
+        if let Some(user) = self.task_users.iter().find(|user| {
+            user.is_empty() || user.contains(|c: char| c.is_whitespace() || c == '/' || c == ':')
+        }) {
+            wrong.push(value(
+                "task_users",
+                format!("{user:?} is not the name of a user"),
+            ));
+        }
+        if let Some(log) = &self.log {
+            let checked = telemetry::check_level(log);
+            wrong.extend(checked.err().map(|why| value("log", why.to_string())));
+        }
+        if let Some(text) = &self.image {
+            wrong.extend(image::parse(text).err().map(|why| value("image", why)));
+        }
+        if self.file_server.port == Some(0) {
+            wrong.push(value(
+                "file_server.port",
+                "0 is no port that others can mount from; the usual one is 2049",
+            ));
+        }
+        for root in &self.file_server.roots {
+            // `/` would offer the whole host.
+            if !root.is_absolute() || root.components().count() < 2 || has_parent(root) {
+                wrong.push(value(
+                    "file_server.roots",
+                    format!("{root:?} is not an absolute directory below /, without `..`"),
+                ));
+            }
+        }
+        wrong.extend(self.http.iter().flat_map(HttpSettings::mistakes));
+        let traces = self.traces.iter().map(traces::Table::with_environment);
+        wrong.extend(traces.filter_map(|it| it.err().map(|(key, why)| value(key, why))));
+        let job_users = self.job_users.as_ref().and_then(JobUsers::mistake);
+        wrong.extend(job_users.map(|why| value("job_users", why)));
+        let mode = self.job_directory_mode.as_deref().map(directory_mode);
+        wrong.extend(mode.and_then(Result::err));
+        wrong.extend(program::mistake(&self.checks).map(|why| value("checks", why)));
+        wrong.extend(self.hooks().mistakes());
+        if let Some(seconds) = self.mount_deadline_s
+            && !(1..=3_600).contains(&seconds)
+        {
+            wrong.push(value("mount_deadline_s", "must be 1 to 3600 seconds"));
+        }
+        if let Some(path) = &self.path
+            && path.is_empty()
+        {
+            wrong.push(value("path", "empty; leave it out for the usual one"));
+        }
+        wrong
+    }
+}
+
+/// The job's user needs all rights, and no one else may write: others could then replace the job's directories.
+pub(super) fn directory_mode(text: &str) -> Result<u32, ConfigError> {
+    match u32::from_str_radix(text, 8) {
+        Ok(mode) if mode & !0o055 == 0o700 => Ok(mode),
+        _ => Err(value(
+            "job_directory_mode",
+            format!(
+                "{text:?} is not a mode that only the job's user can write to; write \"0700\", \"0750\" or \"0755\""
+            ),
+        )),
+    }
+}
+
+pub(super) fn has_parent(path: &Path) -> bool {
+    path.components()
+        .any(|part| part == std::path::Component::ParentDir)
+}
+
+pub(super) fn value(key: &'static str, message: impl Into<String>) -> ConfigError {
+    ConfigError::Value {
+        key,
+        message: message.into(),
+    }
+}
+
+pub(super) fn check_node(node: &str) -> Result<(), ConfigError> {
+    let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    if (1..=253).contains(&node.len()) && node.chars().all(allowed) {
+        Ok(())
+    } else {
+        Err(value(
+            "node",
+            format!("{node:?} is not 1 to 253 letters, digits, '-', '_' and '.'"),
+        ))
+    }
+}
+
+/// Names of domains, from the widest to the narrowest.
+fn check_topology(topology: &str) -> Result<(), ConfigError> {
+    let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    let is_name = |name: &str| !name.is_empty() && name.chars().all(allowed);
+    if topology.len() <= TOPOLOGY_MAX_BYTES && topology.split('/').all(is_name) {
+        Ok(())
+    } else {
+        Err(value(
+            "topology",
+            format!(
+                "{topology:?} is not a list of names with `/` between them, from the widest part of the network to the narrowest, such \
+                 as row1/rack3/switch7; a name has letters, digits, '-', '_' and '.', and all have {TOPOLOGY_MAX_BYTES} bytes at most"
+            ),
+        ))
+    }
+}
+
+fn check_server(server: &str) -> Result<(), ConfigError> {
+    let port = server
+        .rsplit_once(':')
+        .filter(|(host, _)| {
+            !host.is_empty() && !host.contains(|c: char| c.is_whitespace() || c == '/')
+        })
+        .and_then(|(_, port)| port.parse::<u16>().ok());
+    match port {
+        Some(1..) => Ok(()),
+        _ => Err(value("schedulers", format!("{server:?} is not HOST:PORT"))),
+    }
+}
+
+pub(super) fn listen_address(listen: &str) -> Result<SocketAddr, ConfigError> {
+    listen.parse().map_err(|_| {
+        value(
+            "listen",
+            format!("{listen:?} is not ADDRESS:PORT, such as 0.0.0.0:7422"),
+        )
+    })
+}

@@ -1,0 +1,103 @@
+//! The jobs that clients submit, and how their tasks behave.
+
+use trainyard_proto::v1::{
+    CustomToolkitSettings, JobConstraints, JobSpec, ResourceId, ResourcesPerNode, TorchrunSettings,
+};
+
+use crate::conditions::pick;
+use crate::env::Env;
+
+/// A job whose task runs so many milliseconds and exits with this status.
+fn job(run_ms: u64, status: i32) -> JobSpec {
+    JobSpec {
+        cluster: Some(ResourceId { id: "c".to_owned() }),
+        node_count: 1,
+        std_out_err_path_prefix: "/logs".to_owned(),
+        custom_toolkit_settings: Some(CustomToolkitSettings {
+            command_line: script_line(run_ms, status),
+        }),
+        ..JobSpec::default()
+    }
+}
+
+/// The last job of each client.
+pub(crate) fn last_spec() -> JobSpec {
+    job(200, 0)
+}
+
+/// A job that succeeds on every host that works.
+fn sound_spec(env: &mut Env) -> JobSpec {
+    JobSpec {
+        constraints: Some(Box::new(JobConstraints {
+            max_retry_count: env.rng.u32(..2),
+            ..JobConstraints::default()
+        })),
+        ..job(*pick(&mut env.rng, &[10, 300, 2_000, 8_000]), 0)
+    }
+}
+
+/// A random job.
+pub(crate) fn spec(env: &mut Env) -> JobSpec {
+    if env.conditions.bad_host.is_some() {
+        return sound_spec(env);
+    }
+    let hosts = u32::try_from(env.conditions.hosts).unwrap_or(1);
+    let endless = env.rng.u32(..10) == 0;
+    // In these histories some run through an outage.
+    let long = env.conditions.patient && env.rng.u32(..5) == 0;
+    let run_ms = match endless {
+        true => 100_000_000,
+        false if long => 80_000,
+        false => *pick(&mut env.rng, &[10, 300, 2_000, 8_000]),
+    };
+    let status = match *pick(&mut env.rng, &[0, 0, 0, 1, 137]) {
+        _ if long => 0,
+        status => status,
+    };
+    let retries = *pick(&mut env.rng, &[0, 0, 2]);
+    let limit = (endless || !long && env.rng.bool()).then(|| prost_types::Duration {
+        seconds: env.rng.i64(2..12),
+        nanos: 0,
+    });
+    let nodes = env.rng.u32(1..=hosts);
+    let elastic = nodes > 1 && env.rng.u32(..3) == 0;
+    let line = script_line(run_ms, status);
+    let torchrun = elastic.then(|| TorchrunSettings {
+        command_line_args: line,
+        rendezvous_backend: "c10d".to_owned(),
+        min_nodes: env.rng.u32(1..=nodes),
+        ..TorchrunSettings::default()
+    });
+    let fixed = job(run_ms, status);
+    JobSpec {
+        custom_toolkit_settings: fixed.custom_toolkit_settings.filter(|_| torchrun.is_none()),
+        torchrun_settings: torchrun.map(Box::new),
+        node_count: nodes,
+        resources_per_node: env.rng.bool().then(|| ResourcesPerNode {
+            gpus: Some(env.rng.u32(1..=4)),
+            ..Default::default()
+        }),
+        constraints: Some(Box::new(JobConstraints {
+            max_wall_clock_time: limit,
+            max_retry_count: retries,
+            ..JobConstraints::default()
+        })),
+        ..job(run_ms, status)
+    }
+}
+
+fn script_line(run_ms: u64, status: i32) -> String {
+    format!("{run_ms} {status}")
+}
+
+/// What the command line of a job says: milliseconds and exit status.
+pub(crate) fn script(spec: Option<&JobSpec>) -> (u64, i32) {
+    let custom = spec.and_then(|spec| spec.custom_toolkit_settings.as_ref());
+    let torchrun = spec.and_then(|spec| spec.torchrun_settings.as_ref());
+    let line = custom
+        .map(|settings| &settings.command_line)
+        .or(torchrun.map(|settings| &settings.command_line_args))
+        .map_or("", String::as_str);
+    let (run_ms, status) = line.split_once(' ').unwrap_or(("0", "0"));
+    (run_ms.parse().unwrap_or(0), status.parse().unwrap_or(0))
+}

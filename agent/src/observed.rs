@@ -249,7 +249,10 @@ impl ObservedState {
             .get(finder)
             .map_or(&[][..], Vec::as_slice);
         if known != found {
-            of_node.conditions.insert(finder.to_owned(), found);
+            match found.is_empty() {
+                true => of_node.conditions.remove(finder),
+                false => of_node.conditions.insert(finder.to_owned(), found),
+            };
             drop(of_node);
             self.touch();
         }

@@ -13,6 +13,7 @@ use trainyard_proto::v1::AttemptNodePhase;
 
 use super::problem::Problem;
 use super::runner::Runner;
+use super::stuck;
 use crate::disk;
 use crate::isolation::Private;
 use crate::launch::{self, Purpose, TaskPlan};
@@ -44,7 +45,9 @@ impl Runner {
         self.say_gpu_fault();
         self.say_disk_full().await;
         self.forget_unwritten_files();
-        self.outlast().await;
+        let (host, key) = (Arc::clone(&self.host), self.key.clone());
+        let job = self.assignment.job.clone();
+        stuck::reported(&host, &key, &job, self.outlast()).await;
         if self.layout.is_none() {
             // Stopped before the first step, or resumed only to be ended.
             self.use_first_layout();
@@ -57,17 +60,7 @@ impl Runner {
             self.log
                 .line(&format!("the log ends here on the share: {error}"));
         }
-        let mut pause = RETRY_MIN;
-        while let Err(message) = self.remove(false).await {
-            self.log.line(&format!("not clean yet: {message}"));
-            // The job must not wait for a repair. The node's condition keeps other jobs away.
-            if disk::probe(&self.host).await {
-                let _ = self.remove(true).await;
-                break;
-            }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(RETRY_MAX);
-        }
+        stuck::reported(&host, &key, &job, self.remove_all()).await;
         self.log
             .line(&format!("cleaned in {} ms", started.elapsed().as_millis()));
         let left = self.progress.left.clone();
@@ -90,6 +83,21 @@ impl Runner {
         });
         self.look_for_broken_gpus().await;
         self.set_phase(AttemptNodePhase::Cleaned);
+    }
+
+    /// Repeats the removal until it succeeds.
+    async fn remove_all(&mut self) {
+        let mut pause = RETRY_MIN;
+        while let Err(message) = self.remove(false).await {
+            self.log.line(&format!("not clean yet: {message}"));
+            // The job must not wait for a repair. The node's condition keeps other jobs away.
+            if disk::probe(&self.host).await {
+                let _ = self.remove(true).await;
+                break;
+            }
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(RETRY_MAX);
+        }
     }
 
     /// A GPU that failed the job must not get the next one: it is held until the driver was asked.

@@ -113,16 +113,25 @@ impl Runner {
         }
     }
 
-    /// Removes the container, if the attempt may have one.
-    pub(super) async fn discard_container(&self, layout: &Layout) -> Result<(), String> {
+    /// Removes the container, if the attempt may have one. If the runtime fails, the container is killed, so that the job need not wait
+    /// for a repair. The agent's next start removes what is left.
+    pub(super) async fn discard_container(&mut self, layout: &Layout) -> Result<(), String> {
         let (Some(runtime), false) = (&self.host.containers, self.assignment.image.is_empty())
         else {
             return Ok(());
         };
-        runtime
-            .remove(&name(layout))
-            .await
-            .map_err(|error| error.to_string())
+        let Err(error) = runtime.remove(&name(layout)).await else {
+            return Ok(());
+        };
+        let is_of_this_boot = self.progress.boot_id == self.host.boot_id;
+        let running = self.progress.container.filter(Container::is_running);
+        if let Some(container) = running.filter(|_| is_of_this_boot) {
+            container.kill();
+            return Err(error.to_string());
+        }
+        self.log
+            .line(&format!("the container was not removed: {error}"));
+        Ok(())
     }
 }
 

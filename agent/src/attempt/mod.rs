@@ -30,6 +30,7 @@ pub(crate) mod problem;
 mod runner;
 mod step;
 mod storage;
+mod stuck;
 mod tasks;
 mod timing;
 

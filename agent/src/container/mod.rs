@@ -81,6 +81,12 @@ impl Container {
         processes::is_alive(self.pid, self.start)
     }
 
+    /// Kills its first process, if that still runs.
+    pub(crate) fn kill(&self) {
+        let process = processes::get(self.pid).filter(|found| found.start == self.start);
+        processes::signal_all(process.as_slice(), nix::sys::signal::Signal::SIGKILL);
+    }
+
     /// Where its files are found from outside.
     #[must_use]
     pub fn root(&self) -> PathBuf {

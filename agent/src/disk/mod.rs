@@ -3,17 +3,17 @@
 //! The supervisor frees what it may when the disk is full, and runners ask whether the disk explains a failure. Nothing is removed here.
 
 mod space;
+mod speed;
 mod usage;
 
-use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::sync::watch;
 use trainyard_proto::v1::NodeCondition;
 use trainyard_shared::names::JobName;
 
-use crate::condition::{error, warning};
+use crate::condition::error;
 use crate::host::Host;
 use crate::os::clock;
 pub use space::Amount;
@@ -23,10 +23,6 @@ pub(crate) use usage::usage;
 
 /// Time between two checks.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// A disk that needs this long for a check is slow.
-const SLOW: Duration = Duration::from_secs(3);
-/// How long it is reported after the last such check.
-const SLOW_REPORTED: Duration = Duration::from_secs(30);
 /// A full disk recovers with twice the least space, so that the node does not come and go.
 const ENOUGH: Amount = Amount {
     bytes: 2 * LEAST.bytes,
@@ -98,27 +94,10 @@ impl Disk {
 
 /// Checks the disk for as long as the runtime lives.
 pub async fn watch(host: Arc<Host>) {
-    let report = |is_slow: bool| {
-        let message = format!(
-            "the disk of {} took more than {} s to create a file, which delays jobs and their logs: check its health and what else writes to it",
-            host.dirs.data.display(),
-            SLOW.as_secs()
-        );
-        let slow = is_slow.then(|| warning("DiskSlow", message));
-        (host.observed).set_conditions("disk speed", slow.into_iter().collect());
-    };
-    let mut slow_at = None;
+    speed::start(&host);
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let (started, mut probing) = (Instant::now(), pin!(probe(&host)));
-        if tokio::time::timeout(SLOW, &mut probing).await.is_err() {
-            report(true);
-            probing.await;
-        }
-        if started.elapsed() >= SLOW {
-            slow_at = Some(Instant::now());
-        }
-        report(slow_at.is_some_and(|time| time.elapsed() < SLOW_REPORTED));
+        probe(&host).await;
     }
 }
 

@@ -267,7 +267,7 @@ async fn a_stop_in_the_middle_of_the_preparation_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn a_share_that_hangs_fails_the_job_and_not_the_node() {
+async fn a_share_that_hangs_ends_the_attempt_and_not_the_agent() {
     let place = Place::new();
     // A helper that never answers, as one in the grip of a dead file server.
     let hung = place.path().join("hung");
@@ -280,7 +280,9 @@ async fn a_share_that_hangs_fails_the_job_and_not_the_node() {
     agent.desire(&[&job]).await;
     let status = agent.until(&job, Phase::Failed).await;
     assert_eq!(status.errors[0].code, "OutputDirectoryError");
-    assert!(status.errors[0].message.contains("the storage hangs"));
+    let error = &status.errors[0];
+    assert!(error.message.contains("did not answer"), "{error:?}");
+    assert!(error.details.iter().any(|it| it.value == "StorageTimeout"));
     agent.finish(&job).await;
 }
 

@@ -36,6 +36,8 @@ struct Row {
     words: &'static str,
     /// Whether the fault strikes after the program has started.
     fails_programs: bool,
+    /// Whether the agent is restarted after the fault, so that it cannot rely on a cache.
+    restarts_agent: bool,
 }
 
 /// Repairs the host when the test ends: a frozen file system would outlive it.
@@ -121,6 +123,12 @@ fn check(row: &Row, job: impl FnOnce(&Cluster) -> JobFile) {
     let job = job(&cluster);
     for retries in [0, 1] {
         output(&mut script(&mut cluster, BAD, row.fault)).unwrap();
+        if row.restarts_agent {
+            let node = cluster.node(BAD);
+            node.daemon.terminate(TIMEOUT).unwrap();
+            node.daemon.start().unwrap();
+            node.wait_ready().unwrap();
+        }
         let repair = Repair(script(&mut cluster, BAD, row.repair));
         submit(&cluster, &format!("retries{retries}"), &job, JOBS, retries);
         let mut status = String::new();
@@ -268,6 +276,7 @@ fn nightly_missing_user() {
         fault: "cp /etc/passwd passwd-whole; sed '$d' passwd-whole >/etc/passwd",
         repair: "cat passwd-whole >/etc/passwd",
         words: "has no user",
+        restarts_agent: true,
         ..Row::default()
     };
     check(&row, plain);

@@ -1,7 +1,8 @@
 //! Decides when the leader switches a silent host off, so that its jobs need not wait for the lease.
 //!
 //! Switching off a host that is only unreachable costs its jobs, so silence must point at the host. It does not when many nodes are
-//! silent, when the leader is new or unconfirmed, or when the leader itself was stalled. Times are milliseconds of the term's clock.
+//! silent, when the leader is new or unconfirmed, or when the leader itself was stalled. Nor does it when the node is drained, or has
+//! not found the schedulers since a restore. Times are milliseconds of the term's clock.
 
 use std::collections::BTreeMap;
 
@@ -11,6 +12,7 @@ use trainyard_proto::v1::{Node, NodeState, PowerState};
 use crate::lease::{LeaseTable, live_nodes};
 use crate::state::State;
 use crate::time;
+use crate::windows::is_in_maintenance;
 
 /// How long a lost node counts against [`FencePolicy::max_nodes`], so that a spreading fault cannot switch off one host after another.
 const RECENT_MS: u64 = 600_000;
@@ -49,6 +51,8 @@ pub struct Fencer {
     checked_ms: u64,
     /// The last time at which silence said nothing about a single host.
     outage_ms: u64,
+    /// Log index of the restore whose recovery this leader has seen; 0: none.
+    restore_index: u64,
     runs: BTreeMap<String, Run>,
 }
 
@@ -59,6 +63,7 @@ impl Fencer {
             policy,
             checked_ms: 0,
             outage_ms: 0,
+            restore_index: 0,
             runs: BTreeMap::new(),
         }
     }
@@ -76,7 +81,9 @@ impl Fencer {
         let silent = leases.unresponsive(state, now_ms);
         let answering = live_nodes(state).count().saturating_sub(silent.len());
         let lost = state.nodes.values().filter(|n| was_lost_recently(n, now));
-        let missing = silent.len() + lost.count();
+        let missing = silent.iter().filter_map(|name| state.nodes.get(name));
+        let is_planned = |node: &Node| is_in_maintenance(node, now) && !state.is_busy(&node.name);
+        let missing = missing.chain(lost).filter(|n| !is_planned(n)).count();
         let is_widespread = missing > self.policy.max_nodes
             || answering == 0
             || (missing > 1 && missing >= answering);
@@ -91,8 +98,13 @@ impl Fencer {
                 .is_some_and(|node| silent_ms(node) >= now_ms.saturating_sub(*at_ms)),
         });
 
+        if let Some(recovery) = state.recovery() {
+            self.restore_index = recovery.index;
+        }
         let mut orders = Orders::default();
         let due = live_nodes(state).filter(|n| state.is_busy(&n.name) && silent_ms(n) >= after_ms);
+        let due =
+            due.filter(|n| !is_in_maintenance(n, now) && n.session_epoch > self.restore_index);
         let due: Vec<&Node> = due.collect();
         if is_widespread && !due.is_empty() {
             orders.warnings.push(format!(

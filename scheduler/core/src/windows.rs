@@ -49,6 +49,13 @@ pub(crate) fn is_drain(kept: &NodeReservation) -> bool {
     kept.workspace.is_empty() && kept.end_time.is_none()
 }
 
+/// Whether the node is drained or in a maintenance window now.
+pub(crate) fn is_in_maintenance(node: &Node, now: &Timestamp) -> bool {
+    let is_over = |kept: &NodeReservation| kept.end_time.is_some_and(|end| time::passed(&end, now));
+    let mut all = node.reservations.iter();
+    all.any(|kept| kept.workspace.is_empty() && has_begun(kept, now) && !is_over(kept))
+}
+
 /// Whether it has begun.
 pub(crate) fn has_begun(kept: &NodeReservation, now: &Timestamp) -> bool {
     time::passed(&kept.start_time.unwrap_or_default(), now)

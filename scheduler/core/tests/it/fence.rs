@@ -2,8 +2,10 @@
 
 use trainyard_core::fence::{FencePolicy, Fencer, Orders};
 use trainyard_core::lease::{LeaseTable, LeaseTimes};
+use trainyard_proto::store::v1::{ReserveNode, StartRecovery, command::Kind};
+use trainyard_proto::v1::{AttemptNodePhase, NodeReservation};
 
-use crate::world::World;
+use crate::world::{World, status};
 
 /// A leader of busy nodes `n1`, `n2`, ... with the default settings.
 struct Leader {
@@ -58,6 +60,13 @@ impl Leader {
             fenced.extend(fence.into_iter().map(|node| (second, node)));
         }
         fenced
+    }
+
+    fn drain(&mut self, node: u32) {
+        self.w.ok(Kind::ReserveNode(ReserveNode {
+            node: format!("nodes/n{node}"),
+            reservation: Some(NodeReservation::default()),
+        }));
     }
 
     fn finish(&mut self, result: Result<(), String>) -> bool {
@@ -145,4 +154,36 @@ fn a_fault_that_spreads_does_not_switch_off_one_host_after_another() {
     assert_eq!(leader.pass(100, &[1]), []);
     leader.w.now += 600;
     assert_eq!(leader.pass(100, &[1]).len(), 1);
+}
+
+#[test]
+fn a_drained_node_is_not_fenced() {
+    let mut leader = settled(3);
+    leader.drain(1);
+    assert_eq!(leader.pass(200, &[1]), []);
+}
+
+#[test]
+fn drained_nodes_without_jobs_do_not_count_as_missing() {
+    let mut leader = Leader::new(7, 1);
+    for node in 2..=5 {
+        leader.drain(node);
+    }
+    leader.w.lose("n4");
+    leader.w.lose("n5");
+    assert_eq!(leader.pass(100, &[2, 3, 4, 5]), []);
+    assert_eq!(leader.pass(100, &[1, 2, 3, 4, 5]), n1_after(15));
+}
+
+#[test]
+fn after_a_restore_a_node_is_fenced_only_once_it_has_connected() {
+    let mut leader = Leader::new(3, 3);
+    leader.w.report("n1", "j0", AttemptNodePhase::Running);
+    let start = StartRecovery { wait_ms: 345_000 };
+    leader.w.ok(Kind::StartRecovery(start));
+    assert_eq!(leader.pass(100, &[1]), []);
+    let running = leader.w.observed("j0", status(AttemptNodePhase::Running));
+    leader.w.hello("n1", 0, "boot-1", vec![running]);
+    leader.pass(1, &[]);
+    assert_eq!(leader.pass(100, &[1]), n1_after(15));
 }

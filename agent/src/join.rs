@@ -9,6 +9,7 @@ use clap::Args;
 use trainyard_proto::v1::JoinGroupRequest;
 use trainyard_shared::atomic_file;
 use trainyard_shared::join::{self, agent_toml};
+use trainyard_shared::outln;
 use trainyard_shared::tls::JoinToken;
 
 use crate::config::host_name;
@@ -60,7 +61,7 @@ pub async fn run(args: &JoinArgs) -> Result<(), String> {
     let (_, answer) = joined.map_err(|error| error.to_string())?;
     let file = args.dir.join("agent.toml");
     if file.exists() {
-        println!(
+        outln!(
             "{} was there already and stays: it must say node = \"{node}\" and schedulers = {}",
             file.display(),
             join::list(&answer.schedulers)
@@ -71,14 +72,14 @@ pub async fn run(args: &JoinArgs) -> Result<(), String> {
             .map_err(|error| format!("cannot write {}: {error}", file.display()))?;
     }
     let helper = Helper::new(PathBuf::from(PROGRAM), Duration::from_secs(30));
-    println!(
+    outln!(
         "this host is node {node} and offers {}",
         inventory::summary(&helper).await
     );
     if args.dir == Path::new(DIR) && join::start_unit(UNIT) {
-        println!("{UNIT} runs, and starts with this host: `trainyard node list` shows it");
+        outln!("{UNIT} runs, and starts with this host: `trainyard node list` shows it");
     } else {
-        println!("start it: trainyard-agent run --config {}", file.display());
+        outln!("start it: trainyard-agent run --config {}", file.display());
     }
     Ok(())
 }

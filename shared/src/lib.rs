@@ -29,6 +29,7 @@ pub mod room;
 pub mod shares;
 pub mod signals;
 pub mod sweep;
+pub mod term;
 pub mod time;
 pub mod toolkit;
 pub mod validate;

@@ -182,6 +182,23 @@ pub fn fatal(program: &str, error: &dyn fmt::Display) {
     }
 }
 
+/// Prints a line like `println!`, but does not panic when stdout is closed or full.
+#[macro_export]
+macro_rules! outln {
+    ($($text:tt)*) => {
+        $crate::telemetry::print_line(format_args!($($text)*))
+    };
+}
+
+/// See [`outln!`]. A reader that has gone, such as `head`, is no error.
+pub fn print_line(line: fmt::Arguments<'_>) {
+    if let Err(error) = writeln!(io::stdout(), "{line}")
+        && error.kind() != io::ErrorKind::BrokenPipe
+    {
+        fatal("cannot write to stdout", &error);
+    }
+}
+
 /// The usual text of fields, bounded and escaped.
 struct EscapedFields;
 

@@ -25,6 +25,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::overload;
 use trainyard_shared::reason::{IDENTITY_IN_USE, NODE_DELETED};
+use trainyard_shared::term::{HEADER, OldTerm};
 use trainyard_shared::tls::{self, Live, Server};
 
 use crate::health::clock::ClockWatch;
@@ -33,7 +34,6 @@ use crate::os::clock;
 use crate::trust::Trusted;
 use lease::{Lease, LeaseFile};
 use search::{Outcome, Search};
-use term::TermError;
 pub use term::TermFile;
 
 /// Longest that connecting may take.
@@ -110,7 +110,7 @@ enum Ended {
     #[error("the first message is no Welcome")]
     NotWelcome,
     #[error(transparent)]
-    Term(#[from] TermError),
+    Term(#[from] OldTerm),
     #[error("no heartbeat was acknowledged for {} ms", .0.as_millis())]
     Silent(Duration),
     #[error("the connection takes no messages")]
@@ -231,11 +231,11 @@ async fn attempt(
     let asked = Instant::now();
     let mut client =
         AgentServiceClient::new(channel.clone()).max_decoding_message_size(MESSAGE_MAX);
+    let mut request = tonic::Request::new(ReceiverStream::new(outgoing_stream));
+    let highest = context.term.highest();
+    request.metadata_mut().insert(HEADER, highest.into());
     let opening = async {
-        let mut incoming = client
-            .session(ReceiverStream::new(outgoing_stream))
-            .await?
-            .into_inner();
+        let mut incoming = client.session(request).await?.into_inner();
         let first = incoming.message().await?;
         Ok::<_, Status>((incoming, first))
     };

@@ -3,16 +3,9 @@
 use std::io;
 use std::path::PathBuf;
 
-use crate::os::file::replace_line;
+use trainyard_shared::term::OldTerm;
 
-/// A leader that the node must not follow.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum TermError {
-    #[error(
-        "term {term} is below {highest}, the highest seen: a leader that was deposed, or a store that was set back"
-    )]
-    Old { term: u64, highest: u64 },
-}
+use crate::os::file::replace_line;
 
 /// The highest term the node has seen, kept on the disk: a deposed leader must stay powerless across restarts.
 /// It belongs to one group of schedulers; a node that joins another group begins anew.
@@ -53,13 +46,18 @@ impl TermFile {
         })
     }
 
+    /// No leader below this term is accepted.
+    pub(super) fn highest(&self) -> u64 {
+        self.highest
+    }
+
     /// Notes the term of a leader.
     ///
     /// # Errors
     /// A later leader was seen before.
-    pub(super) fn accept(&mut self, term: u64) -> Result<(), TermError> {
+    pub(super) fn accept(&mut self, term: u64) -> Result<(), OldTerm> {
         if term < self.highest {
-            return Err(TermError::Old {
+            return Err(OldTerm {
                 term,
                 highest: self.highest,
             });
@@ -89,7 +87,7 @@ mod tests {
         assert!(term.accept(4).is_ok());
         assert!(matches!(
             term.accept(3),
-            Err(TermError::Old {
+            Err(OldTerm {
                 term: 3,
                 highest: 4
             })

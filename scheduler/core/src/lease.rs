@@ -81,6 +81,8 @@ struct Renewal {
     session_epoch: u64,
     at_ms: u64,
     connected: bool,
+    /// When the first Hello arrived that has not led to a session.
+    hello_ms: Option<u64>,
 }
 
 impl LeaseTable {
@@ -113,6 +115,7 @@ impl LeaseTable {
             session_epoch,
             at_ms: now_ms,
             connected: true,
+            hello_ms: None,
         };
         match self.renewed.get_mut(node) {
             Some(known) if known.session_epoch > session_epoch => {}
@@ -128,11 +131,15 @@ impl LeaseTable {
     pub fn hello_received(&mut self, node: &str, now_ms: u64) {
         self.renewed
             .entry(node.to_owned())
-            .and_modify(|known| known.at_ms = now_ms)
+            .and_modify(|known| {
+                known.at_ms = now_ms;
+                known.hello_ms.get_or_insert(now_ms);
+            })
             .or_insert(Renewal {
                 session_epoch: 0,
                 at_ms: now_ms,
                 connected: false,
+                hello_ms: Some(now_ms),
             });
     }
 
@@ -173,10 +180,14 @@ impl LeaseTable {
             .collect()
     }
 
-    /// How long a node has been silent. `None`: it was heard lately, or counts as lost.
+    /// How long a node has been silent. `None`: it was heard lately, or counts as lost. An agent that repeats Hello without starting a
+    /// session is silent, although each Welcome may have given it a lease.
     pub fn silence(&self, state: &State, node: &str, now_ms: u64) -> Option<Silence> {
         let node = state.nodes.get(node).filter(|node| is_live(node))?;
-        let silence = self.outlook(node, now_ms);
+        let mut silence = self.outlook(node, now_ms);
+        if let Some(hello_ms) = self.renewed.get(&node.name).and_then(|r| r.hello_ms) {
+            silence.for_ms = now_ms.saturating_sub(hello_ms);
+        }
         (silence.for_ms >= self.times.silent_ms()).then_some(silence)
     }
 

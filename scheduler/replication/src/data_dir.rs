@@ -77,3 +77,15 @@ pub fn set_aside(data_dir: &Path) -> Result<PathBuf, StartError> {
     }
     Ok(aside)
 }
+
+/// The highest term or log index in the data that [`set_aside`] has just moved to `aside`. 0 for the data of another cluster.
+pub fn highest_position(aside: &Path, cluster_id: &str) -> Result<u64, StartError> {
+    let owner = aside.parent().and_then(owner::read);
+    let Some(owner) = owner.filter(|owner| owner.cluster_id == cluster_id) else {
+        return Ok(0);
+    };
+    let (_, stored) = LogStore::open(SledDisk::open(aside)?, &owner, &[])?;
+    let last = stored.entries.last().map(|entry| entry.index);
+    let index = last.unwrap_or(stored.truncated.index);
+    Ok(index.max(stored.hard_state.term))
+}

@@ -412,8 +412,9 @@ pub enum FatalError {
 }
 
 /// What a member says that was removed.
-pub const REMOVED: &str = "this member was removed from the cluster, and ends. Its data is of no use any more. To bring it back, run \
-     `trainyard member add` and then `trainyard-scheduler rejoin` here";
+pub const REMOVED: &str = "this member was removed from the cluster, and ends. Its data is of no use any more. To use this host \
+     again, run `trainyard member token create`, and here the `join` command that it prints. Unless the site was restored from a \
+     backup, `trainyard member add` and then `trainyard-scheduler rejoin` here also work";
 
 fn list(members: &[u64]) -> String {
     let ids: Vec<String> = members.iter().map(u64::to_string).collect();

@@ -7,12 +7,13 @@ use std::process::ExitCode;
 
 use clap::{ArgGroup, Args, CommandFactory, Parser, Subcommand};
 use trainyard_shared::manual::{DAEMONS, ManualArgs};
+use trainyard_shared::outln;
 use trainyard_shared::stop::Asked;
 use trainyard_shared::tls::Site;
 use trainyard_shared::{duration, telemetry};
 
 use crate::backup::keep::{KeepArgs, keep};
-use crate::backup::recover::{RecoverArgs, recover};
+use crate::backup::recover::{MAX_TERM, RecoverArgs, recover};
 use crate::backup::restore::{RestoreArgs, RestoreError, restore};
 use crate::config::{Config, Overrides};
 use crate::{init, join, run, site};
@@ -132,9 +133,13 @@ struct RestoreCommand {
     /// With --here: set aside the files of a stopped scheduler on this host
     #[arg(long, conflicts_with = "out")]
     replace: bool,
-    /// With --here: for how long all old schedulers have certainly been down, such as 20m. Jobs from the backup wait that much less
+    /// With --here: for how long all old schedulers have certainly been down, such as 20m. Jobs from the backup wait that much less.
+    /// At most the age of the backup counts
     #[arg(long, value_name = "DURATION", conflicts_with = "out", value_parser = parse_ms)]
     down_for: Option<u64>,
+    /// With --here: start above this term. Needed only if agents log "term ... is below TERM" after a restore
+    #[arg(long, value_name = "TERM", conflicts_with = "out", value_parser = clap::value_parser!(u64).range(..=MAX_TERM))]
+    above_term: Option<u64>,
     #[command(flatten)]
     place: site::Place,
     /// Directory to make for the files of a new installation with a new authority; it must not exist or be empty
@@ -172,9 +177,10 @@ impl RestoreCommand {
             secrets_key,
             place: self.place,
             replace: self.replace,
+            above_term: self.above_term.unwrap_or_default(),
             down_for_ms: self.down_for.unwrap_or_default(),
         };
-        println!("{}", recover(&args).await?);
+        outln!("{}", recover(&args).await?);
         Ok(())
     }
 }
@@ -288,7 +294,7 @@ fn dispatch(command: Command) -> Result<(), Failure> {
             let config = config.load().map_err(Failure::Usage)?;
             let identity =
                 run::load_identity(&config).map_err(|e| Failure::Usage(e.to_string()))?;
-            println!(
+            outln!(
                 "ok: member {} of cluster {}, listens on {}, keeps its data in {}",
                 config.member_id,
                 identity.cluster_id(),
@@ -310,7 +316,7 @@ fn dispatch(command: Command) -> Result<(), Failure> {
             let (path, advice) = runtime()?
                 .block_on(keep(&config, &kept))
                 .map_err(Failure::Runtime)?;
-            println!("saved {}", path.display());
+            outln!("saved {}", path.display());
             eprintln!("{advice}");
             Ok(())
         }
@@ -341,7 +347,7 @@ fn rejoin(path: &Path, config: &Config) -> Result<(), Failure> {
     let aside = runtime()?
         .block_on(join::rejoin(config, &identity))
         .map_err(|e| Failure::Runtime(e.to_string()))?;
-    println!(
+    outln!(
         "member {} is admitted again, with an empty data directory. Now start it: trainyard-scheduler run --config {}\n\
          It fetches everything from the others and then votes again; `trainyard member list` shows how far it is.\n\
          What was there before is in {}: delete it once nobody wants to look at it",

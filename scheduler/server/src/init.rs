@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use trainyard_shared::join::{agent_toml, client_toml, list};
 use trainyard_shared::names::{self, NodeName};
+use trainyard_shared::outln;
 use trainyard_shared::tls::{Authority, Role, Site, TlsError, read_key, write_key};
 
 use trainyard_replication::MAX_MEMBER_ID;
@@ -155,7 +156,7 @@ pub fn create(
         let _ = fs::remove_dir_all(&partial);
         return Err(error);
     }
-    println!("{}", summary(args));
+    outln!("{}", summary(args));
     Ok(())
 }
 
@@ -299,9 +300,9 @@ pub fn issue(args: &IssueArgs) -> Result<(), InitError> {
     if let Some((name, text)) = file.filter(|_| !args.schedulers.is_empty()) {
         write(&args.out.join(name), &text)?;
     }
-    println!("wrote {}", args.out.display());
+    outln!("wrote {}", args.out.display());
     if let (Some(id), Some(address)) = (subject.member, &args.address) {
-        println!(
+        outln!(
             "next: trainyard member add {id}={address}\n\
              then copy {} to that host and run: trainyard-scheduler run --config scheduler.toml",
             args.out.display()

@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use std::path::Path;
 
 use toml::{Table, Value};
-use trainyard_proto::v1::PortableSettings;
+use trainyard_proto::v1::{PortableSettings, SiteSettings};
 use trainyard_shared::names::last_segment;
 use trainyard_shared::tls::{TlsError, write_key};
 
@@ -14,6 +14,7 @@ use crate::access;
 use crate::config::{Config, Overrides};
 use crate::context::Context;
 use crate::site::ADMINISTRATOR;
+use crate::site_settings::{differing, of_file};
 
 /// Settings that describe one scheduler.
 const OWN: [&str; 6] = [
@@ -124,6 +125,37 @@ pub fn install(
     Ok((table, notes))
 }
 
+/// Replaces the lease and retention values of `table`, as [`install`] returned it, with those in force. A single scheduler would
+/// otherwise put the values of its file in force. Returns a note for each change.
+pub fn keep_in_force(table: &mut Table, dir: &Path, in_force: &SiteSettings) -> Vec<String> {
+    let text = format!("{MINIMAL}{table}");
+    let Ok(config) = Config::parse(&dir.join("scheduler.toml"), &text, &Overrides::default())
+    else {
+        return Vec::new();
+    };
+    let mut notes = Vec::new();
+    for (key, in_file, value) in differing(&of_file(&config), in_force) {
+        notes.push(format!(
+            "{key} is {value}, as was in force, although the file of the scheduler that wrote the backup had {in_file}"
+        ));
+        if !matches!(key, "lease_ms" | "fence_ms") {
+            let value = value.parse().map_or(Value::String(value), Value::Integer);
+            table.insert(key.to_owned(), value);
+            continue;
+        }
+        // The default of one depends on the other, and the heartbeat must fit the lease.
+        let heartbeat_ms = config.lease.heartbeat_ms.min(in_force.lease_ms / 3);
+        let lease = [
+            ("lease_ms", in_force.lease_ms),
+            ("fence_ms", in_force.fence_ms),
+            ("heartbeat_ms", heartbeat_ms),
+        ];
+        let lease = lease.map(|(key, ms)| (key.to_owned(), Value::Integer(ms.cast_signed())));
+        table.insert("lease".to_owned(), Table::from_iter(lease).into());
+    }
+    notes
+}
+
 /// A scheduler does not start if it cannot listen on its HTTP ports.
 fn adapt_http(table: &mut Table, listen: &str, notes: &mut Vec<String>) {
     let Some(Value::Table(http)) = table.get_mut("http") else {
@@ -203,5 +235,27 @@ mod tests {
         let http = format!("[http]\nlisten = \"{}\"\n", used.local_addr().unwrap());
         let (table, notes, _) = installed(&http, &[]);
         assert!(table.is_empty() && notes.starts_with("[http] was left out"));
+    }
+
+    #[test]
+    fn the_values_in_force_replace_those_of_the_file() {
+        let of = |toml: &str| {
+            let text = format!("{MINIMAL}{toml}");
+            of_file(&Config::parse(Path::new("s.toml"), &text, &Overrides::default()).unwrap())
+        };
+        let files = [
+            "",
+            "keep_jobs_for = \"none\"\nkeep_jobs = 0\n[lease]\nlease_ms = 900\nheartbeat_ms = 300\n",
+            "keep_jobs_for = \"P1DT90M\"\nusage_retention_days = 3\n[lease]\nfence_ms = 7000\n",
+        ];
+        for (file, site) in files
+            .iter()
+            .flat_map(|file| files.map(|site| (*file, site)))
+        {
+            let (mut table, _, dir) = installed(file, &[]);
+            let notes = keep_in_force(&mut table, dir.path(), &of(site));
+            assert_eq!(of(&table.to_string()), of(site), "{table}");
+            assert_eq!(notes.is_empty(), file == site, "{notes:?}");
+        }
     }
 }

@@ -83,7 +83,16 @@ impl Keyring {
     /// # Errors
     /// It cannot be read or holds something else.
     pub fn read(path: &Path) -> Result<Self, TlsError> {
-        Self::parse(path, &tls::read_key(path, HINT)?)
+        let text = tls::read_key(path, HINT).map_err(|error| match error {
+            // The usual advice is about certificates.
+            TlsError::KeyExposed { path, mode } => TlsError::Content {
+                path,
+                what: format!("can be read by every user of this machine (mode {mode:o})"),
+                hint: "run `chmod 600` on it. If it may have been seen, treat the secrets of jobs and the keys in backups as known",
+            },
+            other => other,
+        })?;
+        Self::parse(path, &text)
     }
 
     fn parse(path: &Path, text: &str) -> Result<Self, TlsError> {
@@ -285,6 +294,19 @@ mod tests {
 
     fn keyring(text: &str) -> Keyring {
         Keyring::parse(Path::new("k"), text).unwrap()
+    }
+
+    #[test]
+    fn a_key_that_all_users_can_read_is_refused_with_advice_for_this_key() {
+        use std::os::unix::fs::PermissionsExt as _;
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), new_key().unwrap()).unwrap();
+        std::fs::set_permissions(file.path(), std::fs::Permissions::from_mode(0o644)).unwrap();
+        let said = Keyring::read(file.path()).err().unwrap().to_string();
+        assert!(
+            said.contains("chmod 600") && !said.contains("certificate"),
+            "{said}"
+        );
     }
 
     fn job() -> JobSpec {

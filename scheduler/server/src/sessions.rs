@@ -34,6 +34,7 @@ use trainyard_proto::v1::{
 use trainyard_replication::ProposeError;
 use trainyard_shared::reason::{IDENTITY_IN_USE, NODE_DELETED};
 use trainyard_shared::task;
+use trainyard_shared::term::{self, OldTerm};
 use trainyard_shared::tls::Role;
 
 use self::check::{check_hello, check_observed};
@@ -81,6 +82,7 @@ impl AgentService for Sessions {
         };
         let leadership = self.0.leading()?;
         let arrival = self.0.load.arrive(&certified)?;
+        check_term(&self.0, &leadership, &certified, request.metadata()).await?;
         let context = Arc::clone(&self.0);
         let inbound = request.into_inner();
         let (outbound, stream) = mpsc::channel(OUTBOUND);
@@ -105,6 +107,26 @@ impl AgentService for Sessions {
         });
         Ok(Response::new(ReceiverStream::new(stream)))
     }
+}
+
+/// Refuses an agent that would refuse this leader. Its Hello would count as a lease, so its node would never be lost.
+async fn check_term(
+    context: &Context,
+    leadership: &Leadership,
+    node: &str,
+    metadata: &MetadataMap,
+) -> Result<(), Status> {
+    let term = leadership.term;
+    let highest = metadata.get(term::HEADER);
+    let highest = highest.and_then(|value| value.to_str().ok()?.parse().ok());
+    let Some(highest) = highest.filter(|highest| *highest > term) else {
+        return Ok(());
+    };
+    // A leader that was deposed names its successor instead.
+    context.catch_up(&MetadataMap::new()).await?;
+    let reason = OldTerm { term, highest }.to_string();
+    tracing::info!(node, reason, "session refused");
+    Err(Status::failed_precondition(reason))
 }
 
 /// One session from Hello to its end.

@@ -13,8 +13,10 @@ use prost::Message as _;
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::{CreateJoinToken, KeptJoinToken};
 use trainyard_proto::v1::{JoinGroupRequest, JoinToken as Token, JoinTokenKind, PortableSettings};
+use trainyard_replication::data_dir;
 use trainyard_shared::client::ConfigFile;
 use trainyard_shared::join::{self, JoinError, client_toml, list, what_to_keep};
+use trainyard_shared::outln;
 use trainyard_shared::tls::{Authority, JoinToken, Role, Site, write_key};
 
 use crate::config::check_address;
@@ -83,19 +85,25 @@ impl Place {
         Ok(address)
     }
 
-    /// Refuses a place where a scheduler is already.
+    /// Refuses a place that has the settings or the data of a scheduler, and names all that is in the way.
     fn check_free(&self) -> Result<(), InitError> {
-        for name in ["scheduler.toml", "tls/cert.pem"] {
-            let path = self.dir.join(name);
-            if path.exists() {
-                return Err(InitError::Usage(format!(
-                    "{} is there already: this host has a scheduler. To begin anew, move {} away, or name another directory with --dir",
-                    path.display(),
-                    self.dir.display()
-                )));
-            }
+        let data = self.data_dir();
+        let names = ["scheduler.toml", "tls/cert.pem"];
+        let has_files = names.iter().any(|name| self.dir.join(name).exists());
+        let files = has_files.then(|| self.dir.display().to_string());
+        let moves_along = has_files && data.starts_with(&self.dir);
+        // Only its contents: the directory may be a mount point.
+        let data = (!moves_along && !data_dir::is_unused(&data))
+            .then(|| format!("everything in {}", data.display()));
+        let in_the_way: Vec<String> = files.into_iter().chain(data).collect();
+        if in_the_way.is_empty() {
+            return Ok(());
         }
-        Ok(())
+        Err(InitError::Usage(format!(
+            "this host has a scheduler, or had one: to replace it, stop it, move {} away, and run this command again; or name another \
+             directory with --dir",
+            in_the_way.join(" and ")
+        )))
     }
 
     fn is_default(&self) -> bool {
@@ -175,7 +183,7 @@ pub fn found(place: &Place, site: Option<&Site>) -> Result<(), InitError> {
     );
     // The last one: a scheduler that is half made does not start.
     write(&place.dir.join("scheduler.toml"), &settings)?;
-    println!(
+    outln!(
         "made {}; {}\n{client}\n{}\n\n\
          further schedulers, as root on each host (three go on without one of them):\n  \
          trainyard-scheduler join --scheduler {address} --token {}\n\
@@ -285,13 +293,13 @@ pub async fn join(args: &JoinArgs) -> Result<(), InitError> {
     let settings = format!("{head}join = {}\n{table}", list(&others));
     // It may contain tokens.
     write_key(&place.dir.join("scheduler.toml"), &settings)?;
-    println!(
+    outln!(
         "this host is scheduler {id} at {address}; {}\nit votes as soon as it has caught up: `trainyard member list` shows how far it is\n\
          {client}",
         place.start()
     );
     for note in notes {
-        println!("note: {note}");
+        outln!("note: {note}");
     }
     Ok(())
 }
@@ -332,5 +340,21 @@ mod tests {
         assert!(client.client_config().is_ok());
         let again = found(&place, None).unwrap_err().to_string();
         assert!(again.contains("this host has a scheduler"), "{again}");
+    }
+
+    #[test]
+    fn the_data_of_an_earlier_scheduler_is_in_the_way() {
+        let dir = tempfile::tempdir().unwrap();
+        let place = Place {
+            listen: None,
+            dir: dir.path().to_owned(),
+        };
+        let data = place.data_dir();
+        std::fs::create_dir(&data).unwrap();
+        place.check_free().unwrap();
+        data_dir::join(&data, "site", 3, Default::default()).unwrap();
+        let said = place.check_free().unwrap_err().to_string();
+        let advice = format!("move everything in {} away", data.display());
+        assert!(said.contains(&advice), "{said}");
     }
 }

@@ -110,7 +110,7 @@ pub fn warnings(context: &Context) -> Vec<String> {
 }
 
 /// Name and both values of each setting that differs.
-fn differing(
+pub(crate) fn differing(
     one: &SiteSettings,
     other: &SiteSettings,
 ) -> impl Iterator<Item = (&'static str, String, String)> + use<> {

@@ -143,3 +143,19 @@ fn a_host_that_did_not_come_up_keeps_its_reason() {
     assert!(lost(&table, &w, u64::MAX).is_empty());
     assert_eq!(table.next_check(&w.state, 0), None);
 }
+
+#[test]
+fn an_agent_that_only_says_hello_is_silent_and_its_leases_are_waited_for() {
+    let w = World::new(1, 0);
+    let mut table = LeaseTable::new(TIMES, 0);
+    for now_ms in [1_000, 6_000, 11_000] {
+        table.hello_received("nodes/n1", now_ms);
+    }
+    let silence = Silence {
+        for_ms: 10_000,
+        lost_in_ms: 345_000,
+    };
+    assert_eq!(table.silence(&w.state, "nodes/n1", 11_000), Some(silence));
+    table.renew("nodes/n1", 1, 12_000);
+    assert_eq!(table.silence(&w.state, "nodes/n1", 12_000), None);
+}

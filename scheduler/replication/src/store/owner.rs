@@ -14,24 +14,28 @@ pub(crate) const NAME: &str = "owner";
 
 /// Refuses a directory whose note names somebody else, and one of which only the note is left. Changes nothing.
 pub(crate) fn check(data_dir: &Path, owner: &Owner) -> Result<(), StartError> {
-    let Ok(text) = std::fs::read_to_string(data_dir.join(NAME)) else {
+    let Some(found) = read(data_dir) else {
         return Ok(());
     };
-    let Some((cluster, member)) = text.trim().split_once(' ') else {
-        return Ok(());
-    };
-    let Ok(member) = member.parse::<u64>() else {
-        return Ok(());
-    };
-    if cluster == owner.cluster_id && member == owner.member_id {
+    if found.cluster_id == owner.cluster_id && found.member_id == owner.member_id {
         return has_a_store(data_dir);
     }
     Err(StartError::WrongOwner {
         path: data_dir.to_owned(),
-        found_cluster: cluster.to_owned(),
-        found_member: member,
+        found_cluster: found.cluster_id,
+        found_member: found.member_id,
         cluster: owner.cluster_id.clone(),
         member: owner.member_id,
+    })
+}
+
+/// The owner that the note names, if there is a valid note.
+pub(crate) fn read(data_dir: &Path) -> Option<Owner> {
+    let text = std::fs::read_to_string(data_dir.join(NAME)).ok()?;
+    let (cluster, member) = text.trim().split_once(' ')?;
+    Some(Owner {
+        cluster_id: cluster.to_owned(),
+        member_id: member.parse().ok()?,
     })
 }
 

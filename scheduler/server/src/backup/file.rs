@@ -35,7 +35,8 @@ pub enum BackupError {
     Foreign(PathBuf),
     /// Its end is missing.
     #[error(
-        "{path} is cut off: it has {found} of {expected} bytes; copy it again from where it was saved, or use another backup"
+        "{path} is cut off: it has {found} of {}{expected} bytes; copy it again from where it was saved, or use another backup",
+        if *is_exact { "" } else { "at least " }
     )]
     Truncated {
         /// The file.
@@ -44,6 +45,8 @@ pub enum BackupError {
         found: u64,
         /// Its length as it was written.
         expected: u64,
+        /// False: the header with the full length is cut off too, and `expected` is a lower bound.
+        is_exact: bool,
     },
     /// Its bytes have changed.
     #[error(
@@ -102,10 +105,11 @@ pub fn read_with<T>(
         path: path.to_owned(),
         why: why.to_owned(),
     };
-    let truncated = |expected: usize| BackupError::Truncated {
+    let truncated = |expected: usize, is_exact| BackupError::Truncated {
         path: path.to_owned(),
         found: bytes.len() as u64,
         expected: expected as u64,
+        is_exact,
     };
     let begins = &MAGIC[..bytes.len().min(MAGIC.len())];
     if bytes.is_empty() || !bytes.starts_with(begins) {
@@ -116,11 +120,11 @@ pub fn read_with<T>(
         Some(u32::from_le_bytes(bytes))
     };
     let (Some(length), Some(crc)) = (number(8), number(12)) else {
-        return Err(truncated(PREFIX));
+        return Err(truncated(PREFIX, false));
     };
     let length = length as usize;
     let Some(encoded) = bytes.get(PREFIX..PREFIX + length) else {
-        return Err(truncated(PREFIX + length));
+        return Err(truncated(PREFIX + length, false));
     };
     if crc32fast::hash(encoded) != crc {
         return Err(damaged("the checksum of its header does not match"));
@@ -136,7 +140,7 @@ pub fn read_with<T>(
     let state = &bytes[PREFIX + length..];
     let missing = usize::try_from(header.state_bytes).unwrap_or(usize::MAX);
     if state.len() < missing {
-        return Err(truncated(missing.saturating_add(PREFIX + length)));
+        return Err(truncated(missing.saturating_add(PREFIX + length), true));
     }
     if state.len() > missing || crc32fast::hash(state) != header.state_crc32 {
         return Err(damaged("the checksum of the state does not match"));
@@ -181,6 +185,8 @@ mod tests {
         for length in 1..whole.len() {
             let words = refused(&whole[..length]);
             assert!(words.contains("is cut off"), "{length} bytes: {words}");
+            let is_exact = words.contains(&format!("{length} of {} bytes", whole.len()));
+            assert!(is_exact || words.contains("of at least"), "{words}");
         }
         for place in 0..whole.len() {
             let mut flipped = whole.clone();

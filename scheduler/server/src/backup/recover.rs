@@ -3,7 +3,8 @@
 //! The lost schedulers kept working after the backup, so three things must hold:
 //!
 //! - Agents refuse terms and epochs below those that they have seen. The log restarts at a position taken from the clock, far above any
-//!   that the site or an earlier restore has reached.
+//!   that the site or an earlier restore has reached. If an earlier restore had a clock that was ahead, the replaced data or
+//!   `--above-term` gives the position.
 //! - A lost scheduler may come back. This one is a new raft node, and tells all earlier ones that they were removed.
 //! - Jobs from the backup may be running anywhere. They do not start until [`waits_for`] has nothing left.
 
@@ -16,6 +17,7 @@ use trainyard_core::State;
 use trainyard_core::levels::{self, Level};
 use trainyard_proto::store::v1::command::Kind;
 use trainyard_proto::store::v1::{BackupSite, RaiseFeatureLevel, StartRecovery};
+use trainyard_proto::v1::SiteSettings;
 use trainyard_replication::{Options, StartError, data_dir, seed_successor};
 use trainyard_shared::time;
 use trainyard_shared::tls::{AUTHORITY_KEY_FILE, Authority, Identity, Live, Role, write_key};
@@ -33,6 +35,10 @@ use crate::{others, portable};
 
 /// Log entries that each second since 1970 stands for: more than a site writes on average. Raft ids leave 48 bits for an index.
 const ENTRIES_PER_S: u64 = 1 << 14;
+/// Log entries that a site may have written beyond a position that is known of it.
+const UNKNOWN_ENTRIES: u64 = 1 << 30;
+/// Largest value of `--above-term`: half of the indexes remain.
+pub const MAX_TERM: u64 = 1 << 47;
 /// How far this host's clock may be behind the time of the backup.
 const CLOCK_SLACK_S: i64 = 60;
 
@@ -49,6 +55,8 @@ pub struct RecoverArgs {
     pub replace: bool,
     /// For how long all schedulers have certainly been down, in milliseconds.
     pub down_for_ms: u64,
+    /// A term that agents have seen; 0: none is known.
+    pub above_term: u64,
 }
 
 /// Restores the site on this host and starts its scheduler. Returns what the administrator must know.
@@ -70,15 +78,14 @@ pub async fn recover(args: &RecoverArgs) -> Result<String, RestoreError> {
     let address = address(place, &site.addresses)?;
     let (authority, identity) = credentials(&site).map_err(InitError::from)?;
     check_all_down(&site, identity.clone()).await?;
-    let mut said = make_room(args)?;
-    let (settings, notes) = write_files(place, &site, &address)?;
+    let (mut said, replaced) = make_room(args, identity.cluster_id())?;
+    let (settings, notes) = write_files(place, &site, &address, state.site_settings())?;
     let path = place.dir.join("scheduler.toml");
     let config = Config::parse(&path, &settings, &Overrides::default());
     let config = config.map_err(|error| usage(error.to_string()))?;
 
-    let position = u64::try_from(now.seconds.max(taken.seconds) + 1).unwrap_or_default();
-    let position = (position.saturating_mul(ENTRIES_PER_S)).max(state.index() + 1);
     let age_ms = u64::try_from(now.seconds - taken.seconds).unwrap_or_default() * 1000;
+    let position = position(&now, (state.index(), age_ms), replaced.max(args.above_term));
     let (state, jobs) = settle(
         state,
         &config,
@@ -121,6 +128,19 @@ pub async fn recover(args: &RecoverArgs) -> Result<String, RestoreError> {
             .to_owned(),
     );
     Ok(said.join("\n"))
+}
+
+/// Where the log restarts: above what the site can have reached since the backup at `index`, and above the position `seen`.
+fn position(now: &Timestamp, (index, age_ms): (u64, u64), seen: u64) -> u64 {
+    let entries = |ms: u64| ms.saturating_add(1000).saturating_mul(ENTRIES_PER_S) / 1000;
+    let now_ms = now.seconds.saturating_mul(1000) + i64::from(now.nanos / 1_000_000);
+    let by_clock = entries(u64::try_from(now_ms).unwrap_or_default());
+    let position = by_clock.max(index.saturating_add(entries(age_ms)));
+    // Only then, because a position ahead of the clock is an obstacle for the next restore on a new host.
+    if seen >= position {
+        return seen.saturating_add(UNKNOWN_ENTRIES);
+    }
+    position
 }
 
 /// What jobs from a restored backup still wait for. `None`: nothing.
@@ -230,8 +250,8 @@ async fn check_all_down(site: &BackupSite, identity: Identity) -> Result<(), Ini
     }
 }
 
-/// Refuses a place that has a scheduler, or sets its files aside. Returns where they are now.
-fn make_room(args: &RecoverArgs) -> Result<Vec<String>, InitError> {
+/// Refuses a place that has a scheduler, or sets its files aside. Returns where they are now, and the highest term or index in them.
+fn make_room(args: &RecoverArgs, cluster_id: &str) -> Result<(Vec<String>, u64), InitError> {
     let (dir, data) = (&args.place.dir, args.place.data_dir());
     let names = ["scheduler.toml", "tls"];
     let present = names.iter().filter(|name| dir.join(name).exists());
@@ -244,10 +264,17 @@ fn make_room(args: &RecoverArgs) -> Result<Vec<String>, InitError> {
             if has_files { dir } else { &data }.display()
         )));
     }
-    let mut said = Vec::new();
+    let (mut said, mut reached) = (Vec::new(), 0);
     if has_data {
         let aside = data_dir::set_aside(&data).map_err(|e| InitError::Refused(e.to_string()))?;
         said.push(format!("the earlier data is in {}", aside.display()));
+        match data_dir::highest_position(&aside, cluster_id) {
+            Ok(position) => reached = position,
+            // Damaged data is a usual reason for a restore.
+            Err(_) => said.push(
+                "note: that data cannot be read. If agents log `term ... is below ...`, restore again with --above-term".to_owned(),
+            ),
+        }
     }
     if has_files {
         let mut asides = (1..=u32::MAX).map(|number| dir.join(format!("set-aside-{number}")));
@@ -262,7 +289,7 @@ fn make_room(args: &RecoverArgs) -> Result<Vec<String>, InitError> {
             aside.display()
         ));
     }
-    Ok(said)
+    Ok((said, reached))
 }
 
 /// Writes the keys. Returns the text of the configuration file, and notes on settings that were adapted.
@@ -270,6 +297,7 @@ fn write_files(
     place: &Place,
     site: &BackupSite,
     address: &str,
+    in_force: Option<SiteSettings>,
 ) -> Result<(String, Vec<String>), InitError> {
     let tls = make_private_dir(&place.dir.join("tls"))?;
     for name in keys::TLS_FILES {
@@ -278,7 +306,10 @@ fn write_files(
         }
     }
     let settings = site.settings.clone().unwrap_or_default();
-    let (table, notes) = portable::install(&settings, &place.dir, &listen_at(address))?;
+    let (mut table, mut notes) = portable::install(&settings, &place.dir, &listen_at(address))?;
+    if let Some(in_force) = &in_force {
+        notes.extend(portable::keep_in_force(&mut table, &place.dir, in_force));
+    }
     let id = site.member_id;
     let head = place.settings(id, address);
     let text = format!("{head}{table}\n[[members]]\nid = {id}\naddress = \"{address}\"\n");
@@ -304,7 +335,8 @@ fn settle(
         lose_all_nodes(&mut state, position + 1, taken);
         "jobs that were running at the time of the backup are queued again"
     } else {
-        "jobs that were running at the time of the backup and still run continue"
+        "jobs that were running at the time of the backup continue if their agents reach this scheduler before their leases \
+         expire, and are queued again otherwise"
     };
     let start = Kind::StartRecovery(StartRecovery { wait_ms });
     state.apply(position + 2, &levels::command(start, taken));
@@ -324,4 +356,23 @@ fn data_error(member: u64) -> impl Fn(StartError) -> InitError {
 
 fn usage(text: String) -> RestoreError {
     RestoreError::Init(InitError::Usage(text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_log_restarts_above_all_that_is_known_and_otherwise_follows_the_clock() {
+        let now = Timestamp {
+            seconds: 1_800_000_000,
+            nanos: 0,
+        };
+        let by_clock = position(&now, (500, 60_000), 0);
+        assert_eq!(position(&now, (500, 60_000), by_clock - 1), by_clock);
+        let ahead = by_clock + 86_400 * ENTRIES_PER_S;
+        assert!(position(&now, (500, 60_000), ahead) > ahead + 1_000_000);
+        // The site kept writing for a minute after a backup that was ahead of the clock.
+        assert!(position(&now, (ahead, 60_000), 0) > ahead + 60 * ENTRIES_PER_S);
+    }
 }

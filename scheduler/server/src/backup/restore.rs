@@ -13,6 +13,7 @@ use trainyard_proto::store::v1::command::Kind;
 use trainyard_proto::store::v1::{LostNode, MarkNodesLost};
 use trainyard_proto::v1::NodeState;
 use trainyard_replication::{Member, Options, seed};
+use trainyard_shared::outln;
 use trainyard_shared::tls::{TlsError, read_key};
 
 use super::file::{self, BackupError};
@@ -70,14 +71,14 @@ pub fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
         }
         Ok(())
     })?;
-    println!(
+    outln!(
         "it begins with the state of {} at revision {}; what ran then is queued again. Stop the old group before you start this one, \
          and give each node its new certificate first, or wait until its lease is over (lease_ms, 5 minutes by default): until then \
          nodes of the old group go on with the same jobs",
         args.file.display(),
         header.index
     );
-    println!(
+    outln!(
         "it has a new authority and default settings: every user needs the new ca.pem, also with an API token. `restore --here` keeps \
          the authority and the settings"
     );

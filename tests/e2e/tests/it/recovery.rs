@@ -185,3 +185,61 @@ fn an_older_backup_brings_back_secrets_and_settings_and_schedulers_can_join() {
     as_root.args(["member", "token", "create"]);
     run(as_root).unwrap().success().unwrap();
 }
+
+#[test]
+fn a_restore_after_one_that_was_ahead_of_the_clock_reaches_the_nodes() {
+    let builder = Cluster::builder().timing(Timing::short_lease());
+    let mut cluster = builder.start().unwrap();
+    cluster.open_workspace(1).unwrap();
+    let key = save(&cluster);
+    let restart = |cluster: &mut Cluster, on_new_host: bool, more: &[&str]| {
+        cluster.scheduler(1).daemon.kill().unwrap();
+        if on_new_host {
+            fs::remove_dir_all(dir(cluster)).unwrap();
+        }
+        restore(cluster, Some(&key), more).success().unwrap();
+        cluster.scheduler(1).daemon.start().unwrap();
+        cluster.scheduler(1).wait_ready().unwrap();
+    };
+    let run_job = |cluster: &mut Cluster| {
+        cluster.submit("job", &JobFile::custom("true")).unwrap();
+        assert_eq!(cluster.wait("job").unwrap(), 0);
+    };
+    // As with a clock in the year 2163.
+    let ahead = ["--replace", "--above-term", "100000000000000"];
+    restart(&mut cluster, false, &ahead);
+    run_job(&mut cluster);
+
+    // The agent refuses this scheduler, so its node is lost and the recovery ends.
+    restart(&mut cluster, true, &[]);
+    let is_over = || {
+        let status = cluster.attempt(["status"])?.stdout;
+        let nodes = cluster.command(["node", "list"])?;
+        Ok((nodes.contains("lost") && !status.contains("restored from")).then_some(()))
+    };
+    wait_until("the recovery ends", TIMEOUT, is_over).unwrap();
+    let logs = cluster.log_tails();
+    let (_, advice) = logs.rsplit_once("--above-term ").unwrap();
+    let (term, _) = advice.split_once('`').unwrap();
+    restart(&mut cluster, true, &["--above-term", term]);
+    run_job(&mut cluster);
+
+    // The replaced data has the term.
+    restart(&mut cluster, false, &["--replace"]);
+    run_job(&mut cluster);
+}
+
+#[test]
+fn a_closed_stdout_does_not_fail_a_command_of_the_scheduler() {
+    let dir = tempfile::tempdir().unwrap();
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+    let mut init = std::process::Command::new(binary(Binary::Scheduler).unwrap());
+    init.args(["init", "--member", "1=127.0.0.1:7400", "--out"]);
+    init.arg(dir.path().join("site")).stdout(writer);
+    let output = init.output().unwrap();
+    assert!(
+        output.status.success() && output.stderr.is_empty(),
+        "{output:?}"
+    );
+}

@@ -1,0 +1,20 @@
+//! Agents refuse a leader whose term is below the highest that they have seen.
+//!
+//! A leader must assume that every Welcome gave a lease. So the agent names its highest term when it asks for a session, and a leader
+//! that it would refuse sends no Welcome.
+
+/// Request metadata of a session: the highest term that the agent has seen, in decimal. Older agents leave it out.
+pub const HEADER: &str = "trainyard-highest-term";
+
+/// A leader that the node must not follow.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "term {term} is below {highest}, the highest seen: the leader was deposed, or the site was restored. If this persists after a \
+     restore, stop the schedulers and run `trainyard-scheduler restore FILE --here --replace --above-term {highest}`"
+)]
+pub struct OldTerm {
+    /// The term of the leader.
+    pub term: u64,
+    /// The highest term that the agent has seen.
+    pub highest: u64,
+}

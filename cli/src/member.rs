@@ -125,7 +125,12 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
             let name = to.map_or_else(String::new, |to| to.to_string());
             let request = TransferLeadershipRequest { name };
             let answer = context.api()?.transfer_leadership(request).await?;
-            note(&format!("{} leads", answer.leader));
+            note(&match answer.leader.as_str() {
+                "" => {
+                    "the leader stepped down; trainyard member list shows who leads now".to_owned()
+                }
+                leader => format!("{leader} leads"),
+            });
         }
     }
     Ok(0)

@@ -5,6 +5,7 @@ use prost_types::{Duration, Timestamp};
 use trainyard_proto::v1::{
     GetNodeRequest, Node, NodeReservation, ReserveNodeRequest, UnreserveNodeRequest,
 };
+use trainyard_shared::health::effective_start;
 
 use crate::context::Context;
 use crate::error::Error;
@@ -89,7 +90,8 @@ pub(crate) async fn undrain(context: &Context, name: &str) -> Result<(), Error> 
     let name = node_name(name)?.to_string();
     let api = context.api()?;
     let node = api.get_node(GetNodeRequest { name: name.clone() }).await?;
-    let Some(drain) = node.reservations.iter().find(|kept| is_drain(kept)) else {
+    let drains = node.reservations.iter().filter(|kept| is_drain(kept));
+    let Some(drain) = drains.min_by_key(|kept| effective_start(kept).seconds) else {
         return Err(Error::failure(format!("{name} is not drained")));
     };
     let start_time = drain.start_time;
@@ -138,7 +140,16 @@ async fn reserve_node(
         deadline_after,
     };
     let node = context.api()?.reserve_node(request).await?;
-    context.output().done(done, &node)
+    let deadline = current(&node, &now()).and_then(|kept| kept.deadline);
+    let eviction = match deadline_after.and(deadline) {
+        Some(at) => format!(
+            "; jobs that still run at {} are queued again",
+            time(Some(&at))
+        ),
+        None => String::new(),
+    };
+    let text = |node: &Node| format!("{done} {}{eviction}\n", node.name);
+    context.output().one(&node, text)
 }
 
 /// Kept from everybody, for nobody knows how long.
@@ -150,7 +161,7 @@ fn is_drain(kept: &NodeReservation) -> bool {
 pub(crate) fn current<'a>(node: &'a Node, now: &Timestamp) -> Option<&'a NodeReservation> {
     let at = |time: Option<Timestamp>| time.map(|time| time.seconds);
     let lasts = |kept: &&NodeReservation| {
-        at(kept.start_time).is_none_or(|start| start <= now.seconds)
+        effective_start(kept).seconds <= now.seconds
             && at(kept.end_time).is_none_or(|end| end > now.seconds)
     };
     let lasting = node.reservations.iter().filter(lasts);
@@ -211,5 +222,7 @@ mod tests {
         assert_eq!(text, ["from 1970-01-01T00:00:00Z for nobody: new disks"]);
         node.reservations[0].start_time = at(10);
         assert_eq!(state(&node, &Timestamp::default()), None, "not yet");
+        node.reservations[0].immediate = true;
+        assert_eq!(state(&node, &Timestamp::default()), Some("drained"));
     }
 }

@@ -62,6 +62,8 @@ pub const AUTHORITIES: &str = "trainyard-authorities";
 pub const SCHEDULERS: &str = "trainyard-schedulers";
 /// Header of answers: the clock of the scheduler that answered, in seconds since 1970.
 pub const TIME: &str = "trainyard-time";
+/// Metadata of a stale `ListMembers`: the scheduler asks the others itself, so that `healthy` is right without a leader.
+pub const PROBE: &str = "trainyard-probe";
 /// Metadata of the answer to `DeleteUser`: how many queued jobs were cancelled.
 pub const CANCELLED_JOBS: &str = "trainyard-cancelled-jobs";
 /// Metadata of the answer to `DeleteUser`: how many jobs keep running.
@@ -134,6 +136,12 @@ impl Client {
         let addresses = split(&heard.schedulers);
         let are_good = addresses.iter().all(|one| check_address(one).is_ok());
         (are_good && addresses.contains(&heard.from)).then_some(addresses)
+    }
+
+    /// How many schedulers this client was given.
+    #[must_use]
+    pub fn server_count(&self) -> usize {
+        self.inner.servers.addresses().len()
     }
 
     /// Seconds by which the schedulers' clock is ahead of this host's; 0 before their first answer.

@@ -14,8 +14,8 @@ const SECONDS_PER_DAY: i64 = 86_400;
 pub enum DurationError {
     /// It is in none of the forms.
     #[error(
-        "{0:?} is not a duration; write days as P7D, hours and minutes as PT1H30M, d.hh:mm:ss as 7.00:00:00, or seconds \
-         as 3600s"
+        "{0:?} is not a duration; write it with units (90s, 10m, 1h30m, 7d), in ISO 8601 (PT1H30M, P7D), or as \
+         d.hh:mm:ss (7.00:00:00)"
     )]
     Form(
         /// What was written.
@@ -138,6 +138,17 @@ pub fn format(duration: &Duration) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_error_names_forms_that_are_accepted() {
+        let error = parse("10").unwrap_err().to_string();
+        for form in ["90s", "10m", "1h30m", "7d", "PT1H30M", "P7D", "7.00:00:00"] {
+            assert!(
+                error.contains(form) && parse(form).is_ok(),
+                "{form}: {error}"
+            );
+        }
+    }
 
     #[test]
     fn every_form_is_read() {

@@ -1,6 +1,7 @@
 //! `trainyard status`: the whole site on one screen, the worst first, each with what to do about it. Must never change anything, and never say
 //! that all is well when it could not ask.
 
+mod leaderless;
 mod queues;
 
 use clap::Args;
@@ -9,6 +10,7 @@ use serde_json::{Value, json};
 use trainyard_proto::v1::{ListMembersRequest, Member, MemberRole, Node, NodeState};
 use trainyard_shared::health::{self, Finding, Severity, last_backup};
 
+use crate::api::Api;
 use crate::context::Context;
 use crate::error::Error;
 use crate::flags::Format;
@@ -37,15 +39,31 @@ struct Site {
     rest: Option<(Vec<Node>, Vec<Queue>)>,
 }
 
+/// Asks the leader.
+async fn ask(api: &Api) -> Result<Site, Error> {
+    let members = api.list_members(ListMembersRequest {}).await?.members;
+    let rest = match members.iter().any(|m| m.role() == MemberRole::Leader) {
+        true => Some((api.all_nodes("").await?, queues::ask(api).await?)),
+        false => None,
+    };
+    Ok(Site { members, rest })
+}
+
 /// Does what the command says.
 pub(crate) async fn run(context: &Context, _: &StatusArgs) -> Result<u8, Error> {
     let api = context.api()?;
-    let members = api.list_members(ListMembersRequest {}).await?.members;
-    let rest = match members.iter().any(|m| m.role() == MemberRole::Leader) {
-        true => Some((api.all_nodes("").await?, queues::ask(&api).await?)),
-        false => None,
+    let without_leader = |members| Site {
+        members,
+        rest: None,
     };
-    let site = Site { members, rest };
+    let site = tokio::select! {
+        asked = ask(&api) => match asked {
+            Ok(site) => site,
+            // The client's timeout may be shorter than the wait for an election.
+            Err(error) => without_leader(leaderless::probe(api.client()).await.ok_or(error)?),
+        },
+        members = leaderless::wait(api.client()) => without_leader(members),
+    };
     let now = now();
     let nodes = site.rest.as_ref().map_or(&[][..], |(nodes, _)| nodes);
     let mut found = health::of_site(Some(&site.members), nodes, &now);

@@ -3,7 +3,7 @@
 //! They are made of the indexes and of the nodes, never of single jobs: so they cost the same however long the queues are. A site may have
 //! any number of clusters and workspaces, monitoring may not: what is too much comes together in one row.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::AddAssign;
 
 use prost_types::Timestamp;
@@ -107,6 +107,8 @@ sums! {
         leaving,
         /// It is drained, or kept for others.
         reserved,
+        /// Its agent does not answer, and it is not lost yet.
+        silent,
         /// Something is wrong with it.
         unusable,
         /// Its agent is gone, and its jobs run elsewhere.
@@ -147,8 +149,8 @@ sums! {
 }
 
 impl State {
-    /// The sums now.
-    pub fn census(&self, now: &Timestamp) -> Census {
+    /// The sums now. `silent`: resource names of the nodes whose agents do not answer.
+    pub fn census(&self, silent: &BTreeSet<&str>, now: &Timestamp) -> Census {
         let mut clusters = Vec::new();
         let admission = Admission::new(self, now);
         for (name, cluster) in &self.clusters {
@@ -161,7 +163,7 @@ impl State {
             let fleet = self.indexes.fleets.get(name);
             for berth in fleet.into_iter().flat_map(|fleet| fleet.berths()) {
                 if let Some(node) = self.nodes.get(&*berth.name) {
-                    row.count_node(node, Some(berth), workspace_of(name), now);
+                    row.count_node(node, Some(berth), workspace_of(name), silent, now);
                 }
             }
             clusters.push(row);
@@ -172,7 +174,7 @@ impl State {
         };
         let in_pool = self.indexes.pool.iter();
         for node in in_pool.filter_map(|name| self.nodes.get(name)) {
-            pool.count_node(node, None, POOL, now);
+            pool.count_node(node, None, POOL, silent, now);
         }
         let others = || ClusterCensus {
             cluster: OTHERS.to_owned(),
@@ -258,7 +260,15 @@ impl State {
 
 impl ClusterCensus {
     /// Counts a node and its GPUs.
-    fn count_node(&mut self, node: &Node, berth: Option<&Berth>, workspace: &str, now: &Timestamp) {
+    fn count_node(
+        &mut self,
+        node: &Node,
+        berth: Option<&Berth>,
+        workspace: &str,
+        silent: &BTreeSet<&str>,
+        now: &Timestamp,
+    ) {
+        let is_silent = silent.contains(node.name.as_str());
         let inventory = node.inventory.as_ref();
         let gpus = inventory.map_or(0, |inventory| inventory.gpus.len() as u64);
         let free = berth.map_or(gpus, |berth| u64::from(berth.free.gpus));
@@ -276,12 +286,13 @@ impl ClusterCensus {
             _ if node.leaving => &mut nodes.leaving,
             NodeState::Cleaning | NodeState::Preparing => &mut nodes.preparing,
             NodeState::Ready if is_reserved => &mut nodes.reserved,
+            NodeState::Ready if is_silent => &mut nodes.silent,
             NodeState::Ready if is_busy => &mut nodes.running,
             NodeState::Ready => &mut nodes.idle,
         };
         *count += 1;
         self.gpus.used += gpus.saturating_sub(free);
-        if capacity::is_ready(node) && !is_reserved {
+        if capacity::is_ready(node) && !is_reserved && !is_silent {
             self.gpus.free += free;
         } else {
             self.gpus.unavailable += free;

@@ -8,7 +8,10 @@
 //!
 //! Nothing here reads a clock.
 
+use std::collections::BTreeMap;
 use std::fmt;
+
+use trainyard_shared::health::majority_clock;
 
 /// Seconds by which two clocks may differ and still show the same time: a removal that is so much too early harms nobody, and a time
 /// zone that was set wrong is found.
@@ -53,7 +56,7 @@ impl fmt::Display for Doubt {
                     let comma = if i > 0 { ", " } else { "" };
                     write!(f, "{comma}that of {member} is {}", apart(*ahead_s))?;
                 }
-                f.write_str("; set them right")
+                f.write_str("; correct the clock that differs from the majority")
             }
             Doubt::Leapt { by_s, left_s } => write!(
                 f,
@@ -71,10 +74,24 @@ fn apart(ahead_s: i64) -> String {
     format!("{} {way} the leader's", length(ahead_s))
 }
 
-/// What is to be said of a member whose clock is so many seconds ahead of the leader's, if anything.
-pub fn remark(ahead_s: i64) -> Option<String> {
-    let differs = ahead_s.unsigned_abs() > TOLERANCE_S.unsigned_abs();
-    differs.then(|| format!("its clock is {}: set it right", apart(ahead_s)))
+/// Warnings by member id for the clocks that differ from the majority or, if there is none, from the leader's. `ahead`: the seconds that
+/// each member, including the leader, is ahead of the leader.
+pub fn remarks(ahead: &BTreeMap<u64, i64>) -> BTreeMap<u64, String> {
+    let tolerance = TOLERANCE_S.unsigned_abs();
+    let majority = majority_clock(ahead.values().copied().collect(), tolerance);
+    let remark = |(id, ahead_s): (&u64, &i64)| {
+        let off_s = ahead_s.saturating_sub(majority.unwrap_or(0));
+        let way = if off_s < 0 { "behind" } else { "ahead of" };
+        let text = match majority {
+            Some(_) => format!(
+                "{} {way} the majority of the schedulers: set it right",
+                length(off_s)
+            ),
+            None => format!("{}: check both", apart(off_s)),
+        };
+        (off_s.unsigned_abs() > tolerance).then(|| (*id, format!("its clock is {text}")))
+    };
+    ahead.iter().filter_map(remark).collect()
 }
 
 fn length(seconds: i64) -> String {
@@ -200,6 +217,25 @@ mod tests {
         assert_eq!(correction_s([7_200]), 0);
         assert_eq!(correction_s([-1, -1]), 0);
         assert_eq!(correction_s([]), 0);
+    }
+
+    #[test]
+    fn the_clock_that_differs_from_the_majority_is_named() {
+        let named = |ahead: &[i64]| -> Vec<String> {
+            let found = remarks(&(1..).zip(ahead.iter().copied()).collect());
+            found
+                .iter()
+                .map(|(id, text)| format!("{id}: {text}"))
+                .collect()
+        };
+        let wrong = "its clock is 2 hours ahead of the majority of the schedulers: set it right";
+        assert_eq!(named(&[0, -7_200, -7_201]), [format!("1: {wrong}")]);
+        assert_eq!(named(&[0, 1, 7_201]), [format!("3: {wrong}")]);
+        assert_eq!(
+            named(&[0, 7_200]),
+            ["2: its clock is 2 hours ahead of the leader's: check both"]
+        );
+        assert!(named(&[0, 1, -1]).is_empty());
     }
 
     #[test]

@@ -18,6 +18,8 @@ use crate::state::State;
 
 /// Heartbeats that a node may miss before it counts as silent.
 const SILENT_BEATS: u64 = 5;
+/// Least time that agents get to find a new leader: twice their longest pause between attempts.
+const RECONNECT_MS: u64 = 4_000;
 /// Longest that one proof of the leadership counts. With a long lease the fencing time is long, for clocks that run wrong; agents
 /// must not stay that long with a leader that others have replaced.
 const TRUST_MS: u64 = 5_000;
@@ -49,6 +51,12 @@ impl LeaseTimes {
         self.heartbeat_ms
             .saturating_mul(SILENT_BEATS)
             .min(self.lease_ms)
+    }
+
+    /// After this time a node that has not connected to a new leader is reported as silent.
+    fn reconnect_ms(&self) -> u64 {
+        let two_beats = self.heartbeat_ms.saturating_mul(2);
+        two_beats.max(RECONNECT_MS).min(self.silent_ms())
     }
 
     /// How long a proof of the leadership counts: the rest of the fencing time is for clocks that run wrong.
@@ -188,7 +196,11 @@ impl LeaseTable {
         if let Some(hello_ms) = self.renewed.get(&node.name).and_then(|r| r.hello_ms) {
             silence.for_ms = now_ms.saturating_sub(hello_ms);
         }
-        (silence.for_ms >= self.times.silent_ms()).then_some(silence)
+        let limit_ms = match self.renewed.contains_key(&node.name) {
+            true => self.times.silent_ms(),
+            false => self.times.reconnect_ms(),
+        };
+        (silence.for_ms >= limit_ms).then_some(silence)
     }
 
     /// As [`LeaseTable::silence`], however short it is.

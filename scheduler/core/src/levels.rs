@@ -63,6 +63,8 @@ impl Level {
     pub const JOB_GROUPS: Self = Self(6);
     /// From here on nodes measure run times and time limits.
     pub const NODE_CLOCKS: Self = Self(11);
+    /// From here on a reservation that was made without a start time holds whatever the clock says.
+    pub const IMMEDIATE_RESERVATIONS: Self = Self(11);
     /// From here on the group knows users, their roles and API tokens, and who asked for which change.
     pub const USERS: Self = Self(7);
     /// From here on the group admits hosts by join tokens, and knows the certificates that it has issued.

@@ -5,6 +5,7 @@
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{Node, NodeReservation};
+use trainyard_shared::health::effective_start;
 
 use crate::state::State;
 use crate::time;
@@ -58,13 +59,13 @@ pub(crate) fn is_in_maintenance(node: &Node, now: &Timestamp) -> bool {
 
 /// Whether it has begun.
 pub(crate) fn has_begun(kept: &NodeReservation, now: &Timestamp) -> bool {
-    time::passed(&kept.start_time.unwrap_or_default(), now)
+    time::passed(&effective_start(kept), now)
 }
 
 /// Whether both last at any time.
 pub(crate) fn overlap(one: &NodeReservation, other: &NodeReservation) -> bool {
     let ends_before = |one: &NodeReservation, other: &NodeReservation| {
-        let begins = other.start_time.unwrap_or_default();
+        let begins = effective_start(other);
         one.end_time
             .as_ref()
             .is_some_and(|end| time::passed(end, &begins))

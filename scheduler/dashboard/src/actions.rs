@@ -14,6 +14,7 @@ use trainyard_proto::v1::{
     GetNodeRequest, NodeReservation, ReserveNodeRequest, RetryJobRequest, RetryNodeRequest,
     TerminateJobRequest, UnreserveNodeRequest,
 };
+use trainyard_shared::health::effective_start;
 
 use crate::failure::Failure;
 use crate::job::{self, Ids};
@@ -127,7 +128,8 @@ pub(crate) async fn undrain(Path(id): Path<String>, action: Action) -> Result<Re
     let mut client = NodeServiceClient::new(action.visitor.calls());
     let request = GetNodeRequest { name: name.clone() };
     let node = client.get_node(request).await?.into_inner();
-    let Some(drain) = node.reservations.iter().find(|kept| is_drain(kept)) else {
+    let drains = node.reservations.iter().filter(|kept| is_drain(kept));
+    let Some(drain) = drains.min_by_key(|kept| effective_start(kept).seconds) else {
         return Err(Failure::new(
             StatusCode::CONFLICT,
             format!("{name} is not drained."),

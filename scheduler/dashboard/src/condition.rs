@@ -82,13 +82,10 @@ pub(crate) fn needs_attention(node: &Node, now: &Timestamp) -> bool {
 
 /// The reservation that lasts now.
 pub(crate) fn reservation<'a>(node: &'a Node, now: &Timestamp) -> Option<&'a NodeReservation> {
-    let is_before = |time: &Option<Timestamp>, otherwise: bool| {
-        time.as_ref().map_or(otherwise, |time| {
-            (time.seconds, time.nanos) <= (now.seconds, now.nanos)
-        })
-    };
+    let is_past = |time: Timestamp| (time.seconds, time.nanos) <= (now.seconds, now.nanos);
     let mut reservations = node.reservations.iter();
-    reservations.find(|it| is_before(&it.start_time, true) && !is_before(&it.end_time, false))
+    reservations
+        .find(|it| is_past(health::effective_start(it)) && !it.end_time.is_some_and(is_past))
 }
 
 /// GPUs by what they do.

@@ -23,6 +23,8 @@ use crate::status;
 const ASK_WAIT: Duration = Duration::from_millis(500);
 /// The same when its silence is taken to mean that it is down.
 const PROBE_WAIT: Duration = Duration::from_secs(3);
+/// How long the leader may take to answer after asking the others.
+const LEADER_WAIT: Duration = Duration::from_secs(1);
 
 /// Waits until the state here holds everything that was acknowledged before the call. A follower asks the leader how far that is.
 pub async fn catch_up(context: &Context) -> Result<(), Status> {
@@ -114,6 +116,15 @@ pub async fn first_that_answers(channels: &Channels, addresses: &[String]) -> Op
         }
     }
     asked.join_all().await.into_iter().flatten().next()
+}
+
+/// The members as the leader describes them to clients; `None` unless another member leads and answers in time.
+pub async fn leaders_view(context: &Context) -> Option<Vec<Member>> {
+    let (id, address) = context.leader()?;
+    let mut client = MemberServiceClient::new(context.channels.member(id, &address).ok()?);
+    let answer = client.list_members(ListMembersRequest {});
+    let answer = tokio::time::timeout(LEADER_WAIT, answer).await;
+    Some(answer.ok()?.ok()?.into_inner().members)
 }
 
 /// The members as the one behind the channel sees them.

@@ -22,7 +22,9 @@ const CERTIFICATE_DAYS: i64 = 14;
 
 /// Everything that is to be said of this member, a sentence each.
 pub fn of(context: &Context) -> Vec<String> {
-    let doubt = context.clocks.doubt();
+    // Only a leader removes anything, and only a leader keeps this up to date.
+    let leads = context.leadership.borrow().is_some();
+    let doubt = context.clocks.doubt().filter(|_| leads);
     let kept = doubt.map(|why| format!("nothing is removed because of its age: {why}"));
     let config = &context.config;
     let state = context.changes.state_bytes.load(Ordering::Relaxed);

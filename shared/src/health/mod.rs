@@ -14,9 +14,10 @@ use prost_types::Timestamp;
 use trainyard_proto::v1::{Member, Node};
 
 pub use node::{
-    Kind, Problem, broken_gpus, drain, of_conditions, of_node, reason, silence, takes_jobs,
+    Kind, Problem, broken_gpus, drain, effective_start, of_conditions, of_node, reason, silence,
+    takes_jobs,
 };
-pub use schedulers::{last_backup, of_schedulers};
+pub use schedulers::{last_backup, majority_clock, of_schedulers};
 
 use crate::names::last_segment;
 

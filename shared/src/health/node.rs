@@ -119,10 +119,14 @@ pub fn of_node(node: &Node, now: &Timestamp) -> Vec<Problem> {
                 problem.severity = Severity::Notice;
             }
         }
-        let message = match drain.reason.as_str() {
+        let mut message = match drain.reason.as_str() {
             "" => "drained".to_owned(),
             reason => format!("drained: {reason}"),
         };
+        if let Some(Timestamp { seconds, .. }) = drain.deadline {
+            let deadline = crate::time::format(&Timestamp { seconds, nanos: 0 });
+            message.push_str(&format!(", deadline {deadline}"));
+        }
         let drained = Problem::new(Severity::Notice, Kind::Drained, &message, "");
         problems.push(drained.since(drain.start_time));
     }
@@ -230,14 +234,19 @@ fn isolation(node: &Node) -> Vec<Problem> {
     problems
 }
 
+/// The time from which a reservation holds. For one that was made without a start time this is 1970, so that no clock can postpone it.
+#[must_use]
+pub fn effective_start(reservation: &NodeReservation) -> Timestamp {
+    let scheduled = reservation.start_time.filter(|_| !reservation.immediate);
+    scheduled.unwrap_or_default()
+}
+
 /// The reservation that keeps all jobs off the node now: a drain, or a maintenance window. Of several, the latest.
 #[must_use]
 pub fn drain<'a>(node: &'a Node, now: &Timestamp) -> Option<&'a NodeReservation> {
     let is_past = |time: Timestamp| time.seconds <= now.seconds;
     node.reservations.iter().rfind(|it| {
-        it.workspace.is_empty()
-            && it.start_time.is_none_or(is_past)
-            && !it.end_time.is_some_and(is_past)
+        it.workspace.is_empty() && is_past(effective_start(it)) && !it.end_time.is_some_and(is_past)
     })
 }
 

@@ -37,15 +37,18 @@ pub fn of_schedulers(members: &[Member], now: &Timestamp) -> Vec<Finding> {
     for member in members {
         let who = format!("scheduler {} at {}", member.id, member.address);
         let about = || vec![member.name.clone()];
-        // Only a leader hears of the others.
-        if leads && !member.healthy {
-            let id = member.id;
+        if !member.healthy {
+            let mut remedy = "start it again on its host".to_owned();
+            if leads {
+                let id = member.id;
+                remedy.push_str(&format!(
+                    "; if that is gone: trainyard member replace {id} NEW=HOST:PORT"
+                ));
+            }
             add(
                 Severity::Error,
                 format!("{who} does not answer"),
-                format!(
-                    "start it again on its host; if that is gone: trainyard member replace {id} NEW=HOST:PORT"
-                ),
+                remedy,
                 about(),
             );
         } else if member.lag_entries > LAG_MAX {
@@ -85,11 +88,23 @@ pub fn of_schedulers(members: &[Member], now: &Timestamp) -> Vec<Finding> {
     if let Some(apart) = first.zip(last).map(|(a, b)| seconds_between(&a, &b))
         && apart > CLOCKS_APART_S
     {
+        let wrong = wrong_clocks(members);
+        let hosts: Vec<String> = wrong
+            .iter()
+            .map(|m| format!("scheduler {} at {}", m.id, m.address))
+            .collect();
+        let hosts = match hosts.is_empty() {
+            true => "their hosts".to_owned(),
+            false => format!(
+                "{}, whose time differs from the majority",
+                hosts.join(" and ")
+            ),
+        };
         add(
             Severity::Warning,
             format!("the clocks of the schedulers differ by {apart} seconds"),
-            "check the time service (chrony, ntpd) of their hosts".into(),
-            Vec::new(),
+            format!("check the time service (chrony, ntpd) of {hosts}"),
+            wrong.iter().map(|member| member.name.clone()).collect(),
         );
     }
     let last = last_backup(members);
@@ -110,6 +125,28 @@ pub fn of_schedulers(members: &[Member], now: &Timestamp) -> Vec<Finding> {
         );
     }
     found
+}
+
+/// The median of these clocks, if more than half of them are within `tolerance_s` of it.
+#[must_use]
+pub fn majority_clock(mut clocks_s: Vec<i64>, tolerance_s: u64) -> Option<i64> {
+    clocks_s.sort_unstable();
+    let median = *clocks_s.get(clocks_s.len() / 2)?;
+    let near = clocks_s
+        .iter()
+        .filter(|s| s.abs_diff(median) <= tolerance_s);
+    (near.count() > clocks_s.len() / 2).then_some(median)
+}
+
+/// The members whose clocks differ from the majority; none if no majority agrees.
+fn wrong_clocks(members: &[Member]) -> Vec<&Member> {
+    let seconds = |member: &Member| member.time.map(|time| time.seconds);
+    let majority = majority_clock(members.iter().filter_map(seconds).collect(), CLOCKS_APART_S);
+    let is_wrong = |member: &&Member| {
+        let both = seconds(member).zip(majority);
+        both.is_some_and(|(own, majority)| own.abs_diff(majority) > CLOCKS_APART_S)
+    };
+    members.iter().filter(is_wrong).collect()
 }
 
 /// The time of the latest backup from any scheduler.

@@ -196,3 +196,32 @@ fn a_node_that_the_power_hook_switched_off_has_a_reason_but_no_problem() {
     assert_eq!(of_node(&node, &NOW), []);
     assert_eq!(reason(&node, &NOW), "it is switched off");
 }
+
+#[test]
+fn a_leader_whose_clock_differs_from_the_majority_is_named() {
+    let mut members = [
+        member(1, MemberRole::Leader),
+        member(2, MemberRole::Follower),
+        member(3, MemberRole::Follower),
+    ];
+    members[0].time = before(600);
+    let found = of_schedulers(&members, &NOW);
+    assert_eq!(found[0].resources, ["members/1"]);
+    assert!(found[0].remedy.contains("of scheduler 1 at s1:7400, whose"));
+}
+
+#[test]
+fn an_immediate_drain_is_reported_with_its_deadline_whatever_its_start_time() {
+    let mut node = node(NodeState::Ready, &[]);
+    node.reservations = vec![NodeReservation {
+        start_time: before(-7_200),
+        deadline: before(-600),
+        immediate: true,
+        ..NodeReservation::default()
+    }];
+    assert!(!takes_jobs(&node, &NOW));
+    assert_eq!(
+        reason(&node, &NOW),
+        "drained, deadline 1970-04-11T00:10:00Z"
+    );
+}

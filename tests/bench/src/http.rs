@@ -99,7 +99,7 @@ fn census_ms(nodes: u32) -> Result<f64> {
     let now = site.time();
     let times = (0..SCRAPES).map(|_| {
         let begun = Instant::now();
-        std::hint::black_box(site.state.census(&now));
+        std::hint::black_box(site.state.census(&std::collections::BTreeSet::new(), &now));
         begun.elapsed()
     });
     Ok(times.collect::<Samples>().percentile_ms(50))

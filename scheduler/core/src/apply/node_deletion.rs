@@ -72,6 +72,7 @@ impl State {
         if !node.reservations.iter().any(is_drain) {
             node.reservations.push(NodeReservation {
                 start_time: Some(context.now),
+                immediate: self.level >= Level::IMMEDIATE_RESERVATIONS,
                 reason: "it is being deleted".to_owned(),
                 ..NodeReservation::default()
             });

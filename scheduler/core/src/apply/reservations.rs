@@ -28,6 +28,7 @@ impl State {
         let start = wanted.start_time.unwrap_or(context.now);
         let kept = NodeReservation {
             start_time: Some(start),
+            immediate: wanted.start_time.is_none() && self.level >= Level::IMMEDIATE_RESERVATIONS,
             ..wanted.clone()
         };
         let wrong =

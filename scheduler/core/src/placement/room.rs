@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::StartNode;
 use trainyard_proto::v1::{EstimateBasis, Node};
+use trainyard_shared::health::effective_start;
 
 use super::ahead::{Ahead, End, NEVER};
 use super::fleet::{Berth, Fleet};
@@ -169,7 +170,7 @@ impl<'a> Room<'a> {
         let closed = windows::foreign(node, self.workspace, now).map(|kept| Use {
             job: "",
             part: Part::whole(),
-            from: kept.start_time.unwrap_or_default().seconds.max(now.seconds),
+            from: effective_start(kept).seconds.max(now.seconds),
             until: kept.end_time.map_or(NEVER, |end| end.seconds),
             basis: EstimateBasis::Limit,
             hold: Hold::Firm,

@@ -146,6 +146,16 @@ fn the_boot_of_other_hardware_proves_nothing() {
 }
 
 #[test]
+fn a_node_that_misses_the_reconnection_after_an_election_is_silent() {
+    let (state, connected, _) = served(&agent("a", "1", "1"));
+    let elected = SessionTable::<()>::new(TIMES, 0);
+    assert_eq!(elected.remark(&state, "nodes/n", 3_999), None);
+    let remark = elected.remark(&state, "nodes/n", 4_000);
+    assert!(matches!(remark, Some(Remark::Silent(_))), "{remark:?}");
+    assert_eq!(connected.remark(&state, "nodes/n", 9_999), None);
+}
+
+#[test]
 fn a_node_is_written_off_only_when_it_is_silent() {
     let (state, mut table, epoch) = served(&agent("a", "1", "1"));
     assert_eq!(

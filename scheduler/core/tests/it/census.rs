@@ -1,5 +1,6 @@
 //! Sums for monitoring: each node, GPU and waiting job counts once, under what an administrator would look for.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use trainyard_core::AttemptTurn;
@@ -12,7 +13,7 @@ use trainyard_proto::v1::*;
 use crate::world::{self, World};
 
 fn clusters(w: &World) -> Vec<ClusterCensus> {
-    w.state.census(&w.time()).clusters
+    w.state.census(&BTreeSet::new(), &w.time()).clusters
 }
 
 #[test]
@@ -58,7 +59,7 @@ fn each_node_gpu_and_waiting_job_counts_once() {
     assert_eq!(cluster.queue, queue);
     assert_eq!((cluster.running, cluster.wanted_gpus), (1, 12));
     assert_eq!(found[1].cluster, POOL);
-    let census = w.state.census(&w.time());
+    let census = w.state.census(&BTreeSet::new(), &w.time());
     let problems = trainyard_core::problems::of_all(&w.state, |_| None, &w.time());
     let problems: Vec<_> = problems.iter().map(|(node, it)| (*node, it.kind)).collect();
     assert_eq!(
@@ -121,4 +122,14 @@ fn what_is_too_much_for_monitoring_comes_together() {
     let found = clusters(&w);
     assert_eq!(found.len(), MOST_ROWS + 1);
     assert_eq!(found[MOST_ROWS - 1].cluster, OTHERS);
+}
+
+#[test]
+fn a_silent_node_is_not_idle_and_has_no_free_gpus() {
+    let mut w = World::new(2, 4);
+    w.plan();
+    let census = w.state.census(&BTreeSet::from(["nodes/n2"]), &w.time());
+    let ClusterCensus { nodes, gpus, .. } = &census.clusters[0];
+    assert_eq!((nodes.idle, nodes.silent), (1, 1));
+    assert_eq!((gpus.free, gpus.unavailable), (4, 4));
 }

@@ -82,3 +82,48 @@ fn a_node_can_be_drained_whatever_it_is_reserved_for() {
         "drained, though it is reserved for the job's workspace"
     );
 }
+
+#[test]
+fn a_drain_made_by_a_clock_that_is_ahead_holds_and_keeps_its_deadline() {
+    let mut w = World::new(1, 4);
+    w.rise();
+    w.now = 10_000;
+    w.submit_gpus("runs", 1, 1);
+    w.plan();
+    w.now = 17_200;
+    w.ok(Kind::ReserveNode(store::ReserveNode {
+        node: "nodes/n1".into(),
+        reservation: Some(NodeReservation {
+            deadline: Some(Timestamp {
+                seconds: 10_600,
+                nanos: 0,
+            }),
+            ..NodeReservation::default()
+        }),
+    }));
+    w.now = 10_010;
+    w.submit_gpus("waits", 1, 1);
+    w.plan();
+    assert!(w.job("waits").attempts.is_empty());
+    let remedy = &w.explain("waits").blockers[0].remedy;
+    assert!(remedy.contains("reserved"), "{remedy}");
+    let phase = w.attempt("runs").phase;
+    w.now = 10_600;
+    w.plan();
+    assert_ne!(w.attempt("runs").phase, phase, "evicted");
+    reserve(&mut w, None, None, "").unwrap();
+    let kept = w.state.node("nodes/n1").unwrap().reservations;
+    assert_eq!(kept.len(), 1, "the newer drain replaces it");
+}
+
+#[test]
+fn neither_a_scheduled_drain_nor_one_of_an_old_log_is_immediate() {
+    let mut w = World::new(1, 4);
+    w.now = 10_000;
+    reserve(&mut w, None, None, "").unwrap();
+    w.rise();
+    reserve(&mut w, Some(20_000), None, "").unwrap();
+    let kept = w.state.node("nodes/n1").unwrap().reservations;
+    let immediate: Vec<bool> = kept.iter().map(|it| it.immediate).collect();
+    assert_eq!(immediate, [false, false]);
+}

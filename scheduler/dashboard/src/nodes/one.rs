@@ -164,6 +164,7 @@ fn maintenance(
                 @if let Some(end) = &reservation.end_time { " to " (moment(Some(end))) }
                 @if !reservation.user.is_empty() { " by " (reservation.user) }
                 @if !reservation.reason.is_empty() { ": " (reservation.reason) }
+                @if let Some(deadline) = &reservation.deadline { ", deadline " (moment(Some(deadline))) }
             }
         }
         @match operator {

@@ -25,7 +25,8 @@ const MOST_NAMED: usize = 100;
 const MOST_CONDITIONS: usize = 1_000;
 
 /// Everything now. Takes some milliseconds at a large site, so it does not belong on a thread that serves others.
-pub(super) fn page(context: &Context) -> String {
+/// `warnings`: how many `trainyard status` shows for this scheduler.
+pub(super) fn page(context: &Context, warnings: usize) -> String {
     let mut page = Page::default();
     page.gauge("trainyard_build_info", "Release of this scheduler.")
         .with(&[("version", VERSION)], true);
@@ -37,7 +38,7 @@ pub(super) fn page(context: &Context) -> String {
         "trainyard_scheduler_warnings",
         "Warnings that `trainyard status` shows for this scheduler.",
     )
-    .is(warnings::of(context).len());
+    .is(warnings);
     context.meters.calls.write(&mut page);
     context.meters.requests.write(&mut page);
     context.traces.write(&mut page);
@@ -191,20 +192,23 @@ fn certificates(page: &mut Page, context: &Context) {
 fn site(page: &mut Page, context: &Context, leadership: &Leadership) {
     let now = context.clock.now();
     let state = context.state();
-    let census = state.census(&now);
-    // Who is silent is looked for without holding anybody up.
-    let captured = state.capture();
+    // Not on a captured state, which lacks the index of the jobs that a node holds.
+    let remark = |node: &str| leadership.remark(&state, node);
+    let found = trainyard_core::problems::of_all(&state, remark, &now);
+    let silent = found.iter().filter(|(_, it)| it.kind == Kind::Silent);
+    let silent: BTreeSet<&str> = silent.map(|(node, _)| *node).collect();
+    let census = state.census(&silent, &now);
+    let silent = silent.len();
+    let found = found.into_iter().map(|(node, it)| (node.to_owned(), it));
+    let found: Vec<(String, Problem)> = found.collect();
     drop(state);
-    let silent = leadership.unresponsive(&captured);
-    let remark = |node: &str| leadership.remark(&captured, node);
-    let found = trainyard_core::problems::of_all(&captured, remark, &now);
     page.gauge("trainyard_agent_sessions", "Agents that are connected.")
         .is(leadership.sessions());
     page.gauge(
         "trainyard_silent_nodes",
         "Nodes whose agents do not answer and that are not lost yet. They get no new jobs.",
     )
-    .is(silent.len());
+    .is(silent);
     page.gauge(
         "trainyard_clock_is_sure",
         "Whether the schedulers agree on the time. Else nothing is removed because of its age.",
@@ -219,17 +223,17 @@ fn site(page: &mut Page, context: &Context, leadership: &Leadership) {
 }
 
 /// `found`: worst first, so that the bounds cut off the least important.
-fn problems(page: &mut Page, found: &[(&str, Problem)]) {
+fn problems(page: &mut Page, found: &[(String, Problem)]) {
     let mut named = page.gauge(
         "trainyard_node_problem",
-        "Nodes that accept no jobs because of a fault, at most 100: lost, silent or unusable. Drained nodes are left out.",
+        "Nodes that accept no jobs because of a fault, at most 100: lost, silent or unusable. Drained nodes are left out, unless they are silent and hold jobs.",
     );
     let mut seen = BTreeSet::new();
     let errors = found
         .iter()
         .filter(|(_, it)| it.severity == Severity::Error);
     for (node, problem) in errors
-        .filter(|(node, _)| seen.insert(*node))
+        .filter(|(node, _)| seen.insert(node.clone()))
         .take(MOST_NAMED)
     {
         let state = match problem.kind {

@@ -241,7 +241,10 @@ async fn scrape(
         match &*last {
             Some((made, page)) if made.elapsed() < FRESH => page.clone(),
             _ => {
-                let page = metrics::page(&context);
+                let members = crate::services::Members(Arc::clone(&context));
+                let runtime = tokio::runtime::Handle::current();
+                let warnings = runtime.block_on(members.own_warnings());
+                let page = metrics::page(&context, warnings.len());
                 *last = Some((Instant::now(), page.clone()));
                 page
             }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use prost_types::Timestamp;
 use tonic::{Request, Response, Status};
-use trainyard_core::clocks::remark;
+use trainyard_core::clocks::{Doubt, compare, remarks};
 use trainyard_proto::v1::member_service_server::MemberService;
 use trainyard_proto::v1::{
     AddMemberRequest, ListMembersRequest, ListMembersResponse, Member, MemberRole,
@@ -16,6 +16,7 @@ use trainyard_proto::v1::{
     TransferLeadershipResponse,
 };
 use trainyard_replication::{Change, ChangeError, MemberProgress, Part, TransferError};
+use trainyard_shared::client::PROBE;
 use trainyard_shared::names::MemberName;
 use trainyard_shared::reason;
 
@@ -41,6 +42,8 @@ impl MemberService for Members {
         let mut members = self.members()?;
         if !wants_stale(request.metadata()) {
             self.ask_others(&mut members).await;
+        } else if request.metadata().contains_key(PROBE) {
+            self.probe_others(&mut members).await;
         }
         Ok(Response::new(ListMembersResponse {
             members,
@@ -113,7 +116,9 @@ impl MemberService for Members {
             let transferred = self.0.log.transfer_leadership(to).await;
             transferred.map_err(|error| self.transfer_error(&error))?;
         }
-        let known = log.wait_for(|log| log.leader.is_some_and(|id| to.is_none_or(|to| to == id)));
+        // The status may still name this member for a moment.
+        let is_successor = |id| to.map_or(id != own, |to| to == id);
+        let known = log.wait_for(|log| log.leader.is_some_and(is_successor));
         let leader = match tokio::time::timeout(SUCCESSOR_WAIT, known).await {
             Ok(Ok(log)) => log.leader.or(to),
             Ok(Err(_)) | Err(_) => to,
@@ -200,6 +205,49 @@ impl Members {
             .ok_or_else(|| status::not_found(&format!("members/{id}")))
     }
 
+    /// This member's warnings as `trainyard status` shows them, including those that the leader finds by comparing the members.
+    pub async fn own_warnings(&self) -> Vec<String> {
+        let leads = self.0.leadership.borrow().is_some();
+        let members = if leads {
+            let mut members = self.members().unwrap_or_default();
+            self.ask_others(&mut members).await;
+            members
+        } else {
+            others::leaders_view(&self.0).await.unwrap_or_default()
+        };
+        let own = members
+            .into_iter()
+            .find(|m| m.id == self.0.config.member_id);
+        own.map_or_else(|| warnings::of(&self.0), |own| own.warnings)
+    }
+
+    /// Replaces each member that answers by its own description. Works without a leader.
+    async fn probe_others(&self, members: &mut [Member]) {
+        let others = members.iter().filter(|m| m.id != self.0.config.member_id);
+        let others: Vec<_> = others.map(|m| (m.id, m.address.clone())).collect();
+        let mut answers = others::ask(&self.0, others).await;
+        for member in members {
+            if let Some(answer) = answers.remove(&member.id) {
+                *member = Member {
+                    settings: None,
+                    ..answer.member
+                };
+            }
+        }
+    }
+
+    /// Updates the leader's verdict on its clock, which retention does only every few minutes.
+    fn judge_clock(&self, ahead: &BTreeMap<u64, i64>) {
+        let voters = others::voters(&self.0).into_iter();
+        let voters = voters.map(|(id, _)| (format!("members/{id}"), ahead.get(&id).copied()));
+        let voters: Vec<_> = voters.collect();
+        let found = compare(&voters);
+        // One slow answer is no reason for a warning.
+        if !voters.is_empty() && !matches!(found, Err(Doubt::Unheard { .. })) {
+            self.0.clocks.settle(found);
+        }
+    }
+
     /// Adds what only the others know of themselves.
     async fn ask_others(&self, members: &mut [Member]) {
         let own = self.0.config.member_id;
@@ -207,7 +255,20 @@ impl Members {
         let others = others.map(|m| (m.id, m.address.clone()));
         let mut answers = others::ask(&self.0, others.collect::<Vec<_>>()).await;
         let this = members.iter().find(|member| member.id == own).cloned();
+        let ahead = answers
+            .iter()
+            .filter_map(|(id, it)| Some((*id, it.ahead_s?)));
+        let ahead: BTreeMap<u64, i64> = ahead.chain([(own, 0)]).collect();
+        let doubt = self.0.clocks.doubt();
+        self.judge_clock(&ahead);
+        let mut clocks = remarks(&ahead);
         for member in members {
+            if member.id == own {
+                if self.0.clocks.doubt() != doubt {
+                    member.warnings = warnings::of(&self.0);
+                }
+                member.warnings.extend(clocks.remove(&own));
+            }
             let Some(answer) = answers.remove(&member.id) else {
                 continue;
             };
@@ -219,7 +280,7 @@ impl Members {
             member.certificate_expire_time = answer.member.certificate_expire_time;
             member.last_backup_time = answer.member.last_backup_time;
             member.warnings = answer.member.warnings;
-            member.warnings.extend(answer.ahead_s.and_then(remark));
+            member.warnings.extend(clocks.remove(&member.id));
             member.warnings.extend(difference);
         }
     }

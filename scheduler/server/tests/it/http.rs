@@ -7,7 +7,7 @@ use tokio::net::TcpStream;
 use trainyard_scheduler::config::HttpConfig;
 use trainyard_shared::web::Settings;
 
-use crate::common::{Group, create_job, furnish, within};
+use crate::common::{FakeAgent, Group, create_job, furnish, within};
 
 /// The answer to a GET, with its head.
 pub(crate) async fn get(address: SocketAddr, path: &str, headers: &str) -> String {
@@ -146,4 +146,82 @@ async fn an_existing_site_with_several_workspaces_is_told_to_restrict_its_metric
             is_warned
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_scheduler_counts_the_warnings_that_the_leader_lists_for_it() {
+    use trainyard_proto::v1::ListMembersRequest;
+    use trainyard_proto::v1::member_service_client::MemberServiceClient;
+
+    let group = Group::start_with(3, |config| {
+        config.raft.max_snapshot_bytes += config.member_id;
+        config.http = Some(HttpConfig {
+            listen: "127.0.0.1:0".to_owned(),
+            plain_listen: None,
+            settings: Settings::default(),
+        });
+    })
+    .await;
+    let mut client = MemberServiceClient::new(group.admin(group.leader().await));
+    within("equal counts", async {
+        loop {
+            let listed = client.list_members(ListMembersRequest {}).await.unwrap();
+            let members = listed.into_inner().members;
+            let warnings = members.iter().flat_map(|member| &member.warnings);
+            let mut agree = warnings.filter(|it| it.contains("settings differ")).count() == 2;
+            for (member, daemon) in members.iter().zip(group.daemons.iter().flatten()) {
+                let page = get(daemon.http_address.unwrap(), "/metrics", "").await;
+                let count = member.warnings.len();
+                agree &= page.contains(&format!("\ntrainyard_scheduler_warnings {count}\n"));
+            }
+            if agree {
+                break;
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_drained_node_that_is_silent_and_holds_a_job_is_a_problem() {
+    use trainyard_proto::v1::node_service_client::NodeServiceClient;
+    use trainyard_proto::v1::{NodeReservation, ReserveNodeRequest};
+
+    let group = Group::start_with(1, |config| {
+        config.lease.lease_ms = 60_000;
+        config.lease.heartbeat_ms = 400;
+        config.http = Some(HttpConfig {
+            listen: "127.0.0.1:0".to_owned(),
+            plain_listen: None,
+            settings: Settings::default(),
+        });
+    })
+    .await;
+    let admin = group.admin(group.leader().await);
+    furnish(&admin, 1).await;
+    let address = group.daemons[0].as_ref().unwrap().http_address.unwrap();
+    let until = async |line: &str| {
+        while !get(address, "/metrics", "").await.contains(line) {
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        }
+    };
+    let hello = FakeAgent::hello("node-1", "127.0.0.1:1");
+    let agent = FakeAgent::open(group.channel(0, "nodes/node-1"), hello);
+    let agent = agent.await.unwrap();
+    create_job(&admin, "j").await;
+    let runs = "trainyard_running_jobs{workspace=\"w\",cluster=\"c\"} 1";
+    within("the job's start", until(runs)).await;
+    let drain = ReserveNodeRequest {
+        name: "nodes/node-1".to_owned(),
+        reservation: Some(NodeReservation::default()),
+        deadline_after: None,
+    };
+    NodeServiceClient::new(admin)
+        .reserve_node(drain)
+        .await
+        .unwrap();
+    drop(agent);
+    let problem = "trainyard_node_problem{node=\"node-1\",state=\"silent\"} 1";
+    within("the problem", until(problem)).await;
 }

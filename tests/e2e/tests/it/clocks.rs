@@ -90,7 +90,9 @@ fn a_leader_removes_what_is_too_old_only_if_a_majority_has_the_same_time() {
     wait_kept(&mut cluster, leader, &["first", "second", "third"]);
     let said = warnings(&cluster);
     assert!(
-        said.contains("50 days behind the leader's: set it right"),
+        said.contains(&format!("members/{leader}: its clock is"))
+            && said.contains("days ahead of the majority of the schedulers: set it right")
+            && said.matches("set it right").count() == 1,
         "{said}"
     );
 
@@ -182,6 +184,9 @@ fn relative_times_and_ages_do_not_depend_on_the_clock_of_the_client() {
     let token = ahead(&["token", "create", "--expires-after", "10m", "-o", "json"]);
     let expiry = from_now(&token, "/token/expireTime");
     assert!((540..=600).contains(&expiry), "{expiry}");
+    let drained = ahead(&["node", "drain", "-n", "node-1", "--deadline", "10m"]);
+    assert!(drained.contains("; jobs that still run at 20"), "{drained}");
+    assert!(ahead(&["node", "list"]).contains("drained, deadline 20"));
     let shown = ahead(&["node", "show", "-n", "node-1"]);
     assert!(
         shown.contains("drained for") && !shown.contains("for 3h"),

@@ -165,3 +165,26 @@ fn wrong_members_are_refused_with_what_to_do() {
         finished.refused(status, words).unwrap();
     }
 }
+
+#[test]
+fn a_transfer_names_the_new_leader_and_status_names_a_missing_majority() {
+    let mut cluster = Cluster::builder().schedulers(3).start().unwrap();
+    for _ in 0..4 {
+        let old = cluster.leader().unwrap();
+        let transfer = cluster.attempt(["member", "transfer-leadership"]).unwrap();
+        let new = cluster.leader().unwrap();
+        assert_ne!(new, old);
+        let said = transfer.stderr;
+        assert!(said.contains(&format!("members/{new} leads")), "{said}");
+    }
+    for id in [1, 2] {
+        cluster.scheduler(id).daemon.kill().unwrap();
+    }
+    let started = std::time::Instant::now();
+    let status = cluster.attempt(["status"]).unwrap();
+    assert!(started.elapsed().as_secs() < 20);
+    assert_eq!(status.status, 4, "{}", status.stderr);
+    let text = status.stdout;
+    assert!(text.contains("1 of 3 answer; none leads"), "{text}");
+    assert_eq!(text.matches("does not answer").count(), 2, "{text}");
+}

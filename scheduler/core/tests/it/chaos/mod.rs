@@ -380,6 +380,7 @@ impl Chaos {
             94 if a % 4 == 1 => Kind::ReserveNode(store::ReserveNode {
                 node: format!("nodes/{}", node(b)),
                 reservation: Some(NodeReservation {
+                    immediate: c % 5 == 0,
                     start_time: (c % 3 == 0).then(|| self.after(i64::from(c))),
                     end_time: (c % 2 == 0).then(|| self.after(i64::from(c) + i64::from(d))),
                     workspace: if d % 4 == 0 {

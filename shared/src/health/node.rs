@@ -12,10 +12,13 @@ use crate::names::last_segment;
 
 /// The condition that a node has once for each GPU that it withholds.
 const GPU_WITHHELD: &str = "GpuNotOffered";
+/// The one condition that `trainyard node retry` clears.
+const JOBS_FAIL: &str = "JobsFail";
 /// Most problems in the one-line [`reason`].
 const MOST_IN_LINE: usize = 3;
 
 const TOLERATED: &str = "it takes jobs all the same, since checks fail on half of its cluster's nodes: look whether they are right";
+const FIX: &str = "fix the cause; the node then recovers automatically";
 const RETRY: &str = "fix the cause; if the node does not recover: trainyard node retry -n NODE";
 
 /// What a problem is about. Problems of equal severity are listed in this order.
@@ -146,7 +149,8 @@ fn sort(problems: &mut [Problem]) {
 pub fn of_conditions(conditions: &[NodeCondition]) -> Vec<Problem> {
     let problem = |condition: &NodeCondition| {
         let (severity, kind, remedy) = match condition.name.as_str() {
-            _ if blocks(condition) => (Severity::Error, Kind::Blocking, RETRY),
+            JOBS_FAIL if blocks(condition) => (Severity::Error, Kind::Blocking, RETRY),
+            _ if blocks(condition) => (Severity::Error, Kind::Blocking, FIX),
             GPU_WITHHELD => (Severity::Warning, Kind::BrokenGpu, ""),
             _ => (Severity::Warning, Kind::Degraded, ""),
         };

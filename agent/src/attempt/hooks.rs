@@ -1,11 +1,12 @@
 //! The steps of an attempt that the node's administrator sets: required mounts, prolog and epilog. See [`crate::hooks`].
 
 use std::io;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::problem::Problem;
 use super::runner::Runner;
 use super::step::{Step, interruptible, took};
+use super::timing::limit_s;
 use crate::environment::{Environment, visible_devices};
 use crate::hooks;
 use crate::layout::Layout;
@@ -38,7 +39,18 @@ impl Runner {
         if !self.host.hooks.config().prolog.is_empty() {
             self.log.line("prolog: started");
         }
-        match interruptible(&mut self.goal, hooks::prolog(&self.host, &self.key)).await? {
+        // The job must not be ended for its time limit because of the node's prolog.
+        let spec = self.assignment.spec.as_ref();
+        let limit_s = limit_s(spec.and_then(|spec| spec.constraints.as_deref()));
+        let most = Duration::from_millis(limit_s.unsigned_abs().saturating_mul(900));
+        let running = tokio::time::timeout(most, hooks::prolog(&self.host, &self.key));
+        let Ok(outcome) = interruptible(&mut self.goal, running).await? else {
+            let message = format!(
+                "the node's prolog did not finish within the job's time limit of {limit_s} s; see the agent's log, or raise the limit."
+            );
+            return Err(Problem::launch(&self.assignment, message).into());
+        };
+        match outcome {
             None => {}
             Some(Ok(())) => self
                 .log

@@ -454,7 +454,13 @@ impl<'a> Walk<'a> {
             Err(error) => return Err(error),
         }
         let created = beneath::open_without_links(&self.directory, name.as_ref())?;
-        if group.is_some() && fstat(&created)?.st_uid != 0 {
+        let status = fstat(&created)?;
+        if mode & STICKY != 0 && status.st_mode & STICKY == 0 {
+            // Some FUSE file systems drop that bit in `mkdir`.
+            let wanted = bits(status.st_mode & SET_GROUP | mode);
+            let _ = self.user.as_root(|| fchmod(reopen(&created)?, wanted));
+        }
+        if group.is_some() && status.st_uid != 0 {
             // Root is squashed, and cannot give the next directory to the user. Only its own directory lets it do this.
             let _ = self
                 .user

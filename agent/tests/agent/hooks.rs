@@ -143,6 +143,25 @@ async fn a_failed_prolog_is_a_node_error_and_the_epilog_still_runs() {
 }
 
 #[tokio::test]
+async fn a_prolog_does_not_use_up_the_time_limit() {
+    let place = Place::new();
+    let mut agent = start(&place, traced(&place, "sleep 100", ""));
+    let mut job = job(&place, 1);
+    let constraints = job
+        .spec
+        .as_mut()
+        .unwrap()
+        .constraints
+        .get_or_insert_default();
+    constraints.max_wall_clock_time = Duration::from_secs(2).try_into().ok();
+    agent.desire(&[&job]).await;
+    let error = agent.until(&job, Phase::Failed).await.errors.remove(0);
+    assert_eq!(error.code, "LaunchError");
+    assert!(error.message.contains("prolog did not finish"), "{error:?}");
+    agent.finish(&job).await;
+}
+
+#[tokio::test]
 async fn cancelling_a_job_kills_its_prolog_and_runs_the_epilog() {
     let place = Place::new();
     let mut agent = start(&place, traced(&place, "sleep 100", ""));

@@ -265,7 +265,7 @@ impl State {
         let is_short = in_service < wanted && found.reserved + found.unusable > 0;
         let remedy = if let Some(node) = look.avoided.first() {
             format!(
-                "it avoids {node}, where it or similar jobs failed, and starts when another node is free; trainyard job show lists its attempts"
+                "it avoids {node}, where it or similar jobs failed, and starts when another node is free or that wait ends; trainyard job show lists its attempts"
             )
         } else if found.busy > 0 && !is_short {
             "it starts when running jobs end".to_owned()

@@ -6,7 +6,7 @@
 use imbl::OrdMap;
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::{NodeTally, SimilarJobs};
-use trainyard_proto::v1::{Attempt, Job, JobSpec, NodeQuarantine};
+use trainyard_proto::v1::{Attempt, AttemptNode, Job, JobSpec, NodeQuarantine};
 
 use crate::cause::run_time_s;
 use crate::facts::cluster_of;
@@ -15,9 +15,11 @@ use crate::time;
 /// Seconds after the last failure for which a set is remembered.
 pub(crate) const REMEMBERED_S: i64 = 900;
 /// A job that is created later than this after a failure may contain the fix for it, so its success proves nothing.
-const SAME_BATCH_S: i64 = 10;
+const SAME_BATCH_S: i64 = 3;
 /// Seconds by which the clocks of two leaders may differ without effect.
 const CLOCK_ERROR_S: i64 = 10;
+/// How the names of scripts end.
+const SCRIPTS: [&str; 4] = [".py", ".sh", ".R", ".jl"];
 /// Most sets in the table.
 const MOST_SETS: usize = 128;
 /// Most nodes of a set.
@@ -106,7 +108,7 @@ impl SimilarTable {
             return;
         };
         let is_witness = is_same_batch(job, set);
-        for part in attempt.nodes.iter().filter(|part| !part.node.is_empty()) {
+        for part in attempt.nodes.iter().filter(|part| did_work(part)) {
             let known = set.nodes.iter_mut().find(|tally| tally.node == part.node);
             match known {
                 // An attempt that started before the first failure says nothing about a fault that came later.
@@ -157,6 +159,11 @@ pub(crate) fn is_same_batch(job: &Job, set: &SimilarJobs) -> bool {
     created <= set.last_failure.saturating_add(SAME_BATCH_S)
 }
 
+/// Whether a task ran on this node of an attempt, and succeeded.
+pub(crate) fn did_work(part: &AttemptNode) -> bool {
+    (part.status.as_ref()).is_some_and(|status| status.exit_code == Some(0))
+}
+
 /// When an attempt was allocated, in seconds since 1970.
 pub(crate) fn start_of(attempt: &Attempt) -> i64 {
     attempt.start_time.unwrap_or_default().seconds
@@ -178,9 +185,10 @@ pub(crate) fn key_of(job: &Job) -> u64 {
     match (&job.array, &job.spec) {
         (Some(array), _) => hash = fnv(hash, array.uid.bytes()),
         (None, Some(spec)) => {
-            // A loop that submits a sweep varies numbers.
+            // A loop that submits a sweep varies arguments and numbers.
             for text in program(spec).into_iter().flatten() {
-                hash = fnv(hash, text.bytes().filter(u8::is_ascii_alphabetic));
+                let letters = up_to_script(text).bytes().filter(u8::is_ascii_alphabetic);
+                hash = fnv(hash, letters);
             }
         }
         (None, None) => {}
@@ -208,6 +216,22 @@ fn program(spec: &JobSpec) -> [Option<&String>; 12] {
     ]
 }
 
+/// A command line without the arguments of its script. All of it, if no script can be told.
+fn up_to_script(command: &str) -> &str {
+    let (mut end, mut previous) = (0, "");
+    for piece in command.split_inclusive(char::is_whitespace) {
+        let word = piece.trim().trim_matches(['\'', '"']);
+        let is_path =
+            end == 0 && word.contains('/') && !word.contains("/bin/") && !word.contains('=');
+        end += piece.len();
+        if is_path || previous == "-m" || SCRIPTS.iter().any(|it| word.ends_with(it)) {
+            return command.get(..end).unwrap_or(command);
+        }
+        previous = word;
+    }
+    command
+}
+
 /// FNV-1a of one text, continuing from `hash`.
 fn fnv(hash: u64, bytes: impl Iterator<Item = u8>) -> u64 {
     bytes.fold(hash ^ 0xcbf2_9ce4_8422_2325, |hash, byte| {
@@ -232,4 +256,25 @@ fn entry<'a>(set: &'a mut SimilarJobs, node: &str) -> Option<&'a mut NodeTally> 
         });
     }
     set.nodes.iter_mut().find(|tally| tally.node == node)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_arguments_of_a_script_do_not_count() {
+        for (command, program) in [
+            ("python train.py --opt adam", "python train.py "),
+            ("cd /x && bash 'run.sh' sgd", "cd /x && bash 'run.sh' "),
+            (
+                "/env/bin/python -m lab.train lion",
+                "/env/bin/python -m lab.train ",
+            ),
+            ("./train sgd", "./train "),
+            ("echo one; exit 1", "echo one; exit 1"),
+        ] {
+            assert_eq!(up_to_script(command), program);
+        }
+    }
 }

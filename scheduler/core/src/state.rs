@@ -388,6 +388,16 @@ pub(crate) fn nodes_of<'a>(state: &'a State, cluster: &str) -> impl Iterator<Ite
         .filter_map(|name| state.nodes.get(name))
 }
 
+/// Whether a job of another user is near either end of the cluster's queue.
+pub(crate) fn another_user_waits(state: &State, cluster: &str, user: &str) -> bool {
+    const SEARCHED: usize = 256;
+    state.indexes.queues.get(cluster).is_some_and(|queue| {
+        let (first, last) = (queue.values(), queue.values().rev());
+        let mut jobs = first.take(SEARCHED).chain(last.take(SEARCHED));
+        jobs.any(|job| job.model().user != user)
+    })
+}
+
 fn set_member(map: &mut BTreeMap<String, BTreeSet<String>>, key: &str, value: &str, present: bool) {
     if present {
         map.entry(key.to_owned())

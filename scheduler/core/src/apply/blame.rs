@@ -6,7 +6,7 @@
 //! | a GPU failed | the same, unless GPUs fail it quickly on three nodes | gets a fault if that was quick and the job then succeeds elsewhere |
 //! | storage did not answer | is queued again | is compared with others, see `similar` |
 //! | the program did not start | tries three nodes, then it has failed | is compared with others, and gets a fault once the job runs elsewhere |
-//! | a node, a volume or Trainyard failed the running program | is queued again, but not after the third time in a row | is compared with others |
+//! | a node, a volume or Trainyard failed the running program | is queued again, a bounded number of times in a row | is compared with others |
 //! | the program failed quickly | has failed | is compared with others, and gets a fault if a retry succeeds elsewhere |
 //! | one of the last four, on a suspected node | is queued again and avoids the node | is quarantined |
 //!
@@ -22,15 +22,19 @@ use super::Context;
 use super::health::{MOST_FAULTS, MOST_TRIED, avoid, leaves_gpu, reports_error};
 use super::quarantine::{Evidence, blame};
 use crate::attempt::{is_vacant, phase_of};
-use crate::cause::{Failure, MOUNT_ERROR, QUICK_S, blamed_node, failure, hidden_cause, run_time_s};
+use crate::cause::{
+    Failure, MOUNT_ERROR, NODE_ERROR, QUICK_S, blamed_node, failure, hidden_cause, run_time_s,
+};
 use crate::facts::cluster_of;
 use crate::levels::Level;
-use crate::similar::key_of;
+use crate::similar::{did_work, key_of};
 use crate::state::State;
 use crate::time;
 
 /// Times that a job is queued again because its program failed on a suspected node.
 const MOST_EXCUSES: usize = 3;
+/// Times in a row that a node may fail a running job. A neighbour that fills disks can follow a job from node to node.
+const MOST_NODE_ERRORS: usize = 10;
 
 impl State {
     /// To be called after any change of a job, before the indexes follow. Returns whether its attempt has just failed and is not held
@@ -115,8 +119,8 @@ impl State {
             self.quarantine(context, &evidence);
             return true;
         }
-        let previous = job.attempts.iter().rev().nth(1);
-        if let Some(blamed) = previous.and_then(blamed_node).filter(|it| *it != node) {
+        let earlier = job.attempts.iter().rev().skip(1).map_while(blamed_node);
+        for blamed in earlier.filter(|blamed| *blamed != node) {
             self.acquit(context, blamed, evidence.key);
         }
         match kind {
@@ -130,14 +134,13 @@ impl State {
             Failure::Interrupted => {
                 let attempts = job.attempts.iter().rev().map_while(failure);
                 let in_a_row = attempts.take_while(|(other, ..)| *other == kind).count();
-                // A volume that has broken is of no more use on the same node.
-                let is_volume = error.code.ends_with(MOUNT_ERROR);
-                in_a_row
-                    < if is_volume {
-                        MOST_TRIED.min(nodes)
-                    } else {
-                        MOST_TRIED
-                    }
+                let most = match error.code.as_str() {
+                    NODE_ERROR => MOST_NODE_ERRORS,
+                    // A volume that has broken is of no more use on the same node.
+                    code if code.ends_with(MOUNT_ERROR) => MOST_TRIED.min(nodes),
+                    _ => MOST_TRIED,
+                };
+                in_a_row < most
             }
             _ => kind == Failure::StorageTimeout,
         }
@@ -190,10 +193,16 @@ impl State {
         let fault = previous.and_then(|previous| self.fault_before_success(job, previous, now));
         let parts = attempt.nodes.iter();
         let on_probation: Vec<String> = parts
-            .filter(|part| self.passes_probation(&part.node, job, attempt))
+            .filter(|part| did_work(part) && self.passes_probation(&part.node, job, attempt))
             .map(|part| part.node.clone())
             .collect();
         self.similar.add_success(job, now);
+        for blamed in job.attempts.iter().filter_map(blamed_node) {
+            let tally = self.similar.tally_mut(key_of(job), blamed);
+            if let Some(tally) = tally.filter(|tally| tally.failures > 0) {
+                tally.is_proven = true;
+            }
+        }
         for node in on_probation {
             self.end_quarantine(context, &node);
         }
@@ -257,7 +266,9 @@ fn reason(kind: Failure, error: &BatchAiError, job: &Job) -> String {
     let failed = attempts.find(|attempt| attempt.outcome() == AttemptOutcome::Failed);
     match (kind, failed.and_then(|attempt| attempt.exit_code)) {
         (Failure::Gpu, _) => "the kernel reported a fault of a GPU".to_owned(),
-        (Failure::QuickExit, Some(code)) => format!("the program exited with status {code}"),
+        (Failure::QuickExit, Some(code)) => {
+            format!("{} exited with status {code}", job.name)
+        }
         (Failure::QuickExit, None) => "the program failed".to_owned(),
         (Failure::Interrupted, _) => format!("a running job failed with {}", error.code),
         _ => error.message.clone(),

@@ -25,12 +25,12 @@ use trainyard_shared::names::last_segment;
 
 use super::Context;
 use super::health::{JOBS_FAIL, reports_error};
-use crate::cause::{self, Failure, NODE_QUARANTINED, blamed_node, failure};
+use crate::cause::{self, Failure, NODE_QUARANTINED, QUICK_S, blamed_node, failure};
 use crate::checks::{budget, is_doubtful};
 use crate::facts::workspace_of;
 use crate::outcome::Change;
 use crate::similar::{self, REMEMBERED_S, is_expired, key_of, start_of};
-use crate::state::{State, nodes_of};
+use crate::state::{State, another_user_waits, nodes_of};
 use crate::time;
 
 /// Seconds of the first quarantine. Each further one in a row lasts twice as long.
@@ -41,7 +41,7 @@ const LONGEST_S: u64 = 300;
 const MOST_KEYS: usize = 16;
 /// Most bytes of a reason.
 const REASON_MAX: usize = 600;
-/// Most jobs that are searched for another user's, and for those that a node has failed.
+/// Most jobs that are searched for those that a node has failed.
 const SEARCHED: usize = 1_000;
 /// Name of the condition by which an agent reports storage that does not answer.
 const STORAGE_HANGS: &str = "StorageHangs";
@@ -90,6 +90,13 @@ impl State {
                     reported_by_node: false,
                 };
                 self.quarantine(context, &evidence);
+            }
+            (Verdict::Narrow, _) => {
+                let quarantine = self.nodes.get(name).and_then(|it| it.quarantine.clone());
+                if let Some(mut narrowed) = quarantine.filter(|it| !it.user.is_empty()) {
+                    narrowed.partial = true;
+                    self.set_quarantine(context, name, Some(narrowed));
+                }
             }
             (Verdict::Expired, _) => self.expire_quarantine(context, name),
             _ => {}
@@ -149,27 +156,24 @@ impl State {
         if !next.similar_jobs.contains(&evidence.key) && next.similar_jobs.len() < MOST_KEYS {
             next.similar_jobs.push(evidence.key);
         }
-        next.reason.clone_from(&evidence.reason);
+        // A job that is unlike the first ones may have failed by its own fault.
+        if evidence.reported_by_node || next.similar_jobs.first() == Some(&evidence.key) {
+            next.reason.clone_from(&evidence.reason);
+        }
         next.reported_by_node |= evidence.reported_by_node;
         let affects_one_user =
             || !next.user.is_empty() && (next.partial || self.has_other_users(node, &next.user));
-        next.partial = !was_whole
-            && !next.reported_by_node
-            && (affects_one_user() || !self.is_within_budget(node));
+        let is_over_budget = || !next.reported_by_node && !self.is_within_budget(node);
+        next.partial = !was_whole && (affects_one_user() || is_over_budget());
         next
     }
 
     /// Whether another user has a job that runs or waits in the node's cluster.
     fn has_other_users(&self, node: &Node, user: &str) -> bool {
-        let queue = self.indexes.queues.get(&node.cluster).into_iter();
-        let mut waiting = queue.flat_map(|queue| {
-            let (first, last) = (queue.values(), queue.values().rev());
-            first.take(SEARCHED).chain(last.take(SEARCHED))
-        });
         let nodes = nodes_of(self, &node.cluster);
         let held = nodes.filter_map(|node| self.indexes.holdings.get(&node.name));
         let mut running = held.flat_map(|jobs| jobs.keys().filter_map(|it| self.jobs.model(it)));
-        waiting.any(|job| job.model().user != user) || running.any(|job| job.user != user)
+        another_user_waits(self, &node.cluster, user) || running.any(|job| job.user != user)
     }
 
     /// Whether one more node of this node's cluster may be taken out of service on evidence that could be wrong.
@@ -214,21 +218,41 @@ impl State {
         self.set_quarantine(context, name, None);
     }
 
-    /// The job that first confirmed the suspicion of a node has failed elsewhere too: the node was not at fault.
+    /// A job whose failure was blamed on a node has failed elsewhere too. The blame is withdrawn, unless another job has proven it.
     pub(super) fn acquit(&mut self, context: &mut Context, name: &str, key: u64) {
         let tally = self.similar.tally(key, name, context.now.seconds);
-        if tally.is_none_or(|tally| tally.quarantines != 1) {
+        if tally.is_some_and(|it| it.is_proven) || self.runs_after_blame(name, context.now.seconds)
+        {
             return;
         }
         self.mark_failed_jobs(context, name, key, false);
         if let Some(tally) = self.similar.tally_mut(key, name) {
             similar::reset(tally, true);
         }
-        if let Some(mut left) = self.nodes.get(name).and_then(|it| it.quarantine.clone()) {
+        let quarantine = self.nodes.get(name).and_then(|it| it.quarantine.clone());
+        if let Some(mut left) = quarantine.filter(|it| it.similar_jobs.contains(&key)) {
             left.similar_jobs.retain(|other| *other != key);
+            if !left.on_probation && !left.reported_by_node {
+                // This job may have been all that ended the probation.
+                left.end_time = Some(context.now);
+            }
             let remains = left.reported_by_node || !left.similar_jobs.is_empty();
             self.set_quarantine(context, name, remains.then_some(left));
         }
+    }
+
+    /// Whether a job whose failure was blamed on this node has been running elsewhere for longer than a quick failure takes.
+    fn runs_after_blame(&self, node: &str, now: i64) -> bool {
+        let mut running = self
+            .indexes
+            .runs
+            .names()
+            .filter_map(|it| self.jobs.open(it));
+        running.any(|job| {
+            let launch = job.attempts.last().and_then(|attempt| attempt.launch_time);
+            launch.is_some_and(|launch| now.saturating_sub(launch.seconds) >= QUICK_S)
+                && job.attempts.iter().any(|it| blamed_node(it) == Some(node))
+        })
     }
 
     fn set_quarantine(&mut self, context: &mut Context, name: &str, to: Option<NodeQuarantine>) {
@@ -249,14 +273,15 @@ impl State {
     /// Adds the error `NodeQuarantined` to the similar jobs that have failed for good in the node's run of failures, or removes it.
     fn mark_failed_jobs(&mut self, context: &mut Context, node: &str, key: u64, is_blamed: bool) {
         let now = context.now.seconds;
-        let (Some(set), Some(tally)) = (
-            self.similar.get(key, now),
-            self.similar.tally(key, node, now),
-        ) else {
+        let Some(set) = self.similar.get(key, now) else {
             return;
         };
+        let from = match self.similar.tally(key, node, now).filter(|_| is_blamed) {
+            Some(tally) => tally.first_start,
+            None => i64::MIN,
+        };
         let finished = self.indexes.finished.get(workspace_of(&set.experiment));
-        let since = finished.map(|jobs| jobs.range((tally.first_start, 0, 0, 0)..));
+        let since = finished.map(|jobs| jobs.range((from, 0, 0, 0)..).rev());
         let is_affected = |job: &Job| {
             let Some(attempt) = job.attempts.last() else {
                 return false;
@@ -313,7 +338,7 @@ pub(super) fn blame(attempt: &mut Attempt, node: &str, is_final: bool) {
     attempt.errors.push(BatchAiError {
         code: NODE_QUARANTINED.to_owned(),
         message: format!(
-            "{node} is the likely cause: jobs that failed there ran on other nodes, so it was quarantined. {next}"
+            "{node} is the likely cause: jobs failed there while similar ones ran on other nodes, so it was quarantined. {next}"
         ),
         details: vec![detail("node", node)],
     });
@@ -338,16 +363,17 @@ fn length_s(round: u32) -> u64 {
 fn condition(node: &str, quarantine: &NodeQuarantine, since: Timestamp) -> NodeCondition {
     let (node, reason) = (last_segment(node), &quarantine.reason);
     let seconds = length_s(quarantine.round);
-    let what = match (quarantine.reported_by_node, quarantine.user.as_str()) {
-        (true, _) => "it could not run several jobs in a row".to_owned(),
-        (false, user) if quarantine.partial && !user.is_empty() => {
-            format!("jobs of {user} that failed on it ran on other nodes")
-        }
-        (false, _) => "jobs that failed on it ran on other nodes".to_owned(),
+    let jobs = match quarantine.partial && !quarantine.user.is_empty() {
+        true => format!("jobs of {}", quarantine.user),
+        false => "jobs".to_owned(),
+    };
+    let what = match quarantine.reported_by_node {
+        true => format!("it could not run several {jobs} in a row"),
+        false => format!("{jobs} failed on it while similar ones ran on other nodes"),
     };
     let state = match (quarantine.on_probation, quarantine.partial) {
         (true, _) => "on probation until a job succeeds on it".to_owned(),
-        (false, true) => format!("quarantined for similar jobs for {seconds} s"),
+        (false, true) => format!("quarantined for such jobs for {seconds} s"),
         (false, false) => format!("quarantined for {seconds} s"),
     };
     let severity = match quarantine.on_probation || quarantine.partial {

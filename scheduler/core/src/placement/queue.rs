@@ -249,11 +249,13 @@ impl<'a> Walk<'a> {
         None
     }
 
-    /// Nodes on which the job does not start, even if it has to wait for others. None if too few others could take it.
+    /// Nodes on which the job does not start, even if it has to wait for others. If too few others could take it, only quarantines count.
     pub(crate) fn avoided(&self, waits: &Waiting<'a>) -> Vec<&'a str> {
-        let mut avoided = self.suspects.avoided(waits.job.model());
-        if !avoided.is_empty() && !self.has_others(&waits.shape, &avoided) {
-            avoided.clear();
+        let mut avoided: Vec<&str> = self.suspects.closed(waits.job.model()).collect();
+        let closed = avoided.len();
+        avoided.extend(self.suspects.avoided(waits.job.model()));
+        if avoided.len() > closed && !self.has_others(&waits.shape, &avoided) {
+            avoided.truncate(closed);
         }
         avoided
     }

@@ -15,7 +15,7 @@ use super::fleet::Fleet;
 use super::line::Shape;
 use crate::cause::{Failure, failure};
 use crate::similar::{is_expired, is_same_batch, key_of, start_of};
-use crate::state::State;
+use crate::state::{State, another_user_waits};
 use crate::time;
 
 /// Failures in a row that make a node a suspect, if similar jobs do well on all other nodes.
@@ -26,12 +26,14 @@ const MANY: u32 = 8;
 const MARGIN_S: i64 = 20;
 /// Seconds beyond that for which a node waits for jobs that are still starting elsewhere.
 const STARTING_S: i64 = 60;
+/// Seconds, for each failure, that jobs wait for a busy cluster to try one of them on another node.
+const UNTRIED_S: i64 = 30;
 /// Seconds that a suspected node waits for a similar job to test it, before it is quarantined without a test.
 const TEST_S: i64 = 10;
 /// Seconds for which a retry waits for another node.
 const RETRY_S: i64 = 30;
-/// The same while similar jobs run on other nodes.
-const RETRY_WITH_WITNESS_S: i64 = 600;
+/// The same while similar jobs run on other nodes, and the longest of all such waits.
+const LONGEST_WAIT_S: i64 = 600;
 /// Seconds of the first pause after storage did not answer. Further pauses double, up to [`RETRY_S`].
 const STORAGE_PAUSE_S: i64 = 4;
 /// Most running jobs of an experiment that are examined.
@@ -45,6 +47,8 @@ enum Finding {
     LastChoice,
     /// They wait until it is known how the jobs on other nodes do.
     Wait,
+    /// No other node has tried such a job yet. Those that were submitted with the failed ones wait for one, for a while.
+    Untried,
     Verdict(Verdict),
 }
 
@@ -135,9 +139,13 @@ impl<'a> Trial<'a> {
         let witnesses: BTreeSet<&str> = witnesses.filter(|it| !self.has_failures(it)).collect();
         if witnesses.is_empty() {
             let waited = self.now.saturating_sub(tally.last_failure);
-            return match waited < good_s + STARTING_S && self.runs_elsewhere() {
-                true => Finding::Wait,
-                false => Finding::LastChoice,
+            let untried_s = (UNTRIED_S * i64::from(tally.failures)).min(LONGEST_WAIT_S);
+            return if waited < good_s + STARTING_S && self.runs_elsewhere() {
+                Finding::Wait
+            } else if self.set.nodes.len() == 1 && waited < untried_s {
+                Finding::Untried
+            } else {
+                Finding::LastChoice
             };
         }
         let failing = || tallies().filter(|it| it.failures > 0);
@@ -184,21 +192,27 @@ impl<'a> Suspects<'a> {
         })
     }
 
+    /// The nodes that are quarantined for this job only.
+    pub(super) fn closed(&self, job: &Job) -> impl Iterator<Item = &'a str> {
+        let closed = self.quarantined.iter().filter(move |(_, it)| {
+            let is_owners = it.reported_by_node && it.user == job.user;
+            it.partial && !it.on_probation && (is_owners || it.similar_jobs.contains(&key_of(job)))
+        });
+        closed.map(|(node, _)| *node)
+    }
+
     /// The nodes on which a job should not start, even if it has to wait for others.
     pub(super) fn avoided(&self, job: &'a Job) -> Vec<&'a str> {
         let mut avoided: Vec<&str> = job.avoided_nodes.iter().map(|it| &*it.node).collect();
-        let closed = self.quarantined.iter().filter(|(_, it)| {
-            it.partial && !it.on_probation && it.similar_jobs.contains(&key_of(job))
-        });
-        avoided.extend(closed.map(|(node, _)| *node));
         let Some(trial) = self.trial_of(job) else {
             return avoided;
         };
-        let waiting = trial.findings().filter(|(_, finding)| {
-            matches!(
-                finding,
-                Finding::Wait | Finding::Verdict(Verdict::Quarantine)
-            )
+        // Two failures of separate jobs may be a user who is debugging.
+        let is_sweep = job.array.is_some() || trial.set.nodes.iter().any(|it| it.failures > FEW);
+        let waiting = trial.findings().filter(|(_, finding)| match finding {
+            Finding::Wait | Finding::Verdict(Verdict::Quarantine) => true,
+            Finding::Untried => is_sweep && is_same_batch(job, trial.set),
+            _ => false,
         });
         avoided.extend(waiting.map(|(node, _)| node));
         if let Some(attempt) = job.attempts.last()
@@ -209,7 +223,7 @@ impl<'a> Suspects<'a> {
             )
         {
             let waited = since_release(attempt, self.now);
-            if waited < RETRY_S || waited < RETRY_WITH_WITNESS_S && trial.runs_elsewhere() {
+            if waited < RETRY_S || waited < LONGEST_WAIT_S && trial.runs_elsewhere() {
                 avoided.push(node);
             }
         }
@@ -223,7 +237,7 @@ impl<'a> Suspects<'a> {
         if let Some(trial) = self.trial_of(job) {
             let last = trial
                 .findings()
-                .filter(|(_, it)| *it == Finding::LastChoice);
+                .filter(|(_, it)| matches!(it, Finding::LastChoice | Finding::Untried));
             nodes.extend(last.map(|(node, _)| node));
             if previous.is_some() {
                 // A job that has failed may be on its last retry.
@@ -263,6 +277,16 @@ pub(super) fn verdicts(state: &State, now: &Timestamp) -> Vec<NodeVerdict> {
     let mut all: Vec<NodeVerdict> = expired
         .map(|(node, _)| verdict(node, Verdict::Expired, 0))
         .collect();
+    for (name, quarantine) in quarantined(state) {
+        let is_whole = !quarantine.partial && !quarantine.on_probation;
+        let cluster = state.nodes.get(name).map_or("", |node| &node.cluster);
+        if is_whole
+            && !quarantine.user.is_empty()
+            && another_user_waits(state, cluster, &quarantine.user)
+        {
+            all.push(verdict(name, Verdict::Narrow, 0));
+        }
+    }
     for trial in Trial::all(state, now.seconds) {
         for (node, finding) in trial.findings() {
             if let Finding::Verdict(found) = finding {
@@ -281,7 +305,8 @@ pub(super) fn next_change(state: &State, now: &Timestamp) -> Option<Timestamp> {
             let since = tally.suspect_since.filter(|_| tally.quarantines == 0);
             since.is_some_and(|since| now.seconds.abs_diff(since) <= TEST_S.unsigned_abs())
         };
-        is_fresh && state.indexes.queues.contains_key(&trial.set.cluster)
+        let is_untried = trial.findings().any(|(_, it)| it == Finding::Untried);
+        (is_fresh || is_untried) && state.indexes.queues.contains_key(&trial.set.cluster)
             || trial.set.nodes.iter().any(awaits_test)
             || trial.findings().any(|(_, it)| it == Finding::Wait)
     };

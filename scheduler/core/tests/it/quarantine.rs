@@ -152,7 +152,7 @@ impl Site {
             errors,
             ..status(AttemptNodePhase::Failed)
         };
-        let last = match end(id, node.trim_start_matches("nodes/")) {
+        let mut last = match end(id, node.trim_start_matches("nodes/")) {
             End::NoStart(code) => failed(error(code, "")),
             End::Timeout if ran < 10 => return,
             End::Timeout => failed(error("OutputDirectoryError", "StorageTimeout")),
@@ -167,8 +167,9 @@ impl Site {
                 ..status(AttemptNodePhase::Exited)
             },
         };
+        self.report(&node, id, last.clone());
+        last.set_phase(AttemptNodePhase::Cleaned);
         self.report(&node, id, last);
-        self.report(&node, id, status(AttemptNodePhase::Cleaned));
     }
 
     fn run_for(&mut self, seconds: i64, end: impl Fn(&str, &str) -> End) {
@@ -469,4 +470,62 @@ fn a_gang_is_not_blamed_for_missing_a_node_that_could_not_start() {
     w.plan();
     assert_eq!(w.nodes_of("gang"), ["n1", "n3"]);
     assert_eq!(w.job("gang").retry_count, 0);
+}
+
+#[test]
+fn the_only_free_node_of_a_busy_cluster_does_not_fail_a_whole_sweep() {
+    let mut site = Site::new(4, 2);
+    site.submit("long", "bob", 6, 0);
+    site.submit("sweep", "ann", 40, 0);
+    site.run(|id, node| match (id.starts_with("long"), node) {
+        (true, _) => End::Exit(80, 0),
+        (false, "n4") => End::Exit(0, 127),
+        (false, _) => End::Exit(30, 0),
+    });
+    let failed = site.failed();
+    assert!(
+        failed.len() <= 4 && failed.iter().all(is_blamed),
+        "{failed:?}"
+    );
+}
+
+#[test]
+fn a_prolog_that_refuses_one_user_everywhere_holds_up_no_other() {
+    let mut site = Site::new(4, 1);
+    let end = |id: &str, _: &str| match id.starts_with("refused") {
+        true => End::NoStart("NodeError"),
+        false => End::Exit(1, 0),
+    };
+    site.submit("refused", "ann", 20, 0);
+    site.run_for(100, end);
+    site.submit("other", "bob", 4, 0);
+    site.run_for(3, end);
+    assert_eq!(site.open.len(), 20);
+    assert_eq!(site.failed().len(), 0);
+}
+
+#[test]
+fn blame_is_withdrawn_however_late_the_test_job_fails_elsewhere() {
+    let mut site = Site::new(4, 2);
+    site.submit("sweep", "ann", 24, 0);
+    site.run(|id, _| match index(id) {
+        0..6 => End::Exit(200, 0),
+        _ => End::Exit(0, 1),
+    });
+    assert!(site.named.is_some());
+    assert!(!site.failed().iter().any(is_blamed));
+    assert_eq!(site.node("n4").conditions, []);
+}
+
+#[test]
+fn a_users_own_bug_does_not_keep_a_repaired_node_quarantined() {
+    let mut site = Site::new(2, 1);
+    site.submit("sweep", "ann", 6, 1);
+    site.run(|_, node| End::Exit(if node == "n1" { 0 } else { 25 }, i32::from(node == "n1")));
+    site.run_for(300, |_, _| End::Exit(0, 0));
+    site.submit("bug", "bob", 1, 0);
+    site.run(|_, _| End::Exit(0, 2));
+    let node = site.node("n1");
+    assert_eq!(node.state(), NodeState::Ready);
+    assert!(node.conditions[0].message.contains("status 1"), "{node:?}");
 }

@@ -476,7 +476,7 @@ impl Chaos {
             starts,
             verdicts: vec![store::NodeVerdict {
                 node: format!("nodes/{}", node(s.a)),
-                verdict: i32::from(s.d % 5),
+                verdict: i32::from(s.d % 6),
                 similar_jobs: u64::from(s.b),
             }],
             releases: vec![store::NodeRelease {

@@ -184,6 +184,7 @@ impl Api {
     updates! {
         WorkspaceServiceClient: update_workspace(UpdateWorkspaceRequest) -> Workspace;
         ClusterServiceClient: update_cluster(UpdateClusterRequest) -> Cluster;
+        ClusterServiceClient: share_cluster(ShareClusterRequest) -> Cluster;
         JobServiceClient: update_job(UpdateJobRequest) -> Job;
         JobServiceClient: retry_job(RetryJobRequest) -> Job;
         UsageServiceClient: update_quota(UpdateQuotaRequest) -> Quota;
@@ -208,9 +209,22 @@ impl Api {
     }
 
     children! {
-        all_clusters(ListClustersRequest) -> Cluster;
         all_file_servers(ListFileServersRequest) -> FileServer;
         all_experiments(ListExperimentsRequest) -> Experiment;
+    }
+
+    /// The clusters of a workspace, and those that are shared with it.
+    pub(crate) async fn all_clusters(&self, parent: &str) -> Result<Vec<Cluster>, Status> {
+        let request = ListClustersRequest {
+            parent: parent.to_owned(),
+            include_shared: true,
+            ..ListClustersRequest::default()
+        };
+        let clusters = self.list(request).await?;
+        if clusters.is_empty() {
+            self.known_parent(parent).await?;
+        }
+        Ok(clusters)
     }
 
     /// Fails when the workspace or experiment of a list is not there: the schedulers' answer is an empty list then. `-` stands for

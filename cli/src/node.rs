@@ -6,7 +6,7 @@ use trainyard_proto::v1::{
     DeleteNodeRequest, ExecStart, GetNodeRequest, Gpu, GpuSource, Inventory, JoinTokenKind,
     MarkNodeLostRequest, Node, NodeSetupPhase, NodeState, PowerState, RetryNodeRequest,
 };
-use trainyard_shared::health;
+use trainyard_shared::{health, hidden};
 
 use crate::console::{Console, confirm, confirm_delete};
 use crate::context::Context;
@@ -332,7 +332,15 @@ fn details(node: &Node, now: &Timestamp) -> String {
                 format!("{} ({state}) {}", export.file_server, export.directory)
             }),
         )
-        .add_all("Runs", node.attempts.clone())
+        .add_all(
+            "Runs",
+            node.attempts
+                .iter()
+                .map(|attempt| match attempt.starts_with(hidden::JOB) {
+                    true => hidden::JOB_TEXT.to_owned(),
+                    false => attempt.clone(),
+                }),
+        )
         .add("GPUs", gpus(&inventory))
         .add("Free GPUs", free_gpus(node))
         .add_all(

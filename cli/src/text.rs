@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use prost_types::Timestamp;
 use trainyard_proto::v1::{EstimateBasis, StartEstimate};
 use trainyard_shared::escape::is_unsafe;
+use trainyard_shared::hidden;
 
 pub(crate) use crate::clock::now;
 
@@ -28,6 +29,9 @@ pub(crate) fn last_segment(name: &str) -> &str {
 
 /// The ids of a resource name without the collection names: `workspaces/w/clusters/c` gives `w/c`.
 pub(crate) fn ids(name: &str) -> String {
+    if name == hidden::JOB {
+        return hidden::JOB_TEXT.to_owned();
+    }
     name.split('/')
         .skip(1)
         .step_by(2)

@@ -71,7 +71,8 @@ pub(crate) struct SettingsArgs {
     /// Part of the nodes that clusters share which scale by themselves, measured against other workspaces [default: 1]
     #[arg(long, value_name = "WEIGHT")]
     weight: Option<u32>,
-    /// Nodes of each node class that the workspace has before the others get their parts, when its jobs want them [default: 0]
+    /// Nodes of each node class that the workspace has before the others get their parts, when its jobs want them; in a shared
+    /// cluster, the GPUs of that many nodes [default: 0]
     #[arg(long, value_name = "COUNT")]
     guaranteed_nodes: Option<u32>,
     /// Label; may be given several times

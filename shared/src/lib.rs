@@ -17,6 +17,7 @@ pub mod field;
 pub mod file;
 pub mod gpus;
 pub mod health;
+pub mod hidden;
 pub mod ids;
 pub mod image;
 pub mod json;

@@ -1,16 +1,16 @@
-//! `trainyard cluster`: create, show, list, resize, auto-scale, policy, node, delete.
+//! `trainyard cluster`: create, show, list, resize, auto-scale, policy, share, unshare, node, delete.
 
 mod create;
 mod name;
 mod policy;
 mod queue;
 mod scale;
+mod share;
 mod show;
 
 use clap::{Args, Subcommand};
 use trainyard_proto::v1::{
-    ClusterQueue, DeleteClusterRequest, DeleteClusterResponse, GetClusterQueueRequest,
-    GetClusterRequest,
+    Cluster, ClusterQueue, DeleteClusterRequest, DeleteClusterResponse, GetClusterQueueRequest,
 };
 
 use crate::console::{Console, confirm_delete, note};
@@ -30,7 +30,7 @@ pub(crate) enum Command {
     Create(Box<create::CreateArgs>),
     /// Show one cluster
     Show(NameArg),
-    /// List the clusters of a workspace, or of all
+    /// List the clusters that a workspace has or that are shared with it, or all clusters
     List(WorkspaceArg),
     /// Give a cluster a fixed number of nodes
     Resize(scale::ResizeArgs),
@@ -38,6 +38,10 @@ pub(crate) enum Command {
     AutoScale(scale::AutoScaleArgs),
     /// Say in which order waiting jobs start; without further options: as the schedulers find best
     Policy(policy::PolicyArgs),
+    /// Let other workspaces run jobs on a cluster
+    Share(share::ShareArgs),
+    /// Stop sharing a cluster with workspaces; their running jobs continue, and their queued jobs are held
+    Unshare(share::ShareArgs),
     /// The nodes of a cluster
     #[command(subcommand)]
     Node(NodeCommand),
@@ -81,26 +85,23 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
         Command::Resize(args) => scale::resize(context, &args).await?,
         Command::AutoScale(args) => scale::auto_scale(context, &args).await?,
         Command::Policy(args) => policy::run(context, &args).await?,
+        Command::Share(args) => share::share(context, &args).await?,
+        Command::Unshare(args) => share::unshare(context, &args).await?,
         Command::Node(NodeCommand::List(args)) => {
-            let cluster = cluster_name(&args.workspace, &args.cluster)?.to_string();
+            let name = cluster_name(&args.workspace, &args.cluster)?;
             let api = context.api()?;
-            let request = GetClusterRequest {
-                name: cluster.clone(),
-            };
-            api.get_cluster(request).await?;
+            let cluster = share::find(&api, &name).await?.name;
             let nodes = api.all_nodes(&format!("cluster = \"{cluster}\"")).await?;
             context.output().list(&nodes, node::table)?;
         }
         Command::Show(args) => {
-            let name = cluster_name(&args.workspace, &args.name)?.to_string();
+            let name = cluster_name(&args.workspace, &args.name)?;
             let api = context.api()?;
-            let cluster = api
-                .get_cluster(GetClusterRequest { name: name.clone() })
-                .await?;
+            let cluster = share::find(&api, &name).await?;
             let mut queue = ClusterQueue::default();
             if context.output().format() == Format::Table {
                 let request = GetClusterQueueRequest {
-                    name,
+                    name: cluster.name.clone(),
                     ..GetClusterQueueRequest::default()
                 };
                 // Schedulers of an older release do not tell.
@@ -113,8 +114,10 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
         Command::List(args) => {
             let parent = any_workspace(&args)?;
             let clusters = context.api()?.all_clusters(&parent).await?;
+            let is_shared = |it: &Cluster| it.shared_with.contains(&parent);
+            let several_workspaces = is_any(&parent) || clusters.iter().any(is_shared);
             context.output().list(&clusters, |items| {
-                show::table(items, is_any(&parent), &now())
+                show::table(items, several_workspaces, &now())
             })?;
         }
         Command::Delete(args) => {

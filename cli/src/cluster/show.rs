@@ -3,6 +3,7 @@
 use prost_types::Timestamp;
 use trainyard_proto::v1::{AllocationState, Cluster, NodeStateCounts, ProvisioningState};
 
+use super::share;
 use crate::table::{Details, Table};
 use crate::text::{age, ids, last_segment, short, time};
 
@@ -40,7 +41,7 @@ fn class(cluster: &Cluster) -> String {
 }
 
 pub(super) fn table(clusters: &[Cluster], several_workspaces: bool, now: &Timestamp) -> String {
-    let mut table = Table::new(&[
+    let mut columns = vec![
         "NAME",
         "CLASS",
         "STATE",
@@ -52,10 +53,13 @@ pub(super) fn table(clusters: &[Cluster], several_workspaces: bool, now: &Timest
         ">LEAVING",
         ">UNUSABLE",
         "AGE",
-    ]);
+    ];
+    let any_shared = clusters.iter().any(|it| !it.shared_with.is_empty());
+    columns.extend(any_shared.then_some("SHARED WITH"));
+    let mut table = Table::new(&columns);
     for cluster in clusters {
         let counts = cluster.node_state_counts.unwrap_or_default();
-        table.row([
+        let row = [
             if several_workspaces {
                 ids(&cluster.name)
             } else {
@@ -71,7 +75,9 @@ pub(super) fn table(clusters: &[Cluster], several_workspaces: bool, now: &Timest
             counts.leaving_node_count.to_string(),
             counts.unusable_node_count.to_string(),
             age(cluster.creation_time.as_ref(), now),
-        ]);
+        ];
+        let shared = any_shared.then(|| share::names(&cluster.shared_with));
+        table.row(row.into_iter().chain(shared));
     }
     table.render()
 }
@@ -104,6 +110,7 @@ pub(super) fn details(cluster: &Cluster) -> String {
         .add("State", state(cluster))
         .add("Node class", class(cluster))
         .add("Target", target(cluster))
+        .add("Shared with", share::names(&cluster.shared_with))
         .add("Waits", &cluster.allocation_reason)
         .add(
             "Nodes",

@@ -3,7 +3,7 @@
 use trainyard_proto::v1::{Workspace, WorkspaceShare};
 
 use crate::console::note;
-use crate::text::{count, last_segment};
+use crate::text::{count, ids, last_segment};
 
 /// Its weight, with the default.
 pub(super) fn weight(workspace: &Workspace) -> String {
@@ -21,6 +21,12 @@ pub(super) fn guaranteed(workspace: &Workspace) -> String {
 /// How it stands in a node class.
 pub(super) fn text(share: &WorkspaceShare) -> String {
     let mut text = match share.node_class.as_str() {
+        _ if !share.cluster.is_empty() => format!(
+            "cluster {}: {}, {} guaranteed to its workspaces",
+            ids(&share.cluster),
+            count(share.shared_nodes.into(), "shared node"),
+            share.guaranteed_nodes
+        ),
         "" => format!(
             "none yet of {}",
             count(share.shared_nodes.into(), "shared node")
@@ -43,6 +49,7 @@ fn problem(share: &WorkspaceShare) -> Option<String> {
     let (guaranteed, shared) = (share.guaranteed_nodes, share.shared_nodes);
     (guaranteed > shared).then(|| {
         let class = match share.node_class.as_str() {
+            _ if !share.cluster.is_empty() => format!(" in cluster {}", ids(&share.cluster)),
             "" => String::new(),
             class => format!(" of class {class}"),
         };
@@ -78,6 +85,7 @@ mod tests {
             nodes: 3,
             share: 5,
             shared_nodes: 10,
+            cluster: String::new(),
             guaranteed_nodes: 10,
         };
         assert_eq!(

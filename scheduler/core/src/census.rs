@@ -14,7 +14,7 @@ use trainyard_shared::names::last_segment;
 use crate::admission::Admission;
 use crate::capacity;
 use crate::facts::workspace_of;
-use crate::placement::{Berth, Bounds};
+use crate::placement::{Berth, Bounds, Line, Shape};
 use crate::state::State;
 use crate::windows;
 
@@ -163,7 +163,7 @@ impl State {
             let fleet = self.indexes.fleets.get(name);
             for berth in fleet.into_iter().flat_map(|fleet| fleet.berths()) {
                 if let Some(node) = self.nodes.get(&*berth.name) {
-                    row.count_node(node, Some(berth), workspace_of(name), silent, now);
+                    row.count_node(self, node, Some(berth), silent, now);
                 }
             }
             clusters.push(row);
@@ -174,7 +174,7 @@ impl State {
         };
         let in_pool = self.indexes.pool.iter();
         for node in in_pool.filter_map(|name| self.nodes.get(name)) {
-            pool.count_node(node, None, POOL, silent, now);
+            pool.count_node(self, node, None, silent, now);
         }
         let others = || ClusterCensus {
             cluster: OTHERS.to_owned(),
@@ -200,11 +200,10 @@ impl State {
         row.running = going - row.queue.ending - over;
         if let Some(line) = self.indexes.lines.get(&cluster.name) {
             let bounds = Bounds::of(self, cluster);
-            for (shape, lengths) in line.shapes() {
-                let (jobs, gpus) = (lengths.count(), shape.gpus(bounds.largest.gpus));
+            for ((workspace, shape), jobs) in self.waiting_by_team(&cluster.name, line) {
+                let gpus = shape.gpus(bounds.largest.gpus);
                 waiting += jobs;
-                let workspace = workspace_of(&cluster.name);
-                if bounds.excludes(shape) {
+                if bounds.excludes(&shape) {
                     row.queue.too_large += jobs;
                 } else if admission.has_left(self, workspace, gpus).is_err() {
                     row.queue.limit += jobs;
@@ -218,6 +217,34 @@ impl State {
         let unfinished = self.indexes.unfinished.get(&cluster.name);
         let unfinished = unfinished.map_or(0, |jobs| jobs.len() as u64);
         row.queue.held = unfinished.saturating_sub(row.running + row.queue.ending + waiting);
+    }
+
+    /// How many jobs of each workspace and shape wait in a cluster's queue.
+    fn waiting_by_team(&self, cluster: &str, line: &Line) -> BTreeMap<(&str, Shape), u64> {
+        let mut teams = self.workspaces_on(cluster);
+        let first = teams.next().unwrap_or_default();
+        // The workspace matters only for quotas, so the queue is rarely read job by job.
+        if self.quotas.is_empty() || teams.next().is_none() {
+            let shapes = line.shapes();
+            return shapes
+                .map(|(shape, lengths)| ((first, *shape), lengths.count()))
+                .collect();
+        }
+        let mut counts = BTreeMap::new();
+        for job in self
+            .indexes
+            .queues
+            .get(cluster)
+            .into_iter()
+            .flat_map(BTreeMap::values)
+        {
+            if let Some(spec) = &job.model().spec {
+                *counts
+                    .entry((workspace_of(job.name()), Shape::of(spec)))
+                    .or_default() += 1;
+            }
+        }
+        counts
     }
 
     /// When the first job of a queue was submitted.
@@ -262,9 +289,9 @@ impl ClusterCensus {
     /// Counts a node and its GPUs.
     fn count_node(
         &mut self,
+        state: &State,
         node: &Node,
         berth: Option<&Berth>,
-        workspace: &str,
         silent: &BTreeSet<&str>,
         now: &Timestamp,
     ) {
@@ -274,7 +301,7 @@ impl ClusterCensus {
         let free = berth.map_or(gpus, |berth| u64::from(berth.free.gpus));
         let is_busy = berth.is_some_and(|berth| !berth.held.is_empty());
         let is_reserved =
-            !node.reservations.is_empty() && windows::closed(node, workspace, now).is_some();
+            !node.reservations.is_empty() && windows::closed_to_teams(state, node, now).is_some();
         let is_off = !matches!(node.power_state(), PowerState::Unspecified | PowerState::On);
         let is_drained = health::drain(node, now).is_some();
         let nodes = &mut self.nodes;

@@ -49,7 +49,7 @@ impl State {
         let user = self.clusters.get(cluster).map(class::user_of);
         (
             nodes.collect(),
-            workspace.is_some_and(|workspace| workspace.allow_root),
+            workspace.is_some_and(|workspace| self.runs_as_root(workspace, job)),
             user.unwrap_or_default().to_owned(),
         )
     }
@@ -141,7 +141,7 @@ impl State {
             path_segment: job.job_output_directory_path_segment.clone(),
             cluster_volumes,
             job_volumes,
-            run_as_root: workspace.allow_root,
+            run_as_root: self.runs_as_root(workspace, job),
             rendezvous_port: port(attempt, attempt.nodes.first()),
             cluster: cluster_of(job).to_owned(),
             // The session knows the usual time, which is a setting of the leader.

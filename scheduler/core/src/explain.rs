@@ -131,7 +131,7 @@ impl State {
         }
         if look.free < fewest {
             blockers.extend(self.shared_nodes(held, fewest, unresponsive, now));
-            blockers.push(self.not_enough(spec, look, held, unresponsive, now));
+            blockers.push(self.not_enough(job, spec, look, held, unresponsive, now));
         }
         let has_room = look.found == Found::Waits && look.free >= fewest;
         if let Some(seconds) = look.kept_from.filter(|_| has_room && look.first.is_none()) {
@@ -190,6 +190,7 @@ impl State {
 
     fn not_enough(
         &self,
+        job: &Job,
         spec: &JobSpec,
         look: &Look,
         cluster: &Cluster,
@@ -204,7 +205,10 @@ impl State {
             avoided: u32::try_from(look.avoided.len()).unwrap_or(u32::MAX),
             ..NotEnoughNodes::default()
         };
-        let closed = |node| windows::closed(node, workspace_of(&cluster.name), now);
+        let closed = |node| {
+            windows::closed(node, workspace_of(&job.name), now)
+                .or_else(|| windows::closed_to_teams(self, node, now))
+        };
         let mut why = None;
         let mut staying = 0;
         for node in nodes_of(self, &cluster.name) {

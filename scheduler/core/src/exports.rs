@@ -15,7 +15,8 @@ use trainyard_shared::names::NodeName;
 
 use crate::facts::workspace_of;
 use crate::outcome::{Change, Refusal};
-use crate::state::State;
+use crate::state::{State, nodes_of};
+use crate::teams;
 
 /// TCP port of NFS.
 pub(crate) const NFS_PORT: u32 = 2049;
@@ -51,16 +52,14 @@ impl State {
             .collect()
     }
 
-    /// Addresses of the nodes of the workspace's clusters. The exporting node is no exception: it may run other workspaces' jobs.
+    /// Addresses of the nodes of the clusters that the workspace uses. The exporting node is no exception: it may run other
+    /// workspaces' jobs.
     fn clients_of(&self, workspace: &str) -> Vec<String> {
-        let prefix = format!("{workspace}/clusters/");
         let mut addresses: BTreeSet<String> = self
-            .indexes
-            .cluster_nodes
-            .range(prefix.clone()..)
-            .take_while(|(cluster, _)| cluster.starts_with(&prefix))
-            .flat_map(|(_, nodes)| nodes)
-            .filter_map(|name| self.nodes.get(name))
+            .clusters
+            .values()
+            .filter(|cluster| teams::present(cluster).any(|team| team == workspace))
+            .flat_map(|cluster| nodes_of(self, &cluster.name))
             .filter(|node| !node.certificate_revoked)
             .filter_map(address)
             .map(str::to_owned)
@@ -178,16 +177,19 @@ impl State {
         }
         let mut mounters: BTreeSet<String> = BTreeSet::new();
         let mut exporters: BTreeSet<String> = BTreeSet::new();
+        // The guests of a deleted cluster are not known any more.
+        let mut is_deleted = false;
         for change in changes {
             match change {
                 Change::Cluster(name) => {
-                    exporters.insert(workspace_of(name).to_owned());
+                    is_deleted |= !self.clusters.contains_key(name);
+                    exporters.extend(self.teams_on(name).map(str::to_owned));
                 }
                 Change::Node(name) => {
                     if let Some(node) = self.nodes.get(name)
                         && !node.cluster.is_empty()
                     {
-                        exporters.insert(workspace_of(&node.cluster).to_owned());
+                        exporters.extend(self.teams_on(&node.cluster).map(str::to_owned));
                     }
                     let servers = self.indexes.exports.get(name).cloned();
                     for server in servers.into_iter().flatten() {
@@ -201,16 +203,23 @@ impl State {
             }
         }
         for (node, servers) in &self.indexes.exports {
-            if servers.iter().any(|s| exporters.contains(workspace_of(s))) {
+            if is_deleted || servers.iter().any(|s| exporters.contains(workspace_of(s))) {
                 found.push(Change::Desired(node.clone()));
             }
         }
         for (cluster, nodes) in &self.indexes.cluster_nodes {
-            if mounters.contains(workspace_of(cluster)) {
+            if self.teams_on(cluster).any(|team| mounters.contains(team)) {
                 found.extend(nodes.iter().cloned().map(Change::Desired));
             }
         }
         found
+    }
+
+    fn teams_on(&self, cluster: &str) -> impl Iterator<Item = &str> + use<'_> {
+        self.clusters
+            .get(cluster)
+            .into_iter()
+            .flat_map(teams::present)
     }
 
     /// Returns whether anything changed.

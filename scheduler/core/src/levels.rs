@@ -113,6 +113,8 @@ impl Level {
     pub const MISSING_DEPENDENCIES: Self = Self(11);
     /// From here on failures are blamed by evidence from other nodes, and a quarantine ends automatically.
     pub const QUARANTINE: Self = Self(11);
+    /// From here on a cluster can be shared with other workspaces.
+    pub const SHARED_CLUSTERS: Self = Self(11);
 
     /// The level of this number; 0, which is what an older release says, is the lowest.
     pub fn new(number: u32) -> Self {
@@ -226,6 +228,7 @@ pub fn level_of(kind: &Kind) -> Level {
         | Kind::RevokeCertificate(_) => Level::JOINING,
         Kind::ReplaceAuthority(_) | Kind::RemoveAuthority(_) => Level::AUTHORITIES,
         Kind::SetSiteSettings(_) => Level::SITE_SETTINGS,
+        Kind::ShareCluster(_) => Level::SHARED_CLUSTERS,
         Kind::MarkNodesFenced(_) => Level::FENCING,
         Kind::StartRecovery(_) | Kind::EndRecovery(_) => Level::RECOVERY,
         Kind::UpdateJob(_) | Kind::RetryJob(_) => Level::JOB_CHANGES,

@@ -69,6 +69,7 @@ pub mod site_settings;
 mod snapshot;
 mod state;
 mod storage;
+mod teams;
 mod time;
 mod usage;
 mod variables;

@@ -16,6 +16,7 @@ use crate::filter::{Filter, Order};
 use crate::jobs::{Scan, Slot};
 use crate::ordered::{directed, is_empty};
 use crate::state::State;
+use crate::teams;
 
 /// Which jobs, in which order.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -33,6 +34,8 @@ pub struct JobsQuery {
 pub struct ClustersQuery {
     /// `workspaces/{w}`; `-` stands for any.
     pub parent: String,
+    /// Also the clusters that are shared with the parent.
+    pub include_shared: bool,
     /// Which of them.
     pub filter: Filter,
     /// In which order.
@@ -190,7 +193,8 @@ impl State {
         limit: usize,
         scan_budget: usize,
     ) -> Listed<Cluster> {
-        let prefix = if query.parent.ends_with("/-") {
+        let is_any = query.parent.ends_with("/-");
+        let prefix = if is_any || query.include_shared {
             String::new()
         } else {
             format!("{}/clusters/", query.parent)
@@ -202,8 +206,9 @@ impl State {
             after,
             limit,
             scan_budget,
-            |name, _| {
-                self.cluster(name)
+            |name, stored| {
+                (is_any || teams::is_team(stored, &query.parent))
+                    .then(|| self.cluster(name))?
                     .filter(|cluster| query.filter.matches_cluster(cluster))
             },
         )

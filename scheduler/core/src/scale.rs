@@ -18,7 +18,7 @@ use trainyard_proto::v1::{
 use crate::admission::Admission;
 use crate::attempt::missing_nodes;
 use crate::capacity::{self, Part};
-use crate::facts::{cluster_of, workspace_of};
+use crate::facts::cluster_of;
 use crate::kept::Kept;
 use crate::state::State;
 use crate::state::nodes_of;
@@ -133,8 +133,8 @@ fn wanted(state: &State, cluster: &Cluster, now: &Timestamp, admission: &Admissi
     let mut broken = 0_u32;
     for node in state.staying(&cluster.name) {
         let idle = !state.is_busy(&node.name);
-        let closed = windows::closed(node, workspace_of(&cluster.name), now).is_some();
-        if idle && (closed || !is_usable(node)) {
+        let closed = idle && windows::is_useless(state, cluster, node, now);
+        if closed || idle && !is_usable(node) {
             broken += 1;
             continue;
         }

@@ -16,7 +16,7 @@ use crate::lease::is_live;
 use crate::outcome::Refusal;
 use crate::resolve;
 use crate::state::{State, nodes_of};
-use crate::windows;
+use crate::{teams, windows};
 
 /// A node that has a storage.
 #[derive(Debug, Clone, PartialEq)]
@@ -46,15 +46,16 @@ impl State {
             .workspaces
             .get(workspace)
             .ok_or_else(|| Refusal::not_found(workspace))?;
-        let clusters: Vec<&Cluster> = self
+        let usable = self
             .clusters
             .values()
-            .filter(|cluster| workspace_of(&cluster.name) == workspace)
-            .collect();
+            .filter(|cluster| teams::is_team(cluster, workspace));
+        let (clusters, shared): (Vec<&Cluster>, Vec<&Cluster>) =
+            usable.partition(|cluster| workspace_of(&cluster.name) == workspace);
         let source = self.source(owner, storage)?;
         let places = match &source {
             volume::Source::HostPath(path) => {
-                self.on_hosts(owner, &clusters, path, everywhere, now)
+                self.on_hosts(owner, &[clusters, shared].concat(), path, everywhere, now)
             }
             volume::Source::Nfs(nfs) => self.of_server(owner, &clusters, nfs),
             volume::Source::MountCommand(_) => Vec::new(),
@@ -126,12 +127,13 @@ impl State {
         everywhere: bool,
         now: &Timestamp,
     ) -> Vec<StoragePlace> {
-        let in_reach = |node: &&Node| {
-            let takes = |cluster: &&Cluster| self.fit(cluster, node).is_ok();
-            let is_open = || windows::closed(node, &owner.name, now).is_none();
-            let is_free = node.cluster.is_empty() && is_open();
-            everywhere || is_free && clusters.iter().any(takes)
+        let taker = |node: &Node| {
+            let is_free =
+                node.cluster.is_empty() && windows::closed(node, &owner.name, now).is_none();
+            let mut clusters = clusters.iter().copied();
+            clusters.find(|cluster| is_free && self.fit(cluster, node).is_ok())
         };
+        let in_reach = |node: &&Node| everywhere || taker(node).is_some();
         let own = clusters
             .iter()
             .flat_map(|cluster| nodes_of(self, &cluster.name).map(|node| (node, Some(*cluster))));
@@ -140,7 +142,13 @@ impl State {
         let (mut places, mut known) = (Vec::new(), BTreeSet::new());
         for (node, cluster) in own.chain(others).filter(|(node, _)| is_live(node)) {
             if known.insert(&node.name) {
-                places.push(place(owner, node, cluster, path.to_owned()));
+                let mut place = place(owner, node, cluster, path.to_owned());
+                if owner.allow_root
+                    && let Some(cluster) = cluster.or_else(|| taker(node))
+                {
+                    place.directory.run_as_root = self.both_allow_root(owner, &cluster.name);
+                }
+                places.push(place);
             }
         }
         places

@@ -4,11 +4,11 @@
 //! runs on, until its deadline if it has one.
 
 use prost_types::Timestamp;
-use trainyard_proto::v1::{Node, NodeReservation};
+use trainyard_proto::v1::{Cluster, Node, NodeReservation};
 use trainyard_shared::health::effective_start;
 
 use crate::state::State;
-use crate::time;
+use crate::{teams, time};
 
 /// Reservations of the node that keep the jobs of a workspace away and are not over.
 pub(crate) fn foreign<'a>(
@@ -16,15 +16,49 @@ pub(crate) fn foreign<'a>(
     workspace: &str,
     now: &Timestamp,
 ) -> impl Iterator<Item = &'a NodeReservation> {
-    let others = move |kept: &&NodeReservation| kept.workspace != workspace;
+    except(node, move |reserved_for| reserved_for == workspace, now)
+}
+
+/// Reservations of the node that keep all teams of its cluster away and are not over.
+pub(crate) fn foreign_to_teams<'a>(
+    state: &State,
+    node: &'a Node,
+    now: &Timestamp,
+) -> impl Iterator<Item = &'a NodeReservation> {
+    let cluster = state.clusters.get(&node.cluster);
+    let is_team = move |workspace: &str| cluster.is_some_and(|it| teams::is_team(it, workspace));
+    except(node, is_team, now)
+}
+
+/// The reservation that keeps all teams of the node's cluster away now.
+pub(crate) fn closed_to_teams<'a>(
+    state: &State,
+    node: &'a Node,
+    now: &Timestamp,
+) -> Option<&'a NodeReservation> {
+    foreign_to_teams(state, node, now).find(|kept| has_begun(kept, now))
+}
+
+/// Whether a reservation makes the node useless to a cluster that has it or could take it.
+pub(crate) fn is_useless(state: &State, cluster: &Cluster, node: &Node, now: &Timestamp) -> bool {
+    let has_use = |workspace: &str| state.has_use_for(cluster, workspace);
+    except(node, has_use, now).any(|kept| has_begun(kept, now))
+}
+
+/// Reservations of the node that are not over, except those for some workspaces.
+fn except<'a>(
+    node: &'a Node,
+    is_excepted: impl Fn(&str) -> bool,
+    now: &Timestamp,
+) -> impl Iterator<Item = &'a NodeReservation> {
+    let others = move |kept: &&NodeReservation| !is_excepted(&kept.workspace);
     let now = *now;
     let lasts = move |kept: &&NodeReservation| {
         kept.end_time
             .as_ref()
             .is_none_or(|end| !time::passed(end, &now))
     };
-    let others: Vec<&NodeReservation> = node.reservations.iter().filter(others).collect();
-    others.into_iter().filter(lasts)
+    node.reservations.iter().filter(lasts).filter(others)
 }
 
 /// The reservation that keeps the jobs of a workspace away now.

@@ -169,6 +169,9 @@ fn facts(cluster: &Cluster) -> Markup {
         dl.facts {
             dt { "Scale" } dd { (scale(cluster)) }
             dt { "Class" } dd { (cluster.node_class) }
+            @if !cluster.shared_with.is_empty() {
+                dt { "Shared with" } dd { (cluster.shared_with.iter().map(|guest| last(guest)).collect::<Vec<_>>().join(", ")) }
+            }
             dt { "Created" } dd { (moment(cluster.creation_time.as_ref())) }
         }
         p {

@@ -262,9 +262,10 @@ async fn page(
     let (places, clusters) = tokio::join!(places(&calls, rights), calls::clusters(&calls));
     // Whoever may not list them can still write them.
     let (places, clusters) = (places.unwrap_or_default(), clusters.unwrap_or_default());
-    let clusters = clusters
-        .iter()
-        .filter(|cluster| rights.submit(workspace_of(&cluster.name)));
+    let clusters = clusters.iter().filter(|cluster| {
+        rights.submit(workspace_of(&cluster.name))
+            || cluster.shared_with.iter().any(|guest| rights.submit(guest))
+    });
     let only = |names: &[String]| match names {
         [only] => only.clone(),
         _ => String::new(),

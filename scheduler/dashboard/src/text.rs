@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use maud::{Markup, html};
 use prost_types::Timestamp;
-use trainyard_shared::time;
+use trainyard_shared::{hidden, time};
 
 /// The present time.
 pub(crate) fn now() -> Timestamp {
@@ -51,6 +51,9 @@ pub(crate) fn jobs_of(user: &str) -> String {
 
 /// A link to a resource that says its ids.
 pub(crate) fn link(name: &str) -> Markup {
+    if name == hidden::JOB {
+        return html! { span.quiet { (hidden::JOB_TEXT) } };
+    }
     html! { a href=(href(name)) { (ids(name)) } }
 }
 

@@ -174,11 +174,12 @@ const SERVICES: &[(&str, &[(&str, Method)])] = &[
         "ClusterService",
         &[
             ("CreateCluster", CHANGE.needs(OPERATOR, "")),
-            ("GetCluster", READ.needs(READER, "name")),
+            ("GetCluster", READ.needs(Need::See, "name")),
             ("ListClusters", LIST.needs(Need::List, "parent")),
             ("UpdateCluster", CHANGE.needs(OWNER, "cluster.name")),
+            ("ShareCluster", CHANGE.needs(OWNER, "name")),
             ("DeleteCluster", CHANGE.needs(OPERATOR, "")),
-            ("GetClusterQueue", LIST.needs(READER, "name")),
+            ("GetClusterQueue", LIST.needs(Need::See, "name")),
         ],
     ),
     (
@@ -241,7 +242,7 @@ const SERVICES: &[(&str, &[(&str, Method)])] = &[
     (
         "NodeService",
         &[
-            ("GetNode", READ.needs(READER, "name")),
+            ("GetNode", READ.needs(Need::See, "name")),
             ("ListNodes", LIST.needs(Need::List, "")),
             ("DeleteNode", CHANGE.needs(OPERATOR, "")),
             ("RetryNode", CHANGE.needs(OPERATOR, "")),
@@ -470,6 +471,7 @@ mod tests {
                 "Reserve",
                 "Unreserve",
                 "Grant",
+                "Share",
                 "Enforce",
             ]
             .iter()

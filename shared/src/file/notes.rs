@@ -51,8 +51,14 @@ const IGNORED: &[(&str, &[&str], &str)] = &[
             "allocationReason",
             "sequence",
             "followsJobs",
+            "unsharedFrom",
         ],
         BY_SCHEDULER,
+    ),
+    (
+        "Cluster",
+        &["sharedWith"],
+        "ignored: share the cluster with `trainyard cluster share` after creating it",
     ),
 ];
 

@@ -2,7 +2,8 @@
 //! there is only one.
 
 use trainyard_proto::v1::{
-    CreateExperimentRequest, Experiment, ListWorkspacesRequest, ResourceId, Workspace,
+    CreateExperimentRequest, Experiment, ListWorkspacesRequest, ResourceId, Role, WhoAmIRequest,
+    Workspace,
 };
 use trainyard_shared::client::new_request_id;
 use trainyard_shared::names::{ExperimentName, WorkspaceName};
@@ -13,7 +14,7 @@ use crate::defaults::{self, Key};
 use crate::error::Error;
 use crate::flags::WorkspaceArg;
 use crate::scope::{cluster_name, experiment_name, usual_workspace, workspace_name};
-use crate::text::last_segment;
+use crate::text::{ids, last_segment};
 
 /// Experiment of jobs for which nobody has named one.
 const EXPERIMENT: &str = "runs";
@@ -56,7 +57,21 @@ pub(super) async fn cluster(
         return Ok(ResourceId { id });
     }
     let all = api.all_clusters(workspace.as_str()).await?;
-    let names = all.iter().map(|cluster| cluster.name.as_str());
+    if all.is_empty() && !may_create_clusters(api).await {
+        return Err(Error::failure(format!(
+            "workspace {0} has no cluster, and none is shared with it; ask an operator, or the owner of a cluster: \
+             trainyard cluster share -n WORKSPACE/CLUSTER --with {0}",
+            workspace.id()
+        )));
+    }
+    let (shared, own): (Vec<_>, Vec<_>) = all.iter().partition(|cluster| {
+        cluster
+            .shared_with
+            .iter()
+            .any(|it| it == workspace.as_str())
+    });
+    let candidates = if own.is_empty() { shared } else { own };
+    let names = candidates.iter().map(|cluster| cluster.name.as_str());
     let id = only("cluster", "-c", names, || {
         format!(
             "trainyard cluster create -w {} -n NAME -t NODES",
@@ -64,6 +79,14 @@ pub(super) async fn cluster(
         )
     })?;
     Ok(ResourceId { id })
+}
+
+/// Whether the caller is an operator. Schedulers of a release without roles do not answer, and let everyone create clusters.
+async fn may_create_clusters(api: &Api) -> bool {
+    api.who_am_i(WhoAmIRequest {}).await.ok().is_none_or(|me| {
+        let mut grants = me.user.iter().flat_map(|user| &user.grants);
+        me.unrestricted || grants.any(|grant| grant.role() >= Role::Operator)
+    })
 }
 
 /// The experiment of the job, which is made if it is not there.
@@ -106,15 +129,23 @@ fn only<'a>(
             make()
         ))),
         _ => {
-            let mut shown: Vec<&str> = names.iter().map(|name| last_segment(name)).collect();
+            // Shared clusters of different workspaces can have the same short name.
+            let short = |name: &&str| {
+                let mut others = names.iter().filter(|other| *other != name);
+                match others.any(|other| last_segment(other) == last_segment(name)) {
+                    true => ids(name),
+                    false => last_segment(name).to_owned(),
+                }
+            };
+            let mut shown: Vec<String> = names.iter().take(MOST_NAMES + 1).map(short).collect();
             if shown.len() > MOST_NAMES {
                 shown.truncate(MOST_NAMES);
-                shown.push("...");
+                shown.push("...".to_owned());
             }
             Err(Error::usage(format!(
                 "which {what}? There are {}; pass `{flag}`, or `trainyard config set {what} {}` for all commands",
                 shown.join(", "),
-                shown.first().unwrap_or(&"NAME")
+                shown.first().map_or("NAME", String::as_str)
             )))
         }
     }

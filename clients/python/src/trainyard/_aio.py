@@ -102,8 +102,8 @@ class AsyncScope(Usual):
         if self._config.cluster:
             return self._config.cluster
         workspace = parent.partition("/experiments/")[0]
-        page = await self._schedulers.call(services_pb2.ListClustersRequest(parent=workspace))
-        return only("cluster", [cluster.name for cluster in page.clusters])
+        page = await self._schedulers.call(services_pb2.ListClustersRequest(parent=workspace, include_shared=True))
+        return self.only_cluster(workspace, page)
 
 
 class AsyncJob(Known):

@@ -28,6 +28,14 @@ class Usual:
         usual = self._config.experiment if workspace in (None, self._config.workspace) else None
         return name or usual or EXPERIMENT
 
+    @staticmethod
+    def only_cluster(workspace: str, page: services_pb2.ListClustersResponse) -> str:
+        """The only cluster of a workspace or, if it has none, the only one that is shared with it."""
+        own = [cluster.name for cluster in page.clusters if workspace not in cluster.shared_with]
+        if not page.clusters:
+            raise ValueError(f"there is no cluster yet for {workspace}; an operator runs `trainyard cluster create` or `trainyard cluster share`")
+        return only("cluster", own or [cluster.name for cluster in page.clusters])
+
 
 class Scope(Usual):
     """See the module."""
@@ -59,8 +67,8 @@ class Scope(Usual):
         if self._config.cluster:
             return self._config.cluster
         workspace = parent.partition("/experiments/")[0]
-        page = self._schedulers.call(services_pb2.ListClustersRequest(parent=workspace))
-        return only("cluster", [cluster.name for cluster in page.clusters])
+        page = self._schedulers.call(services_pb2.ListClustersRequest(parent=workspace, include_shared=True))
+        return self.only_cluster(workspace, page)
 
 
 def experiment_in(parent: str, name: str) -> services_pb2.CreateExperimentRequest:

@@ -188,6 +188,7 @@ fn asked(kind: &Kind) -> Option<(&'static str, &str)> {
         Kind::DeleteWorkspace(c) => ("DeleteWorkspace", &c.name),
         Kind::CreateCluster(c) => ("CreateCluster", name!(c, cluster)),
         Kind::UpdateCluster(c) => ("UpdateCluster", name!(c, cluster)),
+        Kind::ShareCluster(c) => ("ShareCluster", &c.name),
         Kind::DeleteCluster(c) => ("DeleteCluster", &c.name),
         Kind::CreateFileServer(c) => ("CreateFileServer", name!(c, file_server)),
         Kind::DeleteFileServer(c) => ("DeleteFileServer", &c.name),

@@ -5,6 +5,7 @@
 
 mod audit;
 mod bindings;
+mod guests;
 mod roles;
 
 use std::ops::Bound;

@@ -20,6 +20,8 @@ pub enum Need {
     AnyRole,
     /// At least this role for the resource.
     Role(Role),
+    /// To look at a cluster or a node: readers may, and readers of the workspaces that the cluster is shared with.
+    See,
     /// To read what lies below the resource. Where that is in any workspace, the answer holds what the caller may read.
     List,
     /// To end a job: its own user may, as long as he may read it, and whoever owns its workspace.
@@ -217,6 +219,8 @@ impl State {
                 };
                 role(needed, workspace)
             }
+            Need::See if self.is_shared_with_reader(rights, resource) => Ok(()),
+            Need::See => role(Role::Reader, self.workspace_for(resource)),
             Need::List => match self.workspace_for(resource) {
                 "" | "workspaces/-" => any(),
                 workspace => role(Role::Reader, workspace),

@@ -54,6 +54,8 @@ impl State {
         }
         self.admit_cluster(&name, most_nodes(wanted))?;
         let mut cluster = wanted.clone();
+        cluster.shared_with.clear();
+        cluster.unshared_from.clear();
         cluster.creation_time = Some(context.now);
         cluster.allocation_state_transition_time = Some(context.now);
         cluster.set_provisioning_state(ProvisioningState::Succeeded);

@@ -64,6 +64,9 @@ impl State {
             ),
             false => None,
         };
+        if has(HELD) && job.held && !wanted.held && cluster.is_none() {
+            self.check_release(context, &job)?;
+        }
         drop(job);
         self.leave_queue(name);
         if let Some(job) = self.jobs.get_mut(name) {
@@ -120,7 +123,9 @@ impl State {
                 "the secrets of {name} were forgotten when it ended; create it again with them"
             ));
         }
-        self.usable_cluster(&parsed, spec.cluster.as_ref())
+        // A shared cluster may have taken the name of a deleted one.
+        let cluster = self
+            .usable_cluster(&parsed, spec.cluster.as_ref())
             .map_err(|violation| Refusal::invalid(name, vec![violation]))?;
         if let Some(on) = self.missing_dependency(&job) {
             return refuse(format!(
@@ -147,6 +152,7 @@ impl State {
             if self.level >= Level::QUARANTINE {
                 job.avoided_nodes.clear();
             }
+            job.spec.get_or_insert_default().cluster = Some(cluster);
             job.execution_info = None;
             job.retry_count = 0;
             job.held = false;

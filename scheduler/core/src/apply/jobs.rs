@@ -17,7 +17,7 @@
 //! | is being ended by wall clock | a node is lost | as by wall clock |
 //! | runs or waits | its cluster is deleted, or shrinks with `terminate` | `failed` with that code, never retried |
 //! | waits, or would be queued again | its user was deleted | `failed` with `UserDeleted`, never retried |
-//! | waits, or is queued again | its user is no longer a contributor | held |
+//! | waits, or is queued again | its user is no longer a contributor, or its cluster no longer shared with it | held |
 //! | has succeeded on every node, is being cleaned up | any of these | `succeeded` |
 
 use std::collections::VecDeque;
@@ -199,7 +199,7 @@ impl State {
         wanted: Option<&ResourceId>,
     ) -> Result<ResourceId, FieldViolation> {
         let id = wanted.map_or("", |cluster| cluster.id.as_str());
-        let id = resolve::cluster_name(&job.workspace(), id)?.to_string();
+        let id = self.cluster_meant(&job.workspace(), id)?;
         let problem = match self.clusters.get(&id) {
             None => "does not exist; trainyard cluster list shows what does",
             Some(cluster) if is_deleting(cluster) => "is being deleted; use another cluster",
@@ -343,6 +343,7 @@ impl State {
 
     /// The state of the job if it has ended.
     fn settle_job(&mut self, context: &mut Context, name: &str) -> Option<ExecutionState> {
+        self.hide_preemptor(name);
         let rules = Rules {
             names_killed: self.level >= Level::STOP_GRACE,
             leaves_nodes: self.level >= Level::NODE_CONDITIONS,
@@ -383,6 +384,7 @@ impl State {
         for node in nodes {
             self.node_use_changed(context, &node);
         }
+        self.settle_guest(context, name, &cluster);
         if self.clusters.get(&cluster).is_some_and(is_deleting) {
             self.settle_cluster(context, &cluster);
         }

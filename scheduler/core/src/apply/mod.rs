@@ -31,6 +31,7 @@ mod retention;
 mod revocation;
 mod roles;
 mod setup;
+mod sharing;
 mod sweep;
 mod workspaces;
 
@@ -180,6 +181,7 @@ impl State {
             Kind::RetryJob(c) => self.retry_job(context, c),
             Kind::SetPower(c) => self.set_power(context, c),
             Kind::UpdateCluster(c) => self.update_cluster(context, c),
+            Kind::ShareCluster(c) => self.share_cluster(context, c),
             Kind::CreateUser(c) => self.create_user(context, c),
             Kind::UpdateUser(c) => self.update_user(context, c),
             Kind::DeleteUser(c) => self.delete_user(context, c),

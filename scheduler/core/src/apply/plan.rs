@@ -86,10 +86,15 @@ impl State {
                     && !self.is_busy(&release.node)
             }
             ReleaseCause::Reclaimed => {
-                let others = workspace_of(&release.to) != workspace_of(&release.cluster);
+                let team = workspace_of(&release.to);
+                // A guest's job gets nodes for the owner of its cluster, also from the guest's own clusters.
+                let is_for_others = |to: &Job| {
+                    team != workspace_of(&release.cluster)
+                        || self.is_shared_with(cluster_of(to), team)
+                };
+                let to = self.jobs.open(&release.to);
                 scale::auto(cluster).is_some()
-                    && others
-                    && self.jobs.open(&release.to).is_some_and(is_startable)
+                    && to.is_some_and(|to| is_startable(to) && is_for_others(to))
             }
             ReleaseCause::Unspecified | ReleaseCause::Shrink | ReleaseCause::Deletion => {
                 self.node_counts(&release.cluster).0 > goal
@@ -180,7 +185,7 @@ impl State {
             || !node.cluster.is_empty()
             || !capacity::is_ready(node)
             || node.power_state() == PowerState::Stopping
-            || windows::closed(node, workspace_of(&assignment.cluster), &context.now).is_some()
+            || windows::is_useless(self, cluster, node, &context.now)
             || self.fit(cluster, node).is_err()
         {
             return;

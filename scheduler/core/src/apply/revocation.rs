@@ -52,6 +52,21 @@ impl State {
         }
     }
 
+    /// Holds the queued jobs that could not be created any more because their cluster is no longer shared with their workspace.
+    pub(super) fn hold_jobs_of_former_guests(
+        &mut self,
+        context: &mut Context,
+        cluster: &str,
+        guests: &[String],
+    ) {
+        let is_affected = |job: &Job| {
+            cluster_of(job) == cluster && guests.iter().any(|it| it == workspace_of(&job.name))
+        };
+        for name in self.queued_jobs(|job| is_affected(job) && self.lacks_role(job)) {
+            self.hold(context, &name);
+        }
+    }
+
     /// Cancels or holds a job that has just gone back to the queue, if its user may not start it any more.
     pub(super) fn check_requeued(&mut self, context: &mut Context, name: &str) {
         let job = self.jobs.model(name);
@@ -79,9 +94,10 @@ impl State {
     /// Users that the log does not know have lost nothing.
     fn lacks_role(&self, job: &Job) -> bool {
         let rights = self.rights(&job.user, false);
-        let may = |resource| rights.include(Role::Contributor, workspace_of(resource));
+        let workspace = workspace_of(&job.name);
         self.user(&format!("users/{}", job.user)).is_some()
-            && !(may(&job.name) && may(cluster_of(job)))
+            && !(rights.include(Role::Contributor, workspace)
+                && self.may_use(&job.user, workspace, cluster_of(job)))
     }
 
     fn hold(&mut self, context: &mut Context, name: &str) {

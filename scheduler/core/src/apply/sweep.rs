@@ -125,6 +125,7 @@ impl State {
                 self.follow_quotas();
             }
             self.forget_grants(name);
+            self.forget_guest(context, name);
             context.changed(Change::Workspace(name.to_owned()));
         }
     }

@@ -135,6 +135,7 @@ impl State {
             return Ok(Reply::None);
         }
         check_etag(name, &command.etag, &current.etag)?;
+        self.check_no_guest_jobs(name)?;
         self.begin_deleting_workspace(context, name);
         Ok(Reply::None)
     }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::{ApplyPlan, CreateJob, command::Kind};
-use trainyard_shared::names::{ClusterName, JobName};
+use trainyard_shared::names::JobName;
 
 use super::length::Length;
 use super::line::Shape;
@@ -36,8 +36,8 @@ pub fn start_with(
     let wanted = create.job.as_ref()?;
     let name: JobName = wanted.name.parse().ok()?;
     let reference = &wanted.spec.as_ref()?.cluster.as_ref()?.id;
-    let cluster = ClusterName::resolve(&name.workspace(), reference).ok()?;
-    let cluster = state.clusters.get(cluster.as_str())?;
+    let cluster = state.cluster_meant(&name.workspace(), reference).ok()?;
+    let cluster = state.clusters.get(&cluster)?;
     let fleet = state.indexes.fleets.get(&cluster.name)?;
     if fleet.berths().len() > NODES_MAX {
         return None;

@@ -9,12 +9,14 @@ use super::length::Length;
 use super::line::{Line, Shape};
 use super::order::Waiting;
 use super::queue::{Found, Walk};
+use super::reserved::Reserved;
 use super::room::{Reservation, Room};
 use crate::admission::Admission;
 use crate::capacity::Part;
 use crate::facts::workspace_of;
 use crate::scale;
 use crate::state::State;
+use crate::teams;
 
 /// Jobs that an estimate names.
 const NAMED: usize = 5;
@@ -63,10 +65,15 @@ pub(crate) fn look(
     let (mut before, mut first) = (0, None);
     for (index, waits) in walk.queue(now).enumerate() {
         let is_asked = waits.job.name() == job;
-        let (mut free, mut avoided) = (0, Vec::new());
+        let (mut free, mut avoided, mut reserved) = (0, Vec::new(), Vec::new());
         if is_asked {
-            let (part, all) = (waits.shape.part, walk.avoided(&waits));
-            free = walk.room.count(part, &all);
+            let (part, mut all) = (waits.shape.part, walk.avoided(&waits));
+            reserved.extend(walk.reserved.against(job, waits.length.limit));
+            all.retain(|node| reserved.iter().all(|(other, _)| other != node));
+            // A node that is only reserved later is free now.
+            let closed = reserved.iter().filter(|(_, wait)| *wait == 0);
+            let closed = closed.map(|(node, _)| *node).chain(all.iter().copied());
+            free = walk.room.count(part, &closed.collect::<Vec<_>>());
             let nodes = walk.room.nodes().filter(|(_, free)| part.is_in(*free));
             let names = nodes.map(|(node, _)| &*node.name);
             avoided.extend(names.filter(|name| all.contains(name)).map(str::to_owned));
@@ -82,7 +89,9 @@ pub(crate) fn look(
         let (mut estimate, mut options, mut kept_from) = (None, Vec::new(), None);
         if found == Found::Waits {
             walk.keep_before(&waits);
-            kept_from = walk.room.kept_from(now.seconds).last().copied();
+            let later = reserved.iter().filter(|(_, wait)| *wait > 0);
+            let later = later.map(|(_, wait)| now.seconds.saturating_add(*wait));
+            kept_from = later.chain(walk.room.kept_from(now.seconds)).min();
             options = starts_now_with(state, cluster, &walk, &waits, &absent, now);
             estimate = walk.estimate(&waits).map(told);
         }
@@ -165,13 +174,16 @@ fn starts_now_with<'a>(
     }
     let others = state.clusters.values().filter(|other| {
         other.name != cluster.name
-            && workspace_of(&other.name) == workspace_of(&cluster.name)
+            && teams::is_team(other, workspace_of(waits.job.name()))
             && !scale::is_deleting(other)
             && !state.indexes.queues.contains_key(&other.name)
     });
     let with_room = others.filter(|other| {
         let room = Room::new(state, &other.name, now, &absent);
-        room.has(&waits.shape)
+        let reserved = Reserved::new(state, &other.name, now);
+        let closed = reserved.against(waits.job.name(), waits.length.limit);
+        let closed: Vec<&str> = closed.map(|(node, _)| node).collect();
+        room.count(waits.shape.part, &closed) >= waits.shape.fewest
     });
     changes.extend(
         with_room

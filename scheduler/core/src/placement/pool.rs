@@ -20,7 +20,6 @@ use super::reclaim::Lent;
 use super::shares::{Shares, are_shared};
 use super::topology;
 use crate::admission::Admission;
-use crate::facts::workspace_of;
 use crate::kept::Kept;
 use crate::levels::Level;
 use crate::state::{State, nodes_of};
@@ -207,7 +206,7 @@ impl<'a> Pool<'a, '_> {
             }
             let cluster = short.cluster;
             let same = short.class.is_empty() || self.state.is_of_class(node, &short.class);
-            let open = windows::closed(node, workspace_of(&cluster.name), self.now).is_none();
+            let open = !windows::is_useless(self.state, cluster, node, self.now);
             if same && open && self.state.fit(cluster, node).is_ok() {
                 if short.class.is_empty() {
                     short.class.clone_from(&node.node_class);

@@ -19,6 +19,7 @@ use super::line::{Lengths, Line, Shape};
 use super::order::{Hardware, InOrder, Waiting};
 use super::policy::Policy;
 use super::preempt::give_way;
+use super::reserved::Reserved;
 use super::room::{Hold, Reservation, Room};
 use super::suspects::{Suspects, storage_pause};
 use crate::admission::Admission;
@@ -46,6 +47,7 @@ pub(crate) struct Walk<'a> {
     bounds: Bounds,
     pub(crate) room: Room<'a>,
     suspects: Suspects<'a>,
+    pub(crate) reserved: Reserved<'a>,
     /// The first jobs that do not fit: they hold, or are to get, a reservation.
     blocked: Vec<Waiting<'a>>,
     /// GPU-seconds that the others will take.
@@ -91,6 +93,7 @@ impl<'a> Walk<'a> {
             bounds: Bounds::of(state, cluster),
             room: Room::new(state, &cluster.name, now, absent),
             suspects: Suspects::new(state, &cluster.name, now.seconds),
+            reserved: Reserved::new(state, &cluster.name, now),
             blocked: Vec::new(),
             beyond: 0,
             kept: 0,
@@ -128,11 +131,11 @@ impl<'a> Walk<'a> {
             return false;
         }
         // Room shrinks as a plan grows: what could not start will not either.
-        let workspace = workspace_of(self.cluster);
         let gpus_of_a_node = self.room.gpus_of_a_node();
         let has_room = |shape: &Shape| {
             let gpus = shape.gpus(gpus_of_a_node);
-            self.room.has(shape) && admission.has_left(self.state, workspace, gpus).is_ok()
+            let has_left = |team| admission.has_left(self.state, team, gpus).is_ok();
+            self.room.has(shape) && self.state.workspaces_on(self.cluster).any(has_left)
         };
         let mut hopeful = match self.hopeful.take() {
             Some(mut hopeful) => {
@@ -249,9 +252,12 @@ impl<'a> Walk<'a> {
         None
     }
 
-    /// Nodes on which the job does not start, even if it has to wait for others. If too few others could take it, only quarantines count.
+    /// Nodes on which the job does not start, even if it has to wait for others. If too few others could take it, only quarantines and
+    /// reservations count.
     pub(crate) fn avoided(&self, waits: &Waiting<'a>) -> Vec<&'a str> {
         let mut avoided: Vec<&str> = self.suspects.closed(waits.job.model()).collect();
+        let reserved = self.reserved.against(waits.job.name(), waits.length.limit);
+        avoided.extend(reserved.map(|(node, _)| node));
         let closed = avoided.len();
         avoided.extend(self.suspects.avoided(waits.job.model()));
         if avoided.len() > closed && !self.has_others(&waits.shape, &avoided) {

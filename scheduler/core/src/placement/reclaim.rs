@@ -153,7 +153,6 @@ impl<'a, 'w> Lent<'a, 'w> {
         if self.state.feature_level() < Level::SHARED_POOL {
             return Vec::new();
         }
-        let workspace = workspace_of(&cluster.name);
         let mut found: Vec<(Place<'a>, &'a Node)> = Vec::new();
         let others: Vec<&Cluster> = shares
             .others(&cluster.name)
@@ -172,7 +171,7 @@ impl<'a, 'w> Lent<'a, 'w> {
                 scale::is_usable(node)
                     && !self.unresponsive.contains(&node.name)
                     && !self.released.contains(node.name.as_str())
-                    && windows::closed(node, workspace, self.now).is_none()
+                    && !windows::is_useless(self.state, cluster, node, self.now)
                     && self.state.fit(cluster, node).is_ok()
             });
             found.extend(nodes.filter_map(|node| Some((self.place(node, left_alone)?, node))));

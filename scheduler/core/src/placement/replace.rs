@@ -8,6 +8,7 @@ use trainyard_proto::store::v1::Replacement;
 use super::bounds::Bounds;
 use super::length::Length;
 use super::line::{Line, Shape};
+use super::reserved::Reserved;
 use super::room::Room;
 use crate::attempt::{is_vacant, may_take, replaceable};
 use crate::capacity::Part;
@@ -41,12 +42,16 @@ pub(super) fn replacements(
             .entry(cluster)
             .or_insert_with(|| Room::new(state, cluster, now, absent));
         let length = Length::of(state, job, 0);
+        let reserved = Reserved::new(state, cluster, now);
         let places = replaceable(attempt);
         let found_one = places
             .filter(|lost| !(is_vacant(lost) && someone_waits(state, cluster)))
             .find_map(|lost| {
-                let allowed =
-                    |node: &str| may_take(attempt, &lost.node, node) && !taken.contains(node);
+                let allowed = |node: &str| {
+                    may_take(attempt, &lost.node, node)
+                        && !taken.contains(node)
+                        && reserved.allows(&job.name, length.limit, node)
+                };
                 let node = room
                     .place(&job.name, &one, now.seconds, length, allowed)?
                     .into_iter()

@@ -158,16 +158,16 @@ impl<'a> Room<'a> {
         room
     }
 
-    /// Keeps the times in which a node is not for jobs of this workspace.
+    /// Keeps the times in which a node is for none of the teams of the cluster.
     fn close(&mut self, index: usize, spot: &mut Spot, now: &Timestamp) {
         let Some(node) = self.node(index) else {
             return;
         };
-        if windows::closed(node, self.workspace, now).is_some() {
+        if windows::closed_to_teams(self.state, node, now).is_some() {
             spot.free = Part::default();
             spot.is_closed = true;
         }
-        let closed = windows::foreign(node, self.workspace, now).map(|kept| Use {
+        let closed = windows::foreign_to_teams(self.state, node, now).map(|kept| Use {
             job: "",
             part: Part::whole(),
             from: effective_start(kept).seconds.max(now.seconds),

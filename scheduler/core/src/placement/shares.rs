@@ -265,8 +265,10 @@ impl State {
                 share: class.parties.get(workspace).map_or(0, |party| party.share),
                 shared_nodes: class.nodes,
                 guaranteed_nodes,
+                cluster: String::new(),
             });
         }
+        rows.extend(self.cluster_shares(workspace));
         if rows.is_empty() {
             let fixed = |node: &&Node| {
                 let cluster = self.clusters.get(&node.cluster);

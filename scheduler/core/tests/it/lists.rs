@@ -218,7 +218,7 @@ fn nodes_and_clusters_are_filtered_and_ordered_too() {
         let query = ClustersQuery {
             parent: "workspaces/w".to_owned(),
             filter: Filter::parse(Kind::Cluster, filter).unwrap(),
-            order: Order::default(),
+            ..ClustersQuery::default()
         };
         let slice = w.state.list_clusters(&query, &ListCursor::default(), 9, 9);
         slice.items.len()

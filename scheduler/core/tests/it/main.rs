@@ -47,6 +47,7 @@ mod secrets;
 mod sharing;
 mod shutdown;
 mod site_settings;
+mod teams;
 mod time_limits;
 mod usage;
 mod world;

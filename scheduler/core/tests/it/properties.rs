@@ -237,6 +237,10 @@ fn parents(snapshot: &Snapshot) -> Result<(), String> {
             return Err(format!("{} limits a workspace that is gone", quota.name));
         }
     }
+    let mut guests = snapshot.clusters.iter().flat_map(|it| &it.shared_with);
+    if let Some(guest) = guests.find(|guest| !workspaces.contains(guest.as_str())) {
+        return Err(format!("a cluster is shared with {guest}, which is gone"));
+    }
     for node in &snapshot.nodes {
         if !node.cluster.is_empty() && !clusters.contains(node.cluster.as_str()) {
             return Err(format!(

@@ -84,8 +84,13 @@ impl Reader {
 
     /// Whether he may read everything now.
     pub fn sees_all(&self, context: &Context, state: &State) -> bool {
-        let user = self.0.as_ref().map(|caller| &caller.user);
-        user.is_none_or(|user| rights(context, state, user).read_all())
+        self.rights(context, state).read_all()
+    }
+
+    /// What they may do now.
+    pub fn rights<'a>(&self, context: &Context, state: &'a State) -> Rights<'a> {
+        let caller = self.0.as_ref();
+        caller.map_or(Rights::All, |caller| rights(context, state, &caller.user))
     }
 
     /// Whether he may see this resource now.

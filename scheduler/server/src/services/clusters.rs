@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use tonic::{Request, Response, Status};
+use trainyard_core::access::Need;
 use trainyard_core::filter::Kind as FilterKind;
 use trainyard_core::levels::Level;
 use trainyard_core::{ClustersQuery, MOST_QUEUED_JOBS, Reply};
@@ -10,22 +11,25 @@ use trainyard_proto::store::v1::{self as store, command::Kind};
 use trainyard_proto::v1::cluster_service_server::ClusterService;
 use trainyard_proto::v1::{
     Cluster, ClusterQueue, CreateClusterRequest, DeleteClusterRequest, DeleteClusterResponse,
-    GetClusterQueueRequest, GetClusterRequest, ListClustersRequest, ListClustersResponse,
-    UpdateClusterRequest,
+    GetClusterQueueRequest, GetClusterRequest, ListClustersRequest, ListClustersResponse, Role,
+    ShareClusterRequest, UpdateClusterRequest,
 };
 use trainyard_shared::names::{ClusterName, WorkspaceName};
-use trainyard_shared::validate;
+use trainyard_shared::{hidden, validate};
 
 use super::{
     check, check_etag, check_request_id, child, list_parent, mask, name, required, resource,
     unexpected,
 };
+use crate::access::{self, Reader};
 use crate::context::{Context, new_uid};
 use crate::page::Listing;
 use crate::status;
 
 /// What `UpdateCluster` can change.
 const MUTABLE: [&str; 2] = ["scale_settings", "scheduling_policy"];
+/// Most workspaces of one `ShareCluster`.
+const MOST_WORKSPACES: usize = 1_000;
 
 /// See the module.
 #[derive(Debug, Clone)]
@@ -66,7 +70,11 @@ impl ClusterService for Clusters {
     ) -> Result<Response<Cluster>, Status> {
         let (metadata, _, request) = request.into_parts();
         resource::get::<ClusterName, _>(&self.0, &metadata, &request.name, |state, name| {
-            state.cluster(name)
+            let mut cluster = state.cluster(name)?;
+            Reader::current()
+                .rights(&self.0, state)
+                .limit_cluster(&mut cluster);
+            Some(cluster)
         })
         .await
     }
@@ -88,10 +96,17 @@ impl ClusterService for Clusters {
         // Only the leader hears heartbeats.
         let unresponsive = leadership.map(|leadership| leadership.unresponsive(&state));
         let now = self.0.clock.now();
-        state
+        let mut queue = state
             .cluster_queue(&request, &unresponsive.unwrap_or_default(), &now)
-            .map(Response::new)
-            .ok_or_else(|| status::not_found(&request.name))
+            .ok_or_else(|| status::not_found(&request.name))?;
+        Reader::current()
+            .rights(&self.0, &state)
+            .hide_jobs(&mut queue);
+        if !request.jobs.is_empty() {
+            // An answer would confirm a guessed name.
+            queue.jobs.retain(|queued| queued.job != hidden::JOB);
+        }
+        Ok(Response::new(queue))
     }
 
     async fn list_clusters(
@@ -102,6 +117,7 @@ impl ClusterService for Clusters {
         list_parent(&request.parent)?;
         let query = ClustersQuery {
             parent: request.parent.clone(),
+            include_shared: request.include_shared,
             filter: resource::filter(FilterKind::Cluster, &request.filter)?,
             order: resource::order(FilterKind::Cluster, &request.order_by)?,
         };
@@ -114,7 +130,13 @@ impl ClusterService for Clusters {
             page_token: &request.page_token,
         };
         let page = resource::list(&self.0, &metadata, listing, |state, after, limit| {
-            state.list_clusters(&query, after, limit, resource::SCAN_BUDGET)
+            let mut listed = state.list_clusters(&query, after, limit, resource::SCAN_BUDGET);
+            let rights = Reader::current().rights(&self.0, state);
+            listed
+                .items
+                .iter_mut()
+                .for_each(|it| rights.limit_cluster(it));
+            listed
         })
         .await?;
         Ok(Response::new(ListClustersResponse {
@@ -160,6 +182,46 @@ impl ClusterService for Clusters {
             update_mask: Some(mask),
         };
         match self.0.propose(Kind::UpdateCluster(command)).await? {
+            Reply::Cluster(cluster) => Ok(Response::new(*cluster)),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    async fn share_cluster(
+        &self,
+        request: Request<ShareClusterRequest>,
+    ) -> Result<Response<Cluster>, Status> {
+        let ShareClusterRequest {
+            name: cluster,
+            add,
+            remove,
+        } = request.into_inner();
+        let parsed: ClusterName = name("name", &cluster)?;
+        for (field, workspaces) in [("add", &add), ("remove", &remove)] {
+            if workspaces.len() > MOST_WORKSPACES {
+                let text =
+                    format!("names more than {MOST_WORKSPACES} workspaces; name fewer at a time");
+                return Err(status::invalid_field(field, text));
+            }
+            for workspace in workspaces {
+                let _: WorkspaceName = name(field, workspace)?;
+            }
+        }
+        let allows_root = {
+            let state = self.0.state();
+            let owner = state.workspace(parsed.workspace().as_str());
+            owner.is_some_and(|owner| owner.allow_root)
+        };
+        // Its root jobs could read the guests' jobs and file servers.
+        if allows_root && !add.is_empty() {
+            access::require(&self.0, Need::Role(Role::Operator), "")?;
+        }
+        let command = store::ShareCluster {
+            name: cluster,
+            add,
+            remove,
+        };
+        match self.0.propose(Kind::ShareCluster(command)).await? {
             Reply::Cluster(cluster) => Ok(Response::new(*cluster)),
             other => Err(unexpected(&other)),
         }

@@ -307,6 +307,8 @@ impl JobService for Jobs {
         let remark = |node: &str| leadership.as_ref()?.remark(&state, node);
         remarks::add_silent_nodes(&state, &mut explanation, remark, &now);
         trainyard_core::problems::add_to(&mut explanation, &state, remark, &now);
+        let rights = access::Reader::current().rights(&self.0, &state);
+        state.limit_explanation(rights, &mut explanation);
         Ok(Response::new(explanation))
     }
 
@@ -346,7 +348,7 @@ impl JobService for Jobs {
     }
 }
 
-/// Whoever sends a job to the cluster of another workspace needs a role there as well.
+/// Sending a job to the cluster of another workspace needs a role there as well, unless the cluster is shared with the job's workspace.
 fn check_cluster(
     context: &Context,
     workspace: &WorkspaceName,
@@ -356,6 +358,12 @@ fn check_cluster(
     // What names no cluster is refused later, with the reason.
     match ClusterName::resolve(workspace, id) {
         Ok(cluster) if cluster.workspace() != *workspace => {
+            if context
+                .state()
+                .is_shared_with(cluster.as_str(), workspace.as_str())
+            {
+                return Ok(());
+            }
             access::require(context, Need::Role(Role::Contributor), cluster.as_str())
         }
         _ => Ok(()),

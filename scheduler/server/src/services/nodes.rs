@@ -17,6 +17,7 @@ use trainyard_proto::v1::{
 use trainyard_shared::names::{NodeName, WorkspaceName};
 
 use super::{metrics, name, node_classes, required, resource, unexpected};
+use crate::access::Reader;
 use crate::context::Context;
 use crate::front::client_name;
 use crate::page::Listing;
@@ -32,17 +33,20 @@ const MAX_DEADLINE_S: i64 = 3_653 * 86_400;
 pub struct Nodes(pub Arc<Context>);
 
 impl Nodes {
-    /// Adds what only the leader knows; a stale answer of another member lacks it.
+    /// Adds what only the leader knows, which a stale answer of another member lacks, and removes what the caller may not see.
     fn annotate(&self, nodes: &mut [Node]) {
-        let Some(leadership) = self.0.leadership.borrow().clone() else {
-            return;
-        };
+        let leadership = self.0.leadership.borrow().clone();
         let now = self.0.clock.now();
         let state = self.0.state();
+        let rights = Reader::current().rights(&self.0, &state);
         for node in nodes {
-            if let Some(remark) = leadership.remark(&state, &node.name) {
+            if let Some(remark) = leadership
+                .as_ref()
+                .and_then(|it| it.remark(&state, &node.name))
+            {
                 remarks::annotate(node, &remark, &now);
             }
+            rights.limit_node(node);
         }
     }
 }

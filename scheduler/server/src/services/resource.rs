@@ -66,7 +66,12 @@ pub(super) async fn list<T: Paged>(
             let state = context.state();
             let mut listed = slice(&state, pager.cursor(), pager.room());
             if !reader.sees_all(context, &state) {
-                let sees = |item: &T| reader.sees(context, &state, &item.cursor().name);
+                let rights = reader.rights(context, &state);
+                let sees = |item: &T| {
+                    let name = item.cursor().name;
+                    reader.sees(context, &state, &name)
+                        || state.is_shared_with_reader(rights, &name)
+                };
                 listed.items.retain(sees);
             }
             (listed, state.index())

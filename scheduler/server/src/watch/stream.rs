@@ -185,7 +185,12 @@ impl Watch {
                     } else {
                         event.revision
                     };
-                    let message = message(&context, event, self.done + 1);
+                    let mut message = message(&context, event, self.done + 1);
+                    if message.name.starts_with("nodes/") {
+                        self.reader
+                            .rights(&context, &context.state())
+                            .hide_jobs(&mut message);
+                    }
                     permit.send(Ok(message));
                     sent_at = Instant::now();
                 }

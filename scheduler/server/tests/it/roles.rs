@@ -59,6 +59,7 @@ ClusterService/DeleteCluster OA
 ClusterService/GetCluster rcoROA
 ClusterService/GetClusterQueue rcoROA
 ClusterService/ListClusters rcoROA
+ClusterService/ShareCluster oOA
 ClusterService/UpdateCluster oOA
 ExperimentService/CreateExperiment coOA
 ExperimentService/DeleteExperiment oOA

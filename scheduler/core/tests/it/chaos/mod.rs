@@ -14,7 +14,7 @@ use trainyard_core::{State, placement};
 use trainyard_proto::store::v1::{self as store, Command, command::Kind};
 use trainyard_proto::v1::*;
 
-use wishes::{hollow, new_cluster, new_server, people, scale, spec};
+use wishes::{hollow, new_cluster, new_server, people, scale, share, spec};
 
 /// One step of a history: what to do, and numbers that say with what.
 #[derive(Debug, Clone)]
@@ -236,6 +236,7 @@ impl Chaos {
                 request_id,
                 secrets: Vec::new(),
             }),
+            17 if d % 3 == 1 => Kind::ShareCluster(share(s)),
             17 => Kind::UpdateCluster(store::UpdateCluster {
                 cluster: Some(Cluster {
                     name: cluster(a, b),

@@ -24,6 +24,16 @@ pub(super) fn scale(c: u8, d: u8) -> ScaleSettings {
     }
 }
 
+/// Shares a cluster of the first workspace with the second, or stops that.
+pub(super) fn share(s: &Step) -> store::ShareCluster {
+    let guest = |is_named: bool| is_named.then(|| workspace(0)).into_iter().collect();
+    store::ShareCluster {
+        name: cluster(s.a, s.b),
+        add: guest(s.c % 4 > 0),
+        remove: guest(s.c.is_multiple_of(4) || s.c == 1),
+    }
+}
+
 pub(super) fn mounts(relative: &str) -> MountVolumes {
     MountVolumes {
         file_servers: vec![FileServerReference {

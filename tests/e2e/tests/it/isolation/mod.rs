@@ -4,6 +4,7 @@ mod nfs;
 mod paths;
 mod processes;
 mod shares;
+mod teams;
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};

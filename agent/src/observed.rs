@@ -70,6 +70,8 @@ struct Entry {
     /// Whether the observed view holds it; retained logs are not in the view.
     reported: bool,
     time_limit_reached: bool,
+    /// `None`: the limit of this attempt cannot be changed.
+    time_limit_seconds: Option<u32>,
     files: watch::Sender<AttemptFiles>,
 }
 
@@ -120,6 +122,10 @@ impl ObservedState {
             attempt: observed.attempt,
         };
         let can_wait = observed.status.as_ref().is_none_or(can_wait);
+        let time_limit_seconds = observed
+            .status
+            .as_ref()
+            .and_then(|it| it.time_limit_seconds);
         let mut entries = self.entries();
         match entries.get_mut(&key) {
             // Readers of its files stay subscribed.
@@ -127,6 +133,7 @@ impl ObservedState {
                 entry.observed = observed;
                 entry.reported = reported;
                 entry.time_limit_reached = false;
+                entry.time_limit_seconds = time_limit_seconds;
                 entry.files.send_replace(files);
             }
             None => {
@@ -137,6 +144,7 @@ impl ObservedState {
                         observed,
                         reported,
                         time_limit_reached: false,
+                        time_limit_seconds,
                         files,
                     },
                 );
@@ -173,6 +181,20 @@ impl ObservedState {
         status.metrics = metrics;
         drop(entries);
         self.note(true);
+    }
+
+    /// Reports the time limit that an attempt is measured against. A changed limit has not been reached yet.
+    pub fn set_time_limit(&self, key: &AttemptKey, seconds: u32) {
+        let mut entries = self.entries();
+        let is_changed =
+            |entry: &&mut Entry| entry.time_limit_seconds.is_some_and(|it| it != seconds);
+        let Some(entry) = entries.get_mut(key).filter(is_changed) else {
+            return;
+        };
+        entry.time_limit_seconds = Some(seconds);
+        entry.time_limit_reached = false;
+        drop(entries);
+        self.touch();
     }
 
     /// Reports that an attempt has reached its time limit.
@@ -335,6 +357,7 @@ impl ObservedState {
                 let mut observed = entry.observed.clone();
                 if let Some(status) = &mut observed.status {
                     status.time_limit_reached = Some(entry.time_limit_reached);
+                    status.time_limit_seconds = entry.time_limit_seconds;
                 }
                 observed
             })

@@ -63,6 +63,9 @@ pub struct Progress {
     /// When it was begun, by the clock of [`crate::os::clock::boottime_ns`]; `None`: by an earlier release.
     #[serde(default)]
     pub begun_ns: Option<u64>,
+    /// Its shims can move the warning and deliver signals; false if an earlier release started it.
+    #[serde(default)]
+    pub adjustable: bool,
     /// When its steps began, for its trace; `None`: nobody gets one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub times: Option<Times>,
@@ -219,6 +222,7 @@ impl Status {
             run_time: self.run_time.and_then(|time| time.try_into().ok()),
             // Not stored: the runner measures it again after a restart.
             time_limit_reached: None,
+            time_limit_seconds: None,
         }
     }
 }
@@ -450,6 +454,7 @@ mod tests {
             peak_memory_bytes: 7,
             run_time: Duration::from_millis(1_500).try_into().ok(),
             time_limit_reached: None,
+            time_limit_seconds: None,
             metrics: vec![PrintedMetric {
                 name: "loss".to_owned(),
                 last: 0.1,

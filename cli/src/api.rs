@@ -187,6 +187,7 @@ impl Api {
         ClusterServiceClient: share_cluster(ShareClusterRequest) -> Cluster;
         JobServiceClient: update_job(UpdateJobRequest) -> Job;
         JobServiceClient: retry_job(RetryJobRequest) -> Job;
+        JobServiceClient: change_jobs(ChangeJobsRequest) -> ChangeJobsResponse;
         UsageServiceClient: update_quota(UpdateQuotaRequest) -> Quota;
         AccessServiceClient: update_user(UpdateUserRequest) -> User;
         CertificateServiceClient: replace_authority(ReplaceAuthorityRequest) -> Authority;

@@ -2,16 +2,20 @@
 //!
 //! Where neither a flag nor a default names the experiment, as after `trainyard run` without any, the only job that is called so is meant.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
-use trainyard_proto::v1::ListJobsRequest;
+use tonic::Status;
+use trainyard_proto::v1::{Job, ListJobsRequest};
+use trainyard_shared::facts::array_name;
 use trainyard_shared::names::JobName;
 
-use crate::api::Api;
+use crate::api::{Api, Query};
 use crate::context::Context;
 use crate::error::Error;
 use crate::flags::ExperimentArg;
 use crate::scope::{any_experiment, is_any, job_name};
-use crate::text::ids;
+use crate::text::{ids, last_segment};
 
 /// Jobs of one name that a question lists.
 const MOST_NAMES: usize = 8;
@@ -51,7 +55,7 @@ pub(crate) async fn find(
     called(&context.api()?, parent, name).await
 }
 
-/// The only job of that name in any of the experiments.
+/// The only job, or else the only array, of that name in any of the experiments.
 async fn called(api: &Api, parent: String, name: &str) -> Result<JobName, Error> {
     // Only what can be a name may stand in the filter.
     let wanted = job_name(&ExperimentArg::default(), &format!("w/e/{name}"))?;
@@ -63,17 +67,20 @@ async fn called(api: &Api, parent: String, name: &str) -> Result<JobName, Error>
         page_size: 100,
         ..ListJobsRequest::default()
     };
-    let jobs = api.list_jobs(request).await?.jobs;
-    match &jobs[..] {
+    let jobs = api.list_jobs(request.clone()).await?.jobs;
+    let mut found: Vec<String> = jobs.into_iter().map(|job| job.name).collect();
+    if found.is_empty() {
+        found = arrays_called(api, request.parent, id).await?;
+    }
+    match &found[..] {
         [only] => only
-            .name
             .parse()
-            .map_err(|_| Error::failure(format!("{} is no name of a job", only.name))),
+            .map_err(|_| Error::failure(format!("{only} is no name of a job"))),
         [] => Err(Error::failure(format!(
             "there is no job {id}; `trainyard job list` shows those that there are"
         ))),
         several => {
-            let names = several.iter().take(MOST_NAMES).map(|job| ids(&job.name));
+            let names = several.iter().take(MOST_NAMES).map(|name| ids(name));
             let names: Vec<String> = names.collect();
             Err(Error::usage(format!(
                 "which {id}? There are {}; write one of them as it stands here, or pass `-e EXPERIMENT`",
@@ -81,6 +88,45 @@ async fn called(api: &Api, parent: String, name: &str) -> Result<JobName, Error>
             )))
         }
     }
+}
+
+/// Resource names of the arrays that are called `id`. Only if their first jobs were deleted are all jobs read.
+async fn arrays_called(api: &Api, parent: String, id: &str) -> Result<Vec<String>, Status> {
+    let mut arrays = BTreeSet::new();
+    for filter in [format!("name = \"{id}-0\""), format!("name : \"{id}-\"")] {
+        if arrays.is_empty() {
+            let members = members_matching(api, parent.clone(), filter, id).await?;
+            arrays.extend(
+                members
+                    .iter()
+                    .filter_map(|job| array_name(&job.name).map(str::to_owned)),
+            );
+        }
+    }
+    Ok(Vec::from_iter(arrays))
+}
+
+/// The jobs of the array with this name, in order of index. Empty if there is no such array.
+pub(crate) async fn array_members(api: &Api, array: &JobName) -> Result<Vec<Job>, Status> {
+    let filter = format!("name : \"{}-\"", array.id());
+    members_matching(api, array.experiment().to_string(), filter, array.id()).await
+}
+
+async fn members_matching(
+    api: &Api,
+    parent: String,
+    filter: String,
+    id: &str,
+) -> Result<Vec<Job>, Status> {
+    let query = Query {
+        parent,
+        filter,
+        ..Query::default()
+    };
+    let mut jobs = api.query_jobs(&query).await?.jobs;
+    jobs.retain(|job| job.array.is_some() && array_name(last_segment(&job.name)) == Some(id));
+    jobs.sort_by_key(|job| job.array.as_ref().map(|array| array.index));
+    Ok(jobs)
 }
 
 /// What the command line has to name this job again.

@@ -57,6 +57,18 @@ pub(crate) fn is_not_found(status: &Status) -> bool {
     status.code() == Code::NotFound
 }
 
+/// Whether the schedulers are too old for a method that any user may call. They reserve unknown methods for administrators.
+pub(crate) fn is_too_old(status: &Status) -> bool {
+    status.code() == Code::Unimplemented
+        || status.get_details_error_info().is_some_and(|info| {
+            info.reason == trainyard_shared::reason::FEATURE_LEVEL
+                || info
+                    .metadata
+                    .get("role")
+                    .is_some_and(|role| role == "administrator")
+        })
+}
+
 /// Whether a file of a job is not there.
 pub(crate) fn is_no_file(status: &Status) -> bool {
     let info = status.get_details_error_info();

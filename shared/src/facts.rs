@@ -1,6 +1,6 @@
 //! Small facts about protocol messages that every program needs.
 
-use trainyard_proto::v1::{ExecutionState, Job, NameValuePair};
+use trainyard_proto::v1::{ExecutionState, Job, JobAction, JobChange, NameValuePair};
 
 /// Whether the job has ended for good: it will not change its state any more.
 #[must_use]
@@ -26,4 +26,30 @@ pub fn detail(name: &str, value: impl Into<String>) -> NameValuePair {
         name: name.to_owned(),
         value: value.into(),
     }
+}
+
+/// The name of the array that a job of this name would belong to: `lr` for `lr-7`.
+#[must_use]
+pub fn array_name(job: &str) -> Option<&str> {
+    let (array, index) = job.rsplit_once('-')?;
+    index.parse::<u32>().is_ok().then_some(array)
+}
+
+/// Whether a change is meant for jobs in this state. Other jobs of an array or a filter are skipped without an error.
+#[must_use]
+pub fn applies_to(change: &JobChange, state: ExecutionState) -> bool {
+    use ExecutionState::{Failed, Queued, Running};
+    match change.action() {
+        JobAction::Hold | JobAction::Release => state == Queued,
+        JobAction::Update => state == Queued || state == Running && suits_running_jobs(change),
+        JobAction::Retry => state == Failed,
+        JobAction::Requeue | JobAction::Signal => state == Running,
+        JobAction::Terminate => !is_final(state),
+        JobAction::Delete => true,
+        JobAction::Unspecified => false,
+    }
+}
+
+fn suits_running_jobs(update: &JobChange) -> bool {
+    update.stop_grace_time.is_none() && update.scheduling_priority == 0 && update.cluster.is_empty()
 }

@@ -7,6 +7,7 @@
 mod administration;
 mod checks;
 mod job;
+mod job_change;
 mod mounts;
 mod resources;
 mod submission;
@@ -16,6 +17,7 @@ use std::fmt;
 
 pub use administration::{node_class, quota};
 pub use job::{job, job_changes, sealed_job, stop_grace_ms, sweep};
+pub use job_change::{changed_constraints, job_change};
 pub use resources::{cluster, file_server, workspace};
 pub use submission::array_members;
 

@@ -5,7 +5,7 @@
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use prost_types::Timestamp;
-use trainyard_proto::v1::{AttemptNodePhase, JobConstraints};
+use trainyard_proto::v1::AttemptNodePhase;
 use trainyard_shared::signals;
 
 use tokio::sync::watch;
@@ -105,6 +105,7 @@ impl Runner {
             remove_tree(&dir)
                 .map_err(|error| Problem::node(&self.assignment, "the state of a task", &error))?;
         }
+        self.forward_signals();
         let options = self.spec_options(layout);
         let mut spec = plan.spec(layout, &self.host.confinement, &options);
         self.name_devices(&mut spec.env);
@@ -112,8 +113,10 @@ impl Runner {
         let constraints = job.and_then(|job| job.constraints.as_ref());
         if let Some(constraints) = constraints {
             spec.stop_signal = signals::number(&constraints.stop_signal);
-            spec.warning = warning(constraints, self.progress.begun_ns);
         }
+        spec.warning =
+            super::signals::warning(&self.goal.borrow().assignment, self.progress.begun_ns);
+        spec.signal_file = Some(self.signal_path());
         spec.has_ranks = job.is_some_and(|job| job.torchrun_settings.is_some())
             && matches!(plan.purpose, Purpose::Work | Purpose::Follower);
         match shim::spawn(self.host.helper.program(), &spec).await {
@@ -265,6 +268,7 @@ impl Runner {
         let mut time_limit = Box::pin(self.watch_time_limit());
         while self.tasks.any(Purpose::Work) || self.tasks.any(Purpose::Follower) {
             let master_ended = views.borrow_and_update().assignment.master_ended;
+            self.forward_signals();
             // On the master's node the master is the only work beside followers.
             let alone = !self.tasks.any(Purpose::Work);
             if alone && dismissal.is_none() && (master_ended || self.assignment.node_index == 0) {
@@ -416,8 +420,19 @@ impl Runner {
 
     /// The next end of a task; interruptible.
     pub(super) async fn interruptible_end(&mut self) -> Step<Option<(String, End)>> {
-        let tasks = &mut self.tasks;
-        interruptible(&mut self.goal, tasks.next()).await
+        let mut views = self.goal.clone();
+        loop {
+            self.forward_signals();
+            let end = async {
+                tokio::select! {
+                    end = self.tasks.next() => Some(end),
+                    Ok(()) = views.changed() => None,
+                }
+            };
+            if let Some(end) = interruptible(&mut self.goal, end).await? {
+                return Ok(end);
+            }
+        }
     }
 
     /// What an end means: the exit status, and the problem unless it was 0.
@@ -531,21 +546,6 @@ impl Runner {
             }
         }
     }
-}
-
-/// What the tasks of a job are told before their time is over, which counts from the beginning of the attempt.
-fn warning(constraints: &JobConstraints, begun_ns: Option<u64>) -> Option<shim::Warning> {
-    let before = constraints.warning_time.as_ref()?.seconds;
-    let limit = super::timing::limit_s(Some(constraints));
-    let after = u64::try_from(limit.saturating_sub(before)).ok()?;
-    let signal = match constraints.warning_signal.as_str() {
-        "" => "SIGUSR1",
-        named => named,
-    };
-    Some(shim::Warning {
-        signal: signals::number(signal)?,
-        at_ns: begun_ns?.saturating_add(after.saturating_mul(1_000_000_000)),
-    })
 }
 
 fn millis(time_ms: u64) -> Timestamp {

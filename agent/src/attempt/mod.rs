@@ -28,6 +28,7 @@ mod peers;
 mod prepare;
 pub(crate) mod problem;
 mod runner;
+mod signals;
 mod step;
 mod storage;
 mod stuck;
@@ -38,7 +39,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use trainyard_proto::v1::{Assignment, ObservedAttempt};
+use trainyard_proto::v1::{Assignment, AttemptNodeStatus, ObservedAttempt};
 use trainyard_shared::task;
 
 use crate::host::Host;
@@ -154,7 +155,12 @@ pub fn show(host: &Host, assignment: &Assignment, found: Option<&Progress>, repo
         uid: assignment.uid.clone(),
         attempt: assignment.attempt,
         epoch: assignment.epoch,
-        status: Some(status.to_proto()),
+        status: Some(AttemptNodeStatus {
+            time_limit_seconds: found
+                .is_none_or(|p| p.adjustable)
+                .then(|| timing::limit_of(assignment)),
+            ..status.to_proto()
+        }),
     };
     host.observed.put(observed, reported, files);
 }

@@ -25,7 +25,7 @@ use crate::reconcile::{AttemptKey, Goal};
 use crate::record::{self, Progress};
 use crate::remote::{Order, RunSocket};
 use crate::share::Share;
-use crate::shim::Leftover;
+use crate::shim::{Leftover, SignalFile};
 use crate::traces;
 use crate::workdir;
 
@@ -65,6 +65,8 @@ pub(super) struct Runner {
     pub(super) visits: BTreeMap<String, Visit>,
     /// Where they ask on this node.
     pub(super) socket: Option<RunSocket>,
+    /// What this runner last wrote to the signal file.
+    pub(super) signals: SignalFile,
 }
 
 impl Runner {
@@ -81,6 +83,7 @@ impl Runner {
         let progress = found.unwrap_or_else(|| Progress {
             boot_id: host.boot_id.clone(),
             begun_ns: Some(clock::boottime_ns()),
+            adjustable: true,
             gpus: super::gpus::filter_for(&host, &assignment),
             user: host.facts.user_of(&assignment).ok(),
             private: host.facts.isolation.private,
@@ -114,6 +117,7 @@ impl Runner {
             orders: None,
             visits: BTreeMap::new(),
             socket: None,
+            signals: SignalFile::default(),
         }
     }
 
@@ -158,6 +162,7 @@ impl Runner {
                     self.tasks.kill();
                 }
             }
+            self.forward_signals();
             let event = tokio::select! {
                 changed = self.goal.changed() => match changed {
                     Ok(()) => continue,

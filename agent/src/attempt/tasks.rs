@@ -34,6 +34,8 @@ impl Tasks {
     pub(super) fn adopt(&mut self, name: &str, purpose: Purpose, adopted: Adopted) -> bool {
         let end = match adopted {
             Adopted::Running(handle) => {
+                // The file may have changed while no runner knew of the task.
+                handle.control().reload_signals();
                 self.add(name, purpose, handle);
                 return true;
             }
@@ -127,14 +129,19 @@ impl Tasks {
         self.stop_if(|_, _| true);
     }
 
+    /// Makes all shims read their signal file again.
+    pub(super) fn reload_signals(&self) {
+        self.controls().for_each(Control::reload_signals);
+    }
+
     /// Kills all.
     pub(super) fn kill(&self) {
-        for control in self
-            .running
+        self.controls().for_each(Control::kill);
+    }
+
+    fn controls(&self) -> impl Iterator<Item = &Control> {
+        self.running
             .values()
             .filter_map(|(_, control)| control.as_ref())
-        {
-            control.kill();
-        }
     }
 }

@@ -6,7 +6,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use trainyard_proto::v1::JobConstraints;
+use trainyard_proto::v1::{Assignment, JobConstraints};
 
 use super::runner::Runner;
 use crate::os::clock;
@@ -22,20 +22,42 @@ pub(super) fn limit_s(constraints: Option<&JobConstraints>) -> i64 {
     limit.map_or(DEFAULT_LIMIT_S, |limit| limit.seconds)
 }
 
+/// The time limit of an assignment, in seconds.
+pub(super) fn limit_of(assignment: &Assignment) -> u32 {
+    let spec = assignment.spec.as_ref();
+    let limit_s = limit_s(spec.and_then(|spec| spec.constraints.as_deref()));
+    u32::try_from(limit_s.max(0)).unwrap_or(u32::MAX)
+}
+
 impl Runner {
-    /// Reports the time limit when it is reached, and never completes. Poll it only while no exit of a task is waiting to be handled.
+    /// Reports the time limit when it changes or is reached, and never completes. Poll it only while no exit of a task is waiting to be
+    /// handled.
     pub(super) fn watch_time_limit(&self) -> impl Future<Output = Infallible> + use<> {
-        let spec = self.assignment.spec.as_ref();
-        let limit_s = limit_s(spec.and_then(|spec| spec.constraints.as_deref()));
-        let limit = Duration::from_secs(u64::try_from(limit_s).unwrap_or(0));
         let begun_ns = self.progress.begun_ns.unwrap_or_else(clock::boottime_ns);
-        let (host, key) = (Arc::clone(&self.host), self.key.clone());
+        let (host, key, mut goal) = (Arc::clone(&self.host), self.key.clone(), self.goal.clone());
         async move {
-            let elapsed = Duration::from_nanos(clock::boottime_ns().saturating_sub(begun_ns));
-            tokio::time::sleep(limit.saturating_sub(elapsed)).await;
-            tokio::time::sleep(CATCH_UP).await;
-            host.observed.set_time_limit_reached(&key);
-            std::future::pending().await
+            loop {
+                let limit_s = limit_of(&goal.borrow().assignment);
+                host.observed.set_time_limit(&key, limit_s);
+                let reached = async {
+                    let elapsed =
+                        Duration::from_nanos(clock::boottime_ns().saturating_sub(begun_ns));
+                    let limit = Duration::from_secs(limit_s.into());
+                    tokio::time::sleep(limit.saturating_sub(elapsed)).await;
+                    tokio::time::sleep(CATCH_UP).await;
+                    host.observed.set_time_limit_reached(&key);
+                    std::future::pending::<Infallible>().await
+                };
+                let changed = async {
+                    let changed = goal.wait_for(|goal| limit_of(&goal.assignment) != limit_s);
+                    changed.await.is_ok()
+                };
+                tokio::select! {
+                    biased;
+                    true = changed => {}
+                    never = reached => return never,
+                }
+            }
         }
     }
 

@@ -55,6 +55,7 @@ pub(super) async fn enter(host: &Host, entry: Entry) -> Result<Entered, String> 
         attempt: 1,
         stop_signal: None,
         warning: None,
+        signal_file: None,
         stop_grace_ms: GRACE_MS,
         copy_deadline_ms: COPY_DEADLINE_MS,
         kill_deadline_ms: KILL_DEADLINE_MS,

@@ -163,6 +163,7 @@ impl TaskPlan {
             stop_grace_ms: options.stop_grace_ms,
             stop_signal: None,
             warning: None,
+            signal_file: None,
             copy_deadline_ms: COPY_DEADLINE_MS,
             sandbox: options.sandbox.clone(),
             lingers: false,

@@ -149,6 +149,7 @@ impl Plan {
             stop_grace_ms: STOP_GRACE_MS,
             stop_signal: None,
             warning: None,
+            signal_file: None,
             copy_deadline_ms: COPY_DEADLINE_MS,
             sandbox: Sandbox::default(),
             lingers: false,

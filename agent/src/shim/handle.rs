@@ -55,6 +55,11 @@ impl Control {
         self.signal(Signal::SIGUSR1);
     }
 
+    /// Makes the shim read [`TaskSpec::signal_file`] again. Shims of older releases block this signal.
+    pub fn reload_signals(&self) {
+        self.signal(Signal::SIGHUP);
+    }
+
     fn signal(&self, signal: Signal) {
         // A shim that has ended needs no signal.
         let _ = sys::pidfd_send_signal(self.pidfd.as_fd(), signal as i32);

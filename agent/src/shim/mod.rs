@@ -23,6 +23,7 @@ mod handle;
 mod lease;
 mod limits;
 mod ranks;
+mod signals;
 mod stop;
 mod supervise;
 mod task;
@@ -45,6 +46,7 @@ use crate::sandbox::Sandbox;
 
 pub use handle::{AdoptError, Adopted, Control, Handle, SpawnError, TaskLost, adopt, spawn};
 pub(crate) use handle::{Supervised, remove_groups, supervised};
+pub(crate) use signals::SignalFile;
 
 /// Name of the link to the pipe from which a task with input reads its stdin.
 pub(crate) const INPUT: &str = "input";
@@ -118,6 +120,9 @@ pub struct TaskSpec {
     /// What its processes are told before their time is over.
     #[serde(default)]
     pub warning: Option<Warning>,
+    /// File with a changed warning and the signals of users; see [`Control::reload_signals`].
+    #[serde(default)]
+    pub signal_file: Option<PathBuf>,
     /// See [`COPY_DEADLINE_MS`].
     pub copy_deadline_ms: u64,
     /// See [`KILL_DEADLINE_MS`].

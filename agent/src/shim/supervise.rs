@@ -18,9 +18,10 @@ use super::exit::ExitFile;
 use super::guard::Guard;
 use super::lease::Lease;
 use super::ranks::{LOOK_AGAIN, Ranks, children};
+use super::signals::Delivery;
 use super::{
-    Answer, ExitReason, ExitRecord, Leftover, PidFile, READY, TaskSpec, Warning, answer, claim,
-    limits, stop, task,
+    Answer, ExitReason, ExitRecord, Leftover, PidFile, READY, TaskSpec, answer, claim, limits,
+    stop, task,
 };
 use crate::os::controllers::Bound;
 use crate::os::processes::{self, Process, descendants, signal_all};
@@ -75,6 +76,7 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
     let attendant = attendant.map_err(|error| not_started(RunError::Alone(error)))?;
     let guard = Guard::start(spec).map_err(|error| not_started(RunError::Guard(error)))?;
     limits::raise();
+    let delivery = Delivery::new(spec);
     let killed_before = killed_for_memory(spec);
     let (main, input) = match task::start(spec) {
         Ok(started) => started,
@@ -106,7 +108,7 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
         stop: None,
         overdue: Vec::new(),
         ranks: Ranks::default(),
-        warning: spec.warning,
+        delivery,
         kill_until: None,
         status: None,
         killed_before,
@@ -148,12 +150,11 @@ fn take_signals() -> nix::Result<SignalFd> {
         Signal::SIGINT,
         Signal::SIGQUIT,
         Signal::SIGUSR1,
+        Signal::SIGHUP,
     ] {
         taken.add(signal);
     }
-    let mut blocked = taken;
-    blocked.add(Signal::SIGHUP);
-    blocked.thread_block()?;
+    taken.thread_block()?;
     SignalFd::with_flags(&taken, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)
 }
 
@@ -235,7 +236,7 @@ struct Supervisor<'a> {
     /// Of a launcher.
     ranks: Ranks,
     /// What the task is still to be told.
-    warning: Option<Warning>,
+    delivery: Delivery,
     /// SIGKILL was sent; then what is left is given up.
     kill_until: Option<Instant>,
     /// Set when the first process has ended.
@@ -282,7 +283,7 @@ impl Supervisor<'_> {
                 (None, None) if self.spec.has_ranks => Some(now + LOOK_AGAIN),
                 (None, None) => None,
             };
-            let until = until.into_iter().chain(self.warn(now)).min();
+            let until = until.into_iter().chain(self.deliver(now)).min();
             self.sleep(until.map_or(PollTimeout::NONE, timeout_until));
             self.obey();
             self.check_lease();
@@ -290,20 +291,13 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Gives the warning if its time has come, else says when that is.
-    fn warn(&mut self, now: Instant) -> Option<Instant> {
-        let warning = self.warning.filter(|_| self.ending.is_none())?;
-        let left = warning.at_ns.saturating_sub(clock::boottime_ns());
-        if left > 0 {
-            return Some(now + Duration::from_nanos(left));
+    /// Sends the signals that are due, and says when the next one is.
+    fn deliver(&mut self, now: Instant) -> Option<Instant> {
+        if self.ending.is_some() {
+            return None;
         }
-        self.warning = None;
-        if let Ok(signal) = Signal::try_from(warning.signal) {
-            let mut task = self.living();
-            task.retain(|process| stop::heeds(process, signal));
-            signal_all(&task, signal);
-        }
-        None
+        let processes = || living(self.copier, self.guard.as_ref());
+        self.delivery.deliver(processes).map(|left| now + left)
     }
 
     /// Collects the dead. True: no child is left.
@@ -403,6 +397,7 @@ impl Supervisor<'_> {
                         asked: Vec::new(),
                     });
                 }
+                Ok(Signal::SIGHUP) => self.delivery.reload(self.spec),
                 Ok(Signal::SIGINT | Signal::SIGQUIT) if self.ending != Some(ExitReason::Lease) => {
                     self.ending = Some(ExitReason::Killed);
                 }

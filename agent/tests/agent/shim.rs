@@ -54,6 +54,7 @@ impl Scene {
             stop_grace_ms: 5_000,
             stop_signal: None,
             warning: None,
+            signal_file: None,
             copy_deadline_ms: 5_000,
             sandbox: Default::default(),
             lingers: false,

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use trainyard_proto::v1::{Assignment, AttemptNodePhase as Phase, JobConstraints};
+use trainyard_proto::v1::{Assignment, AttemptNodePhase as Phase, AttemptSignal, JobConstraints};
 
-use crate::node::{Agent, Change, Place, key};
+use crate::node::{Agent, Change, Place, key, until_file};
 
 fn limited(mut job: Assignment, seconds: i64) -> Assignment {
     job.spec.as_mut().unwrap().constraints = Some(Box::new(JobConstraints {
@@ -51,4 +51,57 @@ async fn an_exit_in_time_stands_when_the_agent_returns_after_the_limit() {
     assert_eq!(status.time_limit_reached, Some(false));
     let cleaned = agent.finish(&job).await;
     assert!(cleaned.run_time.unwrap().seconds < 4, "{cleaned:?}");
+}
+
+#[tokio::test]
+async fn a_new_limit_moves_the_warning_and_signals_arrive_once_across_a_restart() {
+    let place = Place::new();
+    let mut agent = Agent::start(&place);
+    let said = place.share().join("said");
+    let script = format!(
+        "exec >>{}; trap 'echo warned' USR1; trap 'echo signalled' USR2; trap 'echo last' HUP; echo ready; while :; do sleep 0.02; done",
+        said.display()
+    );
+    let first = place.job(&script);
+    let job = |seconds, signals: &[&str]| {
+        let mut job = limited(first.clone(), seconds);
+        let constraints = job.spec.as_mut().unwrap().constraints.as_mut().unwrap();
+        constraints.warning_time = Some(prost_types::Duration {
+            seconds: 1,
+            nanos: 0,
+        });
+        let numbered = (1..).zip(signals).map(|(number, signal)| AttemptSignal {
+            number,
+            signal: (*signal).to_owned(),
+        });
+        job.signals = numbered.collect();
+        job
+    };
+    let measures = async |agent: &Agent, seconds: u32, reached: bool| {
+        let reported = agent.until_observed(|observed| {
+            let status = observed.attempts().pop()?.status?;
+            (status.time_limit_seconds == Some(seconds) && status.time_limit_reached() == reached)
+                .then_some(())
+        });
+        reported.await;
+    };
+    agent.desire(&[&job(600, &[])]).await;
+    until_file(&said, |text| text == "ready\n").await;
+    agent.desire(&[&job(2, &[])]).await;
+    until_file(&said, |text| text.ends_with("warned\n")).await;
+    measures(&agent, 2, true).await;
+    agent.desire(&[&job(900, &["SIGUSR2"])]).await;
+    measures(&agent, 900, false).await;
+    until_file(&said, |text| text.ends_with("signalled\n")).await;
+
+    agent.die().await;
+    let mut agent = Agent::start(&place);
+    let last = job(900, &["SIGUSR2", "SIGHUP"]);
+    agent.desire(&[&last]).await;
+    measures(&agent, 900, false).await;
+    until_file(&said, |text| text.contains("last\n")).await;
+    agent.desire(&[&job(2, &["SIGUSR2", "SIGHUP"])]).await;
+    let all = until_file(&said, |text| text.ends_with("warned\n")).await;
+    assert_eq!(all, "ready\nwarned\nsignalled\nlast\nwarned\n");
+    agent.finish(&last).await;
 }

@@ -1,37 +1,61 @@
-//! `trainyard job delete`: deletes a job, and waits until it is gone unless told otherwise, as users of Batch AI expect.
+//! `trainyard job delete`: deletes jobs, and waits until they are gone unless told otherwise, as users of Batch AI expect.
 
 use clap::Args;
 use tonic::Status;
-use trainyard_proto::v1::{DeleteJobRequest, GetJobRequest};
+use trainyard_proto::v1::{DeleteJobRequest, GetJobRequest, JobAction};
 use trainyard_shared::names::JobName;
 
+use super::bulk::{self, action};
+use super::selection::{SelectionArgs, Target};
+use super::terminate::wait_for_ends;
 use crate::api::Api;
 use crate::console::{Console, confirm_delete};
 use crate::context::Context;
 use crate::deletion::{self, Deletable};
 use crate::error::Error;
 use crate::flags::YesArg;
-use crate::job_name::NameArg;
 
 #[derive(Debug, Args)]
 pub(crate) struct DeleteArgs {
     #[command(flatten)]
-    name: NameArg,
+    jobs: SelectionArgs,
     #[command(flatten)]
     yes: YesArg,
-    /// Do not wait until the job is gone
+    /// Do not wait until the jobs are gone
     #[arg(long)]
     no_wait: bool,
 }
 
 /// Does what the command says.
 pub(super) async fn run(context: &Context, args: &DeleteArgs) -> Result<u8, Error> {
-    let name = args.name.find(context).await?;
+    let target = args.jobs.target(context).await?;
     let api = context.api()?;
-    confirm_delete(args.yes.yes, name.as_str())?;
-    delete(&api, &name, !args.no_wait, &mut Console::standard()).await?;
-    context.output().deleted(name.as_str())?;
-    Ok(0)
+    let mut console = Console::standard();
+    let described = match &target {
+        Target::Named(names) => {
+            if let [name] = &names[..]
+                && name.get(&api).await.is_ok()
+            {
+                confirm_delete(args.yes.yes, name.as_str())?;
+                delete(&api, name, !args.no_wait, &mut console).await?;
+                context.output().deleted(name.as_str())?;
+                return Ok(0);
+            }
+            let names: Vec<&str> = names.iter().map(JobName::as_str).collect();
+            format!("every job of {}", names.join(", "))
+        }
+        Target::Matching(parent, filter) => {
+            format!("every job of {parent} that matches '{filter}'")
+        }
+    };
+    confirm_delete(args.yes.yes, &described)?;
+    let result = bulk::apply(&api, &target, &action(JobAction::Delete)).await?;
+    if !args.no_wait {
+        // A job that is being deleted disappears when it ends.
+        wait_for_ends(&api, &result.jobs, &mut console).await?;
+    }
+    bulk::print_names(context, &result, "deleted")?;
+    bulk::conclude(&result, "deleted")
 }
 
 async fn delete(api: &Api, name: &JobName, wait: bool, console: &mut Console) -> Result<(), Error> {

@@ -1,5 +1,6 @@
-//! `trainyard job`: create, validate, show, list, export, delete, terminate, retry, update, hold, release, wait, top, explain, logs, exec, shell, forward, file.
+//! `trainyard job`: create, validate, show, list, export, delete, terminate, retry, update, hold, release, requeue, signal, wait, top, explain, logs, exec, shell, forward, file.
 
+mod bulk;
 mod change;
 mod create;
 mod delete;
@@ -31,6 +32,7 @@ mod validate;
 mod wait;
 
 use clap::Subcommand;
+use trainyard_proto::v1::JobAction;
 
 use crate::context::Context;
 use crate::error::Error;
@@ -44,24 +46,28 @@ pub(crate) enum Command {
     Create(Box<create::CreateArgs>),
     /// Judge job files, without asking a scheduler
     Validate(validate::ValidateArgs),
-    /// Show one job
+    /// Show one job, or the states of the jobs of an array
     Show(show::ShowArgs),
     /// List the jobs of an experiment, of a workspace, or all
     List(list::ListArgs),
     /// Write jobs that have ended as JSON, one per line
     Export(export::ExportArgs),
-    /// Delete a job; one that has not ended is terminated first
+    /// Delete jobs; those that have not ended are terminated first
     Delete(delete::DeleteArgs),
     /// End jobs
     Terminate(terminate::TerminateArgs),
     /// Queue jobs again that have failed, with the same settings and parameters
     Retry(change::RetryArgs),
-    /// Change priority, limits or cluster of jobs that wait
+    /// Change priority, limits or cluster of jobs that wait, or the time limit of running jobs
     Update(Box<change::UpdateArgs>),
     /// Keep jobs that wait from starting
-    Hold(change::HoldArgs),
+    Hold(change::JobsArgs),
     /// Let held jobs start
-    Release(change::HoldArgs),
+    Release(change::JobsArgs),
+    /// Stop running jobs with their grace time and queue them again; no retry is counted
+    Requeue(change::JobsArgs),
+    /// Send a signal to the tasks of running jobs, on all their nodes
+    Signal(change::SignalArgs),
     /// Wait until jobs have ended; returns the job's exit code
     Wait(wait::WaitArgs),
     /// Show what running jobs use now: processors, memory, GPUs, and GPUs that they leave idle
@@ -93,8 +99,14 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
         Command::Terminate(args) => terminate::run(context, &args).await,
         Command::Retry(args) => change::retry(context, &args).await,
         Command::Update(args) => change::update(context, &args).await,
-        Command::Hold(args) => change::hold(context, &args, true).await,
-        Command::Release(args) => change::hold(context, &args, false).await,
+        Command::Hold(args) => change::simple(context, &args, JobAction::Hold, "held").await,
+        Command::Release(args) => {
+            change::simple(context, &args, JobAction::Release, "released").await
+        }
+        Command::Requeue(args) => {
+            change::simple(context, &args, JobAction::Requeue, "requeued").await
+        }
+        Command::Signal(args) => change::signal(context, &args).await,
         Command::Wait(args) => wait::run(context, &args).await,
         Command::Top(args) => top::jobs(context, &args).await.map(|()| 0),
         Command::Explain(args) => explain::run(context, &args).await,

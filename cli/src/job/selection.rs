@@ -1,6 +1,10 @@
 //! Selects the jobs that a command is about: by name, or by a filter.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
+use tonic::Status;
+use trainyard_proto::v1::{GetJobRequest, Job};
 use trainyard_shared::names::JobName;
 
 use super::state::has_ended;
@@ -8,8 +12,9 @@ use crate::api::{Api, Query};
 use crate::context::Context;
 use crate::error::Error;
 use crate::flags::ExperimentArg;
-use crate::job_name::find;
+use crate::job_name::{array_members, find};
 use crate::scope::experiment;
+use crate::status::is_not_found;
 
 /// Jobs by name, or those of an experiment that match a filter.
 #[derive(Debug, Clone, Args)]
@@ -17,7 +22,7 @@ use crate::scope::experiment;
 pub(super) struct SelectionArgs {
     #[command(flatten)]
     pub(super) experiment: ExperimentArg,
-    /// Jobs: one or more names
+    /// Jobs or arrays: one or more names
     #[arg(
         short,
         long = "name",
@@ -28,8 +33,8 @@ pub(super) struct SelectionArgs {
         required_unless_present = "filter"
     )]
     pub(super) names: Vec<String>,
-    /// Instead of names: all jobs of the experiment that match and have not ended, as `state = queued` or
-    /// `array = "UUID"`; see `job list --help`
+    /// Instead of names: all jobs of the experiment that match and that the command applies to, as `state = queued`
+    /// or `user = alice`; see `job list --help`
     #[arg(long, value_name = "FILTER", conflicts_with = "names")]
     pub(super) filter: Option<String>,
 }
@@ -47,10 +52,55 @@ impl SelectionArgs {
         Ok(names)
     }
 
+    /// The same selection for `ChangeJobs`.
+    pub(super) async fn target(&self, context: &Context) -> Result<Target, Error> {
+        Ok(match &self.filter {
+            Some(filter) => Target::Matching(self.parent()?, filter.clone()),
+            None => Target::Named(self.named(context).await?),
+        })
+    }
+
     /// The experiment that the filter is about.
     pub(super) fn parent(&self) -> Result<String, Error> {
         Ok(experiment(&self.experiment)?.to_string())
     }
+}
+
+/// The jobs of a change.
+#[derive(Debug, Clone)]
+pub(super) enum Target {
+    /// Jobs and arrays.
+    Named(Vec<JobName>),
+    /// An experiment and a filter.
+    Matching(String, String),
+}
+
+/// The jobs of the array that `name` stands for. Empty if a job has that name, or nothing has.
+pub(super) async fn as_array(api: &Api, name: &JobName) -> Result<Vec<Job>, Status> {
+    match api
+        .get_job(GetJobRequest {
+            name: name.to_string(),
+        })
+        .await
+    {
+        Err(status) if is_not_found(&status) => array_members(api, name).await,
+        // Other errors are reported by the next call about this job.
+        _ => Ok(Vec::new()),
+    }
+}
+
+/// Resource names of jobs, each once, with every array replaced by its jobs.
+pub(super) async fn expand(api: &Api, names: &[JobName]) -> Result<Vec<String>, Status> {
+    let mut jobs = Vec::new();
+    for name in names {
+        match as_array(api, name).await? {
+            members if members.is_empty() => jobs.push(name.to_string()),
+            members => jobs.extend(members.into_iter().map(|job| job.name)),
+        }
+    }
+    let mut seen = BTreeSet::new();
+    jobs.retain(|name| seen.insert(name.clone()));
+    Ok(jobs)
 }
 
 /// Resource names of the jobs that match a filter and have not ended, in order of name.

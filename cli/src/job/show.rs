@@ -1,6 +1,6 @@
 //! `trainyard job show`: shows one job with its attempts and the place of its logs, or the variables that its tasks got.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
 use prost_types::Timestamp;
@@ -19,7 +19,8 @@ use crate::console::Console;
 use crate::context::Context;
 use crate::error::Error;
 use crate::flags::Format;
-use crate::job_name::NameArg;
+use crate::job_name::{NameArg, array_members};
+use crate::status::is_not_found;
 use crate::table::Details;
 use crate::text::{
     age, bytes, ids, last_segment, length, now, seconds_between, short, some_of, time,
@@ -40,9 +41,21 @@ pub(crate) struct ShowArgs {
 
 /// Shows one job; for people with the reason why it waits, or where it runs.
 pub(super) async fn run(context: &Context, args: &ShowArgs) -> Result<u8, Error> {
-    let name = args.name.find(context).await?.to_string();
-    let api = context.api()?;
-    let job = api.get_job(GetJobRequest { name: name.clone() }).await?;
+    let found = args.name.find(context).await?;
+    let (name, api) = (found.to_string(), context.api()?);
+    let job = match api.get_job(GetJobRequest { name: name.clone() }).await {
+        Err(status) if is_not_found(&status) && !args.env => {
+            let members = array_members(&api, &found).await?;
+            if members.is_empty() {
+                return Err(status.into());
+            }
+            context
+                .output()
+                .list(&members, |jobs| array_details(&name, jobs))?;
+            return Ok(0);
+        }
+        answer => answer?,
+    };
     if args.env {
         let request = StreamLogsRequest {
             file: environment_file(&job, args.node.as_deref()),
@@ -141,6 +154,32 @@ async fn on_storage(api: &Api, job: &Job, root: Root, below: &str) -> Option<Str
     log_path::on_storage(below, &volumes, &workspace)
 }
 
+/// How many jobs of an array are in each state.
+fn array_details(name: &str, jobs: &[Job]) -> String {
+    let mut states: BTreeMap<String, usize> = BTreeMap::new();
+    for job in jobs {
+        let is_held = job.held && job.execution_state() == ExecutionState::Queued;
+        let word = if is_held {
+            "held".to_owned()
+        } else {
+            state(job.execution_state()).to_string()
+        };
+        *states.entry(word).or_default() += 1;
+    }
+    let states: Vec<String> = states
+        .iter()
+        .map(|(state, jobs)| format!("{jobs} {state}"))
+        .collect();
+    let uid = jobs
+        .iter()
+        .find_map(|job| job.array.as_ref())
+        .map_or("", |array| &array.uid);
+    format!(
+        "{name} is an array: {}\nits jobs: trainyard job list --filter 'array = \"{uid}\"'\n",
+        states.join(", ")
+    )
+}
+
 fn waits_for(job: &Job) -> String {
     if job.waiting_for.is_empty() {
         String::new()
@@ -162,6 +201,7 @@ fn depends_on(job: &Job) -> String {
             };
             match dependency.condition() {
                 DependencyCondition::End => format!("{id} (any end)"),
+                DependencyCondition::Failure => format!("{id} (failure)"),
                 DependencyCondition::Success | DependencyCondition::Unspecified => id,
             }
         })
@@ -423,6 +463,7 @@ pub(super) mod tests {
         spec.depends_on = vec![JobDependency {
             job: Some(ResourceId { id: "prep".into() }),
             condition: DependencyCondition::End.into(),
+            array: false,
         }];
         job.retry_count = 1;
         job.user = "ada".into();

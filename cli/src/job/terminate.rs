@@ -1,17 +1,16 @@
 //! `trainyard job terminate`: ends jobs, and waits until they have ended unless told otherwise, as users of Batch AI expect.
 
 use clap::Args;
-use trainyard_proto::v1::{Job, TerminateJobRequest, TerminateJobsRequest};
-use trainyard_shared::names::JobName;
+use trainyard_proto::v1::{Job, JobAction};
 
+use super::bulk::{self, action};
 use super::ends::{End, look, until_ended};
-use super::selection::{SelectionArgs, unfinished};
+use super::selection::SelectionArgs;
 use super::state::{has_ended, state};
 use crate::api::Api;
-use crate::console::{Console, note};
+use crate::console::Console;
 use crate::context::Context;
 use crate::error::Error;
-use crate::status::describe;
 use crate::text::count;
 
 /// Code of the error of a job that was ended on request.
@@ -31,79 +30,30 @@ pub(crate) struct TerminateArgs {
 
 /// Does what the command says.
 pub(super) async fn run(context: &Context, args: &TerminateArgs) -> Result<u8, Error> {
-    let named = args.jobs.named(context).await?;
+    let target = args.jobs.target(context).await?;
     let api = context.api()?;
-    let asked = match &args.jobs.filter {
-        Some(filter) => end_matching(&api, args.jobs.parent()?, filter).await?,
-        None => end_named(&api, &named).await,
-    };
+    let result = bulk::apply(&api, &target, &action(JobAction::Terminate)).await?;
     let jobs = if args.no_wait {
-        look(&api, &asked.names.iter().cloned().collect()).await?
+        look(&api, &result.jobs.iter().cloned().collect()).await?
     } else {
-        wait_for_ends(&api, &asked.names, &mut Console::standard()).await?
+        wait_for_ends(&api, &result.jobs, &mut Console::standard()).await?
     };
     let jobs: Vec<Job> = jobs.into_iter().filter_map(|(_, job)| job).collect();
-    match (&args.jobs.filter, &jobs[..]) {
-        (None, [job]) if named.len() == 1 => {
-            context
-                .output()
-                .one(job, |job| format!("{}\n", what_became(job)))?;
-        }
-        (_, jobs) => context.output().list(jobs, |jobs| {
-            jobs.iter()
-                .map(|job| format!("{}\n", what_became(job)))
-                .collect()
-        })?,
-    }
-    if asked.refused.is_empty() {
-        Ok(0)
-    } else {
-        Err(Error::failure(asked.refused.join("\n")))
-    }
-}
-
-/// What was asked of the schedulers.
-#[derive(Debug, Default)]
-struct Asked {
-    /// Jobs that end, or had ended.
-    names: Vec<String>,
-    /// Why others do not, a sentence each.
-    refused: Vec<String>,
-}
-
-/// One that cannot be ended does not keep the others.
-async fn end_named(api: &Api, names: &[JobName]) -> Asked {
-    let mut asked = Asked::default();
-    for name in names {
-        let name = name.to_string();
-        let request = TerminateJobRequest { name: name.clone() };
-        match api.terminate_job(request).await {
-            Ok(_) => asked.names.push(name),
-            Err(status) => asked.refused.push(describe(&status)),
-        }
-    }
-    asked
-}
-
-async fn end_matching(api: &Api, parent: String, filter: &str) -> Result<Asked, Error> {
-    let names = unfinished(api, &parent, filter).await?;
-    if names.is_empty() {
-        note("no job that has not ended matches");
-        return Ok(Asked::default());
-    }
-    api.terminate_jobs(TerminateJobsRequest {
-        parent,
-        filter: filter.to_owned(),
-    })
-    .await?;
-    Ok(Asked {
-        names,
-        ..Asked::default()
-    })
+    bulk::print_jobs(context, &target, &jobs, |job| {
+        format!("{}\n", what_became(job))
+    })?;
+    bulk::conclude(
+        &result,
+        if args.no_wait {
+            "terminating"
+        } else {
+            "terminated"
+        },
+    )
 }
 
 /// The jobs once they have ended, in the order given; none for one that was deleted.
-async fn wait_for_ends(
+pub(super) async fn wait_for_ends(
     api: &Api,
     names: &[String],
     console: &mut Console,
@@ -151,6 +101,7 @@ mod tests {
     use trainyard_proto::v1::{BatchAiError, ExecutionInfo, ExecutionState};
 
     use super::*;
+    use crate::job::selection::Target;
     use crate::testing::{CapturedOutput, EXPERIMENT, FakeScheduler, name_of};
 
     #[test]
@@ -181,13 +132,14 @@ mod tests {
         scheduler.put("a", ExecutionState::Running);
         scheduler.put("b", ExecutionState::Queued);
         scheduler.put("c", ExecutionState::Running);
-        let asked = end_matching(&api, EXPERIMENT.to_owned(), "state = running")
+        let running = Target::Matching(EXPERIMENT.to_owned(), "state = running".to_owned());
+        let asked = bulk::apply(&api, &running, &action(JobAction::Terminate))
             .await
             .unwrap();
-        assert_eq!(asked.names, [name_of("a"), name_of("c")]);
+        assert_eq!(asked.jobs, [name_of("a"), name_of("c")]);
         let wait = tokio::spawn(async move {
             let (_, mut console) = CapturedOutput::console();
-            wait_for_ends(&api, &asked.names, &mut console).await
+            wait_for_ends(&api, &asked.jobs, &mut console).await
         });
         scheduler.is_watched().await;
         scheduler.put("c", ExecutionState::Failed);
@@ -205,8 +157,14 @@ mod tests {
             name_of("missing").parse().unwrap(),
             name_of("a").parse().unwrap(),
         ];
-        let asked = end_named(&api, &names).await;
-        assert_eq!(asked.names, [name_of("a")]);
-        assert!(asked.refused[0].contains("missing"), "{:?}", asked.refused);
+        let asked = bulk::apply(
+            &api,
+            &Target::Named(names.into()),
+            &action(JobAction::Terminate),
+        )
+        .await
+        .unwrap();
+        assert_eq!(asked.jobs, [name_of("a")]);
+        assert!(asked.skipped[0].reason.contains("missing"), "{asked:?}");
     }
 }

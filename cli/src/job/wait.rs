@@ -8,7 +8,7 @@ use clap::Args;
 use super::ends::{End, until_ended};
 use super::follow::{Follow, Options};
 use super::reasons::result;
-use super::selection::{SelectionArgs, unfinished};
+use super::selection::{SelectionArgs, expand, unfinished};
 use super::state::exit_status;
 use crate::api::Api;
 use crate::console::Console;
@@ -35,7 +35,8 @@ pub(crate) struct WaitArgs {
 pub(super) async fn run(context: &Context, args: &WaitArgs) -> Result<u8, Error> {
     let mut names = args.jobs.named(context).await?;
     let api = context.api()?;
-    if args.jobs.filter.is_none() && names.len() == 1 {
+    let jobs = expand(&api, &names).await?;
+    if matches!((&names[..], &jobs[..]), ([name], [job]) if name.as_str() == job) {
         let options = Options::of_states_alone();
         return Follow::new(api, names.remove(0), Console::standard(), options)
             .run()
@@ -45,7 +46,7 @@ pub(super) async fn run(context: &Context, args: &WaitArgs) -> Result<u8, Error>
     let wait = async {
         let names = match &args.jobs.filter {
             Some(filter) => unfinished(&api, &args.jobs.parent()?, filter).await?,
-            None => names.iter().map(ToString::to_string).collect(),
+            None => jobs,
         };
         wait_for(&api, &names, args.jobs.filter.is_some(), &mut console).await
     };

@@ -23,6 +23,7 @@ fn matches(filter: &str, job: &Job) -> Result<bool, Status> {
             ["state", "=", wanted] => state == wanted,
             ["state", "!=", wanted] => state != wanted,
             ["name", "=", wanted] => last_segment(&job.name) == wanted.trim_matches('"'),
+            ["name", ":", part] => last_segment(&job.name).contains(part.trim_matches('"')),
             _ => return Err(Status::invalid_argument(format!("{term:?} is not known"))),
         };
     }
@@ -169,6 +170,14 @@ impl JobService for FakeScheduler {
         job.set_execution_state(ExecutionState::Queued);
         self.put_job(job.clone());
         Ok(Response::new(job))
+    }
+
+    /// As an older scheduler.
+    async fn change_jobs(
+        &self,
+        _: Request<ChangeJobsRequest>,
+    ) -> Result<Response<ChangeJobsResponse>, Status> {
+        Err(Status::unimplemented(""))
     }
 
     async fn explain_job(

@@ -4,7 +4,7 @@ import asyncio
 import os
 import unittest
 
-from trainyard import AsyncClient, AsyncJob, Client, InvalidArgumentError, JobFailedError, NotFoundError
+from trainyard import AsyncClient, AsyncJob, Client, FailedPreconditionError, InvalidArgumentError, JobFailedError, NotFoundError
 from trainyard.v1 import services_pb2
 
 
@@ -42,6 +42,17 @@ class Site(unittest.TestCase):
             job.wait(0.1)
         self.assertTrue(job.terminate().wait(check=False).has_ended)
 
+    def test_jobs_are_changed(self) -> None:
+        job = self.client.run("sleep 600", gpus=0)
+        handler = self.client.run("true", gpus=0, depends_on=f"{job.id}:failure")
+        self.assertEqual(job.update(time_limit=900).message.spec.constraints.max_wall_clock_time.seconds, 900)
+        with self.assertRaisesRegex(FailedPreconditionError, "only a running job"):
+            handler.signal("usr1")
+        self.assertTrue(handler.hold().message.held)
+        changes = self.client.jobs.change("terminate", job.id, "missing")
+        self.assertEqual((changes.names, [it.refused for it in changes.skipped]), ([job.name], [True]))
+        self.assertEqual(handler.release().wait(60).exit_code, 0)
+
     def test_mistakes_name_their_fields(self) -> None:
         with self.assertRaises(InvalidArgumentError) as caught:
             self.client.jobs.create("wrong", {"nodeCount": 0})
@@ -72,6 +83,7 @@ class Site(unittest.TestCase):
                 stuck = await client.run("sleep 600", gpus=0)
                 with self.assertRaises(asyncio.TimeoutError):
                     await asyncio.wait_for(stuck.wait(), 0.1)
+                await stuck.update(time_limit=900)
                 await stuck.terminate()
                 self.assertTrue((await stuck.wait(check=False)).has_ended)
                 await stuck.delete()

@@ -29,6 +29,8 @@ use crate::time;
 const NODE_LOST: &str = "NodeLost";
 /// Code of the error of a job that ran too long.
 pub(crate) const WALL_CLOCK: &str = "JobWallClockTimeExceeded";
+/// Code of an attempt that a user requeued.
+const REQUEUED: &str = "JobRequeued";
 /// Code of a task that ended with another status than 0.
 pub(crate) const JOB_FAILED: &str = "JobFailed";
 /// Code of tasks that were killed because they did not end in time when they were asked to.
@@ -404,6 +406,25 @@ pub(crate) fn give_way(attempt: &mut Attempt, preemption: &Preemption, now: &Tim
     stop(attempt, AttemptOutcome::Preempted, None, vec![error]);
     advance(attempt, now);
     true
+}
+
+/// Stops a running attempt at the request of `user`, so that its job is queued again.
+pub(crate) fn requeue(attempt: &mut Attempt, user: &str, now: &Timestamp) {
+    let error = BatchAiError {
+        code: REQUEUED.to_owned(),
+        message: "The attempt was stopped on request; the job is queued again.".to_owned(),
+        details: Vec::from_iter((!user.is_empty()).then(|| detail("user", user))),
+    };
+    stop(attempt, AttemptOutcome::Preempted, None, vec![error]);
+    advance(attempt, now);
+}
+
+/// Whether a user requeued the attempt. Its outcome is that of a preemption, but no other job took its nodes.
+pub(crate) fn was_requeued(attempt: &Attempt) -> bool {
+    attempt
+        .errors
+        .first()
+        .is_some_and(|error| error.code == REQUEUED)
 }
 
 /// The failure that counts once all nodes have spoken: one of them may have failed first and said so last.

@@ -2,7 +2,7 @@
 
 use trainyard_proto::v1::{Attempt, AttemptOutcome, BatchAiError, FailureCause};
 
-use crate::attempt::{JOB_FAILED, ran_too_long};
+use crate::attempt::{JOB_FAILED, ran_too_long, was_requeued};
 use crate::levels::Level;
 
 /// Code of an error for which the node is to blame, by its agent's own word.
@@ -133,6 +133,7 @@ pub(crate) fn of(attempt: &Attempt, level: Level) -> FailureCause {
     match attempt.outcome() {
         AttemptOutcome::Unspecified | AttemptOutcome::Succeeded => FailureCause::Unspecified,
         AttemptOutcome::NodeLost => FailureCause::Node,
+        AttemptOutcome::Preempted if was_requeued(attempt) => FailureCause::User,
         AttemptOutcome::Preempted => FailureCause::Preemption,
         AttemptOutcome::Terminated if ran_too_long(attempt) => FailureCause::TimeLimit,
         AttemptOutcome::Terminated => FailureCause::User,

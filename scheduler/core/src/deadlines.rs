@@ -10,15 +10,16 @@ use std::collections::BTreeMap;
 
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::{ApplyPlan, TerminateCause, TerminateJob};
-use trainyard_proto::v1::{Attempt, AttemptNode, AttemptNodePhase};
+use trainyard_proto::v1::{Attempt, AttemptNode, AttemptNodePhase, Job};
 
 use crate::attempt::phase_of;
 use crate::levels::Level;
+use crate::query::limit_s;
 use crate::state::State;
 use crate::time;
 
-/// Which attempt: UUID of the job and number.
-type Key = (String, u32);
+/// Which attempt: UUID of the job and number, and its limit in milliseconds, which can change.
+type Key = (String, u32, u64);
 
 /// See the module. Made anew by each leader.
 #[derive(Debug, Default)]
@@ -39,10 +40,14 @@ impl Deadlines {
         let mut ends = BTreeMap::new();
         let mut overdue = Vec::new();
         for running in state.limited() {
-            let measured = reached_limit(running.attempt);
+            let measured = reached_limit(running.attempt, running.limit_ms);
             let measured = measured.filter(|_| state.feature_level() >= Level::NODE_CLOCKS);
             let is_overdue = measured.unwrap_or_else(|| {
-                let key = (running.job.uid.clone(), running.attempt.number);
+                let key = (
+                    running.job.uid.clone(),
+                    running.attempt.number,
+                    running.limit_ms,
+                );
                 let end = self.ends.get(&key).copied().unwrap_or_else(|| {
                     let left = running
                         .limit_ms
@@ -76,8 +81,18 @@ pub fn postpone_evictions(state: &State, plan: &mut ApplyPlan, now: &Timestamp) 
     });
 }
 
+/// Whether a job's time limit was extended after the leader found it overdue.
+pub(crate) fn is_extended(job: &Job) -> bool {
+    let limit_s = limit_s(job);
+    job.attempts.last().is_some_and(|attempt| {
+        let mut statuses = attempt.nodes.iter().filter_map(|node| node.status.as_ref());
+        statuses.any(|status| status.time_limit_seconds.is_some())
+            && reached_limit(attempt, limit_s.saturating_mul(1_000)) == Some(false)
+    })
+}
+
 /// Whether the nodes report that the attempt has reached its limit. `None` if one of them does not measure.
-fn reached_limit(attempt: &Attempt) -> Option<bool> {
+fn reached_limit(attempt: &Attempt, limit_ms: u64) -> Option<bool> {
     use AttemptNodePhase::{Prepared, Preparing, Running};
     let working = || {
         let nodes = attempt.nodes.iter();
@@ -88,7 +103,10 @@ fn reached_limit(attempt: &Attempt) -> Option<bool> {
     let has_original = working().any(|node| !joined_late(node));
     let mut reached = true;
     for node in working().filter(|node| !has_original || !joined_late(node)) {
-        reached &= node.status.as_ref()?.time_limit_reached?;
+        let status = node.status.as_ref()?;
+        // The node may not know yet that the limit was extended.
+        let is_current = |seconds| u64::from(seconds) * 1_000 >= limit_ms;
+        reached &= status.time_limit_reached? && status.time_limit_seconds.is_none_or(is_current);
     }
     // Nodes at the barrier only wait for another node, which will report or be lost.
     Some(reached && working().any(|node| phase_of(node) != Prepared))

@@ -157,6 +157,7 @@ impl State {
             spec: Some(spec),
             shortcoming: String::new(),
             user: job.user.clone(),
+            signals: attempt.signals.clone(),
         })
     }
 

@@ -238,7 +238,7 @@ impl JobTable {
         from: Bound<&str>,
         to: Bound<&str>,
         scan: Scan,
-    ) -> impl Iterator<Item = (&Arc<str>, Slot<'_>)> {
+    ) -> impl Iterator<Item = (&Arc<str>, Slot<'_>)> + use<'_> {
         let any = !is_empty(from, to);
         let open = any.then(|| self.open.range::<_, str>((from, to)));
         let sealed = (any && !scan.only_open).then(|| self.sealed.range::<_, str>((from, to)));

@@ -12,7 +12,7 @@ use std::fmt;
 
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::{ApplyPlan, Caller, Command, ReleaseCause, command::Kind};
-use trainyard_proto::v1::{Cluster, Job, JobSpec};
+use trainyard_proto::v1::{Cluster, DependencyCondition, Job, JobSpec};
 
 use crate::outcome::{Refusal, RefusalKind};
 
@@ -71,6 +71,10 @@ impl Level {
     pub const JOINING: Self = Self(7);
     /// From here on jobs that wait can be changed and held, and jobs that have failed can be queued again.
     pub const JOB_CHANGES: Self = Self(7);
+    /// From here on one command changes many jobs, and running jobs can be requeued, signalled and given another time limit.
+    pub const BULK_CHANGES: Self = Self(11);
+    /// From here on a job can depend on a failure, and on an array by its name.
+    pub const DEPENDENCY_KINDS: Self = Self(11);
     /// From here on a job may choose where its commands begin, and which signals they get.
     pub const RUN_SETTINGS: Self = Self(7);
     /// From here on the state knows the metrics that jobs print.
@@ -232,6 +236,7 @@ pub fn level_of(kind: &Kind) -> Level {
         Kind::MarkNodesFenced(_) => Level::FENCING,
         Kind::StartRecovery(_) | Kind::EndRecovery(_) => Level::RECOVERY,
         Kind::UpdateJob(_) | Kind::RetryJob(_) => Level::JOB_CHANGES,
+        Kind::ChangeJobs(_) => Level::BULK_CHANGES,
         // Whoever applies it must know what may follow.
         Kind::RaiseFeatureLevel(raise) => Level(2).max(Level(raise.level)),
     }
@@ -257,6 +262,10 @@ fn with_secrets<S>(level: Level, secrets: &[S]) -> Level {
 /// The level of the newest field that the job makes use of.
 fn of_job(job: Option<&Job>) -> Level {
     let spec = job.and_then(|job| job.spec.as_ref());
+    let mut dependencies = spec.iter().flat_map(|spec| &spec.depends_on);
+    if dependencies.any(|it| it.array || it.condition() == DependencyCondition::Failure) {
+        return Level::DEPENDENCY_KINDS;
+    }
     if spec.is_some_and(has_run_settings) {
         return Level::RUN_SETTINGS;
     }

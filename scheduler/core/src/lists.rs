@@ -216,13 +216,18 @@ impl State {
 }
 
 /// The jobs below a parent.
-struct JobScope {
-    prefix: String,
+pub(crate) struct JobScope {
+    pub(crate) prefix: String,
     part: String,
 }
 
 impl JobScope {
-    fn of(parent: &str) -> Self {
+    pub(crate) fn starting_with(prefix: String) -> Self {
+        let part = String::new();
+        Self { prefix, part }
+    }
+
+    pub(crate) fn of(parent: &str) -> Self {
         let (prefix, part) = match parent.split_once("/experiments/") {
             Some(("workspaces/-", "-")) => (String::new(), String::new()),
             Some((workspace, "-")) => (format!("{workspace}/experiments/"), String::new()),
@@ -234,7 +239,7 @@ impl JobScope {
         Self { prefix, part }
     }
 
-    fn holds(&self, name: &str) -> bool {
+    pub(crate) fn holds(&self, name: &str) -> bool {
         name.starts_with(&self.prefix) && name.contains(&self.part)
     }
 }
@@ -288,7 +293,7 @@ fn slice<I: Copy, T>(
 }
 
 /// First text after all that begin with `prefix`, which is empty or ends with an ASCII character.
-fn successor(prefix: &str) -> Option<String> {
+pub(crate) fn successor(prefix: &str) -> Option<String> {
     let last = prefix.chars().next_back()?;
     let next = char::from_u32(u32::from(last) + 1)?;
     Some(format!(
@@ -299,7 +304,7 @@ fn successor(prefix: &str) -> Option<String> {
 
 type Bounds<'a> = (Bound<&'a str>, Bound<&'a str>);
 
-fn name_bounds<'a>(
+pub(crate) fn name_bounds<'a>(
     prefix: &'a str,
     upper: &'a Option<String>,
     after: &'a str,

@@ -77,6 +77,8 @@ pub enum Reply {
     JobArray(CreateJobArrayResponse),
     /// How many resources a command for several has touched.
     Count(u64),
+    /// The jobs that a change of several jobs skipped, by resource name, each with the reason.
+    Skipped(Vec<(String, Refusal)>),
     /// Limits.
     Quota(Quota),
     /// A node class, counts filled.

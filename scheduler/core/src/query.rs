@@ -200,17 +200,11 @@ impl State {
             if !matches!(attempt.phase(), AttemptPhase::Prepare | AttemptPhase::Run) {
                 return None;
             }
-            let limit_s = job
-                .spec
-                .as_ref()
-                .and_then(|s| s.constraints.as_ref())
-                .and_then(|c| c.max_wall_clock_time)
-                .map_or(DEFAULT_WALL_CLOCK_S, |d| d.seconds);
             Some(Limited {
                 job,
                 attempt,
                 start: attempt.start_time?,
-                limit_ms: u64::try_from(limit_s).unwrap_or(0).saturating_mul(1_000),
+                limit_ms: limit_s(job).saturating_mul(1_000),
             })
         })
     }
@@ -232,6 +226,13 @@ impl State {
         }
         node
     }
+}
+
+/// Seconds that an attempt of the job may run.
+pub(crate) fn limit_s(job: &Job) -> u64 {
+    let constraints = job.spec.as_ref().and_then(|spec| spec.constraints.as_ref());
+    let limit = constraints.and_then(|constraints| constraints.max_wall_clock_time);
+    u64::try_from(limit.map_or(DEFAULT_WALL_CLOCK_S, |limit| limit.seconds)).unwrap_or(0)
 }
 
 /// Prefix of the names of a parent's children; a parent `…/-` is any.

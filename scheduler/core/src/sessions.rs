@@ -458,6 +458,9 @@ pub fn leave_out_news(observed: &mut Observed, group: Level) {
         if group < Level::NODE_CLOCKS {
             (status.run_time, status.time_limit_reached) = (None, None);
         }
+        if group < Level::BULK_CHANGES {
+            status.time_limit_seconds = None;
+        }
         if group < Level::PRINTED_METRICS {
             status.metrics.clear();
         }

@@ -223,6 +223,8 @@ const SERVICES: &[(&str, &[(&str, Method)])] = &[
             ("TerminateJobs", CHANGE.needs(CONTRIBUTOR, "parent")),
             ("UpdateJob", CHANGE.needs(Need::EnterJob, "job.name")),
             ("RetryJob", CHANGE.needs(Need::EnterJob, "name")),
+            // The service checks the rights for each job.
+            ("ChangeJobs", CHANGE.needs(Need::List, "parent")),
             ("DeleteJob", CHANGE.needs(Need::DeleteJob, "name")),
         ],
     ),
@@ -464,6 +466,7 @@ mod tests {
                 "Mark",
                 "Revoke",
                 "Retry",
+                "ChangeJobs",
                 "Add",
                 "Replace",
                 "Remove",

@@ -398,7 +398,7 @@ fn dependencies(c: &mut Checker, spec: &JobSpec) {
     if spec.depends_on.len() > MAX_DEPENDENCIES {
         c.wrong(
             "dependsOn",
-            format!("at most {MAX_DEPENDENCIES} jobs can be waited for"),
+            format!("at most {MAX_DEPENDENCIES} jobs can be waited for; name an array instead of its jobs"),
         );
         return;
     }
@@ -406,7 +406,7 @@ fn dependencies(c: &mut Checker, spec: &JobSpec) {
     let any = WorkspaceName::new("w").and_then(|any| ExperimentName::new(&any, "e"));
     c.each("dependsOn", &spec.depends_on, |c, dependency| {
         if DependencyCondition::try_from(dependency.condition).is_err() {
-            c.wrong("condition", "unknown; write success or end");
+            c.wrong("condition", "unknown; write success, failure or end");
         }
         let id = dependency.job.as_ref().map_or("", |job| job.id.as_str());
         if c.required("job.id", id, "the name of a job of the same experiment") {

@@ -1,7 +1,8 @@
 //! `sweep`: what arrays as large as they may be cost everybody else, and how soon the schedulers are back after them.
 //!
 //! One client creates the arrays one after another. Another creates single jobs without pause: its longest call is how long the
-//! schedulers had no time for others. Then all are killed at once, as in `restart`.
+//! schedulers had no time for others. Then all are killed at once, as in `restart`. Finally the first array is held, released,
+//! terminated, retried and deleted, with one call each.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +10,8 @@ use clap::Args;
 use serde_json::{Value, json};
 use trainyard_proto::v1::job_service_client::JobServiceClient;
 use trainyard_proto::v1::{
-    CreateJobArrayRequest, EnvironmentVariable, Job, JobSpec, ParameterSweep, SweepParameter,
+    ChangeJobsRequest, CreateJobArrayRequest, EnvironmentVariable, Job, JobAction, JobChange,
+    JobSpec, ParameterSweep, SweepParameter,
 };
 use trainyard_shared::client::{Client, new_request_id};
 
@@ -62,6 +64,12 @@ pub(crate) async fn run(rig_args: &RigArgs, args: &SweepArgs) -> Result<Value> {
     let terms = calls::term(&client).await? - before;
     tokio::time::sleep(Duration::from_secs(args.rest)).await;
     let serving = restart::once(&mut rig, "after").await?.serving;
+    let client = rig.client()?;
+    let hold = change(&client, JobAction::Hold, args.jobs).await?;
+    let release = change(&client, JobAction::Release, args.jobs).await?;
+    let terminate = change(&client, JobAction::Terminate, args.jobs).await?;
+    let retry = change(&client, JobAction::Retry, args.jobs).await?;
+    let delete = change(&client, JobAction::Delete, args.jobs).await?;
     let arrays: Samples = arrays.into_iter().collect();
     Ok(json!({
         "arrays": args.arrays,
@@ -75,9 +83,39 @@ pub(crate) async fn run(rig_args: &RigArgs, args: &SweepArgs) -> Result<Value> {
         "kib_per_job": round(grown * 1024.0 / f64::from(args.arrays) / f64::from(args.jobs)),
         "leaders_lost": terms,
         "serving_s": round(ms(serving) / 1e3),
+        "hold_ms": hold,
+        "release_ms": release,
+        "terminate_ms": terminate,
+        "retry_ms": retry,
+        "delete_ms": delete,
         "schedulers": rig_args.schedulers,
         "file_system": rig.file_system(),
     }))
+}
+
+/// Milliseconds that a change of all jobs of the first array takes.
+async fn change(client: &Client, action: JobAction, jobs: u32) -> Result<f64> {
+    let request = ChangeJobsRequest {
+        names: vec![format!("{}/jobs/sweep-0", calls::EXPERIMENT)],
+        change: Some(JobChange {
+            action: action.into(),
+            ..JobChange::default()
+        }),
+        ..ChangeJobsRequest::default()
+    };
+    let call = |channel| {
+        let request = request.clone();
+        async move { JobServiceClient::new(channel).change_jobs(request).await }
+    };
+    let started = Instant::now();
+    match client.update(call).await {
+        Ok(answer) if answer.changed == u64::from(jobs) => Ok(round(ms(started.elapsed()))),
+        Ok(answer) => Err(BenchError::new(format!(
+            "{action:?} skipped jobs: {:?}",
+            answer.skipped
+        ))),
+        Err(status) => Err(BenchError::new(format!("{action:?} failed: {status}"))),
+    }
 }
 
 /// Creates one job after another until it is told to stop.

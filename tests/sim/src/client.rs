@@ -38,6 +38,8 @@ pub(crate) enum Wish {
     Read(String),
     /// The end of a job.
     Terminate(String),
+    /// A running job requeued.
+    Requeue(String),
     /// A job gone.
     Delete(String),
     /// Something of a register.
@@ -134,6 +136,18 @@ impl Call {
                 cause: store::TerminateCause::Requested.into(),
                 uid: String::new(),
             }),
+            Wish::Requeue(name) => {
+                let (experiment, id) = name.rsplit_once("/jobs/")?;
+                Kind::ChangeJobs(store::ChangeJobs {
+                    experiment: experiment.to_owned(),
+                    job_ids: vec![id.to_owned()],
+                    revision: u64::MAX,
+                    change: Some(trainyard_proto::v1::JobChange {
+                        action: trainyard_proto::v1::JobAction::Requeue.into(),
+                        ..Default::default()
+                    }),
+                })
+            }
             Wish::Delete(name) => Kind::DeleteJob(store::Delete {
                 name: name.clone(),
                 ..store::Delete::default()
@@ -380,6 +394,7 @@ impl Client {
             Wish::Create(name, _) => name.starts_with(&own),
             Wish::Read(_)
             | Wish::Terminate(_)
+            | Wish::Requeue(_)
             | Wish::Delete(_)
             | Wish::Register(_)
             | Wish::Tend(_) => false,
@@ -454,7 +469,8 @@ impl Client {
                 Wish::Create(name, Box::new(spec(env)))
             }
             8..11 => Wish::Create(shared(env), Box::new(spec(env))),
-            0..8 | 11..16 => Wish::Read(shared(env)),
+            0..8 | 11..15 => Wish::Read(shared(env)),
+            15 => Wish::Requeue(shared(env)),
             16 | 17 => Wish::Terminate(shared(env)),
             _ => Wish::Delete(shared(env)),
         })
@@ -483,6 +499,7 @@ impl Wish {
             Wish::Create(..) | Wish::Register(Op::Create { .. }) => true,
             Wish::Read(_)
             | Wish::Terminate(_)
+            | Wish::Requeue(_)
             | Wish::Delete(_)
             | Wish::Register(_)
             | Wish::Tend(_) => false,

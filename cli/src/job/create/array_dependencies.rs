@@ -1,12 +1,20 @@
 //! Lets a job wait for a whole array: `--depends-on lr` stands for `lr-0`, `lr-1` and so on where no job is called `lr`.
+//!
+//! Only small arrays are expanded here, because older schedulers need that. The schedulers resolve all others by name.
 
 use tonic::Status;
-use trainyard_proto::v1::{GetJobRequest, Job, JobDependency, JobSpec, ResourceId};
+use trainyard_proto::v1::{
+    DependencyCondition, GetJobRequest, Job, JobDependency, JobSpec, ResourceId,
+};
 use trainyard_shared::names::JobName;
 
 use crate::api::Api;
 use crate::status::is_not_found;
 
+/// Most dependencies of one job.
+const MOST_EXPANDED: u32 = 1_000;
+/// Most dependencies of all jobs of a new array together.
+const MOST_EXPANDED_IN_ALL: u32 = 100_000;
 /// More dependencies than these are names that a program wrote, one by one.
 const MOST_LOOKED_AT: usize = 20;
 
@@ -16,6 +24,7 @@ pub(super) async fn whole_arrays(
     api: &Api,
     job: &JobName,
     spec: &mut JobSpec,
+    new_jobs: u32,
 ) -> Result<Vec<(usize, std::ops::Range<usize>)>, Status> {
     let mut found = Vec::new();
     if spec.depends_on.len() > MOST_LOOKED_AT {
@@ -28,13 +37,18 @@ pub(super) async fn whole_arrays(
         let Ok(name) = JobName::resolve(&job.experiment(), id) else {
             continue;
         };
-        if get(api, name.to_string()).await?.is_some() {
+        let is_newer = dependency.array || dependency.condition() == DependencyCondition::Failure;
+        if is_newer || get(api, name.to_string()).await?.is_some() {
             continue;
         }
         let first = get(api, format!("{name}-0")).await?;
         let Some(size) = first.and_then(|first| Some(first.array?.size)) else {
             continue;
         };
+        let most = MOST_EXPANDED.min(MOST_EXPANDED_IN_ALL / new_jobs.max(1));
+        if spec.depends_on.len() - 1 + size as usize > most as usize {
+            continue;
+        }
         let member = |number: u32| JobDependency {
             job: Some(ResourceId {
                 id: format!("{name}-{number}"),
@@ -59,7 +73,7 @@ async fn get(api: &Api, name: String) -> Result<Option<Job>, Status> {
 
 #[cfg(test)]
 mod tests {
-    use trainyard_proto::v1::{DependencyCondition, ExecutionState, JobArrayMember};
+    use trainyard_proto::v1::{ExecutionState, JobArrayMember};
 
     use super::*;
     use crate::testing::{FakeScheduler, name_of};
@@ -68,6 +82,7 @@ mod tests {
         JobDependency {
             job: Some(ResourceId { id: id.into() }),
             condition: DependencyCondition::End.into(),
+            array: false,
         }
     }
 
@@ -92,7 +107,9 @@ mod tests {
             ..JobSpec::default()
         };
         let job: JobName = name_of("report").parse().unwrap();
-        let found = whole_arrays(&api, &job, &mut spec).await.unwrap();
+        let too_many = whole_arrays(&api, &job, &mut spec, 20_000).await.unwrap();
+        assert_eq!((too_many.len(), spec.depends_on.len()), (0, 4));
+        let found = whole_arrays(&api, &job, &mut spec, 1).await.unwrap();
         assert_eq!(found, [(0, 4..6)]);
         let ids = spec
             .depends_on

@@ -100,7 +100,8 @@ pub(super) async fn run(context: &Context, args: CreateArgs) -> Result<u8, Error
     directory
         .add_to(&mut wanted.spec, &api, &workspace, args.dry_run)
         .await?;
-    for (index, members) in whole_arrays(&api, &name, &mut wanted.spec).await? {
+    let jobs = wanted.sweep.as_ref().and_then(|it| sweep::size(it).ok());
+    for (index, members) in whole_arrays(&api, &name, &mut wanted.spec, jobs.unwrap_or(1)).await? {
         for member in members {
             parsed.same_place(
                 format!("dependsOn[{member}]"),

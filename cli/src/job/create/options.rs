@@ -16,10 +16,10 @@ use crate::scope::reference_to_job;
 /// See the head of this file.
 #[derive(Debug, Clone, Default, Args)]
 pub(in crate::job) struct OptionArgs {
-    /// Wait for this job, or for all jobs of this array: a name in the same experiment or a resource name. Each must succeed, or with `:end`
-    /// end in any way.
+    /// Wait for this job, or for all jobs of this array: a name in the same experiment or a resource name. Each must succeed; with `:end`
+    /// it may end in any way, and with `:failure` it must fail (of an array: at least one job).
     /// May be given several times; adds to dependsOn of the file
-    #[arg(long, value_name = "JOB[:end]", value_parser = dependency)]
+    #[arg(long, value_name = "JOB[:end|:failure]", value_parser = dependency)]
     depends_on: Vec<JobDependency>,
     /// Runs after a failure, beyond the first [default: 0, or what the file says]
     #[arg(long, value_name = "COUNT")]
@@ -102,15 +102,16 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
     duration::parse(text).map_err(|error| error.to_string())
 }
 
-/// Parses `JOB`, `JOB:success` or `JOB:end`.
+/// Parses `JOB`, `JOB:success`, `JOB:failure` or `JOB:end`.
 fn dependency(text: &str) -> Result<JobDependency, String> {
     let (job, condition) = match text.split_once(':') {
         None => (text, DependencyCondition::Success),
         Some((job, "success")) => (job, DependencyCondition::Success),
         Some((job, "end")) => (job, DependencyCondition::End),
+        Some((job, "failure")) => (job, DependencyCondition::Failure),
         Some((_, other)) => {
             return Err(format!(
-                "{other:?} is no condition; write JOB (it must succeed) or JOB:end (it must end in any way)"
+                "{other:?} is no condition; write JOB (it must succeed), JOB:failure (it must fail) or JOB:end (it must end in any way)"
             ));
         }
     };
@@ -122,6 +123,7 @@ fn dependency(text: &str) -> Result<JobDependency, String> {
             id: reference_to_job(job),
         }),
         condition: condition.into(),
+        array: false,
     })
 }
 

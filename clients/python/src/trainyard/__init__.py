@@ -9,6 +9,7 @@
 """
 
 from ._aio import AsyncClient, AsyncJob, AsyncJobs
+from ._changes import Changes, Skipped
 from ._client import Client
 from ._config import Config
 from ._errors import (
@@ -30,6 +31,7 @@ __all__ = [
     "AsyncClient",
     "AsyncJob",
     "AsyncJobs",
+    "Changes",
     "Client",
     "Config",
     "FailedPreconditionError",
@@ -41,6 +43,7 @@ __all__ = [
     "NotFoundError",
     "PermissionDeniedError",
     "QuotaExceededError",
+    "Skipped",
     "TrainyardError",
     "UnauthenticatedError",
     "UnavailableError",

@@ -6,6 +6,8 @@ import asyncio
 import codecs
 import time
 from collections.abc import AsyncIterator, Mapping, Sequence
+from datetime import timedelta
+from signal import Signals
 from types import TracebackType
 from typing import Any, Callable
 
@@ -13,7 +15,8 @@ import grpc
 import grpc.aio
 from google.protobuf.message import Message
 
-from ._client import name_of, spec_of
+from ._changes import Changes, change_request, changes_of
+from ._client import add_dependencies, name_of, spec_of
 from ._config import Config
 from ._errors import JobFailedError, NotFoundError, Refusal
 from ._jobs import File, Known, Spec, creation, files_of, listing, message_of, new_data
@@ -31,8 +34,8 @@ class AsyncSchedulers(Connections):
         for channel in self._take_all():
             await channel.close()
 
-    async def call(self, request: Message) -> Any:
-        """Makes a call. One that failed without an answer is repeated."""
+    async def call(self, request: Message, *, repeatable: bool = True) -> Any:
+        """Makes a call, as `Schedulers.call`."""
         method = method_of(request)
         deadline = time.monotonic() + self.timeout
         patience = Patience(deadline)
@@ -43,6 +46,9 @@ class AsyncSchedulers(Connections):
                 return await send(request, timeout=max(deadline - time.monotonic(), 0.001), metadata=self._metadata)
             except grpc.RpcError as error:
                 refusal = Refusal(error)
+            if not (repeatable or refusal.is_without_effect()):
+                self._go_on(index, refusal)
+                raise refusal.error()
             await self._again(index, refusal, patience)
 
     async def stream(self, request: Callable[[], Message]) -> AsyncIterator[Any]:
@@ -184,6 +190,41 @@ class AsyncJob(Known):
             # Also the answer to a repeated call.
             return
 
+    async def hold(self) -> AsyncJob:
+        """Keeps it from starting."""
+        return await self._change("hold")
+
+    async def release(self) -> AsyncJob:
+        """Lets it start after `hold`."""
+        return await self._change("release")
+
+    async def update(
+        self,
+        *,
+        time_limit: float | timedelta | None = None,
+        max_retries: int | None = None,
+        priority: str | None = None,
+        cluster: str | None = None,
+    ) -> AsyncJob:
+        """Changes a queued job, or the time limit (in seconds) and the retries of a running one."""
+        return await self._change("update", time_limit=time_limit, max_retries=max_retries, priority=priority, cluster=cluster)
+
+    async def retry(self, *, time_limit: float | timedelta | None = None) -> AsyncJob:
+        """Queues it again after it has failed, optionally with a new time limit."""
+        return await self._change("retry", time_limit=time_limit)
+
+    async def requeue(self) -> AsyncJob:
+        """Stops it with its grace time and queues it again. No retry is counted."""
+        return await self._change("requeue")
+
+    async def signal(self, signal: str | Signals) -> AsyncJob:
+        """Sends a signal such as `"USR1"` to its tasks on all nodes."""
+        return await self._change("signal", signal=signal)
+
+    async def _change(self, action: str, **values: Any) -> AsyncJob:
+        await self._schedulers.call(change_request(action, [self.name], **values), repeatable=False)
+        return await self.refresh()
+
 
 class AsyncJobs:
     """All jobs: `client.jobs`."""
@@ -205,6 +246,24 @@ class AsyncJobs:
         if "/" not in name:
             name = f"{await self._scope.experiment(workspace, experiment, make=False)}/jobs/{name}"
         return AsyncJob(self._schedulers, await self._schedulers.call(services_pb2.GetJobRequest(name=name)))
+
+    async def change(
+        self,
+        action: str,
+        *names: str,
+        filter: str | None = None,
+        workspace: str | None = None,
+        experiment: str | None = None,
+        **values: Any,
+    ) -> Changes:
+        """Changes the named jobs and arrays, or the jobs of an experiment that match a filter, in one call.
+
+        `action` is `hold`, `release`, `update`, `retry`, `requeue`, `signal`, `terminate` or `delete`. `values` are the arguments of the
+        job's method of that name.
+        """
+        is_qualified = names and all("/" in name for name in names)
+        parent = "" if is_qualified else await self._scope.experiment(workspace, experiment, make=False)
+        return changes_of(await self._schedulers.call(change_request(action, names, parent, filter, **values), repeatable=False))
 
     async def list(
         self, filter: str = "", *, workspace: str = "-", experiment: str = "-", newest_first: bool = True
@@ -246,6 +305,7 @@ class AsyncClient:
         nodes: int = 1,
         image: str | None = None,
         environment: Mapping[str, str] | None = None,
+        depends_on: str | Sequence[str] = (),
         name: str | None = None,
         cluster: str | None = None,
         workspace: str | None = None,
@@ -253,6 +313,7 @@ class AsyncClient:
     ) -> AsyncJob:
         """Queues a command, as `Client.run`."""
         line, spec = spec_of(self.config, command, gpus, nodes, image, environment, cluster)
+        add_dependencies(spec, depends_on)
         return await self.jobs.create(name or name_of(line), spec, workspace=workspace, experiment=experiment)
 
     async def call(self, request: Message) -> Any:

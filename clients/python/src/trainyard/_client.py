@@ -52,6 +52,7 @@ class Client:
         nodes: int = 1,
         image: str | None = None,
         environment: Mapping[str, str] | None = None,
+        depends_on: str | Sequence[str] = (),
         name: str | None = None,
         cluster: str | None = None,
         workspace: str | None = None,
@@ -59,9 +60,10 @@ class Client:
     ) -> Job:
         """Queues a command: a line for bash, or words. Nothing is copied: files that it names must be on the nodes.
 
-        `gpus` of each node; by default whole nodes.
+        `gpus` of each node; by default whole nodes. `depends_on`: jobs or arrays as `NAME`, `NAME:failure` or `NAME:end`.
         """
         line, spec = spec_of(self.config, command, gpus, nodes, image, environment, cluster)
+        add_dependencies(spec, depends_on)
         return self.jobs.create(name or name_of(line), spec, workspace=workspace, experiment=experiment)
 
     def call(self, request: Message) -> Any:
@@ -95,6 +97,14 @@ def spec_of(
         # As it is: job files would put variables in place.
         spec.environment_variables.add(name=variable, value=value.replace("$", r"\$"))
     return line, spec
+
+
+def add_dependencies(spec: job_pb2.JobSpec, depends_on: str | Sequence[str]) -> None:
+    """Adds dependencies that are written as for `--depends-on`."""
+    for text in [depends_on] if isinstance(depends_on, str) else depends_on:
+        name, _, condition = text.partition(":")
+        value = job_pb2.DependencyCondition.Value(f"DEPENDENCY_CONDITION_{(condition or 'success').upper()}")
+        spec.depends_on.add(job={"id": name}, condition=value)
 
 
 def name_of(line: str) -> str:

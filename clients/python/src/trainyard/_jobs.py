@@ -7,10 +7,13 @@ import time
 import uuid
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
+from datetime import timedelta
+from signal import Signals
 from typing import Any, Union
 
 from google.protobuf import json_format
 
+from ._changes import Changes, change_request, changes_of
 from ._errors import JobFailedError, NotFoundError
 from ._schedulers import Schedulers
 from ._scope import Scope
@@ -173,6 +176,41 @@ class Job(Known):
             # Also the answer to a repeated call.
             return
 
+    def hold(self) -> Job:
+        """Keeps it from starting."""
+        return self._change("hold")
+
+    def release(self) -> Job:
+        """Lets it start after `hold`."""
+        return self._change("release")
+
+    def update(
+        self,
+        *,
+        time_limit: float | timedelta | None = None,
+        max_retries: int | None = None,
+        priority: str | None = None,
+        cluster: str | None = None,
+    ) -> Job:
+        """Changes a queued job, or the time limit (in seconds) and the retries of a running one."""
+        return self._change("update", time_limit=time_limit, max_retries=max_retries, priority=priority, cluster=cluster)
+
+    def retry(self, *, time_limit: float | timedelta | None = None) -> Job:
+        """Queues it again after it has failed, optionally with a new time limit."""
+        return self._change("retry", time_limit=time_limit)
+
+    def requeue(self) -> Job:
+        """Stops it with its grace time and queues it again. No retry is counted."""
+        return self._change("requeue")
+
+    def signal(self, signal: str | Signals) -> Job:
+        """Sends a signal such as `"USR1"` to its tasks on all nodes."""
+        return self._change("signal", signal=signal)
+
+    def _change(self, action: str, **values: Any) -> Job:
+        self._schedulers.call(change_request(action, [self.name], **values), repeatable=False)
+        return self.refresh()
+
 
 def new_data(request: services_pb2.StreamLogsRequest, chunk: services_pb2.StreamLogsResponse) -> bytes:
     """What a part of a log has that was not read yet. The request then asks for what comes after it."""
@@ -234,6 +272,24 @@ class Jobs:
         if "/" not in name:
             name = f"{self._scope.experiment(workspace, experiment, make=False)}/jobs/{name}"
         return Job(self._schedulers, self._schedulers.call(services_pb2.GetJobRequest(name=name)))
+
+    def change(
+        self,
+        action: str,
+        *names: str,
+        filter: str | None = None,
+        workspace: str | None = None,
+        experiment: str | None = None,
+        **values: Any,
+    ) -> Changes:
+        """Changes the named jobs and arrays, or the jobs of an experiment that match a filter, in one call.
+
+        `action` is `hold`, `release`, `update`, `retry`, `requeue`, `signal`, `terminate` or `delete`. `values` are the arguments of the
+        job's method of that name.
+        """
+        is_qualified = names and all("/" in name for name in names)
+        parent = "" if is_qualified else self._scope.experiment(workspace, experiment, make=False)
+        return changes_of(self._schedulers.call(change_request(action, names, parent, filter, **values), repeatable=False))
 
     def list(self, filter: str = "", *, workspace: str = "-", experiment: str = "-", newest_first: bool = True) -> Iterator[Job]:
         """Jobs that match a filter, such as `state = running AND user = alice`. `-` stands for any workspace or experiment."""

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use imbl::Vector;
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::{Caller, Command, command::Kind};
-use trainyard_proto::v1::AuditRecord;
+use trainyard_proto::v1::{AuditRecord, JobAction, JobChange};
 use trainyard_shared::escape;
 
 use crate::levels::Level;
@@ -127,7 +127,7 @@ impl State {
             return;
         };
         let (result, message) = match reply {
-            Ok(_) => (OK, String::new()),
+            Ok(reply) => (OK, details(command, reply)),
             Err(refusal) => (reason(refusal.kind), refusal.message.clone()),
         };
         let mut record = AuditRecord {
@@ -141,11 +141,35 @@ impl State {
             message,
             count: 1,
         };
+        if let Some(Kind::ChangeJobs(change)) = &command.kind
+            && let [only] = change.job_ids.as_slice()
+        {
+            record.resource = format!("{resource}/jobs/{only}");
+        }
         if self.feature_level() >= Level::REVOCATION {
             escape_record(&mut record);
         }
         self.access.audit.push(record);
     }
+}
+
+/// What a change of several jobs did, and to which of them. Empty for other commands.
+fn details(command: &Command, reply: &Reply) -> String {
+    const NAMED: usize = 20;
+    let (Some(Kind::ChangeJobs(command)), Reply::Skipped(skipped)) = (&command.kind, reply) else {
+        return String::new();
+    };
+    let ids = &command.job_ids;
+    let signal = command.change.as_ref().map_or("", |change| &change.signal);
+    let changed = ids.len().saturating_sub(skipped.len());
+    let named: Vec<&str> = ids.iter().take(NAMED).map(String::as_str).collect();
+    let more = if ids.len() > NAMED { ", ..." } else { "" };
+    let text = format!(
+        "{signal} for {changed} of {} jobs: {}{more}",
+        ids.len(),
+        named.join(", ")
+    );
+    text.trim_start().to_owned()
 }
 
 /// Bounds the text of a record and escapes its control characters: callers choose names, and messages repeat them.
@@ -207,6 +231,20 @@ fn asked(kind: &Kind) -> Option<(&'static str, &str)> {
         }
         Kind::UpdateJob(c) => ("UpdateJob", name!(c, job)),
         Kind::RetryJob(c) => ("RetryJob", name!(c, job)),
+        Kind::ChangeJobs(c) => {
+            let action = match c.change.as_ref().map(JobChange::action).unwrap_or_default() {
+                JobAction::Unspecified => "ChangeJobs",
+                JobAction::Hold => "HoldJobs",
+                JobAction::Release => "ReleaseJobs",
+                JobAction::Update => "UpdateJobs",
+                JobAction::Retry => "RetryJobs",
+                JobAction::Requeue => "RequeueJobs",
+                JobAction::Signal => "SignalJobs",
+                JobAction::Terminate => "TerminateJobs",
+                JobAction::Delete => "DeleteJobs",
+            };
+            (action, &c.experiment)
+        }
         Kind::DeleteJob(c) => ("DeleteJob", &c.name),
         Kind::DeleteNode(c) => ("DeleteNode", &c.name),
         Kind::RetryNode(c) => ("RetryNode", &c.name),

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use trainyard_proto::v1::{
     BatchAiError, DependencyCondition, ExecutionState, Job, JobDependency, ResourceId,
 };
-use trainyard_shared::facts::has_ended;
+use trainyard_shared::facts::{detail, has_ended};
 use trainyard_shared::names::JobName;
 use trainyard_shared::validate::FieldViolation;
 
@@ -17,11 +17,14 @@ use crate::attempt;
 use crate::levels::Level;
 use crate::state::State;
 
+/// Detail of `DependencyFailed` that is present if the job depended on a failure.
+pub(super) const CONDITION: &str = "condition";
+
 /// What a new job waits for.
 pub(super) enum Waits {
     /// These jobs; none: it can start.
     For(Vec<String>),
-    /// One of them has failed already.
+    /// One of them has already ended with the wrong result.
     InVain(BatchAiError),
 }
 
@@ -29,6 +32,7 @@ impl State {
     /// Fills in full names and checks that the jobs exist.
     pub(super) fn resolve_dependencies(
         &self,
+        context: &Context,
         job: &JobName,
         dependencies: &mut [JobDependency],
     ) -> Vec<FieldViolation> {
@@ -37,18 +41,27 @@ impl State {
         for (i, dependency) in dependencies.iter_mut().enumerate() {
             let id = dependency.job.as_ref().map_or("", |r| r.id.as_str());
             let checked = dependency_name(job, id).and_then(|name| {
-                if !self.jobs.contains(&name) {
+                let is_array = self.level >= Level::DEPENDENCY_KINDS
+                    && (dependency.array || !self.jobs.contains(&name))
+                    && self.array_summary(context, &name).exists();
+                if is_array {
+                    self.check_array_dependency(context, job, &name, dependency.condition())?;
+                }
+                if !is_array && (dependency.array || !self.jobs.contains(&name)) {
                     Err(format!(
                         "{name} does not exist; create it first, trainyard job list shows what does"
                     ))
                 } else if !seen.insert(name.clone()) {
                     Err(format!("{name} is named twice; name it once"))
                 } else {
-                    Ok(name)
+                    Ok((name, is_array))
                 }
             });
             match checked {
-                Ok(name) => dependency.job = Some(ResourceId { id: name }),
+                Ok((id, is_array)) => {
+                    dependency.job = Some(ResourceId { id });
+                    dependency.array = is_array;
+                }
                 Err(message) => violations.push(FieldViolation {
                     field: format!("dependsOn[{i}].job.id"),
                     message,
@@ -59,33 +72,53 @@ impl State {
     }
 
     /// What is left to wait for of dependencies with full names.
-    pub(super) fn wait_for(&self, dependencies: &[JobDependency]) -> Waits {
+    pub(super) fn wait_for(&self, context: &Context, dependencies: &[JobDependency]) -> Waits {
         let mut waiting = Vec::new();
         for dependency in dependencies {
             let name = dependency.job.as_ref().map_or("", |r| r.id.as_str());
+            if dependency.array {
+                match self
+                    .array_summary(context, name)
+                    .waits(name, dependency.condition())
+                {
+                    Waits::For(entry) => waiting.extend(entry),
+                    in_vain @ Waits::InVain(_) => return in_vain,
+                }
+                continue;
+            }
             let Some(job) = self.jobs.lean(name) else {
                 continue;
             };
             if !has_ended(&job) {
                 waiting.push(name.to_owned());
             } else if fails(dependency, job.execution_state()) {
-                return Waits::InVain(attempt::dependency_failed(name));
+                return Waits::InVain(unmet(name, job.execution_state()));
             }
         }
         Waits::For(waiting)
     }
 
-    /// A job whose success `job` needs, and whose result is unknown because it was deleted or removed by retention. A job that has
+    /// A job or an array whose result `job` needs, and whose result is unknown because it was deleted or removed by retention. A job that has
     /// started before is known to have had its dependencies satisfied.
-    pub(super) fn missing_dependency<'a>(&self, job: &'a Job) -> Option<&'a str> {
+    pub(super) fn missing_dependency<'a>(
+        &self,
+        context: &Context,
+        job: &'a Job,
+    ) -> Option<&'a str> {
         if self.level < Level::MISSING_DEPENDENCIES || !job.attempts.is_empty() {
             return None;
         }
         let dependencies = job.spec.as_ref()?.depends_on.iter();
         dependencies
             .filter(|dependency| dependency.condition() != DependencyCondition::End)
-            .filter_map(|dependency| Some(dependency.job.as_ref()?.id.as_str()))
-            .find(|name| !self.jobs.contains(name))
+            .find_map(|dependency| {
+                let name = dependency.job.as_ref()?.id.as_str();
+                let is_known = match dependency.array {
+                    true => self.array_summary(context, name).has_known_result(),
+                    false => self.jobs.contains(name),
+                };
+                (!is_known).then_some(name)
+            })
     }
 
     /// Tells the jobs that wait for `name` that it has ended. Returns those that changed.
@@ -107,7 +140,7 @@ impl State {
                     .any(|d| d.job.as_ref().is_some_and(|r| r.id == name) && fails(d, state))
             });
             if in_vain {
-                fail_unstarted(job, attempt::dependency_failed(name), context);
+                fail_unstarted(job, unmet(name, state), context);
                 self.stop_waiting(dependent);
             }
         }
@@ -132,7 +165,25 @@ impl State {
 
 /// Whether a dependency that ended like this fails the job.
 fn fails(dependency: &JobDependency, state: ExecutionState) -> bool {
-    dependency.condition() != DependencyCondition::End && state != ExecutionState::Succeeded
+    match dependency.condition() {
+        DependencyCondition::Unspecified | DependencyCondition::Success => {
+            state != ExecutionState::Succeeded
+        }
+        DependencyCondition::Failure => state == ExecutionState::Succeeded,
+        DependencyCondition::End => false,
+    }
+}
+
+/// The error of a job that needed another result of the job or array `name` than `state`.
+pub(super) fn unmet(name: &str, state: ExecutionState) -> BatchAiError {
+    let mut error = attempt::dependency_failed(name);
+    if state == ExecutionState::Succeeded {
+        error.message = format!(
+            "{name} succeeded, so this job, which runs only after its failure, was never started."
+        );
+        error.details.push(detail(CONDITION, "failure"));
+    }
+    error
 }
 
 /// Full name of a job that `job` names: of its own experiment, or of another of its workspace.

@@ -1,13 +1,14 @@
 //! Changes jobs that wait, and queues jobs again that have failed.
 //!
-//! A job that runs is left alone: its nodes go by what it said when it started. One that is queued again keeps its name, its parameters and
+//! Of a running job only the time limit and the retries can change: see `running_jobs`. A job that is queued again keeps its name, its parameters and
 //! the history of its attempts; its automatic retries begin anew.
 
-use trainyard_proto::store::v1::{RetryJob, UpdateJob};
-use trainyard_proto::v1::{ExecutionState, Job, JobSpec};
+use trainyard_proto::store::v1::{JobReference, RetryJob, UpdateJob};
+use trainyard_proto::v1::{ExecutionState, Job, JobConstraints, JobSpec};
 use trainyard_shared::names::JobName;
 
-use super::dependencies::Waits;
+use super::dependencies::{CONDITION, Waits};
+use super::running_jobs::check_update;
 use super::{Applied, Context, alive, check_etag, incomplete, parse, set_state};
 use crate::facts::is_over;
 use crate::levels::Level;
@@ -15,14 +16,24 @@ use crate::outcome::{Refusal, Reply};
 use crate::state::State;
 
 /// What [`UpdateJob`] can change.
-const HELD: &str = "held";
-const CLUSTER: &str = "spec.cluster";
-const PRIORITY: &str = "spec.scheduling_priority";
-const CONSTRAINTS: &str = "spec.constraints";
+pub(super) const HELD: &str = "held";
+pub(super) const CLUSTER: &str = "spec.cluster";
+pub(super) const PRIORITY: &str = "spec.scheduling_priority";
+pub(super) const CONSTRAINTS: &str = "spec.constraints";
 
 impl State {
     /// Changes what a waiting job asks for, or holds it back.
     pub(super) fn update_job(&mut self, context: &mut Context, command: &UpdateJob) -> Applied {
+        self.apply_update(context, command)?;
+        Ok(self.reply_with(command.job.as_ref().map_or("", |job| &job.name)))
+    }
+
+    /// [`State::update_job`] without the reply.
+    pub(super) fn apply_update(
+        &mut self,
+        context: &mut Context,
+        command: &UpdateJob,
+    ) -> Result<(), Refusal> {
         let wanted = command.job.as_ref().ok_or_else(|| incomplete("job"))?;
         let name = wanted.name.as_str();
         let parsed = parse::<JobName>(name)?;
@@ -30,12 +41,14 @@ impl State {
         let job = job.ok_or_else(|| Refusal::not_found(name))?;
         alive(name, job.provisioning_state())?;
         check_etag(name, &wanted.etag, &job.etag)?;
-        if job.execution_state() != ExecutionState::Queued {
+        if job.execution_state() == ExecutionState::Running && self.level >= Level::BULK_CHANGES {
+            check_update(&job, command)?;
+        } else if job.execution_state() != ExecutionState::Queued {
             return Err(Refusal::precondition(
                 name,
                 format!(
                     "{name} {}; only a job that waits can be changed",
-                    does(&job)
+                    does(job.execution_state())
                 ),
             ));
         }
@@ -85,12 +98,23 @@ impl State {
             }
         }
         self.job_changed(context, name);
-        Ok(self.reply_with(name))
+        Ok(())
     }
 
     /// Queues a job again that has failed.
     pub(super) fn retry_job(&mut self, context: &mut Context, command: &RetryJob) -> Applied {
         let meant = command.job.as_ref().ok_or_else(|| incomplete("job"))?;
+        self.apply_retry(context, meant, None)?;
+        Ok(self.reply_with(&meant.name))
+    }
+
+    /// [`State::retry_job`] without the reply. `constraints` replace those of the job.
+    pub(super) fn apply_retry(
+        &mut self,
+        context: &mut Context,
+        meant: &JobReference,
+        constraints: Option<Box<JobConstraints>>,
+    ) -> Result<(), Refusal> {
         let name = meant.name.as_str();
         let parsed = parse::<JobName>(name)?;
         let job = self.jobs.lean(name);
@@ -103,7 +127,7 @@ impl State {
         if job.execution_state() != ExecutionState::Failed {
             return refuse(format!(
                 "{name} {}; only a job that has failed can be retried",
-                does(&job)
+                does(job.execution_state())
             ));
         }
         if !is_over(&job) {
@@ -117,7 +141,8 @@ impl State {
                 job.user
             ));
         }
-        let spec = job.spec.clone().unwrap_or_default();
+        let mut spec = job.spec.clone().unwrap_or_default();
+        spec.constraints = constraints.or(spec.constraints);
         if has_secrets(&spec) {
             return refuse(format!(
                 "the secrets of {name} were forgotten when it ended; create it again with them"
@@ -127,19 +152,24 @@ impl State {
         let cluster = self
             .usable_cluster(&parsed, spec.cluster.as_ref())
             .map_err(|violation| Refusal::invalid(name, vec![violation]))?;
-        if let Some(on) = self.missing_dependency(&job) {
+        if let Some(on) = self.missing_dependency(context, &job) {
             return refuse(format!(
-                "{name} depends on {on}, which no longer exists and is not known to have succeeded; create that job again first, or \
+                "{name} depends on {on}, which no longer exists, so its result is unknown; create that job again first, or \
                  create this one again without the dependency"
             ));
         }
-        let waiting_for = match self.wait_for(&spec.depends_on) {
+        let waiting_for = match self.wait_for(context, &spec.depends_on) {
             Waits::For(jobs) => jobs,
             Waits::InVain(error) => {
                 let on = error
                     .details
                     .first()
                     .map_or("a job", |it| it.value.as_str());
+                if error.details.iter().any(|detail| detail.name == CONDITION) {
+                    return refuse(format!(
+                        "{name} runs only after a failure of {on}, which has succeeded; create it again without the dependency"
+                    ));
+                }
                 return refuse(format!(
                     "{name} depends on {on}, which did not succeed; retry that one first"
                 ));
@@ -152,6 +182,7 @@ impl State {
             if self.level >= Level::QUARANTINE {
                 job.avoided_nodes.clear();
             }
+            job.spec = Some(spec);
             job.spec.get_or_insert_default().cluster = Some(cluster);
             job.execution_info = None;
             job.retry_count = 0;
@@ -161,7 +192,7 @@ impl State {
             set_state(job, ExecutionState::Queued, context);
         }
         self.job_changed(context, name);
-        Ok(self.reply_with(name))
+        Ok(())
     }
 
     fn reply_with(&self, name: &str) -> Reply {
@@ -171,8 +202,8 @@ impl State {
 }
 
 /// What a job does that does not do what was expected.
-fn does(job: &Job) -> &'static str {
-    match job.execution_state() {
+pub(super) fn does(state: ExecutionState) -> &'static str {
+    match state {
         ExecutionState::Queued | ExecutionState::Unspecified => "waits",
         ExecutionState::Running => "runs",
         ExecutionState::Terminating => "is being ended",

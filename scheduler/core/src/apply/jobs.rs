@@ -9,6 +9,7 @@
 //! | runs | fails for a cause of `retryOn`, retries left | queued again once its nodes are clean, `retryCount` + 1 |
 //! | runs | fails for another cause, or no retry left | `failed` with the error of the last attempt |
 //! | runs | a node is lost, or leaves its cluster | queued again, `retryCount` as before, however often |
+//! | runs | a user requeues it | queued again, `retryCount` as before |
 //! | is being ended after a failure | a node that had not ended is lost | as a lost node: `retryCount` as before |
 //! | is being ended after a failure | terminate or delete | `failed` with `JobTerminated`, never retried |
 //! | is queued again | terminate or delete | `failed` with `JobTerminated`, at once or when its nodes are clean |
@@ -48,7 +49,7 @@ use crate::outcome::{Change, Refusal, Reply};
 use crate::scale::is_deleting;
 use crate::state::State;
 use crate::variables::Variables;
-use crate::{attempt, cause, resolve, retry};
+use crate::{attempt, cause, deadlines, resolve, retry};
 
 impl State {
     /// The checking half of [`State::create_job`]; changes nothing.
@@ -115,8 +116,8 @@ impl State {
             alive(&name, existing.provisioning_state())?;
             return Err(Refusal::already_exists(&name));
         }
-        let (spec, tool_type) = self.resolve_spec(parsed, spec)?;
-        let waits = self.wait_for(&spec.depends_on);
+        let (spec, tool_type) = self.resolve_spec(context, parsed, spec)?;
+        let waits = self.wait_for(context, &spec.depends_on);
         let mut job = Job {
             job_output_directory_path_segment: format!("{name}/{uid}"),
             name,
@@ -149,6 +150,7 @@ impl State {
     /// Fills in full names and checks everything that the job refers to.
     fn resolve_spec(
         &self,
+        context: &Context,
         name: &JobName,
         mut spec: JobSpec,
     ) -> Result<(JobSpec, String), Refusal> {
@@ -174,7 +176,7 @@ impl State {
                 message: "containers need all schedulers to be upgraded; until then bind the image to the host".to_owned(),
             });
         }
-        violations.extend(self.resolve_dependencies(name, &mut spec.depends_on));
+        violations.extend(self.resolve_dependencies(context, name, &mut spec.depends_on));
         let tool_type = match Toolkit::of(&spec) {
             Ok(toolkit) => toolkit.tool_type().to_owned(),
             Err(error) => {
@@ -223,7 +225,9 @@ impl State {
         if !command.uid.is_empty() && command.uid != job.uid {
             return Err(Refusal::not_found(&command.name));
         }
-        self.end_job(context, &command.name, command.cause());
+        if command.cause() != TerminateCause::WallClock || !deadlines::is_extended(&job) {
+            self.end_job(context, &command.name, command.cause());
+        }
         Ok(self
             .jobs
             .get(&command.name)
@@ -333,7 +337,16 @@ impl State {
         let mut changed = VecDeque::from([name.to_owned()]);
         while let Some(name) = changed.pop_front() {
             let was_queued = self.jobs.model(&name).is_some_and(is_queued);
+            let is_member = self
+                .jobs
+                .model(&name)
+                .is_some_and(|job| job.array.is_some());
+            context.arrays.forget(&name);
             if let Some(state) = self.settle_job(context, &name) {
+                // First, because the dependents of the job itself may be members too, and fail before the array is told.
+                if is_member {
+                    changed.extend(self.release_array_dependents(context, &name, state));
+                }
                 changed.extend(self.release_dependents(context, &name, state));
             } else if !was_queued {
                 self.check_requeued(context, &name);

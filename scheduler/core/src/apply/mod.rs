@@ -6,9 +6,11 @@
 
 mod access;
 mod alike;
+mod array_dependencies;
 mod arrays;
 mod authorities;
 mod blame;
+mod bulk_changes;
 mod certificates;
 mod check;
 mod clusters;
@@ -30,6 +32,7 @@ mod reservations;
 mod retention;
 mod revocation;
 mod roles;
+mod running_jobs;
 mod setup;
 mod sharing;
 mod sweep;
@@ -46,6 +49,8 @@ use crate::levels::Level;
 use crate::outcome::{Change, Outcome, Refusal, RefusalKind, Reply};
 use crate::state::State;
 
+pub use bulk_changes::wrong_state;
+
 /// What every handler gets: where in the log it stands, and what it tells others.
 struct Context {
     /// Index of this entry.
@@ -58,6 +63,8 @@ struct Context {
     restored_before: u64,
     /// What changed so far.
     changes: BTreeSet<Change>,
+    /// The arrays that dependencies have named so far.
+    arrays: array_dependencies::Summaries,
 }
 
 impl Context {
@@ -71,6 +78,7 @@ impl Context {
                 .map_or_else(String::new, |caller| caller.user.clone()),
             restored_before: 0,
             changes: BTreeSet::new(),
+            arrays: array_dependencies::Summaries::default(),
         }
     }
 
@@ -179,6 +187,7 @@ impl State {
             Kind::UnreserveNode(c) => self.unreserve_node(context, c),
             Kind::UpdateJob(c) => self.update_job(context, c),
             Kind::RetryJob(c) => self.retry_job(context, c),
+            Kind::ChangeJobs(c) => self.change_jobs(context, c),
             Kind::SetPower(c) => self.set_power(context, c),
             Kind::UpdateCluster(c) => self.update_cluster(context, c),
             Kind::ShareCluster(c) => self.share_cluster(context, c),

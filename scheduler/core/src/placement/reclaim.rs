@@ -247,7 +247,11 @@ fn leaves_soon(state: &State, node: &Node) -> bool {
 /// Seconds for which a job is left alone that had to give way before.
 fn left_alone_for(job: &Job, minimum: i64) -> i64 {
     let gave_way = |outcome: AttemptOutcome| outcome == AttemptOutcome::Preempted;
-    let attempts = job.attempts.iter().map(|attempt| attempt.outcome());
+    let attempts = job
+        .attempts
+        .iter()
+        .filter(|it| !crate::attempt::was_requeued(it));
+    let attempts = attempts.map(|attempt| attempt.outcome());
     let times = attempts.filter(|outcome| gave_way(*outcome)).count();
     minimum.saturating_mul(1 << times.min(MOST_DOUBLED))
 }

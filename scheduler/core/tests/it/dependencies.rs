@@ -14,6 +14,7 @@ fn after(dependencies: &[(&str, DependencyCondition)]) -> JobSpec {
             .map(|&(id, condition)| JobDependency {
                 job: Some(ResourceId { id: id.into() }),
                 condition: condition.into(),
+                array: false,
             })
             .collect(),
         ..spec(1)

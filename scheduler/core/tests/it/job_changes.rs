@@ -165,6 +165,7 @@ fn a_dependency_that_is_gone_does_not_count_as_satisfied() {
         depends_on: vec![JobDependency {
             job: Some(ResourceId { id: job(id) }),
             condition: condition.into(),
+            array: false,
         }],
         ..spec(1)
     };

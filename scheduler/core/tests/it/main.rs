@@ -9,6 +9,7 @@ mod alike;
 mod arrays;
 mod attempts;
 mod borders;
+mod bulk_changes;
 mod census;
 mod certificates;
 mod chaos;

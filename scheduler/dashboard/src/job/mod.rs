@@ -232,7 +232,10 @@ fn facts_of(job: &Job, now: &Timestamp) -> Markup {
             @for variable in spec.environment_variables.iter().filter(|it| it.name.starts_with("PARAM_")) {
                 dt { (variable.name.trim_start_matches("PARAM_")) } dd { code { (variable.value) } }
             }
-            @for dependency in &job.waiting_for { dt { "Waits for" } dd { (link(dependency)) } }
+            @for dependency in &job.waiting_for { dt { "Waits for" } dd {
+                // An array has no page of its own.
+                @if dependency.contains('*') { (crate::text::ids(dependency)) } @else { (link(dependency)) }
+            } }
         }
     }
 }

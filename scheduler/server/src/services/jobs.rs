@@ -9,17 +9,18 @@ use trainyard_core::{JobsQuery, Reply, remarks};
 use trainyard_proto::store::v1::{self as store, command::Kind};
 use trainyard_proto::v1::job_service_server::JobService;
 use trainyard_proto::v1::{
-    CreateJobArrayRequest, CreateJobArrayResponse, CreateJobRequest, DeleteJobRequest,
-    ExplainJobRequest, GetJobRequest, Job, JobExplanation, JobSpec, ListJobFilesRequest,
-    ListJobFilesResponse, ListJobsRequest, ListJobsResponse, RetryJobRequest, Role,
-    StreamLogsRequest, TerminateJobRequest, TerminateJobsRequest, TerminateJobsResponse,
-    UpdateJobRequest, WatchJobRequest,
+    ChangeJobsRequest, ChangeJobsResponse, CreateJobArrayRequest, CreateJobArrayResponse,
+    CreateJobRequest, DeleteJobRequest, ExplainJobRequest, GetJobRequest, Job, JobExplanation,
+    JobSpec, ListJobFilesRequest, ListJobFilesResponse, ListJobsRequest, ListJobsResponse,
+    RetryJobRequest, Role, StreamLogsRequest, TerminateJobRequest, TerminateJobsRequest,
+    TerminateJobsResponse, UpdateJobRequest, WatchJobRequest,
 };
 use trainyard_shared::names::{ClusterName, ExperimentName, JobName, WorkspaceName};
 use trainyard_shared::{sweep, validate};
 
 use super::{
-    check, check_etag, check_request_id, child, mask, name, required, resource, unexpected,
+    check, check_etag, check_request_id, child, job_changes, mask, name, required, resource,
+    unexpected,
 };
 use crate::access;
 use crate::context::{Context, new_uid, wants_stale};
@@ -271,19 +272,22 @@ impl JobService for Jobs {
     async fn retry_job(&self, request: Request<RetryJobRequest>) -> Result<Response<Job>, Status> {
         let request = request.into_inner();
         let name: JobName = name("name", &request.name)?;
-        let spec = self
-            .0
-            .state()
-            .job(name.as_str())
-            .and_then(|job| job.spec.clone());
-        // What a job may use is decided anew when somebody begins it anew.
-        check_cluster(&self.0, &name.workspace(), &spec.unwrap_or_default())?;
+        check_retry(&self.0, &name)?;
         let meant = store::JobReference {
             name: request.name,
             uid: String::new(),
         };
         let command = store::RetryJob { job: Some(meant) };
         self.change(Kind::RetryJob(command)).await
+    }
+
+    async fn change_jobs(
+        &self,
+        request: Request<ChangeJobsRequest>,
+    ) -> Result<Response<ChangeJobsResponse>, Status> {
+        job_changes::run(&self.0, request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn explain_job(
@@ -348,8 +352,18 @@ impl JobService for Jobs {
     }
 }
 
+/// Checks that the caller may use what a job asks for, as at its creation. Shared by `RetryJob` and `ChangeJobs`.
+pub(super) fn check_retry(context: &Context, name: &JobName) -> Result<(), Status> {
+    let state = context.state();
+    let spec = state
+        .job(name.as_str())
+        .and_then(|job| job.into_owned().spec);
+    drop(state);
+    check_cluster(context, &name.workspace(), &spec.unwrap_or_default())
+}
+
 /// Sending a job to the cluster of another workspace needs a role there as well, unless the cluster is shared with the job's workspace.
-fn check_cluster(
+pub(super) fn check_cluster(
     context: &Context,
     workspace: &WorkspaceName,
     spec: &JobSpec,
@@ -382,7 +396,7 @@ fn new_job(name: String, spec: JobSpec, user: String) -> Job {
 }
 
 /// Checks the parent of a list of jobs; `-` stands for any workspace or experiment.
-fn list_parent(parent: &str) -> Result<(), Status> {
+pub(super) fn list_parent(parent: &str) -> Result<(), Status> {
     // With any id in place of `-` the name must be one.
     let parts: Vec<&str> = parent
         .split('/')

@@ -8,6 +8,7 @@ mod certificates;
 mod clusters;
 mod experiments;
 mod file_servers;
+mod job_changes;
 mod jobs;
 mod mask;
 mod members;

@@ -72,6 +72,7 @@ FileServerService/ListFileServers rcoROA
 InsideService/ExecJob rcoROA
 InsideService/ExecNode A
 InsideService/ForwardJob rcoROA
+JobService/ChangeJobs rcoROA
 JobService/CreateJob coOA
 JobService/CreateJobArray coOA
 JobService/DeleteJob oOA
@@ -343,6 +344,28 @@ async fn lists_and_watches_show_what_the_caller_may_read() {
         refused.message().contains("this belongs to admin"),
         "{refused}"
     );
+    let hold = |filter: &'static str| {
+        ann.unary(move |calls| async move {
+            let request = ChangeJobsRequest {
+                parent: "workspaces/-/experiments/-".into(),
+                filter: filter.into(),
+                change: Some(JobChange {
+                    action: JobAction::Hold.into(),
+                    ..JobChange::default()
+                }),
+                ..ChangeJobsRequest::default()
+            };
+            JobServiceClient::new(calls).change_jobs(request).await
+        })
+    };
+    let held = hold("").await.unwrap();
+    assert_eq!(held.jobs, ["workspaces/w/experiments/e/jobs/of-ann"]);
+    let [skipped] = &held.skipped[..] else {
+        panic!("{held:?}")
+    };
+    assert!(skipped.refused && skipped.reason.contains("of-admin: this belongs to admin"));
+    let denied = hold("user = admin").await.unwrap_err();
+    assert_eq!(denied.code(), Code::PermissionDenied);
     let all = ann.unary(|calls| async move {
         let request = TerminateJobsRequest {
             parent: "workspaces/w/experiments/e".into(),

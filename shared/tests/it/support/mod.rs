@@ -158,6 +158,12 @@ impl JobService for Scheduler {
     ) -> Result<Response<Job>, Status> {
         Err(Status::unimplemented(""))
     }
+    async fn change_jobs(
+        &self,
+        _: Request<trainyard_proto::v1::ChangeJobsRequest>,
+    ) -> Result<Response<trainyard_proto::v1::ChangeJobsResponse>, Status> {
+        Err(Status::unimplemented(""))
+    }
     async fn retry_job(
         &self,
         _: Request<trainyard_proto::v1::RetryJobRequest>,

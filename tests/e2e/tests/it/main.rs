@@ -38,6 +38,7 @@ mod health;
 mod hosts;
 mod inside;
 mod isolation;
+mod job_changes;
 mod job_files;
 mod jobs;
 mod journal;

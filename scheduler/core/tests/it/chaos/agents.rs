@@ -36,6 +36,7 @@ impl Chaos {
                                 nanos: 0,
                             }
                         }),
+                        time_limit_seconds: (s.d > 30).then_some(60),
                         ..AttemptNodeStatus::default()
                     }),
                 }

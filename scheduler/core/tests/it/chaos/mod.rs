@@ -47,7 +47,7 @@ impl Step {
 
     /// The same numbers for what is rare among random steps: users, tokens and certificates, changes of nodes and of jobs.
     pub fn of_rare_kind(self) -> Self {
-        let kind = [96, 96, 94, 94, 34, 36, 33, 17][usize::from(self.kind % 8)];
+        let kind = [96, 96, 94, 94, 34, 36, 33, 17, 35][usize::from(self.kind % 9)];
         Self { kind, ..self }
     }
 }
@@ -287,6 +287,7 @@ impl Chaos {
                 cause: i32::from(c % 7),
                 uid: String::new(),
             }),
+            35 | 37 if c % 3 > 0 => Kind::ChangeJobs(self.change_many(s)),
             35 => Kind::TerminateJobs(store::TerminateJobs {
                 jobs: self
                     .jobs()

@@ -143,7 +143,8 @@ pub(super) fn spec(s: &Step) -> JobSpec {
                 job: Some(ResourceId {
                     id: format!("j{}", s.c % 5),
                 }),
-                condition: i32::from(s.c % 3),
+                condition: i32::from(s.b % 4),
+                array: s.d > 250,
             })
             .into_iter()
             .collect(),
@@ -296,6 +297,31 @@ impl Chaos {
         };
         store::RetryJob {
             job: Some(reference),
+        }
+    }
+
+    /// Any action for one job or for all jobs of its experiment.
+    pub(super) fn change_many(&self, s: &Step) -> store::ChangeJobs {
+        let one = self.job_in(ExecutionState::Running, s);
+        let (experiment, _) = one.rsplit_once("/jobs/").unwrap();
+        let names = self.jobs().into_iter().map(|job| job.name);
+        let chosen = names.filter(|name| s.a.is_multiple_of(2) || *name == one);
+        let prefix = format!("{experiment}/jobs/");
+        store::ChangeJobs {
+            experiment: experiment.to_owned(),
+            job_ids: chosen
+                .filter_map(|name| Some(name.strip_prefix(&prefix)?.to_owned()))
+                .collect(),
+            revision: self.state.index().saturating_sub(u64::from(s.b % 3)),
+            change: Some(JobChange {
+                action: i32::from(s.d % 9),
+                max_wall_clock_time: matches!(s.d % 9, 3 | 4).then_some(Duration {
+                    seconds: i64::from(s.b) * 10,
+                    nanos: 0,
+                }),
+                signal: "SIGUSR1".to_owned(),
+                ..JobChange::default()
+            }),
         }
     }
 

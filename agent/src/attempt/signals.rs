@@ -1,0 +1,56 @@
+//! Passes a moved warning and the signals of users on to the shims of an attempt.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use trainyard_proto::v1::Assignment;
+use trainyard_shared::signals;
+
+use super::runner::Runner;
+use super::timing::limit_s;
+use crate::shim::{SignalFile, Warning};
+
+impl Runner {
+    pub(super) fn signal_path(&self) -> PathBuf {
+        let dir = self.host.dirs.state_dir(&self.key.uid, self.key.attempt);
+        dir.join("signals.json")
+    }
+
+    /// Updates the signal file from the newest assignment. Most attempts have neither a warning nor signals, and never get the file.
+    pub(super) fn forward_signals(&mut self) {
+        let assignment = Arc::clone(&self.goal.borrow().assignment);
+        let sent = assignment.signals.iter();
+        let wanted = SignalFile {
+            warning: warning(&assignment, self.progress.begun_ns),
+            sent: sent
+                .filter_map(|it| Some((it.number, signals::number(&it.signal)?)))
+                .collect(),
+        };
+        if wanted == self.signals {
+            return;
+        }
+        if let Err(error) = wanted.write(&self.signal_path()) {
+            self.log.line(&format!(
+                "signals cannot be passed on to the tasks: {error}"
+            ));
+            return;
+        }
+        self.signals = wanted;
+        self.tasks.reload_signals();
+    }
+}
+
+/// The warning before the time limit, which counts from the start of the attempt.
+pub(super) fn warning(assignment: &Assignment, begun_ns: Option<u64>) -> Option<Warning> {
+    let constraints = assignment.spec.as_ref()?.constraints.as_deref()?;
+    let before = constraints.warning_time.as_ref()?.seconds;
+    let after = u64::try_from(limit_s(Some(constraints)).saturating_sub(before)).ok()?;
+    let signal = match constraints.warning_signal.as_str() {
+        "" => "SIGUSR1",
+        named => named,
+    };
+    Some(Warning {
+        signal: signals::number(signal)?,
+        at_ns: begun_ns?.saturating_add(after.saturating_mul(1_000_000_000)),
+    })
+}

@@ -1,0 +1,300 @@
+//! `JobService.ChangeJobs`: selects jobs, checks the caller's rights for each, and proposes the change in batches.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Status};
+use trainyard_core::access::Need;
+use trainyard_core::filter::Kind as FilterKind;
+use trainyard_core::{RefusalKind, Reply, SelectedJob, Selection, wrong_state};
+use trainyard_proto::store::v1::{ChangeJobs, command::Kind};
+use trainyard_proto::v1::{
+    ChangeJobsRequest, ChangeJobsResponse, ExecutionState, JobAction, JobChange, JobSpec,
+    ResourceId, Role, SkippedJobs,
+};
+use trainyard_shared::facts::applies_to;
+use trainyard_shared::names::{JobName, last_segment};
+use trainyard_shared::validate;
+
+use super::jobs::{check_cluster, check_retry, list_parent};
+use super::resource::{self, SCAN_BUDGET};
+use super::{check, name, required, unexpected};
+use crate::access::{self, Reader};
+use crate::context::Context;
+use crate::status;
+
+/// Jobs of one log entry: some tens of kilobytes, and milliseconds to apply.
+const BATCH: usize = 1_000;
+/// Most names in a request.
+const MAX_NAMES: usize = 10_000;
+/// Most bytes of names in a response: below the 4 MiB that gRPC clients accept by default.
+const MAX_NAME_BYTES: usize = 3 << 20;
+/// Reasons that a response lists separately.
+const MAX_REASONS: usize = 20;
+
+/// Answers the call.
+pub(super) async fn run(
+    context: &Context,
+    request: ChangeJobsRequest,
+) -> Result<ChangeJobsResponse, Status> {
+    let change = required("change", request.change.clone())?;
+    check(&"change", &validate::job_change(&change))?;
+    // Before anything is skipped, so that a client can fall back to the calls for single jobs.
+    let admitted = context.admit(&context.command(Kind::ChangeJobs(ChangeJobs::default())));
+    admitted.map_err(|refusal| status::refusal(&refusal))?;
+    context.catch_up(&MetadataMap::new()).await?;
+    let revision = context.state().index();
+    let mut call = Call {
+        context,
+        change,
+        revision,
+        jobs: BTreeSet::new(),
+        skipped: Skipped::default(),
+        is_single: request.names.len() == 1,
+    };
+    call.select(&request).await?;
+    let changed = call.propose().await?;
+    let Call {
+        skipped, is_single, ..
+    } = call;
+    // As an error, a call without any rights is also recorded in the audit trail.
+    let is_error = |status: &Status| is_single || status.code() == Code::PermissionDenied;
+    if let Some(status) = skipped
+        .first_refusal
+        .filter(|it| changed.is_empty() && is_error(it))
+    {
+        return Err(status);
+    }
+    let mut bytes = 0;
+    let fits = |name: &String| {
+        bytes += name.len() + 3;
+        bytes <= MAX_NAME_BYTES
+    };
+    Ok(ChangeJobsResponse {
+        changed: changed.len() as u64,
+        jobs: changed.into_iter().take_while(fits).collect(),
+        skipped: skipped.groups.into_values().collect(),
+    })
+}
+
+/// One call in progress.
+struct Call<'a> {
+    context: &'a Context,
+    change: JobChange,
+    /// Jobs that are created after this index are not changed.
+    revision: u64,
+    /// The jobs to change, oldest first.
+    jobs: BTreeSet<SelectedJob>,
+    skipped: Skipped,
+    /// Whether the request names exactly one job.
+    is_single: bool,
+}
+
+impl Call<'_> {
+    async fn select(&mut self, request: &ChangeJobsRequest) -> Result<(), Status> {
+        if request.names.is_empty() {
+            list_parent(&request.parent)?;
+            let filter = resource::filter(FilterKind::Job, &request.filter)?;
+            let is_any = request.parent.split('/').any(|part| part == "-");
+            if !is_any && self.context.state().experiment(&request.parent).is_none() {
+                return Err(status::not_found(&request.parent));
+            }
+            self.add_all(Selection::Matching(&request.parent, &filter))
+                .await;
+            return Ok(());
+        }
+        if !request.parent.is_empty() || !request.filter.is_empty() {
+            return Err(status::invalid_field(
+                "names",
+                "cannot be combined with parent or filter; leave one out",
+            ));
+        }
+        if request.names.len() > MAX_NAMES {
+            let message =
+                format!("at most {MAX_NAMES} are accepted; name an array, or use a filter");
+            return Err(status::invalid_field("names", message));
+        }
+        for text in BTreeSet::from_iter(&request.names) {
+            let job: JobName = name("names", text)?;
+            self.add_named(job.as_str()).await;
+        }
+        Ok(())
+    }
+
+    async fn add_named(&mut self, name: &str) {
+        // First, so that the answer does not reveal which jobs exist.
+        if let Err(denied) = access::require(self.context, Need::Role(Role::Reader), name) {
+            return self.skipped.refuse(name, denied);
+        }
+        let job = self.context.state().select_job(name);
+        if let Some(job) = job {
+            self.add(job);
+        } else if self.add_all(Selection::Array(name)).await {
+            self.is_single = false;
+        } else {
+            self.skipped.refuse(name, status::not_found(name));
+        }
+        tokio::task::yield_now().await;
+    }
+
+    /// Returns whether any job was selected.
+    async fn add_all(&mut self, selection: Selection<'_>) -> bool {
+        let reader = Reader::current();
+        let (mut next, mut any) = (Some(String::new()), false);
+        while let Some(after) = next {
+            let mut jobs;
+            {
+                let state = self.context.state();
+                (jobs, next) = state.select_jobs(selection, &after, SCAN_BUDGET);
+                if !reader.sees_all(self.context, &state) {
+                    jobs.retain(|job| reader.sees(self.context, &state, &job.name));
+                }
+            }
+            any |= !jobs.is_empty();
+            for job in jobs {
+                if applies_to(&self.change, job.state) {
+                    self.add(job);
+                } else {
+                    let reason = wrong_state(&job.name, &self.change, job.state);
+                    self.skipped.count(&job.name, &reason.message, false);
+                }
+            }
+            tokio::task::yield_now().await;
+        }
+        any
+    }
+
+    fn add(&mut self, job: SelectedJob) {
+        match self.authorize(&job) {
+            Ok(()) => {
+                self.jobs.insert(job);
+            }
+            Err(denied) => self.skipped.refuse(&job.name, denied),
+        }
+    }
+
+    fn authorize(&self, job: &SelectedJob) -> Result<(), Status> {
+        let change = &self.change;
+        let need = match change.action() {
+            JobAction::Requeue | JobAction::Signal | JobAction::Terminate => Need::EndJob,
+            JobAction::Delete => Need::DeleteJob,
+            // The owners of a workspace may terminate a running job, so they may also decide when it is terminated.
+            JobAction::Update
+                if job.state == ExecutionState::Running
+                    && change.max_retry_count.is_none()
+                    && applies_to(change, job.state) =>
+            {
+                Need::DeleteJob
+            }
+            _ => Need::EnterJob,
+        };
+        access::require(self.context, need, &job.name)?;
+        match change.action() {
+            JobAction::Retry => check_retry(self.context, &name("names", &job.name)?),
+            JobAction::Update => {
+                let id = change.cluster.clone();
+                let spec = JobSpec {
+                    cluster: (!id.is_empty()).then_some(ResourceId { id }),
+                    scheduling_priority: change.scheduling_priority,
+                    ..JobSpec::default()
+                };
+                let job: JobName = name("names", &job.name)?;
+                check_cluster(self.context, &job.workspace(), &spec)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the names of the changed jobs, oldest first.
+    async fn propose(&mut self) -> Result<Vec<String>, Status> {
+        let jobs = std::mem::take(&mut self.jobs).into_iter();
+        let mut names: Vec<String> = jobs.map(|job| job.name).collect();
+        // Newest first, so that no selected job starts on the nodes, or after the failure, of one that is stopped before it.
+        let stops = matches!(
+            self.change.action(),
+            JobAction::Terminate | JobAction::Delete
+        );
+        let mut ordered: Vec<&String> = names.iter().collect();
+        if stops {
+            ordered.reverse();
+        }
+        let mut unchanged = BTreeSet::new();
+        let experiments = ordered.chunk_by(|one, other| experiment_of(one) == experiment_of(other));
+        let batches: Vec<&[&String]> = experiments.flat_map(|jobs| jobs.chunks(BATCH)).collect();
+        for batch in batches {
+            let Some(first) = batch.first() else { continue };
+            let command = Kind::ChangeJobs(ChangeJobs {
+                experiment: experiment_of(first).to_owned(),
+                job_ids: batch
+                    .iter()
+                    .map(|name| last_segment(name).to_owned())
+                    .collect(),
+                revision: self.revision,
+                change: Some(self.change.clone()),
+            });
+            let decided = self.context.decide(command).await;
+            let decided = decided
+                .map_err(|error| status::propose_error(&error, |id| self.context.address_of(id)));
+            let skipped = match decided? {
+                Ok(Reply::Skipped(skipped)) => skipped,
+                Ok(other) => return Err(unexpected(&other)),
+                Err(refusal) if batch.len() == 1 && refusal.kind != RefusalKind::FeatureLevel => {
+                    vec![((*first).clone(), refusal)]
+                }
+                Err(refusal) => return Err(status::refusal(&refusal)),
+            };
+            for (name, refusal) in skipped {
+                self.skipped.refuse(&name, status::refusal(&refusal));
+                unchanged.insert(name);
+            }
+        }
+        names.retain(|name| !unchanged.contains(name));
+        Ok(names)
+    }
+}
+
+fn experiment_of(job: &str) -> &str {
+    job.rsplit_once("/jobs/")
+        .map_or(job, |(experiment, _)| experiment)
+}
+
+/// The jobs that were not changed.
+#[derive(Default)]
+struct Skipped {
+    /// By whether they were refused, and by the reason without the job's name.
+    groups: BTreeMap<(bool, String), SkippedJobs>,
+    first_refusal: Option<Status>,
+}
+
+impl Skipped {
+    fn refuse(&mut self, job: &str, status: Status) {
+        self.count(job, status.message(), true);
+        self.first_refusal.get_or_insert(status);
+    }
+
+    fn count(&mut self, job: &str, reason: &str, refused: bool) {
+        let mut key = (refused, reason.replace(job, ""));
+        let overflows = self.groups.len() >= MAX_REASONS && !self.groups.contains_key(&key);
+        if overflows {
+            key.1.clear();
+        }
+        let group = self.groups.entry(key).or_insert_with(|| {
+            let place = if reason.contains(job) {
+                String::new()
+            } else {
+                format!("{job}: ")
+            };
+            let various = if overflows {
+                "various reasons, such as: "
+            } else {
+                ""
+            };
+            SkippedJobs {
+                count: 0,
+                reason: format!("{various}{place}{reason}"),
+                refused,
+            }
+        });
+        group.count += 1;
+    }
+}

@@ -1,0 +1,110 @@
+//! Validates a change of existing jobs.
+
+use trainyard_proto::v1::{JobAction, JobChange, JobConstraints, JobSpec};
+
+use super::checks::Checker;
+use super::{FieldViolation, MAX_PATH_BYTES, job_changes};
+use crate::signals;
+
+/// Everything that is wrong with a change, whichever jobs it is applied to.
+#[must_use]
+pub fn job_change(change: &JobChange) -> Vec<FieldViolation> {
+    use JobAction::{Retry, Signal, Unspecified, Update};
+    let mut c = Checker::new();
+    let action = change.action();
+    let fields: [(&str, bool, &[JobAction]); 6] = [
+        (
+            "maxWallClockTime",
+            change.max_wall_clock_time.is_some(),
+            &[Update, Retry],
+        ),
+        ("maxRetryCount", change.max_retry_count.is_some(), &[Update]),
+        ("stopGraceTime", change.stop_grace_time.is_some(), &[Update]),
+        (
+            "schedulingPriority",
+            change.scheduling_priority != 0,
+            &[Update],
+        ),
+        ("cluster", !change.cluster.is_empty(), &[Update]),
+        ("signal", !change.signal.is_empty(), &[Signal]),
+    ];
+    for (field, is_set, actions) in fields {
+        if is_set && !actions.contains(&action) {
+            c.wrong(field, "does not apply to this action; leave it out");
+        }
+    }
+    c.plain("cluster", &change.cluster, MAX_PATH_BYTES);
+    match action {
+        Unspecified => c.wrong(
+            "action",
+            "required; write hold, release, update, retry, requeue, signal, terminate or delete",
+        ),
+        Update if !fields.iter().any(|(_, is_set, _)| *is_set) => {
+            c.wrong(
+                "action",
+                "an update needs a new value; set a limit, the priority or the cluster",
+            );
+        }
+        Signal if signals::number(&change.signal).is_none() => {
+            c.wrong(
+                "signal",
+                format!("unknown; write one of {}", signals::names()),
+            );
+        }
+        _ => {}
+    }
+    let mut found = c.finish();
+    found.extend(job_changes(&JobSpec {
+        scheduling_priority: change.scheduling_priority,
+        constraints: changed_constraints(change, None),
+        ..JobSpec::default()
+    }));
+    found
+}
+
+/// The constraints of a job after a change. `None`: the change sets none of them.
+#[must_use]
+pub fn changed_constraints(
+    change: &JobChange,
+    before: Option<&JobConstraints>,
+) -> Option<Box<JobConstraints>> {
+    let sets_any = change.max_wall_clock_time.is_some()
+        || change.max_retry_count.is_some()
+        || change.stop_grace_time.is_some();
+    let before = sets_any.then(|| before.cloned().unwrap_or_default())?;
+    Some(Box::new(JobConstraints {
+        max_wall_clock_time: change.max_wall_clock_time.or(before.max_wall_clock_time),
+        max_retry_count: change.max_retry_count.unwrap_or(before.max_retry_count),
+        stop_grace_time: change.stop_grace_time.or(before.stop_grace_time),
+        ..before
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_action_takes_only_its_own_fields() {
+        let wrong = |action: JobAction, signal: &str, seconds: Option<i64>| -> Vec<String> {
+            let change = JobChange {
+                action: action.into(),
+                signal: signal.into(),
+                max_wall_clock_time: seconds
+                    .map(|seconds| prost_types::Duration { seconds, nanos: 0 }),
+                ..JobChange::default()
+            };
+            job_change(&change).into_iter().map(|it| it.field).collect()
+        };
+        assert!(wrong(JobAction::Signal, "SIGUSR1", None).is_empty());
+        assert!(wrong(JobAction::Retry, "", Some(60)).is_empty());
+        assert_eq!(wrong(JobAction::Signal, "SIGKILL", None), ["signal"]);
+        assert_eq!(wrong(JobAction::Hold, "", Some(60)), ["maxWallClockTime"]);
+        assert_eq!(wrong(JobAction::Update, "", None), ["action"]);
+        assert_eq!(wrong(JobAction::Unspecified, "", None), ["action"]);
+        assert_eq!(
+            wrong(JobAction::Update, "", Some(-1)),
+            ["constraints.maxWallClockTime"]
+        );
+    }
+}

@@ -140,6 +140,13 @@ pub(crate) fn note(text: &str) {
     let _ = writeln!(io::stderr().lock(), "{}", harmless(text));
 }
 
+/// Prints the warnings of a response on stderr.
+pub(crate) fn warn(warnings: &[String]) {
+    for warning in warnings {
+        note(&format!("warning: {warning}"));
+    }
+}
+
 /// Asks before something is deleted. True without asking when `yes` is given or there is no terminal to ask on.
 pub(crate) fn confirm(yes: bool, question: &str) -> Result<bool, Error> {
     if yes || !io::stdin().is_terminal() || !io::stderr().is_terminal() {

@@ -5,7 +5,7 @@ use prost_types::{FieldMask, Timestamp};
 use serde_json::json;
 use trainyard_proto::v1::{
     GetQuotaRequest, ListUsagesRequest, Quota, ReportUsageRequest, ReportUsageResponse,
-    UpdateQuotaRequest, Usage, UsageGrouping,
+    SchedulingPriority, UpdateQuotaRequest, Usage, UsageGrouping, UserLimits,
 };
 use trainyard_shared::names::QuotaName;
 use trainyard_shared::{duration, validate};
@@ -17,7 +17,7 @@ use crate::flags::{Format, WorkspaceArg};
 use crate::output::write;
 use crate::scope::workspace_name;
 use crate::table::{Details, Table};
-use crate::text::time;
+use crate::text::{count, time};
 
 /// See the head of this file.
 #[derive(Debug, Subcommand)]
@@ -97,13 +97,37 @@ pub(crate) struct SetArgs {
     /// Length of the period, such as P30D
     #[arg(long, value_name = "DURATION", value_parser = length)]
     period: Option<prost_types::Duration>,
+    /// Apply --gpus and --running-jobs to each user separately
+    #[arg(long, conflicts_with_all = SHARED_ONLY)]
+    each_user: bool,
+    /// Apply --gpus, --running-jobs and --max-priority to this user; with `none` the limit for each user applies again
+    #[arg(long, value_name = "USER", conflicts_with = "each_user", conflicts_with_all = SHARED_ONLY)]
+    user: Option<String>,
+    /// Highest priority that users may ask for; operators are exempt [default: high]
+    #[arg(long, value_enum, value_name = "PRIORITY")]
+    max_priority: Option<MaxPriority>,
+}
+
+/// Flags whose limits cannot be set for users.
+const SHARED_ONLY: [&str; 5] = ["clusters", "nodes", "queued_jobs", "gpu_hours", "period"];
+
+/// See [`SetArgs`].
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum MaxPriority {
+    // High priority is refused.
+    Normal,
+    // High priority is allowed, even if a wider limit refuses it.
+    High,
+    // Removes the setting.
+    None,
 }
 
 /// A limit that a flag sets (or lifts, when it is `None`).
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct Limit<T>(Option<T>);
+pub(crate) struct Limit<T>(pub(crate) Option<T>);
 
-fn limit<T: std::str::FromStr>(text: &str) -> Result<Limit<T>, String> {
+/// Reads a number, or `none`.
+pub(crate) fn limit<T: std::str::FromStr>(text: &str) -> Result<Limit<T>, String> {
     if text.eq_ignore_ascii_case("none") {
         return Ok(Limit(None));
     }
@@ -204,20 +228,42 @@ fn wanted(args: &SetArgs) -> Result<(Quota, Vec<String>), Error> {
     };
     named("clusters", args.clusters.is_some());
     named("nodes", args.nodes.is_some());
-    named("gpus", args.gpus.is_some());
-    named("running_jobs", args.running_jobs.is_some());
+    let users = if args.user.is_some() {
+        "users."
+    } else {
+        "each_user."
+    };
+    let is_for_users = args.each_user || args.user.is_some();
+    let scope = if is_for_users { users } else { "" };
+    named(&format!("{scope}gpus"), args.gpus.is_some());
+    named(&format!("{scope}running_jobs"), args.running_jobs.is_some());
+    named(&format!("{users}max_priority"), args.max_priority.is_some());
     named("queued_jobs", args.queued_jobs.is_some());
     named("gpu_hours", args.gpu_hours.is_some());
     named("gpu_hours_period", args.period.is_some());
     if paths.is_empty() {
         return Err(Error::usage(
-            "nothing to set: pass --clusters, --nodes, --gpus, --running-jobs, --queued-jobs, --gpu-hours or --period",
+            "nothing to set: pass --clusters, --nodes, --gpus, --running-jobs, --queued-jobs, --gpu-hours, --period or --max-priority",
         ));
     }
     quota.clusters = args.clusters.and_then(|limit| limit.0);
     quota.nodes = args.nodes.and_then(|limit| limit.0);
-    quota.gpus = args.gpus.and_then(|limit| limit.0);
-    quota.running_jobs = args.running_jobs.and_then(|limit| limit.0);
+    let mut limits = UserLimits::default();
+    let (gpus, running_jobs) = match is_for_users {
+        true => (&mut limits.gpus, &mut limits.running_jobs),
+        false => (&mut quota.gpus, &mut quota.running_jobs),
+    };
+    *gpus = args.gpus.and_then(|limit| limit.0);
+    *running_jobs = args.running_jobs.and_then(|limit| limit.0);
+    limits.set_max_priority(match args.max_priority {
+        Some(MaxPriority::Normal) => SchedulingPriority::Normal,
+        Some(MaxPriority::High) => SchedulingPriority::High,
+        Some(MaxPriority::None) | None => SchedulingPriority::Unspecified,
+    });
+    match &args.user {
+        Some(user) => quota.users.extend([(user.clone(), limits)]),
+        None => quota.each_user = (limits != UserLimits::default()).then_some(limits),
+    }
     quota.queued_jobs = args.queued_jobs.and_then(|limit| limit.0);
     quota.gpu_hours = args.gpu_hours.and_then(|limit| limit.0);
     quota.gpu_hours_period = args.period;
@@ -341,8 +387,33 @@ fn quota_details(quota: &Quota) -> String {
                 .gpu_hours_period
                 .as_ref()
                 .map_or_else(|| "P30D".to_owned(), duration::format),
+        )
+        .add(
+            "Each user",
+            quota.each_user.as_ref().map(user_text).unwrap_or_default(),
         );
+    for (user, limits) in &quota.users {
+        details.add(&format!("User {user}"), user_text(limits));
+    }
     details.render()
+}
+
+fn user_text(limits: &UserLimits) -> String {
+    let priority = match limits.max_priority() {
+        SchedulingPriority::Unspecified => None,
+        SchedulingPriority::High => Some("priority up to high".to_owned()),
+        SchedulingPriority::Normal | SchedulingPriority::Low => {
+            Some("priority up to normal".to_owned())
+        }
+    };
+    let parts = [
+        limits.gpus.map(|gpus| count(gpus.into(), "GPU")),
+        limits
+            .running_jobs
+            .map(|jobs| count(jobs.into(), "running job")),
+        priority,
+    ];
+    parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]
@@ -372,6 +443,26 @@ mod tests {
         assert_eq!((quota.gpus, quota.nodes), (Some(8), None));
         assert!(wanted(&set_args("")).is_err(), "nothing to set");
         assert_eq!(wanted(&set_args("--gpus 1")).unwrap().0.name, "quota");
+    }
+
+    #[test]
+    fn limits_for_users_leave_the_shared_ones_alone() {
+        let (quota, paths) = wanted(&set_args("--each-user --gpus 8 --running-jobs none")).unwrap();
+        assert_eq!(paths, ["each_user.gpus", "each_user.running_jobs"]);
+        assert_eq!((quota.gpus, quota.each_user.unwrap().gpus), (None, Some(8)));
+        let (quota, paths) = wanted(&set_args("--user ann --gpus 2 --max-priority high")).unwrap();
+        assert_eq!(paths, ["users.gpus", "users.max_priority"]);
+        assert_eq!(
+            user_text(&quota.users["ann"]),
+            "2 GPUs, priority up to high"
+        );
+        let (quota, paths) = wanted(&set_args("--gpus 2 --max-priority normal")).unwrap();
+        assert_eq!(paths, ["gpus", "each_user.max_priority"]);
+        assert_eq!((quota.gpus, quota.each_user.unwrap().gpus), (Some(2), None));
+        for scope in ["--each-user", "--user=ann"] {
+            let line = ["trainyard", "usage", "quota", "set", scope, "--nodes=1"];
+            assert!(Arguments::try_parse_from(line).is_err(), "{scope}");
+        }
     }
 
     #[test]

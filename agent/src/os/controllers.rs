@@ -277,6 +277,8 @@ mod tests {
         gpus: Some(1),
         cpus: 4,
         memory_gb: 16,
+        cpus_left_per_gpu: 0,
+        memory_gb_left_per_gpu: 0,
     };
 
     #[test]

@@ -1,6 +1,7 @@
 //! `trainyard cluster`: create, show, list, resize, auto-scale, policy, share, unshare, node, delete.
 
 mod create;
+mod limits;
 mod name;
 mod policy;
 mod queue;
@@ -36,7 +37,7 @@ pub(crate) enum Command {
     Resize(scale::ResizeArgs),
     /// Let the number of nodes follow the jobs
     AutoScale(scale::AutoScaleArgs),
-    /// Say in which order waiting jobs start; without further options: as the schedulers find best
+    /// Set the order of the queue, and defaults and limits for jobs; without options the order is reset and the limits stay
     Policy(policy::PolicyArgs),
     /// Let other workspaces run jobs on a cluster
     Share(share::ShareArgs),

@@ -6,6 +6,7 @@ use trainyard_proto::v1::{
     Cluster, PreemptionSettings, QueueOrder, SchedulingPolicy, UpdateClusterRequest,
 };
 
+use super::limits::LimitArgs;
 use super::name::NameArg;
 use crate::context::Context;
 use crate::error::Error;
@@ -34,6 +35,8 @@ pub(crate) struct PolicyArgs {
     /// For so long after its start a job is left alone, whoever wants its nodes [default: 10 minutes]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     minimum_run_time: Option<Duration>,
+    #[command(flatten)]
+    limits: LimitArgs,
 }
 
 /// See [`PolicyArgs`].
@@ -49,7 +52,7 @@ pub(crate) enum Order {
     Multifactor,
 }
 
-/// Sets the whole policy; what is not given is as the schedulers find best.
+/// Sets the whole policy; what is not given is as the schedulers find best. Options for limits alone leave the policy as it is.
 pub(super) async fn run(context: &Context, args: &PolicyArgs) -> Result<(), Error> {
     let order = args
         .order
@@ -72,15 +75,19 @@ pub(super) async fn run(context: &Context, args: &PolicyArgs) -> Result<(), Erro
         ),
     };
     let name = cluster_name(&args.name.workspace, &args.name.name)?;
+    let (limits, mut paths) = args.limits.wanted();
+    let job_limits = (!paths.is_empty()).then_some(limits);
+    if paths.is_empty() || policy != SchedulingPolicy::default() {
+        paths.push("scheduling_policy".to_owned());
+    }
     let request = UpdateClusterRequest {
         cluster: Some(Cluster {
             name: name.to_string(),
             scheduling_policy: (policy != SchedulingPolicy::default()).then_some(policy),
+            job_limits,
             ..Cluster::default()
         }),
-        update_mask: Some(FieldMask {
-            paths: vec!["scheduling_policy".to_owned()],
-        }),
+        update_mask: Some(FieldMask { paths }),
     };
     let updated = context.api()?.update_cluster(request).await?;
     context.output().done("updated", &updated)

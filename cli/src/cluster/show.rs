@@ -131,6 +131,7 @@ pub(super) fn details(cluster: &Cluster) -> String {
                 .iter()
                 .map(|error| format!("{}: {}", error.code, error.message)),
         );
+    super::limits::describe(&mut details, &cluster.job_limits.unwrap_or_default());
     details.render()
 }
 

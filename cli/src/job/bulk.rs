@@ -16,7 +16,7 @@ use super::ends::look;
 use super::selection::{Target, as_array};
 use super::state::state;
 use crate::api::{Api, Query};
-use crate::console::note;
+use crate::console::{note, warn};
 use crate::context::Context;
 use crate::error::Error;
 use crate::flags::Format;
@@ -203,6 +203,7 @@ pub(super) async fn run(
 ) -> Result<u8, Error> {
     let api = context.api()?;
     let result = apply(&api, target, change).await?;
+    warn(&result.warnings);
     if matches!(context.output().format(), Format::Json | Format::Yaml) {
         let found = look(&api, &BTreeSet::from_iter(result.jobs.iter().cloned())).await?;
         let jobs: Vec<Job> = found.into_iter().filter_map(|(_, job)| job).collect();

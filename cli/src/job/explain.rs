@@ -192,6 +192,8 @@ fn blocker_text(blocker: &Blocker) -> String {
                 "it wants {} of each node; the largest node has {}",
                 match it.resource.as_str() {
                     "" => count(it.wanted.into(), "GPU"),
+                    "cpus" => count(it.wanted.into(), "CPU"),
+                    "memoryGB" => format!("{} GB of memory", it.wanted),
                     resource => format!("{} {resource}", it.wanted),
                 },
                 it.largest
@@ -245,15 +247,27 @@ fn blocker_text(blocker: &Blocker) -> String {
 fn not_enough(it: &NotEnoughNodes) -> String {
     let mut parts = vec![
         format!("{} free", it.free),
-        format!("{} busy", it.busy),
+        format!(
+            "{} busy",
+            it.busy
+                .saturating_sub(it.too_few_cpus)
+                .saturating_sub(it.too_little_memory)
+        ),
         format!("{} not usable", it.unusable),
         format!("{} missing from the pool", it.missing),
     ];
     let passing = [
+        (it.too_few_cpus, "with too few free CPUs"),
+        (it.too_little_memory, "with too little free memory"),
+        (it.too_small, "too small"),
         (it.preparing, "being set up or switched on"),
         (it.avoided, "avoided"),
         (it.leaving, "leaving"),
-        (it.reserved, "reserved for others"),
+        (it.drained, "drained"),
+        (
+            it.reserved.saturating_sub(it.drained),
+            "reserved for others",
+        ),
     ];
     parts.extend(
         passing
@@ -273,6 +287,17 @@ fn over_quota(it: &OverQuota) -> String {
         ["workspaces", workspace, ..] => format!("workspace {workspace}"),
         _ => "the whole group".to_owned(),
     };
+    let whose = match it.user.as_str() {
+        "" => whose,
+        user => format!("user {user} in {whose}"),
+    };
+    if it.wanted > it.limit {
+        let (wanted, limit) = (number(it.wanted), number(it.limit));
+        return format!(
+            "limit {} of {whose}: {wanted} wanted, only {limit} allowed",
+            it.limit_name
+        );
+    }
     let mut text = format!(
         "limit {} of {whose}: {} used, {} more wanted, {} allowed",
         it.limit_name,
@@ -280,6 +305,13 @@ fn over_quota(it: &OverQuota) -> String {
         number(it.wanted),
         number(it.limit)
     );
+    if it.kept > 0.0 {
+        let job = match it.kept_for.as_str() {
+            "" => "a job of another workspace".to_owned(),
+            job => ids(job),
+        };
+        text.push_str(&format!("; {} kept for {job}", number(it.kept)));
+    }
     if let Some(next) = &it.next_period {
         text.push_str(&format!("; the next period begins {}", time(Some(next))));
     }
@@ -377,7 +409,7 @@ mod tests {
                     wanted: 4.0,
                     used: 6.0,
                     limit: 8.0,
-                    next_period: None,
+                    ..OverQuota::default()
                 }),
                 "limit gpus of workspace w: 6 used, 4 more wanted, 8 allowed",
             ),
@@ -392,9 +424,35 @@ mod tests {
                         seconds: 86_400,
                         nanos: 0,
                     }),
+                    ..OverQuota::default()
                 }),
                 "limit gpuHours of the whole group: 10.12 used, 0 more wanted, 10 allowed; the next period begins \
                  1970-01-02T00:00:00Z",
+            ),
+            (
+                Reason::OverQuota(OverQuota {
+                    quota: "workspaces/w/quota".into(),
+                    limit_name: "gpus".into(),
+                    wanted: 1.0,
+                    used: 2.0,
+                    limit: 4.0,
+                    user: "ann".into(),
+                    kept: 4.0,
+                    kept_for: "workspaces/w/experiments/e/jobs/big".into(),
+                    next_period: None,
+                }),
+                "limit gpus of user ann in workspace w: 2 used, 1 more wanted, 4 allowed; 4 kept for w/e/big",
+            ),
+            (
+                Reason::NotEnoughNodes(NotEnoughNodes {
+                    wanted: 1,
+                    busy: 2,
+                    too_few_cpus: 2,
+                    reserved: 1,
+                    drained: 1,
+                    ..NotEnoughNodes::default()
+                }),
+                "it wants 1 node: 0 free, 0 busy, 0 not usable, 0 missing from the pool, 2 with too few free CPUs, 1 drained",
             ),
             (
                 Reason::ArrayLimit(ArrayLimit {

@@ -86,6 +86,7 @@ impl JobService for FakeScheduler {
             uid: "array-1".into(),
             size,
             jobs,
+            warnings: Vec::new(),
         }))
     }
 

@@ -85,6 +85,7 @@ impl Free {
             gpus: u32::try_from(self.gpus.len()).unwrap_or(u32::MAX),
             cpus: self.cpus,
             memory_gb: self.memory_gb,
+            ..Part::default()
         }
     }
 
@@ -111,6 +112,7 @@ pub(crate) fn size(node: &Node) -> Part {
         memory_gb: inventory.map_or(0, |inventory| {
             u32::try_from(inventory.memory_bytes / 1_000_000_000).unwrap_or(u32::MAX)
         }),
+        ..Part::default()
     }
 }
 
@@ -163,6 +165,10 @@ pub(crate) struct Part {
     pub(crate) cpus: u32,
     /// Gigabytes of memory.
     pub(crate) memory_gb: u32,
+    /// CPUs that it leaves for each free GPU of the node. This field and the next are narrow so that a part stays 16 bytes.
+    pub(crate) leaves_cpus: u8,
+    /// Gigabytes of memory that it leaves for each free GPU.
+    pub(crate) leaves_memory_gb: u16,
 }
 
 impl Part {
@@ -184,12 +190,26 @@ impl Part {
                 gpus,
                 cpus: part.cpus.max(u32::from(gpus == 0)),
                 memory_gb: part.memory_gb,
+                leaves_cpus: u8::try_from(part.cpus_left_per_gpu).unwrap_or(u8::MAX),
+                leaves_memory_gb: u16::try_from(part.memory_gb_left_per_gpu).unwrap_or(u16::MAX),
             },
+        }
+    }
+
+    /// What this part may use of `room`: everything except the CPUs and memory that it leaves for free GPUs.
+    pub(crate) fn usable(self, room: Self) -> Self {
+        let free = room.gpus.saturating_sub(self.gpus);
+        let without = |all: u32, each: u32| all.saturating_sub(free.saturating_mul(each));
+        Self {
+            cpus: without(room.cpus, self.leaves_cpus.into()),
+            memory_gb: without(room.memory_gb, self.leaves_memory_gb.into()),
+            ..room
         }
     }
 
     /// Whether there is as much of everything.
     pub(crate) fn is_within(self, room: Self) -> bool {
+        let room = self.usable(room);
         self.gpus <= room.gpus && self.cpus <= room.cpus && self.memory_gb <= room.memory_gb
     }
 
@@ -208,21 +228,24 @@ impl Part {
             gpus: self.gpus.max(other.gpus),
             cpus: self.cpus.max(other.cpus),
             memory_gb: self.memory_gb.max(other.memory_gb),
+            ..Self::default()
         }
     }
 
-    /// Both together.
+    /// Both together, leaving for free GPUs what the first one leaves.
     pub(crate) fn and(self, other: Self) -> Self {
         Self {
             whole_node: self.whole_node || other.whole_node,
             gpus: self.gpus.saturating_add(other.gpus),
             cpus: self.cpus.saturating_add(other.cpus),
             memory_gb: self.memory_gb.saturating_add(other.memory_gb),
+            ..self
         }
     }
 
     /// How many such parts there are in a node.
     pub(crate) fn count_in(self, node: Self) -> u32 {
+        let node = self.usable(node);
         let each = [
             (self.gpus, node.gpus),
             (self.cpus, node.cpus),

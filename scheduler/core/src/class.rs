@@ -7,6 +7,7 @@
 use trainyard_proto::v1::{Cluster, Gpu, ImageReference, Inventory, Node, NodeClass};
 use trainyard_shared::names::last_segment;
 
+use crate::capacity::{self, Part};
 use crate::state::State;
 
 /// What keeps a node out of a cluster.
@@ -92,6 +93,22 @@ impl State {
             return Err(Misfit::User);
         }
         Ok(())
+    }
+
+    /// The sizes of all nodes that the cluster may hold, wherever they are now.
+    pub(crate) fn sizes_for<'a>(&'a self, cluster: &'a Cluster) -> impl Iterator<Item = Part> {
+        let nodes = self.nodes.values();
+        nodes
+            .filter(|node| self.fit(cluster, node).is_ok())
+            .map(capacity::size)
+    }
+
+    /// The most of each resource that a node of the cluster has or, while it has none, a node that it may hold.
+    pub(crate) fn largest_node(&self, cluster: &Cluster) -> Option<Part> {
+        match self.indexes.fleets.get(&cluster.name) {
+            Some(fleet) => Some(fleet.largest()),
+            None => self.sizes_for(cluster).reduce(Part::greatest),
+        }
     }
 
     /// Whether the node's class goes by this name. Empty: any.

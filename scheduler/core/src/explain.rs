@@ -1,26 +1,26 @@
 //! Why a job waits: every blocker with its counts, the dominant one first, and what would unblock it. Typed, so
 //! that a command line, a page and a program can each say it in their own way.
 
+mod impossible;
+mod limits;
+mod nodes;
+
 use std::collections::BTreeSet;
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{
     AttemptOutcome, AttemptPhase, BatchAiError, BehindOthers, Blocker, Cluster, ClusterDeleting,
-    EndingPreviousAttempt, EstimateBasis, ExecutionState, Job, JobExplanation, JobHeld, JobSpec,
-    LargerThanCluster, LargerThanNode, NodeState, NotEnoughNodes, RoomKept, SharedNodes,
-    StartEstimate, WaitingForJobs, blocker::Reason,
+    EndingPreviousAttempt, EstimateBasis, ExecutionState, Job, JobExplanation, JobHeld, RoomKept,
+    SchedulingPriority, SharedNodes, StartEstimate, WaitingForJobs, blocker::Reason,
 };
 
-use crate::admission::Admission;
 use crate::attempt::phase_of;
 use crate::capacity;
-use crate::facts::{cluster_of, node_is_involved, workspace_of};
+use crate::facts::{cluster_of, node_is_involved, queue_key, workspace_of};
 use crate::location;
-use crate::placement::{Bounds, Found, Look, are_shares_set, grow_clusters, look};
+use crate::placement::{Found, Look, admission, are_shares_set, grow_clusters, look};
 use crate::scale;
 use crate::state::State;
-use crate::state::nodes_of;
-use crate::windows;
 
 impl State {
     /// Explains `job` (a resource name). `unresponsive` nodes count as unusable. `None`: no such job.
@@ -114,8 +114,10 @@ impl State {
             return blockers;
         }
         let fewest = capacity::fewest_nodes(spec);
-        if let Some(reason) = larger_than_all(spec, fewest, held, Bounds::of(self, held)) {
-            blockers.push(reason);
+        let starts = look.is_some_and(|look| matches!(look.found, Found::Starts(_)));
+        let impossible = self.impossible(job, spec, held);
+        if !starts && !impossible.is_empty() {
+            blockers.extend(impossible);
             return blockers;
         }
         let Some(look) = look else {
@@ -134,21 +136,37 @@ impl State {
             blockers.push(self.not_enough(job, spec, look, held, unresponsive, now));
         }
         let has_room = look.found == Found::Waits && look.free >= fewest;
-        if let Some(seconds) = look.kept_from.filter(|_| has_room && look.first.is_none()) {
+        let is_reserved = has_room && (look.first.is_none() || !look.starts_alone);
+        if let Some(seconds) = look.kept_from.filter(|_| is_reserved) {
+            let remedy = match look.first {
+                None => "it starts now with a maxWallClockTime that is over by then",
+                Some(_) => {
+                    "it starts after the reservation, or earlier with a maxWallClockTime that is over by then"
+                }
+            };
             blockers.push(blocker(
                 Reason::RoomKept(RoomKept {
                     from: Some(Timestamp { seconds, nanos: 0 }),
                 }),
-                "it starts now with a maxWallClockTime that is over by then",
+                remedy,
             ));
         }
-        if let Some(first) = &look.first {
+        if let Some(first) = look.first.as_ref().filter(|_| look.found == Found::Waits) {
+            let high = SchedulingPriority::High;
+            let is_high = |first: &Job| queue_key(first).0.0 > 0;
+            let can_pass = !self.jobs.model(first).is_some_and(is_high)
+                && self.check_priority(&job.name, &job.user, high).is_ok();
+            let advice = if can_pass {
+                "; a higher schedulingPriority passes it"
+            } else {
+                ""
+            };
             blockers.push(blocker(
                 Reason::BehindOthers(BehindOthers {
                     jobs: look.before,
                     first: first.clone(),
                 }),
-                format!("it moves up when {first} starts; a higher schedulingPriority passes it"),
+                format!("it moves up when {first} starts{advice}"),
             ));
         }
         blockers
@@ -163,7 +181,8 @@ impl State {
         now: &Timestamp,
     ) -> Option<Blocker> {
         scale::auto(cluster)?;
-        let growth = grow_clusters(self, unresponsive, &Admission::new(self, now), now);
+        let admission = admission(self, |node| unresponsive.contains(node), now);
+        let growth = grow_clusters(self, unresponsive, &admission, now);
         let mut lacking = growth.lacking.iter();
         let found = lacking.find(|lacks| lacks.cluster.name == cluster.name)?;
         let sharing = found.sharing?;
@@ -187,114 +206,6 @@ impl State {
         });
         Some(blocker(reason, remedy))
     }
-
-    fn not_enough(
-        &self,
-        job: &Job,
-        spec: &JobSpec,
-        look: &Look,
-        cluster: &Cluster,
-        unresponsive: &BTreeSet<String>,
-        now: &Timestamp,
-    ) -> Blocker {
-        let (part, wanted) = (capacity::Part::of(spec), capacity::fewest_nodes(spec));
-        let free = look.free;
-        let mut found = NotEnoughNodes {
-            wanted,
-            free,
-            avoided: u32::try_from(look.avoided.len()).unwrap_or(u32::MAX),
-            ..NotEnoughNodes::default()
-        };
-        let closed = |node| {
-            windows::closed(node, workspace_of(&job.name), now)
-                .or_else(|| windows::closed_to_teams(self, node, now))
-        };
-        let mut why = None;
-        let mut staying = 0;
-        for node in nodes_of(self, &cluster.name) {
-            if node.leaving {
-                found.leaving += 1;
-                continue;
-            }
-            staying += 1;
-            match node.state() {
-                NodeState::Ready if closed(node).is_some() => {
-                    found.reserved += 1;
-                    why = closed(node).map(|kept| kept.reason.as_str());
-                }
-                NodeState::Ready if !unresponsive.contains(&node.name) => {
-                    let held = self.indexes.holdings.get(&node.name);
-                    let free = capacity::free(node, held);
-                    let gpus = u32::try_from(free.gpus.len()).unwrap_or(u32::MAX);
-                    let short = if part.whole_node || capacity::has(part, &free) {
-                        None
-                    } else if gpus < part.gpus {
-                        Some(&mut found.too_few_gpus)
-                    } else if free.cpus < part.cpus {
-                        Some(&mut found.too_few_cpus)
-                    } else {
-                        Some(&mut found.too_little_memory)
-                    };
-                    if let Some(short) = short {
-                        *short += 1;
-                    }
-                }
-                NodeState::Ready => {
-                    found.silent += 1;
-                    found.unusable += 1;
-                }
-                NodeState::Preparing => found.preparing += 1,
-                NodeState::Cleaning
-                | NodeState::Lost
-                | NodeState::Unusable
-                | NodeState::Unspecified => found.unusable += 1,
-            }
-        }
-        // What a cluster that scales by itself has not asked for yet, it will ask for in the next plan.
-        let goal = match scale::auto(cluster) {
-            Some(_) => scale::ceiling(cluster).min(scale::goal(cluster).max(wanted)),
-            None => scale::goal(cluster),
-        };
-        found.missing = goal.saturating_sub(staying);
-        found.busy = staying
-            .saturating_sub(free)
-            .saturating_sub(found.avoided)
-            .saturating_sub(found.unusable)
-            .saturating_sub(found.reserved)
-            .saturating_sub(found.preparing);
-        // Waiting helps only if the nodes that are in service are enough.
-        let in_service = free
-            .saturating_add(found.busy)
-            .saturating_add(found.preparing);
-        let is_short = in_service < wanted && found.reserved + found.unusable > 0;
-        let remedy = if let Some(node) = look.avoided.first() {
-            format!(
-                "it avoids {node}, where it or similar jobs failed, and starts when another node is free or that wait ends; trainyard job show lists its attempts"
-            )
-        } else if found.busy > 0 && !is_short {
-            "it starts when running jobs end".to_owned()
-        } else if found.preparing > 0 && !is_short {
-            "it starts when the nodes are set up; trainyard node list says how far they are"
-                .to_owned()
-        } else if found.reserved > 0 {
-            let why = why
-                .filter(|why| !why.is_empty())
-                .unwrap_or("no reason given");
-            format!("it starts when its nodes are not reserved for others any more ({why})")
-        } else if found.unusable > 0 && found.unusable == found.silent {
-            // `node list` calls a node silent only after several heartbeats, while placement skips it as soon as it disconnects.
-            "it starts when the agents of its nodes answer again".to_owned()
-        } else if found.unusable > 0 {
-            "repair the unusable nodes; trainyard node list says what is wrong with them".to_owned()
-        } else {
-            format!(
-                "connect {} more nodes: start trainyard-agent on hosts of the cluster's class; {}",
-                found.missing,
-                self.what_the_pool_lacks(cluster)
-            )
-        };
-        blocker(Reason::NotEnoughNodes(found), remedy)
-    }
 }
 
 /// Why the last attempt of a job that waits was ended, if it had to give way.
@@ -302,49 +213,6 @@ fn preemption(job: &Job) -> Option<BatchAiError> {
     let last = job.attempts.last()?;
     let gave_way = last.outcome() == AttemptOutcome::Preempted;
     last.errors.first().filter(|_| gave_way).cloned()
-}
-
-/// The job asks for more than its cluster will ever have.
-fn larger_than_all(
-    spec: &JobSpec,
-    fewest: u32,
-    cluster: &Cluster,
-    bounds: Bounds,
-) -> Option<Blocker> {
-    if !bounds.exclude(spec) {
-        return None;
-    }
-    let most = bounds.nodes;
-    if fewest > most {
-        let short = cluster.name.rsplit('/').next().unwrap_or(&cluster.name);
-        let limit = match scale::auto(cluster) {
-            Some(_) => "maximum",
-            None => "target",
-        };
-        return Some(blocker(
-            Reason::LargerThanCluster(LargerThanCluster {
-                wanted: fewest,
-                target: most,
-            }),
-            format!("raise the {limit} of cluster {short} to {fewest}, or ask for fewer nodes"),
-        ));
-    }
-    let (part, most) = (capacity::Part::of(spec), bounds.largest);
-    let (wanted, largest, resource, name) = if part.gpus > most.gpus {
-        (part.gpus, most.gpus, "", "GPUs")
-    } else if part.cpus > most.cpus {
-        (part.cpus, most.cpus, "cpus", "processors")
-    } else {
-        (part.memory_gb, most.memory_gb, "memoryGB", "GB of memory")
-    };
-    Some(blocker(
-        Reason::LargerThanNode(LargerThanNode {
-            wanted,
-            largest,
-            resource: resource.to_owned(),
-        }),
-        format!("ask for at most {largest} {name} of each node, or for more nodes"),
-    ))
 }
 
 /// When the job is expected to start, as the end of a sentence.
@@ -403,6 +271,8 @@ fn summary(blocker: &Blocker) -> String {
         Some(Reason::LargerThanNode(r)) => {
             let name = match r.resource.as_str() {
                 "" => "GPUs",
+                "cpus" => "CPUs",
+                "memoryGB" => "GB of memory",
                 resource => resource,
             };
             format!(
@@ -410,26 +280,7 @@ fn summary(blocker: &Blocker) -> String {
                 r.wanted, r.largest
             )
         }
-        Some(Reason::NotEnoughNodes(r)) => {
-            let counts = [
-                (r.busy, "busy"),
-                (r.avoided, "avoided"),
-                (r.reserved, "reserved for others"),
-                (r.preparing, "being set up"),
-                (r.leaving, "leaving"),
-                (r.unusable, "unusable"),
-                (r.missing, "not there"),
-            ];
-            let counts = counts.iter().filter(|(count, _)| *count > 0);
-            let counts: String = counts
-                .map(|(count, what)| format!(", {count} {what}"))
-                .collect();
-            let free = r.free;
-            match r.wanted {
-                1 => format!("it wants a node: {free} free{counts}"),
-                wanted => format!("it wants {wanted} nodes: {free} free{counts}"),
-            }
-        }
+        Some(Reason::NotEnoughNodes(r)) => nodes::summary(r),
         Some(Reason::BehindOthers(r)) => {
             format!("{} jobs wait before it, {} first", r.jobs, r.first)
         }
@@ -450,10 +301,7 @@ fn summary(blocker: &Blocker) -> String {
                 format!("it waits for {named}")
             }
         }
-        Some(Reason::OverQuota(r)) => format!(
-            "{} {} of {} are used by {}",
-            r.used, r.limit_name, r.limit, r.quota
-        ),
+        Some(Reason::OverQuota(r)) => limits::summary(r),
         Some(Reason::ArrayLimit(r)) => format!(
             "{} jobs of its array run and {} may",
             r.running, r.max_running_jobs
@@ -487,8 +335,8 @@ fn limit_remedy(reason: &Reason) -> String {
                 .to_owned()
         }
         Reason::ArrayLimit(_) => "it starts when another job of its array ends".to_owned(),
-        _ => "it starts when others have ended, or when the administrator raises the limit"
-            .to_owned(),
+        Reason::OverQuota(over) => limits::remedy(over),
+        _ => String::new(),
     }
 }
 

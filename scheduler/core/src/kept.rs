@@ -261,6 +261,8 @@ fn is_rest_equal(one: &Job, other: &Job) -> bool {
         ended_by,
         held,
         awaits_recovery,
+        // Never stored.
+        warnings: _,
     } = one;
     let same_array = match (array, &other.array) {
         (Some(one), Some(other)) => {

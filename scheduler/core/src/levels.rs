@@ -10,11 +10,12 @@
 
 use std::fmt;
 
-use prost_types::Timestamp;
+use prost_types::{FieldMask, Timestamp};
 use trainyard_proto::store::v1::{ApplyPlan, Caller, Command, ReleaseCause, command::Kind};
 use trainyard_proto::v1::{Cluster, DependencyCondition, Job, JobSpec};
 
 use crate::outcome::{Refusal, RefusalKind};
+use crate::{job_limits, user_limits};
 
 /// A feature level. The default is the lowest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -115,6 +116,8 @@ impl Level {
     pub const RECOVERY: Self = Self(11);
     /// From here on a job that never started is not retried if a job whose success it needs no longer exists.
     pub const MISSING_DEPENDENCIES: Self = Self(11);
+    /// From here on quotas have limits for users, and clusters have defaults and limits for jobs.
+    pub const LIMITS: Self = Self(11);
     /// From here on failures are blamed by evidence from other nodes, and a quarantine ends automatically.
     pub const QUARANTINE: Self = Self(11);
     /// From here on a cluster can be shared with other workspaces.
@@ -154,6 +157,12 @@ pub fn level_of(kind: &Kind) -> Level {
     match kind {
         Kind::ReportAttempts(report) if report.shut_down => Level::SHUTDOWN,
         Kind::ReportAttempts(report) if report.dismissed => Level::NODE_DELETION,
+        Kind::UpdateQuota(update) if names_any(&update.update_mask, &user_limits::PATHS) => {
+            Level::LIMITS
+        }
+        Kind::UpdateCluster(update) if names_any(&update.update_mask, &job_limits::PATHS) => {
+            Level::LIMITS
+        }
         Kind::DeleteWorkspace(_)
         | Kind::DeleteCluster(_)
         | Kind::DeleteFileServer(_)
@@ -196,6 +205,7 @@ pub fn level_of(kind: &Kind) -> Level {
             _ => Level(1),
         },
         Kind::CreateCluster(create) => match &create.cluster {
+            Some(cluster) if cluster.job_limits.is_some() => Level::LIMITS,
             Some(cluster) if has_set_back(cluster) => Level::MAX_SET_BACK,
             Some(cluster) if !cluster.annotations.is_empty() => Level::ANNOTATIONS,
             Some(cluster) if cluster.scheduling_policy.is_some() => Level::SCHEDULING_POLICY,
@@ -242,6 +252,11 @@ pub fn level_of(kind: &Kind) -> Level {
     }
 }
 
+fn names_any(mask: &Option<FieldMask>, paths: &[&str]) -> bool {
+    let mut named = mask.iter().flat_map(|mask| &mask.paths);
+    named.any(|path| paths.contains(&path.as_str()))
+}
+
 fn has_set_back(cluster: &Cluster) -> bool {
     let policy = cluster.scheduling_policy;
     policy.is_some_and(|policy| policy.max_set_back.is_some())
@@ -266,12 +281,15 @@ fn of_job(job: Option<&Job>) -> Level {
     if dependencies.any(|it| it.array || it.condition() == DependencyCondition::Failure) {
         return Level::DEPENDENCY_KINDS;
     }
-    if spec.is_some_and(has_run_settings) {
-        return Level::RUN_SETTINGS;
-    }
     let part = spec
         .and_then(|spec| spec.resources_per_node)
         .unwrap_or_default();
+    if part.cpus_left_per_gpu > 0 || part.memory_gb_left_per_gpu > 0 {
+        return Level::LIMITS;
+    }
+    if spec.is_some_and(has_run_settings) {
+        return Level::RUN_SETTINGS;
+    }
     if part.gpus == Some(0) || part.cpus > 0 || part.memory_gb > 0 {
         return Level::PARTS_OF_NODES;
     }

@@ -38,6 +38,7 @@ pub mod filter;
 mod gpus;
 mod groups;
 pub mod identity;
+pub mod job_limits;
 mod jobs;
 mod kept;
 pub mod lease;
@@ -73,6 +74,7 @@ mod storage;
 mod teams;
 mod time;
 mod usage;
+pub mod user_limits;
 mod variables;
 mod windows;
 

@@ -9,7 +9,6 @@ use prost_types::Timestamp;
 use trainyard_proto::v1::{Node, NodeState, PowerState, file_server};
 use trainyard_shared::names::last_segment;
 
-use crate::admission::Admission;
 use crate::placement::{self, Lacks};
 use crate::state::State;
 use crate::time;
@@ -129,7 +128,7 @@ pub(crate) fn may_stop(state: &State, node: &Node) -> bool {
 
 /// Hosts that clusters need and that are off: as many as they lack beyond what the pool has and what is on its way.
 fn wakes<'a>(state: &'a State, now: &Timestamp) -> BTreeSet<&'a str> {
-    let admission = Admission::new(state, now);
+    let admission = placement::admission(state, |_| false, now);
     let growth = placement::grow_clusters(state, &BTreeSet::new(), &admission, now);
     let coming = |node: &&Node| {
         node.leaving

@@ -19,7 +19,6 @@ use crate::admission::Admission;
 use crate::attempt::missing_nodes;
 use crate::capacity::{self, Part};
 use crate::facts::cluster_of;
-use crate::kept::Kept;
 use crate::state::State;
 use crate::state::nodes_of;
 use crate::{time, windows};
@@ -219,15 +218,19 @@ fn needed(state: &State, cluster: &Cluster, maximum: u32, admission: &Admission)
     let mut admission = admission.clone();
     let queue = state.indexes.queues.get(&cluster.name);
     let queued = queue.into_iter().flat_map(|queue| queue.values());
-    for job in queued.map(Kept::model).take(LOOK_AHEAD) {
-        let Some(spec) = job.spec.as_ref() else {
+    for job in queued.take(LOOK_AHEAD) {
+        let Some(spec) = job.model().spec.as_ref() else {
             continue;
         };
         let gpus = capacity::gpus_of(spec, of_a_node.gpus);
-        if capacity::fewest_nodes(spec) > maximum || admission.admits(state, job, gpus).is_err() {
+        if capacity::fewest_nodes(spec) > maximum
+            || admission
+                .admits_queued(state, &cluster.name, job, gpus)
+                .is_err()
+        {
             continue;
         }
-        admission.take(state, job, gpus);
+        admission.take_queued(job, gpus);
         let count = spec.node_count.min(maximum);
         least = least.max(count);
         let part = Part::of(spec);

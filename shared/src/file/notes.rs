@@ -100,6 +100,11 @@ const LEGACY: &[(&str, &[&str], &str)] = &[
         BY_SCHEDULER,
     ),
     (
+        "ResourcesPerNode",
+        &["cpusLeftPerGpu", "memoryGBLeftPerGpu"],
+        BY_SCHEDULER,
+    ),
+    (
         "OutputDirectory",
         &["createNew"],
         "of the 2017-09 API, ignored: output directories are always made",

@@ -1,14 +1,16 @@
 //! Validates what administrators write: node classes and limits.
 
 use prost::Message;
-use trainyard_proto::v1::{NodeClass, Quota};
+use trainyard_proto::v1::{NodeClass, Quota, SchedulingPriority, UserLimits};
 
 use super::checks::Checker;
 use super::{FieldViolation, MAX_NODES};
-use crate::names::check_id;
+use crate::names::{UserName, check_id};
 
 /// Most other names of a node class.
 const MAX_ALIASES: usize = 32;
+/// Most users with limits of their own in one quota.
+const MAX_USERS: usize = 1_000;
 /// Most hours that a limit can name: ten thousand GPUs for a thousand years.
 const MAX_GPU_HOURS: f64 = 1e11;
 /// Longest period of a limit: a hundred years.
@@ -94,7 +96,31 @@ pub fn quota(quota: &Quota) -> Vec<FieldViolation> {
             );
         }
     }
+    if let Some(limits) = &quota.each_user {
+        c.within("eachUser", |c| user_limits(c, limits));
+    }
+    if quota.users.len() > MAX_USERS {
+        c.wrong(
+            "users",
+            format!("at most {MAX_USERS} users can have limits of their own; set a limit for each user instead"),
+        );
+    }
+    for (user, limits) in quota.users.iter().take(MAX_USERS) {
+        if let Err(error) = format!("users/{user}").parse::<UserName>() {
+            c.wrong("users", error.to_string());
+        }
+        c.within("users", |c| user_limits(c, limits));
+    }
     c.finish()
+}
+
+fn user_limits(c: &mut Checker, limits: &UserLimits) {
+    if matches!(
+        SchedulingPriority::try_from(limits.max_priority),
+        Ok(SchedulingPriority::Low) | Err(_)
+    ) {
+        c.wrong("maxPriority", "write normal or high");
+    }
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use prost::Message;
 use trainyard_proto::v1::file_server::Kind;
 use trainyard_proto::v1::{
-    AutoScaleSettings, Cluster, ExternalFileServer, FileServer, ManagedFileServer,
+    AutoScaleSettings, Cluster, ExternalFileServer, FileServer, JobLimits, ManagedFileServer,
     NodeDeallocationOption, QueueOrder, ScaleSettings, SchedulingPolicy, SetupTask,
     UserAccountSettings, VmPriority, Workspace, image_binding, storage_binding,
 };
@@ -161,6 +161,9 @@ pub fn cluster(cluster: &Cluster) -> Vec<FieldViolation> {
     if let Some(policy) = &cluster.scheduling_policy {
         c.within("schedulingPolicy", |c| scheduling_policy(c, policy));
     }
+    if let Some(limits) = &cluster.job_limits {
+        c.within("jobLimits", |c| job_limits(c, limits));
+    }
     if let Some(user) = &cluster.user_account_settings {
         c.within("userAccountSettings", |c| user_account(c, user));
     }
@@ -308,6 +311,38 @@ fn scheduling_policy(c: &mut Checker, policy: &SchedulingPolicy) {
             "preemption.minimumRunTime",
             "must be from PT0S to ten years; write PT10M",
         );
+    }
+}
+
+fn job_limits(c: &mut Checker, limits: &JobLimits) {
+    for (key, time) in [
+        ("defaultTime", limits.default_time),
+        ("maxTime", limits.max_time),
+    ] {
+        if time.is_some_and(|time| !within_ten_years(&time, false) || time.nanos != 0) {
+            c.wrong(
+                key,
+                "must be whole seconds from PT1S to ten years; write PT12H",
+            );
+        }
+    }
+    if let (Some(default), Some(max)) = (&limits.default_time, &limits.max_time)
+        && default.seconds > max.seconds
+    {
+        let (default, max) = (
+            crate::duration::format(default),
+            crate::duration::format(max),
+        );
+        c.wrong(
+            "defaultTime",
+            format!("the default time {default} is longer than the maximum time {max}; change both together"),
+        );
+    }
+    if u8::try_from(limits.cpus_per_gpu).is_err() {
+        c.wrong("cpusPerGpu", "must be at most 255");
+    }
+    if u16::try_from(limits.memory_gb_per_gpu).is_err() {
+        c.wrong("memoryGBPerGpu", "must be at most 65535");
     }
 }
 

@@ -22,7 +22,7 @@ use trainyard_shared::{json, sweep};
 use super::follow::{Follow, Options};
 use super::wait::wait_for;
 use crate::api::Api;
-use crate::console::{Console, note};
+use crate::console::{Console, note, warn};
 use crate::context::Context;
 use crate::context_dir::ContextArgs;
 use crate::defaults::{self, Key};
@@ -148,6 +148,7 @@ async fn create_one(
         .create_job(request)
         .await
         .map_err(|status| parsed.explain(status))?;
+    warn(&job.warnings);
     if args.dry_run {
         context
             .output()
@@ -200,6 +201,7 @@ async fn create_array(
         .create_job_array(request)
         .await
         .map_err(|status| parsed.explain(status))?;
+    warn(&array.warnings);
     match context.output().format() {
         Format::Table => write(&array_text(&array, &name, args.dry_run))?,
         Format::Name => write(
@@ -488,6 +490,7 @@ mod tests {
             uid: "u-1".into(),
             size: 2,
             jobs: vec![format!("{name}-0"), format!("{name}-1")],
+            warnings: Vec::new(),
         };
         assert_eq!(
             array_text(&array, &name, false),

@@ -27,7 +27,7 @@ pub(in crate::job) struct OptionArgs {
     /// Which failures are retried [default: all but wallclock]
     #[arg(long, value_enum, value_delimiter = ',', value_name = "CAUSE")]
     retry_on: Vec<Cause>,
-    /// Longest time from start to end of a run: P1D, PT1H30M, 1.12:00:00 or 3600s [default: 7 days, or what the file says]
+    /// Longest time from start to end of a run: P1D, PT1H30M, 1.12:00:00 or 3600s [default: what the file says, the cluster's default, or 7 days]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     max_wall_clock_time: Option<Duration>,
     /// How long tasks that are being ended may still run, to save a checkpoint: PT2M [default: that of the site, 10 s]

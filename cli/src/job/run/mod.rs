@@ -14,7 +14,7 @@ use trainyard_shared::{json, validate};
 
 use super::create::{Given, OptionArgs, announce};
 use super::follow::{Follow, Options};
-use crate::console::{Console, note};
+use crate::console::{Console, note, warn};
 use crate::context::Context;
 use crate::context_dir::ContextArgs;
 use crate::error::Error;
@@ -142,6 +142,7 @@ pub(crate) async fn run(context: &Context, args: &RunArgs) -> Result<u8, Error> 
         wrong if wrong.is_empty() => status.into(),
         wrong => refusal(wrong, &given),
     })?;
+    warn(&job.warnings);
     let name = job.name.parse::<JobName>();
     let name = name.map_err(|error| Error::failure(error.to_string()))?;
     if args.detach {

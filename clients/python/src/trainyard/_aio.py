@@ -19,7 +19,7 @@ from ._changes import Changes, change_request, changes_of
 from ._client import add_dependencies, name_of, spec_of
 from ._config import Config
 from ._errors import JobFailedError, NotFoundError, Refusal
-from ._jobs import File, Known, Spec, creation, files_of, listing, message_of, new_data
+from ._jobs import File, Known, Spec, creation, files_of, listing, message_of, new_data, warned
 from ._protocol import method_of
 from ._schedulers import Connections, Patience
 from ._scope import Usual, experiment_in, only
@@ -239,7 +239,7 @@ class AsyncJobs:
         parent = await self._scope.experiment(workspace, experiment)
         if not wanted.HasField("cluster"):
             wanted.cluster.id = await self._scope.cluster(parent)
-        return AsyncJob(self._schedulers, await self._schedulers.call(creation(parent, name, wanted)))
+        return AsyncJob(self._schedulers, warned(await self._schedulers.call(creation(parent, name, wanted))))
 
     async def get(self, name: str, *, workspace: str | None = None, experiment: str | None = None) -> AsyncJob:
         """A job by its resource name, or by its last part."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import codecs
 import time
 import uuid
+import warnings
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
@@ -243,6 +244,13 @@ def creation(parent: str, name: str, spec: job_pb2.JobSpec) -> services_pb2.Crea
     return request
 
 
+def warned(job: job_pb2.Job) -> job_pb2.Job:
+    """Issues a Python warning for each reason why a job that was just created cannot start."""
+    for warning in job.warnings:
+        warnings.warn(f"{job.name}: {warning}", stacklevel=3)
+    return job
+
+
 def listing(filter: str, workspace: str, experiment: str, newest_first: bool) -> services_pb2.ListJobsRequest:
     """Asks for the first page of a list."""
     return services_pb2.ListJobsRequest(
@@ -265,7 +273,7 @@ class Jobs:
         parent = self._scope.experiment(workspace, experiment)
         if not wanted.HasField("cluster"):
             wanted.cluster.id = self._scope.cluster(parent)
-        return Job(self._schedulers, self._schedulers.call(creation(parent, name, wanted)))
+        return Job(self._schedulers, warned(self._schedulers.call(creation(parent, name, wanted))))
 
     def get(self, name: str, *, workspace: str | None = None, experiment: str | None = None) -> Job:
         """A job by its resource name, or by its last part."""

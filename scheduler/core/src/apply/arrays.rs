@@ -144,6 +144,7 @@ impl State {
                 uid: template.uid.clone(),
                 size,
                 jobs: (jobs.iter().map(|(job, _)| job.name().to_owned())).collect(),
+                warnings: Vec::new(),
             },
             jobs,
         })))
@@ -304,6 +305,7 @@ impl State {
                 uid: left.uid.clone(),
                 size: left.size,
                 jobs: (0..left.size).map(|i| format!("{name}-{i}")).collect(),
+                warnings: Vec::new(),
             };
             Some((left.uid, Reply::JobArray(answer)))
         };

@@ -8,13 +8,14 @@ use trainyard_proto::v1::{
     Cluster, DeleteClusterResponse, NodeDeallocationOption, ProvisioningState,
 };
 use trainyard_shared::names::ClusterName;
+use trainyard_shared::validate;
 
 use super::{Applied, Context, Prepared, check_etag, incomplete, parse};
 use crate::levels::POLICY;
 use crate::outcome::{Change, Refusal, Reply};
 use crate::quota::most_nodes;
 use crate::state::State;
-use crate::{class, resolve, scale};
+use crate::{class, job_limits, resolve, scale};
 
 /// Jobs that the answer to a forced deletion names.
 const NAMED_JOBS: usize = 100;
@@ -96,7 +97,7 @@ impl State {
         ))
     }
 
-    /// Changes the scale settings, from manual to auto-scale and back at any time, and the scheduling policy.
+    /// Changes the scale settings, from manual to auto-scale and back at any time, the scheduling policy and the limits for jobs.
     pub(super) fn update_cluster(
         &mut self,
         context: &mut Context,
@@ -122,7 +123,9 @@ impl State {
         let paths = paths.unwrap_or_default();
         let scales =
             |path: &String| path == "scale_settings" || path.starts_with("scale_settings.");
-        if let Some(path) = paths.iter().find(|path| !scales(path) && *path != POLICY) {
+        let is_limit = |path: &String| job_limits::PATHS.contains(&path.as_str());
+        let is_known = |path: &String| scales(path) || is_limit(path) || path == POLICY;
+        if let Some(path) = paths.iter().find(|path| !is_known(path)) {
             return Err(Refusal::invalid_field(
                 name,
                 "update_mask",
@@ -130,6 +133,15 @@ impl State {
                     "{path} of a cluster cannot be changed; scale_settings and scheduling_policy can"
                 ),
             ));
+        }
+        let is_named = |path: &str| paths.iter().any(|named| named == path);
+        let limits = job_limits::updated(current.job_limits, wanted.job_limits, is_named);
+        let violations = validate::cluster(&Cluster {
+            job_limits: limits,
+            ..Cluster::default()
+        });
+        if !violations.is_empty() {
+            return Err(Refusal::invalid(name, violations));
         }
         let scale = paths.is_empty() || paths.iter().any(scales);
         let changed = Cluster {
@@ -150,6 +162,7 @@ impl State {
             if paths.iter().any(|path| path == POLICY) {
                 cluster.scheduling_policy = wanted.scheduling_policy;
             }
+            cluster.job_limits = limits;
             cluster.etag = context.etag();
         }
         self.settle_cluster(context, name);

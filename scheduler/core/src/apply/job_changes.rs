@@ -80,22 +80,30 @@ impl State {
         if has(HELD) && job.held && !wanted.held && cluster.is_none() {
             self.check_release(context, &job)?;
         }
+        let before = job.spec.clone().unwrap_or_default();
         drop(job);
+        let mut spec = before.clone();
+        if cluster.is_some() {
+            spec.cluster = cluster;
+        }
+        if has(PRIORITY) {
+            spec.scheduling_priority = given.scheduling_priority;
+        }
+        if has(CONSTRAINTS) {
+            spec.constraints = given.constraints;
+        }
+        self.reapply_job_limits(&before, &mut spec)
+            .map_err(|violation| Refusal::invalid(name, vec![violation]))?;
         self.leave_queue(name);
         if let Some(job) = self.jobs.get_mut(name) {
             if has(HELD) {
                 job.held = wanted.held;
             }
-            let spec = job.spec.get_or_insert_default();
-            if cluster.is_some() {
-                spec.cluster = cluster;
-            }
-            if has(PRIORITY) {
-                spec.scheduling_priority = given.scheduling_priority;
-            }
-            if has(CONSTRAINTS) {
-                spec.constraints = given.constraints;
-            }
+            let stored = job.spec.get_or_insert_default();
+            stored.cluster = spec.cluster;
+            stored.scheduling_priority = spec.scheduling_priority;
+            stored.constraints = spec.constraints;
+            stored.resources_per_node = spec.resources_per_node;
         }
         self.job_changed(context, name);
         Ok(())
@@ -152,6 +160,9 @@ impl State {
         let cluster = self
             .usable_cluster(&parsed, spec.cluster.as_ref())
             .map_err(|violation| Refusal::invalid(name, vec![violation]))?;
+        spec.cluster = Some(cluster);
+        self.apply_job_limits(&mut spec)
+            .map_err(|violation| Refusal::invalid(name, vec![violation]))?;
         if let Some(on) = self.missing_dependency(context, &job) {
             return refuse(format!(
                 "{name} depends on {on}, which no longer exists, so its result is unknown; create that job again first, or \
@@ -183,7 +194,6 @@ impl State {
                 job.avoided_nodes.clear();
             }
             job.spec = Some(spec);
-            job.spec.get_or_insert_default().cluster = Some(cluster);
             job.execution_info = None;
             job.retry_count = 0;
             job.held = false;

@@ -165,6 +165,7 @@ impl State {
             Ok(cluster) => spec.cluster = Some(cluster),
             Err(violation) => violations.push(violation),
         }
+        violations.extend(self.apply_job_limits(&mut spec).err());
         if let Some(mounts) = spec.mount_volumes.as_ref()
             && let Err(more) = resolve::volumes(self, workspace, mounts, "mountVolumes")
         {

@@ -45,7 +45,7 @@ impl State {
             if self.start_fits(context, start, &mut admission) {
                 self.start_attempt(context, start);
                 if let (Some(admission), Some(job)) = (&mut admission, self.jobs.open(&start.job)) {
-                    admission.take(self, job, gpus_of(start));
+                    admission.take(job, gpus_of(start));
                 }
             }
         }

@@ -7,6 +7,7 @@ use trainyard_shared::validate;
 use super::{Applied, Context, check_etag, incomplete, parse};
 use crate::outcome::{Change, Refusal, Reply};
 use crate::state::State;
+use crate::user_limits;
 
 impl State {
     pub(super) fn update_quota(&mut self, context: &mut Context, command: &UpdateQuota) -> Applied {
@@ -40,6 +41,9 @@ impl State {
                 "gpu_hours" | "gpuHours" => quota.gpu_hours = wanted.gpu_hours,
                 "gpu_hours_period" | "gpuHoursPeriod" => {
                     quota.gpu_hours_period = wanted.gpu_hours_period;
+                }
+                path if user_limits::PATHS.contains(&path) => {
+                    user_limits::update(&mut quota, wanted, path);
                 }
                 other => {
                     return Err(Refusal::invalid_field(

@@ -16,7 +16,7 @@ pub(crate) struct Bounds {
     /// The most of everything that one of its nodes has.
     pub(crate) largest: Part,
     /// Whether it holds all of its nodes, so that no larger one will come.
-    is_complete: bool,
+    pub(crate) is_complete: bool,
 }
 
 impl Bounds {

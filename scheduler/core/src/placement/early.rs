@@ -14,7 +14,6 @@ use super::line::Shape;
 use super::order::Waiting;
 use super::queue::{Found, Walk};
 use super::start;
-use crate::admission::Admission;
 use crate::facts::{cluster_of, is_startable};
 use crate::kept::Kept;
 use crate::levels;
@@ -77,7 +76,8 @@ pub fn start_with(
         gpus,
         length: Length::of(state, job.model(), gpus),
     };
-    match walk.next(&waits, &mut Admission::new(state, now)) {
+    let mut admission = super::admission(state, |node| unresponsive.contains(node), now);
+    match walk.next(&waits, &mut admission) {
         Found::Starts(nodes) => Some(ApplyPlan {
             starts: vec![start(job.model(), nodes)],
             ..ApplyPlan::default()

@@ -11,7 +11,6 @@ use super::look::told;
 use super::policy::Policy;
 use super::queue::{Found, Walk};
 use super::room::Hold;
-use crate::admission::Admission;
 use crate::state::State;
 
 /// Jobs that get a reservation each.
@@ -25,7 +24,7 @@ pub(crate) fn forecast<'a>(
     now: &Timestamp,
     mut wanted: impl FnMut(&str) -> (bool, bool),
 ) -> (Vec<QueuedJob>, u64) {
-    let mut admission = Admission::new(state, now);
+    let mut admission = super::admission(state, &absent, now);
     let mut walk = Walk::new(state, cluster, now, &absent);
     let length = state.indexes.lines.get(&cluster.name).map_or(0, Line::len);
     let mut room = walk.room.clone();

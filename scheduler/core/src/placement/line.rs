@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use trainyard_proto::v1::{Job, JobSpec};
 
+use super::demand::Demand;
 use super::length::own_limit;
 use crate::capacity::{self, Part};
 use crate::facts::{OrderKey, QueueKey, cluster_of};
@@ -20,6 +21,7 @@ pub(crate) struct Line {
     streams: BTreeMap<Reverse<i32>, BTreeMap<String, Experiments>>,
     shapes: BTreeMap<Shape, Lengths>,
     length: usize,
+    pub(super) demand: Demand,
 }
 
 /// The jobs of one priority and user by experiment.
@@ -225,6 +227,7 @@ impl Line {
             return;
         };
         self.shapes.entry(entry.shape).or_default().add(&entry);
+        self.demand.add(job.model(), entry.shape);
         let model = job.model();
         let experiment = experiment_of(model);
         let (rank, sequence, index) = job.queue_key();
@@ -270,6 +273,7 @@ impl Line {
     }
 
     fn forget(&mut self, old: &Entry) {
+        self.demand.remove(old.job.model(), old.shape);
         if let Some(lengths) = self.shapes.get_mut(&old.shape) {
             lengths.remove(old);
             if lengths.is_empty() {

@@ -1,16 +1,17 @@
 //! The walk through a cluster's queue as one waiting job sees it: its place, who is before it, when it may start, and with what change at
 //! once. Explanations are made of this and never computed a second way.
 
+use std::collections::BTreeMap;
+
 use prost_types::{Duration, Timestamp};
 use trainyard_proto::v1::start_option::Change;
-use trainyard_proto::v1::{Cluster, EstimateBasis, StartEstimate, StartOption};
+use trainyard_proto::v1::{Cluster, EstimateBasis, ResourceId, StartEstimate, StartOption};
 
 use super::length::Length;
 use super::line::{Line, Shape};
 use super::order::Waiting;
 use super::queue::{Found, Walk};
-use super::reserved::Reserved;
-use super::room::{Reservation, Room};
+use super::room::Reservation;
 use crate::admission::Admission;
 use crate::capacity::Part;
 use crate::facts::workspace_of;
@@ -38,12 +39,16 @@ pub(crate) struct Look {
     pub(crate) free: u32,
     /// Nodes that have room for it too, but which it avoids.
     pub(crate) avoided: Vec<String>,
-    /// Jobs before it that could run some time, and the first of them.
+    /// What is free of each node that accepts jobs, once the jobs before it have started.
+    pub(crate) room: BTreeMap<String, Part>,
+    /// Jobs before it that wait for nodes, and the first of them.
     pub(crate) before: u64,
     /// See above.
     pub(crate) first: Option<String>,
     /// Seconds; from when on room is kept for others.
     pub(crate) kept_from: Option<i64>,
+    /// Whether it could start if it were the only job in the queue.
+    pub(crate) starts_alone: bool,
     /// When it may start.
     pub(crate) estimate: Option<StartEstimate>,
     /// Changes with which it would start now.
@@ -58,7 +63,7 @@ pub(crate) fn look(
     absent: impl Fn(&str) -> bool,
     now: &Timestamp,
 ) -> Option<Look> {
-    let mut admission = Admission::new(state, now);
+    let mut admission = super::admission(state, &absent, now);
     let mut walk = Walk::new(state, cluster, now, &absent);
     let line = state.indexes.lines.get(&cluster.name);
     let length = line.map_or(0, Line::len) as u64;
@@ -66,6 +71,7 @@ pub(crate) fn look(
     for (index, waits) in walk.queue(now).enumerate() {
         let is_asked = waits.job.name() == job;
         let (mut free, mut avoided, mut reserved) = (0, Vec::new(), Vec::new());
+        let mut room = BTreeMap::new();
         if is_asked {
             let (part, mut all) = (waits.shape.part, walk.avoided(&waits));
             reserved.extend(walk.reserved.against(job, waits.length.limit));
@@ -77,22 +83,35 @@ pub(crate) fn look(
             let nodes = walk.room.nodes().filter(|(_, free)| part.is_in(*free));
             let names = nodes.map(|(node, _)| &*node.name);
             avoided.extend(names.filter(|name| all.contains(name)).map(str::to_owned));
+            room.extend(
+                walk.room
+                    .nodes()
+                    .map(|(node, free)| (node.name.to_string(), free)),
+            );
         }
         let found = walk.next(&waits, &mut admission);
         if !is_asked {
-            if found != Found::NeverFits {
+            if found == Found::Waits {
                 before += 1;
                 first.get_or_insert_with(|| waits.job.name().to_owned());
             }
             continue;
         }
         let (mut estimate, mut options, mut kept_from) = (None, Vec::new(), None);
+        let mut starts_alone = true;
         if found == Found::Waits {
             walk.keep_before(&waits);
+            let alone = Walk::new(state, cluster, now, &absent);
+            starts_alone = alone.could_start(&waits.shape, waits.length, &walk.avoided(&waits));
             let later = reserved.iter().filter(|(_, wait)| *wait > 0);
             let later = later.map(|(_, wait)| now.seconds.saturating_add(*wait));
-            kept_from = later.chain(walk.room.kept_from(now.seconds)).min();
-            options = starts_now_with(state, cluster, &walk, &waits, &absent, now);
+            kept_from = (later.chain(alone.room.kept_from(now.seconds)).min())
+                .or_else(|| walk.room.kept_from(now.seconds).last().copied());
+            let mut changes = smaller(cluster, &walk, &waits, now);
+            changes.extend(other_clusters(state, cluster, &waits, &admission, &absent));
+            options.extend(changes.into_iter().map(|change| StartOption {
+                change: Some(change),
+            }));
             estimate = walk.estimate(&waits).map(told);
         }
         return Some(Look {
@@ -101,6 +120,8 @@ pub(crate) fn look(
             found,
             free,
             avoided,
+            room,
+            starts_alone,
             before,
             first,
             kept_from,
@@ -129,14 +150,12 @@ pub(super) fn told(found: Reservation<'_>) -> StartEstimate {
 }
 
 /// Changes of which each alone would let the job start now, the smallest of each kind.
-fn starts_now_with<'a>(
-    state: &'a State,
+fn smaller<'a>(
     cluster: &Cluster,
     walk: &Walk<'a>,
     waits: &Waiting<'a>,
-    absent: impl Fn(&str) -> bool,
     now: &Timestamp,
-) -> Vec<StartOption> {
+) -> Vec<Change> {
     let mut changes = Vec::new();
     let avoided = walk.avoided(waits);
     let shorter = |limit: &i64| {
@@ -151,8 +170,9 @@ fn starts_now_with<'a>(
     let from = walk.room.kept_from(now.seconds).into_iter();
     let mut limits = from.map(|from| from - now.seconds);
     if let Some(limit) = limits.find(shorter).filter(|limit| *limit >= SHORTEST_S) {
+        let max = cluster.job_limits.and_then(|limits| limits.max_time);
         changes.push(Change::MaxWallClockTime(Duration {
-            seconds: limit,
+            seconds: max.map_or(limit, |max| limit.min(max.seconds)),
             nanos: 0,
         }));
     }
@@ -172,26 +192,46 @@ fn starts_now_with<'a>(
         });
         changes.extend(fewer.map(Change::GpusPerNode));
     }
+    changes
+}
+
+/// Other clusters of the workspace without a queue, on which the job would start now.
+fn other_clusters(
+    state: &State,
+    cluster: &Cluster,
+    waits: &Waiting<'_>,
+    admission: &Admission,
+    absent: impl Fn(&str) -> bool,
+) -> Vec<Change> {
+    let job = waits.job.model();
     let others = state.clusters.values().filter(|other| {
         other.name != cluster.name
             && teams::is_team(other, workspace_of(waits.job.name()))
             && !scale::is_deleting(other)
             && !state.indexes.queues.contains_key(&other.name)
     });
-    let with_room = others.filter(|other| {
-        let room = Room::new(state, &other.name, now, &absent);
-        let reserved = Reserved::new(state, &other.name, now);
-        let closed = reserved.against(waits.job.name(), waits.length.limit);
-        let closed: Vec<&str> = closed.map(|(node, _)| node).collect();
-        room.count(waits.shape.part, &closed) >= waits.shape.fewest
-    });
-    changes.extend(
-        with_room
-            .take(CLUSTERS)
-            .map(|other| Change::Cluster(other.name.clone())),
-    );
-    let option = |change| StartOption {
-        change: Some(change),
+    let starts = |other: &&Cluster| {
+        let mut moved = job.clone();
+        let spec = moved.spec.get_or_insert_default();
+        spec.cluster = Some(ResourceId {
+            id: other.name.clone(),
+        });
+        if state.apply_job_limits(spec).is_err() {
+            return false;
+        }
+        let shape = Shape::of(spec);
+        let mut walk = Walk::new(state, other, admission.now(), &absent);
+        let gpus = shape.gpus(walk.room.gpus_of_a_node());
+        let waits = Waiting {
+            shape,
+            gpus,
+            length: Length::of(state, &moved, gpus),
+            ..*waits
+        };
+        matches!(walk.next(&waits, &mut admission.clone()), Found::Starts(_))
     };
-    changes.into_iter().map(option).collect()
+    let found = others.filter(starts).take(CLUSTERS);
+    found
+        .map(|other| Change::Cluster(other.name.clone()))
+        .collect()
 }

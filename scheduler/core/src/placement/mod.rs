@@ -12,6 +12,7 @@
 //! | 3, 4 | `room` | which nodes have room for a part of a job, and which of them a gang gets: all or none |
 //! | | `topology` | of the nodes with room, those of the fewest switches |
 //! | | `suspects` | nodes on which jobs failed: which ones a job avoids, and which are quarantined |
+//! | | `claims` | for which waiting jobs quota is kept; `demand` says what each user's jobs ask for |
 //! | 5 | `queue` | who starts, who waits with a reservation, and who may pass |
 //! | 6 | `preempt` | who gives way to a job of a higher priority |
 //! | | `early` | the same walk for a job that is about to be made |
@@ -26,6 +27,8 @@
 
 mod ahead;
 mod bounds;
+mod claims;
+mod demand;
 mod departures;
 mod early;
 mod fleet;
@@ -52,11 +55,11 @@ use prost_types::Timestamp;
 use trainyard_proto::store::v1::{ApplyPlan, Start, StartNode};
 use trainyard_proto::v1::{Cluster, Job};
 
-use crate::admission::Admission;
 use crate::state::State;
 use crate::{scale, time, windows};
 
 pub(crate) use bounds::Bounds;
+pub(crate) use claims::admission;
 pub use early::start_with;
 pub(crate) use fleet::{Berth, Fleet};
 pub(crate) use forecast::forecast;
@@ -82,7 +85,7 @@ const ASKING: u32 = 16;
 
 /// What to do now. `unresponsive` nodes (by the leases) get nothing new.
 pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> ApplyPlan {
-    let mut admission = Admission::new(state, now);
+    let mut admission = admission(state, |node| unresponsive.contains(node), now);
     let targets = scale::targets(state, now, &admission);
     let Growth {
         assignments,
@@ -130,7 +133,9 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
         if asking == 0 && (walk.is_over() || walk.fits_nobody()) {
             continue;
         }
-        for waits in walk.queue(now) {
+        let mut users = claims::Users::new(state, cluster, &walk);
+        let mut queue = walk.queue(now);
+        while let Some(waits) = queue.next() {
             if plan.starts.len() >= MAX_STARTS || parts >= MAX_PARTS {
                 return plan;
             }
@@ -150,6 +155,9 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
                         plan.preemptions.extend(given_way);
                         break;
                     }
+                }
+                Found::Limited(_) if users.is_held_back(&waits, &mut admission) => {
+                    queue.skip_user()
                 }
                 Found::Waits | Found::Limited(_) | Found::NeverFits => {}
             }

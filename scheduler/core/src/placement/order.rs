@@ -67,6 +67,8 @@ pub(crate) struct InOrder<'a> {
     streams: Vec<Stream<'a>>,
     /// The first job of each stream.
     heads: BinaryHeap<Reverse<Head>>,
+    /// The user of the job that came up last.
+    last_user: usize,
 }
 
 /// Priority, place, age and stream of a job.
@@ -82,6 +84,8 @@ struct User<'a> {
     had: f64,
     /// The same, with those that his jobs will take which have come up.
     will_have: f64,
+    /// See [`InOrder::skip_user`].
+    is_skipped: bool,
 }
 
 /// What is left of the jobs of one priority, user and experiment.
@@ -167,6 +171,7 @@ impl<'a> InOrder<'a> {
             users,
             streams,
             heads: BinaryHeap::new(),
+            last_user: 0,
         };
         let heads = ranks.into_iter().enumerate();
         let heads = heads.filter_map(|(stream, rank)| {
@@ -175,6 +180,13 @@ impl<'a> InOrder<'a> {
         });
         order.heads = heads.collect::<Vec<_>>().into();
         order
+    }
+
+    /// Leaves out all further jobs of the user whose job came up last.
+    pub(crate) fn skip_user(&mut self) {
+        if let Some(user) = self.users.get_mut(self.last_user) {
+            user.is_skipped = true;
+        }
     }
 
     /// Turns to the next job of a stream, and gives its place and age.
@@ -250,6 +262,11 @@ impl<'a> Iterator for InOrder<'a> {
     fn next(&mut self) -> Option<Self::Item> {
         loop {
             let Reverse((rank, noted, key, index)) = *self.heads.peek()?;
+            self.last_user = self.streams.get(index)?.user;
+            if self.users.get(self.last_user)?.is_skipped {
+                self.heads.pop();
+                continue;
+            }
             let place = self.place(index)?;
             if place > noted {
                 *self.heads.peek_mut()? = Reverse((rank, place, key, index));

@@ -14,6 +14,7 @@ use trainyard_proto::store::v1::{Preemption, StartNode};
 use trainyard_proto::v1::{Cluster, EstimateBasis, NodeState, blocker::Reason};
 
 use super::bounds::Bounds;
+use super::claims::claim;
 use super::length::Length;
 use super::line::{Lengths, Line, Shape};
 use super::order::{Hardware, InOrder, Waiting};
@@ -69,7 +70,7 @@ pub(crate) struct Walk<'a> {
 pub(crate) enum Found {
     /// It starts.
     Starts(Vec<StartNode>),
-    /// It waits for a limit, and blocks nobody.
+    /// It waits for a limit, and holds no reservation.
     Limited(Reason),
     /// The cluster will never have what it asks for; it blocks nobody.
     NeverFits,
@@ -183,6 +184,9 @@ impl<'a> Walk<'a> {
     /// Looks at the next job of the queue.
     pub(crate) fn next(&mut self, waits: &Waiting<'a>, admission: &mut Admission) -> Found {
         let found = self.find(waits, admission);
+        if matches!(found, Found::Limited(_) | Found::Waits) {
+            claim(self.state, self.cluster, waits, admission);
+        }
         self.in_vain = match found {
             Found::Starts(_) => 0,
             Found::Limited(_) | Found::NeverFits | Found::Waits => self.in_vain.saturating_add(1),
@@ -194,7 +198,9 @@ impl<'a> Walk<'a> {
         if self.bounds.excludes(&waits.shape) {
             return Found::NeverFits;
         }
-        if let Err(reason) = admission.admits(self.state, waits.job.model(), waits.gpus) {
+        if let Err(reason) =
+            admission.admits_queued(self.state, self.cluster, waits.job, waits.gpus)
+        {
             return Found::Limited(reason);
         }
         if let Some(pause) = storage_pause(waits.job.model(), self.now) {
@@ -202,7 +208,7 @@ impl<'a> Walk<'a> {
         }
         match self.place(waits) {
             Some(nodes) => {
-                admission.take(self.state, waits.job.model(), waits.gpus);
+                admission.take_queued(waits.job, waits.gpus);
                 Found::Starts(nodes)
             }
             None => {

@@ -26,6 +26,7 @@ mod histories;
 mod incremental;
 mod job_changes;
 mod lease;
+mod limits;
 mod lists;
 mod nodes;
 mod placement;

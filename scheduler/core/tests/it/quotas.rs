@@ -88,17 +88,20 @@ fn a_create_over_a_limit_is_refused_with_the_numbers() {
 }
 
 #[test]
-fn a_job_over_a_limit_waits_with_the_reason_and_blocks_nobody() {
-    let mut w = World::new(2, 4);
+fn a_job_over_a_limit_waits_with_the_reason_and_is_passed_only_with_what_is_left() {
+    let mut w = World::new(3, 4);
     let limits = Quota {
         gpus: Some(5),
         ..named(WORKSPACE)
     };
     set(&mut w, limits, &["gpus"]).unwrap();
     w.submit("whole", 1);
-    w.submit("too-much", 1);
     w.submit_gpus("small", 1, 1);
     w.plan();
+    w.submit("too-much", 1);
+    w.submit_gpus("no-gpu", 1, 0);
+    w.plan();
+    assert_eq!(w.execution("no-gpu"), ExecutionState::Running);
     assert_eq!(w.execution("whole"), ExecutionState::Running);
     assert_eq!(w.execution("too-much"), ExecutionState::Queued);
     assert_eq!(w.execution("small"), ExecutionState::Running);
@@ -114,7 +117,7 @@ fn a_job_over_a_limit_waits_with_the_reason_and_blocks_nobody() {
         (WORKSPACE, "gpus", 4.0, 5.0, 5.0)
     );
     assert_eq!(usage(&w, W, "gpus").current_value, 5.0);
-    assert_eq!(usage(&w, "", "runningJobs").current_value, 2.0);
+    assert_eq!(usage(&w, "", "runningJobs").current_value, 3.0);
     assert_eq!(usage(&w, "workspaces/-", "queuedJobs").current_value, 1.0);
     // Lifted: it starts.
     w.report("n1", "whole", Cleaned);

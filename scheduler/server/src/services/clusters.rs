@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tonic::{Request, Response, Status};
 use trainyard_core::access::Need;
 use trainyard_core::filter::Kind as FilterKind;
+use trainyard_core::job_limits;
 use trainyard_core::levels::Level;
 use trainyard_core::{ClustersQuery, MOST_QUEUED_JOBS, Reply};
 use trainyard_proto::store::v1::{self as store, command::Kind};
@@ -162,11 +163,19 @@ impl ClusterService for Clusters {
         } else {
             &MUTABLE[..1]
         };
-        let (paths, mask) = mask::named(request.update_mask.as_ref(), "Cluster", mutable)?;
+        let mask = request.update_mask.as_ref();
+        let mutable = mask::with_newer(
+            mask,
+            mutable,
+            &job_limits::PATHS,
+            given.job_limits.is_some(),
+        );
+        let (paths, mask) = mask::named(mask, "Cluster", &mutable)?;
         // What the mask leaves out is not looked at, so it can be anything.
         let mut cluster = Cluster {
             name: given.name,
             etag: given.etag,
+            job_limits: job_limits::updated(None, given.job_limits, |path| paths.contains(path)),
             ..Cluster::default()
         };
         if paths.contains("scale_settings") {

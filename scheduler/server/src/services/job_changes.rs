@@ -16,7 +16,7 @@ use trainyard_shared::facts::applies_to;
 use trainyard_shared::names::{JobName, last_segment};
 use trainyard_shared::validate;
 
-use super::jobs::{check_cluster, check_retry, list_parent};
+use super::jobs::{check_cluster, check_priority, check_retry, list_parent};
 use super::resource::{self, SCAN_BUDGET};
 use super::{check, name, required, unexpected};
 use crate::access::{self, Reader};
@@ -65,6 +65,7 @@ pub(super) async fn run(
     {
         return Err(status);
     }
+    let warnings = warnings(context, &changed);
     let mut bytes = 0;
     let fits = |name: &String| {
         bytes += name.len() + 3;
@@ -74,7 +75,16 @@ pub(super) async fn run(
         changed: changed.len() as u64,
         jobs: changed.into_iter().take_while(fits).collect(),
         skipped: skipped.groups.into_values().collect(),
+        warnings,
     })
+}
+
+/// Why the first of the changed jobs can never start, if it is queued. The others are mostly like it.
+fn warnings(context: &Context, changed: &[String]) -> Vec<String> {
+    let state = context.state();
+    let first = changed.first().and_then(|name| state.job(name));
+    let queued = first.filter(|job| job.execution_state() == ExecutionState::Queued && !job.held);
+    queued.map(|job| state.warnings(&job)).unwrap_or_default()
 }
 
 /// One call in progress.
@@ -199,6 +209,7 @@ impl Call<'_> {
                     ..JobSpec::default()
                 };
                 let job: JobName = name("names", &job.name)?;
+                check_priority(self.context, &job, &spec)?;
                 check_cluster(self.context, &job.workspace(), &spec)
             }
             _ => Ok(()),

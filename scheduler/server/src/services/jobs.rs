@@ -10,10 +10,11 @@ use trainyard_proto::store::v1::{self as store, command::Kind};
 use trainyard_proto::v1::job_service_server::JobService;
 use trainyard_proto::v1::{
     ChangeJobsRequest, ChangeJobsResponse, CreateJobArrayRequest, CreateJobArrayResponse,
-    CreateJobRequest, DeleteJobRequest, ExplainJobRequest, GetJobRequest, Job, JobExplanation,
-    JobSpec, ListJobFilesRequest, ListJobFilesResponse, ListJobsRequest, ListJobsResponse,
-    RetryJobRequest, Role, StreamLogsRequest, TerminateJobRequest, TerminateJobsRequest,
-    TerminateJobsResponse, UpdateJobRequest, WatchJobRequest,
+    CreateJobRequest, DeleteJobRequest, ExecutionState, ExplainJobRequest, GetJobRequest, Job,
+    JobExplanation, JobSpec, ListJobFilesRequest, ListJobFilesResponse, ListJobsRequest,
+    ListJobsResponse, RetryJobRequest, Role, SchedulingPriority, StreamLogsRequest,
+    TerminateJobRequest, TerminateJobsRequest, TerminateJobsResponse, UpdateJobRequest,
+    WatchJobRequest,
 };
 use trainyard_shared::names::{ClusterName, ExperimentName, JobName, WorkspaceName};
 use trainyard_shared::{sweep, validate};
@@ -51,9 +52,17 @@ impl Jobs {
     /// Has a command carried out whose answer is the job.
     async fn change(&self, command: Kind) -> Result<Response<Job>, Status> {
         match self.0.propose(command).await? {
-            Reply::Job(job) => Ok(Response::new(*job)),
+            Reply::Job(job) => Ok(self.with_warnings(*job)),
             other => Err(unexpected(&other)),
         }
+    }
+
+    /// Adds to a queued job why it can never start.
+    fn with_warnings(&self, mut job: Job) -> Response<Job> {
+        if job.execution_state() == ExecutionState::Queued {
+            job.warnings = self.0.state().warnings(&job);
+        }
+        Response::new(job)
     }
 }
 
@@ -75,6 +84,7 @@ impl JobService for Jobs {
         let mut spec = required("job.spec", request.job.and_then(|job| job.spec))?;
         check(&name, &validate::job(&spec))?;
         check_cluster(&self.0, &parent.workspace(), &spec)?;
+        check_priority(&self.0, &name, &spec)?;
         let command = store::CreateJob {
             secrets: self.0.secrets.take(&mut spec)?,
             job: Some(new_job(name.to_string(), spec, user)),
@@ -83,7 +93,7 @@ impl JobService for Jobs {
         match early::create_job(&self.0, command, request.validate_only).await? {
             Reply::Job(job) => {
                 submission.created_job(&job, request.validate_only);
-                Ok(Response::new(*job))
+                Ok(self.with_warnings(*job))
             }
             other => Err(unexpected(&other)),
         }
@@ -103,19 +113,23 @@ impl JobService for Jobs {
         let mut sweep = required("sweep", request.sweep)?;
         check(&name, &validate::job(&spec))?;
         check_cluster(&self.0, &parent.workspace(), &spec)?;
+        check_priority(&self.0, &name, &spec)?;
         // Before the command is made: what is applied from the log never changes.
         sweep::as_typed(&mut spec, &mut sweep);
         check(&name, &validate::array_members(&spec, &sweep))?;
+        let secrets = self.0.secrets.take(&mut spec)?;
+        let template = new_job(name.to_string(), spec, user);
+        let warnings = self.0.state().warnings(&template);
         let command = Kind::CreateJobArray(store::CreateJobArray {
-            secrets: self.0.secrets.take(&mut spec)?,
-            job: Some(new_job(name.to_string(), spec, user)),
+            secrets,
+            job: Some(template),
             sweep: Some(sweep),
             request_id: request.request_id,
         });
         match self.0.create(command, request.validate_only).await? {
             Reply::JobArray(array) => {
                 submission.created_array(&array, request.validate_only);
-                Ok(Response::new(array))
+                Ok(Response::new(CreateJobArrayResponse { warnings, ..array }))
             }
             other => Err(unexpected(&other)),
         }
@@ -251,6 +265,7 @@ impl JobService for Jobs {
         }
         if paths.contains("spec.scheduling_priority") {
             spec.scheduling_priority = asked.scheduling_priority;
+            check_priority(&self.0, &name, &spec)?;
         }
         if paths.contains("spec.constraints") {
             spec.constraints = asked.constraints;
@@ -359,7 +374,9 @@ pub(super) fn check_retry(context: &Context, name: &JobName) -> Result<(), Statu
         .job(name.as_str())
         .and_then(|job| job.into_owned().spec);
     drop(state);
-    check_cluster(context, &name.workspace(), &spec.unwrap_or_default())
+    let spec = spec.unwrap_or_default();
+    check_priority(context, name, &spec)?;
+    check_cluster(context, &name.workspace(), &spec)
 }
 
 /// Sending a job to the cluster of another workspace needs a role there as well, unless the cluster is shared with the job's workspace.
@@ -382,6 +399,25 @@ pub(super) fn check_cluster(
         }
         _ => Ok(()),
     }
+}
+
+/// Refuses a priority above the caller's maximum. Operators have none.
+pub(super) fn check_priority(
+    context: &Context,
+    name: &JobName,
+    spec: &JobSpec,
+) -> Result<(), Status> {
+    let priority = spec.scheduling_priority();
+    let Some(caller) = access::caller().filter(|_| priority == SchedulingPriority::High) else {
+        return Ok(());
+    };
+    if access::require(context, Need::Role(Role::Operator), "").is_ok() {
+        return Ok(());
+    }
+    let checked = context
+        .state()
+        .check_priority(name.as_str(), &caller.user, priority);
+    checked.map_err(|refusal| status::refusal(&refusal))
 }
 
 /// A job as the log is to get it.

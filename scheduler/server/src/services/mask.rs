@@ -38,6 +38,18 @@ pub(super) fn named(
     Ok((found, FieldMask { paths }))
 }
 
+/// `mutable` and the `newer` paths. `*` leaves out the newer ones unless the request sets one (`are_given`), so that a client which does not
+/// know them never clears them.
+pub(super) fn with_newer(
+    mask: Option<&FieldMask>,
+    mutable: &[&'static str],
+    newer: &[&'static str],
+    are_given: bool,
+) -> Vec<&'static str> {
+    let is_all = mask.is_some_and(|mask| mask.paths == ["*"]);
+    [mutable, if is_all && !are_given { &[] } else { newer }].concat()
+}
+
 fn paths(
     mask: Option<&FieldMask>,
     message: &str,
@@ -61,6 +73,11 @@ fn paths(
         let whole = path.split('.').next().unwrap_or_default();
         let text = if mutable.contains(&whole) {
             format!("{path:?}: {whole} is changed as a whole; name {whole:?}")
+        } else if mutable
+            .iter()
+            .any(|known| known.split('.').next() == Some(whole))
+        {
+            format!("{path:?}: name the fields of {whole} one by one; what can be changed: {can}")
         } else if FIELDS
             .get(message)
             .is_some_and(|fields| fields.contains(whole))

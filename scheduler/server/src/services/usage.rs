@@ -5,7 +5,7 @@ use std::sync::Arc;
 use prost::Message as _;
 use prost_types::Timestamp;
 use tonic::{Request, Response, Status};
-use trainyard_core::{Refusal, Reply, State};
+use trainyard_core::{Refusal, Reply, State, user_limits};
 use trainyard_proto::store::v1::{self as store, command::Kind};
 use trainyard_proto::v1::usage_service_server::UsageService;
 use trainyard_proto::v1::{
@@ -59,7 +59,10 @@ impl UsageService for Usages {
         let quota = required("quota", request.quota)?;
         let name: QuotaName = name("quota.name", &quota.name)?;
         check_etag(&quota.etag)?;
-        let (_, mask) = mask::named(request.update_mask.as_ref(), "Quota", &MUTABLE)?;
+        let has_users = quota.each_user.is_some() || !quota.users.is_empty();
+        let mask = request.update_mask.as_ref();
+        let mutable = mask::with_newer(mask, &MUTABLE, &user_limits::PATHS, has_users);
+        let (_, mask) = mask::named(mask, "Quota", &mutable)?;
         check(&name, &validate::quota(&quota))?;
         let command = store::UpdateQuota {
             quota: Some(quota),

@@ -223,3 +223,102 @@ async fn a_report_is_answered_by_any_member() {
     assert!(refused.message().starts_with("parent: "), "{refused}");
     group.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn high_priority_is_refused_and_impossible_jobs_get_a_warning() {
+    let group = Group::start_with(1, |config| config.administrators = vec!["admin".into()]).await;
+    group.leader().await;
+    let admin = group.admin(0);
+    furnish(&admin, 0).await;
+    let ann = crate::access::user(&group, "ann", &[(Role::Contributor, "workspaces/w")]).await;
+    let mut quota = Quota {
+        name: QUOTA.into(),
+        each_user: Some(UserLimits {
+            running_jobs: Some(0),
+            max_priority: SchedulingPriority::Normal.into(),
+            ..UserLimits::default()
+        }),
+        ..Quota::default()
+    };
+    limit(&admin, quota.clone(), &["*"]).await.unwrap();
+    // A client that does not know limits for users does not clear them.
+    let each_user = quota.each_user.take();
+    assert_eq!(
+        limit(&admin, quota, &["*"]).await.unwrap().each_user,
+        each_user
+    );
+
+    let request = |priority: SchedulingPriority| {
+        let mut request = job_request(priority.as_str_name(), "");
+        let spec = request.job.as_mut().and_then(|job| job.spec.as_mut());
+        spec.unwrap().set_scheduling_priority(priority);
+        request
+    };
+    let create = |priority| {
+        ann.unary(move |calls| async move {
+            JobServiceClient::new(calls)
+                .create_job(request(priority))
+                .await
+        })
+    };
+    let create_array = |priority| {
+        ann.unary(move |calls| async move {
+            let CreateJobRequest { parent, job, .. } = request(priority);
+            let parameter = SweepParameter {
+                name: "X".into(),
+                values: vec!["1".into()],
+                ..SweepParameter::default()
+            };
+            let array = CreateJobArrayRequest {
+                parent,
+                job_id: "array".into(),
+                job,
+                sweep: Some(ParameterSweep {
+                    parameters: vec![parameter],
+                    ..ParameterSweep::default()
+                }),
+                ..CreateJobArrayRequest::default()
+            };
+            JobServiceClient::new(calls).create_job_array(array).await
+        })
+    };
+    let mut job = create(SchedulingPriority::Normal).await.unwrap();
+    let array = create_array(SchedulingPriority::Normal).await.unwrap();
+    for warnings in [&job.warnings, &array.warnings] {
+        assert!(
+            warnings
+                .iter()
+                .any(|it| it.contains("limits running jobs to 0")),
+            "{warnings:?}"
+        );
+    }
+    job.spec
+        .as_mut()
+        .unwrap()
+        .set_scheduling_priority(SchedulingPriority::High);
+    let raise = UpdateJobRequest {
+        job: Some(job),
+        update_mask: Some(prost_types::FieldMask {
+            paths: vec!["spec.scheduling_priority".into()],
+        }),
+    };
+    let update = ann.unary(|calls| {
+        let raise = raise.clone();
+        async move { JobServiceClient::new(calls).update_job(raise).await }
+    });
+    for refused in [
+        update.await.unwrap_err(),
+        create(SchedulingPriority::High).await.unwrap_err(),
+        create_array(SchedulingPriority::High).await.unwrap_err(),
+    ] {
+        assert!(
+            refused.message().contains("maximum priority of ann"),
+            "{refused}"
+        );
+    }
+    JobServiceClient::new(admin)
+        .update_job(raise)
+        .await
+        .unwrap();
+    group.stop().await;
+}

@@ -357,10 +357,16 @@ impl Chaos {
                     queued_jobs: Some(u32::from(c % 16)),
                     gpu_hours: (b.is_multiple_of(7)).then(|| f64::from(c) / 10.0),
                     gpu_hours_period: None,
-                    etag: String::new(),
+                    each_user: (b % 4 == 1).then(|| UserLimits {
+                        gpus: Some(u32::from(c % 9)),
+                        running_jobs: Some(u32::from(c % 4)),
+                        ..UserLimits::default()
+                    }),
+                    ..Quota::default()
                 }),
                 update_mask: mask(match d % 4 {
                     0 => &["clusters", "queued_jobs"],
+                    1 if c >= 192 => &["each_user.gpus", "each_user.running_jobs"],
                     1 => &["nodes", "gpus"],
                     2 => &["running_jobs", "gpu_hours"],
                     _ => &["nonsense"],

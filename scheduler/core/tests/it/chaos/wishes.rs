@@ -77,6 +77,14 @@ pub(super) fn new_cluster(s: &Step, uid: String) -> Cluster {
             }),
             ..SchedulingPolicy::default()
         }),
+        job_limits: (s.c % 8 == 5).then(|| JobLimits {
+            default_time: Some(Duration {
+                seconds: 600,
+                nanos: 0,
+            }),
+            cpus_per_gpu: 1,
+            ..JobLimits::default()
+        }),
         user_account_settings: (s.d == 99).then(|| UserAccountSettings {
             admin_user_name: "bob".to_owned(),
             ..UserAccountSettings::default()

@@ -1,0 +1,166 @@
+//! Requests that no quota or node can satisfy however long the job waits. Explanations and the warnings at submission share these.
+
+use trainyard_proto::v1::{
+    Blocker, Cluster, Job, JobSpec, LargerThanCluster, LargerThanNode, ResourceId, blocker::Reason,
+};
+use trainyard_shared::names::{JobName, last_segment};
+
+use super::{blocker, limits, summary};
+use crate::admission::Request;
+use crate::capacity::{self, Part};
+use crate::facts::workspace_of;
+use crate::placement::Bounds;
+use crate::scale;
+use crate::state::State;
+
+impl State {
+    /// Why a job that is submitted cannot start until a limit or its cluster is changed: one sentence for each reason. Only the job's name,
+    /// user and spec are read, so it may be the template of an array.
+    pub fn warnings(&self, job: &Job) -> Vec<String> {
+        let resolved = || {
+            let (name, spec) = (job.name.parse::<JobName>().ok()?, job.spec.as_ref()?);
+            let id = self
+                .cluster_meant(&name.workspace(), &spec.cluster.as_ref()?.id)
+                .ok()?;
+            Some((spec, self.clusters.get(id.as_str())?))
+        };
+        let Some((spec, cluster)) = resolved() else {
+            return Vec::new();
+        };
+        let mut spec = spec.clone();
+        if job.creation_time.is_none() {
+            // A template has no defaults yet. What they refuse is reported by the create.
+            spec.cluster = Some(ResourceId {
+                id: cluster.name.clone(),
+            });
+            let _ = self.apply_job_limits(&mut spec);
+        }
+        let owner = last_segment(workspace_of(&cluster.name));
+        let sentence = |blocker: &Blocker| match blocker.reason {
+            Some(Reason::LargerThanCluster(_)) => {
+                format!(
+                    "{}; an owner of workspace {owner} or an administrator can resize the cluster",
+                    summary(blocker)
+                )
+            }
+            Some(Reason::LargerThanNode(_)) => {
+                format!(
+                    "{}; only an administrator can provide larger nodes",
+                    summary(blocker)
+                )
+            }
+            _ => summary(blocker),
+        };
+        let mut reasons: Vec<String> = self
+            .impossible(job, &spec, cluster)
+            .iter()
+            .map(sentence)
+            .collect();
+        if reasons.is_empty() {
+            reasons.extend(self.too_few_hosts(&spec, cluster));
+        }
+        reasons
+            .iter()
+            .map(|reason| format!("the job cannot start: {reason}"))
+            .collect()
+    }
+
+    /// Everything that keeps the job from ever starting on this cluster.
+    pub(super) fn impossible(&self, job: &Job, spec: &JobSpec, cluster: &Cluster) -> Vec<Blocker> {
+        let mut found = Vec::new();
+        found.extend(larger_than_cluster(spec, cluster));
+        found.extend(self.larger_than_node(spec, cluster));
+        if !self.quotas.is_empty() {
+            let node = self.largest_node(cluster).unwrap_or_default();
+            let request = Request::of(job, capacity::gpus_of(spec, node.gpus));
+            found.extend(request.impossible(self).map(|over| {
+                let remedy = limits::remedy(&over);
+                blocker(Reason::OverQuota(over), remedy)
+            }));
+        }
+        found
+    }
+
+    fn larger_than_node(&self, spec: &JobSpec, cluster: &Cluster) -> Option<Blocker> {
+        let (part, bounds) = (Part::of(spec), Bounds::of(self, cluster));
+        if part.is_within(bounds.largest) {
+            return None;
+        }
+        let node = if bounds.is_complete && bounds.nodes > 0 {
+            bounds.largest
+        } else if self.sizes_for(cluster).any(|size| part.is_within(size)) {
+            return None;
+        } else {
+            self.sizes_for(cluster).reduce(Part::greatest)?
+        };
+        let most = part.usable(node);
+        let (wanted, largest, all, resource, name) = [
+            (part.gpus, most.gpus, node.gpus, "", "GPUs"),
+            (part.cpus, most.cpus, node.cpus, "cpus", "CPUs"),
+            (
+                part.memory_gb,
+                most.memory_gb,
+                node.memory_gb,
+                "memoryGB",
+                "GB of memory",
+            ),
+        ]
+        .into_iter()
+        .find(|(wanted, largest, ..)| wanted > largest)?;
+        let mut remedy = match largest {
+            0 => "use another cluster".to_owned(),
+            _ => format!("ask for at most {largest} {name} of each node, or for more nodes"),
+        };
+        if largest < all {
+            let kept = all - largest;
+            remedy = format!(
+                "{kept} more are kept for GPU jobs by `trainyard cluster policy`; {remedy}"
+            );
+        }
+        let reason = Reason::LargerThanNode(LargerThanNode {
+            wanted,
+            largest,
+            resource: resource.to_owned(),
+        });
+        Some(blocker(reason, remedy))
+    }
+
+    /// The cluster may grow large enough, but the site has too few such hosts.
+    fn too_few_hosts(&self, spec: &JobSpec, cluster: &Cluster) -> Option<String> {
+        let (part, wanted) = (
+            Part::of(spec),
+            usize::try_from(capacity::fewest_nodes(spec)).ok()?,
+        );
+        let own = self
+            .indexes
+            .fleets
+            .get(&cluster.name)
+            .map_or(&[][..], |it| it.berths());
+        let own = own.iter().filter(|node| part.is_within(node.size));
+        if own.take(wanted).count() == wanted {
+            return None;
+        }
+        // Before the first host has joined, nothing is known.
+        self.sizes_for(cluster).next()?;
+        let fitting = self.sizes_for(cluster).filter(|size| part.is_within(*size));
+        let hosts = fitting.take(wanted).count();
+        (hosts < wanted).then(|| {
+            format!(
+                "it wants {wanted} nodes and the site has {hosts} that fit it and its cluster; ask for less, or ask an administrator to \
+                 connect more hosts"
+            )
+        })
+    }
+}
+
+fn larger_than_cluster(spec: &JobSpec, cluster: &Cluster) -> Option<Blocker> {
+    let (wanted, target) = (capacity::fewest_nodes(spec), scale::ceiling(cluster));
+    (wanted > target).then(|| {
+        let limit = scale::auto(cluster).map_or("target", |_| "maximum");
+        let short = last_segment(&cluster.name);
+        blocker(
+            Reason::LargerThanCluster(LargerThanCluster { wanted, target }),
+            format!("raise the {limit} of cluster {short} to {wanted}, or ask for fewer nodes"),
+        )
+    })
+}

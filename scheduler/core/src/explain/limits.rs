@@ -1,0 +1,71 @@
+//! The words for a quota that holds a job back.
+
+use trainyard_proto::v1::OverQuota;
+use trainyard_shared::names::last_segment;
+
+/// Whether the limit would not admit the job even if nothing else ran.
+fn is_impossible(over: &OverQuota) -> bool {
+    over.wanted > over.limit || over.limit <= 0.0
+}
+
+fn workspace(over: &OverQuota) -> Option<&str> {
+    over.quota.strip_suffix("/quota").map(last_segment)
+}
+
+/// Which limit it is, with the numbers.
+pub(super) fn summary(over: &OverQuota) -> String {
+    let whose = match (over.user.as_str(), workspace(over)) {
+        ("", Some(workspace)) => format!("workspace {workspace}"),
+        ("", None) => "the site".to_owned(),
+        (user, Some(workspace)) => format!("user {user} in workspace {workspace}"),
+        (user, None) => format!("user {user}"),
+    };
+    let unit = match over.limit_name.as_str() {
+        "gpus" => "GPUs",
+        "runningJobs" => "running jobs",
+        _ => "GPU-hours",
+    };
+    let OverQuota {
+        wanted,
+        limit,
+        kept,
+        ..
+    } = over;
+    let used = (over.used * 100.0).round() / 100.0;
+    let quota = format!("the quota of {whose} limits {unit} to {limit}");
+    match over.kept_for.as_str() {
+        _ if is_impossible(over) && over.limit_name == "gpus" => {
+            format!("{quota}, and it wants {wanted}")
+        }
+        _ if is_impossible(over) => quota,
+        _ if *kept <= 0.0 => format!("{quota}: {used} used"),
+        "" => format!("{quota}: {used} used, {kept} kept for a job of another workspace"),
+        job => format!("{quota}: {used} used, {kept} kept for {job}"),
+    }
+}
+
+/// What lets the job start, and who can change the limit.
+pub(super) fn remedy(over: &OverQuota) -> String {
+    let mut command = "trainyard usage quota set".to_owned();
+    if let Some(workspace) = workspace(over) {
+        command.push_str(&format!(" -w {workspace}"));
+    }
+    if !over.user.is_empty() {
+        command.push_str(&format!(" --user {}", over.user));
+    }
+    let flag = match over.limit_name.as_str() {
+        "gpus" => "--gpus",
+        "runningJobs" => "--running-jobs",
+        _ => "--gpu-hours",
+    };
+    let raise = format!("an operator or administrator raises the limit with `{command} {flag}`");
+    if is_impossible(over) {
+        format!("it can never start unless {raise}")
+    } else if over.next_period.is_some() {
+        format!("it starts in the next period, or when {raise}")
+    } else if over.kept > 0.0 {
+        format!("it starts after that job, which is ahead in the queue, or when {raise}")
+    } else {
+        format!("it starts when other jobs under this limit have ended, or when {raise}")
+    }
+}

@@ -1,0 +1,163 @@
+//! Why too few nodes are free for a job: each node of its cluster is counted under exactly one reason.
+
+use std::collections::BTreeSet;
+
+use prost_types::Timestamp;
+use trainyard_proto::v1::{
+    Blocker, Cluster, Job, JobSpec, NodeState, NotEnoughNodes, blocker::Reason,
+};
+
+use super::blocker;
+use crate::capacity::{self, Part};
+use crate::facts::workspace_of;
+use crate::placement::Look;
+use crate::state::{State, nodes_of};
+use crate::{scale, windows};
+
+impl State {
+    pub(super) fn not_enough(
+        &self,
+        job: &Job,
+        spec: &JobSpec,
+        look: &Look,
+        cluster: &Cluster,
+        unresponsive: &BTreeSet<String>,
+        now: &Timestamp,
+    ) -> Blocker {
+        let (part, wanted) = (Part::of(spec), capacity::fewest_nodes(spec));
+        let mut found = NotEnoughNodes {
+            wanted,
+            free: look.free,
+            ..NotEnoughNodes::default()
+        };
+        let mut why = "";
+        let mut staying = 0;
+        for node in nodes_of(self, &cluster.name) {
+            if node.leaving {
+                found.leaving += 1;
+                continue;
+            }
+            staying += 1;
+            let closed = windows::closed(node, workspace_of(&job.name), now)
+                .or_else(|| windows::closed_to_teams(self, node, now));
+            match (node.state(), closed) {
+                (NodeState::Ready, Some(kept)) => {
+                    found.reserved += 1;
+                    found.drained += u32::from(windows::is_drain(kept));
+                    why = &kept.reason;
+                }
+                (NodeState::Ready, None) if unresponsive.contains(&node.name) => {
+                    found.silent += 1;
+                    found.unusable += 1;
+                }
+                (NodeState::Ready, None) if !part.is_within(capacity::size(node)) => {
+                    found.too_small += 1
+                }
+                (NodeState::Ready, None) => {
+                    let free = look.room.get(&node.name).copied().unwrap_or_default();
+                    if part.is_in(free) {
+                        found.avoided += u32::from(look.avoided.contains(&node.name));
+                    } else {
+                        count_busy(&mut found, part, free);
+                    }
+                }
+                (NodeState::Preparing, _) => found.preparing += 1,
+                _ => found.unusable += 1,
+            }
+        }
+        // An auto-scaling cluster asks for the rest in the next plan.
+        let goal = match scale::auto(cluster) {
+            Some(_) => scale::ceiling(cluster).min(scale::goal(cluster).max(wanted)),
+            None => scale::goal(cluster),
+        };
+        found.missing = goal.saturating_sub(staying);
+        let remedy = self.remedy(&found, look, cluster, why);
+        blocker(Reason::NotEnoughNodes(found), remedy)
+    }
+
+    /// `why`: the reason of a drain or reservation.
+    fn remedy(&self, found: &NotEnoughNodes, look: &Look, cluster: &Cluster, why: &str) -> String {
+        let why = if why.is_empty() {
+            "no reason given"
+        } else {
+            why
+        };
+        // Waiting helps only if the nodes that are in service are enough.
+        let in_service = found.free + found.busy + found.preparing;
+        let is_short = in_service < found.wanted;
+        let avoiding_matters = found.free + found.avoided >= found.wanted
+            || is_short && in_service + found.avoided >= found.wanted;
+        if let Some(node) = look.avoided.first().filter(|_| avoiding_matters) {
+            format!(
+                "it avoids {node}, where it or similar jobs failed, and starts when another node is free or that wait ends; trainyard job show lists its attempts"
+            )
+        } else if found.busy > 0 && !is_short {
+            "it starts when running jobs end".to_owned()
+        } else if found.preparing > 0 && (!is_short || found.reserved + found.unusable == 0) {
+            "it starts when the nodes are set up; trainyard node list says how far they are"
+                .to_owned()
+        } else if found.drained > 0 {
+            format!(
+                "it starts when its nodes are no longer drained or reserved ({why}); an operator ends a drain with `trainyard node undrain`"
+            )
+        } else if found.reserved > 0 {
+            format!("it starts when its nodes are not reserved for others any more ({why})")
+        } else if found.unusable > 0 && found.unusable == found.silent {
+            // `node list` calls a node silent only after several heartbeats, while placement skips it as soon as it disconnects.
+            "it starts when the agents of its nodes answer again".to_owned()
+        } else if found.unusable > 0 {
+            "repair the unusable nodes; trainyard node list says what is wrong with them".to_owned()
+        } else if found.missing == 0 && found.too_small > 0 {
+            "ask for less of each node, or for fewer nodes; trainyard node list shows what the nodes have".to_owned()
+        } else {
+            format!(
+                "connect {} more nodes: start trainyard-agent on hosts of the cluster's class; {}",
+                found.missing,
+                self.what_the_pool_lacks(cluster)
+            )
+        }
+    }
+}
+
+/// Counts a node on which other jobs leave only `free`, under the first resource that it lacks.
+fn count_busy(found: &mut NotEnoughNodes, part: Part, free: Part) {
+    found.busy += 1;
+    let free = part.usable(free);
+    if part.gpus > free.gpus {
+        found.too_few_gpus += 1;
+    } else if part.cpus > free.cpus {
+        found.too_few_cpus += 1;
+    } else if part.memory_gb > free.memory_gb {
+        found.too_little_memory += 1;
+    }
+}
+
+/// The counts as a sentence.
+pub(super) fn summary(found: &NotEnoughNodes) -> String {
+    let lacking = found.too_few_cpus + found.too_little_memory;
+    let counts = [
+        (found.busy.saturating_sub(lacking), "busy"),
+        (found.too_few_cpus, "with too few free CPUs"),
+        (found.too_little_memory, "with too little free memory"),
+        (found.too_small, "too small"),
+        (found.avoided, "avoided"),
+        (found.drained, "drained"),
+        (
+            found.reserved.saturating_sub(found.drained),
+            "reserved for others",
+        ),
+        (found.preparing, "being set up"),
+        (found.leaving, "leaving"),
+        (found.unusable, "unusable"),
+        (found.missing, "not there"),
+    ];
+    let counts = counts.iter().filter(|(count, _)| *count > 0);
+    let counts: String = counts
+        .map(|(count, what)| format!(", {count} {what}"))
+        .collect();
+    let free = found.free;
+    match found.wanted {
+        1 => format!("it wants a node: {free} free{counts}"),
+        wanted => format!("it wants {wanted} nodes: {free} free{counts}"),
+    }
+}

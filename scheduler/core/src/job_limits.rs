@@ -1,0 +1,158 @@
+//! A cluster's defaults and limits for jobs: run time, and CPUs and memory for each GPU.
+//!
+//! They are written into a job's spec when it is submitted, retried or moved, so placement and agents read the spec alone. A later change of
+//! the cluster's limits does not affect jobs that are already queued or running.
+
+use prost_types::Duration;
+use trainyard_proto::v1::{Cluster, JobLimits, JobSpec};
+use trainyard_shared::duration;
+use trainyard_shared::names::last_segment;
+use trainyard_shared::validate::FieldViolation;
+
+use crate::facts::workspace_of;
+use crate::query::DEFAULT_WALL_CLOCK_S;
+use crate::state::State;
+
+/// Paths of the limits in an update of a cluster.
+pub const PATHS: [&str; 4] = [
+    "job_limits.default_time",
+    "job_limits.max_time",
+    "job_limits.cpus_per_gpu",
+    "job_limits.memory_gb_per_gpu",
+];
+
+/// The `current` limits with the fields that `is_named` selects taken from `wanted`. `None` if no limit is left.
+pub fn updated(
+    current: Option<JobLimits>,
+    wanted: Option<JobLimits>,
+    is_named: impl Fn(&str) -> bool,
+) -> Option<JobLimits> {
+    let [default_time, max_time, cpus, memory] =
+        PATHS.map(|path| if is_named(path) { wanted } else { current }.unwrap_or_default());
+    let limits = JobLimits {
+        default_time: default_time.default_time,
+        max_time: max_time.max_time,
+        cpus_per_gpu: cpus.cpus_per_gpu,
+        memory_gb_per_gpu: memory.memory_gb_per_gpu,
+    };
+    (limits != JobLimits::default()).then_some(limits)
+}
+
+/// Refuses a time limit that is longer than the cluster's maximum.
+pub(crate) fn check_time(cluster: &Cluster, time: &Duration) -> Result<(), FieldViolation> {
+    let max = cluster.job_limits.and_then(|limits| limits.max_time);
+    let Some(max) = max.filter(|max| (time.seconds, time.nanos) > (max.seconds, max.nanos)) else {
+        return Ok(());
+    };
+    Err(FieldViolation {
+        field: "constraints.maxWallClockTime".to_owned(),
+        message: format!(
+            "{} is longer than the maximum time of cluster {}, {}; ask for less, or ask an owner of workspace {} to raise the maximum with \
+             `trainyard cluster policy --max-time`",
+            duration::format(time),
+            last_segment(&cluster.name),
+            duration::format(&max),
+            last_segment(workspace_of(&cluster.name)),
+        ),
+    })
+}
+
+/// The time limit that a spec names.
+pub(crate) fn time_of(spec: &JobSpec) -> Option<Duration> {
+    spec.constraints.as_ref()?.max_wall_clock_time
+}
+
+impl State {
+    /// Writes the defaults of the job's cluster into its spec, and checks its time limit. `spec.cluster` is a resource name.
+    pub(crate) fn apply_job_limits(&self, spec: &mut JobSpec) -> Result<(), FieldViolation> {
+        let Some(cluster) = spec
+            .cluster
+            .as_ref()
+            .and_then(|it| self.clusters.get(&it.id))
+        else {
+            return Ok(());
+        };
+        self.default_resources(cluster, spec);
+        limit_time(cluster, spec)
+    }
+
+    /// The same for a job that is changed from `before`. A job keeps a time limit that it already had on its cluster.
+    pub(crate) fn reapply_job_limits(
+        &self,
+        before: &JobSpec,
+        spec: &mut JobSpec,
+    ) -> Result<(), FieldViolation> {
+        if before.cluster != spec.cluster {
+            return self.apply_job_limits(spec);
+        }
+        match spec
+            .cluster
+            .as_ref()
+            .and_then(|it| self.clusters.get(&it.id))
+        {
+            Some(cluster) if time_of(before) != time_of(spec) => limit_time(cluster, spec),
+            _ => Ok(()),
+        }
+    }
+
+    fn default_resources(&self, cluster: &Cluster, spec: &mut JobSpec) {
+        let limits = cluster.job_limits.unwrap_or_default();
+        let Some(part) = spec.resources_per_node.as_mut() else {
+            return;
+        };
+        (part.cpus_left_per_gpu, part.memory_gb_left_per_gpu) = (0, 0);
+        match part.gpus {
+            Some(0) => {
+                part.cpus_left_per_gpu = limits.cpus_per_gpu;
+                // A job that names no memory takes none from GPU jobs as far as placement knows.
+                if part.memory_gb > 0 {
+                    part.memory_gb_left_per_gpu = limits.memory_gb_per_gpu;
+                }
+            }
+            Some(gpus) if limits.cpus_per_gpu > 0 || limits.memory_gb_per_gpu > 0 => {
+                // A default must not make a job larger than the nodes.
+                let node = self.largest_node(cluster);
+                let default = |each: u32, most: Option<u32>| {
+                    gpus.saturating_mul(each).min(most.unwrap_or(u32::MAX))
+                };
+                if part.cpus == 0 {
+                    part.cpus = default(limits.cpus_per_gpu, node.map(|it| it.cpus));
+                }
+                if part.memory_gb == 0 {
+                    part.memory_gb = default(limits.memory_gb_per_gpu, node.map(|it| it.memory_gb));
+                }
+            }
+            Some(_) | None => {}
+        }
+    }
+}
+
+/// Checks the job's time limit, or gives it the cluster's default.
+fn limit_time(cluster: &Cluster, spec: &mut JobSpec) -> Result<(), FieldViolation> {
+    if let Some(time) = time_of(spec) {
+        return check_time(cluster, &time);
+    }
+    let limits = cluster.job_limits.unwrap_or_default();
+    let max = limits
+        .max_time
+        .filter(|max| max.seconds < DEFAULT_WALL_CLOCK_S);
+    let Some(default) = limits.default_time.or(max) else {
+        return Ok(());
+    };
+    let constraints = spec.constraints.get_or_insert_default();
+    if constraints
+        .warning_time
+        .is_some_and(|warning| warning.seconds >= default.seconds)
+    {
+        return Err(FieldViolation {
+            field: "constraints.warningTime".to_owned(),
+            message: format!(
+                "must be shorter than the default time of cluster {}, {}; shorten it, or set maxWallClockTime",
+                last_segment(&cluster.name),
+                duration::format(&default),
+            ),
+        });
+    }
+    constraints.max_wall_clock_time = Some(default);
+    Ok(())
+}

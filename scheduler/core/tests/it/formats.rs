@@ -68,7 +68,7 @@ fn same_state(release: &str, newest: Level, known: usize) {
 }
 
 /// Kinds of commands that this release has.
-const KINDS: usize = 52;
+const KINDS: usize = 53;
 
 /// A history that lacks something after so many commands is begun anew: the files stay small.
 const LONGEST: usize = 2_000;

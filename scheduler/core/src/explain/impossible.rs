@@ -45,7 +45,7 @@ impl State {
             }
             Some(Reason::LargerThanNode(_)) => {
                 format!(
-                    "{}; only an administrator can provide larger nodes",
+                    "{}; an administrator can provide larger nodes",
                     summary(blocker)
                 )
             }
@@ -114,7 +114,7 @@ impl State {
         if largest < all {
             let kept = all - largest;
             remedy = format!(
-                "{kept} more are kept for GPU jobs by `trainyard cluster policy`; {remedy}"
+                "{kept} more are kept for GPU jobs, which an owner of the cluster can change with `trainyard cluster policy`; {remedy}"
             );
         }
         let reason = Reason::LargerThanNode(LargerThanNode {

@@ -31,6 +31,7 @@ const RARE: &[&str] = &[
     "horovod_settings",
     "torchrun_settings",
     "constraints",
+    "node_selector",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

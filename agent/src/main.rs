@@ -86,6 +86,14 @@ struct Options {
     /// Where the node is in the network, from the widest part to the narrowest, such as row1/rack3/switch7.
     #[arg(long, env = "TRAINYARD_AGENT_TOPOLOGY", value_name = "ROW/RACK/SWITCH")]
     topology: Option<String>,
+    /// Labels that jobs can require, such as nvlink,infiniband.
+    #[arg(
+        long,
+        env = "TRAINYARD_AGENT_LABELS",
+        value_name = "LABEL",
+        value_delimiter = ','
+    )]
+    labels: Vec<String>,
     /// User that tasks run as. Default: `trainyard`, or `nobody`.
     #[arg(long, env = "TRAINYARD_AGENT_TASK_USER", value_name = "NAME")]
     task_user: Option<String>,
@@ -261,6 +269,7 @@ impl Options {
             gpu_filter: None,
             node_class: self.node_class,
             topology: self.topology,
+            labels: self.labels,
             task_user: self.task_user,
             // What follows from other software on the host belongs into its file.
             task_users: self.task_users,

@@ -90,6 +90,7 @@ fn waiting(old: &Config, new: &Config) -> Vec<&'static str> {
         "gpu_filter": gpu_filter,
         "node_class": node_class,
         "topology": topology,
+        "labels": labels,
         "task_user": task_user,
         "task_users": task_users,
         "job_users": job_users,

@@ -242,7 +242,8 @@ fn free_gpus(node: &Node) -> String {
     }
 }
 
-/// What people see of a list; `FREE` are GPUs. The column `NETWORK` is there where any node says where it is.
+/// What people see of a list; `FREE` are GPUs. The column `NETWORK` is there where any node says where it is, and `LABELS`
+/// where any has labels.
 pub(crate) fn table(nodes: &[Node]) -> String {
     listed(nodes).render()
 }
@@ -253,10 +254,13 @@ fn listed(nodes: &[Node]) -> Table {
         inventory.is_some_and(|inventory| !inventory.topology.is_empty())
     };
     let network = nodes.iter().any(is_placed);
+    let mut inventories = nodes.iter().filter_map(|node| node.inventory.as_ref());
+    let labels = inventories.any(|inventory| !inventory.labels.is_empty());
     let mut columns = vec![
         "NAME", "STATE", "CLUSTER", "CLASS", "GPUS", ">CPUS", ">MEMORY", ">FREE",
     ];
     columns.extend(network.then_some("NETWORK"));
+    columns.extend(labels.then_some("LABELS"));
     columns.push("REASON");
     let mut table = Table::new(&columns);
     let now = now();
@@ -273,6 +277,7 @@ fn listed(nodes: &[Node]) -> Table {
             free_gpus(node),
         ];
         cells.extend(network.then(|| inventory.topology.clone()));
+        cells.extend(labels.then(|| inventory.labels.join(",")));
         cells.push(health::reason(node, &now));
         table.row(cells);
     }
@@ -314,6 +319,7 @@ fn details(node: &Node, now: &Timestamp) -> String {
         )
         .add_all("Reserved", reservation::lines(node))
         .add("Node class", &node.node_class)
+        .add("Labels", inventory.labels.join(", "))
         .add("Set-up", setup(node))
         .add_all(
             "Set-up error",

@@ -4,6 +4,7 @@
 
 use std::str::FromStr;
 
+use trainyard_proto::v1::ResourceId;
 use trainyard_shared::ids::{CLUSTER, EXPERIMENT, FILE_SERVER, JOB, spelled_out};
 use trainyard_shared::names::{
     ClusterName, ExperimentName, FileServerName, JobName, NameError, NodeName, WorkspaceName,
@@ -47,6 +48,14 @@ pub(crate) fn reference_to_job(given: &str) -> String {
 pub(crate) fn reference_to_cluster(job: &JobName, given: &str) -> Result<ClusterName, Error> {
     ClusterName::resolve(&job.workspace(), &spelled_out(given, CLUSTER))
         .map_err(|error| bad_name(&error))
+}
+
+/// The clusters of a list such as `a,b`, each as [`reference_to_cluster`] reads it.
+pub(crate) fn references_to_clusters(job: &JobName, list: &str) -> Result<Vec<ResourceId>, Error> {
+    let id = |given| Ok(reference_to_cluster(job, given)?.to_string());
+    list.split(',')
+        .map(|given| id(given).map(|id| ResourceId { id }))
+        .collect()
 }
 
 /// The workspace of that name.

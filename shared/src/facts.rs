@@ -1,6 +1,8 @@
 //! Small facts about protocol messages that every program needs.
 
-use trainyard_proto::v1::{ExecutionState, Job, JobAction, JobChange, NameValuePair};
+use trainyard_proto::v1::{
+    ExecutionState, Job, JobAction, JobChange, JobSpec, NameValuePair, ResourceId,
+};
 
 /// Whether the job has ended for good: it will not change its state any more.
 #[must_use]
@@ -18,6 +20,36 @@ pub fn is_final(state: ExecutionState) -> bool {
         | ExecutionState::Running
         | ExecutionState::Terminating => false,
     }
+}
+
+/// The clusters in which a job may start, in order of preference.
+#[must_use]
+pub fn clusters(spec: &JobSpec) -> &[ResourceId] {
+    match spec.clusters.as_slice() {
+        [] => spec.cluster.as_slice(),
+        several => several,
+    }
+}
+
+/// Replaces the clusters of a job. A single one is stored in `cluster` alone.
+pub fn set_clusters(spec: &mut JobSpec, mut clusters: Vec<ResourceId>) {
+    spec.cluster = clusters.first().cloned();
+    if clusters.len() == 1 {
+        clusters.clear();
+    }
+    spec.clusters = clusters;
+}
+
+/// A spec that has only the clusters of a list such as `a,b`; none for an empty text.
+#[must_use]
+pub fn spec_with_clusters(list: &str) -> JobSpec {
+    let ids = list.split(',').filter(|_| !list.is_empty());
+    let mut spec = JobSpec::default();
+    set_clusters(
+        &mut spec,
+        ids.map(|id| ResourceId { id: id.to_owned() }).collect(),
+    );
+    spec
 }
 
 /// One detail of an error.

@@ -16,6 +16,7 @@ pub mod facts;
 pub mod field;
 pub mod file;
 pub mod gpus;
+pub mod hardware;
 pub mod health;
 pub mod hidden;
 pub mod ids;

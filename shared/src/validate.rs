@@ -6,6 +6,7 @@
 
 mod administration;
 mod checks;
+mod hardware;
 mod job;
 mod job_change;
 mod mounts;
@@ -23,6 +24,8 @@ pub use submission::array_members;
 
 /// Most nodes of a job or cluster.
 pub const MAX_NODES: u32 = 10_000;
+/// Most clusters that one job can wait in.
+pub const MAX_CLUSTERS: usize = 16;
 /// Most processes of a job on one node.
 pub const MAX_PROCESSES_PER_NODE: u32 = 1_024;
 /// Largest job, workspace, cluster or file server, in bytes of its encoding: it must fit the replicated log many times.

@@ -56,6 +56,8 @@ pub struct Config {
     pub node_class: Option<String>,
     /// Where the node is in the network, from the widest part to the narrowest; `None`: unknown.
     pub topology: Option<String>,
+    /// Labels that jobs can require.
+    pub labels: Vec<String>,
     /// User that tasks run as where the agent is root.
     pub task_user: Option<String>,
     /// Users besides `task_user` that a cluster may choose to run its tasks as, where the agent is root.
@@ -166,6 +168,9 @@ pub struct Settings {
     pub node_class: Option<String>,
     /// `row1/rack3/switch7`. See [`Config::topology`].
     pub topology: Option<String>,
+    /// See [`Config::labels`]. Default: none.
+    #[serde(default)]
+    pub labels: Vec<String>,
     /// See [`Config::task_user`]. Default: `trainyard` where the host has that user, else `nobody`.
     pub task_user: Option<String>,
     /// See [`Config::task_users`]. Default: none.
@@ -370,6 +375,7 @@ impl Settings {
             gpu_filter: self.gpu_filter.or(below.gpu_filter),
             node_class: self.node_class.or(below.node_class),
             topology: self.topology.or(below.topology),
+            labels: first_given(self.labels, below.labels),
             task_user: self.task_user.or(below.task_user),
             task_users: first_given(self.task_users, below.task_users),
             isolate_jobs: self.isolate_jobs.or(below.isolate_jobs),
@@ -437,6 +443,7 @@ impl Settings {
             gpu_filter: self.gpu_filter.unwrap_or(true),
             node_class: self.node_class,
             topology: self.topology,
+            labels: self.labels,
             task_user: self.task_user,
             task_users: self.task_users,
             private_shm: self.private_shm.unwrap_or(isolate_jobs),

@@ -59,6 +59,10 @@ fn errors_name_file_line_and_key() {
             "agent.toml:1:1: topology: \"row1//switch7\" is not a list of names",
         ),
         (
+            "labels = [\"ib\", \"a b\"]\n",
+            "agent.toml:1:1: labels: \"a b\" is not 1 to 63 letters",
+        ),
+        (
             "topology = \"\"\n",
             "agent.toml:1:1: topology: \"\" is not a list of names",
         ),

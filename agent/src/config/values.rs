@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
+use trainyard_shared::hardware::{LABEL_RULE, MAX_LABELS, is_label};
 use trainyard_shared::{telemetry, traces};
 
 use super::{ConfigError, HttpSettings, Settings};
@@ -48,6 +49,15 @@ impl Settings {
         }
         if let Some(topology) = &self.topology {
             wrong.extend(check_topology(topology).err());
+        }
+        if let Some(label) = self.labels.iter().find(|label| !is_label(label)) {
+            wrong.push(value("labels", format!("{label:?} is not {LABEL_RULE}")));
+        }
+        if self.labels.len() > MAX_LABELS {
+            wrong.push(value(
+                "labels",
+                format!("more than {MAX_LABELS} on one node"),
+            ));
         }
         if let Some(user) = self.task_users.iter().find(|user| {
             user.is_empty() || user.contains(|c: char| c.is_whitespace() || c == '/' || c == ':')

@@ -141,6 +141,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         image: config.image.clone(),
         topology: config.topology.as_deref().unwrap_or_default(),
         task_users: facts.user_names(),
+        labels: config.labels.clone(),
         can_export: export_program.is_some(),
     });
     inventory.isolation_gaps = isolation_gaps;

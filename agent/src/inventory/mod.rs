@@ -47,6 +47,8 @@ pub struct Options<'a> {
     pub can_export: bool,
     /// Where the node is in the network; may be empty.
     pub topology: &'a str,
+    /// Labels that jobs can require.
+    pub labels: Vec<String>,
 }
 
 /// Where the GPUs of a node come from.
@@ -92,6 +94,7 @@ pub fn collect(options: &Options<'_>) -> Inventory {
             .unwrap_or_default(),
         can_export: options.can_export,
         topology: options.topology.to_owned(),
+        labels: options.labels.clone(),
         isolation_gaps: Vec::new(),
     }
 }

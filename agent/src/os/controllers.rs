@@ -279,6 +279,7 @@ mod tests {
         memory_gb: 16,
         cpus_left_per_gpu: 0,
         memory_gb_left_per_gpu: 0,
+        gpu_memory_gb: 0,
     };
 
     #[test]

@@ -29,7 +29,7 @@ pub(crate) struct ChangeArgs {
     /// Order in the queue of the cluster
     #[arg(long, value_enum)]
     priority: Option<Priority>,
-    /// Wait for nodes of this cluster instead
+    /// Wait for nodes of this cluster instead, or of several: a,b
     #[arg(short, long, value_name = "CLUSTER")]
     cluster: Option<String>,
     /// Longest time from start to end of a run, such as PT1H30M; also for a running job
@@ -176,7 +176,12 @@ impl ChangeArgs {
             cluster: self
                 .cluster
                 .as_deref()
-                .map(|it| spelled_out(it, CLUSTER))
+                .map(|list| {
+                    list.split(',')
+                        .map(|it| spelled_out(it, CLUSTER))
+                        .collect::<Vec<_>>()
+                        .join(",")
+                })
                 .unwrap_or_default(),
             max_wall_clock_time: self.max_wall_clock_time,
             max_retry_count: self.max_retries,

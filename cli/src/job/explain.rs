@@ -239,6 +239,7 @@ fn blocker_text(blocker: &Blocker) -> String {
             format!("cluster {} is being deleted", ids(&it.cluster))
         }
         Some(Reason::WaitingForStorage(it)) => format!("it waits for storage: {}", it.message),
+        Some(Reason::NoSuitableNodes(it)) => it.message.clone(),
         Some(Reason::Held(_)) => "it is held".to_owned(),
         None => "a reason that this command does not know: upgrade it".to_owned(),
     }
@@ -256,7 +257,9 @@ fn not_enough(it: &NotEnoughNodes) -> String {
         format!("{} not usable", it.unusable),
         format!("{} missing from the pool", it.missing),
     ];
+    let unsuitable = format!("without {}", it.unmet);
     let passing = [
+        (it.unsuitable, unsuitable.as_str()),
         (it.too_few_cpus, "with too few free CPUs"),
         (it.too_little_memory, "with too little free memory"),
         (it.too_small, "too small"),

@@ -9,6 +9,8 @@ use trainyard_proto::v1::{
     DependencyCondition, ExecutionState, ExplainJobRequest, FailureCause, GetClusterRequest,
     GetJobRequest, GetWorkspaceRequest, Job, JobExplanation, StreamLogsRequest,
 };
+use trainyard_shared::facts::clusters;
+use trainyard_shared::hardware::Requirements;
 
 use super::files;
 use super::log_path::{self, Root};
@@ -100,13 +102,18 @@ fn environment_file(job: &Job, node: Option<&str>) -> String {
     }
 }
 
-/// Name of the job's cluster as people write it.
+/// The cluster in which the job runs or ran, or all that it waits in, as people write them.
 pub(super) fn cluster(job: &Job) -> String {
-    let id = job
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.cluster.as_ref())
-        .map_or("", |cluster| cluster.id.as_str());
+    let is_placed = job.execution_state() != ExecutionState::Queued && !job.attempts.is_empty();
+    let named = job.spec.iter().flat_map(|spec| match is_placed {
+        true => spec.cluster.as_slice(),
+        false => clusters(spec),
+    });
+    let names: Vec<String> = named.map(|it| cluster_text(job, &it.id)).collect();
+    names.join(",")
+}
+
+fn cluster_text(job: &Job, id: &str) -> String {
     let workspace = job.name.split('/').nth(1);
     // A cluster of another workspace keeps its workspace.
     if id.split('/').nth(1) == workspace {
@@ -267,6 +274,14 @@ fn details(job: &Job, explained: &JobExplanation, logs: &str, now: &Timestamp) -
         .add("Cluster", cluster(job))
         .add("Tool", &job.tool_type)
         .add("Nodes", nodes(job).to_string())
+        .add(
+            "Requires",
+            job.spec
+                .as_ref()
+                .map(Requirements::of)
+                .unwrap_or_default()
+                .to_string(),
+        )
         .add("User", &job.user)
         .add("Array", array(job))
         .add("Depends on", depends_on(job))

@@ -11,8 +11,10 @@ import grpc
 from trainyard import Config, QuotaExceededError
 from trainyard._client import name_of
 from trainyard._errors import Refusal
+from trainyard._hardware import require, set_clusters
 from trainyard._protocol import METHODS
-from trainyard._scope import only
+from trainyard._scope import all_clusters, only
+from trainyard.v1 import job_pb2
 
 
 def field(number: int, value: bytes) -> bytes:
@@ -38,6 +40,16 @@ class Refused(grpc.RpcError):
 
 
 class Offline(unittest.TestCase):
+    def test_a_job_with_hardware_requirements_waits_in_all_clusters(self) -> None:
+        spec = job_pb2.JobSpec()
+        require(spec, (), 0, (), ())
+        self.assertEqual(all_clusters(spec, ["a", "b"]), [])
+        require(spec, "a100,h100", 40, ["ib"], "n1,gpu[1,3]")
+        set_clusters(spec, all_clusters(spec, ["a", "b"]))
+        self.assertEqual([cluster.id for cluster in spec.clusters], ["a", "b"])
+        self.assertEqual(list(spec.node_selector.gpu_models), ["a100", "h100"])
+        self.assertEqual(list(spec.node_selector.exclude_nodes), ["n1", "gpu[1,3]"])
+
     def test_refusals_have_typed_facts(self) -> None:
         info = field(1, b"QUOTA_EXCEEDED") + field(3, field(1, b"limit") + field(2, b"8"))
         error = Refusal(Refused(grpc.StatusCode.RESOURCE_EXHAUSTED, ("ErrorInfo", info))).error()

@@ -58,6 +58,10 @@ class Site(unittest.TestCase):
             self.client.jobs.create("wrong", {"nodeCount": 0})
         self.assertIn("nodeCount", " ".join(caught.exception.fields))
 
+    def test_hardware_that_no_node_has_is_refused(self) -> None:
+        with self.assertRaisesRegex(InvalidArgumentError, "at least 4000 GB of GPU memory"):
+            self.client.run("true", gpu_memory_gb=4000)
+
     def test_every_other_call_can_be_made(self) -> None:
         self.assertTrue(self.client.call(services_pb2.ListNodesRequest()).nodes)
         with self.assertRaises(TypeError):

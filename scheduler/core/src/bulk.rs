@@ -4,7 +4,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use crate::facts::{EndKey, cluster_of, is_startable, workspace_of};
+use crate::facts::{EndKey, clusters_of, is_startable, workspace_of};
 use crate::kept::Kept;
 use crate::ordered::merge;
 use crate::sealed::Finished;
@@ -72,8 +72,10 @@ impl State {
             let Some((name, job)) = jobs.first() else {
                 continue;
             };
-            let place = (workspace_of(name), cluster_of(job.model()));
-            places.entry(place).or_default().extend(jobs);
+            for cluster in clusters_of(job.model()) {
+                let place = (workspace_of(name), cluster);
+                places.entry(place).or_default().extend(jobs);
+            }
         }
         for ((workspace, cluster), jobs) in places {
             let names: BTreeSet<Arc<str>> = jobs.iter().map(|(name, _)| Arc::clone(name)).collect();
@@ -81,6 +83,9 @@ impl State {
             merge_names(waiting.or_default(), names.clone());
             let unfinished = self.indexes.unfinished.entry(cluster.to_owned());
             merge_names(unfinished.or_default(), names);
+            for (_, job) in &jobs {
+                self.indexes.note_selective(cluster, job);
+            }
             let jobs = jobs.iter().map(|(_, job)| (job.queue_key(), job.clone()));
             let queue = self.indexes.queues.entry(cluster.to_owned());
             merge(queue.or_default(), jobs.collect());

@@ -13,12 +13,15 @@ use trainyard_proto::v1::{
     EndingPreviousAttempt, EstimateBasis, ExecutionState, Job, JobExplanation, JobHeld, RoomKept,
     SchedulingPriority, SharedNodes, StartEstimate, WaitingForJobs, blocker::Reason,
 };
+use trainyard_shared::names::last_segment;
 
 use crate::attempt::phase_of;
 use crate::capacity;
-use crate::facts::{cluster_of, node_is_involved, queue_key, workspace_of};
+use crate::facts::{has_several_clusters, node_is_involved, queue_key, workspace_of};
 use crate::location;
-use crate::placement::{Found, Look, admission, are_shares_set, grow_clusters, look};
+use crate::placement::{
+    Found, Look, admission, are_shares_set, grow_clusters, likeliest_cluster, look,
+};
 use crate::scale;
 use crate::state::State;
 
@@ -42,14 +45,18 @@ impl State {
             return Some(explanation);
         }
         explanation.preemption = preemption(job);
-        let cluster = self.clusters.get(cluster_of(job));
         let absent = |node: &str| unresponsive.contains(node);
+        let cluster = likeliest_cluster(self, job, absent, now);
         let look = cluster.and_then(|cluster| look(self, cluster, &job.name, absent, now));
         explanation.blockers = self.blockers(job, cluster, unresponsive, look.as_ref(), now);
         explanation.summary = explanation
             .blockers
             .first()
             .map_or_else(|| "it will start at once".to_owned(), summary);
+        if let Some(cluster) = cluster.filter(|_| look.is_some() && has_several_clusters(job)) {
+            let name = last_segment(&cluster.name);
+            (explanation.summary).insert_str(0, &format!("in cluster {name}, its best chance: "));
+        }
         if let Some(look) = look {
             explanation.queue_position = look.place;
             explanation.queue_length = look.length;
@@ -321,6 +328,7 @@ fn summary(blocker: &Blocker) -> String {
         Some(Reason::WaitingForStorage(r)) => {
             format!("it waits for storage: {}", r.message.trim_end_matches('.'))
         }
+        Some(Reason::NoSuitableNodes(r)) => r.message.clone(),
         Some(Reason::Held(_)) => "it is held".to_owned(),
         None => "unknown".to_owned(),
     };

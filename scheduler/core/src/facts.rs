@@ -7,6 +7,7 @@ use trainyard_proto::v1::{
     Attempt, AttemptNodePhase, AttemptPhase, ExecutionState, Job, Quota, SchedulingPriority,
 };
 use trainyard_shared::facts::has_ended;
+use trainyard_shared::hardware;
 
 /// Place of a job in the queue of its cluster: higher priority first, then older first, then by its place in its array.
 pub(crate) type QueueKey = (Reverse<i32>, u64, u32);
@@ -20,12 +21,31 @@ pub(crate) type OrderKey = (u64, u32);
 /// Default of a quota's `gpu_hours_period`, in seconds.
 pub(crate) const PERIOD_S: i64 = 30 * 24 * 3600;
 
-/// Resource name of the cluster that a job runs on; empty only for a malformed job.
+/// Resource name of the cluster that a job runs on, or of one of those that it waits in; empty only for a malformed job.
 pub(crate) fn cluster_of(job: &Job) -> &str {
     job.spec
         .as_ref()
         .and_then(|s| s.cluster.as_ref())
         .map_or("", |c| c.id.as_str())
+}
+
+/// Resource names of the clusters in which a job may start, in order of preference.
+pub(crate) fn clusters_of(job: &Job) -> impl Iterator<Item = &str> {
+    let several = job.spec.as_ref().map_or(&[][..], |spec| &spec.clusters);
+    let only = several.is_empty().then(|| cluster_of(job));
+    only.into_iter()
+        .chain(several.iter().map(|cluster| cluster.id.as_str()))
+}
+
+/// Whether a job may start in more than one cluster.
+pub(crate) fn has_several_clusters(job: &Job) -> bool {
+    let spec = job.spec.as_ref();
+    spec.is_some_and(|spec| !spec.clusters.is_empty())
+}
+
+/// Whether a job has hardware requirements.
+pub(crate) fn is_selective(job: &Job) -> bool {
+    job.spec.as_ref().is_some_and(hardware::is_selective)
 }
 
 /// Whether the job waits for nodes alone: for no other job, nobody holds it back, and nothing of an earlier attempt is left.

@@ -4,8 +4,9 @@
 //! the cluster's limits does not affect jobs that are already queued or running.
 
 use prost_types::Duration;
-use trainyard_proto::v1::{Cluster, JobLimits, JobSpec};
+use trainyard_proto::v1::{Cluster, JobLimits, JobSpec, ResourcesPerNode};
 use trainyard_shared::duration;
+use trainyard_shared::facts::clusters;
 use trainyard_shared::names::last_segment;
 use trainyard_shared::validate::FieldViolation;
 
@@ -63,35 +64,57 @@ pub(crate) fn time_of(spec: &JobSpec) -> Option<Duration> {
 }
 
 impl State {
-    /// Writes the defaults of the job's cluster into its spec, and checks its time limit. `spec.cluster` is a resource name.
+    /// Writes the defaults of the job's clusters into its spec, and checks its time limit. Of several clusters the strictest counts. The
+    /// spec has resource names.
     pub(crate) fn apply_job_limits(&self, spec: &mut JobSpec) -> Result<(), FieldViolation> {
-        let Some(cluster) = spec
-            .cluster
-            .as_ref()
-            .and_then(|it| self.clusters.get(&it.id))
-        else {
-            return Ok(());
-        };
-        self.default_resources(cluster, spec);
-        limit_time(cluster, spec)
+        let asked = spec.resources_per_node;
+        let mut most: Option<ResourcesPerNode> = None;
+        for cluster in self.named_clusters(spec) {
+            spec.resources_per_node = asked;
+            self.default_resources(cluster, spec);
+            if let Some((part, most)) = spec.resources_per_node.as_mut().zip(most) {
+                part.cpus = part.cpus.max(most.cpus);
+                part.memory_gb = part.memory_gb.max(most.memory_gb);
+                part.cpus_left_per_gpu = part.cpus_left_per_gpu.max(most.cpus_left_per_gpu);
+                part.memory_gb_left_per_gpu =
+                    part.memory_gb_left_per_gpu.max(most.memory_gb_left_per_gpu);
+            }
+            most = spec.resources_per_node;
+        }
+        self.limit_time_in_all(spec)
     }
 
-    /// The same for a job that is changed from `before`. A job keeps a time limit that it already had on its cluster.
+    /// The same for a job that is changed from `before`. A job keeps a time limit that it already had on its clusters.
     pub(crate) fn reapply_job_limits(
         &self,
         before: &JobSpec,
         spec: &mut JobSpec,
     ) -> Result<(), FieldViolation> {
-        if before.cluster != spec.cluster {
-            return self.apply_job_limits(spec);
+        if clusters(before) != clusters(spec) {
+            self.apply_job_limits(spec)
+        } else if time_of(before) != time_of(spec) {
+            self.limit_time_in_all(spec)
+        } else {
+            Ok(())
         }
-        match spec
-            .cluster
-            .as_ref()
-            .and_then(|it| self.clusters.get(&it.id))
-        {
-            Some(cluster) if time_of(before) != time_of(spec) => limit_time(cluster, spec),
-            _ => Ok(()),
+    }
+
+    fn named_clusters(&self, spec: &JobSpec) -> Vec<&Cluster> {
+        let named = clusters(spec).iter();
+        named.filter_map(|it| self.clusters.get(&it.id)).collect()
+    }
+
+    /// The cluster with the shortest default comes first, since that default is within the maximum of all others.
+    fn limit_time_in_all(&self, spec: &mut JobSpec) -> Result<(), FieldViolation> {
+        let mut named = self.named_clusters(spec);
+        named.sort_by_key(|it| default_time(it).map_or(DEFAULT_WALL_CLOCK_S, |time| time.seconds));
+        let Some((strictest, others)) = named.split_first() else {
+            return Ok(());
+        };
+        limit_time(strictest, spec)?;
+        match time_of(spec) {
+            Some(time) => others.iter().try_for_each(|it| check_time(it, &time)),
+            None => Ok(()),
         }
     }
 
@@ -127,16 +150,21 @@ impl State {
     }
 }
 
+/// The time limit that the cluster gives to a job without one.
+fn default_time(cluster: &Cluster) -> Option<Duration> {
+    let limits = cluster.job_limits.unwrap_or_default();
+    let max = limits
+        .max_time
+        .filter(|max| max.seconds < DEFAULT_WALL_CLOCK_S);
+    limits.default_time.or(max)
+}
+
 /// Checks the job's time limit, or gives it the cluster's default.
 fn limit_time(cluster: &Cluster, spec: &mut JobSpec) -> Result<(), FieldViolation> {
     if let Some(time) = time_of(spec) {
         return check_time(cluster, &time);
     }
-    let limits = cluster.job_limits.unwrap_or_default();
-    let max = limits
-        .max_time
-        .filter(|max| max.seconds < DEFAULT_WALL_CLOCK_S);
-    let Some(default) = limits.default_time.or(max) else {
+    let Some(default) = default_time(cluster) else {
         return Ok(());
     };
     let constraints = spec.constraints.get_or_insert_default();

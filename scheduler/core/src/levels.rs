@@ -12,7 +12,8 @@ use std::fmt;
 
 use prost_types::{FieldMask, Timestamp};
 use trainyard_proto::store::v1::{ApplyPlan, Caller, Command, ReleaseCause, command::Kind};
-use trainyard_proto::v1::{Cluster, DependencyCondition, Job, JobSpec};
+use trainyard_proto::v1::{Cluster, DependencyCondition, Hello, Job, JobSpec};
+use trainyard_shared::hardware::is_selective;
 
 use crate::outcome::{Refusal, RefusalKind};
 use crate::{job_limits, user_limits};
@@ -122,6 +123,8 @@ impl Level {
     pub const QUARANTINE: Self = Self(11);
     /// From here on a cluster can be shared with other workspaces.
     pub const SHARED_CLUSTERS: Self = Self(11);
+    /// From here on nodes have labels, and a job can choose its hardware and wait in several clusters.
+    pub const HARDWARE_CHOICE: Self = Self(11);
 
     /// The level of this number; 0, which is what an older release says, is the lowest.
     pub fn new(number: u32) -> Self {
@@ -155,6 +158,10 @@ pub(crate) const SHARING: [&str; 2] = ["weight", "guaranteed_nodes"];
 /// The level that a member must know to apply this command: that of its kind, or of the newest field in it that changes what it does.
 pub fn level_of(kind: &Kind) -> Level {
     match kind {
+        Kind::RegisterNode(register) if register.hello.as_ref().is_some_and(has_labels) => {
+            Level::HARDWARE_CHOICE
+        }
+        Kind::UpdateJob(update) if chooses_hardware(update.job.as_ref()) => Level::HARDWARE_CHOICE,
         Kind::ReportAttempts(report) if report.shut_down => Level::SHUTDOWN,
         Kind::ReportAttempts(report) if report.dismissed => Level::NODE_DELETION,
         Kind::UpdateQuota(update) if names_any(&update.update_mask, &user_limits::PATHS) => {
@@ -262,6 +269,17 @@ fn has_set_back(cluster: &Cluster) -> bool {
     policy.is_some_and(|policy| policy.max_set_back.is_some())
 }
 
+/// Whether an agent reports labels.
+pub fn has_labels(hello: &Hello) -> bool {
+    let inventory = hello.inventory.as_ref();
+    inventory.is_some_and(|inventory| !inventory.labels.is_empty())
+}
+
+fn chooses_hardware(job: Option<&Job>) -> bool {
+    let spec = job.and_then(|job| job.spec.as_ref());
+    spec.is_some_and(|spec| is_selective(spec) || !spec.clusters.is_empty())
+}
+
 /// Whether a node leaves its cluster for this cause.
 fn has(plan: &ApplyPlan, cause: ReleaseCause) -> bool {
     plan.releases.iter().any(|release| release.cause() == cause)
@@ -276,6 +294,9 @@ fn with_secrets<S>(level: Level, secrets: &[S]) -> Level {
 
 /// The level of the newest field that the job makes use of.
 fn of_job(job: Option<&Job>) -> Level {
+    if chooses_hardware(job) {
+        return Level::HARDWARE_CHOICE;
+    }
     let spec = job.and_then(|job| job.spec.as_ref());
     let mut dependencies = spec.iter().flat_map(|spec| &spec.depends_on);
     if dependencies.any(|it| it.array || it.condition() == DependencyCondition::Failure) {

@@ -37,6 +37,7 @@ mod fields;
 pub mod filter;
 mod gpus;
 mod groups;
+mod hardware;
 pub mod identity;
 pub mod job_limits;
 mod jobs;

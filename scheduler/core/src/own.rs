@@ -115,6 +115,8 @@ pub(crate) fn is_rest_equal(one: &JobSpec, other: &JobSpec) -> bool {
         constraints,
         resources_per_node,
         depends_on,
+        node_selector,
+        clusters,
         cntk_settings: _,
         py_torch_settings: _,
         tensor_flow_settings: _,
@@ -141,5 +143,7 @@ pub(crate) fn is_rest_equal(one: &JobSpec, other: &JobSpec) -> bool {
         && *constraints == other.constraints
         && *resources_per_node == other.resources_per_node
         && *depends_on == other.depends_on
+        && *node_selector == other.node_selector
+        && *clusters == other.clusters
         && fewest_nodes(one) == fewest_nodes(other)
 }

@@ -9,7 +9,7 @@ use prost_types::Timestamp;
 use trainyard_proto::v1::{Node, NodeState, PowerState, file_server};
 use trainyard_shared::names::last_segment;
 
-use crate::placement::{self, Lacks};
+use crate::placement::{self, Intake, Lacks};
 use crate::state::State;
 use crate::time;
 
@@ -144,13 +144,14 @@ fn wakes<'a>(state: &'a State, now: &Timestamp) -> BTreeSet<&'a str> {
     let mut wakes = BTreeSet::new();
     for Lacks { cluster, nodes, .. } in growth.lacking {
         let mut missing = nodes;
+        let intake = Intake::of(state, cluster, now);
         coming.retain(|node| {
-            let serves = missing > 0 && state.fit(cluster, node).is_ok();
+            let serves = missing > 0 && intake.accepts(node);
             missing -= u32::from(serves);
             !serves
         });
         off.retain(|node| {
-            let serves = missing > 0 && state.fit(cluster, node).is_ok();
+            let serves = missing > 0 && intake.accepts(node);
             if serves {
                 missing -= 1;
                 wakes.insert(node.name.as_str());

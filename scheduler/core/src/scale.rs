@@ -19,6 +19,7 @@ use crate::admission::Admission;
 use crate::attempt::missing_nodes;
 use crate::capacity::{self, Part};
 use crate::facts::cluster_of;
+use crate::placement::{Budgets, Intake};
 use crate::state::State;
 use crate::state::nodes_of;
 use crate::{time, windows};
@@ -29,7 +30,7 @@ const DEFAULT_IDLE: Duration = Duration {
     nanos: 0,
 };
 /// Queued jobs that auto-scale looks at: what lies behind them will be looked at when they have started.
-const LOOK_AHEAD: usize = 10_000;
+pub(crate) const LOOK_AHEAD: usize = 10_000;
 
 /// Nodes that the cluster wants now.
 pub(crate) fn goal(cluster: &Cluster) -> u32 {
@@ -216,6 +217,7 @@ fn needed(state: &State, cluster: &Cluster, maximum: u32, admission: &Admission)
     // However small the parts of a gang are, each has a node of its own.
     let mut widest = 0_u32;
     let mut admission = admission.clone();
+    let mut budgets = Budgets::new(state, cluster);
     let queue = state.indexes.queues.get(&cluster.name);
     let queued = queue.into_iter().flat_map(|queue| queue.values());
     for job in queued.take(LOOK_AHEAD) {
@@ -224,6 +226,7 @@ fn needed(state: &State, cluster: &Cluster, maximum: u32, admission: &Admission)
         };
         let gpus = capacity::gpus_of(spec, of_a_node.gpus);
         if capacity::fewest_nodes(spec) > maximum
+            || budgets.selection.excludes(Some(spec))
             || admission
                 .admits_queued(state, &cluster.name, job, gpus)
                 .is_err()
@@ -231,7 +234,16 @@ fn needed(state: &State, cluster: &Cluster, maximum: u32, admission: &Admission)
             continue;
         }
         admission.take_queued(job, gpus);
-        let count = spec.node_count.min(maximum);
+        let mut budget = budgets.of(spec);
+        let (most, free_gpus, free_cpus) = match &mut budget {
+            Some(own) => (
+                own.most.min(maximum),
+                &mut own.free_gpus,
+                &mut own.free_cpus,
+            ),
+            None => (maximum, &mut free_gpus, &mut free_cpus),
+        };
+        let count = spec.node_count.min(most);
         least = least.max(count);
         let part = Part::of(spec);
         // What is scarce decides how much of a node one part takes.
@@ -240,11 +252,12 @@ fn needed(state: &State, cluster: &Cluster, maximum: u32, admission: &Admission)
             count
         } else if part.gpus > 0 {
             let gpus = part.gpus.max(of_all(of_a_node.gpus));
-            nodes_wanted(gpus, count, of_a_node.gpus, &mut free_gpus)
+            nodes_wanted(gpus, count, of_a_node.gpus, free_gpus)
         } else {
             let cpus = part.cpus.max(of_all(of_a_node.cpus));
-            nodes_wanted(cpus, count, of_a_node.cpus, &mut free_cpus)
+            nodes_wanted(cpus, count, of_a_node.cpus, free_cpus)
         };
+        let more = budget.map_or(more, |own| own.take(more, count));
         if total.saturating_add(more) <= maximum {
             total += more;
             widest = widest.max(count);
@@ -277,6 +290,7 @@ pub(crate) fn releases(
     targets: &[ClusterTarget],
     missing: &[(&Cluster, u32)],
     mut releases: Vec<NodeRelease>,
+    now: &Timestamp,
 ) -> Vec<NodeRelease> {
     let mut chosen: BTreeSet<String> = releases
         .iter()
@@ -289,13 +303,16 @@ pub(crate) fn releases(
             .map_or_else(|| goal(cluster), |t| t.target);
         let going = releases
             .iter()
-            .filter(|going| going.cluster == cluster.name);
-        let held = state
-            .node_counts(&cluster.name)
-            .0
-            .saturating_sub(going.count());
+            .filter(|going| going.cluster == cluster.name)
+            .count();
+        let held = state.node_counts(&cluster.name).0.saturating_sub(going);
         let excess = held.saturating_sub(usize::try_from(goal).unwrap_or(usize::MAX));
         if excess == 0 {
+            if going == 0 {
+                let exchanged = Intake::of(state, cluster, now).exchanges(goal, now);
+                chosen.extend(exchanged.iter().map(|release| release.node.clone()));
+                releases.extend(exchanged);
+            }
             continue;
         }
         let option = deallocation(cluster);
@@ -317,7 +334,8 @@ pub(crate) fn releases(
         }
     }
     for (dedicated, lacks) in missing {
-        releases.extend(preempt(state, dedicated, *lacks, &mut chosen));
+        let intake = Intake::of(state, dedicated, now);
+        releases.extend(preempt(state, &intake, *lacks, &mut chosen));
     }
     releases
 }
@@ -325,7 +343,7 @@ pub(crate) fn releases(
 /// Nodes of low-priority clusters for a dedicated one that lacks `lacks` nodes.
 fn preempt(
     state: &State,
-    dedicated: &Cluster,
+    dedicated: &Intake<'_>,
     lacks: u32,
     chosen: &mut BTreeSet<String>,
 ) -> Vec<NodeRelease> {
@@ -333,7 +351,7 @@ fn preempt(
     let coming = state
         .nodes
         .values()
-        .filter(|n| n.leaving && is_usable(n) && state.fit(dedicated, n).is_ok())
+        .filter(|n| n.leaving && is_usable(n) && dedicated.accepts(n))
         .count();
     let lacks = usize::try_from(lacks).unwrap_or(usize::MAX);
     let mut wanted = lacks.saturating_sub(coming);
@@ -346,7 +364,7 @@ fn preempt(
             if wanted == 0 {
                 return releases;
             }
-            let fits = is_usable(node) && state.fit(dedicated, node).is_ok();
+            let fits = is_usable(node) && dedicated.accepts(node);
             if fits && chosen.insert(node.name.clone()) {
                 wanted -= 1;
                 releases.push(release(
@@ -361,7 +379,8 @@ fn preempt(
     releases
 }
 
-fn release(
+/// The release of one node of a cluster.
+pub(crate) fn release(
     node: &Node,
     cluster: &Cluster,
     option: NodeDeallocationOption,

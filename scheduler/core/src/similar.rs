@@ -178,7 +178,12 @@ pub(crate) fn is_expired(quarantine: &NodeQuarantine, now: &Timestamp) -> bool {
 
 /// Similar jobs have the same key. It is stored, so this function must not change.
 pub(crate) fn key_of(job: &Job) -> u64 {
-    let identity = [job.user.as_str(), experiment_of(&job.name), cluster_of(job)];
+    key_in(job, cluster_of(job))
+}
+
+/// The key that a job has if it starts in this cluster.
+pub(crate) fn key_in(job: &Job, cluster: &str) -> u64 {
+    let identity = [job.user.as_str(), experiment_of(&job.name), cluster];
     let mut hash = identity
         .iter()
         .fold(0, |hash, text| fnv(hash, text.bytes()));

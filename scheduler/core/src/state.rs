@@ -28,7 +28,8 @@ use crate::capacity::Holding;
 use crate::certificates::Certificates;
 use crate::checks::FailedChecks;
 use crate::facts::{
-    EndKey, QueueKey, cluster_of, end_key, is_over, is_startable, queue_key, workspace_of,
+    EndKey, QueueKey, cluster_of, clusters_of, end_key, is_over, is_selective, is_startable,
+    queue_key, workspace_of,
 };
 use crate::jobs::JobTable;
 use crate::kept::Kept;
@@ -71,10 +72,12 @@ pub struct State {
 /// Derived from the resources; see [`State::rebuild_indexes`].
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Indexes {
-    /// Jobs that could start now, by cluster.
+    /// Jobs that could start now, by cluster. A job that names several clusters is in the queue of each.
     pub(crate) queues: BTreeMap<String, BTreeMap<QueueKey, Kept>>,
     /// The same jobs as placement reads them.
     pub(crate) lines: BTreeMap<String, Line>,
+    /// The queued jobs that have hardware requirements.
+    pub(crate) selective: BTreeMap<String, BTreeSet<QueueKey>>,
     /// What attempts hold of each node, by node and job. No entry: the node is free.
     pub(crate) holdings: BTreeMap<String, BTreeMap<String, Holding>>,
     /// Nodes of each cluster.
@@ -95,7 +98,7 @@ pub(crate) struct Indexes {
     pub(crate) runs: Runs,
     /// Jobs that run without some of the nodes that they asked for, and would take others.
     pub(crate) short: BTreeSet<String>,
-    /// Jobs of each cluster that have not ended.
+    /// Jobs of each cluster that have not ended. A queued job belongs to all of its clusters.
     pub(crate) unfinished: BTreeMap<String, BTreeSet<Arc<str>>>,
     /// Managed file servers of each node.
     pub(crate) exports: BTreeMap<String, BTreeSet<String>>,
@@ -207,9 +210,7 @@ impl State {
     fn note_job(&mut self, name: &Arc<str>, kept: Kept) {
         let job = kept.model();
         let waits = job.execution_state() == ExecutionState::Queued;
-        let (cluster, key) = (cluster_of(job), kept.queue_key());
         set_name(&mut self.indexes.waiting, workspace_of(name), name, waits);
-        set_name(&mut self.indexes.unfinished, cluster, name, !has_ended(job));
         let was_live = self.indexes.runs.update(name, job);
         let over = is_over(job);
         if over {
@@ -222,10 +223,15 @@ impl State {
         for dependency in &job.waiting_for {
             set_member(&mut self.indexes.dependents, dependency, name, true);
         }
-        if is_startable(job) {
-            self.indexes.add_to_queue(cluster, key, &kept);
-        } else {
-            self.indexes.remove_from_queue(cluster, &key);
+        let key = kept.queue_key();
+        for cluster in clusters_of(job) {
+            let belongs = waits || !has_ended(job) && cluster == cluster_of(job);
+            set_name(&mut self.indexes.unfinished, cluster, name, belongs);
+            if is_startable(job) {
+                self.indexes.add_to_queue(cluster, key, &kept);
+            } else {
+                self.indexes.remove_from_queue(cluster, &key);
+            }
         }
         if let Some(attempt) = job.attempts.last() {
             if missing_nodes(attempt) > 0 {
@@ -262,9 +268,10 @@ impl State {
     /// back.
     pub(crate) fn leave_queue(&mut self, name: &str) {
         if let Some((name, job)) = self.jobs.entry(name) {
-            let cluster = cluster_of(job.model());
-            self.indexes.remove_from_queue(cluster, &job.queue_key());
-            set_name(&mut self.indexes.unfinished, cluster, &name, false);
+            for cluster in clusters_of(job.model()) {
+                self.indexes.remove_from_queue(cluster, &job.queue_key());
+                set_name(&mut self.indexes.unfinished, cluster, &name, false);
+            }
         }
     }
 
@@ -315,13 +322,14 @@ impl State {
         let Some(job) = self.jobs.remove(name) else {
             return;
         };
-        let cluster = cluster_of(&job).to_owned();
         for dependency in &job.waiting_for {
             set_member(&mut self.indexes.dependents, dependency, name, false);
         }
-        self.indexes.remove_from_queue(&cluster, &queue_key(&job));
         let key = Arc::from(name);
-        set_name(&mut self.indexes.unfinished, &cluster, &key, false);
+        for cluster in clusters_of(&job) {
+            self.indexes.remove_from_queue(cluster, &queue_key(&job));
+            set_name(&mut self.indexes.unfinished, cluster, &key, false);
+        }
         set_name(&mut self.indexes.waiting, workspace_of(name), &key, false);
         self.indexes.runs.remove(&key, &job);
         self.forget_end(name, &job);
@@ -437,6 +445,7 @@ fn set_name(
 
 impl Indexes {
     fn add_to_queue(&mut self, cluster: &str, key: QueueKey, job: &Kept) {
+        self.note_selective(cluster, job);
         match self.lines.get_mut(cluster) {
             Some(jobs) => jobs.insert(job),
             None => self
@@ -456,6 +465,14 @@ impl Indexes {
         };
     }
 
+    /// Notes a job of the cluster's queue if it has hardware requirements.
+    pub(crate) fn note_selective(&mut self, cluster: &str, job: &Kept) {
+        if is_selective(job.model()) {
+            let jobs = self.selective.entry(cluster.to_owned()).or_default();
+            jobs.insert(job.queue_key());
+        }
+    }
+
     /// Takes a job out of what waits for nodes, if it is there.
     pub(crate) fn remove_from_queue(&mut self, cluster: &str, key: &QueueKey) {
         let Some(queue) = self.queues.get_mut(cluster) else {
@@ -466,6 +483,12 @@ impl Indexes {
         };
         if queue.is_empty() {
             self.queues.remove(cluster);
+        }
+        if let Some(jobs) = self.selective.get_mut(cluster) {
+            jobs.remove(key);
+            if jobs.is_empty() {
+                self.selective.remove(cluster);
+            }
         }
         if let Some(line) = self.lines.get_mut(cluster) {
             line.remove(&job);

@@ -177,8 +177,9 @@ async fn make(
             None => form.cluster.clone(),
         };
         spec.cluster = Some(ResourceId { id });
+        spec.clusters.clear();
     }
-    if spec.cluster.is_none() {
+    if spec.cluster.is_none() && spec.clusters.is_empty() {
         return Err(said("Choose a cluster: the file names none."));
     }
     let job = Some(Job {

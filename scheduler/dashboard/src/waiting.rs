@@ -79,6 +79,7 @@ pub(crate) fn label(blocker: Option<&Blocker>) -> &'static str {
         Some(Why::OverQuota(it)) if it.wanted > it.limit => "Larger than a quota",
         Some(Why::OverQuota(it)) if it.kept > 0.0 => "Quota is kept for an earlier job",
         Some(Why::OverQuota(_)) => "A limit is reached",
+        Some(Why::NoSuitableNodes(_)) => "Too few nodes have the hardware",
         Some(Why::ArrayLimit(_)) => "The limit of its array",
         Some(Why::ClusterDeleting(_)) => "Its cluster is being deleted",
         Some(Why::RoomKept(_)) => "Nodes are reserved before it would end",

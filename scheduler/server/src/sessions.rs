@@ -24,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 use trainyard_core::identity::{self, Doubt};
+use trainyard_core::levels::{Level, has_labels};
 use trainyard_core::load::return_window;
 use trainyard_core::{Reply, State, sessions};
 use trainyard_proto::store::v1::{RegisterNode, ReportAttempts, command::Kind};
@@ -171,6 +172,11 @@ async fn serve(
     if let Some(observed) = &mut hello.observed {
         sessions::leave_out_news(observed, context.state().feature_level());
     }
+    let labels_withheld =
+        has_labels(&hello) && context.state().feature_level() < Level::HARDWARE_CHOICE;
+    if let Some(inventory) = hello.inventory.as_mut().filter(|_| labels_withheld) {
+        inventory.labels.clear();
+    }
     let register = Kind::RegisterNode(RegisterNode { hello: Some(hello) });
     let epoch = match context.propose(register).await? {
         Reply::Node(node) => node.session_epoch,
@@ -196,6 +202,7 @@ async fn serve(
         view: sessions::Session::new(&node, epoch),
         ended,
         granted_ms,
+        labels_withheld,
         trust,
         owes_trust: true,
         named: Vec::new(),
@@ -262,6 +269,8 @@ struct Session<'a> {
     ended: CancellationToken,
     /// How long its lease lasts at least.
     granted_ms: u64,
+    /// Whether the node was registered without its labels, which schedulers of an older release would not keep.
+    labels_withheld: bool,
     /// Changes of what counts of certificates.
     trust: watch::Receiver<u64>,
     /// Whether the agent is still to be told of it.
@@ -326,6 +335,13 @@ impl Session<'_> {
                     let why =
                         "leases last longer now that all schedulers are upgraded: connect again";
                     return Err(status::unavailable("LEASE_GROWS", why));
+                }
+                if self.labels_withheld
+                    && self.context.state().feature_level() >= Level::HARDWARE_CHOICE
+                {
+                    let why =
+                        "nodes can have labels now that all schedulers are upgraded: connect again";
+                    return Err(status::unavailable("LABELS_KNOWN", why));
                 }
                 self.owes_trust |= self.named != self.context.addresses();
                 let (node, epoch) = (self.view.node(), self.view.epoch());

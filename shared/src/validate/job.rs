@@ -91,7 +91,10 @@ pub(super) fn growth(
 pub fn sealed_job(spec: &JobSpec) -> Vec<FieldViolation> {
     let mut c = Checker::new();
     c.size(spec.encoded_len());
-    cluster(&mut c, spec.cluster.as_ref());
+    if spec.cluster.is_some() || spec.clusters.is_empty() {
+        cluster(&mut c, spec.cluster.as_ref());
+    }
+    super::hardware::check(&mut c, spec);
     if spec.node_count == 0 {
         c.wrong(
             "nodeCount",
@@ -132,6 +135,7 @@ pub fn sealed_job(spec: &JobSpec) -> Vec<FieldViolation> {
 #[must_use]
 pub fn job_changes(spec: &JobSpec) -> Vec<FieldViolation> {
     let mut c = Checker::new();
+    super::hardware::clusters(&mut c, spec);
     priority(&mut c, spec);
     limits(&mut c, spec);
     c.finish()
@@ -151,13 +155,17 @@ fn cluster(c: &mut Checker, cluster: Option<&ResourceId>) {
         );
         return;
     };
-    if !c.plain("cluster.id", id, MAX_PATH_BYTES) {
+    cluster_id(c, "cluster.id", id);
+}
+
+pub(super) fn cluster_id(c: &mut Checker, key: &str, id: &str) {
+    if !c.plain(key, id, MAX_PATH_BYTES) {
         return;
     }
     // A bare name is taken in the workspace of the job, which is not known here; any will do to check it.
     let checked = WorkspaceName::new("w").and_then(|any| ClusterName::resolve(&any, id));
     if let Err(error) = checked {
-        c.wrong("cluster.id", error.to_string());
+        c.wrong(key, error.to_string());
     }
 }
 

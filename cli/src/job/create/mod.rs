@@ -2,6 +2,7 @@
 //! parameters it submits an array: one job per combination of values.
 
 mod array_dependencies;
+mod hardware;
 mod options;
 mod parameters;
 mod secrets;
@@ -11,9 +12,9 @@ use std::path::PathBuf;
 use clap::Args;
 use trainyard_proto::v1::{
     CreateJobArrayRequest, CreateJobArrayResponse, CreateJobRequest, Job, JobSpec, ParameterSweep,
-    ResourceId,
 };
 use trainyard_shared::client::new_request_id;
+use trainyard_shared::facts::set_clusters;
 use trainyard_shared::file::SWEEP;
 use trainyard_shared::names::JobName;
 use trainyard_shared::validate::{self, FieldViolation};
@@ -32,7 +33,7 @@ use crate::job_file::{ParsedFile, Source};
 use crate::job_name::{NameArg, flags};
 use crate::output::write;
 use crate::placeholders;
-use crate::scope::reference_to_cluster;
+use crate::scope::references_to_clusters;
 use crate::text::{count, last_segment};
 use crate::wait::interruptible;
 use array_dependencies::whole_arrays;
@@ -50,7 +51,8 @@ use secrets::SecretArgs;
 pub(crate) struct CreateArgs {
     #[command(flatten)]
     name: NameArg,
-    /// Cluster to run on: its name in the job's workspace, or a full resource name [default: what the file says]
+    /// Cluster to run on: its name in the job's workspace, or a full resource name. With a,b the job starts in the first that has room
+    /// [default: what the file says]
     #[arg(short, long, value_name = "CLUSTER")]
     cluster: Option<String>,
     /// Job file (JSON, or YAML when its name ends in .yaml or .yml; `-` is stdin)
@@ -284,14 +286,13 @@ fn set_cluster(
 ) -> Result<(), Error> {
     if let Some(cluster) = &args.cluster {
         parsed.given_by_flag("cluster", format!("--cluster {cluster}"));
-        let cluster = reference_to_cluster(name, cluster)?;
-        spec.cluster = Some(ResourceId {
-            id: cluster.to_string(),
-        });
-    } else if spec
-        .cluster
-        .as_ref()
-        .is_none_or(|cluster| cluster.id.is_empty())
+        parsed.given_by_flag("clusters", format!("--cluster {cluster}"));
+        set_clusters(spec, references_to_clusters(name, cluster)?);
+    } else if spec.clusters.is_empty()
+        && spec
+            .cluster
+            .as_ref()
+            .is_none_or(|cluster| cluster.id.is_empty())
     {
         let Some(usual) = defaults::get(Key::Cluster)? else {
             return Err(Error::usage(
@@ -300,8 +301,7 @@ fn set_cluster(
             ));
         };
         parsed.given_by_flag("cluster", format!("the default cluster {usual}"));
-        let id = reference_to_cluster(name, &usual)?.to_string();
-        spec.cluster = Some(ResourceId { id });
+        set_clusters(spec, references_to_clusters(name, &usual)?);
     }
     Ok(())
 }

@@ -9,6 +9,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::duration;
 
+use super::hardware::HardwareArgs;
 use super::parameters::Given;
 use crate::placeholders::DEFAULT_ACCOUNT;
 use crate::scope::reference_to_job;
@@ -16,6 +17,8 @@ use crate::scope::reference_to_job;
 /// See the head of this file.
 #[derive(Debug, Clone, Default, Args)]
 pub(in crate::job) struct OptionArgs {
+    #[command(flatten)]
+    hardware: HardwareArgs,
     /// Wait for this job, or for all jobs of this array: a name in the same experiment or a resource name. Each must succeed; with `:end`
     /// it may end in any way, and with `:failure` it must fail (of an array: at least one job).
     /// May be given several times; adds to dependsOn of the file
@@ -138,6 +141,7 @@ impl OptionArgs {
             ));
             spec.depends_on.push(dependency.clone());
         }
+        self.hardware.add_to(spec, &mut given);
         self.constrain(spec, &mut given);
         self.mount(spec, account, &mut given);
         given

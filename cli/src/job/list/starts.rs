@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use trainyard_proto::v1::{ExecutionState, GetClusterQueueRequest, Job, StartEstimate};
+use trainyard_shared::facts::clusters;
 
 use crate::api::Api;
 
@@ -18,10 +19,11 @@ pub(super) type Starts = BTreeMap<String, StartEstimate>;
 pub(super) async fn starts(api: &Api, jobs: &[Job]) -> Starts {
     let mut waiting: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for job in jobs {
-        let cluster = job.spec.as_ref().and_then(|spec| spec.cluster.as_ref());
-        if let Some(cluster) = cluster
-            && job.execution_state() == ExecutionState::Queued
-        {
+        let queued = job
+            .spec
+            .iter()
+            .filter(|_| job.execution_state() == ExecutionState::Queued);
+        for cluster in queued.flat_map(clusters) {
             let names = waiting.entry(&cluster.id).or_default();
             names.push(job.name.clone());
         }
@@ -38,7 +40,16 @@ pub(super) async fn starts(api: &Api, jobs: &[Job]) -> Starts {
             continue;
         };
         let known = queue.jobs.into_iter();
-        starts.extend(known.filter_map(|job| Some((job.job, job.estimated_start?))));
+        for (job, estimate) in known.filter_map(|job| Some((job.job, job.estimated_start?))) {
+            // A job that waits in several clusters starts in the one that is first.
+            let seconds = |it: &StartEstimate| it.time.map(|time| time.seconds);
+            if starts
+                .get(&job)
+                .is_none_or(|other| seconds(&estimate) < seconds(other))
+            {
+                starts.insert(job, estimate);
+            }
+        }
     }
     starts
 }

@@ -9,7 +9,9 @@ mod spec;
 use clap::Args;
 use trainyard_proto::v1::{CreateJobRequest, Job, JobSpec};
 use trainyard_shared::client::new_request_id;
+use trainyard_shared::facts::set_clusters;
 use trainyard_shared::names::JobName;
+use trainyard_shared::validate::MAX_CLUSTERS;
 use trainyard_shared::{json, validate};
 
 use super::create::{Given, OptionArgs, announce};
@@ -36,7 +38,7 @@ use place::Place;
 pub(crate) struct RunArgs {
     #[command(flatten)]
     experiment: ExperimentArg,
-    /// Cluster to run on [default: that of `trainyard config`, or the only one]
+    /// Cluster to run on; with a,b the first that has room [default: that of `trainyard config`, the only one, or all that have the hardware]
     #[arg(
         short,
         long,
@@ -96,7 +98,7 @@ pub(crate) async fn run(context: &Context, args: &RunArgs) -> Result<u8, Error> 
     };
     let (mut spec, given) = spec::of(args, &place)?;
     if args.dry_run {
-        spec.cluster = scope::known_cluster(args)?;
+        set_clusters(&mut spec, scope::known_clusters(args)?);
         if args.brought.context.is_some() {
             let api = context.api()?;
             let workspace = scope::workspace(&api, &args.experiment.workspace).await?;
@@ -109,13 +111,20 @@ pub(crate) async fn run(context: &Context, args: &RunArgs) -> Result<u8, Error> 
     }
     let api = context.api()?;
     let workspace = scope::workspace(&api, &args.experiment.workspace).await?;
-    spec.cluster = Some(scope::cluster(&api, args, &workspace).await?);
+    let (clusters, are_candidates) = scope::clusters(&api, args, &workspace, &spec).await?;
+    set_clusters(
+        &mut spec,
+        clusters.iter().take(MAX_CLUSTERS).cloned().collect(),
+    );
     let wrong = validate::job(&spec);
     if !wrong.is_empty() {
         let wrong = wrong.into_iter().map(|it| (it.field, it.message));
         return Err(refusal(wrong, &given));
     }
     let experiment = scope::experiment(&api, args, &workspace).await?;
+    if are_candidates {
+        scope::keep_suitable(&api, &experiment, clusters, &mut spec).await?;
+    }
     args.brought
         .add_to(&mut spec, &api, &workspace, false)
         .await?;

@@ -1,12 +1,16 @@
 //! Finds workspace, cluster and experiment of a command that may name none: by its flags, by what `trainyard config` has set, or because
 //! there is only one.
 
+use tonic::Code;
 use trainyard_proto::v1::{
-    CreateExperimentRequest, Experiment, ListWorkspacesRequest, ResourceId, Role, WhoAmIRequest,
-    Workspace,
+    CreateExperimentRequest, CreateJobRequest, Experiment, Job, JobSpec, ListWorkspacesRequest,
+    ResourceId, Role, WhoAmIRequest, Workspace,
 };
 use trainyard_shared::client::new_request_id;
+use trainyard_shared::facts::set_clusters;
+use trainyard_shared::hardware::is_selective;
 use trainyard_shared::names::{ExperimentName, WorkspaceName};
+use trainyard_shared::validate::MAX_CLUSTERS;
 
 use super::RunArgs;
 use crate::api::Api;
@@ -21,13 +25,14 @@ const EXPERIMENT: &str = "runs";
 /// Names that a question lists.
 const MOST_NAMES: usize = 8;
 
-/// The cluster as far as it is known without a scheduler.
-pub(super) fn known_cluster(args: &RunArgs) -> Result<Option<ResourceId>, Error> {
+/// The clusters as far as they are known without a scheduler.
+pub(super) fn known_clusters(args: &RunArgs) -> Result<Vec<ResourceId>, Error> {
     let named = match &args.cluster {
         Some(cluster) => Some(cluster.clone()),
         None => defaults::get(Key::Cluster)?,
     };
-    Ok(named.map(|id| ResourceId { id }))
+    let ids = named.iter().flat_map(|list| list.split(','));
+    Ok(ids.map(|id| ResourceId { id: id.to_owned() }).collect())
 }
 
 /// The workspace of the job.
@@ -43,20 +48,28 @@ pub(super) async fn workspace(api: &Api, arg: &WorkspaceArg) -> Result<Workspace
     workspace_name(last_segment(&name))
 }
 
-/// The cluster of the job.
-pub(super) async fn cluster(
+/// The clusters of the job, and whether they are only candidates for [`keep_suitable`].
+pub(super) async fn clusters(
     api: &Api,
     args: &RunArgs,
     workspace: &WorkspaceName,
-) -> Result<ResourceId, Error> {
+    spec: &JobSpec,
+) -> Result<(Vec<ResourceId>, bool), Error> {
     let within = WorkspaceArg {
         workspace: Some(workspace.id().to_owned()),
     };
-    if let Some(known) = known_cluster(args)? {
-        let id = cluster_name(&within, &known.id)?.to_string();
-        return Ok(ResourceId { id });
+    let mut known = known_clusters(args)?;
+    for cluster in &mut known {
+        cluster.id = cluster_name(&within, &cluster.id)?.to_string();
+    }
+    if !known.is_empty() {
+        return Ok((known, false));
     }
     let all = api.all_clusters(workspace.as_str()).await?;
+    if all.len() > 1 && is_selective(spec) {
+        let ids = all.into_iter().map(|it| ResourceId { id: it.name });
+        return Ok((ids.collect(), true));
+    }
     if all.is_empty() && !may_create_clusters(api).await {
         return Err(Error::failure(format!(
             "workspace {0} has no cluster, and none is shared with it; ask an operator, or the owner of a cluster: \
@@ -78,7 +91,43 @@ pub(super) async fn cluster(
             workspace.id()
         )
     })?;
-    Ok(ResourceId { id })
+    Ok((vec![ResourceId { id }], false))
+}
+
+/// Gives the job those of the candidates that the scheduler accepts it for. If there is none, the job stays as it is, and its refusal says
+/// what the clusters have.
+pub(super) async fn keep_suitable(
+    api: &Api,
+    experiment: &ExperimentName,
+    candidates: Vec<ResourceId>,
+    spec: &mut JobSpec,
+) -> Result<(), Error> {
+    let mut suitable = Vec::new();
+    for cluster in candidates {
+        let mut trial = spec.clone();
+        set_clusters(&mut trial, vec![cluster.clone()]);
+        let request = CreateJobRequest {
+            parent: experiment.to_string(),
+            // A name that no job has.
+            job_id: new_request_id(),
+            job: Some(Job {
+                spec: Some(trial),
+                ..Job::default()
+            }),
+            request_id: new_request_id(),
+            validate_only: true,
+        };
+        match api.create_job(request).await {
+            Ok(_) => suitable.push(cluster),
+            Err(status) if status.code() == Code::Unavailable => return Err(status.into()),
+            Err(_) => {}
+        }
+    }
+    if !suitable.is_empty() {
+        suitable.truncate(MAX_CLUSTERS);
+        set_clusters(spec, suitable);
+    }
+    Ok(())
 }
 
 /// Whether the caller is an operator. Schedulers of a release without roles do not answer, and let everyone create clusters.

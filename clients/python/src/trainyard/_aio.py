@@ -19,10 +19,11 @@ from ._changes import Changes, change_request, changes_of
 from ._client import add_dependencies, name_of, spec_of
 from ._config import Config
 from ._errors import JobFailedError, NotFoundError, Refusal
+from ._hardware import entries, require, set_clusters
 from ._jobs import File, Known, Spec, creation, files_of, listing, message_of, new_data, warned
 from ._protocol import method_of
 from ._schedulers import Connections, Patience
-from ._scope import Usual, experiment_in, only
+from ._scope import Usual, all_clusters, experiment_in, only
 from .v1 import job_pb2, services_pb2
 
 
@@ -103,13 +104,13 @@ class AsyncScope(Usual):
             await self._schedulers.call(experiment_in(parent, name))
         return f"{parent}/experiments/{name}"
 
-    async def cluster(self, parent: str) -> str:
-        """The cluster for a job of this experiment."""
+    async def clusters(self, parent: str, spec: job_pb2.JobSpec) -> list[str]:
+        """The clusters for a job of this experiment."""
         if self._config.cluster:
-            return self._config.cluster
+            return entries(self._config.cluster)
         workspace = parent.partition("/experiments/")[0]
         page = await self._schedulers.call(services_pb2.ListClustersRequest(parent=workspace, include_shared=True))
-        return self.only_cluster(workspace, page)
+        return all_clusters(spec, [cluster.name for cluster in page.clusters]) or [self.only_cluster(workspace, page)]
 
 
 class AsyncJob(Known):
@@ -237,8 +238,8 @@ class AsyncJobs:
         """Queues a job, as `Jobs.create`."""
         wanted = message_of(spec)
         parent = await self._scope.experiment(workspace, experiment)
-        if not wanted.HasField("cluster"):
-            wanted.cluster.id = await self._scope.cluster(parent)
+        if not wanted.HasField("cluster") and not wanted.clusters:
+            set_clusters(wanted, await self._scope.clusters(parent, wanted))
         return AsyncJob(self._schedulers, warned(await self._schedulers.call(creation(parent, name, wanted))))
 
     async def get(self, name: str, *, workspace: str | None = None, experiment: str | None = None) -> AsyncJob:
@@ -307,13 +308,18 @@ class AsyncClient:
         environment: Mapping[str, str] | None = None,
         depends_on: str | Sequence[str] = (),
         name: str | None = None,
-        cluster: str | None = None,
+        cluster: str | Sequence[str] | None = None,
+        gpu_model: str | Sequence[str] = (),
+        gpu_memory_gb: int = 0,
+        node_labels: str | Sequence[str] = (),
+        exclude: str | Sequence[str] = (),
         workspace: str | None = None,
         experiment: str | None = None,
     ) -> AsyncJob:
         """Queues a command, as `Client.run`."""
         line, spec = spec_of(self.config, command, gpus, nodes, image, environment, cluster)
         add_dependencies(spec, depends_on)
+        require(spec, gpu_model, gpu_memory_gb, node_labels, exclude)
         return await self.jobs.create(name or name_of(line), spec, workspace=workspace, experiment=experiment)
 
     async def call(self, request: Message) -> Any:

@@ -13,6 +13,7 @@ from typing import Any
 from google.protobuf.message import Message
 
 from ._config import Config
+from ._hardware import entries, require, set_clusters
 from ._jobs import Job, Jobs
 from ._schedulers import Schedulers
 from ._scope import Scope
@@ -54,16 +55,23 @@ class Client:
         environment: Mapping[str, str] | None = None,
         depends_on: str | Sequence[str] = (),
         name: str | None = None,
-        cluster: str | None = None,
+        cluster: str | Sequence[str] | None = None,
+        gpu_model: str | Sequence[str] = (),
+        gpu_memory_gb: int = 0,
+        node_labels: str | Sequence[str] = (),
+        exclude: str | Sequence[str] = (),
         workspace: str | None = None,
         experiment: str | None = None,
     ) -> Job:
         """Queues a command: a line for bash, or words. Nothing is copied: files that it names must be on the nodes.
 
         `gpus` of each node; by default whole nodes. `depends_on`: jobs or arrays as `NAME`, `NAME:failure` or `NAME:end`.
+        With several clusters the job starts in the first that has room. It runs only on nodes with one of the `gpu_model`s, at least
+        `gpu_memory_gb` on each GPU and all `node_labels`, and never on those in `exclude`.
         """
         line, spec = spec_of(self.config, command, gpus, nodes, image, environment, cluster)
         add_dependencies(spec, depends_on)
+        require(spec, gpu_model, gpu_memory_gb, node_labels, exclude)
         return self.jobs.create(name or name_of(line), spec, workspace=workspace, experiment=experiment)
 
     def call(self, request: Message) -> Any:
@@ -81,7 +89,7 @@ def spec_of(
     nodes: int,
     image: str | None,
     environment: Mapping[str, str] | None,
-    cluster: str | None,
+    cluster: str | Sequence[str] | None,
 ) -> tuple[str, job_pb2.JobSpec]:
     """The line for bash, and the job that runs it."""
     line = command if isinstance(command, str) else shlex.join(command)
@@ -92,7 +100,7 @@ def spec_of(
     if image is not None:
         spec.container_settings.image_source_registry.image = image
     if cluster is not None:
-        spec.cluster.id = cluster
+        set_clusters(spec, entries(cluster))
     for variable, value in (environment or {}).items():
         # As it is: job files would put variables in place.
         spec.environment_variables.add(name=variable, value=value.replace("$", r"\$"))

@@ -16,6 +16,7 @@ from google.protobuf import json_format
 
 from ._changes import Changes, change_request, changes_of
 from ._errors import JobFailedError, NotFoundError
+from ._hardware import set_clusters
 from ._schedulers import Schedulers
 from ._scope import Scope
 from .v1 import job_pb2, services_pb2
@@ -271,8 +272,8 @@ class Jobs:
         """Queues a job. `spec` has the keys of job files, in protobuf's form of JSON: durations are written `600s`."""
         wanted = message_of(spec)
         parent = self._scope.experiment(workspace, experiment)
-        if not wanted.HasField("cluster"):
-            wanted.cluster.id = self._scope.cluster(parent)
+        if not wanted.HasField("cluster") and not wanted.clusters:
+            set_clusters(wanted, self._scope.clusters(parent, wanted))
         return Job(self._schedulers, warned(self._schedulers.call(creation(parent, name, wanted))))
 
     def get(self, name: str, *, workspace: str | None = None, experiment: str | None = None) -> Job:

@@ -5,8 +5,9 @@ from __future__ import annotations
 import uuid
 
 from ._config import Config
+from ._hardware import MAX_CLUSTERS, entries, is_selective
 from ._schedulers import Schedulers
-from .v1 import services_pb2
+from .v1 import job_pb2, services_pb2
 
 EXPERIMENT = "runs"
 """Experiment of jobs for which nobody has named one, as for `trainyard run`."""
@@ -62,13 +63,18 @@ class Scope(Usual):
             self._schedulers.call(experiment_in(parent, name))
         return f"{parent}/experiments/{name}"
 
-    def cluster(self, parent: str) -> str:
-        """The cluster for a job of this experiment."""
+    def clusters(self, parent: str, spec: job_pb2.JobSpec) -> list[str]:
+        """The clusters for a job of this experiment."""
         if self._config.cluster:
-            return self._config.cluster
+            return entries(self._config.cluster)
         workspace = parent.partition("/experiments/")[0]
         page = self._schedulers.call(services_pb2.ListClustersRequest(parent=workspace, include_shared=True))
-        return self.only_cluster(workspace, page)
+        return all_clusters(spec, [cluster.name for cluster in page.clusters]) or [self.only_cluster(workspace, page)]
+
+
+def all_clusters(spec: job_pb2.JobSpec, names: list[str]) -> list[str]:
+    """All clusters for a job with hardware requirements, which starts in one that meets them. Empty for other jobs."""
+    return names if is_selective(spec) and len(names) <= MAX_CLUSTERS else []
 
 
 def experiment_in(parent: str, name: str) -> services_pb2.CreateExperimentRequest:

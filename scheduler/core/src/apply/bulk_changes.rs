@@ -2,13 +2,11 @@
 
 use prost_types::FieldMask;
 use trainyard_proto::store::v1::{ChangeJobs, JobReference, TerminateCause, UpdateJob};
-use trainyard_proto::v1::{
-    ExecutionState, Job, JobAction, JobChange, JobSpec, ProvisioningState, ResourceId,
-};
-use trainyard_shared::facts::applies_to;
+use trainyard_proto::v1::{ExecutionState, Job, JobAction, JobChange, JobSpec, ProvisioningState};
+use trainyard_shared::facts::{applies_to, spec_with_clusters};
 use trainyard_shared::validate;
 
-use super::job_changes::{CLUSTER, CONSTRAINTS, HELD, PRIORITY, does};
+use super::job_changes::{CLUSTER, CLUSTERS, CONSTRAINTS, HELD, PRIORITY, does};
 use super::running_jobs::only_limits;
 use super::{Applied, Context, incomplete};
 use crate::outcome::{Refusal, Reply};
@@ -54,10 +52,7 @@ impl State {
         let spec = JobSpec {
             constraints: validate::changed_constraints(change, before),
             scheduling_priority: change.scheduling_priority,
-            cluster: (!change.cluster.is_empty()).then(|| ResourceId {
-                id: change.cluster.clone(),
-            }),
-            ..JobSpec::default()
+            ..spec_with_clusters(&change.cluster)
         };
         drop(job);
         // For example, the new limit must be longer than the job's warning time.
@@ -95,6 +90,7 @@ fn update(name: &str, action: JobAction, spec: JobSpec) -> UpdateJob {
     let paths = [
         (HELD, action != JobAction::Update),
         (CLUSTER, spec.cluster.is_some()),
+        (CLUSTERS, !spec.clusters.is_empty()),
         (PRIORITY, spec.scheduling_priority != 0),
         (CONSTRAINTS, spec.constraints.is_some()),
     ];

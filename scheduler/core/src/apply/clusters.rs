@@ -180,8 +180,9 @@ impl State {
             .get(name)
             .ok_or_else(|| Refusal::not_found(name))?;
         check_etag(name, &command.etag, &current.etag)?;
-        if let Some(jobs) = self.indexes.unfinished.get(name)
-            && let Some(first) = jobs.first()
+        let jobs = self.indexes.unfinished.get(name).into_iter().flatten();
+        let jobs: Vec<_> = jobs.filter(|job| !self.can_do_without(job, name)).collect();
+        if let Some(first) = jobs.first()
             && !command.force
             && !scale::is_deleting(current)
         {
@@ -205,6 +206,7 @@ impl State {
         name: &str,
     ) -> DeleteClusterResponse {
         let mut response = DeleteClusterResponse::default();
+        self.withdraw_cluster(context, name);
         let Some(cluster) = self.clusters.get_mut(name) else {
             return response;
         };

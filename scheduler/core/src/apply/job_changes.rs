@@ -5,6 +5,7 @@
 
 use trainyard_proto::store::v1::{JobReference, RetryJob, UpdateJob};
 use trainyard_proto::v1::{ExecutionState, Job, JobConstraints, JobSpec};
+use trainyard_shared::facts::set_clusters;
 use trainyard_shared::names::JobName;
 
 use super::dependencies::{CONDITION, Waits};
@@ -20,6 +21,7 @@ pub(super) const HELD: &str = "held";
 pub(super) const CLUSTER: &str = "spec.cluster";
 pub(super) const PRIORITY: &str = "spec.scheduling_priority";
 pub(super) const CONSTRAINTS: &str = "spec.constraints";
+pub(super) const CLUSTERS: &str = "spec.clusters";
 
 impl State {
     /// Changes what a waiting job asks for, or holds it back.
@@ -54,14 +56,17 @@ impl State {
         }
         let mask = command.update_mask.as_ref();
         let paths = mask.map_or(&[][..], |mask| mask.paths.as_slice());
-        let known = [HELD, CLUSTER, PRIORITY, CONSTRAINTS];
+        let known = [HELD, CLUSTER, CLUSTERS, PRIORITY, CONSTRAINTS];
         if let Some(path) = paths.iter().find(|path| !known.contains(&path.as_str())) {
             let message = format!("{path} of a job cannot be changed");
             return Err(Refusal::invalid_field(name, "update_mask", message));
         }
         let has = |path: &str| paths.iter().any(|given| given == path);
-        let given = wanted.spec.clone().unwrap_or_default();
-        let cluster = match has(CLUSTER) {
+        let mut given = wanted.spec.clone().unwrap_or_default();
+        if !has(CLUSTERS) {
+            given.clusters.clear();
+        }
+        let clusters = match has(CLUSTER) || has(CLUSTERS) {
             // What an attempt holds is counted by its cluster.
             true if self.indexes.runs.contains(name) => {
                 return Err(Refusal::precondition(
@@ -72,19 +77,19 @@ impl State {
                 ));
             }
             true => Some(
-                self.usable_cluster(&parsed, given.cluster.as_ref())
+                self.usable_clusters(&parsed, &given)
                     .map_err(|violation| Refusal::invalid(name, vec![violation]))?,
             ),
             false => None,
         };
-        if has(HELD) && job.held && !wanted.held && cluster.is_none() {
+        if has(HELD) && job.held && !wanted.held && clusters.is_none() {
             self.check_release(context, &job)?;
         }
         let before = job.spec.clone().unwrap_or_default();
         drop(job);
         let mut spec = before.clone();
-        if cluster.is_some() {
-            spec.cluster = cluster;
+        if let Some(clusters) = clusters {
+            set_clusters(&mut spec, clusters);
         }
         if has(PRIORITY) {
             spec.scheduling_priority = given.scheduling_priority;
@@ -104,6 +109,7 @@ impl State {
             stored.scheduling_priority = spec.scheduling_priority;
             stored.constraints = spec.constraints;
             stored.resources_per_node = spec.resources_per_node;
+            stored.clusters = spec.clusters;
         }
         self.job_changed(context, name);
         Ok(())
@@ -157,10 +163,10 @@ impl State {
             ));
         }
         // A shared cluster may have taken the name of a deleted one.
-        let cluster = self
-            .usable_cluster(&parsed, spec.cluster.as_ref())
+        let clusters = self
+            .remaining_clusters(&parsed, &spec)
             .map_err(|violation| Refusal::invalid(name, vec![violation]))?;
-        spec.cluster = Some(cluster);
+        set_clusters(&mut spec, clusters);
         self.apply_job_limits(&mut spec)
             .map_err(|violation| Refusal::invalid(name, vec![violation]))?;
         if let Some(on) = self.missing_dependency(context, &job) {

@@ -30,7 +30,7 @@ use trainyard_proto::v1::{
     AttemptOutcome, AttemptPhase, BatchAiError, ExecutionInfo, ExecutionState, Job, JobSpec,
     ProvisioningState, ResourceId,
 };
-use trainyard_shared::facts::{has_ended, is_final};
+use trainyard_shared::facts::{has_ended, is_final, set_clusters};
 use trainyard_shared::names::{ExperimentName, JobName};
 use trainyard_shared::toolkit::Toolkit;
 use trainyard_shared::validate::FieldViolation;
@@ -161,8 +161,8 @@ impl State {
             .workspaces
             .get(&owner)
             .ok_or_else(|| Refusal::not_found(&owner))?;
-        match self.usable_cluster(name, spec.cluster.as_ref()) {
-            Ok(cluster) => spec.cluster = Some(cluster),
+        match self.usable_clusters(name, &spec) {
+            Ok(clusters) => set_clusters(&mut spec, clusters),
             Err(violation) => violations.push(violation),
         }
         violations.extend(self.apply_job_limits(&mut spec).err());

@@ -19,6 +19,7 @@ mod experiments;
 mod file_servers;
 mod health;
 mod job_changes;
+mod job_clusters;
 mod jobs;
 mod node_classes;
 pub(crate) mod node_deletion;

@@ -9,13 +9,14 @@ use trainyard_proto::store::v1::{
 };
 use trainyard_proto::v1::{
     Attempt, AttemptNode, AttemptPhase, ExecutionInfo, ExecutionState, Job, JobSpec,
-    NodeDeallocationOption, PowerState,
+    NodeDeallocationOption, PowerState, ResourceId,
 };
+use trainyard_shared::hardware::Requirements;
 
 use super::{Applied, Context, set_state};
 use crate::admission::Admission;
 use crate::attempt::{keep_history, may_take, replaceable, vacancy};
-use crate::facts::{cluster_of, is_startable, queue_key, workspace_of};
+use crate::facts::{cluster_of, clusters_of, is_startable, queue_key, workspace_of};
 use crate::outcome::Reply;
 use crate::state::State;
 use crate::{attempt, capacity, scale, windows};
@@ -90,7 +91,7 @@ impl State {
                 // A guest's job gets nodes for the owner of its cluster, also from the guest's own clusters.
                 let is_for_others = |to: &Job| {
                     team != workspace_of(&release.cluster)
-                        || self.is_shared_with(cluster_of(to), team)
+                        || clusters_of(to).any(|it| self.is_shared_with(it, team))
                 };
                 let to = self.jobs.open(&release.to);
                 scale::auto(cluster).is_some()
@@ -168,7 +169,7 @@ impl State {
             .and_then(|policy| policy.preemption)
             .is_some_and(|preemption| preemption.by_priority)
             && is_startable(waits)
-            && cluster_of(waits) == cluster_of(runs)
+            && clusters_of(waits).any(|cluster| cluster == cluster_of(runs))
             && queue_key(waits).0 < queue_key(runs).0
     }
 
@@ -235,7 +236,9 @@ impl State {
             return true;
         }
         let distinct: BTreeSet<&str> = start.nodes.iter().map(|n| n.node.as_str()).collect();
+        let cluster = self.cluster_of_start(start);
         job.uid == start.uid
+            && clusters_of(job).any(|named| named == cluster)
             && is_startable(job)
             && self.is_admitted(context, job, gpus_of(start), admission)
             && distinct.len() == start.nodes.len()
@@ -244,15 +247,29 @@ impl State {
             && start
                 .nodes
                 .iter()
-                .all(|part| self.part_fits(context, job, spec, part))
+                .all(|part| self.part_fits(context, job, spec, cluster, part))
     }
 
-    /// Whether this part of a node of the job's cluster is free and is what the job asks of each node.
-    fn part_fits(&self, context: &Context, job: &Job, spec: &JobSpec, part: &StartNode) -> bool {
+    /// The cluster of the first node of a start.
+    fn cluster_of_start(&self, start: &Start) -> &str {
+        let first = start.nodes.first().and_then(|it| self.nodes.get(&it.node));
+        first.map_or("", |node| &node.cluster)
+    }
+
+    /// Whether this part of a node of the cluster is free and is what the job asks of each node.
+    fn part_fits(
+        &self,
+        context: &Context,
+        job: &Job,
+        spec: &JobSpec,
+        cluster: &str,
+        part: &StartNode,
+    ) -> bool {
         self.nodes.get(&part.node).is_some_and(|node| {
             let free = capacity::free(node, self.indexes.holdings.get(&part.node));
             capacity::is_ready(node)
-                && node.cluster == cluster_of(job)
+                && node.cluster == cluster
+                && Requirements::of(spec).allow(node)
                 && windows::closed(node, workspace_of(&job.name), &context.now).is_none()
                 && capacity::fits(spec, node, &free, part)
         })
@@ -270,7 +287,7 @@ impl State {
                 && attempt.number == replacement.attempt
                 && replaceable(attempt).any(|lost| lost.node == replacement.lost)
                 && may_take(attempt, &replacement.lost, &part.node)
-                && self.part_fits(context, job, spec, part)
+                && self.part_fits(context, job, spec, cluster_of(job), part)
         });
         let (true, Some(part)) = (fits, &replacement.node) else {
             return;
@@ -315,12 +332,17 @@ impl State {
             .collect();
         // The queue shares the job, which would be copied to be changed.
         if let Some(job) = self.jobs.open(&start.job) {
-            self.indexes
-                .remove_from_queue(cluster_of(job), &queue_key(job));
+            for cluster in clusters_of(job) {
+                self.indexes.remove_from_queue(cluster, &queue_key(job));
+            }
         }
+        let id = self.cluster_of_start(start).to_owned();
         let Some(job) = self.jobs.get_mut(&start.job) else {
             return;
         };
+        if let Some(spec) = job.spec.as_mut().filter(|spec| !spec.clusters.is_empty()) {
+            spec.cluster = Some(ResourceId { id });
+        }
         let places = job.spec.as_ref().map_or(0, |spec| spec.node_count);
         let places = usize::try_from(places).unwrap_or(usize::MAX);
         nodes.resize_with(places.max(nodes.len()), vacancy);

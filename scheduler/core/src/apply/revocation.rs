@@ -10,7 +10,7 @@ use trainyard_proto::v1::{BatchAiError, ExecutionState, Job, Role};
 use trainyard_shared::facts::detail;
 
 use super::Context;
-use crate::facts::{cluster_of, workspace_of};
+use crate::facts::{clusters_of, workspace_of};
 use crate::levels::Level;
 use crate::outcome::Refusal;
 use crate::state::State;
@@ -60,7 +60,8 @@ impl State {
         guests: &[String],
     ) {
         let is_affected = |job: &Job| {
-            cluster_of(job) == cluster && guests.iter().any(|it| it == workspace_of(&job.name))
+            clusters_of(job).any(|it| it == cluster)
+                && guests.iter().any(|it| it == workspace_of(&job.name))
         };
         for name in self.queued_jobs(|job| is_affected(job) && self.lacks_role(job)) {
             self.hold(context, &name);
@@ -97,7 +98,7 @@ impl State {
         let workspace = workspace_of(&job.name);
         self.user(&format!("users/{}", job.user)).is_some()
             && !(rights.include(Role::Contributor, workspace)
-                && self.may_use(&job.user, workspace, cluster_of(job)))
+                && clusters_of(job).all(|cluster| self.may_use(&job.user, workspace, cluster)))
     }
 
     fn hold(&mut self, context: &mut Context, name: &str) {

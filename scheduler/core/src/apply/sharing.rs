@@ -8,7 +8,7 @@ use trainyard_shared::hidden;
 use trainyard_shared::names::last_segment;
 
 use super::{Applied, Context, alive};
-use crate::facts::{cluster_of, workspace_of};
+use crate::facts::{cluster_of, clusters_of, workspace_of};
 use crate::levels::Level;
 use crate::outcome::{Change, Refusal, Reply};
 use crate::state::{State, nodes_of};
@@ -123,7 +123,11 @@ impl State {
 
     /// Refuses to release a held job onto a cluster that the caller could not submit it to.
     pub(super) fn check_release(&self, context: &Context, job: &Job) -> Result<(), Refusal> {
-        let (workspace, cluster) = (workspace_of(&job.name), cluster_of(job));
+        clusters_of(job).try_for_each(|cluster| self.check_release_to(context, job, cluster))
+    }
+
+    fn check_release_to(&self, context: &Context, job: &Job, cluster: &str) -> Result<(), Refusal> {
+        let workspace = workspace_of(&job.name);
         if self.level < Level::SHARED_CLUSTERS
             || context.user.is_empty()
             || workspace == workspace_of(cluster)

@@ -3,6 +3,7 @@
 use trainyard_proto::v1::{
     Blocker, Cluster, Job, JobSpec, LargerThanCluster, LargerThanNode, ResourceId, blocker::Reason,
 };
+use trainyard_shared::facts::{clusters, set_clusters};
 use trainyard_shared::names::{JobName, last_segment};
 
 use super::{blocker, limits, summary};
@@ -17,11 +18,22 @@ impl State {
     /// Why a job that is submitted cannot start until a limit or its cluster is changed: one sentence for each reason. Only the job's name,
     /// user and spec are read, so it may be the template of an array.
     pub fn warnings(&self, job: &Job) -> Vec<String> {
+        let mut all = Vec::new();
+        for cluster in job.spec.iter().flat_map(clusters) {
+            match self.warnings_for(job, &cluster.id) {
+                none if none.is_empty() => return none,
+                more => all.extend(more),
+            }
+        }
+        all.dedup();
+        all
+    }
+
+    /// The same for one of the job's clusters.
+    fn warnings_for(&self, job: &Job, cluster: &str) -> Vec<String> {
         let resolved = || {
             let (name, spec) = (job.name.parse::<JobName>().ok()?, job.spec.as_ref()?);
-            let id = self
-                .cluster_meant(&name.workspace(), &spec.cluster.as_ref()?.id)
-                .ok()?;
+            let id = self.cluster_meant(&name.workspace(), cluster).ok()?;
             Some((spec, self.clusters.get(id.as_str())?))
         };
         let Some((spec, cluster)) = resolved() else {
@@ -30,9 +42,8 @@ impl State {
         let mut spec = spec.clone();
         if job.creation_time.is_none() {
             // A template has no defaults yet. What they refuse is reported by the create.
-            spec.cluster = Some(ResourceId {
-                id: cluster.name.clone(),
-            });
+            let id = cluster.name.clone();
+            set_clusters(&mut spec, vec![ResourceId { id }]);
             let _ = self.apply_job_limits(&mut spec);
         }
         let owner = last_segment(workspace_of(&cluster.name));
@@ -70,6 +81,9 @@ impl State {
         let mut found = Vec::new();
         found.extend(larger_than_cluster(spec, cluster));
         found.extend(self.larger_than_node(spec, cluster));
+        if found.is_empty() {
+            found.extend(self.no_suitable_nodes(cluster, spec));
+        }
         if !self.quotas.is_empty() {
             let node = self.largest_node(cluster).unwrap_or_default();
             let request = Request::of(job, capacity::gpus_of(spec, node.gpus));

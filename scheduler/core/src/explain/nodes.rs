@@ -6,13 +6,14 @@ use prost_types::Timestamp;
 use trainyard_proto::v1::{
     Blocker, Cluster, Job, JobSpec, NodeState, NotEnoughNodes, blocker::Reason,
 };
+use trainyard_shared::hardware::Requirements;
 
 use super::blocker;
 use crate::capacity::{self, Part};
 use crate::facts::workspace_of;
 use crate::placement::Look;
 use crate::state::{State, nodes_of};
-use crate::{scale, windows};
+use crate::{hardware, scale, windows};
 
 impl State {
     pub(super) fn not_enough(
@@ -32,12 +33,17 @@ impl State {
         };
         let mut why = "";
         let mut staying = 0;
+        let (requirements, mut unsuitable) = (Requirements::of(spec), Vec::new());
         for node in nodes_of(self, &cluster.name) {
             if node.leaving {
                 found.leaving += 1;
                 continue;
             }
             staying += 1;
+            if !requirements.allow(node) {
+                unsuitable.push(node);
+                continue;
+            }
             let closed = windows::closed(node, workspace_of(&job.name), now)
                 .or_else(|| windows::closed_to_teams(self, node, now));
             match (node.state(), closed) {
@@ -65,6 +71,8 @@ impl State {
                 _ => found.unusable += 1,
             }
         }
+        found.unsuitable = u32::try_from(unsuitable.len()).unwrap_or(u32::MAX);
+        found.unmet = hardware::unmet(spec, &unsuitable).to_string();
         // An auto-scaling cluster asks for the rest in the next plan.
         let goal = match scale::auto(cluster) {
             Some(_) => scale::ceiling(cluster).min(scale::goal(cluster).max(wanted)),
@@ -107,6 +115,8 @@ impl State {
             "it starts when the agents of its nodes answer again".to_owned()
         } else if found.unusable > 0 {
             "repair the unusable nodes; trainyard node list says what is wrong with them".to_owned()
+        } else if found.unsuitable > 0 {
+            "it starts when the cluster gets more suitable nodes".to_owned()
         } else if found.missing == 0 && found.too_small > 0 {
             "ask for less of each node, or for fewer nodes; trainyard node list shows what the nodes have".to_owned()
         } else {
@@ -135,7 +145,9 @@ fn count_busy(found: &mut NotEnoughNodes, part: Part, free: Part) {
 /// The counts as a sentence.
 pub(super) fn summary(found: &NotEnoughNodes) -> String {
     let lacking = found.too_few_cpus + found.too_little_memory;
+    let unsuitable = format!("without {}", found.unmet);
     let counts = [
+        (found.unsuitable, unsuitable.as_str()),
         (found.busy.saturating_sub(lacking), "busy"),
         (found.too_few_cpus, "with too few free CPUs"),
         (found.too_little_memory, "with too little free memory"),

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{Cluster, Node, NodeState};
+use trainyard_shared::hardware::Requirements;
 
 use super::bounds::Bounds;
 use super::line::Shape;
@@ -78,8 +79,12 @@ fn claim_at(
 ) {
     let (job, now) = (waits.job.model(), *admission.now());
     let gpus = claimed_gpus(state, cluster, &waits.shape, waits.gpus, admission);
-    let is_open = |node: &Node| windows::closed(node, workspace_of(&job.name), &now).is_none();
     let is_ready = || {
+        let requirements = job.spec.as_ref().map(Requirements::of).unwrap_or_default();
+        let is_open = |node: &Node| {
+            windows::closed(node, workspace_of(&job.name), &now).is_none()
+                && requirements.allow(node)
+        };
         let cluster = state.clusters.get(cluster);
         storage_pause(job, now.seconds).is_none()
             && cluster.is_some_and(|it| can_run(state, it, &waits.shape, is_open))

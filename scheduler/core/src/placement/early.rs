@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::{ApplyPlan, CreateJob, command::Kind};
+use trainyard_shared::facts::clusters;
 use trainyard_shared::names::JobName;
 
 use super::length::Length;
@@ -34,7 +35,7 @@ pub fn start_with(
 ) -> Option<ApplyPlan> {
     let wanted = create.job.as_ref()?;
     let name: JobName = wanted.name.parse().ok()?;
-    let reference = &wanted.spec.as_ref()?.cluster.as_ref()?.id;
+    let reference = &clusters(wanted.spec.as_ref()?).first()?.id;
     let cluster = state.cluster_meant(&name.workspace(), reference).ok()?;
     let cluster = state.clusters.get(&cluster)?;
     let fleet = state.indexes.fleets.get(&cluster.name)?;

@@ -10,7 +10,7 @@ use trainyard_proto::v1::{Job, JobSpec};
 use super::demand::Demand;
 use super::length::own_limit;
 use crate::capacity::{self, Part};
-use crate::facts::{OrderKey, QueueKey, cluster_of};
+use crate::facts::{OrderKey, QueueKey, clusters_of};
 use crate::kept::Kept;
 use crate::runs::Runs;
 use crate::state::State;
@@ -301,10 +301,12 @@ impl State {
     /// Takes note of jobs that have just been queued.
     pub(crate) fn line_up(&mut self, jobs: &[(Arc<str>, Kept)]) {
         for jobs in jobs.chunk_by(|(_, one), (_, other)| std::ptr::eq(one.model(), other.model())) {
-            let cluster = jobs.first().map_or("", |(_, job)| cluster_of(job.model()));
-            let line = self.indexes.lines.entry(cluster.to_owned()).or_default();
-            for (_, job) in jobs {
-                line.insert(job);
+            let first = jobs.iter().take(1);
+            for cluster in first.flat_map(|(_, job)| clusters_of(job.model())) {
+                let line = self.indexes.lines.entry(cluster.to_owned()).or_default();
+                for (_, job) in jobs {
+                    line.insert(job);
+                }
             }
         }
     }

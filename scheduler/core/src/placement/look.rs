@@ -82,6 +82,8 @@ pub(crate) fn look(
             free = walk.room.count(part, &closed.collect::<Vec<_>>());
             let nodes = walk.room.nodes().filter(|(_, free)| part.is_in(*free));
             let names = nodes.map(|(node, _)| &*node.name);
+            let unsuitable = walk.selection.unsuitable(waits.job.model().spec.as_ref());
+            let names = names.filter(|name| unsuitable.binary_search(name).is_err());
             avoided.extend(names.filter(|name| all.contains(name)).map(str::to_owned));
             room.extend(
                 walk.room
@@ -213,6 +215,7 @@ fn other_clusters(
     let starts = |other: &&Cluster| {
         let mut moved = job.clone();
         let spec = moved.spec.get_or_insert_default();
+        spec.clusters.clear();
         spec.cluster = Some(ResourceId {
             id: other.name.clone(),
         });

@@ -5,15 +5,18 @@
 //! | stage | file | what |
 //! |---|---|---|
 //! | 1 | `pool` | clusters that scale by themselves get their goals; those above theirs let nodes go, those below take fitting ones |
+//! | | `intake` | auto-scaling clusters take only nodes that meet the hardware requirements of their jobs |
 //! | | `shares` | how many of the nodes that clusters share each workspace can count on |
 //! | | `reclaim` | what others have borrowed of that comes back |
 //! | | `replace` | jobs that go on without a lost node get another |
 //! | 2 | `order` | the queue of each cluster: priority, then what its `policy` says, then age |
 //! | 3, 4 | `room` | which nodes have room for a part of a job, and which of them a gang gets: all or none |
 //! | | `topology` | of the nodes with room, those of the fewest switches |
+//! | | `selection` | which nodes meet the hardware requirements of a job |
 //! | | `suspects` | nodes on which jobs failed: which ones a job avoids, and which are quarantined |
 //! | | `claims` | for which waiting jobs quota is kept; `demand` says what each user's jobs ask for |
 //! | 5 | `queue` | who starts, who waits with a reservation, and who may pass |
+//! | | `alternatives` | in which of its clusters a job starts |
 //! | 6 | `preempt` | who gives way to a job of a higher priority |
 //! | | `early` | the same walk for a job that is about to be made |
 //! | | `look` | the same walk as seen by one job, for explanations |
@@ -26,6 +29,7 @@
 //! waiting for it would wait for an administrator. The plan is only a proposal: `apply` verifies each part against the state it meets.
 
 mod ahead;
+mod alternatives;
 mod bounds;
 mod claims;
 mod demand;
@@ -33,6 +37,7 @@ mod departures;
 mod early;
 mod fleet;
 mod forecast;
+mod intake;
 mod length;
 mod line;
 mod look;
@@ -45,6 +50,7 @@ mod reclaim;
 mod replace;
 mod reserved;
 mod room;
+mod selection;
 mod shares;
 mod suspects;
 mod topology;
@@ -58,19 +64,23 @@ use trainyard_proto::v1::{Cluster, Job};
 use crate::state::State;
 use crate::{scale, time, windows};
 
+pub(crate) use alternatives::likeliest_cluster;
 pub(crate) use bounds::Bounds;
 pub(crate) use claims::admission;
 pub use early::start_with;
 pub(crate) use fleet::{Berth, Fleet};
 pub(crate) use forecast::forecast;
+pub(crate) use intake::{Budgets, Intake};
 pub(crate) use length::Run;
 pub(crate) use line::{Line, Shape};
 pub(crate) use look::{Look, look};
 pub(crate) use pool::{Growth, Lacks, grow_clusters};
 pub(crate) use queue::Found;
 pub(crate) use reclaim::are_shares_set;
+pub(crate) use selection::Selection;
 pub(crate) use topology::{common, of as label_of};
 
+use alternatives::{Alternatives, Turn};
 use pool::pooled;
 use preempt::evictions;
 use queue::Walk;
@@ -96,14 +106,14 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
     let moves = !assignments.is_empty() || !reclaimed.is_empty();
     let releases = match moves {
         true => reclaimed,
-        false => pooled(state, &lacking, &admission),
+        false => pooled(state, &lacking, &admission, now),
     };
     let dedicated: Vec<(&Cluster, u32)> = lacking
         .iter()
         .map(|lacks| (lacks.cluster, lacks.nodes))
         .filter(|(cluster, _)| !scale::is_low_priority(cluster))
         .collect();
-    let releases = scale::releases(state, &targets, &dedicated, releases);
+    let releases = scale::releases(state, &targets, &dedicated, releases, now);
     let mut plan = ApplyPlan {
         assignments,
         starts: Vec::new(),
@@ -122,11 +132,12 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
         .chain(leaving.iter().map(String::as_str))
         .collect();
     let mut parts = 0;
+    let absent = |node: &str| unresponsive.contains(node) || given.contains(node);
+    let mut alternatives = Alternatives::new(state, now, &absent);
     for name in state.indexes.queues.keys() {
         let Some(cluster) = state.clusters.get(name) else {
             continue;
         };
-        let absent = |node: &str| unresponsive.contains(node) || given.contains(node);
         let mut walk = Walk::new(state, cluster, now, absent);
         // Jobs for which others may have to give way.
         let mut asking = if walk.preempts() { ASKING } else { 0 };
@@ -142,12 +153,19 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
             if asking == 0 && (walk.is_over() || walk.is_hopeless(&admission)) {
                 break;
             }
+            match alternatives.turn(name, waits.job, &plan.starts, &admission) {
+                Turn::Consider => {}
+                Turn::Skip => continue,
+                Turn::Stop => break,
+            }
             match walk.next(&waits, &mut admission) {
                 Found::Starts(nodes) => {
                     parts += nodes.len();
                     plan.starts.push(start(waits.job, nodes));
                 }
-                Found::Waits if asking > 0 => {
+                Found::Waits
+                    if asking > 0 && alternatives.may_preempt(name, waits.job, &admission) =>
+                {
                     asking -= 1;
                     let given_way = walk.give_way(&waits);
                     if !given_way.is_empty() {

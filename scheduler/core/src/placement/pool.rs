@@ -16,7 +16,9 @@ use trainyard_proto::store::v1::{NodeAssignment, NodeRelease, ReleaseCause};
 use trainyard_proto::v1::{Cluster, Job, Node, NodeDeallocationOption, PowerState};
 
 use super::bounds::Bounds;
+use super::intake::Intake;
 use super::reclaim::Lent;
+use super::selection::Selection;
 use super::shares::{Shares, are_shared};
 use super::topology;
 use crate::admission::Admission;
@@ -73,6 +75,8 @@ pub(super) struct Short<'a> {
     pub(super) missing: u32,
     /// The first job that can run some time, and the seconds that it has waited; only of clusters that scale by themselves.
     pub(super) first: Option<(&'a Job, i64)>,
+    /// Which nodes it has use for.
+    pub(super) intake: Intake<'a>,
     /// Of several classes that would do, the first node decides.
     class: String,
     /// Nodes of the pool that it cannot use yet, and that are not there for others.
@@ -207,7 +211,7 @@ impl<'a> Pool<'a, '_> {
             let cluster = short.cluster;
             let same = short.class.is_empty() || self.state.is_of_class(node, &short.class);
             let open = !windows::is_useless(self.state, cluster, node, self.now);
-            if same && open && self.state.fit(cluster, node).is_ok() {
+            if same && open && short.intake.accepts(node) {
                 if short.class.is_empty() {
                     short.class.clone_from(&node.node_class);
                 }
@@ -271,6 +275,7 @@ fn short_clusters<'a>(state: &'a State, now: &Timestamp) -> Vec<Short<'a>> {
             held,
             missing,
             first: first_waiting(state, cluster, now),
+            intake: Intake::of(state, cluster, now),
             class: cluster.node_class.clone(),
             kept: Vec::new(),
             returning: 0,
@@ -297,7 +302,9 @@ fn first_waiting<'a>(
     scale::auto(cluster)?;
     let bounds = Bounds::of(state, cluster);
     let queue = state.indexes.queues.get(&cluster.name)?;
-    let mut jobs = queue.values().map(Kept::model);
+    let selection = Selection::new(state, cluster);
+    let jobs = queue.values().map(Kept::model);
+    let mut jobs = jobs.filter(|job| !selection.excludes(job.spec.as_ref()));
     let first =
         jobs.find(|job: &&Job| job.spec.as_ref().is_some_and(|spec| !bounds.exclude(spec)))?;
     let since = first.execution_state_transition_time;
@@ -311,6 +318,7 @@ pub(crate) fn pooled(
     state: &State,
     lacking: &[Lacks<'_>],
     admission: &Admission,
+    now: &Timestamp,
 ) -> Vec<NodeRelease> {
     if lacking.len() < 2 || state.feature_level() < Level::POOLED_GANGS {
         return Vec::new();
@@ -327,7 +335,8 @@ pub(crate) fn pooled(
     let leaving = leaving.flat_map(|cluster| nodes_of(state, cluster));
     let leaving: Vec<&Node> = leaving.filter(|node| node.leaving).collect();
     for (index, wanting) in lacking.iter().enumerate() {
-        let fits = |node: &&&Node| state.fit(wanting.cluster, node).is_ok();
+        let intake = Intake::of(state, wanting.cluster, now);
+        let fits = |node: &&&Node| intake.accepts(node);
         let givers = lacking.iter().zip(&spare).enumerate().rev();
         let givers = givers
             .filter(|(other, (giving, _))| *other > index || *other < index && !giving.waits_long);

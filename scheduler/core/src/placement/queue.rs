@@ -22,6 +22,7 @@ use super::policy::Policy;
 use super::preempt::give_way;
 use super::reserved::Reserved;
 use super::room::{Hold, Reservation, Room};
+use super::selection::Selection;
 use super::suspects::{Suspects, storage_pause};
 use crate::admission::Admission;
 use crate::capacity::Part;
@@ -49,6 +50,7 @@ pub(crate) struct Walk<'a> {
     pub(crate) room: Room<'a>,
     suspects: Suspects<'a>,
     pub(crate) reserved: Reserved<'a>,
+    pub(crate) selection: Selection<'a>,
     /// The first jobs that do not fit: they hold, or are to get, a reservation.
     blocked: Vec<Waiting<'a>>,
     /// GPU-seconds that the others will take.
@@ -57,8 +59,8 @@ pub(crate) struct Walk<'a> {
     kept: usize,
     /// The latest time from which room is kept.
     latest: i64,
-    /// What did not fit: expected length and limit, by part and number of nodes. What is as long or longer will not either.
-    failed: BTreeMap<(Part, u32), (i64, i64)>,
+    /// What did not fit: expected length and limit, by part, number of nodes and hardware requirements. What is as long or longer will not either.
+    failed: BTreeMap<(Part, u32, usize), (i64, i64)>,
     /// What jobs of the queue ask for that could still start, with how long the shortest of them takes. `None`: nobody has looked.
     hopeful: Option<Vec<(Shape, Length)>>,
     /// Jobs since the last that started.
@@ -95,6 +97,7 @@ impl<'a> Walk<'a> {
             room: Room::new(state, &cluster.name, now, absent),
             suspects: Suspects::new(state, &cluster.name, now.seconds),
             reserved: Reserved::new(state, &cluster.name, now),
+            selection: Selection::new(state, cluster),
             blocked: Vec::new(),
             beyond: 0,
             kept: 0,
@@ -195,7 +198,8 @@ impl<'a> Walk<'a> {
     }
 
     fn find(&mut self, waits: &Waiting<'a>, admission: &mut Admission) -> Found {
-        if self.bounds.excludes(&waits.shape) {
+        let spec = waits.job.model().spec.as_ref();
+        if self.bounds.excludes(&waits.shape) || self.selection.excludes(spec) {
             return Found::NeverFits;
         }
         if let Err(reason) =
@@ -229,7 +233,8 @@ impl<'a> Walk<'a> {
         let Length {
             expected, limit, ..
         } = waits.length;
-        let shape = (waits.shape.part, waits.shape.fewest);
+        let (group, unsuitable) = self.selection.group(waits.job.model().spec.as_ref());
+        let shape = (waits.shape.part, waits.shape.fewest, group);
         let failed = self.failed.get(&shape);
         if failed.is_some_and(|(least, lowest)| expected >= *least && limit >= *lowest) {
             return None;
@@ -250,7 +255,7 @@ impl<'a> Walk<'a> {
                 avoided.truncate(required);
                 placed = place(&avoided);
             }
-            if placed.is_some() || !avoided.is_empty() {
+            if placed.is_some() || avoided.len() > unsuitable {
                 return placed;
             }
         }
@@ -258,10 +263,11 @@ impl<'a> Walk<'a> {
         None
     }
 
-    /// Nodes on which the job does not start, even if it has to wait for others. If too few others could take it, only quarantines and
-    /// reservations count.
+    /// Nodes on which the job does not start, even if it has to wait for others. If too few others could take it, only its hardware
+    /// requirements, quarantines and reservations count.
     pub(crate) fn avoided(&self, waits: &Waiting<'a>) -> Vec<&'a str> {
-        let mut avoided: Vec<&str> = self.suspects.closed(waits.job.model()).collect();
+        let mut avoided = self.selection.unsuitable(waits.job.model().spec.as_ref());
+        avoided.extend(self.suspects.closed(waits.job.model()));
         let reserved = self.reserved.against(waits.job.name(), waits.length.limit);
         avoided.extend(reserved.map(|(node, _)| node));
         let closed = avoided.len();

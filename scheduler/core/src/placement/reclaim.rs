@@ -94,13 +94,13 @@ impl<'a, 'w> Lent<'a, 'w> {
         };
         let cluster = short.cluster;
         let state = self.state;
-        let fits = |node: &&Node| state.fit(cluster, node).is_ok();
+        let fits = |node: &&Node| short.intake.accepts(node);
         let coming = count(self.coming.iter().copied().filter(fits).count());
         let starting = match waited {
-            ..HOSTS_START_S => self.starting(cluster),
+            ..HOSTS_START_S => self.starting(short),
             _ => 0,
         };
-        let borrowed = self.borrowed(shares, cluster);
+        let borrowed = self.borrowed(shares, short);
         let ready = coming.saturating_add(starting);
         let could = ready.saturating_add(count(borrowed.len())).min(missing);
         if could == 0 {
@@ -139,17 +139,18 @@ impl<'a, 'w> Lent<'a, 'w> {
     }
 
     /// Hosts of the pool that are off or being switched on and would serve the cluster.
-    fn starting(&self, cluster: &Cluster) -> u32 {
+    fn starting(&self, short: &Short<'a>) -> u32 {
         let pool = self.state.indexes.pool.iter();
         let off = pool
             .filter_map(|name| self.state.nodes.get(name))
             .filter(|node| matches!(node.power_state(), PowerState::Off | PowerState::Waking))
-            .filter(|node| self.state.fit(cluster, node).is_ok());
+            .filter(|node| short.intake.accepts(node));
         count(off.count())
     }
 
     /// Nodes that other workspaces hold beyond their shares and that may go now, the first to go first, and whether jobs run on them.
-    fn borrowed(&self, shares: &mut Shares<'a>, cluster: &Cluster) -> Vec<(&'a Node, bool)> {
+    fn borrowed(&self, shares: &mut Shares<'a>, short: &Short<'a>) -> Vec<(&'a Node, bool)> {
+        let cluster = short.cluster;
         if self.state.feature_level() < Level::SHARED_POOL {
             return Vec::new();
         }
@@ -172,7 +173,7 @@ impl<'a, 'w> Lent<'a, 'w> {
                     && !self.unresponsive.contains(&node.name)
                     && !self.released.contains(node.name.as_str())
                     && !windows::is_useless(self.state, cluster, node, self.now)
-                    && self.state.fit(cluster, node).is_ok()
+                    && short.intake.accepts(node)
             });
             found.extend(nodes.filter_map(|node| Some((self.place(node, left_alone)?, node))));
         }

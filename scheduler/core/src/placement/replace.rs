@@ -4,12 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::Replacement;
+use trainyard_shared::hardware::Requirements;
 
 use super::bounds::Bounds;
 use super::length::Length;
 use super::line::{Line, Shape};
 use super::reserved::Reserved;
 use super::room::Room;
+use super::selection::Selection;
 use crate::attempt::{is_vacant, may_take, replaceable};
 use crate::capacity::Part;
 use crate::facts::cluster_of;
@@ -44,6 +46,13 @@ pub(super) fn replacements(
         let length = Length::of(state, job, 0);
         let reserved = Reserved::new(state, cluster, now);
         let places = replaceable(attempt);
+        let requirements = Requirements::of(spec);
+        let suits = |node: &str| {
+            state
+                .nodes
+                .get(node)
+                .is_some_and(|it| requirements.allow(it))
+        };
         let found_one = places
             .filter(|lost| !(is_vacant(lost) && someone_waits(state, cluster)))
             .find_map(|lost| {
@@ -51,6 +60,7 @@ pub(super) fn replacements(
                     may_take(attempt, &lost.node, node)
                         && !taken.contains(node)
                         && reserved.allows(&job.name, length.limit, node)
+                        && suits(node)
                 };
                 let node = room
                     .place(&job.name, &one, now.seconds, length, allowed)?
@@ -74,13 +84,16 @@ pub(super) fn replacements(
 
 /// Whether a job of the cluster's queue could run some time.
 fn someone_waits(state: &State, cluster: &str) -> bool {
-    let Some(bounds) = state
-        .clusters
-        .get(cluster)
-        .map(|held| Bounds::of(state, held))
-    else {
+    let Some(held) = state.clusters.get(cluster) else {
         return false;
     };
+    let bounds = Bounds::of(state, held);
+    if state.indexes.selective.contains_key(cluster) {
+        let selection = Selection::new(state, held);
+        let queue = state.indexes.queues.get(cluster).into_iter().flatten();
+        let mut specs = queue.filter_map(|(_, job)| job.model().spec.as_ref());
+        return specs.any(|spec| !bounds.exclude(spec) && !selection.excludes(Some(spec)));
+    }
     let line = state.indexes.lines.get(cluster);
     let mut shapes = line.into_iter().flat_map(Line::shapes);
     shapes.any(|(shape, _)| !bounds.excludes(shape))

@@ -14,7 +14,7 @@ use trainyard_proto::v1::{Attempt, AttemptPhase, Job, NodeQuarantine, WaitingFor
 use super::fleet::Fleet;
 use super::line::Shape;
 use crate::cause::{Failure, failure};
-use crate::similar::{is_expired, is_same_batch, key_of, start_of};
+use crate::similar::{is_expired, is_same_batch, key_in, key_of, start_of};
 use crate::state::{State, another_user_waits};
 use crate::time;
 
@@ -170,15 +170,17 @@ impl<'a> Trial<'a> {
 /// The nodes of one cluster on which jobs have failed lately.
 #[derive(Debug, Clone)]
 pub(super) struct Suspects<'a> {
+    cluster: &'a str,
     trials: Vec<Trial<'a>>,
     quarantined: Vec<(&'a str, &'a NodeQuarantine)>,
     now: i64,
 }
 
 impl<'a> Suspects<'a> {
-    pub(super) fn new(state: &'a State, cluster: &str, now: i64) -> Self {
+    pub(super) fn new(state: &'a State, cluster: &'a str, now: i64) -> Self {
         let trials = Trial::all(state, now).filter(|trial| trial.set.cluster == cluster);
         Self {
+            cluster,
             trials: trials.collect(),
             quarantined: quarantined(state).collect(),
             now,
@@ -188,7 +190,8 @@ impl<'a> Suspects<'a> {
     fn trial_of(&self, job: &Job) -> Option<&Trial<'a>> {
         let key = OnceCell::new();
         self.trials.iter().find(|trial| {
-            trial.set.user == job.user && trial.set.key == *key.get_or_init(|| key_of(job))
+            trial.set.user == job.user
+                && trial.set.key == *key.get_or_init(|| key_in(job, self.cluster))
         })
     }
 
@@ -196,7 +199,9 @@ impl<'a> Suspects<'a> {
     pub(super) fn closed(&self, job: &Job) -> impl Iterator<Item = &'a str> {
         let closed = self.quarantined.iter().filter(move |(_, it)| {
             let is_owners = it.reported_by_node && it.user == job.user;
-            it.partial && !it.on_probation && (is_owners || it.similar_jobs.contains(&key_of(job)))
+            it.partial
+                && !it.on_probation
+                && (is_owners || it.similar_jobs.contains(&key_in(job, self.cluster)))
         });
         closed.map(|(node, _)| *node)
     }

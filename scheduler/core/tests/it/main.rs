@@ -21,6 +21,7 @@ mod events;
 mod fence;
 mod file_servers;
 mod formats;
+mod hardware;
 mod health;
 mod histories;
 mod incremental;

@@ -13,11 +13,12 @@ use trainyard_proto::store::v1::Snapshot;
 use trainyard_proto::v1::*;
 
 use crate::chaos::{Chaos, Step, prelude, rise};
+use crate::hardware::{allocations, check_new_allocations};
 
 const CASES: u32 = 24;
 const STEPS: usize = 160;
 
-fn cases() -> u32 {
+pub(crate) fn cases() -> u32 {
     std::env::var("TRAINYARD_PROPERTY_CASES")
         .ok()
         .and_then(|n| n.parse().ok())
@@ -67,6 +68,7 @@ fn history(chaos: &mut Chaos, steps: &[Step]) -> Result<(), String> {
         };
         let planned = chaos.is_fresh_plan;
         let before = timeless(&chaos.state);
+        let allocated = allocations(&chaos.state);
         let index = chaos.log.len() as u64 + 1;
         chaos.log.push(command.clone());
         let outcome = chaos.state.apply(index, &command);
@@ -94,6 +96,7 @@ fn history(chaos: &mut Chaos, steps: &[Step]) -> Result<(), String> {
         }
         untold(&before, &after, &told)?;
         invariants(&chaos.state, &after)?;
+        check_new_allocations(&chaos.state, &allocated)?;
         outcomes.push(outcome);
     }
     let bytes = chaos.state.to_snapshot();

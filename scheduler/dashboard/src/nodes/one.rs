@@ -204,6 +204,7 @@ fn host(node: &Node) -> Markup {
             dt { "Class" } dd { (node.node_class) }
             dt { "Address" } dd { (has.address) }
             @if !has.topology.is_empty() { dt { "Place" } dd { (has.topology) } }
+            @if !has.labels.is_empty() { dt { "Labels" } dd { (has.labels.join(", ")) } }
             dt { "System" } dd { (has.os) }
             dt { "Kernel" } dd { (has.kernel) }
             dt { "Agent" } dd { (node.agent_version) }

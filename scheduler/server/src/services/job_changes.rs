@@ -9,10 +9,10 @@ use trainyard_core::filter::Kind as FilterKind;
 use trainyard_core::{RefusalKind, Reply, SelectedJob, Selection, wrong_state};
 use trainyard_proto::store::v1::{ChangeJobs, command::Kind};
 use trainyard_proto::v1::{
-    ChangeJobsRequest, ChangeJobsResponse, ExecutionState, JobAction, JobChange, JobSpec,
-    ResourceId, Role, SkippedJobs,
+    ChangeJobsRequest, ChangeJobsResponse, ExecutionState, JobAction, JobChange, JobSpec, Role,
+    SkippedJobs,
 };
-use trainyard_shared::facts::applies_to;
+use trainyard_shared::facts::{applies_to, spec_with_clusters};
 use trainyard_shared::names::{JobName, last_segment};
 use trainyard_shared::validate;
 
@@ -202,11 +202,9 @@ impl Call<'_> {
         match change.action() {
             JobAction::Retry => check_retry(self.context, &name("names", &job.name)?),
             JobAction::Update => {
-                let id = change.cluster.clone();
                 let spec = JobSpec {
-                    cluster: (!id.is_empty()).then_some(ResourceId { id }),
                     scheduling_priority: change.scheduling_priority,
-                    ..JobSpec::default()
+                    ..spec_with_clusters(&change.cluster)
                 };
                 let job: JobName = name("names", &job.name)?;
                 check_priority(self.context, &job, &spec)?;

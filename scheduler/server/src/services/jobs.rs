@@ -12,10 +12,12 @@ use trainyard_proto::v1::{
     ChangeJobsRequest, ChangeJobsResponse, CreateJobArrayRequest, CreateJobArrayResponse,
     CreateJobRequest, DeleteJobRequest, ExecutionState, ExplainJobRequest, GetJobRequest, Job,
     JobExplanation, JobSpec, ListJobFilesRequest, ListJobFilesResponse, ListJobsRequest,
-    ListJobsResponse, RetryJobRequest, Role, SchedulingPriority, StreamLogsRequest,
+    ListJobsResponse, ParameterSweep, RetryJobRequest, Role, SchedulingPriority, StreamLogsRequest,
     TerminateJobRequest, TerminateJobsRequest, TerminateJobsResponse, UpdateJobRequest,
     WatchJobRequest,
 };
+use trainyard_shared::facts::clusters;
+use trainyard_shared::hardware::is_selective;
 use trainyard_shared::names::{ClusterName, ExperimentName, JobName, WorkspaceName};
 use trainyard_shared::{sweep, validate};
 
@@ -37,9 +39,10 @@ const TERMINATE_BATCH: usize = 500;
 const TERMINATE_LOOK: usize = 20 * TERMINATE_BATCH;
 
 /// What `UpdateJob` can change.
-const MUTABLE: [&str; 4] = [
+const MUTABLE: [&str; 5] = [
     "held",
     "spec.cluster",
+    "spec.clusters",
     "spec.scheduling_priority",
     "spec.constraints",
 ];
@@ -85,6 +88,7 @@ impl JobService for Jobs {
         check(&name, &validate::job(&spec))?;
         check_cluster(&self.0, &parent.workspace(), &spec)?;
         check_priority(&self.0, &name, &spec)?;
+        check_hardware(&self.0, &name, &spec, None)?;
         let command = store::CreateJob {
             secrets: self.0.secrets.take(&mut spec)?,
             job: Some(new_job(name.to_string(), spec, user)),
@@ -117,6 +121,7 @@ impl JobService for Jobs {
         // Before the command is made: what is applied from the log never changes.
         sweep::as_typed(&mut spec, &mut sweep);
         check(&name, &validate::array_members(&spec, &sweep))?;
+        check_hardware(&self.0, &name, &spec, Some(&sweep))?;
         let secrets = self.0.secrets.take(&mut spec)?;
         let template = new_job(name.to_string(), spec, user);
         let warnings = self.0.state().warnings(&template);
@@ -259,7 +264,10 @@ impl JobService for Jobs {
         // What the mask leaves out is not looked at, so it can be anything.
         let asked = given.spec.unwrap_or_default();
         let mut spec = JobSpec::default();
-        if paths.contains("spec.cluster") {
+        if paths.contains("spec.clusters") && !asked.clusters.is_empty() {
+            spec.clusters = asked.clusters;
+            check_cluster(&self.0, &name.workspace(), &spec)?;
+        } else if paths.contains("spec.cluster") || paths.contains("spec.clusters") {
             spec.cluster = Some(required("job.spec.cluster", asked.cluster)?);
             check_cluster(&self.0, &name.workspace(), &spec)?;
         }
@@ -385,20 +393,38 @@ pub(super) fn check_cluster(
     workspace: &WorkspaceName,
     spec: &JobSpec,
 ) -> Result<(), Status> {
-    let id = spec.cluster.as_ref().map_or("", |cluster| &cluster.id);
     // What names no cluster is refused later, with the reason.
-    match ClusterName::resolve(workspace, id) {
-        Ok(cluster) if cluster.workspace() != *workspace => {
-            if context
-                .state()
-                .is_shared_with(cluster.as_str(), workspace.as_str())
-            {
-                return Ok(());
+    clusters(spec)
+        .iter()
+        .try_for_each(|named| match ClusterName::resolve(workspace, &named.id) {
+            Ok(cluster) if cluster.workspace() != *workspace => {
+                if context
+                    .state()
+                    .is_shared_with(cluster.as_str(), workspace.as_str())
+                {
+                    return Ok(());
+                }
+                access::require(context, Need::Role(Role::Contributor), cluster.as_str())
             }
-            access::require(context, Need::Role(Role::Contributor), cluster.as_str())
-        }
-        _ => Ok(()),
+            _ => Ok(()),
+        })
+}
+
+/// Refuses a job whose hardware requirements none of its clusters can meet.
+fn check_hardware(
+    context: &Context,
+    name: &JobName,
+    spec: &JobSpec,
+    sweep: Option<&ParameterSweep>,
+) -> Result<(), Status> {
+    // Other jobs must not wait for the state.
+    if !is_selective(spec) {
+        return Ok(());
     }
+    let unmet = context
+        .state()
+        .unmet_hardware(&name.workspace(), spec, sweep);
+    check(name, unmet.as_slice())
 }
 
 /// Refuses a priority above the caller's maximum. Operators have none.

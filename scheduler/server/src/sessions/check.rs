@@ -3,6 +3,7 @@
 use prost::Message as _;
 use tonic::Status;
 use trainyard_proto::v1::{Hello, Observed};
+use trainyard_shared::hardware::{LABEL_RULE, MAX_LABELS, is_label};
 use trainyard_shared::names::NodeName;
 
 use crate::config::check_address;
@@ -89,6 +90,12 @@ pub(super) fn check_hello(certified: &str, hello: &Hello) -> Result<NodeName, St
         return Err(status::invalid_field(
             "hello.inventory.task_users",
             format!("has more than {MAX_USERS} entries"),
+        ));
+    }
+    if inventory.labels.len() > MAX_LABELS || !inventory.labels.iter().all(|it| is_label(it)) {
+        return Err(status::invalid_field(
+            "hello.inventory.labels",
+            format!("must be at most {MAX_LABELS} labels of {LABEL_RULE}"),
         ));
     }
     let bytes = inventory.encoded_len();

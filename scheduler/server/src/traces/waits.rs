@@ -151,6 +151,7 @@ fn code(reason: &Blocked) -> &'static str {
         Blocked::EndingPreviousAttempt(_) => "endingPreviousAttempt",
         Blocked::WaitingForJobs(_) => "waitingForJobs",
         Blocked::OverQuota(_) => "overQuota",
+        Blocked::NoSuitableNodes(_) => "noSuitableNodes",
         Blocked::ArrayLimit(_) => "arrayLimit",
         Blocked::ClusterDeleting(_) => "clusterDeleting",
         Blocked::RoomKept(_) => "roomKept",

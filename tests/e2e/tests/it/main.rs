@@ -34,6 +34,7 @@ mod fresh_hosts;
 mod full_disk;
 mod gpu_filter;
 mod gpus;
+mod hardware;
 mod health;
 mod hosts;
 mod inside;

@@ -97,8 +97,13 @@ impl Chaos {
                 gpus: (0..u32::from(s.a % 4) * 2)
                     .map(|index| Gpu {
                         index,
+                        memory_bytes: u64::from(s.a % 4) * 20_000_000_000,
                         ..Gpu::default()
                     })
+                    .collect(),
+                labels: (s.c % 5 < 3)
+                    .then(|| "fast".to_owned())
+                    .into_iter()
                     .collect(),
                 can_export: true,
                 task_users: vec!["alice".to_owned()],

@@ -122,6 +122,25 @@ pub(super) fn spec(s: &Step) -> JobSpec {
         cluster: Some(ResourceId {
             id: cluster_id(s.c).to_owned(),
         }),
+        clusters: (s.d % 11 < 3)
+            .then(|| {
+                [s.b, s.c].map(|n| ResourceId {
+                    id: cluster_id(n).to_owned(),
+                })
+            })
+            .into_iter()
+            .flatten()
+            .collect(),
+        node_selector: (s.d % 13 < 3).then(|| {
+            Box::new(NodeSelector {
+                labels: (s.b % 2 == 1)
+                    .then(|| "fast".to_owned())
+                    .into_iter()
+                    .collect(),
+                exclude_nodes: vec![node(s.c)],
+                ..NodeSelector::default()
+            })
+        }),
         node_count: u32::from(s.d % 7 / 2).max(1),
         scheduling_priority: i32::from(s.c % 4),
         std_out_err_path_prefix: "/logs".to_owned(),
@@ -138,6 +157,7 @@ pub(super) fn spec(s: &Step) -> JobSpec {
         mount_volumes: (s.c > 230).then(|| mounts("d")),
         resources_per_node: (s.d.is_multiple_of(2)).then(|| ResourcesPerNode {
             gpus: Some(u32::from(s.c % 4)),
+            gpu_memory_gb: if s.c % 4 > 0 && s.d % 10 == 4 { 40 } else { 0 },
             ..Default::default()
         }),
         constraints: (s.d.is_multiple_of(3)).then(|| {
@@ -343,7 +363,7 @@ impl Chaos {
             }),
             update_mask: mask(match s.d % 6 {
                 0 => &["held"],
-                1 => &["spec.cluster"],
+                1 => &["spec.cluster", "spec.clusters"],
                 2 => &["spec.scheduling_priority", "spec.constraints"],
                 3 => &["held", "spec.cluster", "spec.scheduling_priority"],
                 4 => &[],

@@ -1,0 +1,47 @@
+"""Hardware requirements and clusters of a job."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+from .v1 import job_pb2
+
+MAX_CLUSTERS = 16
+"""Most clusters that one job can wait in."""
+
+
+def entries(value: str | Sequence[str]) -> list[str]:
+    """A list, or a text with commas between its entries. Commas in brackets, as in `gpu[1,3]`, separate nothing."""
+    return re.split(r",(?![^\[]*\])", value) if isinstance(value, str) else list(value)
+
+
+def set_clusters(spec: job_pb2.JobSpec, names: Sequence[str]) -> None:
+    """Names the clusters of a job, in order of preference."""
+    if names:
+        spec.cluster.id = names[0]
+    if len(names) > 1:
+        spec.clusters.extend(type(spec.cluster)(id=name) for name in names)
+
+
+def require(
+    spec: job_pb2.JobSpec,
+    gpu_model: str | Sequence[str],
+    gpu_memory_gb: int,
+    labels: str | Sequence[str],
+    exclude: str | Sequence[str],
+) -> None:
+    """Adds hardware requirements to a job."""
+    if gpu_memory_gb:
+        spec.resources_per_node.gpu_memory_gb = gpu_memory_gb
+    if gpu_model:
+        spec.node_selector.gpu_models.extend(entries(gpu_model))
+    if labels:
+        spec.node_selector.labels.extend(entries(labels))
+    if exclude:
+        spec.node_selector.exclude_nodes.extend(entries(exclude))
+
+
+def is_selective(spec: job_pb2.JobSpec) -> bool:
+    """Whether a job has hardware requirements."""
+    return bool(spec.HasField("node_selector") or spec.resources_per_node.gpu_memory_gb)

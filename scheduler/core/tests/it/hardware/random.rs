@@ -1,0 +1,131 @@
+//! Seeded sites and queues: planning always ends, no job gets an unsuitable node, and every job that was not refused runs.
+
+use fastrand::Rng;
+use trainyard_core::placement;
+
+use super::*;
+
+const JOBS: usize = 10;
+const LABELS: [&str; 2] = ["x", "y"];
+
+fn random_spec(rng: &mut Rng) -> JobSpec {
+    let clusters = rng.choice(["a", "b", "d", "a,b", "b,a", "d,b,a"]).unwrap();
+    let mut spec = spec(clusters, rng.u32(1..=2));
+    spec.scheduling_priority = rng.i32(1..=3);
+    spec.resources_per_node = Some(ResourcesPerNode {
+        gpus: rng.bool().then_some(1),
+        gpu_memory_gb: if rng.u8(..5) == 0 { 40 } else { 0 },
+        ..ResourcesPerNode::default()
+    });
+    let selector = spec.node_selector.get_or_insert_default();
+    match rng.u8(..5) {
+        0 => selector.gpu_models = texts(&["t4"]),
+        1 | 2 => selector.labels = texts(&[rng.choice(LABELS).unwrap()]),
+        3 => selector.exclude_nodes = vec![format!("n{}", rng.u8(..8))],
+        _ => spec.node_selector = None,
+    }
+    spec
+}
+
+fn plan_and_check(w: &mut World, seed: u64) {
+    for _ in 0..100 {
+        let plan = placement::plan(&w.state, &w.unresponsive, &w.time());
+        if placement::is_empty(&plan) {
+            return;
+        }
+        let (before, starts) = (allocations(&w.state), plan.starts.clone());
+        w.ok(Kind::ApplyPlan(plan));
+        assert_eq!(
+            check_new_allocations(&w.state, &before),
+            Ok(()),
+            "seed {seed}"
+        );
+        for start in starts {
+            let job = w.state.job(&start.job).unwrap();
+            let first = job.attempts.last().map(|it| &it.nodes[0].node);
+            assert_eq!(
+                first,
+                Some(&start.nodes[0].node),
+                "seed {seed}: a start was skipped"
+            );
+        }
+    }
+    panic!("seed {seed}: planning does not end");
+}
+
+/// Finishes one job that holds nodes, if there is one.
+fn finish_one(w: &mut World, rng: &mut Rng) -> bool {
+    let mut jobs = all_jobs(&w.state);
+    jobs.retain(|job| {
+        job.attempts
+            .last()
+            .is_some_and(|it| it.phase() != AttemptPhase::Ended)
+    });
+    let chosen = rng.choice(jobs);
+    chosen
+        .inspect(|job| finish(w, job.name.rsplit('/').next().unwrap()))
+        .is_some()
+}
+
+#[test]
+fn every_accepted_job_runs_and_only_on_suitable_nodes() {
+    // Seed 81 has clusters that each hold a part of a gang.
+    for seed in [81]
+        .into_iter()
+        .chain(0..u64::from(crate::properties::cases()))
+    {
+        let rng = &mut Rng::with_seed(seed);
+        let mut w = site();
+        for index in 0..8 {
+            let labels: Vec<&str> = LABELS.into_iter().filter(|_| rng.bool()).collect();
+            node(
+                &mut w,
+                &format!("n{index}"),
+                rng.choice([T4, A100]).unwrap(),
+                &labels,
+            );
+        }
+        cluster(&mut w, "a", fixed(2), preempting().filter(|_| rng.bool()));
+        cluster(&mut w, "b", auto(0, rng.u32(2..5)), None);
+        cluster(&mut w, "d", auto(0, 2), preempting().filter(|_| rng.bool()));
+        for index in 0..JOBS {
+            let spec = random_spec(rng);
+            if w.state
+                .unmet_hardware(&W.parse().unwrap(), &spec, None)
+                .is_none()
+            {
+                w.try_job(&format!("j{index}"), spec, "").unwrap();
+            }
+            if rng.bool() {
+                plan_and_check(&mut w, seed);
+            }
+            if rng.u8(..4) == 0 {
+                finish_one(&mut w, rng);
+            }
+        }
+        let mut idle_rounds = 0;
+        while idle_rounds < 3 {
+            plan_and_check(&mut w, seed);
+            idle_rounds = if finish_one(&mut w, rng) {
+                0
+            } else {
+                idle_rounds + 1
+            };
+            w.now += if idle_rounds > 0 { 600 } else { 10 };
+        }
+        for job in all_jobs(&w.state) {
+            let why = w.state.explain(&job.name, &w.unresponsive, &w.time());
+            assert_eq!(
+                job.execution_state(),
+                ExecutionState::Succeeded,
+                "seed {seed}: {why:?}\n{:?}\n{:?}",
+                all_jobs(&w.state)
+                    .iter()
+                    .filter(|it| it.execution_state() == ExecutionState::Queued)
+                    .map(|it| &it.spec)
+                    .collect::<Vec<_>>(),
+                w.state.nodes("", usize::MAX)
+            );
+        }
+    }
+}

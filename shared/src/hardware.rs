@@ -1,0 +1,277 @@
+//! The hardware requirements of a job, and whether a node meets them. Placement, the verification of plans and explanations all use this one
+//! definition.
+
+use std::fmt;
+use std::ops::RangeInclusive;
+
+use trainyard_proto::v1::{Gpu, JobSpec, Node};
+
+use crate::names::last_segment;
+
+/// Most labels of a node.
+pub const MAX_LABELS: usize = 64;
+/// Longest label, in bytes.
+pub const MAX_LABEL_BYTES: usize = 63;
+/// What a label looks like, for error messages.
+pub const LABEL_RULE: &str = "1 to 63 letters, digits, '-', '_', '.', '/' and '='";
+
+const GB: u64 = 1_000_000_000;
+
+/// Whether a text can be a label of a node.
+#[must_use]
+pub fn is_label(text: &str) -> bool {
+    let allowed = |c: char| c.is_ascii_alphanumeric() || "-_./=".contains(c);
+    (1..=MAX_LABEL_BYTES).contains(&text.len()) && text.chars().all(allowed)
+}
+
+/// The least GPU memory that a job asks for, in gigabytes; 0: any.
+#[must_use]
+pub fn least_gpu_memory_gb(spec: &JobSpec) -> u32 {
+    let part = spec.resources_per_node.as_ref();
+    part.map_or(0, |part| part.gpu_memory_gb)
+}
+
+/// Whether a job may have hardware requirements. Much cheaper than [`Requirements::of`].
+#[must_use]
+pub fn is_selective(spec: &JobSpec) -> bool {
+    spec.node_selector.is_some() || least_gpu_memory_gb(spec) > 0
+}
+
+/// The memory of a GPU to the nearest gigabyte. Drivers report a little less than the size on the data sheet.
+#[must_use]
+pub fn memory_gb(gpu: &Gpu) -> u64 {
+    gpu.memory_bytes.saturating_add(GB / 2) / GB
+}
+
+/// One condition that a node must meet.
+#[derive(Debug, Clone)]
+pub enum Requirement<'a> {
+    /// All GPUs are of one of these models.
+    GpuModel(&'a [String]),
+    /// All GPUs have so many gigabytes.
+    GpuMemory(u32),
+    /// The node has this label, or one of `a|b`.
+    Label(&'a str),
+    /// The node's name matches none of these.
+    NotAmong(Vec<NodePattern<'a>>),
+}
+
+impl Requirement<'_> {
+    /// Whether the node meets it.
+    #[must_use]
+    pub fn is_met_by(&self, node: &Node) -> bool {
+        let inventory = node.inventory.as_ref();
+        let gpus = inventory.map_or(&[][..], |it| &it.gpus);
+        let all_gpus = |test: &dyn Fn(&Gpu) -> bool| !gpus.is_empty() && gpus.iter().all(test);
+        match self {
+            Self::GpuModel(models) => {
+                all_gpus(&|gpu| models.iter().any(|wanted| is_model(&gpu.model, wanted)))
+            }
+            Self::GpuMemory(least) => all_gpus(&|gpu| memory_gb(gpu) >= u64::from(*least)),
+            Self::Label(wanted) => {
+                let mut labels = inventory.iter().flat_map(|it| &it.labels);
+                labels.any(|label| wanted.split('|').any(|it| it.eq_ignore_ascii_case(label)))
+            }
+            Self::NotAmong(patterns) => !patterns.iter().any(|it| it.matches(&node.name)),
+        }
+    }
+
+    /// Its key in a job file.
+    #[must_use]
+    pub fn field(&self) -> &'static str {
+        match self {
+            Self::GpuModel(_) => "nodeSelector.gpuModels",
+            Self::GpuMemory(_) => "resourcesPerNode.gpuMemoryGB",
+            Self::Label(_) => "nodeSelector.labels",
+            Self::NotAmong(_) => "nodeSelector.excludeNodes",
+        }
+    }
+}
+
+/// Completes "a node with".
+impl fmt::Display for Requirement<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::GpuModel(models) => write!(f, "GPU model {}", models.join(" or ")),
+            Self::GpuMemory(least) => write!(f, "at least {least} GB of GPU memory"),
+            Self::Label(label) => write!(f, "label {}", label.replace('|', " or ")),
+            Self::NotAmong(patterns) => {
+                let names: Vec<&str> = patterns.iter().map(|it| it.text).collect();
+                write!(f, "a name other than {}", names.join(", "))
+            }
+        }
+    }
+}
+
+/// All hardware requirements of a job.
+#[derive(Debug, Clone, Default)]
+pub struct Requirements<'a>(pub Vec<Requirement<'a>>);
+
+impl<'a> Requirements<'a> {
+    /// Those of a valid job.
+    #[must_use]
+    pub fn of(spec: &'a JobSpec) -> Self {
+        let mut all = Vec::new();
+        let least = least_gpu_memory_gb(spec);
+        all.extend((least > 0).then_some(Requirement::GpuMemory(least)));
+        if let Some(selector) = &spec.node_selector {
+            if !selector.gpu_models.is_empty() {
+                all.push(Requirement::GpuModel(&selector.gpu_models));
+            }
+            all.extend(selector.labels.iter().map(|it| Requirement::Label(it)));
+            if !selector.exclude_nodes.is_empty() {
+                let excluded = selector.exclude_nodes.iter();
+                let patterns = excluded.filter_map(|it| NodePattern::parse(it));
+                all.push(Requirement::NotAmong(patterns.collect()));
+            }
+        }
+        Self(all)
+    }
+
+    /// Whether the node meets all of them.
+    #[must_use]
+    pub fn allow(&self, node: &Node) -> bool {
+        self.0.iter().all(|it| it.is_met_by(node))
+    }
+}
+
+impl fmt::Display for Requirements<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let all: Vec<String> = self.0.iter().map(ToString::to_string).collect();
+        f.write_str(&all.join(" and "))
+    }
+}
+
+/// Whether `wanted` is a case-insensitive part of the model's name that does not end inside a number: an A100 is no `a10`.
+fn is_model(model: &str, wanted: &str) -> bool {
+    let (model, wanted) = (model.as_bytes(), wanted.trim().as_bytes());
+    let Some(last) = wanted.last() else {
+        return false;
+    };
+    let mut parts = model.windows(wanted.len()).enumerate();
+    parts.any(|(start, part)| {
+        let next = model.get(start + wanted.len());
+        part.eq_ignore_ascii_case(wanted)
+            && !(last.is_ascii_digit() && next.is_some_and(u8::is_ascii_digit))
+    })
+}
+
+/// The name of a node, or several names as in `gpu[01-04,07]`. Ranges are never expanded, so their size does not matter.
+#[derive(Debug, Clone)]
+pub struct NodePattern<'a> {
+    text: &'a str,
+    prefix: &'a str,
+    /// Each with the width to which its numbers are padded with zeros.
+    ranges: Vec<(RangeInclusive<u64>, usize)>,
+    suffix: &'a str,
+}
+
+impl<'a> NodePattern<'a> {
+    /// `None`: the text is neither a name nor a name with one list of ranges.
+    #[must_use]
+    pub fn parse(text: &'a str) -> Option<Self> {
+        let name = text.strip_prefix("nodes/").unwrap_or(text);
+        let (prefix, ranges, suffix) = match name.split_once('[') {
+            None => (name, Vec::new(), ""),
+            Some((prefix, rest)) => {
+                let (list, suffix) = rest.split_once(']')?;
+                let ranges = list.split(',').map(range).collect::<Option<_>>()?;
+                (prefix, ranges, suffix)
+            }
+        };
+        let allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+        let is_valid = !name.is_empty() && prefix.chars().chain(suffix.chars()).all(allowed);
+        is_valid.then_some(Self {
+            text,
+            prefix,
+            ranges,
+            suffix,
+        })
+    }
+
+    /// Whether it names this node, given by resource name or by its last segment.
+    #[must_use]
+    pub fn matches(&self, node: &str) -> bool {
+        let rest = last_segment(node).strip_prefix(self.prefix);
+        let Some(digits) = rest.and_then(|rest| rest.strip_suffix(self.suffix)) else {
+            return false;
+        };
+        let Some(found) = number(digits) else {
+            return digits.is_empty() && self.ranges.is_empty();
+        };
+        self.ranges.iter().any(|(range, width)| {
+            let is_padded =
+                digits.len() == *width || digits.len() > *width && !digits.starts_with('0');
+            is_padded && range.contains(&found)
+        })
+    }
+}
+
+fn number(digits: &str) -> Option<u64> {
+    let is_plain = digits.bytes().all(|byte| byte.is_ascii_digit());
+    digits.parse().ok().filter(|_| is_plain)
+}
+
+fn range(text: &str) -> Option<(RangeInclusive<u64>, usize)> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    let range = number(first)?..=number(last)?;
+    (!range.is_empty()).then_some((range, first.len()))
+}
+
+/// Splits `a,gpu[1,3]` at the commas outside brackets.
+pub fn split_node_list(list: &str) -> impl Iterator<Item = &str> {
+    let mut in_brackets = false;
+    list.split(move |c| {
+        in_brackets = (in_brackets || c == '[') && c != ']';
+        c == ',' && !in_brackets
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_model_matches_by_a_part_of_its_name_but_not_inside_a_number() {
+        for (model, wanted, matches) in [
+            ("NVIDIA A100-SXM4-40GB", "a100", true),
+            ("NVIDIA A100-SXM4-40GB", "a10", false),
+            ("NVIDIA A10G", "a10", true),
+            ("NVIDIA L40S", "l4", false),
+            ("NVIDIA GeForce RTX 4090", "rtx 4090", true),
+            ("Tesla T4", "", false),
+        ] {
+            assert_eq!(is_model(model, wanted), matches, "{wanted} in {model}");
+        }
+    }
+
+    #[test]
+    fn a_gpu_has_the_memory_of_its_data_sheet() {
+        // As drivers report a T4, an A10G, an A100 and an A40, in MiB.
+        for (mib, sold_as) in [(15_109, 16), (22_731, 24), (40_536, 40), (45_634, 48)] {
+            let gpu = Gpu {
+                memory_bytes: mib << 20,
+                ..Gpu::default()
+            };
+            assert!((sold_as..sold_as + 4).contains(&memory_gb(&gpu)), "{mib}");
+        }
+    }
+
+    #[test]
+    fn node_patterns_have_ranges_with_padding() {
+        for (pattern, yes, no) in [
+            ("gpu1", "nodes/gpu1", "gpu10 gpu gpu1a"),
+            ("gpu[01-04,7]", "gpu01 gpu04 gpu7", "gpu1 gpu05 gpu07 gpu"),
+            ("r[8-11].lab", "r8.lab r11.lab", "r08.lab r9 r+9.lab"),
+        ] {
+            let parsed = NodePattern::parse(pattern).unwrap();
+            assert!(yes.split(' ').all(|it| parsed.matches(it)), "{pattern}");
+            assert!(!no.split(' ').any(|it| parsed.matches(it)), "{pattern}");
+        }
+        for wrong in ["", "a b", "a[", "a[]", "a[4-1]", "a[1][2]", "a[x]", "a,b"] {
+            assert!(NodePattern::parse(wrong).is_none(), "{wrong}");
+        }
+        let list: Vec<&str> = split_node_list("a,gpu[1,3],b").collect();
+        assert_eq!(list, ["a", "gpu[1,3]", "b"]);
+    }
+}

@@ -1,0 +1,117 @@
+//! Checks the hardware requirements of a job and its list of clusters.
+
+use trainyard_proto::v1::{JobSpec, NodeSelector};
+
+use super::MAX_CLUSTERS;
+use super::checks::Checker;
+use super::job::cluster_id;
+use crate::hardware::{self, LABEL_RULE, MAX_LABELS, NodePattern};
+use crate::sweep;
+
+const MAX_MODELS: usize = 16;
+const MAX_EXCLUDED: usize = 256;
+/// Longest entry of these lists, in bytes.
+const MAX_ENTRY_BYTES: usize = 256;
+
+pub(super) fn check(c: &mut Checker, spec: &JobSpec) {
+    clusters(c, spec);
+    let mut needs_gpus = hardware::least_gpu_memory_gb(spec) > 0;
+    if let Some(selector) = &spec.node_selector {
+        needs_gpus |= !selector.gpu_models.is_empty();
+        c.within("nodeSelector", |c| node_selector(c, selector));
+    }
+    let part = spec.resources_per_node.as_ref();
+    if needs_gpus && part.is_some_and(|part| part.gpus == Some(0)) {
+        c.wrong(
+            "resourcesPerNode.gpus",
+            "must be at least 1 for a job that asks for a GPU model or GPU memory",
+        );
+    }
+}
+
+pub(super) fn clusters(c: &mut Checker, spec: &JobSpec) {
+    if spec.clusters.len() > MAX_CLUSTERS {
+        let message = format!("a job can wait in at most {MAX_CLUSTERS} clusters");
+        c.wrong("clusters", message);
+        return;
+    }
+    c.each("clusters", &spec.clusters, |c, it| {
+        cluster_id(c, "id", &it.id);
+    });
+}
+
+fn node_selector(c: &mut Checker, selector: &NodeSelector) {
+    list(c, "gpuModels", &selector.gpu_models, MAX_MODELS, |model| {
+        let is_valid = !model.trim().is_empty() && !model.contains(',');
+        (!is_valid).then(|| "is not one model; write a part of its name, such as a100".to_owned())
+    });
+    list(c, "labels", &selector.labels, MAX_LABELS, |label| {
+        let is_valid = label.split('|').all(hardware::is_label);
+        (!is_valid).then(|| format!("is not a label; write {LABEL_RULE}, or a|b for either of two"))
+    });
+    let excluded = &selector.exclude_nodes;
+    list(c, "excludeNodes", excluded, MAX_EXCLUDED, |name| {
+        NodePattern::parse(name).is_none().then(|| {
+            "is not the name of a node; write gpu01, or one list of ranges as in gpu[01-04,07]"
+                .to_owned()
+        })
+    });
+}
+
+fn list(
+    c: &mut Checker,
+    key: &str,
+    entries: &[String],
+    most: usize,
+    mistake: impl Fn(&str) -> Option<String>,
+) {
+    if entries.len() > most {
+        c.wrong(key, format!("at most {most} entries are possible"));
+        return;
+    }
+    for (index, entry) in entries.iter().enumerate() {
+        let key = format!("{key}[{index}]");
+        if !c.plain(&key, entry, MAX_ENTRY_BYTES) {
+            continue;
+        }
+        // An entry with a parameter of a sweep is checked once that is filled in.
+        let has_parameter = entry.contains('$') && entry.contains(sweep::PREFIX);
+        match mistake(entry).filter(|_| !has_parameter) {
+            Some(message) => c.wrong(&key, format!("{entry:?} {message}")),
+            None => c.printable(&key, entry),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::file::{self, Format};
+
+    fn read(keys: &str) -> Result<(), String> {
+        let text = format!(
+            "nodeCount: 1\nstdOutErrPathPrefix: /logs\ncustomToolkitSettings: {{commandLine: 'true'}}\n{keys}\n"
+        );
+        let parsed = file::job_file("job.yaml", &text, Format::Yaml);
+        parsed.map(|_| ()).map_err(|errors| errors.to_string())
+    }
+
+    #[test]
+    fn mistakes_are_reported_with_their_key() {
+        let valid = "clusters: [{id: a}, {id: b}]\nresourcesPerNode: {gpuMemoryGB: 40}\n\
+                     nodeSelector: {gpuModels: [a100], labels: ['ib|roce', $PARAM_X], excludeNodes: ['gpu[01-04]']}";
+        assert_eq!(read(valid), Ok(()));
+        for (keys, named) in [
+            ("nodeSelector: {gpuModels: ['a100,h100']}", "gpuModels[0]"),
+            ("nodeSelector: {labels: [ib, 'a b']}", "labels[1]"),
+            (
+                "nodeSelector: {excludeNodes: ['a[4-1]']}",
+                "excludeNodes[0]",
+            ),
+            ("resourcesPerNode: {gpus: 0, gpuMemoryGB: 8}", "at least 1"),
+            ("clusters: [{id: a}, {id: 'b c'}]", "clusters[1].id"),
+        ] {
+            let message = read(keys).unwrap_err();
+            assert!(message.contains(named), "{message}");
+        }
+    }
+}

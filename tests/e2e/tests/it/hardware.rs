@@ -1,0 +1,57 @@
+//! Jobs choose their nodes by labels and names, and among several clusters.
+
+use std::fs;
+
+use serde_json::json;
+use trainyard_e2e::cluster::{CLUSTER, Cluster, JobFile, WORKSPACE, in_experiment, text};
+
+#[test]
+fn jobs_run_on_the_hardware_that_they_ask_for() {
+    let mut site = Cluster::builder().nodes(2).gpus(1).prepare().unwrap();
+    let file = site.install().join("nodes/node-2/agent.toml");
+    let settings = fs::read_to_string(&file).unwrap();
+    fs::write(&file, format!("labels = [\"ib\"]\n{settings}")).unwrap();
+    site.scheduler(1).daemon.start().unwrap();
+    for node in site.nodes() {
+        node.daemon.start().unwrap();
+    }
+    site.wait_ready().unwrap();
+    let has_label = || {
+        let node = site.show_node("node-2")?;
+        Ok((text(&node, "/inventory/labels/0") == "ib").then_some(()))
+    };
+    let patience = std::time::Duration::from_secs(60);
+    trainyard_e2e::wait_until("the label is known", patience, has_label).unwrap();
+    assert!(site.command(["node", "list"]).unwrap().contains("LABELS"));
+    site.open_workspace(1).unwrap();
+    site.command([
+        "cluster", "create", "-w", WORKSPACE, "-n", "second", "-t", "1",
+    ])
+    .unwrap();
+    let run = |flags: &[&str]| {
+        let words = [
+            flags,
+            &["--", "echo $TRAINYARD_NODE $AZ_BATCHAI_CLUSTER_NAME"],
+        ]
+        .concat();
+        site.attempt(in_experiment(&["run"], &words)).unwrap()
+    };
+
+    // Without -c, the cluster follows from the hardware.
+    let said = run(&["--node-label", "ib"]).success().unwrap();
+    assert_eq!(said.trim(), "node-2 second");
+    let both = format!("second,{CLUSTER}");
+    let said = run(&["-n", "both", "-c", &both, "--exclude", "node-[2-9]"]);
+    assert_eq!(said.success().unwrap().trim(), format!("node-1 {CLUSTER}"));
+    let job = site.show("both").unwrap();
+    assert!(text(&job, "/spec/cluster/id").ends_with(CLUSTER), "{job:#}");
+
+    let impossible = run(&["--detach", "--gpu-model", "h100"]);
+    let words = ["--gpu-model", "GPU model h100", "1 × declared", "second"];
+    impossible.refused(1, &words).unwrap();
+    let large = JobFile::custom("true").set("resourcesPerNode", json!({"gpuMemoryGB": 40}));
+    let refused = site.try_submit("large", &large).unwrap();
+    refused
+        .refused(1, &["gpuMemoryGB", "at least 40 GB"])
+        .unwrap();
+}

@@ -1,8 +1,9 @@
 //! Auto-scaling for jobs with hardware requirements: a cluster takes only nodes that its waiting jobs can use, and exchanges idle nodes that
 //! are in the way of those.
 //!
-//! If the first job with requirements lacks nodes and the pool has enough for it, the cluster takes only such nodes. Otherwise it takes any
-//! node for that job, or for a later one that could get all of its nodes now. It never takes a node that it would give back, so nodes do not move back and forth.
+//! The first job with requirements that could get all of its nodes now decides. If it lacks some, the cluster takes only nodes for that job.
+//! Otherwise it takes nodes for the first waiting job and for any job that could get all of its nodes. It never takes a node that it would
+//! give back, so nodes do not move back and forth.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +33,7 @@ pub(crate) struct Intake<'a> {
     cluster: &'a Cluster,
     /// A node must meet one of these sets of requirements. Empty: any node will do.
     wanted: Vec<Requirements<'a>>,
-    /// Nodes that the first job with requirements lacks and the pool has.
+    /// Nodes that the deciding job lacks and the pool has.
     lacking: u32,
 }
 
@@ -65,6 +66,8 @@ impl<'a> Intake<'a> {
         let mut groups = BTreeMap::new();
         let mut checked = BTreeMap::new();
         let mut any_node = false;
+        // No earlier job with requirements could get all of its nodes now.
+        let mut is_first = true;
         for (spec, is_queued) in waiting.chain(elastic) {
             let (group, _) = selection.group(Some(spec));
             if group == 0 {
@@ -77,7 +80,13 @@ impl<'a> Intake<'a> {
             if is_queued {
                 let known = checked.entry((group, Shape::of(spec)));
                 match *known.or_insert_with(|| lacking(state, cluster, spec, now)) {
-                    found if groups.is_empty() => intake.lacking = found.unwrap_or(0),
+                    Some(nodes) if is_first => {
+                        (intake.lacking, is_first) = (nodes, false);
+                        if nodes > 0 {
+                            groups.clear();
+                        }
+                    }
+                    None if groups.is_empty() => {}
                     // Parts of several gangs could fill the cluster, and none of them would be completed.
                     None => continue,
                     Some(_) => {}

@@ -18,6 +18,13 @@ fn on_node(site: &mut Site, command: &str) -> String {
     output(shell.args(["-c", command])).unwrap()
 }
 
+/// How many mounts belong to attempts of this site. A host also inherits those of other sites on this machine.
+fn attempt_mounts(site: &Site, mountinfo: &str) -> usize {
+    let own = site.cluster.folder().to_str().unwrap();
+    let is_own = |line: &&str| line.contains(own) && line.contains("/attempts/");
+    mountinfo.lines().filter(is_own).count()
+}
+
 fn restart_agent(site: &mut Site) {
     let node = site.cluster.node("node-1");
     node.daemon.kill().unwrap();
@@ -64,9 +71,12 @@ fn a_new_site_gives_jobs_their_users_accounts_and_their_own_shared_memory() {
         "{seen}"
     );
 
+    let mounts = on_node(&mut site, "cat /proc/self/mountinfo");
+    assert_eq!(attempt_mounts(&site, &mounts), 2, "{mounts}");
     site.terminate("looks");
     site.terminate("waits");
-    assert!(!on_node(&mut site, "cat /proc/self/mountinfo").contains("/attempts/"));
+    let mounts = on_node(&mut site, "cat /proc/self/mountinfo");
+    assert_eq!(attempt_mounts(&site, &mounts), 0, "{mounts}");
 
     let fills = JobFile::custom("head -c 1500M /dev/zero >/dev/shm/large");
     let fills = fills.set("resourcesPerNode", json!({"gpus": 0, "memoryGB": 1}));

@@ -86,6 +86,9 @@ impl Sandbox {
     /// The kernel charges the pages to the cgroup of the process that writes them, so they count against the job's memory.
     fn mount_shm(&self, bytes: u64) -> io::Result<PathBuf> {
         let path = self.state_dir.join(SHM_NAME);
+        // Tasks start at the same time, and a second mount would give each its own memory.
+        let turn = fs::File::open(&self.state_dir)?;
+        turn.lock()?;
         fs::create_dir_all(&path)?;
         if fs::metadata(&path)?.dev() == fs::metadata(&self.state_dir)?.dev() {
             let options = format!("mode=1777,size={bytes}");

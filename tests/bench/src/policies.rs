@@ -17,7 +17,7 @@ pub(crate) enum Policy {
     Las,
     /// What a cluster has that says nothing
     Default,
-    /// The same, but no job is set back by more than 14 days
+    /// The same, but a user's short jobs pass their longer ones for at most 14 days
     Bounded,
 }
 

@@ -28,7 +28,7 @@ use crate::stats::round;
 /// Flags of `trace`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct TraceArgs {
-    /// Jobs as lines of `timestamp,duration,num_gpus,gpu_time,cluster`
+    /// Jobs as lines of `timestamp,duration,num_gpus,gpu_time,cluster`, and optionally `limit`
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Nodes of the simulated cluster
@@ -49,12 +49,12 @@ pub(crate) struct TraceArgs {
     /// Policies to compare, by comma; all by default
     #[arg(long, value_name = "NAME", value_enum, value_delimiter = ',')]
     policy: Vec<Policy>,
-    /// Time limits are up to so many times the run time
+    /// Where the trace has no time limits, most are up to so many times the run time
     #[arg(long, value_name = "FACTOR", default_value_t = 10.0, value_parser = factor)]
     limit_factor: f64,
-    /// Percent of the jobs that have no time limit
-    #[arg(long, value_name = "PERCENT", default_value_t = 30, value_parser = clap::value_parser!(u32).range(0..=100))]
-    without_limit: u32,
+    /// Percent of the jobs that have no time limit; 100: none has one [default: 30, or 0 if the trace has limits]
+    #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u32).range(0..=100))]
+    without_limit: Option<u32>,
     /// Minutes of run time after which a job saves what it has done; 0: a preempted job begins anew
     #[arg(long, value_name = "MINUTES", default_value_t = 30, value_parser = clap::value_parser!(u32).range(0..=100_000))]
     checkpoint: u32,
@@ -147,6 +147,7 @@ pub(crate) fn run(args: &TraceArgs) -> Result<Value> {
         "policies": reports,
         "jobs": work.jobs.len(),
         "left_out": work.left_out,
+        "real_limits": work.has_real_limits,
         "days": round(days),
         "stretch": round(work.stretch),
         "nodes": args.nodes,
@@ -203,6 +204,7 @@ fn table(reports: &Map<String, Value>) -> String {
         "wait: mean",
         "median",
         "p99",
+        "longest",
         "starved",
         "used",
         "split",
@@ -232,6 +234,7 @@ fn table(reports: &Map<String, Value>) -> String {
             time("mean_wait_s"),
             time("median_wait_s"),
             time("p99_wait_s"),
+            time("max_wait_s"),
             count("starved"),
             percent("utilisation"),
             percent("fragmentation"),
@@ -295,7 +298,7 @@ mod tests {
             jobs: Some(100),
             policy: Vec::new(),
             limit_factor: 10.0,
-            without_limit: 30,
+            without_limit: Some(30),
             checkpoint: 30,
             plot: Some(plot.path().into()),
         };

@@ -24,6 +24,9 @@ pub(crate) struct Figures {
     preemptions: u64,
     /// Of each team: jobs, and the sum of the shares of their time in which they got on.
     teams: HashMap<String, (u32, f64)>,
+    /// Waits in seconds by GPUs of the job, rounded up to a power of two, and by user.
+    waits_by_gpus: BTreeMap<u32, Vec<f64>>,
+    waits_by_user: BTreeMap<String, Vec<f64>>,
     /// Errors of estimated starts, in seconds.
     pub(crate) estimate_errors_s: Vec<f64>,
     gpus_per_node: u32,
@@ -106,7 +109,16 @@ impl Figures {
         let completion_s = (now_ms - job.arrives_ms) as f64 / 1e3;
         let run_s = job.runs_ms as f64 / 1e3;
         self.completions_s.push(completion_s);
-        self.waits_s.push((completion_s - run_s).max(0.0));
+        let wait_s = (completion_s - run_s).max(0.0);
+        self.waits_s.push(wait_s);
+        self.waits_by_gpus
+            .entry(job.gpus().next_power_of_two())
+            .or_default()
+            .push(wait_s);
+        self.waits_by_user
+            .entry(job.team.clone())
+            .or_default()
+            .push(wait_s);
         let (jobs, sum) = self.teams.entry(job.team.clone()).or_default();
         *jobs += 1;
         *sum += run_s.max(BRIEF_S) / completion_s.max(BRIEF_S);
@@ -172,6 +184,8 @@ impl Figures {
             "p95_wait_s": round(percentile(&waits, 95)),
             "p99_wait_s": round(percentile(&waits, 99)),
             "max_wait_s": round(self.longest_wait_s()),
+            "waits_by_gpus": by_group(&self.waits_by_gpus),
+            "waits_by_user": by_group(&self.waits_by_user),
             "starved": waits.iter().filter(|wait| **wait > patience_s).count(),
             "utilisation": round(self.used / capacity),
             "fragmentation": round(self.split / capacity),
@@ -187,6 +201,21 @@ impl Figures {
             "look_p99_ms": looks.percentile_ms(99),
         })
     }
+}
+
+/// The waits of each group. The keys differ from those of the whole report, so that a search for one of those finds it once.
+fn by_group<K: ToString>(groups: &BTreeMap<K, Vec<f64>>) -> Value {
+    let groups = groups.iter().map(|(key, waits)| {
+        let waits = sorted(waits);
+        let figures = json!({
+            "count": waits.len(),
+            "mean_s": round(mean(&waits)),
+            "p95_s": round(percentile(&waits, 95)),
+            "max_s": round(percentile(&waits, 100)),
+        });
+        (key.to_string(), figures)
+    });
+    Value::Object(groups.collect())
 }
 
 fn sorted(values: &[f64]) -> Vec<f64> {
@@ -233,6 +262,7 @@ mod tests {
             jobs: jobs.clone(),
             left_out: 0,
             stretch: 1.0,
+            has_real_limits: false,
         };
         let mut figures = Figures::new(1, 4, &work);
         figures.waits(&jobs[0]);
@@ -246,6 +276,8 @@ mod tests {
         let report = figures.report(99.0);
         assert_eq!(report["mean_completion_s"], 150.0);
         assert_eq!(report["max_wait_s"], 100.0);
+        assert_eq!(report["waits_by_gpus"]["4"]["max_s"], 100.0);
+        assert_eq!(report["waits_by_user"]["a"]["mean_s"], 0.0);
         assert_eq!(report["starved"], 1);
         assert_eq!(report["utilisation"], 0.75);
         assert_eq!(report["fragmentation"], 0.25);

@@ -15,6 +15,13 @@ use crate::error::{BenchError, Context, Result};
 const DEFAULT_LIMIT_S: f64 = 7.0 * 86_400.0;
 /// Shortest limit that people write down, in seconds.
 const SHORTEST_LIMIT_S: f64 = 600.0;
+/// Percent of the jobs whose limit is a round number that says nothing of the run time. With this share the logarithms of limit and run time
+/// correlate by 0.75 on the jobs of the KTH trace, where the real limits do by 0.74.
+const BLANKET_PERCENT: u32 = 16;
+/// Those limits, in hours.
+const BLANKET_HOURS: [f64; 4] = [4.0, 12.0, 24.0, 72.0];
+/// Percent of the jobs that get no limit where neither the trace nor the flag says.
+const UNLIMITED_PERCENT: u32 = 30;
 /// Jobs of one size that a team makes with no longer pauses than this are one experiment, in seconds of the trace.
 const PAUSE_S: f64 = 60.0;
 
@@ -25,6 +32,8 @@ struct Line {
     duration_s: f64,
     gpus: u32,
     team: String,
+    /// The limit that the user really gave, in seconds.
+    limit_s: Option<f64>,
 }
 
 /// A job to replay.
@@ -67,7 +76,7 @@ pub(crate) struct Shape {
     /// Largest factor between a run time and the limit that its user gives.
     pub(crate) limit_factor: f64,
     /// Percent of the jobs without a limit.
-    pub(crate) unlimited_percent: u32,
+    pub(crate) unlimited_percent: Option<u32>,
     pub(crate) seed: u64,
 }
 
@@ -80,6 +89,8 @@ pub(crate) struct Workload {
     pub(crate) left_out: usize,
     /// Time between two arrivals, as a multiple of that in the trace.
     pub(crate) stretch: f64,
+    /// Whether the time limits are those of the trace.
+    pub(crate) has_real_limits: bool,
 }
 
 /// Reads a trace and sets it to a load.
@@ -104,6 +115,7 @@ fn parse(text: &str) -> Result<Vec<Line>> {
         column("duration")?,
         column("num_gpus")?,
         column("cluster")?,
+        column("limit").unwrap_or(usize::MAX),
     ];
     let mut lines = Vec::new();
     for (number, row) in rows.filter(|(_, row)| !row.trim().is_empty()) {
@@ -119,9 +131,10 @@ fn fields(row: &str) -> impl Iterator<Item = &str> {
         .map(|field| field.trim().trim_matches('"').trim())
 }
 
-fn line(row: &str, columns: [usize; 4]) -> Result<Line> {
+fn line(row: &str, columns: [usize; 5]) -> Result<Line> {
     let all: Vec<&str> = fields(row).collect();
-    let [at, duration, gpus, team] = columns.map(|column| all.get(column).copied().unwrap_or(""));
+    let [at, duration, gpus, team, limit] =
+        columns.map(|column| all.get(column).copied().unwrap_or(""));
     let bad = |what: &str, text: &str| BenchError::new(format!("has {text:?} as {what}"));
     let at_s =
         seconds(at).ok_or_else(|| bad("timestamp; write 2017-10-09 07:01:55, or seconds", at))?;
@@ -137,6 +150,15 @@ fn line(row: &str, columns: [usize; 4]) -> Result<Line> {
         duration_s: duration_s.ok_or_else(|| bad("duration; write seconds", duration))?,
         gpus: gpus_wanted.ok_or_else(|| bad("num_gpus; write a whole number", gpus))? as u32,
         team: team.to_owned(),
+        limit_s: match limit {
+            "" => None,
+            // Logs of batch systems write -1 or 0 for a limit that is not known.
+            text => Some(
+                text.parse()
+                    .map_err(|_| bad("limit; write seconds, or nothing", text))?,
+            )
+            .filter(|limit: &f64| limit.is_finite() && *limit > 0.0),
+        },
     })
 }
 
@@ -156,6 +178,7 @@ fn workload(mut lines: Vec<Line>, shape: &Shape) -> Result<Workload> {
     let all = lines.len();
     // Jobs without a GPU are no matter of GPUs.
     lines.retain(|line| line.gpus > 0 && line.gpus.div_ceil(shape.gpus_per_node) <= shape.nodes);
+    let has_real_limits = lines.iter().any(|line| line.limit_s.is_some());
     let left_out = all - lines.len();
     lines.sort_by(|a, b| a.at_s.total_cmp(&b.at_s));
     let mut random = fastrand::Rng::with_seed(shape.seed);
@@ -181,15 +204,17 @@ fn workload(mut lines: Vec<Line>, shape: &Shape) -> Result<Workload> {
         let begins = !known.as_ref().is_some_and(goes_on);
         let number = known.map_or(0, |(number, ..)| number) + u32::from(begins);
         experiments.insert(line.team.clone(), (number, line.at_s, line.gpus));
+        let limit_s = limit(&line, has_real_limits, shape, &mut random);
+        let allowed_s = limit_s.map_or(DEFAULT_LIMIT_S, |limit| limit as f64);
         jobs.push(TraceJob {
             arrives_ms: ((line.at_s - first) * 1e3) as u64,
-            // Nothing runs for less than a second.
-            runs_ms: (line.duration_s.max(1.0) * 1e3) as u64,
+            // Nothing runs for less than a second, or past its limit.
+            runs_ms: (line.duration_s.min(allowed_s).max(1.0) * 1e3) as u64,
             nodes,
             gpus_per_node: line.gpus.div_ceil(nodes),
             experiment: format!("{}-{number}", id(&line.team)),
             begins_experiment: begins,
-            limit_s: limit(line.duration_s, shape, &mut random),
+            limit_s,
             team: line.team,
         });
     }
@@ -211,17 +236,31 @@ fn workload(mut lines: Vec<Line>, shape: &Shape) -> Result<Workload> {
         jobs,
         left_out,
         stretch,
+        has_real_limits,
     })
 }
 
-/// The limit that a user gives: roughly, and never too short, so that every policy has the same work.
-fn limit(duration_s: f64, shape: &Shape, random: &mut fastrand::Rng) -> Option<u64> {
-    let (without, factor) = (
-        random.u32(..100) < shape.unlimited_percent,
+/// The limit that a user gives: the trace's own, or else a rough one that is never too short.
+fn limit(line: &Line, is_real: bool, shape: &Shape, random: &mut fastrand::Rng) -> Option<u64> {
+    let percent = shape
+        .unlimited_percent
+        .unwrap_or(if is_real { 0 } else { UNLIMITED_PERCENT });
+    let (without, factor, is_blanket, blanket) = (
+        random.u32(..100) < percent,
         random.f64() * shape.limit_factor.ln(),
+        random.u32(..100) < BLANKET_PERCENT,
+        random.choice(BLANKET_HOURS).unwrap_or_default() * 3_600.0,
     );
-    if without && duration_s < DEFAULT_LIMIT_S {
+    let duration_s = line.duration_s;
+    if without && (duration_s < DEFAULT_LIMIT_S || percent == 100) {
         return None;
+    }
+    if is_real {
+        return line.limit_s.map(|limit| limit.ceil().min(1e9) as u64);
+    }
+    // A factor of 1 asks for exact limits.
+    if is_blanket && blanket > duration_s && shape.limit_factor > 1.0 {
+        return Some(blanket as u64);
     }
     // To the next ten minutes, as people write it.
     let wanted = (duration_s * factor.exp()).max(SHORTEST_LIMIT_S);
@@ -247,7 +286,7 @@ mod tests {
             load: 0.5,
             jobs: None,
             limit_factor: 10.0,
-            unlimited_percent: 50,
+            unlimited_percent: Some(50),
             seed: 1,
         }
     }
@@ -308,14 +347,49 @@ mod tests {
     }
 
     #[test]
+    fn limits_of_the_trace_are_used_and_a_run_without_limits_has_none() {
+        let text = "timestamp,duration,num_gpus,cluster,limit\n0,50,1,a,60\n1,90,1,a,60\n2,50,1,a,-1\n3,700000,1,a,800000\n";
+        let jobs = |unlimited_percent| {
+            let shape = Shape {
+                unlimited_percent,
+                ..shape()
+            };
+            let jobs = workload(parse(text).unwrap(), &shape).unwrap().jobs;
+            jobs.iter()
+                .map(|job| (job.limit_s, job.runs_ms / 1_000))
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(
+            jobs(None),
+            [
+                (Some(60), 50),
+                (Some(60), 60),
+                (None, 50),
+                (Some(800_000), 700_000)
+            ]
+        );
+        assert_eq!(
+            jobs(Some(100)),
+            [(None, 50), (None, 90), (None, 50), (None, 604_800)]
+        );
+    }
+
+    #[test]
     fn limits_are_rough_and_never_too_short() {
         let mut random = fastrand::Rng::with_seed(7);
         let mut without = 0;
         for seconds in 1..2_000 {
             let duration = f64::from(seconds) * 600.0;
-            match limit(duration, &shape(), &mut random) {
+            let line = parse(&format!("{HEAD}0,{duration},1,0,a"))
+                .unwrap()
+                .remove(0);
+            match limit(&line, false, &shape(), &mut random) {
                 Some(limit) => {
-                    assert!(limit as f64 > duration && (limit as f64) < duration * 10.0 + 1_300.0)
+                    assert!(
+                        limit as f64 > duration
+                            && ((limit as f64) < duration * 10.0 + 1_300.0
+                                || BLANKET_HOURS.contains(&(limit as f64 / 3_600.0)))
+                    )
                 }
                 None => {
                     without += 1;

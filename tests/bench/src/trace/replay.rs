@@ -18,8 +18,8 @@ const BEGIN_MS: u64 = 1_767_225_600_000;
 const PROGRESS: usize = 10_000;
 const RETIRE: usize = 500;
 
-/// One job of so many is asked about when it has to wait, since each answer is a walk through the queue.
-const ASKED_ONE_OF: usize = 200;
+/// Fewest estimates of a report, if so many jobs wait. Each is a walk through the queue, so they are an even sample of at most twice as many.
+const ESTIMATES: usize = 500;
 
 /// The cluster, and what preemption costs a job.
 #[derive(Debug, Clone, Copy)]
@@ -38,8 +38,9 @@ struct Progress {
     started_ms: u64,
     /// Times that it has started.
     starts: u32,
-    /// When it was told that it would start.
+    /// When it was told that it would start, and how far off that was.
     estimate_ms: Option<u64>,
+    error_ms: Option<u64>,
 }
 
 /// See the module.
@@ -50,6 +51,10 @@ struct Replay<'a> {
     /// When tasks end: time, job, and which of its starts is meant.
     ends: BinaryHeap<Reverse<(u64, u32, u32)>>,
     figures: Figures,
+    /// The sample of the jobs that had to wait: one of `stride`, of `waited` so far.
+    asked: Vec<usize>,
+    stride: usize,
+    waited: usize,
     checkpoint_ms: u64,
 }
 
@@ -70,10 +75,18 @@ pub(crate) fn replay(work: &Workload, conditions: &Conditions, policy: Policy) -
         progress: work.jobs.iter().map(left).collect(),
         ends: BinaryHeap::new(),
         figures: Figures::new(nodes, gpus_per_node, work),
+        asked: Vec::new(),
+        stride: 1,
+        waited: 0,
         checkpoint_ms,
     };
     replay.run(policy.name())?;
     replay.figures.looks = std::mem::take(&mut replay.site.looks);
+    let errors = replay
+        .asked
+        .iter()
+        .filter_map(|job| replay.progress[*job].error_ms);
+    replay.figures.estimate_errors_s = errors.map(|ms| ms as f64 / 1e3).collect();
     Ok(replay.figures)
 }
 
@@ -116,7 +129,7 @@ impl Replay<'_> {
             let asked = first..arrived;
             let before = ended;
             ended += self.settle(now_ms)?;
-            for job in asked.filter(|job| job % ASKED_ONE_OF == 0) {
+            for job in asked {
                 self.ask(job);
             }
             if ended / RETIRE > before / RETIRE {
@@ -158,6 +171,15 @@ impl Replay<'_> {
         let job = &self.jobs[number];
         if self.progress[number].starts > 0 {
             return;
+        }
+        self.waited += 1;
+        if !(self.waited - 1).is_multiple_of(self.stride) {
+            return;
+        }
+        self.asked.push(number);
+        if self.asked.len() == 2 * ESTIMATES {
+            self.asked = self.asked.iter().copied().step_by(2).collect();
+            self.stride *= 2;
         }
         let name = Site::job_name(&job.experiment, number as u32);
         let told = self
@@ -205,8 +227,7 @@ impl Replay<'_> {
                 progress.starts += 1;
                 progress.started_ms = now_ms;
                 if let Some(estimate_ms) = progress.estimate_ms.take() {
-                    let off_ms = estimate_ms.abs_diff(now_ms);
-                    self.figures.estimate_errors_s.push(off_ms as f64 / 1e3);
+                    progress.error_ms = Some(estimate_ms.abs_diff(now_ms));
                 }
                 self.ends.push(Reverse((
                     now_ms + progress.left_ms,

@@ -20,13 +20,13 @@ pub(crate) struct PolicyArgs {
     /// Which job goes first among those of one priority [default: fairshare]
     #[arg(long, value_enum)]
     order: Option<Order>,
-    /// How many jobs that do not fit hold a reservation; 0: nobody passes a job that waits for nodes [default: 16]
+    /// How many jobs that do not fit hold a reservation; 0: nobody passes a job that waits for nodes [default: 4]
     #[arg(long, value_name = "COUNT")]
     backfill_depth: Option<u32>,
     /// After this time GPU-time that a user had counts half, such as P7D [default: 7 days]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     half_life: Option<Duration>,
-    /// How much later a job may have been made that goes before a larger one, such as P14D [default: 90 days]
+    /// How much later a shorter job may be submitted and still go first, such as P14D [default: 90 days]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     max_set_back: Option<Duration>,
     /// Let running jobs give way to those of a higher priority

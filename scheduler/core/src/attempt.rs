@@ -385,6 +385,13 @@ pub(crate) fn give_way(attempt: &mut Attempt, preemption: &Preemption, now: &Tim
         return false;
     }
     let (code, message, detail) = match preemption.node.as_str() {
+        "" if preemption.for_guarantee => {
+            let to = crate::facts::workspace_of(&preemption.to);
+            let message = format!(
+                "It was preempted because it used GPUs that are guaranteed to {to}; the job is queued again."
+            );
+            ("JobPreempted", message, detail("workspace", to))
+        }
         "" => {
             let to = preemption.to.as_str();
             let message =

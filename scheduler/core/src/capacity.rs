@@ -155,7 +155,7 @@ pub(crate) fn fits(spec: &JobSpec, node: &Node, free: &Free, part: &StartNode) -
 }
 
 /// What a job asks of each node.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Part {
     /// All of it, for itself.
     pub(crate) whole_node: bool,

@@ -105,6 +105,11 @@ impl JobTable {
         self.open.values().filter(|(job, _)| job.was_made()).count()
     }
 
+    /// A job that is not sealed, without making its message.
+    pub(crate) fn kept(&self, name: &str) -> Option<&Kept> {
+        self.open.get(name).map(|(job, _)| job)
+    }
+
     /// What indexes note of a job that is not sealed: see [`Kept::model`].
     pub(crate) fn model(&self, name: &str) -> Option<&Job> {
         self.open.get(name).map(|(job, _)| job.model())

@@ -13,7 +13,7 @@ use imbl::Vector;
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::UsageRecord;
 
-pub(crate) use habits::{Habit, Habits};
+pub(crate) use habits::{Habit, Habits, RunTimes};
 pub(crate) use spent::Spent;
 
 /// Seconds and nanoseconds since 1970.

@@ -101,6 +101,8 @@ impl Level {
     pub const CLEANED_UNSEEN: Self = Self(9);
     /// From here on deleting a user, revoking a role and revoking a certificate also stop the jobs, tokens and exports that depend on them.
     pub const REVOCATION: Self = Self(10);
+    /// From here on the state remembers which nodes are reserved for waiting jobs, and jobs are preempted for guarantees.
+    pub const QUEUE_RESERVATIONS: Self = Self(11);
     /// From here on a node whose agent reports the shutdown of its host is lost at once.
     pub const SHUTDOWN: Self = Self(11);
     /// From here on the refusal to retry an unusable node names the error that its agent reports.
@@ -226,6 +228,12 @@ pub fn level_of(kind: &Kind) -> Level {
             _ => Level(1),
         },
         Kind::ApplyPlan(plan) if !plan.verdicts.is_empty() => Level::QUARANTINE,
+        Kind::ApplyPlan(plan)
+            if !plan.queue_reservations.is_empty()
+                || plan.preemptions.iter().any(|it| it.for_guarantee) =>
+        {
+            Level::QUEUE_RESERVATIONS
+        }
         Kind::ApplyPlan(plan) if has(plan, ReleaseCause::Reclaimed) => Level::SHARED_POOL,
         Kind::ApplyPlan(plan) if !plan.preemptions.is_empty() => Level::PREEMPTION,
         Kind::ApplyPlan(plan) if has(plan, ReleaseCause::Pooled) => Level::POOLED_GANGS,

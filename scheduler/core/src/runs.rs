@@ -59,18 +59,20 @@ enum Standing {
 pub(crate) struct Sum {
     pub(crate) jobs: u64,
     pub(crate) gpus: u64,
+    /// The same for fair share, where a job without GPUs counts as one GPU.
+    pub(crate) charged_gpus: u64,
     /// Those of the jobs that are queued again already.
     pub(crate) queued: u64,
     /// Those that have their result already.
     pub(crate) over: u64,
-    /// GPU × seconds from 1970 to their starts.
+    /// Charged GPUs × seconds from 1970 to their starts.
     since: i128,
 }
 
 impl Sum {
-    /// GPU-seconds that they have had by now.
+    /// GPU-seconds that they have had by the end of this second.
     pub(crate) fn gpu_seconds(&self, now: i64) -> f64 {
-        let all = i128::from(self.gpus) * i128::from(now) - self.since;
+        let all = i128::from(self.charged_gpus) * (i128::from(now) + 1) - self.since;
         all.max(0) as f64
     }
 
@@ -78,16 +80,18 @@ impl Sum {
         if let Some(now) = now {
             self.jobs += 1;
             self.gpus += now.gpus;
+            self.charged_gpus += now.gpus.max(1);
             self.queued += u64::from(now.job == Standing::Queued);
             self.over += u64::from(now.job == Standing::Over);
-            self.since += i128::from(now.gpus) * i128::from(now.start);
+            self.since += i128::from(now.gpus.max(1)) * i128::from(now.start);
         }
         if let Some(before) = before {
             self.jobs -= 1;
             self.gpus -= before.gpus;
+            self.charged_gpus -= before.gpus.max(1);
             self.queued -= u64::from(before.job == Standing::Queued);
             self.over -= u64::from(before.job == Standing::Over);
-            self.since -= i128::from(before.gpus) * i128::from(before.start);
+            self.since -= i128::from(before.gpus.max(1)) * i128::from(before.start);
         }
     }
 }

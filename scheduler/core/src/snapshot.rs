@@ -95,6 +95,7 @@ impl State {
             site_settings: self.site_settings,
             earlier_lease_ms: self.earlier_lease_ms,
             recovery: self.recovery,
+            queue_reservations: self.queue_reservations.values().cloned().collect(),
             limited_users: self.access.limited.iter().cloned().collect(),
             unlimited_users: self.access.unlimited.iter().cloned().collect(),
             deleted_users: (self.access.deleted.iter())
@@ -174,6 +175,8 @@ impl State {
             .into_iter()
             .map(|s| (s.resource, Arc::<[u8]>::from(s.sealed)))
             .collect();
+        let queues = snapshot.queue_reservations.into_iter();
+        state.queue_reservations = queues.map(|it| (it.cluster.clone(), it)).collect();
         state.similar = snapshot.similar_jobs.into_iter().collect();
         state.access = Access::new(snapshot.users, snapshot.tokens, snapshot.roles_enforced);
         state.access.audit = Audit::new(snapshot.audit);

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use trainyard_proto::store::v1::Recovery;
+use trainyard_proto::store::v1::{QueueReservations, Recovery};
 use trainyard_proto::v1::{
     Cluster, ExecutionState, Experiment, FileServer, Job, Node, NodeClass, ProvisioningState,
     Quota, SiteSettings, Workspace,
@@ -66,6 +66,8 @@ pub struct State {
     /// See [`State::earlier_lease_ms`].
     pub(crate) earlier_lease_ms: u64,
     pub(crate) recovery: Option<Recovery>,
+    /// By cluster.
+    pub(crate) queue_reservations: OrdMap<String, QueueReservations>,
     pub(crate) indexes: Indexes,
 }
 
@@ -150,6 +152,7 @@ impl State {
             site_settings: self.site_settings,
             earlier_lease_ms: self.earlier_lease_ms,
             recovery: self.recovery,
+            queue_reservations: self.queue_reservations.clone(),
             indexes: Indexes::default(),
         }
     }
@@ -446,23 +449,22 @@ fn set_name(
 impl Indexes {
     fn add_to_queue(&mut self, cluster: &str, key: QueueKey, job: &Kept) {
         self.note_selective(cluster, job);
-        match self.lines.get_mut(cluster) {
-            Some(jobs) => jobs.insert(job),
-            None => self
-                .lines
-                .entry(cluster.to_owned())
-                .or_default()
-                .insert(job),
-        }
-        let job = job.clone();
-        match self.queues.get_mut(cluster) {
-            Some(jobs) => jobs.insert(key, job),
+        let old = match self.queues.get_mut(cluster) {
+            Some(jobs) => jobs.insert(key, job.clone()),
             None => self
                 .queues
                 .entry(cluster.to_owned())
                 .or_default()
-                .insert(key, job),
+                .insert(key, job.clone()),
         };
+        let line = match self.lines.get_mut(cluster) {
+            Some(line) => line,
+            None => self.lines.entry(cluster.to_owned()).or_default(),
+        };
+        if let Some(old) = old {
+            line.remove(&old);
+        }
+        line.insert(job);
     }
 
     /// Notes a job of the cluster's queue if it has hardware requirements.

@@ -1,7 +1,8 @@
 //! The jobs that clients submit, and how their tasks behave.
 
 use trainyard_proto::v1::{
-    CustomToolkitSettings, JobConstraints, JobSpec, ResourceId, ResourcesPerNode, TorchrunSettings,
+    CustomToolkitSettings, JobConstraints, JobSpec, ResourceId, ResourcesPerNode,
+    SchedulingPriority, TorchrunSettings,
 };
 
 use crate::conditions::pick;
@@ -69,7 +70,17 @@ pub(crate) fn spec(env: &mut Env) -> JobSpec {
         ..TorchrunSettings::default()
     });
     let fixed = job(run_ms, status);
+    let priorities = [
+        SchedulingPriority::Low,
+        SchedulingPriority::Normal,
+        SchedulingPriority::High,
+    ];
+    let priority = match env.conditions.shared {
+        true => *pick(&mut env.rng, &priorities),
+        false => SchedulingPriority::Unspecified,
+    };
     JobSpec {
+        scheduling_priority: priority.into(),
         custom_toolkit_settings: fixed.custom_toolkit_settings.filter(|_| torchrun.is_none()),
         torchrun_settings: torchrun.map(Box::new),
         node_count: nodes,

@@ -102,7 +102,7 @@ impl Step {
     }
 }
 
-/// A cluster of so many nodes. One that shares them lets jobs run for a second before they have to give way.
+/// A cluster of so many nodes. One that shares them lets jobs run for a second before they can be preempted.
 fn cluster(workspace: &str, nodes: u32, shared: bool, uid: String) -> Cluster {
     let second = prost_types::Duration {
         seconds: 1,
@@ -126,7 +126,7 @@ fn cluster(workspace: &str, nodes: u32, shared: bool, uid: String) -> Cluster {
             max_set_back: Some(second),
             preemption: Some(PreemptionSettings {
                 minimum_run_time: Some(second),
-                ..PreemptionSettings::default()
+                by_priority: true,
             }),
             ..SchedulingPolicy::default()
         }),

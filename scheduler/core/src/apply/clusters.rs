@@ -260,6 +260,7 @@ impl State {
             && !self.indexes.unfinished.contains_key(name)
         {
             self.clusters.remove(name);
+            self.queue_reservations.remove(name);
             self.secrets.remove(name);
         } else {
             let state = self.allocation_state(cluster);

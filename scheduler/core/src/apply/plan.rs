@@ -18,6 +18,7 @@ use crate::admission::Admission;
 use crate::attempt::{keep_history, may_take, replaceable, vacancy};
 use crate::facts::{cluster_of, clusters_of, is_startable, queue_key, workspace_of};
 use crate::outcome::Reply;
+use crate::placement::is_shared;
 use crate::state::State;
 use crate::{attempt, capacity, scale, windows};
 
@@ -37,6 +38,14 @@ impl State {
         }
         for preemption in &command.preemptions {
             self.give_way(context, preemption);
+        }
+        for queue in &command.queue_reservations {
+            if queue.reservations.is_empty() && queue.overdue.is_empty() {
+                self.queue_reservations.remove(&queue.cluster);
+            } else if self.clusters.contains_key(&queue.cluster) {
+                self.queue_reservations
+                    .insert(queue.cluster.clone(), queue.clone());
+            }
         }
         for replacement in &command.replacements {
             self.replace_lost(context, replacement);
@@ -131,7 +140,7 @@ impl State {
         self.settle_cluster(context, &release.cluster);
     }
 
-    /// Queues a running job again in favour of one that waits, if that one still does and has a higher priority; or because it must leave a
+    /// Queues a running job again in favour of one that waits, if that one still does and may preempt it; or because it must leave a
     /// node that is reserved for others.
     fn give_way(&mut self, context: &mut Context, preemption: &Preemption) {
         let Some(job) = self.jobs.open(&preemption.job) else {
@@ -141,7 +150,7 @@ impl State {
         let holds = if preemption.node.is_empty() {
             self.jobs
                 .open(&preemption.to)
-                .is_some_and(|to| self.goes_before(to, job))
+                .is_some_and(|to| self.goes_before(to, job, preemption.for_guarantee))
         } else {
             let held = self.indexes.holdings.get(&preemption.node);
             held.is_some_and(|held| held.contains_key(&preemption.job))
@@ -162,15 +171,25 @@ impl State {
     }
 
     /// Whether a job that waits may take the nodes of one that runs.
-    fn goes_before(&self, waits: &Job, runs: &Job) -> bool {
-        let cluster = self.clusters.get(cluster_of(runs));
-        let policy = cluster.and_then(|cluster| cluster.scheduling_policy);
-        policy
-            .and_then(|policy| policy.preemption)
-            .is_some_and(|preemption| preemption.by_priority)
-            && is_startable(waits)
-            && clusters_of(waits).any(|cluster| cluster == cluster_of(runs))
-            && queue_key(waits).0 < queue_key(runs).0
+    fn goes_before(&self, waits: &Job, runs: &Job, for_guarantee: bool) -> bool {
+        let Some(cluster) = self.clusters.get(cluster_of(runs)) else {
+            return false;
+        };
+        let is_allowed = if for_guarantee {
+            let workspace = workspace_of(&waits.name);
+            is_shared(cluster)
+                && workspace != workspace_of(&runs.name)
+                && self
+                    .workspaces
+                    .get(workspace)
+                    .is_some_and(|it| it.guaranteed_nodes > 0)
+        } else {
+            let settings = cluster
+                .scheduling_policy
+                .and_then(|policy| policy.preemption);
+            settings.is_some_and(|it| it.by_priority) && queue_key(waits).0 < queue_key(runs).0
+        };
+        is_allowed && is_startable(waits) && clusters_of(waits).any(|it| it == cluster.name)
     }
 
     fn assign_node(&mut self, context: &mut Context, assignment: &NodeAssignment) {

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::{Ledger, Moment, Record, Sum};
+use super::{Ledger, Moment, Record, nanoseconds};
 use crate::facts::workspace_of;
 
 /// Latest attempts of one size by which the next one is judged.
@@ -22,7 +22,7 @@ pub(crate) struct Habits(BTreeMap<String, BTreeMap<Arc<str>, Habit>>);
 /// Of one user.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Habit {
-    /// GPU × ns of the attempts that ended in each hour.
+    /// GPU × ns of the attempts that ended in each hour. An attempt without GPUs counts as one GPU.
     had: BTreeMap<i64, u128>,
     /// The latest attempts, by how many GPUs they held.
     took: BTreeMap<u32, Latest>,
@@ -35,6 +35,15 @@ struct Latest {
     attempts: VecDeque<(Moment, i64)>,
     /// Seconds of all.
     seconds: i64,
+    /// Seconds of the longest.
+    longest: i64,
+}
+
+/// Seconds that a user's latest attempts of one size ran.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct RunTimes {
+    pub(crate) mean: i64,
+    pub(crate) longest: i64,
 }
 
 impl Latest {
@@ -48,6 +57,7 @@ impl Latest {
         {
             self.seconds = self.seconds.saturating_sub(seconds);
         }
+        self.longest = self.attempts.iter().map(|it| it.1).max().unwrap_or(0);
     }
 }
 
@@ -71,12 +81,11 @@ impl Habits {
             return;
         };
         let habit = users.entry(Arc::clone(&record.user)).or_default();
-        let mut sum = Sum::default();
-        record.add_to(&mut sum, record.start, record.end);
+        let charged = nanoseconds(record.start, record.end) * u128::from(record.gpus.max(1));
         *habit
             .had
             .entry(record.end.0.div_euclid(HOUR_S))
-            .or_default() += sum.gpu_ns;
+            .or_default() += charged;
         let seconds = record.end.0.saturating_sub(record.start.0);
         let latest = habit.took.entry(record.gpus).or_default();
         latest.add(record.end, seconds);
@@ -111,14 +120,17 @@ impl Habit {
             .sum()
     }
 
-    /// Seconds that the user's latest attempts with so many GPUs took on average; with the next smaller or larger number if there were none.
-    pub(crate) fn run_time(&self, gpus: u32) -> Option<i64> {
+    /// Of the user's latest attempts with so many GPUs; with the next smaller or larger number if there were none.
+    pub(crate) fn run_times(&self, gpus: u32) -> Option<RunTimes> {
         let (_, latest) = self
             .took
             .range(..=gpus)
             .next_back()
             .or_else(|| self.took.range(gpus..).next())?;
         let count = i64::try_from(latest.attempts.len()).ok()?;
-        latest.seconds.checked_div(count)
+        Some(RunTimes {
+            mean: latest.seconds.checked_div(count)?,
+            longest: latest.longest,
+        })
     }
 }

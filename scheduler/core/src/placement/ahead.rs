@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};
-use std::sync::Arc;
 
 use trainyard_proto::v1::EstimateBasis;
 
 use super::fleet::{Berth, Fleet};
+use super::length::Earlier;
 use crate::capacity::Part;
+use crate::ledger::RunTimes;
 use crate::state::State;
 
 /// No time is late enough.
@@ -72,7 +73,7 @@ impl<'a> Ahead<'a> {
             free: BTreeMap::new(),
         };
         for (ends, starts) in fleet.departures().others() {
-            let learned = |user: &Arc<str>, gpus| ahead.learned.of(state, workspace, user, gpus);
+            let learned = |earlier: &Earlier| ahead.learned.of(state, workspace, earlier);
             let foreseen = ends.foresee(now, learned);
             let ends = starts.iter();
             let ends = ends.map(|(start, place)| (foreseen.end(*start, now).0, *place));
@@ -121,8 +122,7 @@ impl<'a> Ahead<'a> {
         };
         let first = self.on.len();
         for (held, place) in berth.held.iter().zip(0..) {
-            let learned =
-                |user: &Arc<str>, gpus| self.learned.of(self.state, self.workspace, user, gpus);
+            let learned = |earlier: &Earlier| self.learned.of(self.state, self.workspace, earlier);
             let (at, basis) = held.run.end(self.now, learned);
             self.on.push(End {
                 at,
@@ -235,16 +235,24 @@ fn free_from(part: Part, size: Part, ends: &[End], now: i64) -> i64 {
 
 /// How long jobs take by user and GPUs. Very many ask, so that the usual way to hash would cost more than the answer.
 #[derive(Debug, Clone, Default)]
-struct Learned(HashMap<(usize, u32), Option<i64>, BuildHasherDefault<Mix>>);
+struct Learned(HashMap<(usize, u32), Option<RunTimes>, BuildHasherDefault<Mix>>);
 
 impl Learned {
-    fn of(&mut self, state: &State, workspace: &str, user: &Arc<str>, gpus: u32) -> Option<i64> {
+    fn of(&mut self, state: &State, workspace: &str, earlier: &Earlier) -> Option<RunTimes> {
+        let Earlier { user, gpus, .. } = earlier;
+        let learn = |workspace| {
+            state
+                .indexes
+                .habits
+                .habit(workspace, user)?
+                .run_times(*gpus)
+        };
+        if let Some(guest) = &earlier.workspace {
+            return learn(guest);
+        }
         // The same user is mostly the same text in memory.
-        let key = (user.as_ptr().addr(), gpus);
-        *self.0.entry(key).or_insert_with(|| {
-            let habit = state.indexes.habits.habit(workspace, user);
-            habit.and_then(|habit| habit.run_time(gpus))
-        })
+        let key = (user.as_ptr().addr(), *gpus);
+        *self.0.entry(key).or_insert_with(|| learn(workspace))
     }
 }
 

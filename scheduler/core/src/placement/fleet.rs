@@ -79,7 +79,8 @@ impl Fleet {
         sizes.fold(Part::default(), Part::greatest)
     }
 
-    fn place(&self, name: &str) -> Result<usize, usize> {
+    /// The place of a node, or where it would be.
+    pub(super) fn place(&self, name: &str) -> Result<usize, usize> {
         // They mostly come in order.
         match self.berths.last() {
             Some(last) if *last.name < *name => Err(self.berths.len()),

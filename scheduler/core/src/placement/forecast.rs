@@ -46,9 +46,10 @@ pub(crate) fn forecast<'a>(
                 }
                 kept += 1;
                 let avoided = walk.avoided(&waits);
-                let earliest = room.earliest(&waits.shape, now.seconds, waits.length, &avoided);
+                let earliest =
+                    room.reserve(&waits, now.seconds, &avoided, walk.reserved_nodes(&waits));
                 earliest.map(|mut reservation| {
-                    room.keep(waits.job.name(), &reservation, Hold::Fair);
+                    room.keep(waits.job.name(), &reservation, Hold::Estimated);
                     if in_turn {
                         reservation.from = reservation.from.max(latest);
                     }
@@ -58,11 +59,7 @@ pub(crate) fn forecast<'a>(
             }
             Found::Waits => {
                 let seconds = latest.saturating_add(beyond / i64::from(room.size().max(1)));
-                let takes = waits
-                    .length
-                    .typical
-                    .saturating_mul(waits.gpus.max(1).into());
-                beyond = beyond.saturating_add(takes);
+                beyond = beyond.saturating_add(waits.takes());
                 Some(StartEstimate {
                     time: Some(Timestamp { seconds, nanos: 0 }),
                     basis: EstimateBasis::Guess.into(),

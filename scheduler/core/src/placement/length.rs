@@ -7,18 +7,14 @@ use std::sync::Arc;
 
 use trainyard_proto::v1::{AttemptPhase, EstimateBasis, Job};
 
-use crate::facts::workspace_of;
+use crate::facts::{cluster_of, workspace_of};
+use crate::ledger::RunTimes;
 use crate::query::DEFAULT_WALL_CLOCK_S;
 use crate::quota::gpus_held;
 use crate::state::State;
 
-/// Seconds that a job is taken to run, for its place in the queue, when nothing is known of it.
-const TYPICAL_S: i64 = 3600;
-/// Percent of its time limit that a job is taken to run at most, for its place in the queue: people ask for more than they need. Of what
-/// the limit has beyond the default one, the job is taken to run as much at least.
-const USED_PERCENT: i64 = 40;
-/// Seconds that a running job of which nothing is known is taken to run on at least.
-const LEAST_LEFT_S: i64 = 3600;
+/// Seconds that a job is taken to run when nothing is known of it.
+const GUESS_S: i64 = 3600;
 /// Seconds that a job takes to end when it is told to, if it has no grace time of its own.
 const ENDING_S: i64 = 30;
 
@@ -27,8 +23,10 @@ const ENDING_S: i64 = 30;
 pub(crate) struct Length {
     /// Then the schedulers end it.
     pub(crate) limit: i64,
-    /// How long room is kept for it.
+    /// How long its nodes count as taken once it has started.
     pub(crate) expected: i64,
+    /// How long a gap must be for it to pass a reservation that is not firm.
+    pub(crate) longest: i64,
     /// How long such jobs usually run, for the order of the queue.
     pub(crate) typical: i64,
     /// What `expected` rests on.
@@ -42,57 +40,48 @@ impl Length {
             .indexes
             .habits
             .habit(workspace_of(&job.name), &job.user);
-        let learned = habit.and_then(|habit| habit.run_time(gpus));
+        let learned = habit.and_then(|habit| habit.run_times(gpus));
         Self::after(learned, own_limit(job))
     }
 
-    /// Of a job with such a time limit of its own, when such jobs of its user took so many seconds.
-    pub(crate) fn after(learned: Option<i64>, own: Option<i64>) -> Self {
-        if let Some(limit) = own {
-            let used = |seconds: i64| seconds.saturating_mul(USED_PERCENT) / 100;
-            // Who asks for more than every job gets anyway plans a long run, whatever ran before.
-            let least = used(limit.saturating_sub(DEFAULT_WALL_CLOCK_S)).max(1);
-            let most = used(limit);
-            return Self {
-                limit,
-                expected: limit,
-                typical: learned.unwrap_or(most).min(most).max(least),
-                basis: EstimateBasis::Limit,
-            };
-        }
-        let limit = DEFAULT_WALL_CLOCK_S;
-        match learned.map(|seconds| seconds.clamp(1, limit)) {
-            Some(seconds) => Self {
-                limit,
-                expected: seconds,
-                typical: seconds,
-                basis: EstimateBasis::Learned,
-            },
-            None => Self {
-                limit,
-                expected: limit,
-                typical: TYPICAL_S,
-                basis: EstimateBasis::Guess,
-            },
+    /// Of a job with such a time limit of its own, given the run times of such jobs of its user. A limit never makes `longest` or `typical`
+    /// greater than a longer limit would.
+    pub(crate) fn after(learned: Option<RunTimes>, own: Option<i64>) -> Self {
+        let limit = own.unwrap_or(DEFAULT_WALL_CLOCK_S);
+        let longest = learned.map_or(limit, |it| it.longest.max(1).min(limit));
+        let (expected, basis) = match (own, learned) {
+            (Some(limit), _) => (limit, EstimateBasis::Limit),
+            (None, Some(_)) => (longest, EstimateBasis::Learned),
+            (None, None) => (GUESS_S, EstimateBasis::Guess),
+        };
+        let usual = learned.map_or(GUESS_S, |it| it.mean.clamp(1, DEFAULT_WALL_CLOCK_S));
+        Self {
+            limit,
+            expected,
+            longest,
+            typical: usual.min(1 << limit_class(own)),
+            basis,
         }
     }
 
-    /// When an attempt that runs since `start` is expected to end; after `now`. One that runs for longer than expected is given as much
-    /// time again.
+    /// When an attempt that runs since `start` is expected to end; after `now`. One that has overrun its estimate is expected to overrun it
+    /// by as much again, so that a job which is slightly late never looks later than one that has just started.
     fn end(self, start: i64, now: i64) -> i64 {
-        let elapsed = now.saturating_sub(start).max(0);
-        let left = match self.basis {
-            // `Departures` counts on it that this does not depend on the clock.
-            EstimateBasis::Limit => {
-                return start.saturating_add(self.limit).max(now.saturating_add(1));
-            }
-            EstimateBasis::Guess | EstimateBasis::Unspecified => elapsed.max(LEAST_LEFT_S),
-            EstimateBasis::Learned if self.expected > elapsed => self.expected - elapsed,
-            EstimateBasis::Learned => elapsed,
-        };
-        let most = self.limit.saturating_sub(elapsed);
-        now.saturating_add(left.min(most).max(1))
+        let due = start.saturating_add(self.expected);
+        let overrun = now.saturating_sub(due).max(0);
+        // With a limit of its own this does not depend on the clock, which `Departures` counts on.
+        let end = due.saturating_add(overrun.saturating_mul(2));
+        end.min(start.saturating_add(self.limit))
+            .max(now.saturating_add(1))
     }
+}
+
+/// The order of a queue compares time limits rounded up to a power of two seconds: this is the exponent.
+pub(super) fn limit_class(own: Option<i64>) -> u32 {
+    let limit = own
+        .unwrap_or(DEFAULT_WALL_CLOCK_S)
+        .clamp(1, DEFAULT_WALL_CLOCK_S);
+    limit.unsigned_abs().next_power_of_two().ilog2()
 }
 
 /// The job's own time limit in seconds.
@@ -119,7 +108,16 @@ pub(super) enum Ends {
     /// The job has a time limit of so many seconds.
     ByLimit(i64),
     /// Only earlier jobs of the user with so many GPUs can tell.
-    AsEarlier { user: Arc<str>, gpus: u32 },
+    AsEarlier(Earlier),
+}
+
+/// The earlier jobs by which one without a time limit is judged.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Earlier {
+    pub(super) user: Arc<str>,
+    /// Their workspace, unless it is the cluster's.
+    pub(super) workspace: Option<Arc<str>>,
+    pub(super) gpus: u32,
 }
 
 impl Run {
@@ -133,10 +131,12 @@ impl Run {
         } else if let Some(limit) = own_limit(job) {
             Ends::ByLimit(limit)
         } else {
-            Ends::AsEarlier {
+            let workspace = workspace_of(name);
+            Ends::AsEarlier(Earlier {
                 user: user(),
+                workspace: (workspace != workspace_of(cluster_of(job))).then(|| workspace.into()),
                 gpus: u32::try_from(gpus_held(job)).unwrap_or(u32::MAX),
-            }
+            })
         };
         let start = attempt.and_then(|attempt| attempt.start_time);
         Self {
@@ -151,11 +151,11 @@ impl Run {
         (self.start, &self.ends)
     }
 
-    /// When it is expected to end, after `now`, and what that rests on. `learned`: seconds that a user's jobs with so many GPUs took.
+    /// When it is expected to end, after `now`, and what that rests on. `learned`: how long earlier jobs ran.
     pub(super) fn end(
         &self,
         now: i64,
-        learned: impl FnOnce(&Arc<str>, u32) -> Option<i64>,
+        learned: impl FnOnce(&Earlier) -> Option<RunTimes>,
     ) -> (i64, EstimateBasis) {
         self.ends.foresee(now, learned).end(self.start, now)
     }
@@ -175,14 +175,12 @@ impl Ends {
     pub(super) fn foresee(
         &self,
         now: i64,
-        learned: impl FnOnce(&Arc<str>, u32) -> Option<i64>,
+        learned: impl FnOnce(&Earlier) -> Option<RunTimes>,
     ) -> Foreseen {
         match self {
             Self::Soon(left) => Foreseen::At(now.saturating_add(*left)),
             Self::ByLimit(limit) => Foreseen::After(Length::after(None, Some(*limit))),
-            Self::AsEarlier { user, gpus } => {
-                Foreseen::After(Length::after(learned(user, *gpus), None))
-            }
+            Self::AsEarlier(earlier) => Foreseen::After(Length::after(learned(earlier), None)),
         }
     }
 }

@@ -5,34 +5,39 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use trainyard_proto::v1::{Job, JobSpec};
+use trainyard_proto::v1::JobSpec;
 
 use super::demand::Demand;
-use super::length::own_limit;
+use super::length::{Length, limit_class, own_limit};
+use super::order::Waiting;
 use crate::capacity::{self, Part};
-use crate::facts::{OrderKey, QueueKey, clusters_of};
+use crate::facts::{OrderKey, QueueKey, clusters_of, workspace_of};
 use crate::kept::Kept;
+use crate::ledger::Habit;
+use crate::query::DEFAULT_WALL_CLOCK_S;
 use crate::runs::Runs;
 use crate::state::State;
 
 /// See the module.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Line {
-    streams: BTreeMap<Reverse<i32>, BTreeMap<String, Experiments>>,
+    /// By priority, workspace and user.
+    users: BTreeMap<Reverse<i32>, BTreeMap<String, BTreeMap<String, Streams>>>,
     shapes: BTreeMap<Shape, Lengths>,
     length: usize,
     pub(super) demand: Demand,
 }
 
-/// The jobs of one priority and user by experiment.
-type Experiments = BTreeMap<String, BTreeMap<OrderKey, Entry>>;
+/// The jobs of one user and priority by shape and class of time limit. The jobs of one such stream keep their order under every policy.
+pub(crate) type Streams = BTreeMap<Shape, BTreeMap<u32, BTreeMap<OrderKey, Entry>>>;
 
-/// Jobs that keep their order: those of one priority, user and experiment.
+/// The jobs of one user and priority.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Stream<'a> {
+pub(crate) struct UserJobs<'a> {
     pub(crate) rank: Reverse<i32>,
+    pub(crate) workspace: &'a str,
     pub(crate) user: &'a str,
-    pub(crate) jobs: &'a BTreeMap<OrderKey, Entry>,
+    pub(crate) streams: &'a Streams,
 }
 
 /// A job that waits, with what placement asks of it.
@@ -47,7 +52,7 @@ pub(crate) struct Entry {
 }
 
 /// What a job asks for at once.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Shape {
     /// Of each node.
     pub(crate) part: Part,
@@ -57,12 +62,9 @@ pub(crate) struct Shape {
     pub(crate) fewest: u32,
 }
 
-/// How long jobs of a shape may run: how many there are with each time limit, and without one by user.
+/// How many jobs of a shape there are with each time limit.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Lengths {
-    limits: BTreeMap<i64, u32>,
-    unlimited: BTreeMap<String, u32>,
-}
+pub(crate) struct Lengths(BTreeMap<i64, u32>);
 
 impl Shape {
     /// Of this job.
@@ -103,56 +105,32 @@ impl Entry {
             job: job.clone(),
         })
     }
+
+    /// `habit`: that of its user.
+    pub(super) fn waiting(&self, habit: Option<&Habit>, gpus_of_a_node: u32) -> Waiting<'_> {
+        let gpus = self.shape.gpus(gpus_of_a_node);
+        Waiting {
+            job: &self.job,
+            shape: self.shape,
+            gpus,
+            length: Length::after(habit.and_then(|it| it.run_times(gpus)), self.limit),
+        }
+    }
+
+    fn limit_or_default(&self) -> i64 {
+        self.limit.unwrap_or(DEFAULT_WALL_CLOCK_S)
+    }
 }
 
 impl Lengths {
-    /// The shortest time limit, if any job has one.
+    /// The shortest time limit.
     pub(crate) fn least_limit(&self) -> Option<i64> {
-        self.limits.keys().next().copied()
-    }
-
-    /// Users of the jobs that have none.
-    pub(crate) fn unlimited(&self) -> impl Iterator<Item = &str> {
-        self.unlimited.keys().map(String::as_str)
+        self.0.keys().next().copied()
     }
 
     /// How many jobs there are.
     pub(crate) fn count(&self) -> u64 {
-        let counts = self.limits.values().chain(self.unlimited.values());
-        counts.map(|count| u64::from(*count)).sum()
-    }
-
-    fn add(&mut self, entry: &Entry) {
-        match entry.limit {
-            Some(limit) => *self.limits.entry(limit).or_default() += 1,
-            None => match self.unlimited.get_mut(&entry.job.model().user) {
-                Some(count) => *count += 1,
-                None => {
-                    let user = entry.job.model().user.clone();
-                    self.unlimited.insert(user, 1);
-                }
-            },
-        }
-    }
-
-    fn remove(&mut self, entry: &Entry) {
-        match entry.limit {
-            Some(limit) => lessen(&mut self.limits, &limit),
-            None => lessen(&mut self.unlimited, &entry.job.model().user),
-        }
-    }
-
-    fn is_empty(&self) -> bool {
-        self.limits.is_empty() && self.unlimited.is_empty()
-    }
-}
-
-fn lessen<K: Ord>(counts: &mut BTreeMap<K, u32>, key: &K) {
-    if let Some(count) = counts.get_mut(key) {
-        *count -= 1;
-        if *count == 0 {
-            counts.remove(key);
-        }
+        self.0.values().map(|count| u64::from(*count)).sum()
     }
 }
 
@@ -166,17 +144,33 @@ impl Line {
         self.length == 0
     }
 
-    /// Its jobs, each stream in order.
-    pub(crate) fn streams(&self) -> impl Iterator<Item = Stream<'_>> {
-        self.streams.iter().flat_map(|(rank, users)| {
-            users.iter().flat_map(|(user, experiments)| {
-                experiments.values().map(|jobs| Stream {
+    /// Its jobs, the highest priority first.
+    pub(crate) fn by_user(&self) -> impl Iterator<Item = UserJobs<'_>> {
+        self.users.iter().flat_map(|(rank, workspaces)| {
+            workspaces.iter().flat_map(|(workspace, users)| {
+                users.iter().map(|(user, streams)| UserJobs {
                     rank: *rank,
+                    workspace,
                     user,
-                    jobs,
+                    streams,
                 })
             })
         })
+    }
+
+    /// The entry of a job, if it waits here.
+    pub(super) fn get(&self, job: &Kept) -> Option<&Entry> {
+        let model = job.model();
+        let users = self
+            .users
+            .get(&job.queue_key().0)?
+            .get(workspace_of(&model.name))?;
+        let classes = users
+            .get(&model.user)?
+            .get(&Shape::of(model.spec.as_ref()?))?;
+        classes
+            .get(&limit_class(own_limit(model)))?
+            .get(&job.order_key())
     }
 
     /// What its jobs ask for, each once.
@@ -186,7 +180,7 @@ impl Line {
 
     /// Of all these jobs, which are in order.
     fn of(queue: &BTreeMap<QueueKey, Kept>) -> Self {
-        type Key<'a> = (Reverse<i32>, &'a str, &'a str);
+        type Key<'a> = (Reverse<i32>, &'a str, &'a str, Shape, u32);
         let mut line = Self::default();
         // Maps are made at once of what is in order, which takes much less than one job after the other.
         let mut streams: HashMap<Key<'_>, Vec<(OrderKey, Entry)>> = HashMap::new();
@@ -195,13 +189,22 @@ impl Line {
             let Some(entry) = Entry::of(job) else {
                 continue;
             };
-            match entry.limit {
-                Some(limit) => limits.entry(entry.shape).or_default().push(limit),
-                None => line.shapes.entry(entry.shape).or_default().add(&entry),
-            }
-            let model = job.model();
-            let stream = streams.entry((*rank, &model.user, experiment_of(model)));
-            stream.or_default().push(((*sequence, *index), entry));
+            limits
+                .entry(entry.shape)
+                .or_default()
+                .push(entry.limit_or_default());
+            let (model, class) = (job.model(), limit_class(entry.limit));
+            let key = (
+                *rank,
+                workspace_of(&model.name),
+                &*model.user,
+                entry.shape,
+                class,
+            );
+            streams
+                .entry(key)
+                .or_default()
+                .push(((*sequence, *index), entry));
         }
         for (shape, mut limits) in limits {
             limits.sort_unstable();
@@ -210,13 +213,16 @@ impl Line {
                 let count = u32::try_from(limits.len()).unwrap_or(u32::MAX);
                 Some((*limits.first()?, count))
             });
-            line.shapes.entry(shape).or_default().limits = counts.collect();
+            line.shapes.insert(shape, Lengths(counts.collect()));
         }
-        for ((rank, user, experiment), jobs) in streams {
+        for ((rank, workspace, user, shape, class), jobs) in streams {
             line.length += jobs.len();
-            let users = line.streams.entry(rank).or_default();
-            let experiments = users.entry(user.to_owned()).or_default();
-            experiments.insert(experiment.to_owned(), jobs.into_iter().collect());
+            line.change(rank, workspace, user, |streams| {
+                streams
+                    .entry(shape)
+                    .or_default()
+                    .insert(class, jobs.into_iter().collect())
+            });
         }
         line
     }
@@ -226,59 +232,72 @@ impl Line {
         let Some(entry) = Entry::of(job) else {
             return;
         };
-        self.shapes.entry(entry.shape).or_default().add(&entry);
         self.demand.add(job.model(), entry.shape);
-        let model = job.model();
-        let experiment = experiment_of(model);
-        let (rank, sequence, index) = job.queue_key();
-        let users = self.streams.entry(rank).or_default();
-        let place = (sequence, index);
-        let old = change(users, &model.user, |experiments| {
-            change(experiments, experiment, |jobs| jobs.insert(place, entry))
-        });
+        let (model, shape, class) = (job.model(), entry.shape, limit_class(entry.limit));
+        let lengths = self.shapes.entry(shape).or_default();
+        *lengths.0.entry(entry.limit_or_default()).or_default() += 1;
+        let old = self.change(
+            job.queue_key().0,
+            workspace_of(&model.name),
+            &model.user,
+            |streams| {
+                let jobs = streams.entry(shape).or_default().entry(class).or_default();
+                jobs.insert(job.order_key(), entry)
+            },
+        );
         match old {
             Some(old) => self.forget(&old),
             None => self.length += 1,
         }
     }
 
-    /// Takes a job out, if it is there.
+    /// Takes a job out, if it is there. `job` must be as it was inserted.
     pub(crate) fn remove(&mut self, job: &Kept) {
+        let Some((shape, class)) = self.get(job).map(|it| (it.shape, limit_class(it.limit))) else {
+            return;
+        };
         let model = job.model();
-        let experiment = experiment_of(model);
-        let (rank, sequence, index) = job.queue_key();
-        let Some(users) = self.streams.get_mut(&rank) else {
-            return;
-        };
-        let Some(experiments) = users.get_mut(&model.user) else {
-            return;
-        };
-        let Some(jobs) = experiments.get_mut(experiment) else {
-            return;
-        };
-        let Some(old) = jobs.remove(&(sequence, index)) else {
-            return;
-        };
-        if jobs.is_empty() {
-            experiments.remove(experiment);
+        let old = self.change(
+            job.queue_key().0,
+            workspace_of(&model.name),
+            &model.user,
+            |streams| {
+                change(streams, &shape, |classes| {
+                    change(classes, &class, |jobs| jobs.remove(&job.order_key()))
+                })
+            },
+        );
+        if let Some(old) = old {
+            self.length -= 1;
+            self.forget(&old);
         }
-        if experiments.is_empty() {
-            users.remove(&model.user);
-        }
-        if users.is_empty() {
-            self.streams.remove(&rank);
-        }
-        self.length -= 1;
-        self.forget(&old);
+    }
+
+    fn change<R>(
+        &mut self,
+        rank: Reverse<i32>,
+        workspace: &str,
+        user: &str,
+        edit: impl FnOnce(&mut Streams) -> R,
+    ) -> R {
+        change(&mut self.users, &rank, |workspaces| {
+            change(workspaces, workspace, |users| change(users, user, edit))
+        })
     }
 
     fn forget(&mut self, old: &Entry) {
         self.demand.remove(old.job.model(), old.shape);
-        if let Some(lengths) = self.shapes.get_mut(&old.shape) {
-            lengths.remove(old);
-            if lengths.is_empty() {
-                self.shapes.remove(&old.shape);
+        let Some(Lengths(counts)) = self.shapes.get_mut(&old.shape) else {
+            return;
+        };
+        if let Some(count) = counts.get_mut(&old.limit_or_default()) {
+            *count -= 1;
+            if *count == 0 {
+                counts.remove(&old.limit_or_default());
             }
+        }
+        if counts.is_empty() {
+            self.shapes.remove(&old.shape);
         }
     }
 }
@@ -312,20 +331,22 @@ impl State {
     }
 }
 
-/// Name of a job's experiment.
-fn experiment_of(job: &Job) -> &str {
-    // All but the last two segments.
-    job.name.rsplitn(3, '/').nth(2).unwrap_or_default()
-}
-
-/// Changes the value of a name. Mostly there is one, and the name is not copied.
-fn change<V: Default, R>(
-    values: &mut BTreeMap<String, V>,
-    name: &str,
-    change: impl FnOnce(&mut V) -> R,
-) -> R {
-    match values.get_mut(name) {
-        Some(value) => change(value),
-        None => change(values.entry(name.to_owned()).or_default()),
+/// Edits an inner map, which is created if it is missing and removed if it ends up empty. The key is copied only for a new map.
+fn change<K, A, B, R>(
+    maps: &mut BTreeMap<K::Owned, BTreeMap<A, B>>,
+    key: &K,
+    edit: impl FnOnce(&mut BTreeMap<A, B>) -> R,
+) -> R
+where
+    K: Ord + ToOwned<Owned: Ord> + ?Sized,
+{
+    let map = match maps.get_mut(key) {
+        Some(map) => map,
+        None => maps.entry(key.to_owned()).or_default(),
+    };
+    let result = edit(map);
+    if map.is_empty() {
+        maps.remove(key);
     }
+    result
 }

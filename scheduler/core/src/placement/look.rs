@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use prost_types::{Duration, Timestamp};
 use trainyard_proto::v1::start_option::Change;
-use trainyard_proto::v1::{Cluster, EstimateBasis, ResourceId, StartEstimate, StartOption};
+use trainyard_proto::v1::{Cluster, ResourceId, StartEstimate, StartOption};
 
 use super::length::Length;
 use super::line::{Line, Shape};
@@ -161,12 +161,7 @@ fn smaller<'a>(
     let mut changes = Vec::new();
     let avoided = walk.avoided(waits);
     let shorter = |limit: &i64| {
-        let length = Length {
-            limit: *limit,
-            expected: *limit,
-            typical: *limit,
-            basis: EstimateBasis::Limit,
-        };
+        let length = Length::after(None, Some(*limit));
         walk.could_start(&waits.shape, length, &avoided)
     };
     let from = walk.room.kept_from(now.seconds).into_iter();

@@ -10,6 +10,7 @@
 //! | | `reclaim` | what others have borrowed of that comes back |
 //! | | `replace` | jobs that go on without a lost node get another |
 //! | 2 | `order` | the queue of each cluster: priority, then what its `policy` says, then age |
+//! | | `teams` | what each workspace holds of a cluster that several use |
 //! | 3, 4 | `room` | which nodes have room for a part of a job, and which of them a gang gets: all or none |
 //! | | `topology` | of the nodes with room, those of the fewest switches |
 //! | | `selection` | which nodes meet the hardware requirements of a job |
@@ -17,7 +18,8 @@
 //! | | `claims` | for which waiting jobs quota is kept; `demand` says what each user's jobs ask for |
 //! | 5 | `queue` | who starts, who waits with a reservation, and who may pass |
 //! | | `alternatives` | in which of its clusters a job starts |
-//! | 6 | `preempt` | who gives way to a job of a higher priority |
+//! | | `reservations` | which nodes stay reserved from plan to plan, and which job is overdue |
+//! | 6 | `preempt` | which running jobs are stopped for a job of a higher priority, or for a guarantee |
 //! | | `early` | the same walk for a job that is about to be made |
 //! | | `look` | the same walk as seen by one job, for explanations |
 //! | | `forecast` | the same walk for all jobs of a queue, with the start of each |
@@ -49,10 +51,12 @@ mod queue;
 mod reclaim;
 mod replace;
 mod reserved;
+mod reservations;
 mod room;
 mod selection;
 mod shares;
 mod suspects;
+mod teams;
 mod topology;
 
 use std::collections::BTreeSet;
@@ -78,6 +82,7 @@ pub(crate) use pool::{Growth, Lacks, grow_clusters};
 pub(crate) use queue::Found;
 pub(crate) use reclaim::are_shares_set;
 pub(crate) use selection::Selection;
+pub(crate) use teams::is_shared;
 pub(crate) use topology::{common, of as label_of};
 
 use alternatives::{Alternatives, Turn};
@@ -90,7 +95,7 @@ use replace::replacements;
 const MAX_STARTS: usize = 1024;
 const MAX_PARTS: usize = 4096;
 
-/// Jobs of a queue for which a plan looks whether others give way.
+/// Jobs of a queue for which a plan looks whether others must be preempted.
 const ASKING: u32 = 16;
 
 /// What to do now. `unresponsive` nodes (by the leases) get nothing new.
@@ -122,6 +127,7 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
         replacements: Vec::new(),
         preemptions: evictions(state, now),
         verdicts: suspects::verdicts(state, now),
+        queue_reservations: Vec::new(),
     };
     let leaving: BTreeSet<String> = plan.releases.iter().map(|r| r.node.clone()).collect();
     plan.replacements = replacements(state, unresponsive, &leaving, now);
@@ -139,16 +145,21 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
             continue;
         };
         let mut walk = Walk::new(state, cluster, now, absent);
-        // Jobs for which others may have to give way.
-        let mut asking = if walk.preempts() { ASKING } else { 0 };
+        // Jobs for which others may be preempted.
+        let mut asking = if preempt::preempts(state, cluster) {
+            ASKING
+        } else {
+            0
+        };
         if asking == 0 && (walk.is_over() || walk.fits_nobody()) {
             continue;
         }
         let mut users = claims::Users::new(state, cluster, &walk);
         let mut queue = walk.queue(now);
+        let preempted = plan.preemptions.len();
         while let Some(waits) = queue.next() {
             if plan.starts.len() >= MAX_STARTS || parts >= MAX_PARTS {
-                return plan;
+                break;
             }
             if asking == 0 && (walk.is_over() || walk.is_hopeless(&admission)) {
                 break;
@@ -161,16 +172,17 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
             match walk.next(&waits, &mut admission) {
                 Found::Starts(nodes) => {
                     parts += nodes.len();
+                    started.push(waits);
                     plan.starts.push(start(waits.job, nodes));
                 }
                 Found::Waits
                     if asking > 0 && alternatives.may_preempt(name, waits.job, &admission) =>
                 {
                     asking -= 1;
-                    let given_way = walk.give_way(&waits);
-                    if !given_way.is_empty() {
-                        // What is free by now belongs to that job: the next plan goes on.
-                        plan.preemptions.extend(given_way);
+                    let preemptions = walk.preempt_for(&waits);
+                    if !preemptions.is_empty() {
+                        // The next plan continues behind that job, and respects its claim.
+                        plan.preemptions.extend(preemptions);
                         break;
                     }
                 }
@@ -179,6 +191,10 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
                 }
                 Found::Waits | Found::Limited(_) | Found::NeverFits => {}
             }
+        }
+        if !started.is_empty() || plan.preemptions.len() > preempted {
+            plan.queue_reservations
+                .extend(walk.remembered(&started, &admission));
         }
     }
     plan
@@ -241,6 +257,7 @@ pub fn next_change(state: &State, now: &Timestamp) -> Option<Timestamp> {
         state.next_quota_period(now),
         windows::next_change(state, now),
         suspects::next_change(state, now),
+        preempt::next_change(state, now.seconds).map(|seconds| Timestamp { seconds, nanos: 0 }),
     ];
     changes.into_iter().flatten().min_by_key(time::key)
 }

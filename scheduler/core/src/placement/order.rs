@@ -1,40 +1,34 @@
 //! Stage 2, the order of a cluster's queue: priority, then what the cluster's policy says, then age.
 //!
-//! Each order gives a job a *place*: seconds on the clock. `fifo` has the time at which the job was made. `fairshare` sets a job back from
-//! there, by ten times the run time that such jobs of its user take, more for many GPUs, and by what the user had lately: short jobs, and
-//! users who had little, go first. The policy bounds how far a job is set back, so that each job becomes the first some day whatever is made after it.
+//! With `fairshare` the next job is one of the user who has had the least GPU time, counting that user's jobs that are already ahead in
+//! the queue. Among one user's jobs, and between users with equal usage, short jobs go first. If jobs of several workspaces wait, the
+//! workspace is chosen before the user: see `teams`. Jobs for which others were preempted, and overdue jobs, go before all of this.
 //!
-//! The order is worked out as far as somebody reads it. Jobs of one priority, user and experiment keep their order, so that only the first of
-//! each such stream can be the next. What its user takes grows with each job that comes up: a first job whose place has become a later one
-//! since it was looked at goes back among the others.
+//! The order is computed only as far as it is read. Jobs of one stream keep their order, so only the first of each can be the next.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap, binary_heap::PeekMut, btree_map};
+use std::collections::{BTreeMap, BinaryHeap, btree_map};
 
 use prost_types::Timestamp;
-use trainyard_proto::v1::QueueOrder;
+use trainyard_proto::v1::{Cluster, QueueOrder};
 
 use super::length::Length;
-use super::line::{Entry, Line, Shape};
+use super::line::{Entry, Line, Shape, Streams};
 use super::policy::Policy;
-use crate::facts::{OrderKey, workspace_of};
+use super::teams::{Team, Teams};
+use crate::facts::OrderKey;
 use crate::kept::Kept;
 use crate::ledger::Habit;
 use crate::state::State;
 
-const DAY_S: f64 = 86_400.0;
-/// How far a job of one GPU is set back for each second that it takes. These three were chosen by replays of a trace: see `docs/placement.md`.
-const SET_BACK: f64 = 10.0;
-/// More GPUs count with this power: a gang that uses many for a short time holds up the others less than a job that takes long.
-const FOR_GPUS: f64 = 0.7;
-/// How far a job is set back for what its user had at most: users take turns, but a short job does not wait for that.
-const MOST_FOR_USER_S: f64 = DAY_S / 10.0;
-/// Slurm's multifactor plug-in: age counts in full from here on.
-const FULL_AGE_S: f64 = 7.0 * DAY_S;
+/// A job counts as submitted later by this many times its expected run time.
+const PENALTY: f64 = 10.0;
+/// Slurm's multifactor plug-in: age counts in full from this many seconds on.
+const FULL_AGE_S: f64 = 7.0 * 86_400.0;
 /// Its weights of age, fair share and size, as Slurm's documentation recommends them in proportion.
 const WEIGHTS: [f64; 3] = [1_000.0, 10_000.0, 1_000.0];
 
-/// A job that could start, with what its place and its start depend on.
+/// A job that could start, with what its position and its start depend on.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Waiting<'a> {
     pub(crate) job: &'a Kept,
@@ -57,183 +51,179 @@ pub(crate) struct Hardware {
 #[derive(Debug)]
 pub(crate) struct InOrder<'a> {
     order: QueueOrder,
-    /// Seconds by which a job is set back for its size at most.
-    max_set_back: f64,
+    max_penalty: f64,
     hardware: Hardware,
     now: i64,
+    /// Average usage of the users, in GPU-seconds.
+    mean_usage: f64,
     users: Vec<User<'a>>,
-    /// GPU-seconds that all of them had.
-    all: f64,
-    streams: Vec<Stream<'a>>,
-    /// The first job of each stream.
-    heads: BinaryHeap<Reverse<Head>>,
-    /// The user of the job that came up last.
-    last_user: usize,
+    lanes: Vec<Lane<'a>>,
+    /// Each workspace with the next job of each of its lanes.
+    teams: Vec<(Team, BinaryHeap<Reverse<Turn>>)>,
+    /// Jobs that are taken out of the normal order, each with whether it also goes before higher priorities.
+    promoted: Vec<(Waiting<'a>, bool)>,
+    /// Promoted jobs that have been returned.
+    promoted_read: usize,
 }
 
-/// Priority, place, age and stream of a job.
-type Head = (Reverse<i32>, i64, OrderKey, usize);
+type Rank = Reverse<i32>;
+/// What orders jobs of users with equal usage: a value that the policy gives the job, then its age.
+type Position = (i64, OrderKey);
+/// Priority, the user's usage, the position of the lane's next job (`None` until it is needed), and the lane.
+type Turn = (Rank, u64, Option<Position>, usize);
 
-/// What one user takes of the cluster.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct User<'a> {
     habit: Option<&'a Habit>,
-    /// Seconds that jobs of so many GPUs take.
-    learned: BTreeMap<u32, Option<i64>>,
-    /// GPU-seconds that the user had, halved by age, and has by now.
-    had: f64,
-    /// The same, with those that his jobs will take which have come up.
-    will_have: f64,
-    /// See [`InOrder::skip_user`].
-    is_skipped: bool,
+    /// Recent GPU-seconds, including those of running jobs.
+    usage: f64,
+    /// GPU-seconds that the user's jobs which have been returned are expected to take.
+    ahead: f64,
 }
 
-/// What is left of the jobs of one priority, user and experiment.
+/// The jobs of one user and priority.
 #[derive(Debug)]
-struct Stream<'a> {
+struct Lane<'a> {
     user: usize,
-    jobs: btree_map::Iter<'a, OrderKey, Entry>,
-    first: Option<First<'a>>,
-    /// Place of the one that came up last, which no later one passes.
-    last: i64,
+    all: &'a Streams,
+    /// Each stream's next job, and the rest. Empty until the lane is read.
+    streams: Vec<(Option<Waiting<'a>>, btree_map::Iter<'a, OrderKey, Entry>)>,
+    heads: BinaryHeap<Reverse<(Position, usize)>>,
 }
 
-/// The next job of a stream.
-#[derive(Debug, Clone, Copy)]
-struct First<'a> {
-    waits: Waiting<'a>,
-    /// GPU-seconds that it takes.
-    takes: f64,
-    /// Its place but for what its user takes.
-    place: f64,
-}
-
-impl User<'_> {
-    fn learned(&mut self, gpus: u32) -> Option<i64> {
-        let habit = self.habit?;
-        *self
-            .learned
-            .entry(gpus)
-            .or_insert_with(|| habit.run_time(gpus))
+impl Waiting<'_> {
+    /// GPU-seconds that the job is expected to take. A job without GPUs counts as one GPU.
+    pub(crate) fn takes(&self) -> i64 {
+        self.length.typical.saturating_mul(self.gpus.max(1).into())
     }
 }
 
 impl<'a> InOrder<'a> {
+    /// `promoted`: see the field.
     pub(crate) fn new(
         state: &'a State,
-        cluster: &str,
-        policy: &Policy,
+        cluster: &'a Cluster,
         hardware: Hardware,
+        promoted: Vec<(Waiting<'a>, bool)>,
         now: &Timestamp,
     ) -> Self {
-        let line = state.indexes.lines.get(cluster);
-        let mut users: Vec<User<'a>> = Vec::new();
-        let mut known: BTreeMap<&str, usize> = BTreeMap::new();
-        let workspace = workspace_of(cluster);
-        let mut streams = Vec::new();
-        let mut ranks = Vec::new();
-        for stream in line.into_iter().flat_map(Line::streams) {
-            let user = *known.entry(stream.user).or_insert_with(|| {
-                users.push(User {
-                    habit: state.indexes.habits.habit(workspace, stream.user),
-                    ..User::default()
-                });
-                users.len() - 1
-            });
-            ranks.push(stream.rank);
-            streams.push(Stream {
+        let policy = Policy::of(cluster);
+        let line = state.indexes.lines.get(&cluster.name);
+        let mut known: BTreeMap<(&str, &str), usize> = BTreeMap::new();
+        let mut lanes = Vec::new();
+        let mut turns: BTreeMap<&str, Vec<(Rank, usize, usize)>> = BTreeMap::new();
+        let is_fair = policy.order == QueueOrder::Fairshare;
+        for jobs in line.into_iter().flat_map(Line::by_user) {
+            let next = known.len();
+            let user = *known.entry((jobs.workspace, jobs.user)).or_insert(next);
+            let team = if is_fair { jobs.workspace } else { "" };
+            let turn = (jobs.rank, user, lanes.len());
+            turns.entry(team).or_default().push(turn);
+            lanes.push(Lane {
                 user,
-                jobs: stream.jobs.iter(),
-                first: None,
-                last: i64::MIN,
+                all: jobs.streams,
+                streams: Vec::new(),
+                heads: BinaryHeap::new(),
             });
         }
-        if policy.order != QueueOrder::Fifo && users.len() > 1 {
-            let runs = state.indexes.runs.on(cluster);
-            for (name, user) in known {
-                let Some(user) = users.get_mut(user) else {
-                    continue;
-                };
-                let earlier = user.habit.map_or(0.0, |habit| {
-                    habit.gpu_seconds(now.seconds, policy.half_life)
-                });
-                let runs = runs.and_then(|runs| runs.get(name));
-                user.had = earlier + runs.map_or(0.0, |sum| sum.gpu_seconds(now.seconds));
-                user.will_have = user.had;
+        let needs_usage = known.len() > 1 && (is_fair || policy.order == QueueOrder::Multifactor);
+        let runs = state.indexes.runs.on(&cluster.name);
+        let mut known: Vec<((&str, &str), usize)> = known.into_iter().collect();
+        known.sort_unstable_by_key(|(_, user)| *user);
+        let users = known.into_iter().map(|((workspace, name), _)| {
+            let habit = state.indexes.habits.habit(workspace, name);
+            let mut usage = 0.0;
+            if needs_usage {
+                usage += habit.map_or(0.0, |it| it.gpu_seconds(now.seconds, policy.half_life));
+                let running = runs.and_then(|runs| runs.get(name));
+                usage += running.map_or(0.0, |sum| sum.gpu_seconds(now.seconds));
             }
-        }
+            User {
+                habit,
+                usage,
+                ahead: 0.0,
+            }
+        });
+        let users: Vec<User<'a>> = users.collect();
         let mut order = Self {
             order: policy.order,
-            max_set_back: policy.max_set_back as f64,
+            max_penalty: policy.max_set_back as f64,
             hardware,
             now: now.seconds,
-            all: users.iter().map(|user| user.had).sum(),
+            mean_usage: users.iter().map(|user| user.usage).sum::<f64>()
+                / users.len().max(1) as f64,
             users,
-            streams,
-            heads: BinaryHeap::new(),
-            last_user: 0,
+            lanes,
+            teams: Vec::new(),
+            promoted,
+            promoted_read: 0,
         };
-        let heads = ranks.into_iter().enumerate();
-        let heads = heads.filter_map(|(stream, rank)| {
-            let (place, key) = order.advance(stream)?;
-            Some(Reverse((rank, place, key, stream)))
-        });
-        order.heads = heads.collect::<Vec<_>>().into();
+        let teams = (turns.len() > 1).then(|| Teams::of(state, cluster));
+        for (workspace, lanes) in turns {
+            let team = teams.as_ref().map(|teams| teams.get(workspace));
+            let turns = lanes.into_iter();
+            let turns =
+                turns.map(|(rank, user, lane)| Reverse((rank, order.usage(user), None, lane)));
+            let turns = turns.collect();
+            order.teams.push((team.unwrap_or_default(), turns));
+        }
         order
     }
 
-    /// Leaves out all further jobs of the user whose job came up last.
-    pub(crate) fn skip_user(&mut self) {
-        if let Some(user) = self.users.get_mut(self.last_user) {
-            user.is_skipped = true;
+    /// The usage that orders a user's next job.
+    fn usage(&self, user: usize) -> u64 {
+        let user = self.users.get(user);
+        let user = user.filter(|_| self.order == QueueOrder::Fairshare);
+        user.map_or(0, |user| (user.usage + user.ahead).ceil() as u64)
+    }
+
+    /// The position of a lane's next job.
+    fn peek(&mut self, index: usize) -> Option<Position> {
+        let lane = self.lanes.get_mut(index)?;
+        if lane.streams.is_empty() {
+            let streams = lane.all.values().flat_map(BTreeMap::values);
+            lane.streams = streams.map(|jobs| (None, jobs.iter())).collect();
+            for stream in 0..lane.streams.len() {
+                self.advance(index, stream);
+            }
         }
+        let Reverse((position, _)) = self.lanes.get(index)?.heads.peek()?;
+        Some(*position)
     }
 
-    /// Turns to the next job of a stream, and gives its place and age.
-    fn advance(&mut self, stream: usize) -> Option<(i64, OrderKey)> {
-        let jobs = self.streams.get_mut(stream)?;
-        let Some((key, entry)) = jobs.jobs.next() else {
-            jobs.first = None;
-            return None;
+    /// Moves to the next job of a stream.
+    fn advance(&mut self, lane: usize, stream: usize) -> Option<()> {
+        let jobs = self.lanes.get_mut(lane)?;
+        let user = self.users.get(jobs.user)?;
+        let is_promoted = |entry: &Entry| {
+            let mut promoted = self.promoted.iter();
+            promoted.any(|(waits, _)| std::ptr::eq(waits.job, &entry.job))
         };
-        let gpus = entry.shape.gpus(self.hardware.gpus_of_a_node);
-        let user = jobs.user;
-        let learned = self.users.get_mut(user)?.learned(gpus);
-        let waits = Waiting {
-            job: &entry.job,
-            shape: entry.shape,
-            gpus,
-            length: Length::after(learned, entry.limit),
-        };
-        let size = f64::from(gpus.max(entry.shape.nodes));
-        let takes = waits.length.typical as f64 * size;
-        let first = First {
-            waits,
-            takes,
-            place: self.place_of(entry, size, &waits.length, user),
-        };
-        self.streams.get_mut(stream)?.first = Some(first);
-        Some((self.place(stream)?, *key))
+        let rest = &mut jobs.streams.get_mut(stream)?.1;
+        let (age, entry) = rest.find(|(_, entry)| !is_promoted(entry))?;
+        let waits = entry.waiting(user.habit, self.hardware.gpus_of_a_node);
+        let position = (self.value(entry, &waits, user) as i64, *age);
+        let jobs = self.lanes.get_mut(lane)?;
+        jobs.streams.get_mut(stream)?.0 = Some(waits);
+        jobs.heads.push(Reverse((position, stream)));
+        Some(())
     }
 
-    /// The place of a job but for what its user takes.
-    fn place_of(&self, entry: &Entry, size: f64, length: &Length, user: usize) -> f64 {
-        let (made, seconds) = (entry.made as f64, length.typical as f64);
+    /// What the policy makes of a job: the lowest value goes first.
+    fn value(&self, entry: &Entry, waits: &Waiting<'_>, user: &User<'_>) -> f64 {
+        let (made, seconds) = (entry.made as f64, waits.length.typical as f64);
+        let size = f64::from(waits.gpus.max(entry.shape.nodes));
         match self.order {
-            // Age alone, by which equals go.
             QueueOrder::Fifo => 0.0,
             QueueOrder::Fairshare | QueueOrder::Unspecified => {
-                made + (seconds * size.powf(FOR_GPUS) * SET_BACK).min(self.max_set_back)
+                made + (seconds * PENALTY).min(self.max_penalty)
             }
-            QueueOrder::Leastattained => made + (seconds * size * SET_BACK).min(self.max_set_back),
+            QueueOrder::Leastattained => made + (seconds * size * PENALTY).min(self.max_penalty),
             QueueOrder::Multifactor => {
                 let age = self.now.saturating_sub(entry.made).max(0) as f64;
-                let had = self.users.get(user).map_or(0.0, |user| user.had);
-                // 1: as much as each other user.
-                let used = had / self.all.max(1.0) * self.users.len() as f64;
                 let factors = [
                     (age / FULL_AGE_S).min(1.0),
-                    (-used).exp2(),
+                    (-user.usage / self.mean_usage.max(1.0)).exp2(),
                     (size / f64::from(self.hardware.size.max(1))).min(1.0),
                 ];
                 let sum: f64 = factors.iter().zip(WEIGHTS).map(|(f, w)| f * w).sum();
@@ -243,16 +233,33 @@ impl<'a> InOrder<'a> {
         }
     }
 
-    /// The place of the first job of a stream as it is by now.
-    fn place(&self, stream: usize) -> Option<i64> {
-        let stream = self.streams.get(stream)?;
-        let mut place = stream.first?.place;
-        if matches!(self.order, QueueOrder::Fairshare | QueueOrder::Unspecified) {
-            let equal = f64::from(self.hardware.size.max(1)) / self.users.len().max(1) as f64;
-            let taken = self.users.get(stream.user)?.will_have;
-            place += (taken / equal).min(MOST_FOR_USER_S);
+    /// The turn of a team's next job.
+    fn first_of(&mut self, team: usize) -> Option<Turn> {
+        loop {
+            let Reverse(turn) = *self.teams.get(team)?.1.peek()?;
+            let (rank, noted, position, lane) = turn;
+            // Jobs of another priority may have added to the usage.
+            let usage = self.usage(self.lanes.get(lane)?.user);
+            if position.is_some() && usage == noted {
+                return Some(turn);
+            }
+            let position = self.peek(lane);
+            let turns = &mut self.teams.get_mut(team)?.1;
+            turns.pop();
+            if position.is_some() {
+                turns.push(Reverse((rank, usage, position, lane)));
+            }
         }
-        Some((place as i64).max(stream.last))
+    }
+
+    /// The team whose job is next in the normal order, and that job's turn.
+    fn first(&mut self) -> Option<(usize, Turn)> {
+        let turns = (0..self.teams.len()).filter_map(|index| {
+            let turn = self.first_of(index)?;
+            let team = self.teams.get(index)?.0;
+            Some((!team.is_below_guarantee(), turn.0, team.load(), turn, index))
+        });
+        turns.min().map(|(.., turn, team)| (team, turn))
     }
 }
 
@@ -260,36 +267,26 @@ impl<'a> Iterator for InOrder<'a> {
     type Item = Waiting<'a>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        loop {
-            let Reverse((rank, noted, key, index)) = *self.heads.peek()?;
-            self.last_user = self.streams.get(index)?.user;
-            if self.users.get(self.last_user)?.is_skipped {
-                self.heads.pop();
-                continue;
-            }
-            let place = self.place(index)?;
-            if place > noted {
-                *self.heads.peek_mut()? = Reverse((rank, place, key, index));
-                continue;
-            }
-            let stream = self.streams.get_mut(index)?;
-            let first = stream.first?;
-            stream.last = place;
-            if let Some(user) = self.users.get_mut(stream.user) {
-                user.will_have += first.takes;
-            }
-            let next = self.advance(index);
-            let top = self.heads.peek_mut()?;
-            match next {
-                Some((place, key)) => {
-                    let mut top = top;
-                    *top = Reverse((rank, place, key, index));
-                }
-                None => {
-                    PeekMut::pop(top);
-                }
-            }
-            return Some(first.waits);
+        let first = self.first();
+        if let Some((waits, is_above_all)) = self.promoted.get(self.promoted_read).copied()
+            && (is_above_all || first.is_none_or(|(_, turn)| waits.job.queue_key().0 <= turn.0))
+        {
+            self.promoted_read += 1;
+            return Some(waits);
         }
+        let (team, (rank, _, _, index)) = first?;
+        let lane = self.lanes.get_mut(index)?;
+        let Reverse((_, stream)) = lane.heads.pop()?;
+        let (waits, user) = (lane.streams.get_mut(stream)?.0.take()?, lane.user);
+        self.advance(index, stream);
+        self.users.get_mut(user)?.ahead += waits.takes() as f64;
+        let (usage, position) = (self.usage(user), self.peek(index));
+        let (team, turns) = self.teams.get_mut(team)?;
+        team.held = team.held.saturating_add(waits.gpus.max(1).into());
+        turns.pop();
+        if position.is_some() {
+            turns.push(Reverse((rank, usage, position, index)));
+        }
+        Some(waits)
     }
 }

@@ -4,10 +4,10 @@ use prost_types::Duration;
 use trainyard_proto::v1::{Cluster, QueueOrder};
 
 /// Jobs that hold a reservation where the cluster does not say.
-const DEFAULT_DEPTH: u32 = 16;
+const DEFAULT_DEPTH: u32 = 4;
 /// Seconds after which GPU-time counts half where the cluster does not say.
 const DEFAULT_HALF_LIFE_S: i64 = 7 * 24 * 3600;
-/// Seconds by which a job is set back for its size at most where the cluster does not say.
+/// Seconds by which the run time of a job lowers its position at most where the cluster does not say.
 const DEFAULT_SET_BACK_S: i64 = 90 * 24 * 3600;
 /// Seconds for which a job is left alone where the cluster does not say.
 const DEFAULT_RUN_TIME_S: i64 = 600;
@@ -21,10 +21,10 @@ pub(crate) struct Policy {
     pub(crate) depth: usize,
     /// Seconds after which GPU-time counts half.
     pub(crate) half_life: i64,
-    /// Seconds by which a job is set back for its size at most.
+    /// Seconds by which the run time of a job lowers its position at most.
     pub(crate) max_set_back: i64,
-    /// Seconds after which a running job gives way to one of a higher priority; `None`: never.
-    pub(crate) gives_way_after: Option<i64>,
+    /// Whether running jobs are preempted for those of a higher priority.
+    pub(crate) preempts_by_priority: bool,
     /// Seconds for which a running job is left alone, whoever wants its nodes.
     pub(crate) minimum_run_time: i64,
 }
@@ -45,7 +45,7 @@ impl Policy {
             depth: usize::try_from(depth).unwrap_or(usize::MAX),
             half_life: seconds(settings.half_life, DEFAULT_HALF_LIFE_S).max(1),
             max_set_back: seconds(settings.max_set_back, DEFAULT_SET_BACK_S),
-            gives_way_after: preemption.by_priority.then_some(run_time),
+            preempts_by_priority: preemption.by_priority,
             minimum_run_time: run_time,
         }
     }

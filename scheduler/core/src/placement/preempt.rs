@@ -1,84 +1,259 @@
-//! Stage 6, preemption: which running jobs give way to one of a higher priority, where the policy of the cluster says so.
+//! Stage 6, preemption: which running jobs are stopped so that a waiting job can start.
 //!
-//! Only jobs of a lower priority that have run for long enough, and of them those that lose the least GPU-time. A job gives up all of its
-//! nodes; it is told to end, has its grace time, and is queued again in its old place.
+//! A job is preempted for one of a higher priority if the cluster's policy says so, or for the guarantee of another workspace in a shared
+//! cluster. It must have run for the minimum run time, and the jobs that lose the least GPU time are chosen. No job is preempted unless the
+//! waiting job then fits, and none that it could do without. A preempted job has its grace time and is queued again.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::Preemption;
-use trainyard_proto::v1::{AttemptPhase, Job};
+use trainyard_proto::v1::{AttemptPhase, Cluster, Job, SchedulingPriority};
 
+use super::fleet::{Berth, Fleet};
 use super::order::Waiting;
-use super::room::Room;
+use super::policy::Policy;
+use super::queue::Walk;
+use super::reclaim::left_alone_for;
+use super::teams::{Teams, is_shared};
 use crate::capacity::Part;
 use crate::facts::{queue_key, workspace_of};
-use crate::quota::gpus_held;
+use crate::levels::Level;
 use crate::state::State;
 use crate::windows;
 
-/// What it costs to take a node: GPU-seconds that are lost, and the jobs that lose them.
-type Price<'a> = (i64, Vec<&'a str>);
+/// A running job that may be preempted.
+#[derive(Debug, Clone, Copy)]
+struct Victim<'a> {
+    job: &'a Job,
+    /// GPU-seconds that it loses; 0 if it is stopping already.
+    cost: i64,
+    for_guarantee: bool,
+}
 
-/// The jobs that give way to one that waits; none if that does not let it start. `after`: seconds for which a job is left alone.
-pub(super) fn give_way<'a>(
-    state: &'a State,
-    room: &Room<'a>,
-    waits: &Waiting<'a>,
-    avoided: &[&str],
-    after: i64,
-    now: i64,
-) -> Vec<Preemption> {
-    let part = waits.shape.part;
-    let count = usize::try_from(waits.shape.fewest).unwrap_or(usize::MAX);
-    // Cost of each job that may be asked; 0 for those that are ending already.
-    let mut costs: BTreeMap<&'a str, Option<i64>> = BTreeMap::new();
-    let mut cost = |name: &'a str| {
-        *costs.entry(name).or_insert_with(|| {
-            let job = state.jobs.open(name)?;
-            let attempt = job.attempts.last()?;
-            if attempt.phase() == AttemptPhase::Stop {
-                return Some(0);
-            }
-            let elapsed = now.saturating_sub(attempt.start_time?.seconds);
-            let lower = queue_key(job).0 > waits.job.queue_key().0;
-            let gpus = i64::try_from(gpus_held(job)).unwrap_or(i64::MAX).max(1);
-            (lower && elapsed >= after).then(|| elapsed.max(1).saturating_mul(gpus))
-        })
-    };
-    let mut prices: Vec<Price<'a>> = room
-        .nodes()
-        .filter(|(node, _)| part.is_within(node.size) && !avoided.contains(&&*node.name))
-        .filter_map(|(node, free)| {
-            let held = state.indexes.holdings.get(&*node.name);
-            let mut holders: Vec<(i64, &'a str, Part)> = held
-                .into_iter()
-                .flatten()
-                .filter_map(|(name, holding)| Some((cost(name)?, name.as_str(), holding.part)))
-                .collect();
-            holders.sort_unstable();
-            let all = held.map_or(0, BTreeMap::len);
-            price(part, free, &holders, all)
+type Victims<'a> = BTreeMap<&'a str, Victim<'a>>;
+
+/// Whether running jobs of this cluster can be preempted.
+pub(super) fn preempts(state: &State, cluster: &Cluster) -> bool {
+    let level = state.feature_level();
+    let has_guarantees = || state.workspaces.values().any(|it| it.guaranteed_nodes > 0);
+    Policy::of(cluster).preempts_by_priority && level >= Level::PREEMPTION
+        || is_shared(cluster) && level >= Level::QUEUE_RESERVATIONS && has_guarantees()
+}
+
+impl<'a> Walk<'a> {
+    /// The jobs to preempt for the waiting job that the walk has just reached; none if that would not let it start. Claims their nodes.
+    pub(super) fn preempt_for(&mut self, waits: &Waiting<'a>) -> Vec<Preemption> {
+        let victims = match self.claimed_by(waits).is_some() {
+            true => Victims::new(),
+            false => self.victims(waits),
+        };
+        if victims.values().all(|victim| victim.cost == 0) {
+            return Vec::new();
+        }
+        // The job must not delay those before it.
+        let before = self
+            .blocked
+            .iter()
+            .position(|it| std::ptr::eq(it.job, waits.job));
+        self.keep(self.policy.depth.max(1).min(before.unwrap_or(usize::MAX)));
+        let mut avoided = self.avoided(waits);
+        avoided.extend(self.rival_claims(waits));
+        let nodes = self.room.unreserved(self.now, waits.length);
+        let nodes: Vec<(usize, &Berth)> = nodes
+            .filter(|(_, node)| !avoided.contains(&&*node.name))
+            .collect();
+        let count = usize::try_from(waits.shape.fewest).unwrap_or(usize::MAX);
+        let Some((spots, chosen)) = choose(&nodes, waits.shape.part, count, &victims) else {
+            return Vec::new();
+        };
+        let preemptions: Vec<Preemption> = chosen
+            .into_iter()
+            .filter_map(|name| victims.get(name))
+            .filter_map(|victim| {
+                Some(Preemption {
+                    to: waits.job.name().to_owned(),
+                    for_guarantee: victim.for_guarantee,
+                    ..ended(victim.job)?
+                })
+            })
+            .collect();
+        if !preemptions.is_empty() {
+            self.claim(waits, spots);
+        }
+        preemptions
+    }
+
+    /// The running jobs that may be preempted for this one, and those that are stopping.
+    fn victims(&self, waits: &Waiting<'a>) -> Victims<'a> {
+        let own = workspace_of(waits.job.name());
+        let teams = is_shared(self.cluster).then(|| Teams::of(self.state, self.cluster));
+        let needs = i64::from(waits.gpus.max(waits.shape.nodes));
+        let team = teams.as_ref().map(|teams| teams.get(own));
+        let is_guaranteed = team.is_some_and(|team| team.held + needs <= team.guaranteed);
+        let by_priority = self.policy.preempts_by_priority && !is_lowest(waits.job.model());
+        if !is_guaranteed && !by_priority {
+            return Victims::new();
+        }
+        let mut gpus: BTreeMap<&str, i64> = BTreeMap::new();
+        for held in self.room.nodes().flat_map(|(node, _)| &node.held) {
+            *gpus.entry(&held.run.job).or_default() += i64::from(held.part.gpus.max(1));
+        }
+        let minimum = self.policy.minimum_run_time;
+        let mut found: Vec<(Victim<'a>, i64)> = gpus
+            .into_iter()
+            .filter_map(|(name, gpus)| {
+                let job = self.state.jobs.open(name)?;
+                let attempt = job.attempts.last()?;
+                let elapsed = self.now.saturating_sub(attempt.start_time?.seconds);
+                let is_lower = by_priority && queue_key(job).0 > waits.job.queue_key().0;
+                let cost = match attempt.phase() {
+                    AttemptPhase::Stop => 0,
+                    _ if is_lower && elapsed >= minimum => elapsed.max(1).saturating_mul(gpus),
+                    _ if is_guaranteed
+                        && workspace_of(name) != own
+                        && elapsed >= left_alone_for(job, minimum) =>
+                    {
+                        elapsed.max(1).saturating_mul(gpus)
+                    }
+                    _ => return None,
+                };
+                let for_guarantee = !is_lower;
+                Some((
+                    Victim {
+                        job,
+                        cost,
+                        for_guarantee,
+                    },
+                    gpus,
+                ))
+            })
+            .collect();
+        if let Some(teams) = teams {
+            // Another workspace loses jobs only while it holds more than its guarantee: those of the lowest priority first.
+            found.sort_by_key(|(it, _)| (it.cost > 0, Reverse(queue_key(it.job).0), it.cost));
+            let mut borrowed: BTreeMap<&str, i64> = BTreeMap::new();
+            found.retain(|(victim, gpus)| {
+                let workspace = workspace_of(&victim.job.name);
+                let left = borrowed.entry(workspace).or_insert_with(|| {
+                    let team = teams.get(workspace);
+                    team.held - team.guaranteed
+                });
+                let has_borrowed = *left > 0;
+                *left -= gpus;
+                has_borrowed || victim.cost == 0 || workspace == own
+            });
+        }
+        found
+            .into_iter()
+            .map(|(it, _)| (it.job.name.as_str(), it))
+            .collect()
+    }
+}
+
+fn is_lowest(job: &Job) -> bool {
+    job.spec
+        .as_ref()
+        .is_some_and(|spec| spec.scheduling_priority() == SchedulingPriority::Low)
+}
+
+/// `count` of the nodes on which such a part is cheapest to free, and the jobs that must stop for it.
+fn choose<'a>(
+    nodes: &[(usize, &'a Berth)],
+    part: Part,
+    count: usize,
+    victims: &Victims<'a>,
+) -> Option<(Vec<usize>, BTreeSet<&'a str>)> {
+    let cost = |name: &str| victims.get(name).map(|victim| victim.cost);
+    let mut prices: Vec<(i64, Vec<&str>)> = nodes
+        .iter()
+        .filter_map(|(_, node)| {
+            let names = node.held.iter().map(|held| &*held.run.job);
+            let mut names: Vec<&str> = names.filter(|name| cost(name).is_some()).collect();
+            names.sort_by_key(|name| cost(name));
+            let enough = (0..=names.len()).find(|first| {
+                fits_without(node, part, |name| {
+                    names.iter().take(*first).any(|it| *it == name)
+                })
+            })?;
+            names.truncate(enough);
+            let costs = names.iter().filter_map(|name| cost(name));
+            Some((costs.fold(0, i64::saturating_add), names))
         })
         .collect();
     prices.sort();
-    let Some(cheapest) = prices.get(..count) else {
-        return Vec::new();
-    };
-    let asked: BTreeSet<&str> = cheapest
-        .iter()
-        .flat_map(|(_, jobs)| jobs.iter().copied())
+    let cheapest = prices.get(..count)?.iter();
+    let mut chosen: BTreeSet<&str> = cheapest
+        .flat_map(|(_, names)| names.iter().copied())
         .collect();
-    asked
-        .into_iter()
-        .filter_map(|name| state.jobs.open(name))
-        .filter_map(|job| {
-            Some(Preemption {
-                to: waits.job.name().to_owned(),
-                ..ended(job)?
-            })
+    // A large job, or one of several nodes, may free enough without the smaller ones that were chosen before it.
+    let fits = |node: &Berth, chosen: &BTreeSet<&str>| {
+        fits_without(node, part, |name| {
+            chosen.contains(name) || cost(name) == Some(0)
         })
-        .collect()
+    };
+    let mut free: BTreeSet<usize> = BTreeSet::new();
+    let mut nodes_of: BTreeMap<&str, Vec<(usize, &Berth)>> = BTreeMap::new();
+    for (spot, node) in nodes.iter().filter(|(_, node)| fits(node, &chosen)) {
+        free.insert(*spot);
+        for held in &node.held {
+            nodes_of
+                .entry(&held.run.job)
+                .or_default()
+                .push((*spot, node));
+        }
+    }
+    let mut dearest: Vec<&str> = chosen.iter().copied().collect();
+    dearest.sort_by_key(|name| Reverse(cost(name)));
+    for name in dearest {
+        chosen.remove(name);
+        let on = nodes_of.get(name).into_iter().flatten();
+        let lost = on.filter(|(spot, node)| free.contains(spot) && !fits(node, &chosen));
+        let lost: Vec<usize> = lost.map(|(spot, _)| *spot).collect();
+        if free.len() - lost.len() >= count {
+            for spot in &lost {
+                free.remove(spot);
+            }
+        } else {
+            chosen.insert(name);
+        }
+    }
+    Some((free.into_iter().take(count).collect(), chosen))
+}
+
+/// Whether the node has room for such a part once some jobs have left it.
+pub(super) fn fits_without(node: &Berth, part: Part, leaves: impl Fn(&str) -> bool) -> bool {
+    let mut staying = node.held.iter().filter(|held| !leaves(&held.run.job));
+    if part.whole_node {
+        return staying.next().is_none();
+    }
+    let sum = staying.map(|held| held.part).fold(part, Part::and);
+    !sum.whole_node && sum.is_within(node.size)
+}
+
+/// When a running job next reaches its minimum run time in a cluster where jobs wait and may preempt it; in seconds.
+pub(super) fn next_change(state: &State, now: i64) -> Option<i64> {
+    let clusters = state
+        .indexes
+        .queues
+        .keys()
+        .filter_map(|name| state.clusters.get(name));
+    let times = clusters
+        .filter(|cluster| preempts(state, cluster))
+        .flat_map(|cluster| {
+            let minimum = Policy::of(cluster).minimum_run_time;
+            let nodes = state
+                .indexes
+                .fleets
+                .get(&cluster.name)
+                .into_iter()
+                .flat_map(Fleet::berths);
+            nodes
+                .flat_map(|node| &node.held)
+                .map(move |held| held.run.ends().0.saturating_add(minimum))
+        });
+    times.filter(|at| *at > now).min()
 }
 
 /// The jobs that must leave nodes which are reserved for others, because the deadline of the reservation is over.
@@ -113,36 +288,4 @@ fn ended(job: &Job) -> Option<Preemption> {
         attempt: attempt.number,
         ..Preemption::default()
     })
-}
-
-/// The cheapest way to make room for such a part on a node where `holders` may be asked, of `all` that hold something.
-fn price<'a>(
-    part: Part,
-    free: Part,
-    holders: &[(i64, &'a str, Part)],
-    all: usize,
-) -> Option<Price<'a>> {
-    if part.is_in(free) {
-        return Some((0, Vec::new()));
-    }
-    let mut room = Part {
-        whole_node: false,
-        ..free
-    };
-    let mut price = (0_i64, Vec::new());
-    for (cost, name, held) in holders {
-        price.0 = price.0.saturating_add(*cost);
-        price.1.push(*name);
-        room = room.and(*held);
-        // Whoever has a whole node leaves it to one.
-        let enough = held.whole_node
-            || match part.whole_node {
-                true => price.1.len() == all,
-                false => part.is_within(room),
-            };
-        if enough {
-            return Some(price);
-        }
-    }
-    None
 }

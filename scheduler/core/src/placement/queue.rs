@@ -2,38 +2,29 @@
 //!
 //! A job that does not fit now holds a reservation: nodes that are kept for it from the time at which they are expected to be free. A job
 //! behind it starts before it only if it is gone by then, or needs none of them. So many jobs hold one as the policy says; with 0 nobody
-//! passes. Plans and explanations come from this same walk.
-//!
-//! - A reservation that rests on a mere guess, because nothing is known of the jobs that run, binds nobody for the first hour of waiting.
-//! - After a day of waiting it is firm: who wants to pass must be gone by its own time limit, and not only by what such jobs usually take.
+//! passes. Plans and explanations come from this same walk. `reservations` has the rules in detail.
 
 use std::collections::BTreeMap;
 
 use prost_types::Timestamp;
-use trainyard_proto::store::v1::{Preemption, StartNode};
-use trainyard_proto::v1::{Cluster, EstimateBasis, NodeState, blocker::Reason};
+use trainyard_proto::store::v1::StartNode;
+use trainyard_proto::v1::{Cluster, NodeState, blocker::Reason};
 
 use super::bounds::Bounds;
 use super::claims::claim;
 use super::length::Length;
-use super::line::{Lengths, Line, Shape};
+use super::line::{Line, Shape};
 use super::order::{Hardware, InOrder, Waiting};
 use super::policy::Policy;
-use super::preempt::give_way;
 use super::reserved::Reserved;
-use super::room::{Hold, Reservation, Room};
 use super::selection::Selection;
+use super::reservations::Made;
+use super::room::{Reservation, Room};
 use super::suspects::{Suspects, storage_pause};
 use crate::admission::Admission;
 use crate::capacity::Part;
-use crate::facts::workspace_of;
-use crate::levels::Level;
 use crate::state::State;
 
-/// Seconds for which a reservation that rests on a guess binds nobody.
-const GUESS_BINDS_AFTER_S: i64 = 3600;
-/// Seconds of waiting after which a reservation is firm.
-const FIRM_AFTER_S: i64 = 24 * 3600;
 /// Jobs before the one in question whose reservations an estimate counts in one by one.
 const LOOKED_AT: usize = 256;
 /// Jobs in a row that do not start before the walk looks whether any other could.
@@ -42,24 +33,26 @@ const PATIENCE: u32 = 8;
 /// See the module.
 #[derive(Debug, Clone)]
 pub(crate) struct Walk<'a> {
-    state: &'a State,
-    cluster: &'a str,
-    now: i64,
-    policy: Policy,
+    pub(super) state: &'a State,
+    pub(super) cluster: &'a Cluster,
+    pub(super) now: i64,
+    pub(super) policy: Policy,
     bounds: Bounds,
     pub(crate) room: Room<'a>,
     suspects: Suspects<'a>,
     pub(crate) reserved: Reserved<'a>,
     pub(crate) selection: Selection<'a>,
     /// The first jobs that do not fit: they hold, or are to get, a reservation.
-    blocked: Vec<Waiting<'a>>,
+    pub(super) blocked: Vec<Waiting<'a>>,
     /// GPU-seconds that the others will take.
     beyond: i64,
     /// Of them, those whose room is kept already. It is only computed when somebody could pass.
-    kept: usize,
+    pub(super) kept: usize,
+    /// The reservations so far.
+    pub(super) made: Vec<Made<'a>>,
     /// The latest time from which room is kept.
-    latest: i64,
-    /// What did not fit: expected length and limit, by part, number of nodes and hardware requirements. What is as long or longer will not either.
+    pub(super) latest: i64,
+    /// What did not fit: longest run time and limit, by part, number of nodes and hardware requirements. What is as long or longer will not either.
     failed: BTreeMap<(Part, u32, usize), (i64, i64)>,
     /// What jobs of the queue ask for that could still start, with how long the shortest of them takes. `None`: nobody has looked.
     hopeful: Option<Vec<(Shape, Length)>>,
@@ -90,7 +83,7 @@ impl<'a> Walk<'a> {
     ) -> Self {
         Self {
             state,
-            cluster: &cluster.name,
+            cluster,
             now: now.seconds,
             policy: Policy::of(cluster),
             bounds: Bounds::of(state, cluster),
@@ -101,6 +94,7 @@ impl<'a> Walk<'a> {
             blocked: Vec::new(),
             beyond: 0,
             kept: 0,
+            made: Vec::new(),
             latest: 0,
             failed: BTreeMap::new(),
             hopeful: None,
@@ -114,7 +108,7 @@ impl<'a> Walk<'a> {
             gpus_of_a_node: self.room.gpus_of_a_node(),
             size: self.room.size(),
         };
-        InOrder::new(self.state, self.cluster, &self.policy, hardware, now)
+        InOrder::new(self.state, self.cluster, hardware, self.promoted(), now)
     }
 
     /// Whether no further job can start.
@@ -124,7 +118,7 @@ impl<'a> Walk<'a> {
 
     /// Whether there is no room for any job of the queue, whatever is kept for others. Much cheaper than to put them in order.
     pub(crate) fn fits_nobody(&self) -> bool {
-        let line = self.state.indexes.lines.get(self.cluster);
+        let line = self.state.indexes.lines.get(&self.cluster.name);
         let mut shapes = line.into_iter().flat_map(Line::shapes);
         !shapes.any(|(shape, _)| self.room.has(shape))
     }
@@ -139,7 +133,7 @@ impl<'a> Walk<'a> {
         let has_room = |shape: &Shape| {
             let gpus = shape.gpus(gpus_of_a_node);
             let has_left = |team| admission.has_left(self.state, team, gpus).is_ok();
-            self.room.has(shape) && self.state.workspaces_on(self.cluster).any(has_left)
+            self.room.has(shape) && self.state.workspaces_on(&self.cluster.name).any(has_left)
         };
         let mut hopeful = match self.hopeful.take() {
             Some(mut hopeful) => {
@@ -147,11 +141,11 @@ impl<'a> Walk<'a> {
                 hopeful
             }
             None => {
-                let line = self.state.indexes.lines.get(self.cluster);
+                let line = self.state.indexes.lines.get(&self.cluster.name);
                 let shapes = line.into_iter().flat_map(Line::shapes);
                 shapes
                     .filter(|(shape, _)| !self.bounds.excludes(shape) && has_room(shape))
-                    .map(|(shape, lengths)| (*shape, self.shortest(shape, lengths)))
+                    .map(|(shape, lengths)| (*shape, self.shortest(shape, lengths.least_limit())))
                     .collect()
             }
         };
@@ -165,23 +159,26 @@ impl<'a> Walk<'a> {
     }
 
     /// No job of this shape takes less.
-    fn shortest(&self, shape: &Shape, lengths: &Lengths) -> Length {
-        let workspace = workspace_of(self.cluster);
+    fn shortest(&self, shape: &Shape, least_limit: Option<i64>) -> Length {
         let gpus = shape.gpus(self.room.gpus_of_a_node());
-        let limited = lengths
-            .least_limit()
-            .map(|own| Length::after(None, Some(own)));
-        let unlimited = lengths.unlimited().map(|user| {
-            let habit = self.state.indexes.habits.habit(workspace, user);
-            Length::after(habit.and_then(|habit| habit.run_time(gpus)), None)
-        });
-        let all = limited.into_iter().chain(unlimited);
-        let shortest = all.reduce(|one, other| Length {
-            limit: one.limit.min(other.limit),
-            expected: one.expected.min(other.expected),
-            ..one
-        });
-        shortest.unwrap_or_else(|| Length::after(None, None))
+        let line = self.state.indexes.lines.get(&self.cluster.name);
+        let users = line.into_iter().flat_map(Line::by_user);
+        let learned = users
+            .filter(|it| it.streams.contains_key(shape))
+            .filter_map(|it| {
+                let habit = self.state.indexes.habits.habit(it.workspace, it.user)?;
+                habit.run_times(gpus)
+            });
+        Length::after(learned.min_by_key(|it| it.longest), least_limit)
+    }
+
+    /// Whether the job waits only for other jobs to free nodes.
+    pub(super) fn could_run(&self, waits: &Waiting<'a>, admission: &Admission) -> bool {
+        !self.bounds.excludes(&waits.shape)
+            && admission
+                .admits(self.state, waits.job.model(), waits.gpus)
+                .is_ok()
+            && self.has_others(&waits.shape, &self.avoided(waits))
     }
 
     /// Looks at the next job of the queue.
@@ -216,10 +213,11 @@ impl<'a> Walk<'a> {
                 Found::Starts(nodes)
             }
             None => {
+                self.renew_claim(waits);
                 if self.blocked.len() < self.policy.depth.max(LOOKED_AT) {
                     self.blocked.push(*waits);
                 } else {
-                    self.beyond = self.beyond.saturating_add(takes(waits));
+                    self.beyond = self.beyond.saturating_add(waits.takes());
                 }
                 Found::Waits
             }
@@ -230,13 +228,11 @@ impl<'a> Walk<'a> {
         if self.is_over() {
             return None;
         }
-        let Length {
-            expected, limit, ..
-        } = waits.length;
         let (group, unsuitable) = self.selection.group(waits.job.model().spec.as_ref());
         let shape = (waits.shape.part, waits.shape.fewest, group);
+        let Length { longest, limit, .. } = waits.length;
         let failed = self.failed.get(&shape);
-        if failed.is_some_and(|(least, lowest)| expected >= *least && limit >= *lowest) {
+        if failed.is_some_and(|(least, lowest)| longest >= *least && limit >= *lowest) {
             return None;
         }
         // Nothing needs to be kept for others before somebody could take it.
@@ -244,6 +240,7 @@ impl<'a> Walk<'a> {
             self.keep(self.policy.depth);
             let name = waits.job.name();
             let mut avoided = self.avoided(waits);
+            avoided.extend(self.rival_claims(waits));
             let required = avoided.len();
             avoided.extend(self.suspects.last_choices(waits.job.model(), &waits.shape));
             let mut place = |avoided: &[&str]| {
@@ -259,7 +256,7 @@ impl<'a> Walk<'a> {
                 return placed;
             }
         }
-        self.failed.insert(shape, (expected, limit));
+        self.failed.insert(shape, (longest, limit));
         None
     }
 
@@ -295,49 +292,13 @@ impl<'a> Walk<'a> {
         others.take(fewest).count() >= fewest
     }
 
-    /// Keeps room for the first `depth` of the blocked jobs.
-    fn keep(&mut self, depth: usize) {
-        let waiting = self.blocked.iter().take(depth).skip(self.kept);
-        let waiting: Vec<Waiting<'a>> = waiting.copied().collect();
-        for waits in waiting {
-            self.kept += 1;
-            let avoided = self.avoided(&waits);
-            let earliest = (self.room).earliest(&waits.shape, self.now, waits.length, &avoided);
-            let Some(reservation) = earliest else {
-                continue;
-            };
-            let since = waits.job.model().execution_state_transition_time;
-            let since = since.unwrap_or_default();
-            let waited = self.now.saturating_sub(since.seconds);
-            let hold = match reservation.basis {
-                _ if waited >= FIRM_AFTER_S => Hold::Firm,
-                EstimateBasis::Guess if waited < GUESS_BINDS_AFTER_S => Hold::Loose,
-                _ => Hold::Fair,
-            };
-            self.room.keep(waits.job.name(), &reservation, hold);
-            self.latest = self.latest.max(reservation.from);
-        }
-    }
-
-    /// Whether running jobs may have to give way to a job of this queue.
-    pub(crate) fn preempts(&self) -> bool {
-        self.policy.gives_way_after.is_some() && self.state.feature_level() >= Level::PREEMPTION
-    }
-
-    /// The running jobs that give way to one that waits.
-    pub(crate) fn give_way(&self, waits: &Waiting<'a>) -> Vec<Preemption> {
-        let after = self.policy.gives_way_after.unwrap_or(i64::MAX);
-        let avoided = self.avoided(waits);
-        give_way(self.state, &self.room, waits, &avoided, after, self.now)
-    }
-
     /// Keeps room for those before a job that waits, which the walk has just come to: what it would have to respect now.
     pub(crate) fn keep_before(&mut self, waits: &Waiting<'a>) {
         match self.blocked.last() {
             Some(last) if std::ptr::eq(last.job, waits.job) => {
                 self.blocked.pop();
             }
-            _ => self.beyond -= takes(waits),
+            _ => self.beyond -= waits.takes(),
         }
         self.keep(self.policy.depth);
     }
@@ -352,9 +313,13 @@ impl<'a> Walk<'a> {
     /// When a job that waits is expected to start, if those before it start as soon as they can; `None`: the cluster has too few nodes. To
     /// be called after [`Walk::keep_before`].
     pub(crate) fn estimate(mut self, waits: &Waiting<'a>) -> Option<Reservation<'a>> {
+        if let Some(claim) = self.claimed_by(waits) {
+            return Some(claim);
+        }
         self.keep(LOOKED_AT);
         let avoided = self.avoided(waits);
-        let mut found = (self.room).earliest(&waits.shape, self.now, waits.length, &avoided)?;
+        let nodes = self.reserved_nodes(waits);
+        let mut found = self.room.reserve(waits, self.now, &avoided, nodes)?;
         if self.policy.depth == 0 {
             found.from = found.from.max(self.latest);
         }
@@ -363,10 +328,4 @@ impl<'a> Walk<'a> {
         found.from = found.from.saturating_add(between);
         Some(found)
     }
-}
-
-/// GPU-seconds that the job will take.
-fn takes(waits: &Waiting<'_>) -> i64 {
-    let gpus = i64::from(waits.gpus.max(1));
-    waits.length.typical.saturating_mul(gpus)
 }

@@ -246,7 +246,7 @@ fn leaves_soon(state: &State, node: &Node) -> bool {
 }
 
 /// Seconds for which a job is left alone that had to give way before.
-fn left_alone_for(job: &Job, minimum: i64) -> i64 {
+pub(super) fn left_alone_for(job: &Job, minimum: i64) -> i64 {
     let gave_way = |outcome: AttemptOutcome| outcome == AttemptOutcome::Preempted;
     let attempts = job
         .attempts

@@ -10,6 +10,7 @@ use super::bounds::Bounds;
 use super::length::Length;
 use super::line::{Line, Shape};
 use super::reserved::Reserved;
+use super::reservations::claimed;
 use super::room::Room;
 use super::selection::Selection;
 use crate::attempt::{is_vacant, may_take, replaceable};
@@ -45,6 +46,7 @@ pub(super) fn replacements(
             .or_insert_with(|| Room::new(state, cluster, now, absent));
         let length = Length::of(state, job, 0);
         let reserved = Reserved::new(state, cluster, now);
+        let claimed = claimed(state, cluster);
         let places = replaceable(attempt);
         let requirements = Requirements::of(spec);
         let suits = |node: &str| {
@@ -61,6 +63,7 @@ pub(super) fn replacements(
                         && !taken.contains(node)
                         && reserved.allows(&job.name, length.limit, node)
                         && suits(node)
+                        && !claimed.contains(node)
                 };
                 let node = room
                     .place(&job.name, &one, now.seconds, length, allowed)?

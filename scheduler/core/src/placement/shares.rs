@@ -76,7 +76,7 @@ pub(crate) fn are_shared(state: &State) -> bool {
 }
 
 /// The weight of a workspace.
-pub(crate) fn weight(workspace: &Workspace) -> u32 {
+pub(super) fn weight(workspace: &Workspace) -> u32 {
     workspace.weight.unwrap_or(1)
 }
 

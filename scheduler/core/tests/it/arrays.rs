@@ -432,6 +432,7 @@ fn a_dry_run_of_every_create_agrees_with_the_create() {
 #[test]
 fn the_jobs_that_match_are_terminated_and_no_others() {
     let mut w = World::new(1, 0);
+    w.set_policy(QueueOrder::Fifo, 1);
     create(
         &mut w,
         command("a", "uid-a", template(), sweep(&["1", "2", "3"]), ""),

@@ -22,6 +22,7 @@ mod fence;
 mod file_servers;
 mod formats;
 mod hardware;
+mod guarantees;
 mod health;
 mod histories;
 mod incremental;

@@ -156,8 +156,8 @@ fn a_gang_starts_though_small_jobs_never_cease() {
     let gang = c.submit(NODES, GPUS, "ann", 300, 300);
     let made = c.w.now;
     c.plan();
-    // Set back by three times its GPU-time, and then as long as what runs.
-    let most = made + 3 * 300 * i64::from(NODES * GPUS) + 86_400 / 8;
+    // Ann has had nothing, so she waits only for the jobs that started together with her submission.
+    let most = made + 1200 + 2 * TOLERANCE_S;
     while c.w.execution(&gang) == ExecutionState::Queued {
         assert!(c.w.now < most, "starved for {} s", c.w.now - made);
         let until = c.w.now + i64::from(rng.u32(60..120));

@@ -482,6 +482,28 @@ impl Chaos {
                 })
                 .collect(),
             starts,
+            queue_reservations: vec![store::QueueReservations {
+                cluster: cluster(s.a, s.b),
+                reservations: jobs
+                    .iter()
+                    .map(|j| store::JobReservation {
+                        job: j.name.clone(),
+                        sequence: j.sequence,
+                        nodes: vec![format!("nodes/{}", node(s.b))],
+                        firm_from_s: Some(s.c.into()),
+                        is_claim: s.d.is_multiple_of(2),
+                    })
+                    .collect(),
+                overdue: jobs
+                    .iter()
+                    .take(1)
+                    .map(|j| store::OverdueJob {
+                        job: j.name.clone(),
+                        sequence: j.sequence,
+                        user: j.user.clone(),
+                    })
+                    .collect(),
+            }],
             verdicts: vec![store::NodeVerdict {
                 node: format!("nodes/{}", node(s.a)),
                 verdict: i32::from(s.d % 6),
@@ -519,6 +541,7 @@ impl Chaos {
                     uid: j.uid.clone(),
                     attempt: 1,
                     to: job(s.a, s.c),
+                    for_guarantee: s.d.is_multiple_of(3),
                     node: if s.d.is_multiple_of(2) {
                         String::new()
                     } else {

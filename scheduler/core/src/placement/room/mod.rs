@@ -3,6 +3,8 @@
 //! A node has its room now, and *uses*: what running jobs hold until they are expected to end, and what is kept for jobs that wait. A job
 //! gets all of its nodes or none. Parts of nodes go to the fullest node that has room, so that whole nodes stay whole.
 
+mod earliest;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost_types::Timestamp;
@@ -19,9 +21,6 @@ use crate::capacity::{self, Free, Part};
 use crate::facts::workspace_of;
 use crate::state::State;
 use crate::windows;
-
-/// Times that are tried to find one at which all nodes of a gang are free.
-const TRIES: usize = 64;
 
 /// The nodes of a cluster that take work, with their room, which shrinks as a plan grows. A node goes by its place in the fleet.
 #[derive(Debug, Clone)]
@@ -76,12 +75,12 @@ struct Use<'a> {
 /// What a use means for jobs that would start now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Hold {
-    /// Nothing: it is kept for a job that waits, but for how long it waits is a mere guess.
-    Loose,
-    /// They must be expected to be gone by then.
-    Fair,
-    /// They must be gone by then by their time limits: it is kept for a job that has waited for long.
+    /// They must be gone by then if they run as long as the longest of their user's recent jobs.
+    Estimated,
+    /// They must be gone by then by their time limits.
     Firm,
+    /// They do not start on the node at all: it is being freed by preemption.
+    Claim,
 }
 
 /// Room that is kept for a job, or would be.
@@ -93,8 +92,12 @@ pub(crate) struct Reservation<'a> {
     pub(crate) basis: EstimateBasis,
     /// Whose end it waits for, the last to end first.
     pub(crate) after: Vec<&'a str>,
-    spots: Vec<usize>,
-    until: i64,
+    /// Whether a time limit, and not an estimate, decides `from`.
+    pub(crate) ends_by_limit: bool,
+    /// Its nodes.
+    pub(super) spots: Vec<usize>,
+    /// How long the job is expected to run.
+    length: Length,
     part: Part,
 }
 
@@ -188,6 +191,11 @@ impl<'a> Room<'a> {
         self.state.nodes.get(&*berth.name)
     }
 
+    /// What placement knows of the node at this place.
+    pub(super) fn berth(&self, index: usize) -> Option<&'a Berth> {
+        self.berths.get(index)
+    }
+
     /// Whether no job could start, however small.
     pub(crate) fn is_full(&self) -> bool {
         self.open.is_empty() && self.whole.is_empty() && self.without_gpus == 0
@@ -224,6 +232,26 @@ impl<'a> Room<'a> {
     pub(crate) fn open_nodes(&self) -> impl Iterator<Item = &'a Berth> {
         let nodes = self.berths.iter().zip(&self.spots);
         nodes.filter_map(|(node, spot)| (!spot.is_closed).then_some(node))
+    }
+
+    /// The nodes on which nothing is planned or closed while a job of this length would run.
+    pub(super) fn unreserved(
+        &self,
+        now: i64,
+        length: Length,
+    ) -> impl Iterator<Item = (usize, &'a Berth)> {
+        let nodes = self.berths.iter().enumerate().zip(&self.spots);
+        nodes.filter_map(move |((index, node), spot)| {
+            let mut planned = self.uses.get(&index).into_iter().flatten();
+            let is_planned = planned.any(|held| held.from <= now || held.meets(now, length));
+            (spot.serves && !spot.is_closed && !is_planned).then_some((index, node))
+        })
+    }
+
+    /// Resource names of the nodes at these places.
+    pub(super) fn names(&self, spots: &[usize]) -> Vec<String> {
+        let nodes = spots.iter().filter_map(|index| self.berths.get(*index));
+        nodes.map(|node| node.name.to_string()).collect()
     }
 
     /// Whether there are enough nodes for such a job to begin now, whatever is kept for others.
@@ -272,7 +300,7 @@ impl<'a> Room<'a> {
             from: now,
             until: now.saturating_add(length.expected),
             basis: length.basis,
-            hold: Hold::Fair,
+            hold: Hold::Estimated,
         };
         let taken = chosen
             .into_iter()
@@ -373,123 +401,6 @@ impl<'a> Room<'a> {
         self.ahead = Some(ahead);
     }
 
-    /// When all nodes of a gang are expected to be free for it, and which; `None`: there are too few nodes.
-    pub(crate) fn earliest(
-        &mut self,
-        shape: &Shape,
-        now: i64,
-        length: Length,
-        avoided: &[&str],
-    ) -> Option<Reservation<'a>> {
-        let part = shape.part;
-        let count = usize::try_from(shape.fewest)
-            .ok()
-            .filter(|count| *count > 0)?;
-        let mut times = self.free_times(part, count.saturating_add(avoided.len()), now, length);
-        if !avoided.is_empty() {
-            let is_avoided = |node: &Berth| avoided.contains(&&*node.name);
-            times.retain(|(_, index)| !self.berths.get(*index).is_some_and(is_avoided));
-        }
-        for _ in 0..TRIES {
-            if times.len() < count {
-                return None;
-            }
-            let (before, (from, _), _) = times.select_nth_unstable(count - 1);
-            let from = *from;
-            // A node that was free before may be taken by then, since room is kept on it for others.
-            let mut late = false;
-            for (time, index) in before {
-                let is_planned = self.spots.get(*index).is_some_and(|spot| spot.is_planned);
-                if is_planned && *time < from && !self.is_free(*index, part, from, length) {
-                    *time = self.free_from(*index, part, from, length)?;
-                    late = true;
-                }
-            }
-            if !late {
-                // Of those that are free, the ones that were busy longest: the others can serve until then.
-                times.retain(|(time, _)| *time <= from);
-                let spots = self.free_last(times, count);
-                if let Some(ahead) = &mut self.ahead {
-                    for index in &spots {
-                        ahead.ask(*index);
-                    }
-                }
-                return Some(self.reservation(part, from, length.expected, spots));
-            }
-        }
-        None
-    }
-
-    /// The nodes that are free last. Of those that are free at the same time, the ones that are closest to the others.
-    fn free_last(&self, mut times: Vec<(i64, usize)>, count: usize) -> Vec<usize> {
-        times.sort_unstable();
-        let mut last = times.split_off(times.len().saturating_sub(count));
-        let places = |times: &[(i64, usize)]| times.iter().map(|(_, index)| *index).collect();
-        let network = self.domains.filter(|_| count > 1);
-        let (Some(domains), Some((first, _))) = (network, last.first().copied()) else {
-            return places(&last);
-        };
-        let begin = times.partition_point(|(time, _)| *time < first);
-        let mut equal = times.split_off(begin);
-        if equal.is_empty() {
-            return places(&last);
-        }
-        let later = last.split_off(last.partition_point(|(time, _)| *time == first));
-        equal.append(&mut last);
-        let mut chosen: Vec<usize> = places(&later);
-        chosen.extend(domains.closest_to(&chosen, &places(&equal), count - later.len()));
-        chosen
-    }
-
-    /// From when on nodes could take a part: of `count` of them at least, if there are so many, and of those that are free first.
-    fn free_times(
-        &mut self,
-        part: Part,
-        count: usize,
-        now: i64,
-        length: Length,
-    ) -> Vec<(i64, usize)> {
-        self.look_ahead(now);
-        let Some(mut ahead) = self.ahead.take() else {
-            return Vec::new();
-        };
-        // Of a node that is planned with, what runs does not tell enough.
-        let is_open = |index: usize| {
-            let spot = self.spots.get(index);
-            spot.is_some_and(|spot| spot.serves && !spot.is_planned)
-        };
-        let room = || self.fitting(part).collect();
-        let mut times = ahead.free_first(part, count, is_open, room);
-        self.ahead = Some(ahead);
-        let serves = |index: &&usize| self.spots.get(**index).is_some_and(|spot| spot.serves);
-        let planned = self.uses.keys().filter(serves);
-        times.extend(
-            planned.filter_map(|index| Some((self.free_from(*index, part, now, length)?, *index))),
-        );
-        times
-    }
-
-    fn reservation(&self, part: Part, from: i64, takes: i64, spots: Vec<usize>) -> Reservation<'a> {
-        let mut before: Vec<Use<'a>> = spots
-            .iter()
-            .flat_map(|index| self.uses_of(*index))
-            .filter(|held| held.until <= from)
-            .collect();
-        before.sort_by_key(|held| (std::cmp::Reverse(held.until), held.job));
-        let basis = before.iter().map(|held| held.basis).max();
-        let names = before.iter().map(|held| held.job);
-        let mut after: Vec<&'a str> = names.filter(|name| !name.is_empty()).collect();
-        after.dedup();
-        Reservation {
-            from,
-            basis: basis.unwrap_or(EstimateBasis::Limit),
-            after,
-            spots,
-            until: from.saturating_add(takes),
-            part,
-        }
-    }
-
     /// Keeps the room for a job that waits.
     pub(crate) fn keep(&mut self, job: &'a str, reservation: &Reservation<'a>, hold: Hold) {
         for index in &reservation.spots {
@@ -497,11 +408,14 @@ impl<'a> Room<'a> {
                 job,
                 part: reservation.part,
                 from: reservation.from,
-                until: reservation.until,
-                basis: reservation.basis,
+                until: reservation.from.saturating_add(reservation.length.expected),
+                basis: reservation.basis.max(reservation.length.basis),
                 hold,
             };
             self.plan_use(*index, kept);
+            if hold == Hold::Claim {
+                self.set_free(*index, Part::default());
+            }
         }
     }
 
@@ -517,7 +431,7 @@ impl<'a> Room<'a> {
             from: i64::MIN,
             until: end.at,
             basis: end.basis,
-            hold: Hold::Fair,
+            hold: Hold::Estimated,
         });
         runs.chain(self.uses.get(&index).into_iter().flatten().copied())
     }
@@ -532,7 +446,6 @@ impl<'a> Room<'a> {
     fn leaves_reserved(&self, index: usize, part: Part, now: i64, length: Length) -> bool {
         // What is free now is free until then, unless somebody for whom room is kept comes.
         self.met(index, now, length)
-            .filter(|held| held.hold != Hold::Loose)
             .all(|held| self.fits_at(index, part, held.from))
     }
 
@@ -585,7 +498,8 @@ impl Use<'_> {
     fn meets(&self, from: i64, length: Length) -> bool {
         let takes = match self.hold {
             Hold::Firm => length.limit,
-            Hold::Fair | Hold::Loose => length.expected,
+            Hold::Estimated => length.longest,
+            Hold::Claim => NEVER,
         };
         self.from > from && self.from < from.saturating_add(takes)
     }

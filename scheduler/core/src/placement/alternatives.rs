@@ -12,7 +12,7 @@ use trainyard_proto::v1::{Cluster, Job};
 use super::MAX_STARTS;
 use super::bounds::Bounds;
 use super::look::look;
-use super::policy::Policy;
+use super::preempt::preempts;
 use super::queue::{Found, Walk};
 use super::selection::Selection;
 use crate::admission::Admission;
@@ -100,8 +100,7 @@ impl<'a> Alternatives<'a> {
             return true;
         }
         let mut clusters = clusters_of(model).filter_map(|name| state.clusters.get(name));
-        let first = clusters
-            .find(|it| Policy::of(it).gives_way_after.is_some() && can_hold(state, it, model));
+        let first = clusters.find(|it| preempts(state, it) && can_hold(state, it, model));
         first.is_some_and(|first| first.name == cluster)
             && !clusters_of(model)
                 .any(|other| other != cluster && self.starts_in(other, job, admission))

@@ -65,7 +65,11 @@ impl State {
         let kinds = self.indexes.lines.get(cluster).and_then(|line| {
             let counts = line.demand.0.get_or_init(|| {
                 let mut counts = Counts::new();
-                for entry in line.streams().flat_map(|stream| stream.jobs.values()) {
+                let classes = line.by_user().flat_map(|jobs| jobs.streams.values());
+                for entry in classes
+                    .flat_map(BTreeMap::values)
+                    .flat_map(BTreeMap::values)
+                {
                     add(&mut counts, entry.job.model(), entry.shape);
                 }
                 counts

@@ -50,8 +50,8 @@ mod preempt;
 mod queue;
 mod reclaim;
 mod replace;
-mod reserved;
 mod reservations;
+mod reserved;
 mod room;
 mod selection;
 mod shares;
@@ -172,7 +172,6 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
             match walk.next(&waits, &mut admission) {
                 Found::Starts(nodes) => {
                     parts += nodes.len();
-                    started.push(waits);
                     plan.starts.push(start(waits.job, nodes));
                 }
                 Found::Waits
@@ -192,9 +191,8 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
                 Found::Waits | Found::Limited(_) | Found::NeverFits => {}
             }
         }
-        if !started.is_empty() || plan.preemptions.len() > preempted {
-            plan.queue_reservations
-                .extend(walk.remembered(&started, &admission));
+        if !walk.started.is_empty() || plan.preemptions.len() > preempted {
+            plan.queue_reservations.extend(walk.remembered(&admission));
         }
     }
     plan

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BinaryHeap, btree_map};
 use prost_types::Timestamp;
 use trainyard_proto::v1::{Cluster, QueueOrder};
 
+use super::bounds::Bounds;
 use super::length::Length;
 use super::line::{Entry, Line, Shape, Streams};
 use super::policy::Policy;
@@ -45,6 +46,7 @@ pub(crate) struct Hardware {
     pub(crate) gpus_of_a_node: u32,
     /// GPUs, or nodes where there are none.
     pub(crate) size: u32,
+    pub(crate) bounds: Bounds,
 }
 
 /// The jobs of a cluster's queue, the first to start first.
@@ -64,6 +66,8 @@ pub(crate) struct InOrder<'a> {
     promoted: Vec<(Waiting<'a>, bool)>,
     /// Promoted jobs that have been returned.
     promoted_read: usize,
+    /// The user of the last job, unless that job was promoted.
+    last_user: Option<usize>,
 }
 
 type Rank = Reverse<i32>;
@@ -79,6 +83,8 @@ struct User<'a> {
     usage: f64,
     /// GPU-seconds that the user's jobs which have been returned are expected to take.
     ahead: f64,
+    /// See [`InOrder::skip_user`].
+    is_skipped: bool,
 }
 
 /// The jobs of one user and priority.
@@ -142,6 +148,7 @@ impl<'a> InOrder<'a> {
                 habit,
                 usage,
                 ahead: 0.0,
+                is_skipped: false,
             }
         });
         let users: Vec<User<'a>> = users.collect();
@@ -157,6 +164,7 @@ impl<'a> InOrder<'a> {
             teams: Vec::new(),
             promoted,
             promoted_read: 0,
+            last_user: None,
         };
         let teams = (turns.len() > 1).then(|| Teams::of(state, cluster));
         for (workspace, lanes) in turns {
@@ -168,6 +176,13 @@ impl<'a> InOrder<'a> {
             order.teams.push((team.unwrap_or_default(), turns));
         }
         order
+    }
+
+    /// Leaves out all further jobs of the user whose job was returned last.
+    pub(crate) fn skip_user(&mut self) {
+        if let Some(user) = self.last_user.and_then(|user| self.users.get_mut(user)) {
+            user.is_skipped = true;
+        }
     }
 
     /// The usage that orders a user's next job.
@@ -238,8 +253,13 @@ impl<'a> InOrder<'a> {
         loop {
             let Reverse(turn) = *self.teams.get(team)?.1.peek()?;
             let (rank, noted, position, lane) = turn;
+            let user = self.lanes.get(lane)?.user;
+            if self.users.get(user)?.is_skipped {
+                self.teams.get_mut(team)?.1.pop();
+                continue;
+            }
             // Jobs of another priority may have added to the usage.
-            let usage = self.usage(self.lanes.get(lane)?.user);
+            let usage = self.usage(user);
             if position.is_some() && usage == noted {
                 return Some(turn);
             }
@@ -272,6 +292,7 @@ impl<'a> Iterator for InOrder<'a> {
             && (is_above_all || first.is_none_or(|(_, turn)| waits.job.queue_key().0 <= turn.0))
         {
             self.promoted_read += 1;
+            self.last_user = None;
             return Some(waits);
         }
         let (team, (rank, _, _, index)) = first?;
@@ -279,10 +300,14 @@ impl<'a> Iterator for InOrder<'a> {
         let Reverse((_, stream)) = lane.heads.pop()?;
         let (waits, user) = (lane.streams.get_mut(stream)?.0.take()?, lane.user);
         self.advance(index, stream);
-        self.users.get_mut(user)?.ahead += waits.takes() as f64;
+        self.last_user = Some(user);
+        // A job that can never run takes no turn from its user or its workspace.
+        if !self.hardware.bounds.excludes(&waits.shape) {
+            self.users.get_mut(user)?.ahead += waits.takes() as f64;
+            self.teams.get_mut(team)?.0.held += i64::from(waits.gpus.max(1));
+        }
         let (usage, position) = (self.usage(user), self.peek(index));
-        let (team, turns) = self.teams.get_mut(team)?;
-        team.held = team.held.saturating_add(waits.gpus.max(1).into());
+        let turns = &mut self.teams.get_mut(team)?.1;
         turns.pop();
         if position.is_some() {
             turns.push(Reverse((rank, usage, position, index)));

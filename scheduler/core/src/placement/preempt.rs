@@ -91,7 +91,8 @@ impl<'a> Walk<'a> {
         let teams = is_shared(self.cluster).then(|| Teams::of(self.state, self.cluster));
         let needs = i64::from(waits.gpus.max(waits.shape.nodes));
         let team = teams.as_ref().map(|teams| teams.get(own));
-        let is_guaranteed = team.is_some_and(|team| team.held + needs <= team.guaranteed);
+        let is_guaranteed =
+            team.is_some_and(|team| team.held + self.taken_by(own) + needs <= team.guaranteed);
         let by_priority = self.policy.preempts_by_priority && !is_lowest(waits.job.model());
         if !is_guaranteed && !by_priority {
             return Victims::new();

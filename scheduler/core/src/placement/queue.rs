@@ -16,10 +16,10 @@ use super::length::Length;
 use super::line::{Line, Shape};
 use super::order::{Hardware, InOrder, Waiting};
 use super::policy::Policy;
-use super::reserved::Reserved;
-use super::selection::Selection;
 use super::reservations::Made;
+use super::reserved::Reserved;
 use super::room::{Reservation, Room};
+use super::selection::Selection;
 use super::suspects::{Suspects, storage_pause};
 use crate::admission::Admission;
 use crate::capacity::Part;
@@ -48,6 +48,8 @@ pub(crate) struct Walk<'a> {
     beyond: i64,
     /// Of them, those whose room is kept already. It is only computed when somebody could pass.
     pub(super) kept: usize,
+    /// The jobs that start.
+    pub(super) started: Vec<Waiting<'a>>,
     /// The reservations so far.
     pub(super) made: Vec<Made<'a>>,
     /// The latest time from which room is kept.
@@ -94,6 +96,7 @@ impl<'a> Walk<'a> {
             blocked: Vec::new(),
             beyond: 0,
             kept: 0,
+            started: Vec::new(),
             made: Vec::new(),
             latest: 0,
             failed: BTreeMap::new(),
@@ -107,6 +110,7 @@ impl<'a> Walk<'a> {
         let hardware = Hardware {
             gpus_of_a_node: self.room.gpus_of_a_node(),
             size: self.room.size(),
+            bounds: self.bounds,
         };
         InOrder::new(self.state, self.cluster, hardware, self.promoted(), now)
     }
@@ -185,7 +189,7 @@ impl<'a> Walk<'a> {
     pub(crate) fn next(&mut self, waits: &Waiting<'a>, admission: &mut Admission) -> Found {
         let found = self.find(waits, admission);
         if matches!(found, Found::Limited(_) | Found::Waits) {
-            claim(self.state, self.cluster, waits, admission);
+            claim(self.state, &self.cluster.name, waits, admission);
         }
         self.in_vain = match found {
             Found::Starts(_) => 0,
@@ -200,7 +204,7 @@ impl<'a> Walk<'a> {
             return Found::NeverFits;
         }
         if let Err(reason) =
-            admission.admits_queued(self.state, self.cluster, waits.job, waits.gpus)
+            admission.admits_queued(self.state, &self.cluster.name, waits.job, waits.gpus)
         {
             return Found::Limited(reason);
         }
@@ -210,6 +214,7 @@ impl<'a> Walk<'a> {
         match self.place(waits) {
             Some(nodes) => {
                 admission.take_queued(waits.job, waits.gpus);
+                self.started.push(*waits);
                 Found::Starts(nodes)
             }
             None => {

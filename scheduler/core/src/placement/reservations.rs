@@ -146,6 +146,19 @@ impl<'a> Walk<'a> {
         Some(claim.reservation.clone())
     }
 
+    /// GPUs that jobs of a workspace have claimed or are given in this walk, and do not hold yet.
+    pub(super) fn taken_by(&self, workspace: &str) -> i64 {
+        let claims = self
+            .made
+            .iter()
+            .filter(|it| it.is_claim)
+            .map(|it| &it.waits);
+        let own = claims
+            .chain(&self.started)
+            .filter(|it| workspace_of(it.job.name()) == workspace);
+        own.map(|it| i64::from(it.gpus.max(it.shape.nodes))).sum()
+    }
+
     /// Holds the nodes that a waiting job has claimed, if only jobs that are stopping are still in its way there.
     pub(super) fn renew_claim(&mut self, waits: &Waiting<'a>) {
         let Some(claim) = self.stored_for(waits).filter(|it| it.is_claim) else {
@@ -192,12 +205,8 @@ impl<'a> Walk<'a> {
         });
     }
 
-    /// What the state must remember after a plan that starts these jobs; `None`: it does already.
-    pub(super) fn remembered(
-        &self,
-        started: &[Waiting<'a>],
-        admission: &Admission,
-    ) -> Option<QueueReservations> {
+    /// What the state must remember after this walk; `None`: it does already.
+    pub(super) fn remembered(&self, admission: &Admission) -> Option<QueueReservations> {
         if self.state.feature_level() < Level::QUEUE_RESERVATIONS {
             return None;
         }
@@ -224,7 +233,7 @@ impl<'a> Walk<'a> {
                 false => reservations.len() < self.policy.depth,
             };
             if reservations.iter().all(|it| it.job != old.job)
-                && started.iter().all(|it| it.job.name() != old.job)
+                && self.started.iter().all(|it| it.job.name() != old.job)
                 && self.queued(&old.job, old.sequence).is_some_and(holds)
             {
                 reservations.push(old.clone());
@@ -235,7 +244,7 @@ impl<'a> Walk<'a> {
             others += usize::from(!it.is_claim);
             it.is_claim || others <= MOST_STORED
         });
-        let overdue = self.overdue(&stored.overdue, started, admission);
+        let overdue = self.overdue(&stored.overdue, admission);
         (reservations != stored.reservations || overdue != stored.overdue).then(|| {
             QueueReservations {
                 cluster: self.cluster.name.clone(),
@@ -246,21 +255,19 @@ impl<'a> Walk<'a> {
     }
 
     /// The overdue jobs after this plan: those that wait, and of each user the latest one while it runs.
-    fn overdue(
-        &self,
-        before: &[OverdueJob],
-        started: &[Waiting<'a>],
-        admission: &Admission,
-    ) -> Vec<OverdueJob> {
+    fn overdue(&self, before: &[OverdueJob], admission: &Admission) -> Vec<OverdueJob> {
         // Of each priority, the youngest job that starts.
         let mut passing = BTreeMap::new();
-        for waits in started {
+        for waits in &self.started {
             let (rank, age) = (waits.job.queue_key().0, waits.job.order_key());
             let youngest = passing.entry(rank).or_insert(age);
             *youngest = age.max(*youngest);
         }
-        let is_started =
-            |waits: &Waiting<'_>| started.iter().any(|it| std::ptr::eq(it.job, waits.job));
+        let is_started = |waits: &Waiting<'_>| {
+            self.started
+                .iter()
+                .any(|it| std::ptr::eq(it.job, waits.job))
+        };
         let mut all = before.to_vec();
         all.retain(|it| match self.queued(&it.job, it.sequence) {
             Some(waits) if is_started(&waits) => true,

@@ -106,7 +106,7 @@ fn create(w: &mut World, words: &[&str], at: i64) {
     }));
 }
 
-/// A workspace whose cluster `c` scales by itself, or has a fixed number of nodes.
+/// A workspace whose cluster `c` scales by itself, or has a fixed number of nodes; or a guest on the cluster of `w`.
 fn workspace(w: &mut World, words: &[&str]) {
     let number = |word| after(words, word).map(|number| number.parse::<u32>().unwrap());
     let name = format!("workspaces/{}", words[1]);
@@ -121,6 +121,14 @@ fn workspace(w: &mut World, words: &[&str]) {
         ..store::CreateWorkspace::default()
     }));
     w.experiment(&format!("{name}/experiments/e")).unwrap();
+    if words.contains(&"guest") {
+        w.ok(Kind::ShareCluster(store::ShareCluster {
+            name: C.into(),
+            add: vec![name],
+            ..Default::default()
+        }));
+        return;
+    }
     let cluster = format!("{name}/clusters/c");
     if let Some(nodes) = number("fixed") {
         w.cluster(&cluster, nodes).unwrap();

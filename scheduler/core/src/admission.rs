@@ -4,7 +4,7 @@
 //!
 //! The first waiting job under a limit on GPUs or running jobs has a *claim* on it: later jobs start only with what is left beside the claim.
 //! A job claims limits from the narrowest (its user's) to the widest (the site's), and none beyond the first one that holds it back. So a user
-//! at their own limit blocks no other user, and a workspace at its limit no other workspace. `placement::claims` finds the first jobs. `apply`
+//! at their own limit blocks no other user, and a workspace at its limit no other workspace. `placement::kept_quota` finds the first jobs. `apply`
 //! verifies usage alone and knows no claims.
 
 use std::cell::OnceCell;
@@ -34,7 +34,7 @@ pub(crate) struct Admission {
     arrays: OnceCell<BTreeMap<String, u32>>,
     /// GPU-hours of the present period, by name of the quota; counted for quotas with such a limit.
     hours: BTreeMap<String, f64>,
-    /// Cache of `placement::claims`, by cluster: the GPUs that a job of a shape claims, or `None` if it cannot run there.
+    /// Cache of `placement::kept_quota`, by cluster: the GPUs that a job of a shape claims, or `None` if it cannot run there.
     pub(crate) sizes: BTreeMap<String, BTreeMap<Shape, Option<u32>>>,
 }
 

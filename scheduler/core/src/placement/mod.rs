@@ -15,7 +15,7 @@
 //! | | `topology` | of the nodes with room, those of the fewest switches |
 //! | | `selection` | which nodes meet the hardware requirements of a job |
 //! | | `suspects` | nodes on which jobs failed: which ones a job avoids, and which are quarantined |
-//! | | `claims` | for which waiting jobs quota is kept; `demand` says what each user's jobs ask for |
+//! | | `kept_quota` | for which waiting jobs quota is kept; `demand` says what each user's jobs ask for |
 //! | 5 | `queue` | who starts, who waits with a reservation, and who may pass |
 //! | | `alternatives` | in which of its clusters a job starts |
 //! | | `reservations` | which nodes stay reserved from plan to plan, and which job is overdue |
@@ -33,13 +33,13 @@
 mod ahead;
 mod alternatives;
 mod bounds;
-mod claims;
 mod demand;
 mod departures;
 mod early;
 mod fleet;
 mod forecast;
 mod intake;
+mod kept_quota;
 mod length;
 mod line;
 mod look;
@@ -51,11 +51,11 @@ mod queue;
 mod reclaim;
 mod replace;
 mod reservations;
-mod reserved;
 mod room;
 mod selection;
 mod shares;
 mod suspects;
+mod team_nodes;
 mod teams;
 mod topology;
 
@@ -70,11 +70,11 @@ use crate::{scale, time, windows};
 
 pub(crate) use alternatives::likeliest_cluster;
 pub(crate) use bounds::Bounds;
-pub(crate) use claims::admission;
 pub use early::start_with;
 pub(crate) use fleet::{Berth, Fleet};
 pub(crate) use forecast::forecast;
 pub(crate) use intake::{Budgets, Intake};
+pub(crate) use kept_quota::admission;
 pub(crate) use length::Run;
 pub(crate) use line::{Line, Shape};
 pub(crate) use look::{Look, look};
@@ -154,7 +154,7 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
         if asking == 0 && (walk.is_over() || walk.fits_nobody()) {
             continue;
         }
-        let mut users = claims::Users::new(state, cluster, &walk);
+        let mut users = kept_quota::Users::new(state, cluster, &walk);
         let mut queue = walk.queue(now);
         let preempted = plan.preemptions.len();
         while let Some(waits) = queue.next() {

@@ -11,16 +11,16 @@ use trainyard_proto::store::v1::StartNode;
 use trainyard_proto::v1::{Cluster, NodeState, blocker::Reason};
 
 use super::bounds::Bounds;
-use super::claims::claim;
+use super::kept_quota::claim;
 use super::length::Length;
 use super::line::{Line, Shape};
 use super::order::{Hardware, InOrder, Waiting};
 use super::policy::Policy;
 use super::reservations::Made;
-use super::reserved::Reserved;
 use super::room::{Reservation, Room};
 use super::selection::Selection;
 use super::suspects::{Suspects, storage_pause};
+use super::team_nodes::Reserved;
 use crate::admission::Admission;
 use crate::capacity::Part;
 use crate::state::State;

@@ -28,6 +28,8 @@ use crate::state::State;
 const OVERDUE_AFTER_S: i64 = 24 * 3600;
 /// Seconds after which the first reservation of a queue is firm at the latest.
 const FIRM_WITHIN_S: i64 = 3 * 24 * 3600;
+/// Old jobs of one user, size and time limit that are looked at for one that can run.
+const CANDIDATES: usize = 8;
 /// Most reservations of a cluster that are stored, apart from claims. Bounds the size of a plan.
 const MOST_STORED: usize = 16;
 
@@ -300,12 +302,13 @@ impl<'a> Walk<'a> {
                 .filter(|it| it.rank == rank && !served.contains(it.user));
             let streams = lanes.flat_map(|it| it.streams.values().flat_map(BTreeMap::values));
             let mut passed: Vec<Waiting<'a>> = streams
-                .filter_map(|jobs| {
+                .flat_map(|jobs| {
                     let old = jobs
                         .range(..youngest)
                         .take_while(|(_, it)| it.made <= before);
                     old.map(|(_, it)| self.waiting(it))
-                        .find(|it| !is_started(it))
+                        .filter(|it| !is_started(it))
+                        .take(CANDIDATES)
                 })
                 .collect();
             passed.sort_unstable_by_key(|waits| waits.job.order_key());

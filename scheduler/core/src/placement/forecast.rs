@@ -10,7 +10,6 @@ use super::line::Line;
 use super::look::told;
 use super::policy::Policy;
 use super::queue::{Found, Walk};
-use super::room::Hold;
 use crate::state::State;
 
 /// Jobs that get a reservation each.
@@ -46,10 +45,19 @@ pub(crate) fn forecast<'a>(
                 }
                 kept += 1;
                 let avoided = walk.avoided(&waits);
-                let earliest =
-                    room.reserve(&waits, now.seconds, &avoided, walk.reserved_nodes(&waits));
+                let earliest = room.reserve(
+                    &waits,
+                    now.seconds,
+                    &avoided,
+                    walk.reserved_nodes(&waits),
+                    false,
+                );
                 earliest.map(|mut reservation| {
-                    room.keep(waits.job.name(), &reservation, Hold::Estimated);
+                    room.keep(
+                        waits.job.name(),
+                        &reservation,
+                        walk.hold_of(&waits, &reservation),
+                    );
                     if in_turn {
                         reservation.from = reservation.from.max(latest);
                     }

@@ -23,6 +23,8 @@ const ENDING_S: i64 = 30;
 pub(crate) struct Length {
     /// Then the schedulers end it.
     pub(crate) limit: i64,
+    /// Its own grace time after that, if it is longer than jobs usually take to stop.
+    pub(crate) grace: i64,
     /// How long its nodes count as taken once it has started.
     pub(crate) expected: i64,
     /// How long a gap must be for it to pass a reservation that is not firm.
@@ -41,7 +43,24 @@ impl Length {
             .habits
             .habit(workspace_of(&job.name), &job.user);
         let learned = habit.and_then(|habit| habit.run_times(gpus));
-        Self::after(learned, own_limit(job))
+        Self::after(learned, own_limit(job)).with_grace_of(job)
+    }
+
+    /// Adds the grace time of this job.
+    pub(super) fn with_grace_of(self, job: &Job) -> Self {
+        let constraints = job.spec.as_ref().and_then(|spec| spec.constraints.as_ref());
+        let own = constraints
+            .and_then(|it| it.stop_grace_time)
+            .map(|it| it.seconds);
+        Self {
+            grace: own.filter(|seconds| *seconds > ENDING_S).unwrap_or(0),
+            ..self
+        }
+    }
+
+    /// The longest that it can hold its nodes.
+    pub(super) fn at_most(self) -> i64 {
+        self.limit.saturating_add(self.grace)
     }
 
     /// Of a job with such a time limit of its own, given the run times of such jobs of its user. A limit never makes `longest` or `typical`
@@ -57,6 +76,7 @@ impl Length {
         let usual = learned.map_or(GUESS_S, |it| it.mean.clamp(1, DEFAULT_WALL_CLOCK_S));
         Self {
             limit,
+            grace: 0,
             expected,
             longest,
             typical: usual.min(1 << limit_class(own)),

@@ -113,7 +113,8 @@ impl Entry {
             job: &self.job,
             shape: self.shape,
             gpus,
-            length: Length::after(habit.and_then(|it| it.run_times(gpus)), self.limit),
+            length: Length::after(habit.and_then(|it| it.run_times(gpus)), self.limit)
+                .with_grace_of(self.job.model()),
         }
     }
 

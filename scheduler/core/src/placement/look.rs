@@ -161,11 +161,11 @@ fn smaller<'a>(
     let mut changes = Vec::new();
     let avoided = walk.avoided(waits);
     let shorter = |limit: &i64| {
-        let length = Length::after(None, Some(*limit));
+        let length = Length::after(None, Some(*limit)).with_grace_of(waits.job.model());
         walk.could_start(&waits.shape, length, &avoided)
     };
     let from = walk.room.kept_from(now.seconds).into_iter();
-    let mut limits = from.map(|from| from - now.seconds);
+    let mut limits = from.map(|from| from - now.seconds - waits.length.grace);
     if let Some(limit) = limits.find(shorter).filter(|limit| *limit >= SHORTEST_S) {
         let max = cluster.job_limits.and_then(|limits| limits.max_time);
         changes.push(Change::MaxWallClockTime(Duration {

@@ -1,7 +1,7 @@
 //! Stage 6, preemption: which running jobs are stopped so that a waiting job can start.
 //!
 //! A job is preempted for one of a higher priority if the cluster's policy says so, or for the guarantee of another workspace in a shared
-//! cluster. It must have run for the minimum run time, and the jobs that lose the least GPU time are chosen. No job is preempted unless the
+//! cluster. It must have run for the minimum run time, and those of the lowest priority that lose the least are chosen. None is preempted unless the
 //! waiting job then fits, and none that it could do without. A preempted job has its grace time and is queued again.
 
 use std::cmp::Reverse;
@@ -23,11 +23,14 @@ use crate::levels::Level;
 use crate::state::State;
 use crate::windows;
 
+/// What each step of priority adds to the cost of a job: more GPU-seconds than any job loses.
+const PRIORITY_COST: i64 = 1 << 44;
+
 /// A running job that may be preempted.
 #[derive(Debug, Clone, Copy)]
 struct Victim<'a> {
     job: &'a Job,
-    /// GPU-seconds that it loses; 0 if it is stopping already.
+    /// GPU-seconds that it loses, and the cost of its priority; 0 if it is stopping already.
     cost: i64,
     for_guarantee: bool,
 }
@@ -60,7 +63,9 @@ impl<'a> Walk<'a> {
         self.keep(self.policy.depth.max(1).min(before.unwrap_or(usize::MAX)));
         let mut avoided = self.avoided(waits);
         avoided.extend(self.rival_claims(waits));
-        let nodes = self.room.unreserved(self.now, waits.length);
+        let nodes = self
+            .room
+            .unreserved(waits.shape.part, self.now, waits.length);
         let nodes: Vec<(usize, &Berth)> = nodes
             .filter(|(_, node)| !avoided.contains(&&*node.name))
             .collect();
@@ -109,14 +114,17 @@ impl<'a> Walk<'a> {
                 let attempt = job.attempts.last()?;
                 let elapsed = self.now.saturating_sub(attempt.start_time?.seconds);
                 let is_lower = by_priority && queue_key(job).0 > waits.job.queue_key().0;
+                // Stopping a job of a higher priority would only make it preempt a lower one in turn.
+                let priority = i64::from(queue_key(job).0.0 + 1) * PRIORITY_COST;
+                let cost = elapsed.max(1).saturating_mul(gpus).saturating_add(priority);
                 let cost = match attempt.phase() {
                     AttemptPhase::Stop => 0,
-                    _ if is_lower && elapsed >= minimum => elapsed.max(1).saturating_mul(gpus),
+                    _ if is_lower && elapsed >= minimum => cost,
                     _ if is_guaranteed
                         && workspace_of(name) != own
                         && elapsed >= left_alone_for(job, minimum) =>
                     {
-                        elapsed.max(1).saturating_mul(gpus)
+                        cost
                     }
                     _ => return None,
                 };

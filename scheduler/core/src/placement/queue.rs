@@ -235,7 +235,7 @@ impl<'a> Walk<'a> {
         }
         let (group, unsuitable) = self.selection.group(waits.job.model().spec.as_ref());
         let shape = (waits.shape.part, waits.shape.fewest, group);
-        let Length { longest, limit, .. } = waits.length;
+        let (longest, limit) = (waits.length.longest, waits.length.at_most());
         let failed = self.failed.get(&shape);
         if failed.is_some_and(|(least, lowest)| longest >= *least && limit >= *lowest) {
             return None;
@@ -324,7 +324,7 @@ impl<'a> Walk<'a> {
         self.keep(LOOKED_AT);
         let avoided = self.avoided(waits);
         let nodes = self.reserved_nodes(waits);
-        let mut found = self.room.reserve(waits, self.now, &avoided, nodes)?;
+        let mut found = self.room.reserve(waits, self.now, &avoided, nodes, false)?;
         if self.policy.depth == 0 {
             found.from = found.from.max(self.latest);
         }

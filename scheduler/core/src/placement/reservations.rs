@@ -104,7 +104,8 @@ impl<'a> Walk<'a> {
                 continue;
             }
             let (avoided, nodes) = (self.avoided(&waits), self.reserved_nodes(&waits));
-            let Some(reservation) = self.room.reserve(&waits, self.now, &avoided, nodes) else {
+            let Some(reservation) = self.room.reserve(&waits, self.now, &avoided, nodes, true)
+            else {
                 continue;
             };
             let wait = reservation.from.saturating_sub(self.now);
@@ -115,12 +116,20 @@ impl<'a> Walk<'a> {
                 .all(|it| it.is_claim || it.waits.job.queue_key().0 != waits.job.queue_key().0);
             let patience = wait.saturating_mul(2).min(FIRM_WITHIN_S);
             let firm_from = firm_from.or(first.then(|| self.now.saturating_add(patience)));
-            let hold = match reservation.ends_by_limit || firm_from.is_some_and(|at| at <= self.now)
-            {
-                true => Hold::Firm,
-                false => Hold::Estimated,
-            };
+            let hold = self.hold_of(&waits, &reservation);
             self.hold(waits, reservation, hold, firm_from);
+        }
+    }
+
+    /// What a reservation of this job demands of the jobs behind it.
+    pub(super) fn hold_of(&self, waits: &Waiting<'_>, reservation: &Reservation<'_>) -> Hold {
+        let firm_from = self.stored_for(waits).and_then(|it| it.firm_from_s);
+        if self.claimed_by(waits).is_some() {
+            Hold::Claim
+        } else if reservation.ends_by_limit || firm_from.is_some_and(|at| at <= self.now) {
+            Hold::Firm
+        } else {
+            Hold::Estimated
         }
     }
 

@@ -69,6 +69,8 @@ struct Site {
     /// GPU-seconds of each user.
     usage: BTreeMap<String, i64>,
     stored: store::QueueReservations,
+    /// Nodes that do not answer.
+    away: BTreeSet<String>,
 }
 
 impl Site {
@@ -102,6 +104,7 @@ impl Site {
             ends: BTreeMap::new(),
             usage: BTreeMap::new(),
             stored: Default::default(),
+            away: BTreeSet::new(),
         }
     }
 
@@ -149,7 +152,7 @@ impl Site {
 
     /// Applies one plan; `None`: there is nothing to do.
     fn step(&mut self) -> Option<store::ApplyPlan> {
-        let plan = placement::plan(&self.state, &BTreeSet::new(), &self.time());
+        let plan = placement::plan(&self.state, &self.away, &self.time());
         if placement::is_empty(&plan) {
             return None;
         }
@@ -465,6 +468,34 @@ fn what_preemption_frees_is_kept_for_the_job_and_nothing_is_preempted_in_vain() 
         }
     }
     assert!(preempted > 50, "only {preempted} attempts were preempted");
+}
+
+#[test]
+fn a_node_that_is_away_for_a_moment_voids_neither_a_reservation_nor_a_claim() {
+    for away in 1..=NODES {
+        let away = BTreeSet::from([format!("nodes/n{away}")]);
+        let mut site = Site::new(QueueOrder::Fifo, false);
+        site.submit(Wish::new("ann", 1, GPUS, HOUR, true));
+        site.submit(Wish::new("bob", NODES, GPUS, HOUR, true));
+        site.submit(Wish::new("cyd", 1, GPUS, DAY, true));
+        site.plan();
+        site.away = away.clone();
+        assert_eq!(site.step(), None);
+
+        let mut site = Site::new(QueueOrder::Fifo, true);
+        for _ in 0..NODES {
+            site.submit(Wish::new("ann", 1, GPUS, DAY, false));
+        }
+        site.plan();
+        site.pass(HOUR);
+        site.submit(Wish {
+            priority: SchedulingPriority::High,
+            ..Wish::new("bob", 2, GPUS, HOUR, false)
+        });
+        assert_eq!(site.step().unwrap().preemptions.len(), 2);
+        site.away = away;
+        assert_eq!(site.step(), None);
+    }
 }
 
 #[test]

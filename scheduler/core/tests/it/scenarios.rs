@@ -82,6 +82,10 @@ fn create(w: &mut World, words: &[&str], at: i64) {
             seconds: seconds(limit),
             nanos: 0,
         }),
+        stop_grace_time: after(words, "grace").map(|grace| Duration {
+            seconds: seconds(grace),
+            nanos: 0,
+        }),
         ..JobConstraints::default()
     });
     let spec = JobSpec {

@@ -13,18 +13,25 @@ const TRIES: usize = 64;
 
 impl<'a> Room<'a> {
     /// When all nodes of a job are expected to be free for it, and which; `None`: there are too few nodes. If it has reserved `nodes`
-    /// already, it keeps them unless others are certain to be free earlier.
+    /// already, it keeps them unless others are certain to be free earlier. `with_away`: whether nodes that do not answer may be chosen.
     pub(crate) fn reserve(
         &mut self,
         waits: &Waiting<'_>,
         now: i64,
         avoided: &[&str],
         nodes: &[String],
+        with_away: bool,
     ) -> Option<Reservation<'a>> {
         let count = usize::try_from(waits.shape.fewest).ok()?;
         let current = self.reserve_on(waits, now, avoided, nodes);
         let enough = count.saturating_add(avoided.len());
         let mut times = self.free_times(waits.shape.part, enough, now, waits.length);
+        if with_away && current.is_none() {
+            for index in self.away.clone() {
+                self.ask([index].into_iter());
+                times.extend(self.times_of(&[index], waits, now).into_iter().flatten());
+            }
+        }
         if !avoided.is_empty() {
             let is_avoided = |node: &Berth| avoided.contains(&&*node.name);
             times.retain(|(_, index)| !self.berths.get(*index).is_some_and(is_avoided));
@@ -64,7 +71,8 @@ impl<'a> Room<'a> {
         let spots = nodes.iter().map(|name| {
             let index = self.fleet?.place(name).ok()?;
             let spot = self.spots.get(index)?;
-            (spot.serves && !spot.is_closed && !avoided.contains(&name.as_str())).then_some(index)
+            ((spot.serves || spot.is_away) && !spot.is_closed && !avoided.contains(&name.as_str()))
+                .then_some(index)
         });
         let spots: Vec<usize> = spots.collect::<Option<_>>()?;
         self.look_ahead(now);
@@ -87,7 +95,10 @@ impl<'a> Room<'a> {
         waits: &Waiting<'_>,
         now: i64,
     ) -> Option<Vec<(i64, usize)>> {
-        let time = |index: usize| self.free_from(index, waits.shape.part, now, waits.length);
+        let time = |index: usize| {
+            let from = now.saturating_add(self.spots.get(index)?.is_away.into());
+            self.free_from(index, waits.shape.part, from, waits.length)
+        };
         spots
             .iter()
             .map(|index| Some((time(*index)?, *index)))

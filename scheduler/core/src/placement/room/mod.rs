@@ -40,6 +40,8 @@ pub(crate) struct Room<'a> {
     most_gpus: u32,
     /// Nodes of which nobody holds any part.
     whole: BTreeSet<usize>,
+    /// Open nodes that do not answer.
+    away: Vec<usize>,
     /// Where the nodes are in the network; `None`: nobody said.
     domains: Option<&'a Domains>,
     /// What this plan takes and keeps, and when nodes are closed.
@@ -55,6 +57,8 @@ struct Spot {
     free: Part,
     /// Whether it takes work.
     serves: bool,
+    /// Whether it would, but does not answer. It can still be reserved: agents are away for a moment at each restart and change of leader.
+    is_away: bool,
     /// Whether it is drained, or reserved for others now.
     is_closed: bool,
     /// Whether it has uses beyond what runs.
@@ -123,6 +127,7 @@ impl<'a> Room<'a> {
             gpus: 0,
             most_gpus: 0,
             whole: BTreeSet::new(),
+            away: Vec::new(),
             domains: fleet.and_then(Fleet::domains),
             uses: BTreeMap::new(),
             taken: BTreeMap::new(),
@@ -131,9 +136,11 @@ impl<'a> Room<'a> {
         let mut open = Vec::new();
         let mut whole = Vec::new();
         for (index, berth) in berths.iter().enumerate() {
+            let is_away = berth.serves && absent(&berth.name);
             let mut spot = Spot {
                 free: berth.free,
-                serves: berth.serves && !absent(&berth.name),
+                serves: berth.serves && !is_away,
+                is_away,
                 is_closed: false,
                 is_planned: false,
             };
@@ -141,11 +148,14 @@ impl<'a> Room<'a> {
                 room.serving += 1;
                 room.gpus = room.gpus.saturating_add(berth.size.gpus);
                 room.most_gpus = room.most_gpus.max(berth.size.gpus);
-                if berth.is_reserved {
-                    room.close(index, &mut spot, now);
-                }
             } else {
                 spot.free = Part::default();
+            }
+            if berth.serves && berth.is_reserved {
+                room.close(index, &mut spot, now);
+            }
+            if is_away && !spot.is_closed {
+                room.away.push(index);
             }
             if spot.free.whole_node {
                 whole.push(index);
@@ -234,9 +244,11 @@ impl<'a> Room<'a> {
         nodes.filter_map(|(node, spot)| (!spot.is_closed).then_some(node))
     }
 
-    /// The nodes on which nothing is planned or closed while a job of this length would run.
+    /// The nodes on which nothing is planned or closed while a job of this length would run. One that does not answer counts only if it has
+    /// room for the part without any preemption.
     pub(super) fn unreserved(
         &self,
+        part: Part,
         now: i64,
         length: Length,
     ) -> impl Iterator<Item = (usize, &'a Berth)> {
@@ -244,7 +256,8 @@ impl<'a> Room<'a> {
         nodes.filter_map(move |((index, node), spot)| {
             let mut planned = self.uses.get(&index).into_iter().flatten();
             let is_planned = planned.any(|held| held.from <= now || held.meets(now, length));
-            (spot.serves && !spot.is_closed && !is_planned).then_some((index, node))
+            let is_usable = spot.serves || spot.is_away && part.is_in(node.free);
+            (is_usable && !spot.is_closed && !is_planned).then_some((index, node))
         })
     }
 
@@ -497,7 +510,7 @@ impl Use<'_> {
     /// Whether it begins while a job of this length may still run that starts at `from`.
     fn meets(&self, from: i64, length: Length) -> bool {
         let takes = match self.hold {
-            Hold::Firm => length.limit,
+            Hold::Firm => length.at_most(),
             Hold::Estimated => length.longest,
             Hold::Claim => NEVER,
         };

@@ -39,6 +39,12 @@ impl State {
         cluster.is_some_and(|cluster| is_guest(cluster, workspace))
     }
 
+    /// Whether a job's workspace is a guest of the cluster, or was one and still has jobs running there. Both are resource names.
+    pub fn is_guest_on(&self, cluster: &str, job: &str) -> bool {
+        let cluster = self.clusters.get(cluster);
+        cluster.is_some_and(|cluster| present(cluster).skip(1).any(|it| it == workspace_of(job)))
+    }
+
     /// The cluster that a job of `workspace` means by `id`. A name in its own workspace that no cluster has stands for the shared cluster
     /// of that name, because clients expand short names before they send them.
     pub(crate) fn cluster_meant(

@@ -128,7 +128,9 @@ impl Inside {
         let spec = self.0.state().job(job).and_then(|job| job.spec.clone());
         if let Some(cluster) = spec.and_then(|spec| spec.cluster) {
             // It may be the cluster of another workspace.
-            streams::require(&self.0, Need::Role(Role::Contributor), &cluster.id)?;
+            if !self.0.state().is_guest_on(&cluster.id, job) {
+                streams::require(&self.0, Need::Role(Role::Contributor), &cluster.id)?;
+            }
         }
         place::of_job(&self.0.state(), job, node, rank)
     }

@@ -43,6 +43,14 @@ fn two_teams_share_a_node_and_see_nothing_of_each_other() {
     let has_started = || Ok(ask("bob", logs).stdout.contains("gpu 0").then_some(()));
     wait_until("bob's job prints", Duration::from_secs(60), has_started).unwrap();
     assert!(said("bob", logs).starts_with(&BOB.to_string()));
+    assert_eq!(
+        said("bob", "job exec -n speech/runs/merger -- id -u").trim(),
+        BOB.to_string()
+    );
+    assert_ne!(
+        ask("ann", "job exec -n speech/runs/merger -- id -u").status,
+        0
+    );
     let look = "id -u; echo gpu $CUDA_VISIBLE_DEVICES; cat /proc/[0-9]*/cmdline | grep -ac 'sleep.98[7]'; true";
     let printed = site.run("ann", &["run", "-c", CLUSTER, "--gpus", "1", "--", look]);
     assert_eq!(printed.success().unwrap(), format!("{ANN}\ngpu 1\n0\n"));

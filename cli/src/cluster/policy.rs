@@ -20,7 +20,7 @@ pub(crate) struct PolicyArgs {
     /// Which job goes first among those of one priority [default: fairshare]
     #[arg(long, value_enum)]
     order: Option<Order>,
-    /// How many jobs that do not fit hold a reservation; 0: nobody passes a job that waits for nodes [default: 4]
+    /// How many jobs that do not fit hold a reservation; 0: no job passes one that waits for nodes [default: 4]
     #[arg(long, value_name = "COUNT")]
     backfill_depth: Option<u32>,
     /// After this time GPU-time that a user had counts half, such as P7D [default: 7 days]

@@ -223,6 +223,14 @@ fn array(job: &Job) -> String {
 }
 
 /// Failures that were retried, of those that may be.
+fn time_limit(job: &Job) -> String {
+    let constraints = job.spec.as_ref().and_then(|spec| spec.constraints.as_ref());
+    let limit = constraints.and_then(|it| it.max_wall_clock_time.as_ref());
+    limit
+        .map(trainyard_shared::duration::format)
+        .unwrap_or_default()
+}
+
 fn retries(job: &Job) -> String {
     let allowed = job
         .spec
@@ -282,6 +290,7 @@ fn details(job: &Job, explained: &JobExplanation, logs: &str, now: &Timestamp) -
                 .unwrap_or_default()
                 .to_string(),
         )
+        .add("Time limit", time_limit(job))
         .add("User", &job.user)
         .add("Array", array(job))
         .add("Depends on", depends_on(job))

@@ -7,6 +7,11 @@
 //! at their own limit blocks no other user, and a workspace at its limit no other workspace. `placement::kept_quota` finds the first jobs. `apply`
 //! verifies usage alone and knows no claims.
 
+#![expect(
+    clippy::result_large_err,
+    reason = "a refusal is an ordinary result here, and a box would cost an allocation for each job"
+)]
+
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 

@@ -17,7 +17,7 @@ use trainyard_shared::names::last_segment;
 
 use crate::attempt::phase_of;
 use crate::capacity;
-use crate::facts::{has_several_clusters, node_is_involved, queue_key, workspace_of};
+use crate::facts::{clusters_of, has_several_clusters, node_is_involved, queue_key, workspace_of};
 use crate::location;
 use crate::placement::{
     Found, Look, admission, are_shares_set, grow_clusters, likeliest_cluster, look,
@@ -88,10 +88,19 @@ impl State {
             return blockers;
         }
         if job.held {
-            blockers.push(blocker(
-                Reason::Held(JobHeld {}),
-                "trainyard job release lets it start",
-            ));
+            let workspace = workspace_of(&job.name);
+            let is_closed = |cluster: &str| {
+                workspace_of(cluster) != workspace
+                    && !job.user.is_empty()
+                    && !self.may_use(&job.user, workspace, cluster)
+            };
+            let remedy = match clusters_of(job).find(|it| is_closed(it)) {
+                Some(cluster) => format!(
+                    "{cluster} is not shared with its workspace; move the job with trainyard job update -c CLUSTER, then release it"
+                ),
+                None => "trainyard job release lets it start".to_owned(),
+            };
+            blockers.push(blocker(Reason::Held(JobHeld {}), remedy));
             return blockers;
         }
         if job.awaits_recovery {

@@ -90,9 +90,12 @@ impl State {
         before: &JobSpec,
         spec: &mut JobSpec,
     ) -> Result<(), FieldViolation> {
+        // A limit from before the maximum was lowered may be shortened to any value.
+        let times = time_of(before).zip(time_of(spec));
+        let is_shortened = times.is_some_and(|(old, new)| new.seconds < old.seconds);
         if clusters(before) != clusters(spec) {
             self.apply_job_limits(spec)
-        } else if time_of(before) != time_of(spec) {
+        } else if time_of(before) != time_of(spec) && !is_shortened {
             self.limit_time_in_all(spec)
         } else {
             Ok(())

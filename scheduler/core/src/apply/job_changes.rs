@@ -99,6 +99,7 @@ impl State {
         }
         self.reapply_job_limits(&before, &mut spec)
             .map_err(|violation| Refusal::invalid(name, vec![violation]))?;
+        self.check_extension(context, name, &spec)?;
         self.leave_queue(name);
         if let Some(job) = self.jobs.get_mut(name) {
             if has(HELD) {

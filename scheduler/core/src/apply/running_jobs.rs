@@ -4,14 +4,19 @@
 
 use trainyard_proto::store::v1::UpdateJob;
 use trainyard_proto::v1::{
-    Attempt, AttemptNodePhase, AttemptPhase, AttemptSignal, Job, JobConstraints,
+    Attempt, AttemptNodePhase, AttemptPhase, AttemptSignal, ExecutionState, Job, JobConstraints,
+    JobSpec,
 };
+use trainyard_shared::health::effective_start;
 
 use super::Context;
 use super::job_changes::CONSTRAINTS;
 use crate::attempt::{self, phase_of};
+use crate::facts::workspace_of;
 use crate::outcome::Refusal;
+use crate::query::DEFAULT_WALL_CLOCK_S;
 use crate::state::State;
+use crate::windows;
 
 /// Signals that an attempt remembers for nodes that are out of reach.
 const KEPT_SIGNALS: usize = 16;
@@ -60,6 +65,47 @@ impl State {
             });
         }
         self.job_changed(context, name);
+        Ok(())
+    }
+
+    /// Refuses a longer time limit that would let a running job reach into a reservation of one of its nodes.
+    pub(super) fn check_extension(
+        &self,
+        context: &Context,
+        name: &str,
+        wanted: &JobSpec,
+    ) -> Result<(), Refusal> {
+        let job = self
+            .jobs
+            .model(name)
+            .filter(|job| job.execution_state() == ExecutionState::Running);
+        let Some((spec, attempt)) = job.and_then(|job| job.spec.as_ref().zip(job.attempts.last()))
+        else {
+            return Ok(());
+        };
+        let end = |spec: &JobSpec| {
+            let limit = spec
+                .constraints
+                .as_ref()
+                .and_then(|it| it.max_wall_clock_time);
+            let start = attempt.start_time.unwrap_or_default().seconds;
+            start.saturating_add(limit.map_or(DEFAULT_WALL_CLOCK_S, |it| it.seconds))
+        };
+        let (before, after) = (end(spec), end(wanted));
+        for node in attempt
+            .nodes
+            .iter()
+            .filter_map(|part| self.nodes.get(&part.node))
+        {
+            let mut reserved = windows::foreign(node, workspace_of(name), &context.now);
+            if reserved.any(|it| (before..after).contains(&effective_start(it).seconds)) {
+                let message = format!(
+                    "with this limit {name} would run into a reservation of {0}; choose a limit that ends before it (see trainyard node show -n {0})",
+                    node.name
+                );
+                return Err(Refusal::precondition(name, message));
+            }
+        }
         Ok(())
     }
 

@@ -156,6 +156,30 @@ fn an_extension_counts_even_if_the_old_limit_was_already_reported() {
 }
 
 #[test]
+fn an_extension_does_not_reach_into_a_reservation_of_the_node() {
+    let mut w = started();
+    report(&mut w, Running, Some(60), false);
+    let start = prost_types::Timestamp {
+        seconds: w.now + 600,
+        nanos: 0,
+    };
+    w.ok(Kind::ReserveNode(store::ReserveNode {
+        node: "nodes/n1".into(),
+        reservation: Some(NodeReservation {
+            start_time: Some(start),
+            ..Default::default()
+        }),
+    }));
+    refused(
+        &mut w,
+        "j",
+        with_limit(JobAction::Update, 3_600),
+        "would run into a reservation of nodes/n1",
+    );
+    change(&mut w, &["j"], with_limit(JobAction::Update, 300)).unwrap();
+}
+
+#[test]
 fn what_a_running_job_cannot_follow_is_refused() {
     let mut w = started();
     report(&mut w, Preparing, Some(60), false);

@@ -29,7 +29,7 @@ pub(super) fn share(s: &Step) -> store::ShareCluster {
     let guest = |is_named: bool| is_named.then(|| workspace(0)).into_iter().collect();
     store::ShareCluster {
         name: cluster(s.a, s.b),
-        add: guest(s.c % 4 > 0),
+        add: guest(!s.c.is_multiple_of(4)),
         remove: guest(s.c.is_multiple_of(4) || s.c == 1),
     }
 }
@@ -157,7 +157,11 @@ pub(super) fn spec(s: &Step) -> JobSpec {
         mount_volumes: (s.c > 230).then(|| mounts("d")),
         resources_per_node: (s.d.is_multiple_of(2)).then(|| ResourcesPerNode {
             gpus: Some(u32::from(s.c % 4)),
-            gpu_memory_gb: if s.c % 4 > 0 && s.d % 10 == 4 { 40 } else { 0 },
+            gpu_memory_gb: if !s.c.is_multiple_of(4) && s.d % 10 == 4 {
+                40
+            } else {
+                0
+            },
             ..Default::default()
         }),
         constraints: (s.d.is_multiple_of(3)).then(|| {

@@ -17,7 +17,7 @@ type Allocation = (String, u32, String);
 
 fn all_jobs(state: &State) -> Vec<Job> {
     let jobs = state.jobs("workspaces/-/experiments/-", "", usize::MAX);
-    jobs.iter().map(|job| Job::clone(job)).collect()
+    jobs.iter().map(Job::clone).collect()
 }
 
 fn allocations_of(job: &Job) -> impl Iterator<Item = Allocation> {

@@ -197,7 +197,7 @@ impl Site {
             .state
             .jobs("workspaces/-/experiments/-", "", usize::MAX);
         let found = all.iter().filter(|job| job.execution_state() == state);
-        found.map(|job| Job::clone(job)).collect()
+        found.map(Job::clone).collect()
     }
 
     fn runs(&self, id: &str) -> bool {

@@ -110,7 +110,7 @@ fn create(w: &mut World, words: &[&str], at: i64) {
     }));
 }
 
-/// A workspace whose cluster `c` scales by itself, or has a fixed number of nodes; or a guest on the cluster of `w`.
+/// A workspace whose cluster `c` scales automatically or has a fixed size, or a guest on the cluster of `w`.
 fn workspace(w: &mut World, words: &[&str]) {
     let number = |word| after(words, word).map(|number| number.parse::<u32>().unwrap());
     let name = format!("workspaces/{}", words[1]);

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use trainyard_shared::variables::{self, is_reserved, reference};
+use trainyard_shared::job::variables::{self, is_reserved, reference};
 
 /// Largest `NAME=VALUE` that the kernel gives to a program, with a byte for its end.
 const ONE_MAX: usize = variables::MAX_VARIABLE_BYTES;

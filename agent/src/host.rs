@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use tracing::warn;
-use trainyard_shared::traces::Traces;
+use trainyard_shared::daemon::traces::Traces;
 
 use crate::container::Runtime;
 use crate::disk::Disk;

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use clap::Args;
 use trainyard_proto::v1::JoinGroupRequest;
-use trainyard_shared::atomic_file;
-use trainyard_shared::join::{self, agent_toml};
+use trainyard_shared::client::join::{self, agent_toml};
+use trainyard_shared::daemon::atomic_file;
 use trainyard_shared::outln;
 use trainyard_shared::tls::JoinToken;
 

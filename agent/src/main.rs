@@ -13,8 +13,8 @@ use trainyard_agent::config::{
 use trainyard_agent::os::systemd;
 use trainyard_agent::program::{Role, fork_server};
 use trainyard_agent::{daemon, join};
-use trainyard_shared::manual::{DAEMONS, ManualArgs};
-use trainyard_shared::telemetry;
+use trainyard_shared::daemon::logging;
+use trainyard_shared::daemon::man_pages::{DAEMONS, ManualArgs};
 
 /// Exit status of bad settings or usage.
 const EXIT_CONFIG: u8 = 2;
@@ -133,7 +133,7 @@ struct Options {
     work_keep_mib: Option<u64>,
     /// Form of the agent's own log: text or json.
     #[arg(long, env = "TRAINYARD_AGENT_LOG_FORMAT", default_value = "text")]
-    log_format: telemetry::Format,
+    log_format: logging::Format,
 }
 
 fn main() -> ExitCode {
@@ -159,29 +159,29 @@ fn main() -> ExitCode {
             return match manual.write(&Cli::command(), DAEMONS) {
                 Ok(()) => ExitCode::SUCCESS,
                 Err(error) => {
-                    telemetry::fatal("trainyard-agent", &error);
+                    logging::fatal("trainyard-agent", &error);
                     ExitCode::FAILURE
                 }
             };
         }
     };
     let format = options.log_format;
-    if let Err(error) = telemetry::init("trainyard-agent", tracing::Level::INFO, format) {
-        telemetry::fatal("trainyard-agent", &error);
+    if let Err(error) = logging::init("trainyard-agent", tracing::Level::INFO, format) {
+        logging::fatal("trainyard-agent", &error);
         return ExitCode::from(EXIT_CONFIG);
     }
     let config = match options.clone().read() {
         Ok(config) => config,
         Err(error) => {
-            telemetry::fatal("trainyard-agent", &error);
+            logging::fatal("trainyard-agent", &error);
             return ExitCode::from(EXIT_CONFIG);
         }
     };
     if !run {
         return check(&config);
     }
-    if let Err(error) = telemetry::set_level(&config.log) {
-        telemetry::fatal("trainyard-agent", &error);
+    if let Err(error) = logging::set_level(&config.log) {
+        logging::fatal("trainyard-agent", &error);
         return ExitCode::from(EXIT_CONFIG);
     }
     serve(config, options)
@@ -198,7 +198,7 @@ fn join(args: &join::JoinArgs) -> ExitCode {
     match joined {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            telemetry::fatal("trainyard-agent", &error);
+            logging::fatal("trainyard-agent", &error);
             ExitCode::FAILURE
         }
     }
@@ -237,7 +237,7 @@ fn serve(config: Config, options: Options) -> ExitCode {
     let runtime = match runtime {
         Ok(runtime) => runtime,
         Err(error) => {
-            telemetry::fatal("trainyard-agent", &error);
+            logging::fatal("trainyard-agent", &error);
             return ExitCode::FAILURE;
         }
     };
@@ -250,7 +250,7 @@ fn serve(config: Config, options: Options) -> ExitCode {
     match result {
         Ok(asked) => ExitCode::from(asked.exit_status()),
         Err(error) => {
-            telemetry::fatal("trainyard-agent", &error);
+            logging::fatal("trainyard-agent", &error);
             ExitCode::from(error.exit_status())
         }
     }

@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tonic::Status;
-use trainyard_shared::overload;
-use trainyard_shared::room::Room;
+use trainyard_shared::rpc::fair_limit::Room;
+use trainyard_shared::rpc::overload;
 
 /// When one who got no permit shall come back.
 const COME_BACK: Duration = Duration::from_secs(1);

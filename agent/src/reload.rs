@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use tracing::{error, info};
-use trainyard_shared::renewal::take_new;
-use trainyard_shared::stop::Reload;
-use trainyard_shared::telemetry;
+use trainyard_shared::client::renewal::take_new;
+use trainyard_shared::daemon::logging;
+use trainyard_shared::daemon::stop_signals::Reload;
 use trainyard_shared::tls::{Live, TlsError};
 
 use crate::config::{Config, ConfigError};
@@ -48,7 +48,7 @@ fn take(host: &Host, old: &Config, new: &Config, certificate: Result<bool, TlsEr
         Ok(false) => {}
         Err(error) => error!("the certificate stays as it was: {error}"),
     }
-    match telemetry::set_level(&new.log) {
+    match logging::set_level(&new.log) {
         Ok(true) => taken.push("log"),
         Ok(false) => {}
         Err(error) => error!("log: {error}"),

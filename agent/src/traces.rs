@@ -3,8 +3,8 @@
 //! When a step began is part of the attempt's record, so that an agent that starts again sends the whole of it.
 
 use trainyard_proto::v1::{Assignment, AttemptNodePhase};
-use trainyard_shared::traces::otlp::Span;
-use trainyard_shared::traces::{Context, Ratio, SpanId, TraceId, Traces, now};
+use trainyard_shared::daemon::traces::otlp::Span;
+use trainyard_shared::daemon::traces::{Context, Ratio, SpanId, TraceId, Traces, now};
 
 use crate::config::Config;
 use crate::layout::last_segment;
@@ -156,8 +156,8 @@ fn node(assignment: &Assignment) -> &str {
 #[cfg(test)]
 mod tests {
     use trainyard_proto::v1::AttemptNode;
-    use trainyard_shared::traces::Table;
-    use trainyard_shared::traces::collector::Standin;
+    use trainyard_shared::daemon::traces::Table;
+    use trainyard_shared::daemon::traces::collector::Standin;
 
     use super::*;
     use crate::record::Problem;

@@ -12,8 +12,8 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tracing::{info, warn};
 use trainyard_proto::v1::Trust;
-use trainyard_shared::renewal::Wanted;
-use trainyard_shared::task;
+use trainyard_shared::client::renewal::Wanted;
+use trainyard_shared::daemon::spawn;
 use trainyard_shared::tls::{self, Gate, Live, Rules};
 
 use crate::os::file::replace;
@@ -89,7 +89,7 @@ impl Trusted {
         let older = lock(&self.unkept).replace(trust.clone());
         if older.is_some() {
             // Whoever was to bring that one along takes this one. A disk that hangs must not use up all threads.
-            return task::spawn(async {});
+            return spawn::spawn(async {});
         }
         let this = Arc::clone(self);
         tokio::task::spawn_blocking(move || this.follow())

@@ -3,7 +3,7 @@
 
 use clap::{Parser, Subcommand};
 
-use trainyard_shared::manual::ManualArgs;
+use trainyard_shared::daemon::man_pages::ManualArgs;
 
 use crate::flags::GlobalArgs;
 use crate::{

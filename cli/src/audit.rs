@@ -51,9 +51,9 @@ fn shape(record: &AuditRecord, format: Format) -> Result<String, Error> {
     Ok(match format {
         Format::Table => line(record),
         Format::Name => format!("{}\n", record.resource),
-        Format::Json => json_line(&trainyard_shared::json::to_json(record)),
+        Format::Json => json_line(&trainyard_shared::text::json::to_json(record)),
         Format::Yaml => {
-            let text = serde_yaml_ng::to_string(&trainyard_shared::json::to_json(record))
+            let text = serde_yaml_ng::to_string(&trainyard_shared::text::json::to_json(record))
                 .map_err(|error| Error::failure(format!("cannot print YAML: {error}")))?;
             format!("---\n{text}")
         }

@@ -11,8 +11,8 @@ use serde_json::json;
 use tonic::Streaming;
 use trainyard_proto::v1::backup_service_client::BackupServiceClient;
 use trainyard_proto::v1::{Backup, BackupChunk, StreamBackupRequest};
-use trainyard_shared::join::what_to_keep;
-use trainyard_shared::time;
+use trainyard_shared::client::join::what_to_keep;
+use trainyard_shared::text::time;
 
 use crate::console::note;
 use crate::context::Context;

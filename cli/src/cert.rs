@@ -10,8 +10,9 @@ use prost_types::Timestamp;
 use trainyard_proto::v1::{
     Certificate, ListAuthoritiesRequest, ListCertificatesRequest, RevokeCertificateRequest,
 };
+use trainyard_shared::client::renewal;
+use trainyard_shared::daemon::atomic_file;
 use trainyard_shared::tls::{Identity, trusted};
-use trainyard_shared::{atomic_file, renewal};
 
 use crate::console::{confirm, note};
 use crate::context::Context;

@@ -4,7 +4,7 @@
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value};
 use toml::Table as Toml;
-use trainyard_shared::atomic_file;
+use trainyard_shared::daemon::atomic_file;
 use trainyard_shared::names::check_id;
 
 use crate::context::Context;

@@ -93,9 +93,9 @@ fn shape(event: &WatchEvent, format: Format) -> Result<String, Error> {
     Ok(match format {
         Format::Table => line(event),
         Format::Name => format!("{}\n", event.name),
-        Format::Json => json_line(&trainyard_shared::json::to_json(event)),
+        Format::Json => json_line(&trainyard_shared::text::json::to_json(event)),
         Format::Yaml => {
-            let text = serde_yaml_ng::to_string(&trainyard_shared::json::to_json(event))
+            let text = serde_yaml_ng::to_string(&trainyard_shared::text::json::to_json(event))
                 .map_err(|error| Error::failure(format!("cannot print YAML: {error}")))?;
             format!("---\n{text}")
         }

@@ -138,7 +138,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
                 }
                 Format::Json | Format::Yaml => context
                     .output()
-                    .value(&trainyard_shared::json::to_json(&answer))?,
+                    .value(&trainyard_shared::text::json::to_json(&answer))?,
             }
         }
         Command::Wait(args) => {

@@ -145,5 +145,5 @@ pub(crate) struct WaitArg {
 
 /// Reads a duration such as `120s`, `2h`, `PT2M` or `0.00:02:00`.
 pub(crate) fn duration(text: &str) -> Result<prost_types::Duration, String> {
-    trainyard_shared::duration::parse(text).map_err(|error| error.to_string())
+    trainyard_shared::text::duration::parse(text).map_err(|error| error.to_string())
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use clap::Args;
 use tonic::Status;
 use trainyard_proto::v1::{Job, ListJobsRequest};
-use trainyard_shared::facts::array_name;
+use trainyard_shared::job::accessors::array_name;
 use trainyard_shared::names::JobName;
 
 use crate::api::{Api, Query};

@@ -90,7 +90,7 @@ fn print_new(output: Output, new: &CreateJoinTokenResponse) -> Result<(), Error>
             write(&format!("{}\n", line(&token, new)))
         }
         Format::Json | Format::Yaml => output.value(&json!({
-            "joinToken": trainyard_shared::json::to_json(&token),
+            "joinToken": trainyard_shared::text::json::to_json(&token),
             "value": new.value,
             "schedulers": new.schedulers,
         })),

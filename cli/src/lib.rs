@@ -63,7 +63,7 @@ mod workspace;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser};
-use trainyard_shared::manual::COMMANDS;
+use trainyard_shared::daemon::man_pages::COMMANDS;
 
 use args::{Arguments, Noun};
 use context::Context;

@@ -6,7 +6,8 @@ use trainyard_proto::v1::{
     DeleteNodeRequest, ExecStart, GetNodeRequest, Gpu, GpuSource, Inventory, JoinTokenKind,
     MarkNodeLostRequest, Node, NodeSetupPhase, NodeState, PowerState, RetryNodeRequest,
 };
-use trainyard_shared::{health, hidden};
+use trainyard_shared::health;
+use trainyard_shared::rpc::redact;
 
 use crate::console::{Console, confirm, confirm_delete};
 use crate::context::Context;
@@ -342,8 +343,8 @@ fn details(node: &Node, now: &Timestamp) -> String {
             "Runs",
             node.attempts
                 .iter()
-                .map(|attempt| match attempt.starts_with(hidden::JOB) {
-                    true => hidden::JOB_TEXT.to_owned(),
+                .map(|attempt| match attempt.starts_with(redact::JOB) {
+                    true => redact::JOB_TEXT.to_owned(),
                     false => attempt.clone(),
                 }),
         )

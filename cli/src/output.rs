@@ -83,7 +83,10 @@ impl Output {
                 write(&names.collect::<String>())
             }
             Format::Json | Format::Yaml => self.value(&serde_json::Value::Array(
-                items.iter().map(trainyard_shared::json::to_json).collect(),
+                items
+                    .iter()
+                    .map(trainyard_shared::text::json::to_json)
+                    .collect(),
             )),
         }
     }
@@ -97,7 +100,7 @@ impl Output {
         match self.format {
             Format::Table => write(&details(item)),
             Format::Name => write(&format!("{}\n", item.resource_name())),
-            Format::Json | Format::Yaml => self.value(&trainyard_shared::json::to_json(item)),
+            Format::Json | Format::Yaml => self.value(&trainyard_shared::text::json::to_json(item)),
         }
     }
 
@@ -136,7 +139,7 @@ pub(crate) fn json_line(value: &serde_json::Value) -> String {
 fn escaped(json: &str) -> String {
     let mut out = String::with_capacity(json.len());
     for character in json.chars() {
-        if trainyard_shared::escape::is_unsafe(character) && character != '\n' {
+        if trainyard_shared::text::escape::is_unsafe(character) && character != '\n' {
             out.push_str(&format!("\\u{:04x}", u32::from(character)));
         } else {
             out.push(character);

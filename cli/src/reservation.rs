@@ -37,10 +37,10 @@ pub(crate) struct ReserveArgs {
     #[arg(short, long, alias = "node", value_name = "NODE")]
     name: String,
     /// When it begins, such as 2031-05-17T08:30:00Z [default: now]
-    #[arg(long, value_name = "TIME", value_parser = trainyard_shared::time::parse)]
+    #[arg(long, value_name = "TIME", value_parser = trainyard_shared::text::time::parse)]
     from: Option<Timestamp>,
     /// When it is over [default: when it is released]
-    #[arg(long, value_name = "TIME", value_parser = trainyard_shared::time::parse)]
+    #[arg(long, value_name = "TIME", value_parser = trainyard_shared::text::time::parse)]
     to: Option<Timestamp>,
     /// Workspace whose jobs may run [default: nobody's]
     #[arg(
@@ -66,7 +66,7 @@ pub(crate) struct ReleaseArgs {
     #[arg(short, long, alias = "node", value_name = "NODE")]
     name: String,
     /// Begin of the reservation that goes [default: all go]
-    #[arg(long, value_name = "TIME", value_parser = trainyard_shared::time::parse)]
+    #[arg(long, value_name = "TIME", value_parser = trainyard_shared::text::time::parse)]
     from: Option<Timestamp>,
 }
 

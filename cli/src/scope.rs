@@ -5,10 +5,10 @@
 use std::str::FromStr;
 
 use trainyard_proto::v1::ResourceId;
-use trainyard_shared::ids::{CLUSTER, EXPERIMENT, FILE_SERVER, JOB, spelled_out};
 use trainyard_shared::names::{
     ClusterName, ExperimentName, FileServerName, JobName, NameError, NodeName, WorkspaceName,
 };
+use trainyard_shared::text::short_names::{CLUSTER, EXPERIMENT, FILE_SERVER, JOB, spelled_out};
 
 use crate::defaults::{self, Key};
 use crate::error::Error;

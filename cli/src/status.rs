@@ -61,7 +61,7 @@ pub(crate) fn is_not_found(status: &Status) -> bool {
 pub(crate) fn is_too_old(status: &Status) -> bool {
     status.code() == Code::Unimplemented
         || status.get_details_error_info().is_some_and(|info| {
-            info.reason == trainyard_shared::reason::FEATURE_LEVEL
+            info.reason == trainyard_shared::rpc::reason::FEATURE_LEVEL
                 || info
                     .metadata
                     .get("role")

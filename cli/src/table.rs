@@ -89,7 +89,7 @@ impl Table {
 
 /// A cell stays on its line and carries no control characters (a name or a message must not drive the terminal).
 pub(crate) fn one_line(cell: &str) -> String {
-    cell.replace(trainyard_shared::escape::is_unsafe, " ")
+    cell.replace(trainyard_shared::text::escape::is_unsafe, " ")
 }
 
 /// Lines of `Label:  value` with the values in one column; for one resource. Entries without value are left out.

@@ -4,8 +4,8 @@ use std::borrow::Cow;
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{EstimateBasis, StartEstimate};
-use trainyard_shared::escape::is_unsafe;
-use trainyard_shared::hidden;
+use trainyard_shared::rpc::redact;
+use trainyard_shared::text::escape::is_unsafe;
 
 pub(crate) use crate::clock::now;
 
@@ -29,8 +29,8 @@ pub(crate) fn last_segment(name: &str) -> &str {
 
 /// The ids of a resource name without the collection names: `workspaces/w/clusters/c` gives `w/c`.
 pub(crate) fn ids(name: &str) -> String {
-    if name == hidden::JOB {
-        return hidden::JOB_TEXT.to_owned();
+    if name == redact::JOB {
+        return redact::JOB_TEXT.to_owned();
     }
     name.split('/')
         .skip(1)

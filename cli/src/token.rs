@@ -145,7 +145,7 @@ fn print_new(output: Output, new: &CreateTokenResponse) -> Result<(), Error> {
             write(&format!("{}\n", new.value))
         }
         Format::Json | Format::Yaml => output.value(&json!({
-            "token": trainyard_shared::json::to_json(&token),
+            "token": trainyard_shared::text::json::to_json(&token),
             "value": new.value,
         })),
     }

@@ -8,7 +8,8 @@ use trainyard_proto::v1::{
     SchedulingPriority, UpdateQuotaRequest, Usage, UsageGrouping, UserLimits,
 };
 use trainyard_shared::names::QuotaName;
-use trainyard_shared::{duration, validate};
+use trainyard_shared::text::duration;
+use trainyard_shared::validate;
 
 use crate::console::note;
 use crate::context::Context;
@@ -177,7 +178,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
                 Format::Json | Format::Yaml => context.output().value(&json!(
                     usages
                         .iter()
-                        .map(trainyard_shared::json::to_json)
+                        .map(trainyard_shared::text::json::to_json)
                         .collect::<Vec<_>>()
                 ))?,
             }
@@ -305,7 +306,7 @@ async fn report(context: &Context, args: ReportArgs) -> Result<(), Error> {
         }
         Format::Json | Format::Yaml => context
             .output()
-            .value(&trainyard_shared::json::to_json(&report)),
+            .value(&trainyard_shared::text::json::to_json(&report)),
     }
 }
 
@@ -356,7 +357,7 @@ fn csv(report: &ReportUsageResponse) -> String {
     for row in &report.rows {
         text.push_str(&format!(
             "{},{},{},{}\n",
-            trainyard_shared::escape::csv_cell(&row.name),
+            trainyard_shared::text::escape::csv_cell(&row.name),
             number(row.gpu_hours),
             number(row.node_hours),
             row.attempts

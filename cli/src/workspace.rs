@@ -10,7 +10,8 @@ use trainyard_proto::v1::{
     ListWorkspacesRequest, RetentionPolicy, StorageBinding, Workspace,
 };
 use trainyard_shared::client::new_request_id;
-use trainyard_shared::{duration, validate};
+use trainyard_shared::text::duration;
+use trainyard_shared::validate;
 
 use crate::bindings::{self, image_text, storage_text};
 use crate::console::{Console, confirm_delete};

@@ -4,7 +4,8 @@
 
 use libfuzzer_sys::fuzz_target;
 use trainyard_shared::file::{self, FileErrors, Format, Parsed};
-use trainyard_shared::{sweep, validate};
+use trainyard_shared::job::sweep;
+use trainyard_shared::validate;
 
 fn judge<M>(text: &str, result: Result<Parsed<M>, FileErrors>) -> Option<Parsed<M>> {
     // YAML ends a line at a bare carriage return as well.

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-use trainyard_shared::image::Reference;
+use trainyard_shared::job::image::Reference;
 
 use super::problem::Problem;
 use super::runner::Runner;

@@ -7,7 +7,7 @@
 //! | the job did not fail | keeps its result, with the warning `DiskFull` |
 
 use trainyard_proto::v1::{AttemptNodeStatus, BatchAiError};
-use trainyard_shared::facts::detail;
+use trainyard_shared::job::accessors::detail;
 
 use super::problem::{Problem, node_name};
 use super::runner::Runner;

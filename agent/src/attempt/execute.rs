@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::AttemptNodePhase;
-use trainyard_shared::signals;
+use trainyard_shared::text::signals;
 
 use tokio::sync::watch;
 

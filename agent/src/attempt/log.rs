@@ -15,7 +15,8 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tracing::{debug, warn};
-use trainyard_shared::{brief, escape, task};
+use trainyard_shared::daemon::spawn;
+use trainyard_shared::text::{escape, shorten};
 
 use crate::os::clock;
 use crate::paths::UserPath;
@@ -95,7 +96,7 @@ impl ExecutionLog {
     pub(crate) fn line(&mut self, text: &str) {
         let time = clock::rfc3339(&clock::wall());
         // A message of a program may have several lines; each stands under the same time.
-        let text = brief::cut(text.trim_end(), MAX_LINE).replace("\r\n", "\n");
+        let text = shorten::cut(text.trim_end(), MAX_LINE).replace("\r\n", "\n");
         let text = escape::lines(&text).replace('\n', &format!("\n{time} | "));
         debug!("{text}");
         if let Some(file) = &mut self.file
@@ -126,7 +127,7 @@ impl ExecutionLog {
         });
         let written = Arc::new(Notify::new());
         written.notify_one();
-        let task = task::spawn(copy_each(Arc::clone(&copy), Arc::clone(&written)));
+        let task = spawn::spawn(copy_each(Arc::clone(&copy), Arc::clone(&written)));
         self.publisher = Some(Publisher {
             copy,
             written,

@@ -40,7 +40,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use trainyard_proto::v1::{Assignment, AttemptNodeStatus, ObservedAttempt};
-use trainyard_shared::task;
+use trainyard_shared::daemon::spawn;
 
 use crate::host::Host;
 use crate::layout::{Facts, Layout};
@@ -70,7 +70,7 @@ impl Attempt {
         let runner = runner::Runner::new(Arc::clone(host), key, goal.subscribe(), found);
         Attempt {
             goal,
-            runner: task::spawn(Box::new(runner).run()),
+            runner: spawn::spawn(Box::new(runner).run()),
         }
     }
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use trainyard_proto::v1::Assignment;
-use trainyard_shared::signals;
+use trainyard_shared::text::signals;
 
 use super::runner::Runner;
 use super::timing::limit_s;

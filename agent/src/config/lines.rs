@@ -1,6 +1,6 @@
 //! Finds the places of keys in the text of `agent.toml`, for messages about mistakes.
 
-use trainyard_shared::settings::key_on;
+use trainyard_shared::daemon::settings::key_on;
 
 /// Where a key is set: the first line of its table that starts with it.
 pub(super) fn line_of(text: &str, key: &str) -> (usize, usize) {

@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use trainyard_proto::v1::ImageReference;
-use trainyard_shared::settings::{self, key_on, place};
-use trainyard_shared::traces;
+use trainyard_shared::daemon::settings::{self, key_on, place};
+use trainyard_shared::daemon::traces;
 
 use crate::health::program::Check;
 use crate::inventory::image;

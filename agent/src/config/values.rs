@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use trainyard_shared::hardware::{LABEL_RULE, MAX_LABELS, is_label};
-use trainyard_shared::{telemetry, traces};
+use trainyard_shared::daemon::{logging, traces};
+use trainyard_shared::job::hardware::{LABEL_RULE, MAX_LABELS, is_label};
 
 use super::{ConfigError, HttpSettings, Settings};
 use crate::health::program;
@@ -68,7 +68,7 @@ impl Settings {
             ));
         }
         if let Some(log) = &self.log {
-            let checked = telemetry::check_level(log);
+            let checked = logging::check_level(log);
             wrong.extend(checked.err().map(|why| value("log", why.to_string())));
         }
         if let Some(text) = &self.image {

@@ -9,7 +9,7 @@ use nix::sys::resource::{Resource, getrlimit};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio::process::Command;
 
-use trainyard_shared::image::Reference;
+use trainyard_shared::job::image::Reference;
 
 use super::command::{PATH, plain};
 use super::{Container, Login};

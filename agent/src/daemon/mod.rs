@@ -28,10 +28,11 @@ use trainyard_proto::v1::node_file_service_server::NodeFileServiceServer;
 use trainyard_proto::v1::node_inside_service_server::NodeInsideServiceServer;
 use trainyard_proto::v1::node_metrics_service_server::NodeMetricsServiceServer;
 use trainyard_proto::v1::node_task_service_server::NodeTaskServiceServer;
-use trainyard_shared::stop::{Asked, Reload, Stop};
-use trainyard_shared::task;
+use trainyard_shared::client::renewal;
+use trainyard_shared::daemon::spawn;
+use trainyard_shared::daemon::stop_signals::{Asked, Reload, Stop};
+use trainyard_shared::rpc::{http2, status_size};
 use trainyard_shared::tls::Guarded;
-use trainyard_shared::{fit, http2, renewal};
 
 use crate::config::Config;
 use crate::exports::{self, Exports};
@@ -71,11 +72,11 @@ pub async fn run(config: Config, read: reload::Read) -> Result<Asked, DaemonErro
     let changed = Reload::listen()?;
     let node = prepare(&config).await?;
     let (tls, host) = (node.tls.clone(), Arc::clone(&node.host));
-    task::spawn(reload::follow(changed, config.clone(), read, tls, host));
+    spawn::spawn(reload::follow(changed, config.clone(), read, tls, host));
     health::start(&node.host, &config.checks, node.tls.clone());
     let (tls, dir) = (node.tls.clone(), config.tls_dir.clone());
     let (servers, wanted) = (config.schedulers.clone(), node.trusted.renewal());
-    task::spawn(renewal::keep(tls, dir, servers, wanted));
+    spawn::spawn(renewal::keep(tls, dir, servers, wanted));
     metrics::sampler::start(&node.host);
     let recovered = recover(&config, &node).await?;
     hooks::start(&node.host);
@@ -191,9 +192,9 @@ async fn serve(config: Config, node: Prepared, recovered: Recovered) -> Result<A
     };
     if let Some(port) = monitoring {
         let (host, lease) = (Arc::clone(host), context.deadline.subscribe());
-        task::spawn(monitoring::serve(port, host, lease));
+        spawn::spawn(monitoring::serve(port, host, lease));
     }
-    let session = task::spawn(session::run(context, lease));
+    let session = spawn::spawn(session::run(context, lease));
     let on_ready = move || {
         info!("trainyard-agent ready node={} listen={listen}", config.node);
     };
@@ -258,12 +259,12 @@ async fn start_services(
     });
     let cluster_id = identity.cluster_id().to_owned();
     let inside = Inside::new(Arc::clone(host), cluster_id, config.allow_node_exec);
-    let serving = task::spawn(
+    let serving = spawn::spawn(
         http2::server(tonic::transport::Server::builder())
             // A scheduler that vanished must not keep its readers alive.
             .http2_keepalive_interval(Some(Duration::from_secs(20)))
             .http2_keepalive_timeout(Some(Duration::from_secs(10)))
-            .layer(fit::layer())
+            .layer(status_size::layer())
             .add_service(NodeFileServiceServer::new(files))
             .add_service(NodeInsideServiceServer::new(inside))
             .add_service(NodeMetricsServiceServer::new(metrics))

@@ -10,7 +10,7 @@ use std::time::Duration;
 use nix::fcntl::{Flock, FlockArg};
 use tracing::{info, warn};
 use trainyard_proto::v1::Inventory;
-use trainyard_shared::task;
+use trainyard_shared::daemon::spawn;
 use trainyard_shared::tls::{Identity, Live};
 
 use super::checks::{absolute, closed, identity, kernel};
@@ -145,7 +145,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         can_export: export_program.is_some(),
     });
     inventory.isolation_gaps = isolation_gaps;
-    task::spawn(async {
+    spawn::spawn(async {
         for shortcoming in systemd::shortcomings().await {
             warn!("{shortcoming}");
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tracing::warn;
 use trainyard_proto::v1::{Hello, Inventory};
-use trainyard_shared::task;
+use trainyard_shared::daemon::spawn;
 
 use crate::inventory::filter::GpuFilter;
 use crate::inventory::gpus::{self, Offer};
@@ -51,7 +51,7 @@ impl Registration {
             Gpus::Found(offer.as_ref().map_or_else(Vec::new, |o| o.gpus.clone()))
         };
         let (hello, receiver) = watch::channel(self.hello(now(&mut offered)));
-        task::spawn(async move {
+        spawn::spawn(async move {
             while offered.changed().await.is_ok() {
                 let new = self.hello(now(&mut offered));
                 hello.send_if_modified(|old| {

@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tracing::{info, warn};
-use trainyard_shared::task;
+use trainyard_shared::daemon::spawn;
 
 use crate::condition::error;
 use crate::host::Host;
@@ -30,7 +30,7 @@ const TELL_MAX: Duration = Duration::from_secs(4);
 pub(super) async fn leave(host: &Host, mut events: mpsc::Receiver<Event>) {
     let (lost, mut is_lost) = watch::channel(false);
     // The session renews the lease only while its events are taken.
-    task::spawn(async move {
+    spawn::spawn(async move {
         while let Some(event) = events.recv().await {
             if let Event::Desired(desired) = event {
                 lost.send_replace(desired.lost);

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use trainyard_proto::v1::Export;
-use trainyard_shared::task;
+use trainyard_shared::daemon::spawn;
 
 use crate::host::Host;
 use crate::os::user::Credentials;
@@ -68,7 +68,7 @@ impl Exports {
             reconciler::Reconciler::new(Arc::clone(host), settings, wanted.subscribe());
         Exports {
             wanted,
-            reconciler: task::spawn(reconciler.run()),
+            reconciler: spawn::spawn(reconciler.run()),
         }
     }
 

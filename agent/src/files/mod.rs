@@ -21,7 +21,7 @@ use trainyard_proto::v1::{
     FileChunk, FileInfo, ListNodeFilesRequest, ListNodeFilesResponse, ReadNodeFileRequest,
     SharedDirectory,
 };
-use trainyard_shared::task;
+use trainyard_shared::daemon::spawn;
 
 use crate::callers::admit_member;
 use crate::helper::Helper;
@@ -171,7 +171,7 @@ impl Files {
             if !asked.follow && !reading.exists().await {
                 return Err(Status::not_found(format!("{} is not there", asked.file)));
             }
-            task::spawn(reading.run(out));
+            spawn::spawn(reading.run(out));
         } else {
             let helper = self.helpers.take(&key.to_string())?;
             let mut path = directory.join(&name);
@@ -201,7 +201,7 @@ impl Files {
                     Err(error) => return Err(error),
                 }
             };
-            task::spawn(relay(sending, files, name, helper, out));
+            spawn::spawn(relay(sending, files, name, helper, out));
         }
         Ok(ReceiverStream::new(receiver))
     }

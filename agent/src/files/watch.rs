@@ -18,7 +18,7 @@ use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, WatchDescriptor};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
-use trainyard_shared::task;
+use trainyard_shared::daemon::spawn;
 
 /// Least time between two wakings.
 const PAUSE: Duration = Duration::from_millis(2);
@@ -64,7 +64,7 @@ impl Watcher {
             directories: Mutex::default(),
         });
         let weak = Arc::downgrade(&shared);
-        task::spawn(async move {
+        spawn::spawn(async move {
             while let Some(shared) = weak.upgrade() {
                 if shared.pass_on().await.is_err() {
                     return;

@@ -12,7 +12,7 @@ mod volumes;
 
 use std::sync::Arc;
 
-use trainyard_shared::task;
+use trainyard_shared::daemon::spawn;
 use trainyard_shared::tls::Live;
 
 use crate::condition::warning;
@@ -25,7 +25,7 @@ pub(crate) use volumes::{VolumeRequest, broken as broken_volume};
 /// Begins to look, and goes on for as long as the runtime lives. What is wrong with the disk is known when this returns.
 pub fn start(host: &Arc<Host>, checks: &[Check], tls: Live) {
     disk::glance(host);
-    task::spawn(disk::watch(Arc::clone(host)));
+    spawn::spawn(disk::watch(Arc::clone(host)));
     let lacks = host.containers.as_ref().and_then(Runtime::shortcoming);
     let lacks = lacks.map(|lacks| {
         let message = format!("containers may get no GPU: {lacks}; then start the agent again");
@@ -34,12 +34,12 @@ pub fn start(host: &Arc<Host>, checks: &[Check], tls: Live) {
     host.observed
         .set_conditions("containers", lacks.into_iter().collect());
     let observed = || host.observed.clone();
-    task::spawn(volumes::watch(Arc::clone(host)));
+    spawn::spawn(volumes::watch(Arc::clone(host)));
     let program = host.helper.program().path().to_owned();
-    task::spawn(processes::watch(program, observed()));
+    spawn::spawn(processes::watch(program, observed()));
     let node = host.node.clone();
-    task::spawn(certificate::watch(node, tls, observed()));
+    spawn::spawn(certificate::watch(node, tls, observed()));
     for check in checks {
-        task::spawn(program::watch(check.clone(), host.observed.clone()));
+        spawn::spawn(program::watch(check.clone(), host.observed.clone()));
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
-use trainyard_shared::task;
+use trainyard_shared::daemon::spawn;
 
 use crate::condition::warning;
 use crate::host::Host;
@@ -64,7 +64,7 @@ pub(crate) fn probe<F>(
         return;
     }
     let host = Arc::clone(host);
-    task::spawn(async move {
+    spawn::spawn(async move {
         let mut deadline = FIRST_PROBE;
         while !probe(deadline).await {
             deadline = (deadline * 2).min(LONGEST_PROBE);
@@ -79,7 +79,7 @@ pub(crate) fn mount_timed_out(host: &Arc<Host>, storage: Storage) {
         return;
     }
     let host = Arc::clone(host);
-    task::spawn(async move {
+    spawn::spawn(async move {
         let left = || {
             let last = host.hung_storage.0.borrow().get(&storage).copied()?;
             MOUNT_REPORTED.checked_sub(last.elapsed())

@@ -17,7 +17,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tracing::{info, warn};
-use trainyard_shared::task;
+use trainyard_shared::daemon::spawn;
 
 use crate::condition::error;
 use crate::config::HookConfig;
@@ -115,8 +115,8 @@ pub fn start(host: &Arc<Host>) {
             update(host, |faults| drop(faults.epilogs.insert(path, pending)));
         }
     }
-    task::spawn(mounts::watch(Arc::clone(host)));
-    task::spawn(retry_epilogs(Arc::clone(host)));
+    spawn::spawn(mounts::watch(Arc::clone(host)));
+    spawn::spawn(retry_epilogs(Arc::clone(host)));
 }
 
 /// Why no attempt may start on the node now, if there is a reason.

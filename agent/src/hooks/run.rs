@@ -14,7 +14,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
-use trainyard_shared::escape;
+use trainyard_shared::text::escape;
 
 use super::{Pending, lock_of};
 use crate::environment::Environment;

@@ -26,7 +26,7 @@ use trainyard_proto::v1::{
     ExecResponse, ExecStart, ForwardResponse, ForwardStart, InsideTarget, NodeExecRequest,
     NodeForwardRequest, NodeStorageRequest, StorageResponse, exec_request, forward_request,
 };
-use trainyard_shared::task;
+use trainyard_shared::daemon::spawn;
 
 use crate::callers::admit_member;
 use crate::host::Host;
@@ -116,7 +116,7 @@ impl NodeInsideService for Inside {
         let session = session::begin(&self.host, &target, start).await?;
         let (sender, answers) = mpsc::channel(QUEUED);
         let node = format!("nodes/{}", self.host.node);
-        task::spawn(async move {
+        spawn::spawn(async move {
             session.run(node, requests, sender).await;
             drop(permit);
         });
@@ -135,7 +135,7 @@ impl NodeInsideService for Inside {
         let connection = forward::connect(&self.host, &target, &start).await?;
         let (sender, answers) = mpsc::channel(QUEUED);
         let node = format!("nodes/{}", self.host.node);
-        task::spawn(async move {
+        spawn::spawn(async move {
             connection.run(node, requests, sender).await;
             drop(permit);
         });
@@ -155,7 +155,7 @@ impl NodeInsideService for Inside {
         let permit = self.errands.take(&place.user)?;
         let errand = storage::begin(&self.host, &place, &request).await?;
         let (sender, answers) = mpsc::channel(QUEUED);
-        task::spawn(async move {
+        spawn::spawn(async move {
             errand.run(requests, sender).await;
             drop(permit);
         });

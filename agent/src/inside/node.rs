@@ -1,7 +1,7 @@
 //! Runs commands of administrators on the host itself, as the agent's own user, in no job's name.
 
 use tokio::sync::oneshot;
-use trainyard_shared::task;
+use trainyard_shared::daemon::spawn;
 
 use crate::environment::Environment;
 use crate::host::Host;
@@ -75,7 +75,7 @@ pub(super) async fn enter(host: &Host, entry: Entry) -> Result<Entered, String> 
         dir: dir.clone(),
         ended,
     };
-    task::spawn(async move {
+    spawn::spawn(async move {
         let end = handle.wait().await;
         let _ = remove_tree(&dir);
         let _ = sender.send(end);

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tracing::{error, info, warn};
 use trainyard_proto::v1::NodeCondition;
-use trainyard_shared::task;
+use trainyard_shared::daemon::spawn;
 
 use super::gpus::{Answer, FoundGpu, GpuLoad, LastAnswer, Offer};
 use super::kernel_log::{Culprit, KERNEL_LOG, KernelLog, Report};
@@ -87,7 +87,7 @@ impl Driver {
             file,
             boot_id: boot_id.to_owned(),
         };
-        task::spawn(asking.run(waiting));
+        spawn::spawn(asking.run(waiting));
         Self(Some(Asked {
             offer: receiver,
             loads: loads_receiver,

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use sysinfo::{CpuRefreshKind, MemoryRefreshKind, RefreshKind, System};
 use trainyard_proto::v1::{Gpu, GpuSource, ImageReference, Inventory};
-use trainyard_shared::gpus::{closeness, in_order};
+use trainyard_shared::job::gpu_links::{closeness, in_order};
 
 use crate::helper::Helper;
 use crate::os::network::{hardware_address, interface_of};

@@ -32,7 +32,7 @@ mod visit;
 use std::path::PathBuf;
 
 use trainyard_proto::v1::{Assignment, Endpoint, JobSpec};
-use trainyard_shared::toolkit::Toolkit;
+use trainyard_shared::job::toolkit::Toolkit;
 
 use crate::container::Container;
 use crate::environment::{Environment, expand, for_shell};

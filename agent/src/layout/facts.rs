@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use trainyard_proto::v1::Assignment;
-use trainyard_shared::traces::Ratio;
+use trainyard_shared::daemon::traces::Ratio;
 
 use super::{LayoutError, Mpi};
 use crate::container::{self, Container};

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 use trainyard_proto::v1::PrintedMetric;
-use trainyard_shared::printed::numbers;
+use trainyard_shared::job::log_metrics::numbers;
 
 use crate::paths::beneath::open_root;
 

@@ -10,7 +10,7 @@ use trainyard_proto::v1::{
     AttemptMetrics, AttemptNodePhase, GetNodeMetricsRequest, GpuMetrics, NodeMetrics,
     ObservedAttempt,
 };
-use trainyard_shared::task;
+use trainyard_shared::daemon::spawn;
 
 use super::{look, times};
 use crate::callers::admit_member;
@@ -64,7 +64,7 @@ fn now_ms() -> u64 {
 /// Begins to look, and goes on for as long as the runtime lives.
 pub fn start(host: &Arc<Host>) {
     let host = Arc::clone(host);
-    task::spawn(async move {
+    spawn::spawn(async move {
         let mut pace = tokio::time::interval(INTERVAL);
         pace.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         for look in 1_u32.. {

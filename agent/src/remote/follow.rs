@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use tokio::sync::mpsc;
 use tonic::Status;
 use trainyard_proto::v1::{TaskEvent, TaskExit, task_event::Kind};
-use trainyard_shared::task;
+use trainyard_shared::daemon::spawn;
 
 use crate::files::{CHUNK_MAX, Watcher};
 use crate::launch::{PRIVATE_STDERR, PRIVATE_STDOUT};
@@ -30,7 +30,7 @@ pub(super) fn follow(dir: PathBuf, watcher: Watcher, stdout: u64, stderr: u64) -
         offsets: [stdout, stderr],
         sender,
     };
-    task::spawn(reading.run());
+    spawn::spawn(reading.run());
     receiver
 }
 

@@ -25,8 +25,8 @@ use trainyard_proto::v1::{
     Assignment, CallRequest, EndTaskRequest, RunTaskRequest, TaskEvent, TaskExit, TaskInput,
     WriteTaskRequest, task_event::Kind,
 };
-use trainyard_shared::backoff::Backoff;
-use trainyard_shared::task;
+use trainyard_shared::daemon::spawn;
+use trainyard_shared::rpc::backoff::Backoff;
 
 use super::follow::follow;
 use super::{Remote, frame};
@@ -76,7 +76,7 @@ impl RunSocket {
         if Credentials::own().is_root() {
             std::os::unix::fs::lchown(path, Some(user.uid), Some(user.gid))?;
         }
-        let listening = task::spawn(async move {
+        let listening = spawn::spawn(async move {
             let calls = Arc::new(Semaphore::new(CALLS_MAX));
             // Who comes when all places are taken waits in the kernel's queue.
             while let Ok(place) = Arc::clone(&calls).acquire_owned().await {
@@ -85,7 +85,7 @@ impl RunSocket {
                     continue;
                 };
                 let (remote, goal) = (remote.clone(), goal.clone());
-                task::spawn(async move {
+                spawn::spawn(async move {
                     let mut goal = goal;
                     tokio::select! {
                         () = answer(socket, &remote, goal.clone()) => {}

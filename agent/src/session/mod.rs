@@ -23,9 +23,9 @@ use trainyard_proto::v1::{
     AgentMessage, Desired, Heartbeat, Hello, SchedulerMessage, Welcome, agent_message,
     scheduler_message,
 };
-use trainyard_shared::overload;
-use trainyard_shared::reason::{IDENTITY_IN_USE, NODE_DELETED};
-use trainyard_shared::term::{HEADER, OldTerm};
+use trainyard_shared::rpc::leader_term::{HEADER, OldTerm};
+use trainyard_shared::rpc::overload;
+use trainyard_shared::rpc::reason::{IDENTITY_IN_USE, NODE_DELETED};
 use trainyard_shared::tls::{self, Live, Server};
 
 use crate::health::clock::ClockWatch;

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use trainyard_shared::backoff::{Backoff, spread};
+use trainyard_shared::rpc::backoff::{Backoff, spread};
 
 /// First pause between two attempts to connect, at most.
 pub const PAUSE_MIN: Duration = Duration::from_millis(50);

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use trainyard_shared::term::OldTerm;
+use trainyard_shared::rpc::leader_term::OldTerm;
 
 use crate::os::file::replace_line;
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use tracing::{info, warn};
 use trainyard_proto::v1::KeptResults;
-use trainyard_shared::task;
+use trainyard_shared::daemon::spawn;
 
 use super::retention::{self, Moment, Surplus};
 use super::{Slot, State, Supervisor};
@@ -103,7 +103,7 @@ impl Supervisor {
         self.removals.retain(|removal| !removal.is_finished());
         if !left.is_empty() {
             let helper = self.host.helper.clone();
-            self.removals.push(task::spawn(async move {
+            self.removals.push(spawn::spawn(async move {
                 for directory in left {
                     info!(dir = %directory.display(), "making room");
                     if let Err(error) = workdir::remove(&helper, &directory, None).await {

@@ -7,7 +7,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::time::Duration;
 
-use trainyard_shared::task;
+use trainyard_shared::daemon::spawn;
 
 use super::perform::{OUTPUT_MAX_BYTES, check_mounted, command_failed};
 use crate::helper::{Failure, Helper, HelperError};
@@ -51,7 +51,7 @@ pub(super) async fn run_as_task(
     let mut guard = KillOnDrop(Some(handle.control()));
     let finished = tokio::time::timeout(helper.deadline(), finish(&mut handle, spec)).await;
     // Collects the shim whenever it ends.
-    task::spawn(async move { drop(handle.wait().await) });
+    spawn::spawn(async move { drop(handle.wait().await) });
     let finished = finished.map_err(|_| HelperError::Deadline {
         what: format!("mounting {}", target.display()),
         deadline_ms: helper.deadline().as_millis(),

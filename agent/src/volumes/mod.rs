@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use tracing::{debug, warn};
 use trainyard_proto::v1::{NameValuePair, NfsVolume, volume};
-use trainyard_shared::mount_options;
+use trainyard_shared::job::mount_options;
 
 use crate::helper::{Failure, Helper, HelperError, Request};
 use crate::layout::MountPoint;

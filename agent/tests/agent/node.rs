@@ -194,7 +194,7 @@ pub(crate) fn host(place: &Place) -> Host {
         disk: Default::default(),
         hung_storage: trainyard_agent::health::storage::HungStorage::default(),
         metrics: Metrics::default(),
-        traces: trainyard_shared::traces::Traces::default(),
+        traces: trainyard_shared::daemon::traces::Traces::default(),
     }
 }
 

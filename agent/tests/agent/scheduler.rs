@@ -13,7 +13,7 @@ use trainyard_proto::v1::{
     AgentMessage, Desired, HeartbeatAck, Hello, Observed, SchedulerMessage, Welcome, agent_message,
     scheduler_message,
 };
-use trainyard_shared::overload;
+use trainyard_shared::rpc::overload;
 use trainyard_shared::tls::{Authority, Role};
 
 /// How it behaves.

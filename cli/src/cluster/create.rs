@@ -8,7 +8,8 @@ use trainyard_proto::v1::{
     ManualScaleSettings, ResourceId, ScaleSettings, SetupTask, VmPriority,
 };
 use trainyard_shared::client::new_request_id;
-use trainyard_shared::{duration, validate};
+use trainyard_shared::text::duration;
+use trainyard_shared::validate;
 
 use super::name::NameArg;
 use crate::context::Context;

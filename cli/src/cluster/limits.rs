@@ -59,7 +59,7 @@ impl LimitArgs {
 pub(super) fn describe(details: &mut Details, limits: &JobLimits) {
     let time = |time: Option<Duration>| {
         time.as_ref()
-            .map(trainyard_shared::duration::format)
+            .map(trainyard_shared::text::duration::format)
             .unwrap_or_default()
     };
     let amount = |amount: u32, unit: &str| match amount {

@@ -9,7 +9,7 @@ use trainyard_proto::v1::{
     JobChange, JobSpec, ResourceId, RetryJobRequest, SkippedJobs, TerminateJobRequest,
     UpdateJobRequest,
 };
-use trainyard_shared::facts::applies_to;
+use trainyard_shared::job::accessors::applies_to;
 use trainyard_shared::validate::changed_constraints;
 
 use super::ends::look;

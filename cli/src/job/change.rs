@@ -3,8 +3,8 @@
 use clap::{Args, ValueEnum};
 use prost_types::Duration;
 use trainyard_proto::v1::{JobAction, JobChange, SchedulingPriority};
-use trainyard_shared::ids::{CLUSTER, spelled_out};
-use trainyard_shared::signals;
+use trainyard_shared::text::short_names::{CLUSTER, spelled_out};
+use trainyard_shared::text::signals;
 
 use super::bulk::{self, action};
 use super::selection::{SelectionArgs, Target};

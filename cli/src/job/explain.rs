@@ -8,7 +8,7 @@ use trainyard_proto::v1::{
     Blocker, EstimateBasis, ExecutionState, ExplainJobRequest, GetJobRequest, JobExplanation,
     NodeProblem, NotEnoughNodes, OverQuota, SilentNode, StartEstimate,
 };
-use trainyard_shared::duration;
+use trainyard_shared::text::duration;
 
 use super::reasons::reasons;
 use super::state::{is_end, state};
@@ -38,7 +38,7 @@ pub(super) async fn run(context: &Context, args: &NameArg) -> Result<u8, Error> 
         Format::Json | Format::Yaml => {
             context
                 .output()
-                .value(&trainyard_shared::json::to_json(&explanation))?;
+                .value(&trainyard_shared::text::json::to_json(&explanation))?;
         }
     }
     Ok(0)

@@ -2,7 +2,7 @@
 //! more than a page, nor end with success when something is missing.
 
 use clap::Args;
-use trainyard_shared::json::to_json;
+use trainyard_shared::text::json::to_json;
 
 use crate::api::{Api, Query};
 use crate::console::Console;

@@ -16,7 +16,7 @@ use trainyard_proto::v1::{
     ForwardRequest, ForwardResponse, ForwardStart, InputEnd, forward_request::Kind,
     forward_response,
 };
-use trainyard_shared::task;
+use trainyard_shared::daemon::spawn;
 
 use super::exec::PartArgs;
 use super::ready;
@@ -90,7 +90,7 @@ pub(super) async fn run(context: &Context, args: ForwardArgs) -> Result<u8, Erro
             rank: args.part.rank,
             port: port.into(),
         };
-        task::spawn(accept(api.clone(), listener, start));
+        spawn::spawn(accept(api.clone(), listener, start));
     }
     loop {
         tokio::select! {
@@ -126,7 +126,7 @@ async fn accept(api: Api, listener: TcpListener, start: ForwardStart) {
         match listener.accept().await {
             Ok((socket, _)) => {
                 let (api, start) = (api.clone(), start.clone());
-                task::spawn(async move {
+                spawn::spawn(async move {
                     if let Err(error) = connect(&api, socket, start).await {
                         note(&format!("trainyard: {error}"));
                     }

@@ -1,7 +1,7 @@
 //! Finds the logs of a job for somebody outside of it: the path that its file says, with the storage in place of the mount. Pure.
 
 use trainyard_proto::v1::{Job, MountVolumes, Workspace, storage_binding};
-use trainyard_shared::shares;
+use trainyard_shared::job::bindings;
 
 /// Where a variable at the beginning of a path leads to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,11 +52,11 @@ pub(super) fn on_storage(
     workspace: &Workspace,
 ) -> Option<String> {
     let shares = volumes.azure_file_shares.iter().filter_map(|share| {
-        let (account, name) = shares::of_file_share(share)?;
+        let (account, name) = bindings::of_file_share(share)?;
         Some((&share.relative_mount_path, bound(workspace, account, name)?))
     });
     let containers = volumes.azure_blob_file_systems.iter().filter_map(|it| {
-        let (account, name) = shares::of_container(it);
+        let (account, name) = bindings::of_container(it);
         Some((&it.relative_mount_path, bound(workspace, account, name)?))
     });
     let servers = volumes.file_servers.iter().filter_map(|it| {
@@ -76,7 +76,7 @@ pub(super) fn on_storage(
 
 fn bound(workspace: &Workspace, account: &str, share: &str) -> Option<String> {
     Some(
-        match shares::bind(workspace, account, share)?.target.as_ref()? {
+        match bindings::bind(workspace, account, share)?.target.as_ref()? {
             storage_binding::Target::HostPath(path) => path.clone(),
             storage_binding::Target::FileServer(it) => on_server(&it.file_server, &it.directory),
         },

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use trainyard_proto::v1::Job;
-use trainyard_shared::printed::{is_less_better, metrics, short};
+use trainyard_shared::job::log_metrics::{is_less_better, metrics, short};
 
 use super::parameters::parameters;
 use super::state::state;

@@ -1,7 +1,7 @@
 //! What a sweep gave a job, as a cell of a table.
 
 use trainyard_proto::v1::Job;
-use trainyard_shared::sweep::PREFIX;
+use trainyard_shared::job::sweep::PREFIX;
 
 /// Characters of a value that are shown.
 const MOST_CHARACTERS: usize = 40;

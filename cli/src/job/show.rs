@@ -9,8 +9,8 @@ use trainyard_proto::v1::{
     DependencyCondition, ExecutionState, ExplainJobRequest, FailureCause, GetClusterRequest,
     GetJobRequest, GetWorkspaceRequest, Job, JobExplanation, StreamLogsRequest,
 };
-use trainyard_shared::facts::clusters;
-use trainyard_shared::hardware::Requirements;
+use trainyard_shared::job::accessors::clusters;
+use trainyard_shared::job::hardware::Requirements;
 
 use super::files;
 use super::log_path::{self, Root};
@@ -227,7 +227,7 @@ fn time_limit(job: &Job) -> String {
     let constraints = job.spec.as_ref().and_then(|spec| spec.constraints.as_ref());
     let limit = constraints.and_then(|it| it.max_wall_clock_time.as_ref());
     limit
-        .map(trainyard_shared::duration::format)
+        .map(trainyard_shared::text::duration::format)
         .unwrap_or_default()
 }
 

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use clap::Args;
 use serde_json::{Value, json};
 use trainyard_proto::v1::JobSpec;
-use trainyard_shared::sweep;
-use trainyard_shared::toolkit::Toolkit;
+use trainyard_shared::job::sweep;
+use trainyard_shared::job::toolkit::Toolkit;
 
 use super::create::{SweepArgs, check_members};
 use crate::context::Context;

@@ -191,7 +191,7 @@ fn value(site: &Site, found: &[Finding], notices: &[Finding], now: &Timestamp) -
     let resources = |messages: &[Member]| -> Vec<Value> {
         messages
             .iter()
-            .map(trainyard_shared::json::to_json)
+            .map(trainyard_shared::text::json::to_json)
             .collect()
     };
     let mut value = json!({

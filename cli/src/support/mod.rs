@@ -13,8 +13,8 @@ use std::time::Duration;
 use clap::Args;
 use tokio::process::Command;
 use trainyard_proto::v1::{ListJobsRequest, ListMembersRequest};
-use trainyard_shared::atomic_file::replace;
-use trainyard_shared::json::to_json;
+use trainyard_shared::daemon::atomic_file::replace;
+use trainyard_shared::text::json::to_json;
 
 use crate::api::Api;
 use crate::context::Context;

@@ -71,7 +71,7 @@ impl JobService for FakeScheduler {
         request: Request<CreateJobArrayRequest>,
     ) -> Result<Response<CreateJobArrayResponse>, Status> {
         let request = request.into_inner();
-        let size = trainyard_shared::sweep::size(&request.sweep.unwrap()).unwrap();
+        let size = trainyard_shared::job::sweep::size(&request.sweep.unwrap()).unwrap();
         let jobs: Vec<String> = (0..size)
             .map(|index| format!("{}/jobs/{}-{index}", request.parent, request.job_id))
             .collect();

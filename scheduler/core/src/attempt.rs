@@ -20,7 +20,7 @@ use trainyard_proto::v1::{
     Attempt, AttemptNode, AttemptNodePhase, AttemptNodeStatus, AttemptOutcome, AttemptPhase,
     BatchAiError,
 };
-use trainyard_shared::facts::detail;
+use trainyard_shared::job::accessors::detail;
 
 use crate::facts::workspace_of;
 use crate::time;

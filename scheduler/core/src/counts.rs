@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use trainyard_proto::v1::{
     AllocationState, BatchAiError, Cluster, Node, NodeState, NodeStateCounts,
 };
-use trainyard_shared::facts::detail;
+use trainyard_shared::job::accessors::detail;
 
 use crate::class::{self, Misfit};
 use crate::scale;

@@ -10,7 +10,7 @@ use trainyard_proto::v1::{
     BatchAiError, DataDisks, Export, ExportStatus, FileServer, ManagedFileServer, MountSettings,
     Node, NodeState, ProvisioningState, file_server,
 };
-use trainyard_shared::facts::detail;
+use trainyard_shared::job::accessors::detail;
 use trainyard_shared::names::NodeName;
 
 use crate::facts::workspace_of;

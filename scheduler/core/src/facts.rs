@@ -6,8 +6,8 @@ use prost_types::Duration;
 use trainyard_proto::v1::{
     Attempt, AttemptNodePhase, AttemptPhase, ExecutionState, Job, Quota, SchedulingPriority,
 };
-use trainyard_shared::facts::has_ended;
-use trainyard_shared::hardware;
+use trainyard_shared::job::accessors::has_ended;
+use trainyard_shared::job::hardware;
 
 /// Place of a job in the queue of its cluster: higher priority first, then older first, then by its place in its array.
 pub(crate) type QueueKey = (Reverse<i32>, u64, u32);

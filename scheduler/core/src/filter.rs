@@ -17,8 +17,8 @@ use trainyard_proto::v1::{
     AllocationState, Cluster, ExecutionState, Job, Node, NodeState, PowerState, ProvisioningState,
     SchedulingPriority,
 };
-use trainyard_shared::ids::{self, spelled_out};
 use trainyard_shared::names::last_segment;
+use trainyard_shared::text::short_names::{self, spelled_out};
 
 use crate::cause::blamed_node;
 use crate::facts::cluster_of;
@@ -165,8 +165,8 @@ impl Kind {
             ));
         }
         let collections: &[&str] = match (self, field) {
-            (Self::Job, Field::Name) => ids::JOB,
-            (Self::Cluster, Field::Name) | (_, Field::Cluster) => ids::CLUSTER,
+            (Self::Job, Field::Name) => short_names::JOB,
+            (Self::Cluster, Field::Name) | (_, Field::Cluster) => short_names::CLUSTER,
             _ => &[],
         };
         Ok(match operator {

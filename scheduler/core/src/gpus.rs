@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 
 use trainyard_proto::v1::Gpu;
-use trainyard_shared::gpus::{Closeness, closeness, in_order};
+use trainyard_shared::job::gpu_links::{Closeness, closeness, in_order};
 
 /// With more free GPUs the first are taken, since the work grows with their third power. Hosts have 16 at most.
 const MOST: usize = 64;

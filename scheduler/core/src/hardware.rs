@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use trainyard_proto::v1::{
     Blocker, Cluster, JobSpec, NoSuitableNodes, Node, NodeSelector, ParameterSweep, blocker::Reason,
 };
-use trainyard_shared::facts::clusters;
-use trainyard_shared::hardware::{self, NodePattern, Requirement, Requirements};
+use trainyard_shared::job::accessors::clusters;
+use trainyard_shared::job::hardware::{self, NodePattern, Requirement, Requirements};
+use trainyard_shared::job::sweep;
 use trainyard_shared::names::{WorkspaceName, last_segment};
-use trainyard_shared::sweep;
 use trainyard_shared::validate::FieldViolation;
 
 use crate::capacity::{self, Part};

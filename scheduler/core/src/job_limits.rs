@@ -5,9 +5,9 @@
 
 use prost_types::Duration;
 use trainyard_proto::v1::{Cluster, JobLimits, JobSpec, ResourcesPerNode};
-use trainyard_shared::duration;
-use trainyard_shared::facts::clusters;
+use trainyard_shared::job::accessors::clusters;
 use trainyard_shared::names::last_segment;
+use trainyard_shared::text::duration;
 use trainyard_shared::validate::FieldViolation;
 
 use crate::facts::workspace_of;

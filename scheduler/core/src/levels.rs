@@ -13,7 +13,7 @@ use std::fmt;
 use prost_types::{FieldMask, Timestamp};
 use trainyard_proto::store::v1::{ApplyPlan, Caller, Command, ReleaseCause, command::Kind};
 use trainyard_proto::v1::{Cluster, DependencyCondition, Hello, Job, JobSpec};
-use trainyard_shared::hardware::is_selective;
+use trainyard_shared::job::hardware::is_selective;
 
 use crate::outcome::{Refusal, RefusalKind};
 use crate::{job_limits, user_limits};

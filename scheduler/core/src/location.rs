@@ -1,7 +1,7 @@
 //! Says in one clause where a running job is, by what its placement went by: the place of its nodes in the network, or the links of its GPUs.
 
 use trainyard_proto::v1::{Attempt, AttemptNode, AttemptPhase, Gpu, Job, Node};
-use trainyard_shared::gpus::{NUMA, NVLINK, SWITCH, closeness};
+use trainyard_shared::job::gpu_links::{NUMA, NVLINK, SWITCH, closeness};
 use trainyard_shared::names::last_segment;
 
 use crate::placement::{common, label_of};

@@ -6,7 +6,7 @@ use trainyard_proto::v1::{
     AttemptOutcome, Certificate, Cluster, CreateJobArrayResponse, DeleteClusterResponse,
     Experiment, FileServer, Job, JoinToken, Node, NodeClass, Quota, Token, User, Workspace,
 };
-use trainyard_shared::brief;
+use trainyard_shared::text::shorten;
 use trainyard_shared::validate::FieldViolation;
 
 /// Result of one command.
@@ -186,7 +186,7 @@ impl Refusal {
         Self {
             kind: RefusalKind::InvalidArgument,
             resource: resource.to_owned(),
-            message: brief::sentence(&violations),
+            message: shorten::sentence(&violations),
             violations,
             facts: Vec::new(),
         }

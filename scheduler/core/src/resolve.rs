@@ -5,11 +5,11 @@ use trainyard_proto::v1::{
     FileServer, JobSpec, MountVolumes, NfsVolume, StorageBinding, Volume, Workspace, file_server,
     image_binding, storage_binding, volume,
 };
-use trainyard_shared::mount_options::MountOptions;
+use trainyard_shared::job::bindings;
+use trainyard_shared::job::mount_options::MountOptions;
 use trainyard_shared::names::{
     ClusterName, FileServerName, NameError, WorkspaceName, last_segment,
 };
-use trainyard_shared::shares;
 use trainyard_shared::validate::FieldViolation;
 
 use crate::exports::NFS_PORT;
@@ -48,7 +48,7 @@ pub(crate) fn file_server_name(
 pub(crate) fn image(workspace: &Workspace, spec: &JobSpec) -> Option<String> {
     let settings = spec.container_settings.as_ref()?;
     let image = settings.image_source_registry.as_ref()?.image.as_str();
-    match shares::bind_image(workspace, image).and_then(|b| b.target.as_ref()) {
+    match bindings::bind_image(workspace, image).and_then(|b| b.target.as_ref()) {
         Some(image_binding::Target::Host(_)) => None,
         Some(image_binding::Target::OtherImage(other)) => Some(other.clone()),
         None => Some(image.to_owned()),
@@ -70,7 +70,7 @@ pub(crate) fn volumes(
     };
     for (i, share) in mounts.azure_file_shares.iter().enumerate() {
         let field = format!("{prefix}.azureFileShares[{i}].azureFileUrl");
-        let result = match shares::of_file_share(share) {
+        let result = match bindings::of_file_share(share) {
             Some((account, name)) => bound(
                 state,
                 workspace,
@@ -88,7 +88,7 @@ pub(crate) fn volumes(
     }
     for (i, container) in mounts.azure_blob_file_systems.iter().enumerate() {
         let field = format!("{prefix}.azureBlobFileSystems[{i}].containerName");
-        let (account, name) = shares::of_container(container);
+        let (account, name) = bindings::of_container(container);
         add(bound(
             state,
             workspace,
@@ -156,7 +156,7 @@ fn bound(
     mount_path: &str,
     field: &str,
 ) -> Result<Volume, FieldViolation> {
-    let binding = shares::bind(workspace, account, share).ok_or_else(|| {
+    let binding = bindings::bind(workspace, account, share).ok_or_else(|| {
         violation(
             field,
             format!(

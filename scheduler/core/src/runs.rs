@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{AttemptPhase, ExecutionState, Job};
-use trainyard_shared::facts::has_ended;
+use trainyard_shared::job::accessors::has_ended;
 
 use crate::facts::{cluster_of, workspace_of};
 use crate::outcome::AttemptTurn;

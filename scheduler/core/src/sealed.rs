@@ -10,7 +10,7 @@ use lz4_flex::block::{compress_prepend_size_with_dict, decompress_size_prepended
 use prost::Message;
 use prost_types::Timestamp;
 use trainyard_proto::v1::{AttemptPhase, ExecutionState, Job, JobArrayMember};
-use trainyard_shared::facts::is_final;
+use trainyard_shared::job::accessors::is_final;
 
 use crate::facts::{EndKey, derived_segment, is_derived, is_segment_of};
 use crate::fields::{append, field, text, without};

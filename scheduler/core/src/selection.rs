@@ -3,7 +3,7 @@
 use std::ops::Bound;
 
 use trainyard_proto::v1::{ExecutionState, Job};
-use trainyard_shared::facts::array_name;
+use trainyard_shared::job::accessors::array_name;
 
 use crate::facts::{OrderKey, order_key};
 use crate::filter::Filter;

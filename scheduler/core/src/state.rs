@@ -20,7 +20,7 @@ use trainyard_proto::v1::{
     Cluster, ExecutionState, Experiment, FileServer, Job, Node, NodeClass, ProvisioningState,
     Quota, SiteSettings, Workspace,
 };
-use trainyard_shared::facts::has_ended;
+use trainyard_shared::job::accessors::has_ended;
 
 use crate::access::Access;
 use crate::attempt::missing_nodes;

@@ -2,7 +2,7 @@
 //! pattern of its own, so that nobody needs to tell colours apart.
 
 use maud::{Markup, html};
-use trainyard_shared::printed::short;
+use trainyard_shared::job::log_metrics::short;
 
 /// Lines that can be told apart.
 pub(crate) const LINES: usize = 8;

@@ -10,7 +10,7 @@ use tonic::Status;
 use trainyard_http::Calls;
 use trainyard_proto::v1::node_service_client::NodeServiceClient;
 use trainyard_proto::v1::{ExecutionState, Job, ListJobsRequest, ListNodeMetricsRequest};
-use trainyard_shared::printed::{is_less_better, metrics, short};
+use trainyard_shared::job::log_metrics::{is_less_better, metrics, short};
 
 use crate::calls::{self, MOST};
 use crate::chart::{LINES, chart, sample};

@@ -13,7 +13,7 @@ use tonic::Status;
 use trainyard_http::Calls;
 use trainyard_proto::v1::watch_service_client::WatchServiceClient;
 use trainyard_proto::v1::{WatchEvent, WatchEventType, WatchRequest};
-use trainyard_shared::task;
+use trainyard_shared::daemon::spawn;
 
 use crate::session::Visitor;
 
@@ -40,7 +40,7 @@ pub(crate) async fn stream(visitor: Visitor, Query(query): Query<Vec<(String, St
     let prefixes = query.into_iter().filter(|(key, _)| key == "on");
     let prefixes = prefixes.map(|(_, prefix)| prefix).collect();
     let (sender, receiver) = mpsc::channel(1);
-    task::spawn(async move {
+    spawn::spawn(async move {
         let gone = sender.clone();
         tokio::select! {
             () = gone.closed() => {}

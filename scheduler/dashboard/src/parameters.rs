@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 use trainyard_proto::v1::Job;
-use trainyard_shared::printed::short;
+use trainyard_shared::job::log_metrics::short;
 
 use crate::chart::cloud;
 use crate::text::last;

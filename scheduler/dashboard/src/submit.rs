@@ -15,7 +15,7 @@ use trainyard_proto::v1::{
     CreateJobArrayRequest, CreateJobRequest, Job, JobSpec, ListExperimentsRequest, ResourceId,
 };
 use trainyard_shared::file::{self, Format, Parsed};
-use trainyard_shared::json::to_json;
+use trainyard_shared::text::json::to_json;
 
 use crate::actions::Action;
 use crate::failure::Failure;

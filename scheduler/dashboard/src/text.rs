@@ -4,7 +4,8 @@ use std::time::SystemTime;
 
 use maud::{Markup, html};
 use prost_types::Timestamp;
-use trainyard_shared::{hidden, time};
+use trainyard_shared::rpc::redact;
+use trainyard_shared::text::time;
 
 /// The present time.
 pub(crate) fn now() -> Timestamp {
@@ -51,8 +52,8 @@ pub(crate) fn jobs_of(user: &str) -> String {
 
 /// A link to a resource that says its ids.
 pub(crate) fn link(name: &str) -> Markup {
-    if name == hidden::JOB {
-        return html! { span.quiet { (hidden::JOB_TEXT) } };
+    if name == redact::JOB {
+        return html! { span.quiet { (redact::JOB_TEXT) } };
     }
     html! { a href=(href(name)) { (ids(name)) } }
 }

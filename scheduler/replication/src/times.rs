@@ -1,6 +1,6 @@
 //! How long the replication thread takes for its work, for monitoring.
 
-use trainyard_shared::exposition::{Histogram, SHORT};
+use trainyard_shared::daemon::prometheus::{Histogram, SHORT};
 
 /// See the module.
 #[derive(Debug)]

@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 use trainyard_proto::v1::job_service_client::JobServiceClient;
 use trainyard_proto::v1::workspace_service_client::WorkspaceServiceClient;
 use trainyard_proto::v1::{ListJobsRequest, MountVolumes, UpdateWorkspaceRequest, Workspace};
-use trainyard_shared::shares;
+use trainyard_shared::job::bindings;
 
 use crate::error::ApiError;
 use crate::kinds::{Clusters, Jobs, Kind, Workspaces};
@@ -32,8 +32,8 @@ fn named(volumes: Option<&MountVolumes>) -> impl Iterator<Item = &str> {
     let accounts = volumes.into_iter().flat_map(|volumes| {
         let files = volumes.azure_file_shares.iter();
         let blobs = volumes.azure_blob_file_systems.iter();
-        let files = files.filter_map(shares::of_file_share);
-        files.chain(blobs.map(shares::of_container))
+        let files = files.filter_map(bindings::of_file_share);
+        files.chain(blobs.map(bindings::of_container))
     });
     accounts.map(|(account, _)| match account {
         "" => DEFAULT_ACCOUNT,

@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 use trainyard_shared::file::{FileErrors, MAX_FILE_BYTES};
 use trainyard_shared::names::last_segment;
-use trainyard_shared::{overload, reason};
+use trainyard_shared::rpc::{overload, reason};
 
 /// A refusal, as clients get it.
 #[derive(Debug)]

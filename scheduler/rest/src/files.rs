@@ -21,8 +21,8 @@ use tonic::{Code, Status};
 use trainyard_http::User;
 use trainyard_proto::v1::job_service_client::JobServiceClient;
 use trainyard_proto::v1::{FileInfo, Job, ListJobFilesRequest, StreamLogsRequest};
-use trainyard_shared::facts::has_ended;
-use trainyard_shared::time;
+use trainyard_shared::job::accessors::has_ended;
+use trainyard_shared::text::time;
 
 use crate::Front;
 use crate::error::ApiError;

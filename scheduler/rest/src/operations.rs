@@ -12,8 +12,8 @@ use prost_types::Timestamp;
 use serde_json::{Value as Json, json};
 use tonic::Code;
 use trainyard_proto::v1::ProvisioningState;
-use trainyard_shared::facts::has_ended;
-use trainyard_shared::time;
+use trainyard_shared::job::accessors::has_ended;
+use trainyard_shared::text::time;
 
 use crate::error::ApiError;
 use crate::kinds::{Clusters, Experiments, Facts, FileServers, Jobs, Kind, Workspaces};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tonic::{Code, Response, Status};
-use trainyard_shared::{overload, reason};
+use trainyard_shared::rpc::{overload, reason};
 
 /// Longest that a request waits for something that passes.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(10);

@@ -14,7 +14,7 @@ use trainyard_proto::v1::node_service_client::NodeServiceClient;
 use trainyard_proto::v1::usage_service_client::UsageServiceClient;
 use trainyard_proto::v1::workspace_service_client::WorkspaceServiceClient;
 use trainyard_proto::v1::*;
-use trainyard_shared::facts::has_ended;
+use trainyard_shared::job::accessors::has_ended;
 use trainyard_shared::names::{ClusterName, WorkspaceName, last_segment};
 
 use crate::accounts;

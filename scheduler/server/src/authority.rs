@@ -15,8 +15,9 @@ use trainyard_proto::v1::{
     self as proto, Certificate, RemoveAuthorityRequest, RemoveAuthorityResponse,
     ReplaceAuthorityRequest, Trust,
 };
+use trainyard_shared::client::renewal;
+use trainyard_shared::text::time;
 use trainyard_shared::tls::{self, Authority};
-use trainyard_shared::{renewal, time};
 
 use crate::context::Context;
 use crate::{certificates, status};

@@ -18,7 +18,7 @@ use prost_types::FileDescriptorSet;
 use tonic::body::Body;
 use tower::{Layer, Service};
 use trainyard_proto::FILE_DESCRIPTOR_SET;
-use trainyard_shared::exposition::{Histogram, Page};
+use trainyard_shared::daemon::prometheus::{Histogram, Page};
 
 use crate::context::Context;
 

@@ -12,7 +12,7 @@ use prost_types::Timestamp;
 use tonic::Status;
 use trainyard_proto::store::v1::Caller;
 use trainyard_proto::v1::Certificate;
-use trainyard_shared::renewal::take_new;
+use trainyard_shared::client::renewal::take_new;
 use trainyard_shared::tls::{AUTHORITY_KEY_FILE, Authority, Certified, Identity, Role, TlsError};
 
 use crate::config::Config;

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 use trainyard_proto::v1::Certificate;
-use trainyard_shared::http2;
+use trainyard_shared::rpc::http2;
 use trainyard_shared::tls::{Gate, Latch, Live, Rules, Server};
 
 use crate::status;

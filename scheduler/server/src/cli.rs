@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{ArgGroup, Args, CommandFactory, Parser, Subcommand};
-use trainyard_shared::manual::{DAEMONS, ManualArgs};
+use trainyard_shared::daemon::logging;
+use trainyard_shared::daemon::man_pages::{DAEMONS, ManualArgs};
+use trainyard_shared::daemon::stop_signals::Asked;
 use trainyard_shared::outln;
-use trainyard_shared::stop::Asked;
+use trainyard_shared::text::duration;
 use trainyard_shared::tls::Site;
-use trainyard_shared::{duration, telemetry};
 
 use crate::backup::keep::{KeepArgs, keep};
 use crate::backup::recover::{MAX_TERM, RecoverArgs, recover};
@@ -250,11 +251,11 @@ pub fn main() -> ExitCode {
     match dispatch(Cli::parse().command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(Failure::Usage(message)) => {
-            telemetry::fatal("trainyard-scheduler", &message);
+            logging::fatal("trainyard-scheduler", &message);
             ExitCode::from(2)
         }
         Err(Failure::Runtime(message)) => {
-            telemetry::fatal("trainyard-scheduler", &message);
+            logging::fatal("trainyard-scheduler", &message);
             ExitCode::from(1)
         }
         Err(Failure::Status(status)) => ExitCode::from(status),
@@ -269,11 +270,11 @@ fn dispatch(command: Command) -> Result<(), Failure> {
         } => {
             let config = given.load().map_err(Failure::Usage)?;
             let format = match log_format {
-                LogFormat::Text => telemetry::Format::Text,
-                LogFormat::Json => telemetry::Format::Json,
+                LogFormat::Text => logging::Format::Text,
+                LogFormat::Json => logging::Format::Json,
             };
-            telemetry::init("trainyard-scheduler", tracing::Level::INFO, format)
-                .and_then(|()| telemetry::set_level(&config.log))
+            logging::init("trainyard-scheduler", tracing::Level::INFO, format)
+                .and_then(|()| logging::set_level(&config.log))
                 .map_err(|e| Failure::Usage(e.to_string()))?;
             if trainyard_replication::failpoint::arm() {
                 tracing::warn!("FAILPOINTS is set: this member fails on purpose");

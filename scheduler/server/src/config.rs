@@ -22,8 +22,8 @@ use trainyard_core::lease::LeaseTimes;
 use trainyard_core::levels::Level;
 use trainyard_proto::v1::RetentionPolicy;
 use trainyard_replication::MAX_MEMBER_ID;
-use trainyard_shared::traces::{Settings as TraceSettings, Table as TraceTable};
-use trainyard_shared::{settings, telemetry};
+use trainyard_shared::daemon::traces::{Settings as TraceSettings, Table as TraceTable};
+use trainyard_shared::daemon::{logging, settings};
 
 pub use batchai::BatchAiConfig;
 pub use http::{HttpConfig, is_loopback};
@@ -394,7 +394,7 @@ impl Config {
         let administrators = wrong.unless(administrators::check(&file.administrators, &at));
         let batchai = wrong.unless(batchai::check(file.batchai, &at));
         if let Some(log) = &file.log
-            && let Err(error) = telemetry::check_level(log.get_ref())
+            && let Err(error) = logging::check_level(log.get_ref())
         {
             wrong.add(at(log.span().start, format!("log: {error}")));
         }

@@ -26,10 +26,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::Status;
 use tonic::transport::server::{Connected, TcpIncoming};
-use trainyard_shared::coalesce::Coalesced;
-use trainyard_shared::http2;
-use trainyard_shared::room::Room;
-use trainyard_shared::task;
+use trainyard_shared::daemon::spawn;
+use trainyard_shared::rpc::coalesce::Coalesced;
+use trainyard_shared::rpc::fair_limit::Room;
+use trainyard_shared::rpc::http2;
 use trainyard_shared::tls::{Certified, Latch, Role};
 
 use crate::status;
@@ -108,7 +108,7 @@ pub fn accept(
     }
     let (sender, accepted) = mpsc::channel(1);
     let incoming = http2::incoming(listener);
-    let listening = task::spawn(async move {
+    let listening = spawn::spawn(async move {
         tokio::select! {
             () = accept_all(incoming, limit, &open, &sender) => {}
             () = sender.closed() => {}

@@ -20,8 +20,8 @@ use trainyard_core::levels::{self, Level, MemberRelease};
 use trainyard_core::{Refusal, Reply, State};
 use trainyard_proto::store::v1::{Command, command::Kind};
 use trainyard_replication::ProposeError;
+use trainyard_shared::daemon::traces::Traces;
 use trainyard_shared::tls::Live;
-use trainyard_shared::traces::Traces;
 
 use crate::access::{self, Notes};
 use crate::changes::Changes;

@@ -14,8 +14,8 @@ use std::path::{Path, PathBuf};
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::UsageRecord;
 use trainyard_proto::v1::{AuditRecord, Job};
-use trainyard_shared::escape::csv_cell;
-use trainyard_shared::{json, time};
+use trainyard_shared::text::escape::csv_cell;
+use trainyard_shared::text::{json, time};
 
 const USAGE_HEADER: &str = "job,user,start_time,end_time,gpus,nodes,gpu_hours,node_hours\n";
 

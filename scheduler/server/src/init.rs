@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use trainyard_shared::join::{agent_toml, client_toml, list};
+use trainyard_shared::client::join::{agent_toml, client_toml, list};
 use trainyard_shared::names::{self, NodeName};
 use trainyard_shared::outln;
 use trainyard_shared::tls::{Authority, Role, Site, TlsError, read_key, write_key};

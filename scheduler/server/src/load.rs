@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 use tonic::Status;
 use tonic::body::Body;
 use trainyard_core::load::{FairQueue, RetrySchedule};
-use trainyard_shared::room::Room;
+use trainyard_shared::rpc::fair_limit::Room;
 
 use crate::config::LimitsConfig;
 use crate::status;
@@ -311,7 +311,7 @@ mod tests {
     use super::*;
     use tonic::Code;
     use tonic_types::StatusExt as _;
-    use trainyard_shared::reason;
+    use trainyard_shared::rpc::reason;
 
     fn load() -> Load {
         Load::new(&LimitsConfig {

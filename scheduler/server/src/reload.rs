@@ -1,7 +1,7 @@
 //! Reads the settings again when SIGHUP asks for it (`systemctl reload`): takes over what it can, and says what waits for a restart.
 
-use trainyard_shared::renewal::take_new;
-use trainyard_shared::telemetry;
+use trainyard_shared::client::renewal::take_new;
+use trainyard_shared::daemon::logging;
 
 use crate::certificates;
 use crate::config::Config;
@@ -28,7 +28,7 @@ pub fn reload(context: &Context, read: Result<Config, String>) {
     if context.load.change(&new.limits) {
         taken.push("limits");
     }
-    match telemetry::set_level(&new.log) {
+    match logging::set_level(&new.log) {
         Ok(true) => taken.push("log"),
         Ok(false) => {}
         Err(error) => tracing::error!("log: {error}"),

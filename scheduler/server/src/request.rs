@@ -8,8 +8,8 @@ use http::{HeaderMap, Request};
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use tonic::body::Body;
 use tonic::{Code, Status};
-use trainyard_shared::field::text_at;
-use trainyard_shared::newer::{newer_field, request_of};
+use trainyard_shared::rpc::unknown_fields::{newer_field, request_of};
+use trainyard_shared::rpc::wire_field::text_at;
 
 use crate::access::audit;
 use crate::levels::VERSION;

@@ -24,10 +24,10 @@ use trainyard_replication::transport::{GrpcTransport, PeerServer};
 use trainyard_replication::{
     Handle, Member, Options, Part, REMOVED, Release, Replication, Run, Status, data_dir,
 };
-use trainyard_shared::stop::{Asked, Reload, Stop};
-use trainyard_shared::task;
+use trainyard_shared::daemon::spawn;
+use trainyard_shared::daemon::stop_signals::{Asked, Reload, Stop};
+use trainyard_shared::rpc::{http2, status_size};
 use trainyard_shared::tls::{Identity, Live, Role};
-use trainyard_shared::{fit, http2};
 
 use crate::access::{self, Notes};
 use crate::authority;
@@ -208,17 +208,17 @@ impl Daemon {
             starting: tokio::sync::Mutex::default(),
             config,
         });
-        let supervisor = task::spawn(loops::supervise(Arc::clone(&context), published));
-        let levels = task::spawn(levels::follow(
+        let supervisor = spawn::spawn(loops::supervise(Arc::clone(&context), published));
+        let levels = spawn::spawn(levels::follow(
             context.changes.level.subscribe(),
             context.config.data_dir.clone(),
             options.may_journal.clone(),
             context.stopping.clone(),
         ));
-        let reports = task::spawn(access::report(Arc::clone(&context)));
+        let reports = spawn::spawn(access::report(Arc::clone(&context)));
         let drain = CancellationToken::new();
-        task::spawn(certificates::run(Arc::clone(&context)));
-        task::spawn(authority::follow(Arc::clone(&context)));
+        spawn::spawn(certificates::run(Arc::clone(&context)));
+        spawn::spawn(authority::follow(Arc::clone(&context)));
         let open = context.connections.clone();
         let (incoming, listening) = connections::accept(listener, max_connections(), open);
         let (server, health) = serve(&context, incoming, peers, drain.clone())?;
@@ -411,7 +411,7 @@ fn serve(
     let server = http2::server(Server::builder())
         .http2_keepalive_interval(Some(Duration::from_secs(10)))
         .http2_keepalive_timeout(Some(Duration::from_secs(10)))
-        .layer(fit::layer())
+        .layer(status_size::layer())
         .layer(CallsLayer(shared()))
         .layer(StreamsLayer::start(shared()))
         .layer(FrontLayer::new(shared()))
@@ -437,8 +437,8 @@ fn serve(
     let incoming =
         (context.identity).handshakes(incoming, HANDSHAKE_WAIT, |connection| connection.address());
     let drained = drain.cancelled_owned();
-    let server = task::spawn(server.serve_with_incoming_shutdown(incoming, drained));
-    let health = task::spawn(report_health(Arc::clone(context), reporter));
+    let server = spawn::spawn(server.serve_with_incoming_shutdown(incoming, drained));
+    let health = spawn::spawn(report_health(Arc::clone(context), reporter));
     Ok((server, health))
 }
 

@@ -33,9 +33,9 @@ use trainyard_proto::v1::{
     AgentMessage, Hello, SchedulerMessage, Welcome, agent_message, scheduler_message,
 };
 use trainyard_replication::ProposeError;
-use trainyard_shared::reason::{IDENTITY_IN_USE, NODE_DELETED};
-use trainyard_shared::task;
-use trainyard_shared::term::{self, OldTerm};
+use trainyard_shared::daemon::spawn;
+use trainyard_shared::rpc::leader_term::{self, OldTerm};
+use trainyard_shared::rpc::reason::{IDENTITY_IN_USE, NODE_DELETED};
 use trainyard_shared::tls::Role;
 
 use self::check::{check_hello, check_observed};
@@ -88,7 +88,7 @@ impl AgentService for Sessions {
         let inbound = request.into_inner();
         let (outbound, stream) = mpsc::channel(OUTBOUND);
         // In a task of its own: some clients send Hello only after the answer's headers have come.
-        task::spawn(async move {
+        spawn::spawn(async move {
             let ended = serve(
                 &context,
                 &leadership,
@@ -118,7 +118,7 @@ async fn check_term(
     metadata: &MetadataMap,
 ) -> Result<(), Status> {
     let term = leadership.term;
-    let highest = metadata.get(term::HEADER);
+    let highest = metadata.get(leader_term::HEADER);
     let highest = highest.and_then(|value| value.to_str().ok()?.parse().ok());
     let Some(highest) = highest.filter(|highest| *highest > term) else {
         return Ok(());

@@ -15,7 +15,7 @@ use trainyard_proto::store::v1::{CreateJoinToken, KeptJoinToken};
 use trainyard_proto::v1::{JoinGroupRequest, JoinToken as Token, JoinTokenKind, PortableSettings};
 use trainyard_replication::data_dir;
 use trainyard_shared::client::ConfigFile;
-use trainyard_shared::join::{self, JoinError, client_toml, list, what_to_keep};
+use trainyard_shared::client::join::{self, JoinError, client_toml, list, what_to_keep};
 use trainyard_shared::outln;
 use trainyard_shared::tls::{Authority, JoinToken, Role, Site, write_key};
 

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use ring::digest::{SHA256, digest};
 use trainyard_proto::v1::{Member, MemberSettings, SiteSettings};
-use trainyard_shared::duration;
+use trainyard_shared::text::duration;
 
 use crate::config::{Config, Wake, is_loopback};
 use crate::context::Context;

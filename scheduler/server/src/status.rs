@@ -2,7 +2,7 @@
 //!
 //! Every status of this daemon is made here, so that programs can rely on code, reason and details and never have to
 //! read the text. It must never put a secret or a path of this machine into a text, nor more of a request than a person needs to
-//! see: a status travels in headers (see [`trainyard_shared::fit`]).
+//! see: a status travels in headers (see [`trainyard_shared::rpc::status_size`]).
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -14,10 +14,11 @@ use trainyard_core::access::{Denied, name_of, reason};
 use trainyard_core::{Refusal, RefusalKind};
 use trainyard_replication::{ProposeError, ReadError};
 use trainyard_shared::names::NameError;
-use trainyard_shared::reason::DOMAIN;
-pub use trainyard_shared::reason::{LEADERSHIP_LOST, NOT_LEADER, QUOTA_EXCEEDED};
+use trainyard_shared::rpc::overload;
+use trainyard_shared::rpc::reason::DOMAIN;
+pub use trainyard_shared::rpc::reason::{LEADERSHIP_LOST, NOT_LEADER, QUOTA_EXCEEDED};
+use trainyard_shared::text::shorten;
 use trainyard_shared::validate::FieldViolation;
-use trainyard_shared::{brief, overload};
 
 use crate::changes::TooMany;
 
@@ -70,7 +71,11 @@ pub fn invalid(resource: &str, violations: &[FieldViolation]) -> Status {
     let mut details = reasoned("INVALID_ARGUMENT");
     name_fields(&mut details, violations);
     describe(&mut details, resource);
-    Status::with_error_details(Code::InvalidArgument, brief::sentence(violations), details)
+    Status::with_error_details(
+        Code::InvalidArgument,
+        shorten::sentence(violations),
+        details,
+    )
 }
 
 /// One field of a request that breaks a rule.
@@ -220,7 +225,7 @@ fn describe(details: &mut ErrorDetails, resource: &str) {
 }
 
 fn name_fields(details: &mut ErrorDetails, violations: &[FieldViolation]) {
-    for violation in brief::list(violations) {
+    for violation in shorten::list(violations) {
         details.add_bad_request_violation(violation.field, violation.message);
     }
 }
@@ -302,7 +307,7 @@ mod tests {
             (
                 ProposeError::Overloaded,
                 Code::ResourceExhausted,
-                trainyard_shared::reason::OVERLOADED,
+                trainyard_shared::rpc::reason::OVERLOADED,
             ),
             (
                 ProposeError::TooLarge { bytes: 9, limit: 8 },

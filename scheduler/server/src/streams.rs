@@ -20,8 +20,8 @@ use tonic::transport::server::TlsConnectInfo;
 use tower::{Layer, Service};
 use trainyard_core::access::Need;
 use trainyard_proto::store::v1::Caller;
+use trainyard_shared::daemon::spawn;
 use trainyard_shared::names::last_segment;
-use trainyard_shared::task;
 use trainyard_shared::tls::{Role, peer_role};
 
 use crate::access::{self, ShownToken};
@@ -219,7 +219,7 @@ impl StreamsLayer {
             context: Arc::clone(&context),
             open: Arc::clone(&open),
         };
-        task::spawn(async move {
+        spawn::spawn(async move {
             let pause = || tokio::time::sleep(INTERVAL);
             while context
                 .stopping

@@ -15,8 +15,8 @@ use std::sync::Arc;
 use prost_types::Timestamp;
 use tokio::time::Instant;
 use trainyard_proto::v1::{ExecutionState, Job, ProvisioningState, WatchEventType};
-use trainyard_shared::facts::has_ended;
-use trainyard_shared::traces::{TraceId, Traces};
+use trainyard_shared::daemon::traces::{TraceId, Traces};
+use trainyard_shared::job::accessors::has_ended;
 
 use crate::config::Config;
 use crate::context::Context;

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 
 use nix::sys::statvfs::statvfs;
 use prost_types::Timestamp;
-use trainyard_shared::time;
+use trainyard_shared::text::time;
 
 use crate::backup::recover;
 use crate::context::Context;

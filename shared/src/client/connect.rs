@@ -10,8 +10,8 @@ use super::config::check_address;
 use super::config_error::ConfigError;
 use super::credentials::{Calls, Credentials, Shown};
 use super::failure::{Failure, chain};
-use crate::coalesce::connector;
-use crate::http2;
+use crate::rpc::coalesce::connector;
+use crate::rpc::http2;
 
 /// Longest time to set up a connection, TLS included.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 
-use crate::{overload, reason};
+use crate::rpc::{overload, reason};
 
 /// What went wrong.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

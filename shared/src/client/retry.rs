@@ -7,7 +7,7 @@ use tonic::Status;
 
 use super::connect::Servers;
 use super::failure::{Failure, Kind};
-use crate::backoff::Backoff;
+use crate::rpc::backoff::Backoff;
 
 /// Pauses grow from the first to the last.
 const FIRST_PAUSE: Duration = Duration::from_millis(20);

@@ -16,8 +16,8 @@ use super::connect::Connection;
 use super::failure::Failure;
 use super::retry::{Next, Retry};
 use super::{Client, MAX_MESSAGE_BYTES};
-use crate::facts::has_ended;
-use crate::task;
+use crate::daemon::spawn;
+use crate::job::accessors::has_ended;
 
 /// Messages read ahead of the reader. Log messages hold at most 64 KiB.
 const READ_AHEAD: usize = 16;
@@ -67,7 +67,7 @@ pub(super) trait Source: Send + 'static {
 /// Begins to read in a task of its own.
 pub(super) fn start<S: Source>(client: Client, mut source: S) -> Resumed<S::Message> {
     let (sender, messages) = mpsc::channel(READ_AHEAD);
-    task::spawn(async move {
+    spawn::spawn(async move {
         tokio::select! {
             () = drive(&client, &mut source, &sender) => {}
             // The reader has left: dropping the call tells the scheduler.

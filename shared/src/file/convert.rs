@@ -13,7 +13,7 @@ use super::values::{
     expected_list, expected_object, read_duration, read_enum, read_float, read_integer, read_time,
 };
 use super::{FileErrors, Issue, MANAGED, Parsed, SWEEP, issue, notes, shown};
-use crate::reflect;
+use crate::text::reflect;
 
 /// Most errors, and most warnings, that are reported.
 const MAX_ISSUES: usize = 50;

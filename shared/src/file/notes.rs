@@ -221,7 +221,7 @@ fn distance(a: &[char], b: &[char]) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::reflect::descriptor;
+    use crate::text::reflect::descriptor;
     use trainyard_proto::v1::{Cluster, JobSpec};
 
     #[test]

@@ -9,7 +9,7 @@ use prost_reflect::{
 
 use super::notes;
 use super::tree::Value;
-use crate::{duration, reflect, time};
+use crate::text::{duration, reflect, time};
 
 /// Names a few of the keys that the object may have.
 pub(super) fn expected_object(message: &MessageDescriptor, found: &Value) -> String {

@@ -127,7 +127,7 @@ pub fn of_node(node: &Node, now: &Timestamp) -> Vec<Problem> {
             reason => format!("drained: {reason}"),
         };
         if let Some(Timestamp { seconds, .. }) = drain.deadline {
-            let deadline = crate::time::format(&Timestamp { seconds, nanos: 0 });
+            let deadline = crate::text::time::format(&Timestamp { seconds, nanos: 0 });
             message.push_str(&format!(", deadline {deadline}"));
         }
         let drained = Problem::new(Severity::Notice, Kind::Drained, &message, "");

@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
 use super::TlsError;
-use crate::atomic_file;
+use crate::daemon::atomic_file;
 
 /// Mode of private keys.
 pub(super) const PRIVATE: u32 = 0o600;

@@ -36,9 +36,9 @@ use super::identity::HANDSHAKE_TIMEOUT;
 use super::{
     Certified, Gate, Guarded, Identity, Latch, Role, Server, TlsError, bundle, peer_role, refusal,
 };
-use crate::coalesce::{self, Coalesced};
+use crate::daemon::spawn;
 use crate::names::last_segment;
-use crate::task;
+use crate::rpc::coalesce::{self, Coalesced};
 
 /// HTTP/2, which is all that gRPC speaks.
 const PROTOCOL: &[u8] = b"h2";
@@ -223,7 +223,7 @@ impl Live {
     {
         let (sender, done) = mpsc::channel(1);
         let live = self.clone();
-        task::spawn(async move {
+        spawn::spawn(async move {
             let mut incoming = pin!(incoming);
             let mut under_way = JoinSet::new();
             loop {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{FieldViolation, MAX_COMMAND_BYTES, MAX_PATH_BYTES, MAX_RESOURCE_BYTES};
-use crate::escape;
+use crate::text::escape;
 
 /// Where in the resource a check is, and what was found so far.
 pub(super) struct Checker {

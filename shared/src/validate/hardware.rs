@@ -5,8 +5,8 @@ use trainyard_proto::v1::{JobSpec, NodeSelector};
 use super::MAX_CLUSTERS;
 use super::checks::Checker;
 use super::job::cluster_id;
-use crate::hardware::{self, LABEL_RULE, MAX_LABELS, NodePattern};
-use crate::sweep;
+use crate::job::hardware::{self, LABEL_RULE, MAX_LABELS, NodePattern};
+use crate::job::sweep;
 
 const MAX_MODELS: usize = 16;
 const MAX_EXCLUDED: usize = 256;

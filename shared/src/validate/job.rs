@@ -11,9 +11,9 @@ use trainyard_proto::v1::{
 use super::checks::Checker;
 use super::{FieldViolation, MAX_COMMAND_BYTES, MAX_NODES, MAX_PATH_BYTES, MAX_PROCESSES_PER_NODE};
 use super::{mounts, submission, toolkits};
+use crate::job::variables::check as check_lengths;
 use crate::names::{ClusterName, ExperimentName, JobName, WorkspaceName};
-use crate::signals;
-use crate::variables::check as check_lengths;
+use crate::text::signals;
 
 /// Name by which the files of a job's own output are asked for.
 const RESERVED_DIRECTORY: &str = "stdouterr";
@@ -172,7 +172,7 @@ pub(super) fn cluster_id(c: &mut Checker, key: &str, id: &str) {
 /// Everything that is wrong with a sweep, with fields relative to it.
 #[must_use]
 pub fn sweep(sweep: &ParameterSweep) -> Vec<FieldViolation> {
-    crate::sweep::size(sweep).err().unwrap_or_default()
+    crate::job::sweep::size(sweep).err().unwrap_or_default()
 }
 
 fn container_settings(c: &mut Checker, settings: &ContainerSettings) {

@@ -4,7 +4,7 @@ use trainyard_proto::v1::{JobAction, JobChange, JobConstraints, JobSpec};
 
 use super::checks::Checker;
 use super::{FieldViolation, MAX_PATH_BYTES, job_changes};
-use crate::signals;
+use crate::text::signals;
 
 /// Everything that is wrong with a change, whichever jobs it is applied to.
 #[must_use]

@@ -4,15 +4,15 @@ use trainyard_proto::v1::MountVolumes;
 
 use super::checks::Checker;
 use super::{MAX_COMMAND_BYTES, MAX_PATH_BYTES};
+use crate::job::bindings;
 use crate::names::{FileServerName, WorkspaceName};
-use crate::shares;
 
 /// Every entry names its source, and no two mount points are the same or inside each other.
 pub(super) fn check(c: &mut Checker, volumes: &MountVolumes) {
     c.each("azureFileShares", &volumes.azure_file_shares, |c, mount| {
         const EXAMPLE: &str = "https://ACCOUNT.file.core.windows.net/SHARE";
         if c.required("azureFileUrl", &mount.azure_file_url, EXAMPLE)
-            && shares::share_of_url(&mount.azure_file_url).is_none()
+            && bindings::share_of_url(&mount.azure_file_url).is_none()
         {
             c.wrong(
                 "azureFileUrl",

@@ -13,7 +13,7 @@ use trainyard_proto::v1::{
 use super::checks::Checker;
 use super::job::{growth, secret_values, secrets, variables};
 use super::{FieldViolation, MAX_NODES, mounts, submission};
-use crate::mount_options::{self, MountOptions, NFS_VERSIONS};
+use crate::job::mount_options::{self, MountOptions, NFS_VERSIONS};
 use crate::names::{FileServerName, NodeName, WorkspaceName, check_node_id};
 
 /// Most jobs of a queue that can hold a reservation.
@@ -330,8 +330,8 @@ fn job_limits(c: &mut Checker, limits: &JobLimits) {
         && default.seconds > max.seconds
     {
         let (default, max) = (
-            crate::duration::format(default),
-            crate::duration::format(max),
+            crate::text::duration::format(default),
+            crate::text::duration::format(max),
         );
         c.wrong(
             "defaultTime",

@@ -9,9 +9,9 @@ use trainyard_proto::v1::{
 use super::checks::Checker;
 use super::job::NO_IMAGE_FILES;
 use super::{FieldViolation, MAX_PATH_BYTES};
-use crate::image::{Reference, ReferenceError};
-use crate::mount_options::{Error, MountOptions};
-use crate::sweep;
+use crate::job::image::{Reference, ReferenceError};
+use crate::job::mount_options::{Error, MountOptions};
+use crate::job::sweep;
 
 /// Parses the options that their author may set.
 type Parser = fn(&str) -> Result<MountOptions, Error>;

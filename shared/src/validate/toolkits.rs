@@ -6,7 +6,7 @@ use trainyard_proto::v1::{
 
 use super::checks::Checker;
 use super::{MAX_NODES, MAX_PATH_BYTES, MAX_PROCESSES_PER_NODE};
-use crate::toolkit::{Toolkit, ToolkitError};
+use crate::job::toolkit::{Toolkit, ToolkitError};
 
 const SCRIPT: &str = "the path of a script, such as $AZ_BATCHAI_JOB_MOUNT_ROOT/scripts/train.py";
 

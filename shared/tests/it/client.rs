@@ -17,8 +17,8 @@ use trainyard_proto::v1::{
     WatchEventType, WatchRequest,
 };
 use trainyard_shared::client::Client;
+use trainyard_shared::rpc::{overload, reason};
 use trainyard_shared::tls::{Authority, Role};
-use trainyard_shared::{overload, reason};
 
 use crate::support::{Relay, Scheduler, authority, client, dead, serve};
 

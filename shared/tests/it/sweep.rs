@@ -4,7 +4,7 @@ use trainyard_proto::v1::{
     CustomToolkitSettings, EnvironmentVariable, JobSpec, OutputDirectory, ParameterSweep,
     SweepMode, SweepParameter,
 };
-use trainyard_shared::sweep::{self, Template, Values};
+use trainyard_shared::job::sweep::{self, Template, Values};
 
 fn values(name: &str, values: &[&str]) -> SweepParameter {
     SweepParameter {

@@ -13,8 +13,8 @@ use tonic::Code;
 use trainyard_proto::v1::ListMembersRequest;
 use trainyard_proto::v1::member_service_client::MemberServiceClient;
 use trainyard_shared::client::{Client, ClientConfig};
-use trainyard_shared::coalesce::Coalesced;
-use trainyard_shared::http2;
+use trainyard_shared::rpc::coalesce::Coalesced;
+use trainyard_shared::rpc::http2;
 use trainyard_shared::tls::{Authority, Identity, Live, Role, TlsError};
 
 use crate::support::{Scheduler, authority, serve};

@@ -21,7 +21,7 @@ use trainyard_proto::v1::{
     Workspace,
 };
 use trainyard_shared::client::{Calls, Client, MAX_MESSAGE_BYTES, new_request_id};
-use trainyard_shared::facts::has_ended;
+use trainyard_shared::job::accessors::has_ended;
 
 use crate::error::{BenchError, Context, Result};
 

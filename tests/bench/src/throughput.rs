@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use trainyard_proto::v1::{ExecutionState, JobSpec};
 use trainyard_shared::client::Client;
-use trainyard_shared::facts::has_ended;
+use trainyard_shared::job::accessors::has_ended;
 
 use crate::calls;
 use crate::error::{BenchError, Context, Result};

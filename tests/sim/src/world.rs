@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use trainyard_proto::v1::{ExecutionState, Job, NodeState};
 use trainyard_replication::member_of;
-use trainyard_shared::facts::has_ended;
+use trainyard_shared::job::accessors::has_ended;
 
 use crate::client::Client;
 use crate::clock::{Clock, MS, Nanos, SECOND};

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use trainyard_proto::v1::JobSpec;
-use trainyard_shared::hardware::split_node_list;
+use trainyard_shared::job::hardware::split_node_list;
 
 use super::parameters::Given;
 

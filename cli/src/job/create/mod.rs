@@ -14,11 +14,12 @@ use trainyard_proto::v1::{
     CreateJobArrayRequest, CreateJobArrayResponse, CreateJobRequest, Job, JobSpec, ParameterSweep,
 };
 use trainyard_shared::client::new_request_id;
-use trainyard_shared::facts::set_clusters;
 use trainyard_shared::file::SWEEP;
+use trainyard_shared::job::accessors::set_clusters;
+use trainyard_shared::job::sweep;
 use trainyard_shared::names::JobName;
+use trainyard_shared::text::json;
 use trainyard_shared::validate::{self, FieldViolation};
-use trainyard_shared::{json, sweep};
 
 use super::follow::{Follow, Options};
 use super::wait::wait_for;

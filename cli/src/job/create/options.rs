@@ -7,7 +7,7 @@ use trainyard_proto::v1::{
     FileServerReference, JobConstraints, JobDependency, JobSpec, MountVolumes, ResourceId,
     RetryCause,
 };
-use trainyard_shared::duration;
+use trainyard_shared::text::duration;
 
 use super::hardware::HardwareArgs;
 use super::parameters::Given;

@@ -6,7 +6,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
 use prost_types::Timestamp;
 use serde_json::{Value, json};
 use trainyard_proto::v1::Job;
-use trainyard_shared::json::to_json;
+use trainyard_shared::text::json::to_json;
 
 use super::starts::Starts;
 use super::table::table;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use trainyard_proto::v1::{ExecutionState, GetClusterQueueRequest, Job, StartEstimate};
-use trainyard_shared::facts::clusters;
+use trainyard_shared::job::accessors::clusters;
 
 use crate::api::Api;
 

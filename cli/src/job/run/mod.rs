@@ -9,10 +9,11 @@ mod spec;
 use clap::Args;
 use trainyard_proto::v1::{CreateJobRequest, Job, JobSpec};
 use trainyard_shared::client::new_request_id;
-use trainyard_shared::facts::set_clusters;
+use trainyard_shared::job::accessors::set_clusters;
 use trainyard_shared::names::JobName;
+use trainyard_shared::text::json;
+use trainyard_shared::validate;
 use trainyard_shared::validate::MAX_CLUSTERS;
-use trainyard_shared::{json, validate};
 
 use super::create::{Given, OptionArgs, announce};
 use super::follow::{Follow, Options};

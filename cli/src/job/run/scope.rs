@@ -7,8 +7,8 @@ use trainyard_proto::v1::{
     ResourceId, Role, WhoAmIRequest, Workspace,
 };
 use trainyard_shared::client::new_request_id;
-use trainyard_shared::facts::set_clusters;
-use trainyard_shared::hardware::is_selective;
+use trainyard_shared::job::accessors::set_clusters;
+use trainyard_shared::job::hardware::is_selective;
 use trainyard_shared::names::{ExperimentName, WorkspaceName};
 use trainyard_shared::validate::MAX_CLUSTERS;
 

@@ -156,7 +156,7 @@ fn torchrun(words: &[String]) -> Result<TorchrunSettings, Error> {
 mod tests {
     use clap::Parser;
     use trainyard_shared::file::{self, Format};
-    use trainyard_shared::json;
+    use trainyard_shared::text::json;
 
     use super::*;
     use crate::args::{Arguments, Noun};

@@ -10,7 +10,7 @@ use imbl::Vector;
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::{Caller, Command, command::Kind};
 use trainyard_proto::v1::{AuditRecord, JobAction, JobChange};
-use trainyard_shared::escape;
+use trainyard_shared::text::escape;
 
 use crate::levels::Level;
 use crate::outcome::{Refusal, RefusalKind, Reply};
@@ -195,7 +195,7 @@ pub fn reason(kind: RefusalKind) -> &'static str {
         RefusalKind::InvalidArgument => "INVALID_ARGUMENT",
         RefusalKind::Aborted => "CONFLICT",
         RefusalKind::ResourceExhausted => "QUOTA_EXCEEDED",
-        RefusalKind::FeatureLevel => trainyard_shared::reason::FEATURE_LEVEL,
+        RefusalKind::FeatureLevel => trainyard_shared::rpc::reason::FEATURE_LEVEL,
     }
 }
 

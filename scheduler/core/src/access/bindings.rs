@@ -1,7 +1,7 @@
 //! Which changes of a workspace's bindings reach beyond the workspace, and so need an operator.
 
 use trainyard_proto::v1::{Workspace, image_binding, storage_binding};
-use trainyard_shared::image::Reference;
+use trainyard_shared::job::image::Reference;
 
 use crate::facts::workspace_of;
 use crate::resolve;

@@ -4,7 +4,7 @@
 //! its errors, which can contain credentials. No one sees the name of a job that they may not read.
 
 use trainyard_proto::v1::{Cluster, JobExplanation, Node, Role};
-use trainyard_shared::hidden;
+use trainyard_shared::rpc::redact;
 
 use super::Rights;
 use crate::facts::workspace_of;
@@ -17,7 +17,7 @@ impl Rights<'_> {
     /// Hides the names of all jobs in the message that these rights do not allow to read.
     pub fn hide_jobs<M: prost::Name + Default>(self, message: &mut M) {
         if !self.read_all() {
-            hidden::in_message(message, &|job| self.read(job));
+            redact::in_message(message, &|job| self.read(job));
         }
     }
 

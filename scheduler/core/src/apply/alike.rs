@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use prost::Message;
 use trainyard_proto::v1::JobSpec;
-use trainyard_shared::sweep;
+use trainyard_shared::job::sweep;
 
 use super::Context;
 use super::arrays::{LENGTH_BYTES, Lean, MAX_BYTES, Member, Wanted, member_name};

@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use trainyard_proto::v1::{DependencyCondition, ExecutionState, Job};
-use trainyard_shared::facts::{array_name, is_final};
+use trainyard_shared::job::accessors::{array_name, is_final};
 use trainyard_shared::names::JobName;
 
 use super::dependencies::{Waits, unmet};

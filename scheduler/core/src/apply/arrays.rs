@@ -14,9 +14,10 @@ use trainyard_proto::store::v1::CreateJobArray;
 use trainyard_proto::v1::{
     CreateJobArrayResponse, EnvironmentVariable, Job, JobArrayMember, JobSpec, ParameterSweep,
 };
+use trainyard_shared::job::sweep;
 use trainyard_shared::names::{ExperimentName, JobName};
+use trainyard_shared::validate;
 use trainyard_shared::validate::{FieldViolation, MAX_RESOURCE_BYTES};
-use trainyard_shared::{sweep, validate};
 
 use super::{Applied, Context, Prepared, incomplete, parse};
 use crate::bulk::Arrivals;

@@ -3,7 +3,7 @@
 use prost_types::FieldMask;
 use trainyard_proto::store::v1::{ChangeJobs, JobReference, TerminateCause, UpdateJob};
 use trainyard_proto::v1::{ExecutionState, Job, JobAction, JobChange, JobSpec, ProvisioningState};
-use trainyard_shared::facts::{applies_to, spec_with_clusters};
+use trainyard_shared::job::accessors::{applies_to, spec_with_clusters};
 use trainyard_shared::validate;
 
 use super::job_changes::{CLUSTER, CLUSTERS, CONSTRAINTS, HELD, PRIORITY, does};

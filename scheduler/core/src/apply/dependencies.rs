@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use trainyard_proto::v1::{
     BatchAiError, DependencyCondition, ExecutionState, Job, JobDependency, ResourceId,
 };
-use trainyard_shared::facts::{detail, has_ended};
+use trainyard_shared::job::accessors::{detail, has_ended};
 use trainyard_shared::names::JobName;
 use trainyard_shared::validate::FieldViolation;
 

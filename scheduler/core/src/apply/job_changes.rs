@@ -5,7 +5,7 @@
 
 use trainyard_proto::store::v1::{JobReference, RetryJob, UpdateJob};
 use trainyard_proto::v1::{ExecutionState, Job, JobConstraints, JobSpec};
-use trainyard_shared::facts::set_clusters;
+use trainyard_shared::job::accessors::set_clusters;
 use trainyard_shared::names::JobName;
 
 use super::dependencies::{CONDITION, Waits};

@@ -4,7 +4,7 @@
 //! the job holds no node, since what an attempt holds is counted by that cluster.
 
 use trainyard_proto::v1::{JobSpec, ResourceId};
-use trainyard_shared::facts::{clusters, has_ended, set_clusters};
+use trainyard_shared::job::accessors::{clusters, has_ended, set_clusters};
 use trainyard_shared::names::JobName;
 use trainyard_shared::validate::FieldViolation;
 

@@ -30,9 +30,9 @@ use trainyard_proto::v1::{
     AttemptOutcome, AttemptPhase, BatchAiError, ExecutionInfo, ExecutionState, Job, JobSpec,
     ProvisioningState, ResourceId,
 };
-use trainyard_shared::facts::{has_ended, is_final, set_clusters};
+use trainyard_shared::job::accessors::{has_ended, is_final, set_clusters};
+use trainyard_shared::job::toolkit::Toolkit;
 use trainyard_shared::names::{ExperimentName, JobName};
-use trainyard_shared::toolkit::Toolkit;
 use trainyard_shared::validate::FieldViolation;
 
 use super::dependencies::Waits;

@@ -11,7 +11,7 @@ use trainyard_proto::v1::{
     Attempt, AttemptNode, AttemptPhase, ExecutionInfo, ExecutionState, Job, JobSpec,
     NodeDeallocationOption, PowerState, ResourceId,
 };
-use trainyard_shared::hardware::Requirements;
+use trainyard_shared::job::hardware::Requirements;
 
 use super::{Applied, Context, set_state};
 use crate::admission::Admission;

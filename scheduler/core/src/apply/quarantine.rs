@@ -19,9 +19,9 @@ use trainyard_proto::v1::{
     Attempt, BatchAiError, ExecutionState, Job, Node, NodeCondition, NodeConditionSeverity,
     NodeQuarantine,
 };
-use trainyard_shared::brief::cut;
-use trainyard_shared::facts::detail;
+use trainyard_shared::job::accessors::detail;
 use trainyard_shared::names::last_segment;
+use trainyard_shared::text::shorten::cut;
 
 use super::Context;
 use super::health::{JOBS_FAIL, reports_error};

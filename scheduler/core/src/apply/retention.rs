@@ -6,7 +6,7 @@ use std::sync::Arc;
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::RemoveJobs;
 use trainyard_proto::v1::{Job, ProvisioningState, RetentionPolicy, Workspace};
-use trainyard_shared::facts::has_ended;
+use trainyard_shared::job::accessors::has_ended;
 
 use super::{Applied, Context};
 use crate::facts::EndKey;

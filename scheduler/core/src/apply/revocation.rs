@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 
 use trainyard_proto::store::v1::{TerminateCause, command::Kind};
 use trainyard_proto::v1::{BatchAiError, ExecutionState, Job, Role};
-use trainyard_shared::facts::detail;
+use trainyard_shared::job::accessors::detail;
 
 use super::Context;
 use crate::facts::{clusters_of, workspace_of};

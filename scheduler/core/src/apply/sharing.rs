@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use trainyard_proto::store::v1::ShareCluster;
 use trainyard_proto::v1::{AttemptOutcome, Cluster, Job};
-use trainyard_shared::hidden;
 use trainyard_shared::names::last_segment;
+use trainyard_shared::rpc::redact;
 
 use super::{Applied, Context, alive};
 use crate::facts::{cluster_of, clusters_of, workspace_of};
@@ -172,7 +172,7 @@ impl State {
         };
         let mut errors = attempt.errors.clone();
         for error in &mut errors {
-            hidden::in_message(error, &is_visible);
+            redact::in_message(error, &is_visible);
         }
         if errors != attempt.errors
             && let Some(attempt) = self

@@ -3,7 +3,7 @@
 use trainyard_proto::v1::{
     Blocker, Cluster, Job, JobSpec, LargerThanCluster, LargerThanNode, ResourceId, blocker::Reason,
 };
-use trainyard_shared::facts::{clusters, set_clusters};
+use trainyard_shared::job::accessors::{clusters, set_clusters};
 use trainyard_shared::names::{JobName, last_segment};
 
 use super::{blocker, limits, summary};

@@ -6,7 +6,7 @@ use prost_types::Timestamp;
 use trainyard_proto::v1::{
     Blocker, Cluster, Job, JobSpec, NodeState, NotEnoughNodes, blocker::Reason,
 };
-use trainyard_shared::hardware::Requirements;
+use trainyard_shared::job::hardware::Requirements;
 
 use super::blocker;
 use crate::capacity::{self, Part};

@@ -70,9 +70,9 @@ impl<'a> Reader<'a> {
                 text.parse()
                     .map_err(|_| error(format!("{} is no whole number", shorten(&text))))?,
             ),
-            Field::CreationTime => {
-                Value::Time(trainyard_shared::time::parse(&text).map_err(|e| error(e.to_string()))?)
-            }
+            Field::CreationTime => Value::Time(
+                trainyard_shared::text::time::parse(&text).map_err(|e| error(e.to_string()))?,
+            ),
             _ => match kind.values(field) {
                 Some(values) => Value::Enumeration(
                     values

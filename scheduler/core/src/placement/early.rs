@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::{ApplyPlan, CreateJob, command::Kind};
-use trainyard_shared::facts::clusters;
+use trainyard_shared::job::accessors::clusters;
 use trainyard_shared::names::JobName;
 
 use super::length::Length;

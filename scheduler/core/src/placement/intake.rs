@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::{NodeRelease, ReleaseCause};
 use trainyard_proto::v1::{Cluster, JobSpec, Node, NodeDeallocationOption, PowerState};
-use trainyard_shared::hardware::Requirements;
+use trainyard_shared::job::hardware::Requirements;
 
 use super::bounds::Bounds;
 use super::line::Shape;

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{Cluster, Node, NodeState};
-use trainyard_shared::hardware::Requirements;
+use trainyard_shared::job::hardware::Requirements;
 
 use super::bounds::Bounds;
 use super::line::Shape;

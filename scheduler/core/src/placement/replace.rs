@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::Replacement;
-use trainyard_shared::hardware::Requirements;
+use trainyard_shared::job::hardware::Requirements;
 
 use super::bounds::Bounds;
 use super::length::Length;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use trainyard_proto::v1::{Cluster, JobSpec, Node, NodeSelector};
-use trainyard_shared::hardware::{Requirements, is_selective, least_gpu_memory_gb};
+use trainyard_shared::job::hardware::{Requirements, is_selective, least_gpu_memory_gb};
 
 use super::fleet::{Berth, Fleet};
 use super::pool::count;

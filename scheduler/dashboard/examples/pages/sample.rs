@@ -96,7 +96,7 @@ fn holds(term: &str, job: &Job) -> bool {
         ("creation_time", "<") => {
             let (own, other) = (
                 job.creation_time.unwrap(),
-                trainyard_shared::time::parse(value).unwrap(),
+                trainyard_shared::text::time::parse(value).unwrap(),
             );
             (own.seconds, own.nanos) < (other.seconds, other.nanos)
         }

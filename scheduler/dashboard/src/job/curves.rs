@@ -10,8 +10,8 @@ use tonic::Status;
 use trainyard_http::Calls;
 use trainyard_proto::v1::Job;
 use trainyard_proto::v1::job_service_client::JobServiceClient;
-use trainyard_shared::facts::has_ended;
-use trainyard_shared::printed::numbers;
+use trainyard_shared::job::accessors::has_ended;
+use trainyard_shared::job::log_metrics::numbers;
 
 use super::files::{self, Wanted};
 use super::log;

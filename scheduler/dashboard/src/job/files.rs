@@ -17,7 +17,7 @@ use trainyard_proto::v1::job_service_client::JobServiceClient;
 use trainyard_proto::v1::{
     FileInfo, Job, ListJobFilesRequest, StreamLogsRequest, StreamLogsResponse,
 };
-use trainyard_shared::task;
+use trainyard_shared::daemon::spawn;
 
 use super::{Ids, name};
 use crate::calls::is_broken;
@@ -211,7 +211,7 @@ pub(crate) async fn download(
         .into_inner();
     let mut next = pieces.message().await?.map(Ok);
     let (sender, receiver) = mpsc::channel::<Result<_, io::Error>>(1);
-    task::spawn(async move {
+    spawn::spawn(async move {
         let mut offset = 0;
         let mut resumed = 0;
         loop {

@@ -15,7 +15,7 @@ use tonic::{Code, Status};
 use trainyard_http::Calls;
 use trainyard_proto::v1::job_service_client::JobServiceClient;
 use trainyard_proto::v1::{FileInfo, Job};
-use trainyard_shared::task;
+use trainyard_shared::daemon::spawn;
 
 use super::files::Wanted;
 use super::{Ids, is_live, name};
@@ -86,7 +86,7 @@ pub(crate) async fn follow(
         .or_else(|| from.and_then(|(_, from)| number(from)))
         .unwrap_or_default();
     let (sender, receiver) = mpsc::channel(1);
-    task::spawn(async move {
+    spawn::spawn(async move {
         let gone = sender.clone();
         let reader = Reader {
             calls: visitor.calls(),

@@ -18,12 +18,13 @@ use trainyard_proto::v1::start_option::Change;
 use trainyard_proto::v1::{
     Attempt, AttemptOutcome, ExecutionState, GetJobRequest, Job, JobExplanation, StartOption,
 };
-use trainyard_shared::brief::capital;
-use trainyard_shared::facts::has_ended;
 use trainyard_shared::health::Severity;
-use trainyard_shared::json::to_json;
+use trainyard_shared::job::accessors;
+use trainyard_shared::job::accessors::has_ended;
 use trainyard_shared::names::JobName;
-use trainyard_shared::{duration, facts};
+use trainyard_shared::text::duration;
+use trainyard_shared::text::json::to_json;
+use trainyard_shared::text::shorten::capital;
 
 use crate::assets;
 use crate::failure::Failure;
@@ -285,5 +286,5 @@ fn json(job: &Job) -> String {
 
 /// Whether its latest attempt still writes.
 fn is_live(job: &Job) -> bool {
-    !facts::has_ended(job)
+    !accessors::has_ended(job)
 }

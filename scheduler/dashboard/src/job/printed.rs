@@ -5,7 +5,7 @@ use axum::extract::Path;
 use axum::response::Html;
 use maud::{Markup, html};
 use trainyard_proto::v1::Job;
-use trainyard_shared::printed::{metrics, short};
+use trainyard_shared::job::log_metrics::{metrics, short};
 
 use super::curves::{self, COUNTERS, Curves, Known};
 use super::{Ids, get, is_live, name};

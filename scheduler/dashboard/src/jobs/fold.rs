@@ -6,7 +6,7 @@
 use tonic::Status;
 use trainyard_http::Calls;
 use trainyard_proto::v1::{ExecutionState, Job, ListJobsRequest};
-use trainyard_shared::time;
+use trainyard_shared::text::time;
 
 use super::wanted::{Start, Wanted};
 use crate::calls;

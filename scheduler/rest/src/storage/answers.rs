@@ -4,7 +4,7 @@ use axum::http::header::{CONTENT_TYPE, ETAG, LAST_MODIFIED, X_CONTENT_TYPE_OPTIO
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use trainyard_proto::v1::FileInfo;
-use trainyard_shared::time;
+use trainyard_shared::text::time;
 
 use super::{Ask, Service};
 use crate::error::ApiError;

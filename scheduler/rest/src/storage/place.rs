@@ -10,7 +10,7 @@ use trainyard_proto::v1::workspace_service_client::WorkspaceServiceClient;
 use trainyard_proto::v1::{
     CreateWorkspaceRequest, StorageBinding, UpdateWorkspaceRequest, Workspace,
 };
-use trainyard_shared::shares;
+use trainyard_shared::job::bindings;
 
 use super::Ask;
 use super::calls::Storage;
@@ -29,7 +29,7 @@ const UPLOADS: &str = "uploads";
 pub(super) async fn find(front: &Front, user: User, ask: &Ask) -> Result<Storage, ApiError> {
     let workspaces = all_workspaces(&user).await?;
     let site = front.settings.furnish(Workspace::default());
-    let site = shares::bind(&site, &ask.account, &ask.share);
+    let site = bindings::bind(&site, &ask.account, &ask.share);
     let bound = match choose(&workspaces, site, ask) {
         Err(error) if site.is_some() && error.is_not_found() => {
             if ask.is_about_the_name() {
@@ -115,7 +115,7 @@ fn choose(
     let bound: Vec<(&Workspace, &StorageBinding)> = workspaces
         .iter()
         .filter_map(|workspace| {
-            let binding = shares::bind(workspace, &ask.account, share)?;
+            let binding = bindings::bind(workspace, &ask.account, share)?;
             Some((workspace, binding))
         })
         .collect();

@@ -2,7 +2,7 @@
 
 use serde_json::{Value as Json, json};
 use trainyard_proto::v1::{ExecutionState, Job};
-use trainyard_shared::facts::has_ended;
+use trainyard_shared::job::accessors::has_ended;
 
 use super::{Object, Place, default, mounts, object, resource, whole_id, without_values};
 
@@ -73,7 +73,7 @@ fn execution_info(job: &Job) -> Option<Json> {
     }
     let end = info.end_time.or(job.execution_state_transition_time);
     let end = end.map_or(Json::Null, |end| {
-        trainyard_shared::time::format(&end).into()
+        trainyard_shared::text::time::format(&end).into()
     });
     default(&mut shown, "endTime", end.clone());
     // Of a job that never started.

@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value as Json, json};
 use trainyard_proto::v1::{Experiment, FileServer, ProvisioningState, Usage, Workspace};
-use trainyard_shared::json::to_json;
+use trainyard_shared::job::bindings::share_of_url;
 use trainyard_shared::names::last_segment;
-use trainyard_shared::shares::share_of_url;
+use trainyard_shared::text::json::to_json;
 
 pub(crate) use cluster::cluster;
 pub(crate) use job::job;
@@ -178,7 +178,7 @@ pub(crate) fn file_server(server: &FileServer, place: &Place) -> Json {
 pub(crate) fn usage(usage: &Usage) -> Json {
     // Where nothing is limited. Clients show an absent limit as 0.
     const NO_LIMIT: f64 = 2_147_483_647.0;
-    let name = trainyard_shared::brief::capital(&usage.name);
+    let name = trainyard_shared::text::shorten::capital(&usage.name);
     json!({
         "unit": "Count",
         "currentValue": usage.current_value.round() as i64,

@@ -12,9 +12,9 @@ use prost_types::Timestamp;
 use tonic::Status;
 use trainyard_proto::v1::StreamBackupRequest;
 use trainyard_proto::v1::backup_service_client::BackupServiceClient;
-use trainyard_shared::atomic_file::replace_durably;
-use trainyard_shared::join::what_to_keep;
-use trainyard_shared::time;
+use trainyard_shared::client::join::what_to_keep;
+use trainyard_shared::daemon::atomic_file::replace_durably;
+use trainyard_shared::text::time;
 use trainyard_shared::tls::Live;
 
 use crate::channels::Channels;

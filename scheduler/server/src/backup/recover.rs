@@ -19,7 +19,7 @@ use trainyard_proto::store::v1::command::Kind;
 use trainyard_proto::store::v1::{BackupSite, RaiseFeatureLevel, StartRecovery};
 use trainyard_proto::v1::SiteSettings;
 use trainyard_replication::{Options, StartError, data_dir, seed_successor};
-use trainyard_shared::time;
+use trainyard_shared::text::time;
 use trainyard_shared::tls::{AUTHORITY_KEY_FILE, Authority, Identity, Live, Role, write_key};
 
 use super::restore::{RestoreError, lose_all_nodes};

@@ -4,7 +4,7 @@
 use prost_types::Duration;
 use toml::Spanned;
 use trainyard_proto::v1::RetentionPolicy;
-use trainyard_shared::duration;
+use trainyard_shared::text::duration;
 
 use super::ConfigError;
 

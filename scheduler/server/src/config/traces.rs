@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use toml::Spanned;
-use trainyard_shared::traces::{Settings, Table};
+use trainyard_shared::daemon::traces::{Settings, Table};
 
 use super::{At, ConfigError};
 

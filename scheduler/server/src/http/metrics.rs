@@ -9,10 +9,10 @@ use std::sync::atomic::Ordering;
 use nix::sys::statvfs::statvfs;
 use trainyard_core::census::{Census, ClusterCensus, OTHERS};
 use trainyard_replication::{Part, Status};
-use trainyard_shared::exposition::Page;
+use trainyard_shared::daemon::prometheus::Page;
+use trainyard_shared::daemon::web::write_process;
 use trainyard_shared::health::{Kind, Problem, Severity};
 use trainyard_shared::names::last_segment;
-use trainyard_shared::web::write_process;
 
 use crate::context::Context;
 use crate::leadership::Leadership;

@@ -25,10 +25,10 @@ use http_body_util::Limited;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use trainyard_http::Site;
-use trainyard_shared::exposition;
-use trainyard_shared::task;
+use trainyard_shared::daemon::prometheus;
+use trainyard_shared::daemon::spawn;
+use trainyard_shared::daemon::web::{self, Caller, Certificate};
 use trainyard_shared::tls::Server;
-use trainyard_shared::web::{self, Caller, Certificate};
 
 use crate::config::Config;
 use crate::context::Context;
@@ -113,7 +113,7 @@ pub fn serve(context: &Arc<Context>, ports: Ports, site: Site) -> JoinHandle<()>
         tracing::info!("{scheme}://{address}/ answers browsers and monitoring");
     }
     let routes = routes(Arc::clone(context), site);
-    task::spawn(async move {
+    spawn::spawn(async move {
         let main = web::serve(ports.main, ports.certificate, routes.clone());
         match ports.plain {
             None => main.await,
@@ -251,7 +251,7 @@ async fn scrape(
         }
     });
     match page.await {
-        Ok(page) => ([(CONTENT_TYPE, exposition::CONTENT_TYPE)], page).into_response(),
+        Ok(page) => ([(CONTENT_TYPE, prometheus::CONTENT_TYPE)], page).into_response(),
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
     }
 }

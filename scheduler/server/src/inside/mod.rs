@@ -23,9 +23,9 @@ use trainyard_proto::v1::{
     ExecRequest, ExecResponse, ForwardRequest, ForwardResponse, InsideTarget, NodeExecRequest,
     NodeForwardRequest, Role, exec_request, forward_request,
 };
-use trainyard_shared::overload;
-use trainyard_shared::reason::NODE_UNREACHABLE;
-use trainyard_shared::task;
+use trainyard_shared::daemon::spawn;
+use trainyard_shared::rpc::overload;
+use trainyard_shared::rpc::reason::NODE_UNREACHABLE;
 
 use crate::access::audit;
 use crate::context::Context;
@@ -182,7 +182,7 @@ impl Inside {
         let (to, messages) = mpsc::channel(QUEUED);
         // There is room.
         let _ = to.send(first).await;
-        task::spawn(pass(rest, wrap, to));
+        spawn::spawn(pass(rest, wrap, to));
         let messages = ReceiverStream::new(messages);
         let answers = call(NodeInsideServiceClient::new(channel), messages).await;
         let mut answers = answers
@@ -190,7 +190,7 @@ impl Inside {
             .into_inner();
         let (sender, receiver) = mpsc::channel(QUEUED);
         let context = Arc::clone(&self.0);
-        task::spawn(async move {
+        spawn::spawn(async move {
             // The agent ends the command when it loses the connection.
             let _hangup = hangup;
             loop {

@@ -3,7 +3,7 @@
 use tonic::Status;
 use trainyard_core::State;
 use trainyard_proto::v1::{Attempt, AttemptNode, AttemptPhase, Job, NodeState};
-use trainyard_shared::facts::has_ended;
+use trainyard_shared::job::accessors::has_ended;
 use trainyard_shared::names::JobName;
 
 use super::rank;

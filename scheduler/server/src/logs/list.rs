@@ -8,7 +8,7 @@ use trainyard_proto::v1::node_file_service_client::NodeFileServiceClient;
 use trainyard_proto::v1::{
     Attempt, FileInfo, ListJobFilesRequest, ListJobFilesResponse, ListNodeFilesRequest,
 };
-use trainyard_shared::reason::NODE_UNREACHABLE;
+use trainyard_shared::rpc::reason::NODE_UNREACHABLE;
 
 use super::locate::{self, Place};
 use super::{Wanted, list_command};

@@ -5,7 +5,7 @@ use trainyard_core::State;
 use trainyard_proto::v1::{
     Attempt, AttemptNode, AttemptNodePhase, AttemptPhase, Job, NodeState, SharedDirectory,
 };
-use trainyard_shared::facts::has_ended;
+use trainyard_shared::job::accessors::has_ended;
 
 use super::{STDOUTERR, Wanted};
 use crate::status;

@@ -9,9 +9,9 @@ use tonic::{Code, Status};
 use trainyard_core::access::Need;
 use trainyard_proto::v1::node_file_service_client::NodeFileServiceClient;
 use trainyard_proto::v1::{ReadNodeFileRequest, Role, StreamLogsRequest, StreamLogsResponse};
-use trainyard_shared::overload;
-use trainyard_shared::reason::NODE_UNREACHABLE;
-use trainyard_shared::task;
+use trainyard_shared::daemon::spawn;
+use trainyard_shared::rpc::overload;
+use trainyard_shared::rpc::reason::NODE_UNREACHABLE;
 
 use super::locate::{self, Found, Place};
 use super::{Wanted, list_command};
@@ -58,7 +58,7 @@ pub fn stream(context: Arc<Context>, request: &StreamLogsRequest) -> Result<LogS
         failing: None,
         sender: sender.clone(),
     };
-    task::spawn(async move {
+    spawn::spawn(async move {
         let end = tokio::select! {
             end = relay.run(subscription) => end,
             () = sender.closed() => Ok(()),

@@ -26,7 +26,7 @@ use prost_types::Timestamp;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use trainyard_replication::{ProposeError, Status};
-use trainyard_shared::task::{Boxed, boxed};
+use trainyard_shared::daemon::spawn::{Boxed, boxed};
 
 use crate::context::Context;
 use crate::leadership::Leadership;

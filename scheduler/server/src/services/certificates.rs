@@ -50,7 +50,7 @@ fn joiner(request: &JoinGroupRequest) -> String {
         "" => format!("a scheduler at {}", request.address),
         node => format!("node {node}"),
     };
-    trainyard_shared::brief::cut(&who, 300).into_owned()
+    trainyard_shared::text::shorten::cut(&who, 300).into_owned()
 }
 
 #[tonic::async_trait]

@@ -16,7 +16,8 @@ use trainyard_proto::v1::{
     ShareClusterRequest, UpdateClusterRequest,
 };
 use trainyard_shared::names::{ClusterName, WorkspaceName};
-use trainyard_shared::{hidden, validate};
+use trainyard_shared::rpc::redact;
+use trainyard_shared::validate;
 
 use super::{
     check, check_etag, check_request_id, child, list_parent, mask, name, required, resource,
@@ -105,7 +106,7 @@ impl ClusterService for Clusters {
             .hide_jobs(&mut queue);
         if !request.jobs.is_empty() {
             // An answer would confirm a guessed name.
-            queue.jobs.retain(|queued| queued.job != hidden::JOB);
+            queue.jobs.retain(|queued| queued.job != redact::JOB);
         }
         Ok(Response::new(queue))
     }

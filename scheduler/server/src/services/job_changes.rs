@@ -12,7 +12,7 @@ use trainyard_proto::v1::{
     ChangeJobsRequest, ChangeJobsResponse, ExecutionState, JobAction, JobChange, JobSpec, Role,
     SkippedJobs,
 };
-use trainyard_shared::facts::{applies_to, spec_with_clusters};
+use trainyard_shared::job::accessors::{applies_to, spec_with_clusters};
 use trainyard_shared::names::{JobName, last_segment};
 use trainyard_shared::validate;
 

@@ -16,10 +16,11 @@ use trainyard_proto::v1::{
     TerminateJobRequest, TerminateJobsRequest, TerminateJobsResponse, UpdateJobRequest,
     WatchJobRequest,
 };
-use trainyard_shared::facts::clusters;
-use trainyard_shared::hardware::is_selective;
+use trainyard_shared::job::accessors::clusters;
+use trainyard_shared::job::hardware::is_selective;
+use trainyard_shared::job::sweep;
 use trainyard_shared::names::{ClusterName, ExperimentName, JobName, WorkspaceName};
-use trainyard_shared::{sweep, validate};
+use trainyard_shared::validate;
 
 use super::{
     check, check_etag, check_request_id, child, job_changes, mask, name, required, resource,

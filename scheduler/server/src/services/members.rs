@@ -18,7 +18,7 @@ use trainyard_proto::v1::{
 use trainyard_replication::{Change, ChangeError, MemberProgress, Part, TransferError};
 use trainyard_shared::client::PROBE;
 use trainyard_shared::names::MemberName;
-use trainyard_shared::reason;
+use trainyard_shared::rpc::reason;
 
 use super::name;
 use crate::config::check_address;

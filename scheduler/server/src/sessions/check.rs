@@ -3,7 +3,7 @@
 use prost::Message as _;
 use tonic::Status;
 use trainyard_proto::v1::{Hello, Observed};
-use trainyard_shared::hardware::{LABEL_RULE, MAX_LABELS, is_label};
+use trainyard_shared::job::hardware::{LABEL_RULE, MAX_LABELS, is_label};
 use trainyard_shared::names::NodeName;
 
 use crate::config::check_address;

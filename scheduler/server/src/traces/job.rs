@@ -4,9 +4,9 @@ use prost_types::Timestamp;
 use trainyard_proto::v1::{
     Attempt, AttemptOutcome, AttemptPhase, BatchAiError, ExecutionState, FailureCause, Job,
 };
-use trainyard_shared::facts::has_ended;
-use trainyard_shared::traces::otlp::Span;
-use trainyard_shared::traces::{SpanId, TraceId, nanos};
+use trainyard_shared::daemon::traces::otlp::Span;
+use trainyard_shared::daemon::traces::{SpanId, TraceId, nanos};
+use trainyard_shared::job::accessors::has_ended;
 
 use super::waits::Reason;
 

@@ -2,8 +2,10 @@
 
 use tonic::metadata::MetadataMap;
 use trainyard_proto::v1::{CreateJobArrayResponse, Job};
-use trainyard_shared::traces::otlp::Span;
-use trainyard_shared::traces::{Context as Caller, SpanId, TRACEPARENT, TraceId, Traces, now};
+use trainyard_shared::daemon::traces::otlp::Span;
+use trainyard_shared::daemon::traces::{
+    Context as Caller, SpanId, TRACEPARENT, TraceId, Traces, now,
+};
 
 const SERVICE: &str = "trainyard.v1.JobService";
 

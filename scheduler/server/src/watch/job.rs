@@ -10,8 +10,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use trainyard_core::access::Need;
 use trainyard_proto::v1::{Job, Role};
-use trainyard_shared::facts::has_ended;
-use trainyard_shared::task;
+use trainyard_shared::daemon::spawn;
+use trainyard_shared::job::accessors::has_ended;
 
 use crate::changes::Subscription;
 use crate::context::Context;
@@ -40,7 +40,7 @@ pub fn start(
         .ok_or_else(|| status::not_found(name))?;
     let (sender, receiver) = mpsc::channel(1);
     let name = name.to_owned();
-    task::spawn(async move {
+    spawn::spawn(async move {
         let term_over = async {
             match &leadership {
                 Some(leadership) => leadership.ended.cancelled().await,

@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status};
 use trainyard_core::access::Need;
 use trainyard_proto::v1::watch_service_server::WatchService;
 use trainyard_proto::v1::{WatchEvent, WatchEventType, WatchRequest};
-use trainyard_shared::task;
+use trainyard_shared::daemon::spawn;
 
 use crate::access::Reader;
 use crate::context::{Context, wants_stale};
@@ -54,7 +54,7 @@ impl WatchService for Watches {
         check_prefixes(&request.prefixes)?;
         let (outbound, stream) = mpsc::channel(1);
         let watch = Watch::new(Arc::clone(&self.0), request, outbound)?;
-        task::spawn(watch.serve(leadership));
+        spawn::spawn(watch.serve(leadership));
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 }

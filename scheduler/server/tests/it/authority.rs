@@ -7,8 +7,8 @@ use tonic::transport::Channel;
 use trainyard_proto::v1::certificate_service_client::CertificateServiceClient;
 use trainyard_proto::v1::member_service_client::MemberServiceClient;
 use trainyard_proto::v1::*;
-use trainyard_shared::join::join;
-use trainyard_shared::renewal::renew;
+use trainyard_shared::client::join::join;
+use trainyard_shared::client::renewal::renew;
 use trainyard_shared::tls::{Authority, Identity, JoinToken, Role};
 
 use crate::common::{FakeAgent, Group, within};

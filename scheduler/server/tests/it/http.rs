@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use trainyard_scheduler::config::HttpConfig;
-use trainyard_shared::web::Settings;
+use trainyard_shared::daemon::web::Settings;
 
 use crate::common::{FakeAgent, Group, create_job, furnish, within};
 

@@ -15,7 +15,7 @@ use trainyard_proto::v1::{
     NodeCondition, NodeConditionSeverity, NodeReservation, ReserveNodeRequest,
 };
 use trainyard_scheduler::config::HttpConfig;
-use trainyard_shared::web::Settings;
+use trainyard_shared::daemon::web::Settings;
 
 use crate::common::{FakeAgent, Group, create_job, furnish, within};
 use crate::http::get;

@@ -14,8 +14,8 @@ use trainyard_proto::v1::job_service_client::JobServiceClient;
 use trainyard_proto::v1::workspace_service_client::WorkspaceServiceClient;
 use trainyard_proto::v1::*;
 use trainyard_scheduler::methods::{Callers, Method};
-use trainyard_shared::field::text_at;
-use trainyard_shared::newer::request_of;
+use trainyard_shared::rpc::unknown_fields::request_of;
+use trainyard_shared::rpc::wire_field::text_at;
 
 use crate::common::{Group, furnish, job_request, within};
 

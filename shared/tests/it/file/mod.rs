@@ -17,7 +17,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 use trainyard_proto::v1::{Attempt, ExecutionState, Job, JobSpec, SchedulingPriority};
 use trainyard_shared::file::{self, FileErrors, Format, Parsed};
-use trainyard_shared::toolkit::Toolkit;
+use trainyard_shared::job::toolkit::Toolkit;
 use trainyard_shared::validate;
 
 fn read(text: &str, format: Format) -> Result<Parsed<JobSpec>, FileErrors> {
@@ -71,7 +71,7 @@ fn reads_as_it_is(path: &Path) -> Toolkit {
 
 /// What `job show` prints of the job is a job file that says the same.
 fn reads_again_as_shown(spec: &JobSpec) {
-    let shown = trainyard_shared::json::to_json(&Job {
+    let shown = trainyard_shared::text::json::to_json(&Job {
         name: "workspaces/w/experiments/e/jobs/j".to_owned(),
         uid: "u".to_owned(),
         spec: Some(spec.clone()),

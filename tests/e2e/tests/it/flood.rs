@@ -18,7 +18,7 @@ use trainyard_proto::v1::{
     CreateJobRequest, CustomToolkitSettings, GetJobRequest, Job, JobSpec, ListJobsRequest,
     ResourceId, StreamLogsRequest, WatchRequest,
 };
-use trainyard_shared::overload;
+use trainyard_shared::rpc::overload;
 use trainyard_shared::tls::{Authority, Identity, Role, Server};
 
 /// Small, so that a test can go over them.

@@ -9,7 +9,7 @@ use trainyard_core::access::Need;
 use trainyard_core::{Change, ClustersQuery, ListCursor, Refusal, Reply, levels};
 use trainyard_proto::store::v1::{self as store, command::Kind};
 use trainyard_proto::v1::*;
-use trainyard_shared::hidden;
+use trainyard_shared::rpc::redact;
 
 use crate::world::{C, W, World, job, spec};
 
@@ -408,7 +408,7 @@ fn guests_see_the_cluster_but_neither_its_setup_nor_other_teams_jobs() {
     assert!(
         w.attempt("a/x").errors[0]
             .message
-            .contains(hidden::JOB_TEXT)
+            .contains(redact::JOB_TEXT)
     );
     w.report("n1", "a/x", AttemptNodePhase::Cleaned);
     w.plan();
@@ -416,7 +416,7 @@ fn guests_see_the_cluster_but_neither_its_setup_nor_other_teams_jobs() {
     let rights = w.state.rights("a", false);
     let mut node = w.state.node("nodes/n1").unwrap();
     rights.limit_node(&mut node);
-    assert_eq!(node.attempts, [format!("{}#1", hidden::JOB)]);
+    assert_eq!(node.attempts, [format!("{}#1", redact::JOB)]);
     let seen = format!("{:?} {:?}", w.job("a/x"), w.explain_to("a", "a/x"));
     assert!(!seen.contains("merger"), "{seen}");
     assert!(format!("{:?}", w.explain_to("admin", "a/x")).contains("merger"));

@@ -106,7 +106,7 @@ fn jobs_start_exactly_where_their_own_workspace_may_and_learn_no_other_names() {
                 let mut others = TEAMS.iter().filter(|team| !id.starts_with(**team));
                 let is_named = |team| seen.contains(&format!("workspaces/{team}/experiments"));
                 assert!(!others.any(is_named), "seed {seed}: {seen}");
-                hidden_names += usize::from(seen.contains(hidden::JOB));
+                hidden_names += usize::from(seen.contains(redact::JOB));
             }
         }
         w.check();

@@ -4,7 +4,7 @@
 use prost::encoding::{WireType, decode_key, decode_varint};
 use prost_reflect::{Kind, MessageDescriptor};
 
-use crate::reflect;
+use crate::text::reflect;
 
 /// Deepest message that is looked into, as decoding does.
 const MAX_DEPTH: u32 = 100;

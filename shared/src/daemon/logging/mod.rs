@@ -16,7 +16,7 @@ use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 
-use crate::escape;
+use crate::text::escape;
 use journal::Stderr;
 
 /// Most bytes of the fields of an event as text, and of one field as JSON.
@@ -186,7 +186,7 @@ pub fn fatal(program: &str, error: &dyn fmt::Display) {
 #[macro_export]
 macro_rules! outln {
     ($($text:tt)*) => {
-        $crate::telemetry::print_line(format_args!($($text)*))
+        $crate::daemon::logging::print_line(format_args!($($text)*))
     };
 }
 

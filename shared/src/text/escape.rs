@@ -4,7 +4,7 @@
 
 use std::borrow::Cow;
 
-use crate::brief;
+use crate::text::shorten;
 
 /// Whether the character controls a terminal, breaks a line, or reverses the direction of the text after it.
 #[must_use]
@@ -27,7 +27,7 @@ pub fn lines(text: &str) -> Cow<'_, str> {
 /// As [`line()`], in at most `limit` bytes. The replicated audit trail depends on its exact result, so a change needs a feature level.
 #[must_use]
 pub fn bounded(text: &str, limit: usize) -> String {
-    brief::cut(&line(&brief::cut(text, limit)), limit).into_owned()
+    shorten::cut(&line(&shorten::cut(text, limit)), limit).into_owned()
 }
 
 /// A cell of a CSV file. Text that a spreadsheet would run as a formula gets a leading `'`; numbers do not.

@@ -11,7 +11,7 @@ use prost::Message;
 use trainyard_proto::v1::{JobSpec, ParameterSweep, SweepMode, SweepParameter};
 
 use super::{DEFAULT_DECIMALS, MAX_DECIMALS, MAX_JOBS, PREFIX, all_values, shell};
-use crate::variables::{is_reserved, reference};
+use crate::job::variables::{is_reserved, reference};
 
 /// Smallest value of which six decimals are four digits.
 const SMALL: f64 = 0.001;
@@ -194,7 +194,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::sweep::{Template, expand};
+    use crate::job::sweep::{Template, expand};
 
     fn values(name: &str, values: &[&str]) -> SweepParameter {
         SweepParameter {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 
-use crate::reason::{DOMAIN, OVERLOADED};
+use crate::rpc::reason::{DOMAIN, OVERLOADED};
 
 /// Refuses a call of which nothing was carried out; the caller may try again after `delay`.
 #[must_use]
@@ -35,7 +35,7 @@ pub fn delay(status: &Status) -> Option<Duration> {
     })
 }
 
-/// Whether a call was refused for this reason, one of [`crate::reason`].
+/// Whether a call was refused for this reason, one of [`crate::rpc::reason`].
 #[must_use]
 pub fn is_refused_for(status: &Status, reason: &str) -> bool {
     let details = status.get_error_details();
@@ -46,7 +46,7 @@ pub fn is_refused_for(status: &Status, reason: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::reason::QUOTA_EXCEEDED;
+    use crate::rpc::reason::QUOTA_EXCEEDED;
 
     #[test]
     fn only_an_overload_asks_to_be_tried_again() {

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::exposition::Page;
+use crate::daemon::prometheus::Page;
 
 /// The kernel counts the time of processes in hundredths of a second for all programs, whatever its own clock does.
 const TICKS: f64 = 100.0;

@@ -31,7 +31,7 @@ pub use pages::{Answer, serve_pages};
 pub use process::write_process;
 pub use settings::{Settings, Token};
 
-use crate::room::Room;
+use crate::rpc::fair_limit::Room;
 
 /// Connections at a time. One address gets half of them at most.
 const MAX_CONNECTIONS: usize = 512;

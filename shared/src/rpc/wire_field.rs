@@ -53,7 +53,7 @@ mod tests {
     use trainyard_proto::v1::{Cluster, CreateJobRequest, UpdateClusterRequest};
 
     use super::*;
-    use crate::reflect::descriptor;
+    use crate::text::reflect::descriptor;
 
     #[test]
     fn what_counts_is_what_decoding_gives() {

@@ -6,7 +6,7 @@
 use std::fmt;
 use std::net::IpAddr;
 
-use crate::brief;
+use crate::text::shorten;
 
 /// NFS versions that can be requested.
 pub const NFS_VERSIONS: [&str; 5] = ["3", "4", "4.0", "4.1", "4.2"];
@@ -237,7 +237,7 @@ fn unquoted(value: &str) -> &str {
 }
 
 fn excerpt(text: &str) -> String {
-    brief::cut(text, 160).into_owned()
+    shorten::cut(text, 160).into_owned()
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MapKey, ReflectMessag
 use prost_types::{Duration, Timestamp};
 use serde_json::{Map, Value as Json};
 
-use crate::{duration, reflect, time};
+use crate::text::{duration, reflect, time};
 
 /// The message as a JSON object. Keys stand in the order of the protocol.
 #[must_use]

@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 
 use super::PREFIX;
-use crate::variables::reference;
+use crate::job::variables::reference;
 
 /// Deepest nesting that is followed: beyond, everything counts as one text.
 const MAX_DEPTH: u32 = 64;

@@ -2,7 +2,7 @@
 //!
 //! gRPC sends a status as headers or trailers. Common clients take 8 or 16 KiB of them; with more the caller sees a broken call
 //! instead of the answer, and with much more its whole connection is closed. A server that answers through [`answer`] cannot send
-//! such a status, whoever made it. Code, reason and retry delay always stay; see [`brief`] for what becomes of texts.
+//! such a status, whoever made it. Code, reason and retry delay always stay; see [`shorten`] for what becomes of texts.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -17,7 +17,7 @@ use tonic::body::Body;
 use tonic_types::{ErrorDetails, StatusExt as _};
 use tower::util::MapResponseLayer;
 
-use crate::brief::{self, cut};
+use crate::text::shorten::{self, cut};
 
 /// Most bytes of a status as it is sent, whatever was said: the smallest limit of common clients is 8 KiB for all headers.
 pub const MAX_STATUS_BYTES: usize = 7 * 1024;
@@ -25,7 +25,7 @@ pub const MAX_STATUS_BYTES: usize = 7 * 1024;
 const USUAL_BYTES: usize = 1024;
 /// What is tried in turn: most parts of a list, and most bytes of a text.
 const STEPS: [(usize, usize); 5] = [
-    (20, brief::MAX_TEXT),
+    (20, shorten::MAX_TEXT),
     (20, 200),
     (10, 150),
     (5, 120),
@@ -178,7 +178,7 @@ mod tests {
     use tonic::Code;
 
     use super::*;
-    use crate::overload;
+    use crate::rpc::overload;
 
     fn sent(status: &Status) -> HeaderMap {
         let mut headers = HeaderMap::new();

@@ -7,7 +7,7 @@
 //! - Calls may be cancelled, as many at a time as may be open, and over any length of time.
 //! - The window of the connection never runs out before those of its streams: callers that read nothing hold up themselves alone. It
 //!   is also what the library measures small unread frames by.
-//! - Headers far above what our servers send ([`fit`](crate::fit)) do not end the connection.
+//! - Headers far above what our servers send ([`fit`](crate::rpc::status_size)) do not end the connection.
 
 use std::time::Duration;
 

@@ -18,8 +18,8 @@ use super::otlp::{Export, Resource, ResourceSpans, Scope, ScopeSpans, Span};
 use super::settings::Settings;
 use super::span::attribute;
 use super::transport::{Collector, chain};
-use crate::exposition::Page;
-use crate::task;
+use crate::daemon::prometheus::Page;
+use crate::daemon::spawn;
 
 /// Spans that wait.
 const QUEUE_MAX: usize = 16_384;
@@ -77,7 +77,7 @@ impl Traces {
             resource: resource(settings, daemon),
             is_well: true,
         };
-        task::spawn(exporter.run());
+        spawn::spawn(exporter.run());
         Ok(Self(Some(shared)))
     }
 

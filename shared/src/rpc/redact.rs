@@ -5,7 +5,7 @@
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, Value};
 
-use crate::reflect;
+use crate::text::reflect;
 
 /// Replaces a hidden job in a field that holds a resource name.
 pub const JOB: &str = "workspaces/-/experiments/-/jobs/-";

@@ -15,7 +15,7 @@ use trainyard_proto::v1::certificate_service_client::CertificateServiceClient;
 use trainyard_proto::v1::{JoinGroupRequest, JoinGroupResponse};
 
 use crate::client::{check_address, has_reason};
-use crate::reason::MEMBER_JOINING;
+use crate::rpc::reason::MEMBER_JOINING;
 use crate::tls::{self, Identity, JoinToken, PendingKey, TlsError};
 
 /// Where an agent keeps its data and the directories of jobs.

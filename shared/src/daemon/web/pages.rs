@@ -10,7 +10,7 @@ use hyper::body::Incoming;
 use tokio::net::TcpListener;
 
 use super::{Caller, Certificate, serve};
-use crate::exposition;
+use crate::daemon::prometheus;
 
 /// What a page answers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,7 +55,7 @@ fn response(answer: Answer) -> Response<String> {
     match answer {
         Answer::Metrics(page) => {
             let mut answer = text(StatusCode::OK, page);
-            let kind = HeaderValue::from_static(exposition::CONTENT_TYPE);
+            let kind = HeaderValue::from_static(prometheus::CONTENT_TYPE);
             answer.headers_mut().insert(CONTENT_TYPE, kind);
             answer
         }

@@ -8,8 +8,8 @@
 //!
 //! - UNAVAILABLE: no leader just now, or the connection failed.
 //! - Any code that comes from the connection (reset, closed, not answering pings) and not from the scheduler.
-//! - ABORTED with the reason [`LEADERSHIP_LOST`](crate::reason::LEADERSHIP_LOST).
-//! - RESOURCE_EXHAUSTED with the reason [`OVERLOADED`](crate::reason::OVERLOADED), after the time that the scheduler asks for. A
+//! - ABORTED with the reason [`LEADERSHIP_LOST`](crate::rpc::reason::LEADERSHIP_LOST).
+//! - RESOURCE_EXHAUSTED with the reason [`OVERLOADED`](crate::rpc::reason::OVERLOADED), after the time that the scheduler asks for. A
 //!   quota's refusal has the same code and is an answer.
 //!
 //! In each of these but the last the first call may have been carried out. So a create must carry a `request_id` (see
@@ -24,6 +24,10 @@ mod config_error;
 mod connect;
 mod credentials;
 mod failure;
+#[cfg(feature = "client")]
+pub mod join;
+#[cfg(feature = "client")]
+pub mod renewal;
 mod retry;
 mod streams;
 mod watch;
@@ -200,7 +204,7 @@ impl Client {
     }
 
     /// As [`unary`](Self::unary), for an update: it is repeated only while it certainly had no effect. A second one would undo what
-    /// others have changed since the first. ABORTED with the reason [`LEADERSHIP_LOST`](crate::reason::LEADERSHIP_LOST) means that
+    /// others have changed since the first. ABORTED with the reason [`LEADERSHIP_LOST`](crate::rpc::reason::LEADERSHIP_LOST) means that
     /// nobody knows whether it was carried out.
     pub async fn update<F, Fut, T>(&self, call: F) -> Result<T, Status>
     where

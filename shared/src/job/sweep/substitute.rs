@@ -12,7 +12,7 @@ use prost_reflect::{Kind, MessageDescriptor};
 use trainyard_proto::v1::JobSpec;
 
 use super::{PREFIX, Values};
-use crate::reflect;
+use crate::text::reflect;
 use crate::validate::MAX_RESOURCE_BYTES;
 
 /// A job whose texts may refer to parameters.

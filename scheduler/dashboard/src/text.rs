@@ -5,22 +5,16 @@ use std::time::SystemTime;
 use maud::{Markup, html};
 use prost_types::Timestamp;
 use trainyard_shared::rpc::redact;
-use trainyard_shared::text::time;
+use trainyard_shared::text::{plural, time};
+
+pub(crate) use trainyard_shared::names::{ids, last_segment as last};
+pub(crate) use trainyard_shared::text::hex::encode as hex;
+pub(crate) use trainyard_shared::text::size::format as bytes;
+pub(crate) use trainyard_shared::text::time::seconds_between as seconds;
 
 /// The present time.
 pub(crate) fn now() -> Timestamp {
     Timestamp::from(SystemTime::now())
-}
-
-/// The last segment of a resource name.
-pub(crate) fn last(name: &str) -> &str {
-    trainyard_shared::names::last_segment(name)
-}
-
-/// The ids of a resource name without the collections: `workspaces/w/clusters/c` gives `w/c`.
-pub(crate) fn ids(name: &str) -> String {
-    let ids: Vec<&str> = name.split('/').skip(1).step_by(2).collect();
-    ids.join("/")
 }
 
 /// Where a resource belongs: `workspaces/w/clusters/c` gives `w`.
@@ -96,11 +90,6 @@ pub(crate) fn gpus(indexes: &[u32]) -> String {
     format!("{noun} {}", said.join(", "))
 }
 
-/// Seconds from one time to another; 0 in the wrong order.
-pub(crate) fn seconds(from: &Timestamp, to: &Timestamp) -> u64 {
-    u64::try_from(to.seconds.saturating_sub(from.seconds)).unwrap_or(0)
-}
-
 /// A length of time in at most two units: `42 s`, `3 min 12 s`, `5 h 7 min`, `9 d`.
 pub(crate) fn length(seconds: u64) -> String {
     let two = |large: u64, unit: &str, small: u64, small_unit: &str| match small {
@@ -167,25 +156,6 @@ pub(crate) fn exact(at: &Timestamp) -> String {
     time::format(&whole).replace('T', " ").replace('Z', " UTC")
 }
 
-/// A number of bytes: `640 B`, `1.5 MiB`, `48 GiB`.
-pub(crate) fn bytes(count: u64) -> String {
-    const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
-    if count < 1024 {
-        return format!("{count} B");
-    }
-    let mut value = count as f64 / 1024.0;
-    let mut unit = 0;
-    while value >= 1024.0 && unit + 1 < UNITS.len() {
-        value /= 1024.0;
-        unit += 1;
-    }
-    if value < 10.0 {
-        format!("{value:.1} {}", UNITS[unit])
-    } else {
-        format!("{value:.0} {}", UNITS[unit])
-    }
-}
-
 /// `12,345`.
 pub(crate) fn number(value: u64) -> String {
     let digits = value.to_string();
@@ -201,17 +171,7 @@ pub(crate) fn number(value: u64) -> String {
 
 /// `1 node`, `2,000 nodes`, `3 entries`.
 pub(crate) fn count(value: u64, singular: &str) -> String {
-    let number = number(value);
-    match singular.strip_suffix("ry") {
-        _ if value == 1 => format!("{number} {singular}"),
-        Some(stem) => format!("{number} {stem}ries"),
-        None => format!("{number} {singular}s"),
-    }
-}
-
-/// Bytes as digits.
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    format!("{} {}", number(value), plural::noun(value, singular))
 }
 
 /// Whole numbers without a point, others with one digit after it.

@@ -24,13 +24,8 @@ const LIFE: u64 = 3600;
 
 /// Who sends a request, by the token in its header.
 pub(crate) async fn bearer(site: &Site, headers: &HeaderMap) -> Result<(User, String), ApiError> {
-    let header = headers
-        .get(AUTHORIZATION)
-        .and_then(|value| value.to_str().ok());
-    let token = header.and_then(|header| {
-        let (scheme, token) = header.split_once(' ')?;
-        scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
-    });
+    let header = headers.get(AUTHORIZATION);
+    let token = header.and_then(|value| trainyard_shared::text::token::bearer(value.as_bytes()));
     let token = token.ok_or_else(|| {
         let text = "the request has no bearer token; send an API token";
         site.refused("", "SignIn", &tonic::Status::unauthenticated(text));

@@ -131,7 +131,7 @@ fn read(path: &Path) -> std::io::Result<String> {
             "far too large for a configuration",
         ));
     }
-    std::fs::read_to_string(path)
+    crate::text::file::read(std::fs::File::open(path)?, usize::MAX)
 }
 
 #[cfg(test)]

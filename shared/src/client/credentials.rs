@@ -3,6 +3,7 @@
 //! The value of a token must never be printed or logged, nor stand in an error.
 
 use std::fmt;
+use std::fs::File;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
@@ -14,10 +15,13 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig};
 use tonic::{Request, Status};
 
 use super::config_error::ConfigError;
+use crate::text::{file, token};
 use crate::tls::{Identity, Server};
 
 /// Variable that holds an API token. It counts before any file.
 const TOKEN_VARIABLE: &str = "TRAINYARD_TOKEN";
+/// Limit for reading a token file; a token has fewer than 100 bytes.
+const MAX_FILE_BYTES: usize = 64 << 10;
 /// Longest `traceparent`; that of today has 55 bytes.
 const PARENT_MAX: usize = 256;
 
@@ -57,12 +61,13 @@ impl ApiToken {
     #[must_use]
     pub fn of_environment() -> Option<Self> {
         let value = std::env::var(TOKEN_VARIABLE).ok()?;
-        (!value.trim().is_empty()).then_some(Self(value))
+        (!token::trim(&value).is_empty()).then_some(Self(value))
     }
 
     /// Reads a file that holds nothing else.
     pub(super) fn read(path: &Path) -> Result<Self, ConfigError> {
-        let text = std::fs::read_to_string(path).map_err(|error| ConfigError::Token {
+        let text = File::open(path).and_then(|opened| file::read(opened, MAX_FILE_BYTES));
+        let text = text.map_err(|error| ConfigError::Token {
             path: path.to_owned(),
             error,
         })?;
@@ -96,7 +101,7 @@ impl Credentials {
         let path = tls_dir.join("ca.pem");
         let authority = std::fs::read_to_string(&path)
             .map_err(|error| ConfigError::Authority { path, error })?;
-        let value = value.trim();
+        let value = token::trim(&value);
         let header = format!("Bearer {value}").parse::<MetadataValue<Ascii>>();
         let mut header = header
             .ok()

@@ -4,6 +4,7 @@ use prost_types::Timestamp;
 use trainyard_proto::v1::{Member, MemberRole};
 
 use super::{Finding, Severity};
+use crate::text::time::seconds_between;
 
 /// Age from which the last backup is too old. The packaged timer makes one a day.
 const BACKUP_DAYS: u64 = 2;
@@ -154,8 +155,4 @@ fn wrong_clocks(members: &[Member]) -> Vec<&Member> {
 pub fn last_backup(members: &[Member]) -> Option<Timestamp> {
     let times = members.iter().filter_map(|member| member.last_backup_time);
     times.max_by_key(|time| time.seconds)
-}
-
-fn seconds_between(from: &Timestamp, to: &Timestamp) -> u64 {
-    u64::try_from(to.seconds.saturating_sub(from.seconds)).unwrap_or(0)
 }

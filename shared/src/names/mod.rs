@@ -452,6 +452,13 @@ pub fn last_segment(name: &str) -> &str {
     name.rsplit_once('/').map_or(name, |(_, id)| id)
 }
 
+/// The IDs in a resource name without the collections: `workspaces/w/clusters/c` gives `w/c`.
+#[must_use]
+pub fn ids(name: &str) -> String {
+    let ids: Vec<&str> = name.split('/').skip(1).step_by(2).collect();
+    ids.join("/")
+}
+
 /// The first `count` segments of a name that has at least that many.
 fn first_segments(name: &str, count: usize) -> &str {
     name.match_indices('/')

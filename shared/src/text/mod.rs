@@ -1,10 +1,18 @@
-//! Parsing and formatting of text: durations, times, names, signals and JSON.
+//! Parsing and formatting of text.
+//!
+//! Each kind of value that users write has one parser here, so that every flag, file and API accepts the same forms: [`duration`],
+//! [`time`], [`size`], [`token`], [`hex`], and whole text files in [`mod@file`].
 
 pub mod duration;
 pub mod escape;
+pub mod file;
+pub mod hex;
 pub mod json;
+pub mod plural;
 pub(crate) mod reflect;
 pub mod short_names;
 pub mod shorten;
 pub mod signals;
+pub mod size;
 pub mod time;
+pub mod token;

@@ -1,20 +1,26 @@
-//! Points in time as text: RFC 3339 in UTC.
+//! Parses and formats points in time. Output is always RFC 3339 in UTC.
 //!
-//! Pure: this module must never ask what time it is.
+//! This module is pure: it must never read the clock or the local time zone.
 
 use prost_types::Timestamp;
 
 /// Why a text is not a point in time.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a time; write it as 2031-05-17T08:30:00Z")]
+#[error(
+    "{0:?} is not a time; write a date (2031-05-17) or a date and time (2031-05-17T08:30:00Z), in UTC unless you add an offset"
+)]
 pub struct TimeError(String);
 
-/// Reads RFC 3339.
+/// Reads RFC 3339, a date and time without an offset (taken as UTC), or a date (taken as midnight UTC).
 pub fn parse(text: &str) -> Result<Timestamp, TimeError> {
-    let time: jiff::Timestamp = text
-        .trim()
-        .parse()
-        .map_err(|_| TimeError(text.chars().take(40).collect()))?;
+    let without_offset = || {
+        let time: Timestamp = text.trim().parse().ok()?;
+        jiff::Timestamp::new(time.seconds, time.nanos).ok()
+    };
+    let time: Option<jiff::Timestamp> = text.trim().parse().ok();
+    let time = time
+        .or_else(without_offset)
+        .ok_or_else(|| TimeError(text.chars().take(40).collect()))?;
     // The protocol counts nanoseconds upwards from the second below, also before 1970.
     let (seconds, nanos) = (time.as_second(), time.subsec_nanosecond());
     Ok(if nanos < 0 {
@@ -46,6 +52,12 @@ pub fn http(seconds: i64) -> String {
     text.unwrap_or_else(|_| "Thu, 01 Jan 1970 00:00:00 GMT".to_owned())
 }
 
+/// Whole seconds from one time to another, or 0 if `to` is earlier than `from`.
+#[must_use]
+pub fn seconds_between(from: &Timestamp, to: &Timestamp) -> u64 {
+    u64::try_from(to.seconds.saturating_sub(from.seconds)).unwrap_or(0)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -54,6 +66,15 @@ mod tests {
     fn headers_have_a_form_of_their_own() {
         assert_eq!(http(1_936_773_000), "Sat, 17 May 2031 08:30:00 GMT");
         assert_eq!(http(i64::MAX), "Thu, 01 Jan 1970 00:00:00 GMT");
+    }
+
+    #[test]
+    fn a_time_without_an_offset_is_in_utc() {
+        assert_eq!(parse("2031-05-17T08:30:00"), parse("2031-05-17T08:30:00Z"));
+        assert_eq!(parse(" 2031-05-17 "), parse("2031-05-17T00:00:00Z"));
+        for text in ["2031-13-01", "2031-02-30", "2031", "+100000-01-01", ""] {
+            assert!(parse(text).is_err(), "{text}");
+        }
     }
 
     #[test]

@@ -14,6 +14,7 @@ use rustls_pki_types::pem::PemObject;
 
 use super::files::{self, PRIVATE, PUBLIC};
 use super::{Identity, Role, TlsError, bundle, fingerprint, role};
+use crate::text::hex;
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 /// Life of certificates that the schedulers renew.
@@ -358,11 +359,7 @@ fn own_params(cluster_id: &str, key: &KeyPair) -> Result<CertificateParams, TlsE
     let mut params = params(&format!("Trainyard authority {cluster_id}"), LASTING);
     // Two authorities of one group need names that differ.
     let id = fingerprint(key.public_key_raw());
-    let id: String = id
-        .iter()
-        .take(8)
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
+    let id = hex::encode(&id[..8]);
     params
         .distinguished_name
         .push(DnType::OrganizationalUnitName, id);

@@ -9,6 +9,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::TlsError;
 use crate::names;
+use crate::text::hex;
 
 /// Scheme of the URI that carries the role.
 const SCHEME: &str = "trainyard://";
@@ -204,8 +205,7 @@ fn trainyard_uri(der: &CertificateDer<'_>) -> Result<String, TlsError> {
 
 /// The serial number, in hexadecimal digits without zeros before it.
 pub(super) fn serial(certificate: &X509Certificate<'_>) -> String {
-    let digits = certificate.raw_serial().iter().map(|b| format!("{b:02x}"));
-    let digits: String = digits.collect();
+    let digits = hex::encode(certificate.raw_serial());
     digits.trim_start_matches('0').to_owned()
 }
 
@@ -238,10 +238,7 @@ fn issuer_id(certificate: &X509Certificate<'_>) -> String {
 }
 
 fn digits(id: &[u8]) -> String {
-    id.iter()
-        .take(4)
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
+    hex::encode(id.get(..4).unwrap_or(id))
 }
 
 /// The certificate in `der`.

@@ -11,6 +11,8 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
+use crate::text::{hex, token};
+
 /// What every value begins with.
 const PREFIX: &str = "tyj_";
 const ID_LEN: usize = 6;
@@ -62,9 +64,7 @@ impl JoinToken {
     /// Its resource name, `joinTokens/ID`, which is no secret.
     #[must_use]
     pub fn name(&self) -> String {
-        let id = self.0.iter().take(ID_LEN);
-        let id: String = id.map(|byte| format!("{byte:02x}")).collect();
-        format!("joinTokens/{id}")
+        format!("joinTokens/{}", hex::encode(&self.0[..ID_LEN]))
     }
 
     /// What the schedulers know of its value.
@@ -89,7 +89,7 @@ impl FromStr for JoinToken {
     type Err = NoJoinToken;
 
     fn from_str(value: &str) -> Result<Self, NoJoinToken> {
-        let text = value.trim().strip_prefix(PREFIX).ok_or(NoJoinToken)?;
+        let text = token::trim(value).strip_prefix(PREFIX).ok_or(NoJoinToken)?;
         let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| NoJoinToken)?;
         bytes.try_into().map(Self).map_err(|_| NoJoinToken)
     }

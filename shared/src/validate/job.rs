@@ -249,13 +249,9 @@ fn server_url(c: &mut Checker, registry: &ImageSourceRegistry) {
 
 /// Docker's syntax: a number and b, k, m or g, with or without a further b.
 fn is_size(text: &str) -> bool {
-    let lower = text.to_ascii_lowercase();
-    let digits = lower.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit = &lower[digits.len()..];
-    !digits.is_empty()
-        && digits.len() <= 15
-        && digits.bytes().all(|b| b.is_ascii_digit())
-        && matches!(unit, "" | "b" | "k" | "kb" | "m" | "mb" | "g" | "gb")
+    crate::text::size::split(text, 1).is_some_and(|(digits, _)| {
+        (1..=15).contains(&digits.len()) && digits.bytes().all(|b| b.is_ascii_digit())
+    })
 }
 
 fn directories(c: &mut Checker, spec: &JobSpec) {

@@ -257,8 +257,7 @@ async fn join(ask: &Ask, storage: &Storage, ids: Vec<String>) -> Result<(), ApiE
 /// The id of a block, short enough for a list of thousands.
 fn short(id: &str) -> String {
     let digest = digest(&SHA256, id.trim().as_bytes());
-    let bytes = digest.as_ref().iter().take(8);
-    bytes.map(|byte| format!("{byte:02x}")).collect()
+    trainyard_shared::text::hex::encode(digest.as_ref().get(..8).unwrap_or_default())
 }
 
 /// The ids of a list of blocks: `<BlockList><Latest>ID</Latest>…</BlockList>`. Ids are in Base64, which XML need not escape.

@@ -113,13 +113,10 @@ impl Settings {
         if self.open_metrics || is_local && !is_sent {
             return true;
         }
-        let shown = headers.get(AUTHORIZATION).map(|value| value.as_bytes());
-        let shown = shown.and_then(|value| {
-            let (scheme, token) = value.split_at_checked("Bearer ".len())?;
-            scheme.eq_ignore_ascii_case(b"Bearer ").then_some(token)
-        });
+        let header = headers.get(AUTHORIZATION);
+        let shown = header.and_then(|value| crate::text::token::bearer(value.as_bytes()));
         match (shown, &self.metrics_token) {
-            (Some(shown), Some(Token(token))) => are_equal(shown, token.as_bytes()),
+            (Some(shown), Some(Token(token))) => are_equal(shown.as_bytes(), token.as_bytes()),
             _ => false,
         }
     }

@@ -1,0 +1,107 @@
+//! Sizes of memory and files.
+//!
+//! The syntax is Docker's: a whole number followed by `b`, `k`, `m` or `g`, optionally with a further `b`, in upper or lower case. All units
+//! are powers of 1024.
+
+/// Bytes in the unit `g`.
+const GIB: u64 = 1 << 30;
+
+/// A text that is not a size.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SizeError {
+    /// From [`parse`].
+    #[error("{0:?} is not a valid size; write a whole number with a unit, such as 512m or 16gb")]
+    Bytes(
+        /// What was written.
+        String,
+    ),
+    /// From [`parse_gigabytes`].
+    #[error("write a whole number of gigabytes, such as 40")]
+    Gigabytes,
+}
+
+/// Reads a size in bytes: `512m`, `16GB`. A number without a unit means bytes.
+pub fn parse(text: &str) -> Result<u64, SizeError> {
+    bytes(text, 1).ok_or_else(|| SizeError::Bytes(text.chars().take(40).collect()))
+}
+
+/// Reads a size that is a whole number of gigabytes: `40`, `40G`, `2048m`. A number without a unit means gigabytes.
+pub fn parse_gigabytes(text: &str) -> Result<u32, SizeError> {
+    bytes(text, GIB)
+        .filter(|bytes| bytes.is_multiple_of(GIB))
+        .and_then(|bytes| u32::try_from(bytes / GIB).ok())
+        .ok_or(SizeError::Gigabytes)
+}
+
+fn bytes(text: &str, default_unit: u64) -> Option<u64> {
+    let (number, unit) = split(text.trim(), default_unit)?;
+    number.parse::<u64>().ok()?.checked_mul(unit)
+}
+
+/// Splits a size into the text of its number and the bytes in its unit. Returns `None` for an unknown unit.
+///
+/// Job validation depends on the set of units, and older agents must understand every size that passes it.
+pub(crate) fn split(text: &str, default_unit: u64) -> Option<(&str, u64)> {
+    let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
+    let unit = match text[number.len()..].to_ascii_lowercase().as_str() {
+        "" => default_unit,
+        "b" => 1,
+        "k" | "kb" => 1 << 10,
+        "m" | "mb" => 1 << 20,
+        "g" | "gb" => GIB,
+        _ => return None,
+    };
+    Some((number, unit))
+}
+
+/// Writes a number of bytes: `640 B`, `1.5 MiB`, `48 GiB`.
+#[must_use]
+pub fn format(count: u64) -> String {
+    const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
+    if count < 1024 {
+        return format!("{count} B");
+    }
+    let mut value = count as f64 / 1024.0;
+    let mut unit = 0;
+    while value >= 1024.0 && unit + 1 < UNITS.len() {
+        value /= 1024.0;
+        unit += 1;
+    }
+    if value < 10.0 {
+        format!("{value:.1} {}", UNITS[unit])
+    } else {
+        format!("{value:.0} {}", UNITS[unit])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_are_read_as_docker_reads_them() {
+        for (text, bytes) in [("64", 64), ("64b", 64), ("2k", 2048), (" 16GB ", 16 << 30)] {
+            assert_eq!(parse(text), Ok(bytes), "{text}");
+        }
+        for text in ["", "16t", "g", "1.5g", "-1", "99999999999999999g"] {
+            assert!(parse(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn gigabytes_are_whole_numbers() {
+        for text in ["40", "40G", "40gb", "40960m"] {
+            assert_eq!(parse_gigabytes(text), Ok(40), "{text}");
+        }
+        for text in ["512m", "40b", "4294967296", "much"] {
+            assert_eq!(parse_gigabytes(text), Err(SizeError::Gigabytes), "{text}");
+        }
+    }
+
+    #[test]
+    fn sizes_are_written_in_their_largest_unit() {
+        for (count, text) in [(1023, "1023 B"), (1536, "1.5 KiB"), (48 << 30, "48 GiB")] {
+            assert_eq!(format(count), text);
+        }
+    }
+}

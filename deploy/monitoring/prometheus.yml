@@ -1,6 +1,6 @@
-# What Prometheus needs to watch a site of Trainyard. Write your own hosts, and put the files where they are named:
-#   ca.pem   of any folder that `trainyard-scheduler init` made
-#   token    what `metrics_token` says in scheduler.toml and agent.toml
+# Prometheus configuration for a Trainyard site. Enter your own hosts, and put these two files at the paths given below:
+#   ca.pem   from any directory that `trainyard-scheduler init` created
+#   token    contains the value of `metrics_token` in scheduler.toml and agent.toml
 global:
   scrape_interval: 15s
 
@@ -8,7 +8,7 @@ rule_files:
   - alerts.yml
 
 scrape_configs:
-  # Every scheduler: the leader tells of the site, and each of itself.
+  # List every scheduler. Each exports its own metrics, and the leader also exports the site-wide metrics.
   - job_name: trainyard-schedulers
     scheme: https
     tls_config: {ca_file: /etc/prometheus/trainyard/ca.pem, server_name: member.trainyard}
@@ -16,7 +16,7 @@ scrape_configs:
     static_configs:
       - targets: ['s1:7480', 's2:7480', 's3:7480']
 
-  # Agents, if you want the load and the temperature of single GPUs.
+  # Agents, if you want the utilisation and temperature of individual GPUs.
   - job_name: trainyard-agents
     scheme: https
     tls_config: {ca_file: /etc/prometheus/trainyard/ca.pem, server_name: node.trainyard}

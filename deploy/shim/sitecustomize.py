@@ -1,21 +1,21 @@
-"""Sends programs that were written for Azure's public cloud to the schedulers of Trainyard, without a change in them.
+"""Redirects unmodified programs that were written for Azure's public cloud to Trainyard's schedulers.
 
     PYTHONPATH=deploy/shim BATCHAI_URL=https://HOST:PORT python3 program.py
 
-Python runs a file of this name at each start. Without BATCHAI_URL it does nothing.
+Python runs a file with this name at startup. Without BATCHAI_URL this file does nothing.
 
-Files for shares and containers go to the schedulers where these know the name, and otherwise where they went. Keys of storage accounts sign
-nobody in here: such files go out with the token of BATCHAI_TOKEN, or else with the one by which the program signed in before.
+Requests for a share or container go to the schedulers if they know its name, and otherwise to Azure as before. Storage account keys do not
+authenticate with Trainyard, so these requests use the token in BATCHAI_TOKEN, or else the token with which the program signed in earlier.
 """
 import os
 
-# Hosts of Azure, and the path below BATCHAI_URL that answers for each.
+# Azure's hosts, and the path below BATCHAI_URL that serves each one.
 HOSTS = {
     'management.azure.com': '',
     'login.microsoftonline.com': '/adfs',
     'login.windows.net': '/adfs',
 }
-# Storage accounts have hosts of their own: ACCOUNT.file.core.windows.net. With the word for what holds all files.
+# Each storage account has its own host: ACCOUNT.file.core.windows.net. The values are the path and the `restype` of a top-level resource.
 STORAGE = {
     'file.core.windows.net': ('/batchai/storage/file/', 'share'),
     'blob.core.windows.net': ('/batchai/storage/blob/', 'container'),
@@ -23,7 +23,7 @@ STORAGE = {
 
 
 def redirect(front, token):
-    """Has every request for one of these hosts go to the schedulers: all libraries of Azure use `requests`."""
+    """Redirects every request for these hosts to the schedulers. All Azure libraries use `requests`."""
     import warnings
     from urllib.parse import urlsplit
 
@@ -31,19 +31,19 @@ def redirect(front, token):
 
     send = Session.request
     signed_in = {'token': token and 'Bearer ' + token}
-    known = {}  # Whether the schedulers know a share or container, by its address there.
+    known = {}  # Whether the schedulers know a share or container, by its path.
 
     def is_known(session, address, word):
         if not signed_in['token']:
             warnings.warn('%s: not looked up with the schedulers, since nobody has signed in yet; set BATCHAI_TOKEN' % address)
             return False
-        found = known.get(address)  # Another thread may forget it meanwhile.
+        found = known.get(address)  # Another thread may clear the cache at any time.
         if found is None:
             headers = {'Authorization': signed_in['token']}
             answer = send(session, 'GET', front + address, params={'restype': word}, headers=headers)
             found = answer.status_code != 404
             if answer.ok or not found:
-                known[address] = found  # What else they say may pass.
+                known[address] = found  # Other errors may be temporary, so they are not cached.
         return found
 
     def request(self, method, url, *args, **kwargs):
@@ -80,4 +80,4 @@ if os.environ.get('BATCHAI_URL'):
     try:
         redirect(os.environ['BATCHAI_URL'].rstrip('/'), os.environ.get('BATCHAI_TOKEN'))
     except ImportError:
-        pass  # A Python without `requests` has no library of Azure either.
+        pass  # Without `requests`, no Azure library is installed either.

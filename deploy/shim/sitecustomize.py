@@ -35,7 +35,7 @@ def redirect(front, token):
 
     def is_known(session, address, word):
         if not signed_in['token']:
-            warnings.warn('%s: not looked up with the schedulers, since nobody has signed in yet; set BATCHAI_TOKEN' % address)
+            warnings.warn('%s: not looked up with the schedulers, because the program has not signed in yet; set BATCHAI_TOKEN' % address)
             return False
         found = known.get(address)  # Another thread may clear the cache at any time.
         if found is None:

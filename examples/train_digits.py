@@ -94,7 +94,7 @@ def test_accuracy(network, test_set):
 def main():
     args = parse_args()
     torch.manual_seed(args.seed)
-    # The images are tiny: more threads cost more than they give, and nodes on one machine would fight for its cores.
+    # The images are tiny: more threads would slow training down, and nodes on one machine would compete for its cores.
     torch.set_num_threads(1)
 
     def say(text):
@@ -102,7 +102,7 @@ def main():
 
     say(f"joining {args.world_size} ranks over {args.dist_backend} at {args.dist_url}")
     if args.world_size == 1 and args.dist_url == "env://":
-        # One process alone meets nobody: it can be tried out by hand without any set-up.
+        # A single process needs no rendezvous, so you can run the script by hand without any setup.
         os.environ.setdefault("MASTER_ADDR", "127.0.0.1")
         os.environ.setdefault("MASTER_PORT", "0")
     dist.init_process_group(

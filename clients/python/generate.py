@@ -1,6 +1,6 @@
-"""Makes the modules of the protocol, `trainyard/v1/*_pb2.py`, in a folder: `python3 generate.py src`.
+"""Generates the protobuf modules, `trainyard/v1/*_pb2.py`, in a directory: `python3 generate.py src`.
 
-Uses grpcio-tools where it is installed, else `protoc`.
+Uses grpcio-tools if it is installed, otherwise `protoc`.
 """
 
 from __future__ import annotations
@@ -14,20 +14,20 @@ HERE = Path(__file__).resolve().parent
 
 
 def protocol() -> Path:
-    """The folder of the protocol: that of the checkout, or the copy in an archive."""
+    """Returns the directory of the .proto files: the copy in a source distribution, or the checkout's directory."""
     for folder in (HERE / "proto", HERE.parent.parent / "proto"):
         if (folder / "trainyard" / "v1").is_dir():
             return folder
-    raise SystemExit(f"generate.py: no protocol beside {HERE}; build in a checkout of Trainyard")
+    raise SystemExit(f"generate.py: no .proto files found near {HERE}; build in a checkout of Trainyard")
 
 
 def files(folder: Path) -> list[Path]:
-    """What clients need of it."""
+    """Returns the .proto files that clients need."""
     return sorted((folder / "trainyard" / "v1").glob("*.proto"))
 
 
 def copy_protocol(into: Path) -> None:
-    """Copies the protocol for an archive."""
+    """Copies the .proto files into a source distribution."""
     source = protocol()
     for file in files(source):
         target = into / file.relative_to(source)
@@ -53,7 +53,7 @@ def generate(out: Path) -> None:
         status = protoc.main(["protoc", f"--proto_path={types}", *arguments, *names])
     if status:
         raise SystemExit("generate.py: the protocol compiler failed")
-    (out / "trainyard" / "v1" / "__init__.py").write_text('"""The protocol itself: its messages."""\n')
+    (out / "trainyard" / "v1" / "__init__.py").write_text('"""The generated protobuf messages."""\n')
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Builds the package: makes the modules of the protocol, and takes version and dependencies from where they are true."""
+"""Builds the package: generates the protobuf modules, and determines the version and the dependencies."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ import generate  # noqa: E402
 
 
 def version() -> str:
-    """That of all of Trainyard, in a checkout; else that which the archive was made with."""
+    """Returns Trainyard's version: from Cargo.toml in a checkout, otherwise from the source distribution's metadata."""
     manifest = HERE.parent.parent / "Cargo.toml"
     if manifest.is_file():
         found = re.search(r'^version = "(.+)"', manifest.read_text(), re.MULTILINE)
@@ -24,7 +24,7 @@ def version() -> str:
             return found.group(1)
     known = re.search(r"^Version: (.+)", (HERE / "PKG-INFO").read_text(), re.MULTILINE)
     if not known:
-        raise SystemExit("setup.py: neither Cargo.toml nor PKG-INFO says which version this is")
+        raise SystemExit("setup.py: found no version in Cargo.toml or PKG-INFO")
     return known.group(1)
 
 
@@ -44,14 +44,14 @@ def dependencies() -> list[str]:
 
 
 class Archive(sdist):
-    """Takes the protocol along: an archive lies beside no checkout."""
+    """Includes the .proto files, because a source distribution is built without a checkout."""
 
     def make_release_tree(self, base_dir: str, files: list[str]) -> None:
         super().make_release_tree(base_dir, files)
         generate.copy_protocol(Path(base_dir) / "proto")
 
 
-# Packages are looked for before anything is built.
+# Generate first: setuptools discovers packages before it runs any build step.
 generate.generate(HERE / "src")
 setup(
     version=version(),

@@ -35,7 +35,8 @@ def redirect(front, token):
 
     def is_known(session, address, word):
         if not signed_in['token']:
-            warnings.warn('%s: not looked up with the schedulers, because the program has not signed in yet; set BATCHAI_TOKEN' % address)
+            message = f'{address}: not looked up with the schedulers, because the program has not signed in yet; set BATCHAI_TOKEN'
+            warnings.warn(message, stacklevel=1)
             return False
         found = known.get(address)  # Another thread may clear the cache at any time.
         if found is None:

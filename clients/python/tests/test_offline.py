@@ -1,4 +1,4 @@
-"""What the client does without a scheduler."""
+"""Tests of the client that need no scheduler."""
 
 import os
 import tempfile
@@ -23,7 +23,7 @@ def field(number: int, value: bytes) -> bytes:
 
 
 class Refused(grpc.RpcError):
-    """A call that the schedulers refused with details."""
+    """A rejected request with error details."""
 
     def __init__(self, code: grpc.StatusCode, *details: tuple[str, bytes]) -> None:
         packed = [field(1, f"type.googleapis.com/google.rpc.{kind}".encode()) + field(2, value) for kind, value in details]
@@ -88,7 +88,7 @@ class Offline(unittest.TestCase):
 
     def test_one_is_taken_and_several_are_a_question(self) -> None:
         self.assertEqual(only("workspace", ["workspaces/a"]), "workspaces/a")
-        with self.assertRaisesRegex(ValueError, "There are a, b"):
+        with self.assertRaisesRegex(ValueError, r"several workspaces \(a, b\)"):
             only("workspace", ["workspaces/a", "workspaces/b"])
         with self.assertRaisesRegex(ValueError, "workspace create"):
             only("workspace", [])

@@ -1,4 +1,4 @@
-"""What the client does with the schedulers and nodes of `$TRAINYARD_CONFIG`, which have one workspace with one cluster."""
+"""Tests of the client against the installation in `$TRAINYARD_CONFIG`, which must have one workspace with one cluster."""
 
 import asyncio
 import os

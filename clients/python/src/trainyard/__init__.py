@@ -1,4 +1,4 @@
-"""Runs training jobs on the GPU machines of a Trainyard site.
+"""Client for Trainyard: submits training jobs, waits for them and reads their output.
 
 >>> from trainyard import Client
 >>> job = Client().run("python train.py", gpus=1)

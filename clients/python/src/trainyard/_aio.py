@@ -1,141 +1,103 @@
-"""The client for programs with an event loop: the same calls, which are awaited."""
+"""The asyncio client. It has the same methods as the blocking client, as coroutines."""
 
 from __future__ import annotations
 
 import asyncio
 import codecs
-import time
 from collections.abc import AsyncIterator, Mapping, Sequence
 from datetime import timedelta
 from signal import Signals
 from types import TracebackType
-from typing import Any, Callable
+from typing import Any, cast
 
 import grpc
 import grpc.aio
 from google.protobuf.message import Message
 
 from ._changes import Changes, change_request, changes_of
-from ._client import add_dependencies, name_of, spec_of
+from ._client import command_job
 from ._config import Config
 from ._errors import JobFailedError, NotFoundError, Refusal
-from ._hardware import entries, require, set_clusters
-from ._jobs import File, Known, Spec, creation, files_of, listing, message_of, new_data, warned
-from ._protocol import method_of
-from ._schedulers import Connections, Patience
-from ._scope import Usual, all_clusters, experiment_in, only
+from ._hardware import require
+from ._jobs import File, files_of, listing, new_data, warned
+from ._schedulers import Backoff, Connections, Steps, T
+from ._scope import Scope, Spec
+from ._status import JobStatus
 from .v1 import job_pb2, services_pb2
 
 
 class AsyncSchedulers(Connections):
-    """Calls of one event loop."""
+    """Sends requests from one event loop."""
 
     async def close(self) -> None:
-        """Ends all connections."""
+        """Closes all connections."""
         for channel in self._take_all():
             await channel.close()
 
     async def call(self, request: Message, *, repeatable: bool = True) -> Any:
-        """Makes a call, as `Schedulers.call`."""
-        method = method_of(request)
-        deadline = time.monotonic() + self.timeout
-        patience = Patience(deadline)
+        """See `Schedulers.call`."""
+        backoff = Backoff(self.timeout)
         while True:
-            index, channel = self._channel(grpc.aio.secure_channel)
-            send = channel.unary_unary(method.path, type(request).SerializeToString, method.answer.FromString)
+            index, send = self._stub(grpc.aio.secure_channel, request)
             try:
-                return await send(request, timeout=max(deadline - time.monotonic(), 0.001), metadata=self._metadata)
+                return await send(request, timeout=backoff.remaining(), metadata=self._metadata)
             except grpc.RpcError as error:
                 refusal = Refusal(error)
-            if not (repeatable or refusal.is_without_effect()):
-                self._go_on(index, refusal)
-                raise refusal.error()
-            await self._again(index, refusal, patience)
+            await asyncio.sleep(self._retry_delay(index, refusal, backoff, repeatable=repeatable))
 
-    async def stream(self, request: Callable[[], Message]) -> AsyncIterator[Any]:
-        """The messages of a stream. After a lost connection it goes on with what `request` asks for then."""
-        patience = Patience(time.monotonic() + self.timeout)
+    async def stream(self, request: Message) -> AsyncIterator[Any]:
+        """See `Schedulers.stream`."""
+        backoff: Backoff | None = Backoff(self.timeout)
         while True:
-            wanted = request()
-            method = method_of(wanted)
-            index, channel = self._channel(grpc.aio.secure_channel)
-            send = channel.unary_stream(method.path, type(wanted).SerializeToString, method.answer.FromString)
-            messages = send(wanted, metadata=self._metadata)
+            index, send = self._stub(grpc.aio.secure_channel, request, stream=True)
+            messages = send(request, metadata=self._metadata)
             try:
                 async for message in messages:
-                    patience = Patience(None)
+                    backoff = None
                     yield message
                 return
             except grpc.RpcError as error:
                 refusal = Refusal(error)
             finally:
-                # Whoever reads no further tells the scheduler so.
+                # Notifies the scheduler if the caller stops reading early.
                 messages.cancel()
-            if patience.deadline is None:
-                patience.deadline = time.monotonic() + self.timeout
-            await self._again(index, refusal, patience)
+            backoff = backoff or Backoff(self.timeout)
+            await asyncio.sleep(self._retry_delay(index, refusal, backoff))
 
-    async def _again(self, index: int, refusal: Refusal, patience: Patience) -> None:
-        """Returns when it is time for another try; raises the refusal if there is none."""
-        self._go_on(index, refusal)
-        pause = patience.pause(refusal)
-        if pause is None:
-            raise refusal.error()
-        await asyncio.sleep(pause)
-
-
-class AsyncScope(Usual):
-    """Finds workspace, experiment and cluster of calls that name none."""
-
-    def __init__(self, schedulers: AsyncSchedulers, config: Config) -> None:
-        super().__init__(config)
-        self._schedulers = schedulers
-
-    async def experiment(self, workspace: str | None, name: str | None, *, make: bool = True) -> str:
-        """Resource name of an experiment, which is made if it is not there."""
-        if name and "/" in name:
-            return name
-        parent = self.named(workspace)
-        if not parent:
-            page = await self._schedulers.call(services_pb2.ListWorkspacesRequest())
-            parent = only("workspace", [found.name for found in page.workspaces])
-        name = self.experiment_of(workspace, name)
-        if make:
-            await self._schedulers.call(experiment_in(parent, name))
-        return f"{parent}/experiments/{name}"
-
-    async def clusters(self, parent: str, spec: job_pb2.JobSpec) -> list[str]:
-        """The clusters for a job of this experiment."""
-        if self._config.cluster:
-            return entries(self._config.cluster)
-        workspace = parent.partition("/experiments/")[0]
-        page = await self._schedulers.call(services_pb2.ListClustersRequest(parent=workspace, include_shared=True))
-        return all_clusters(spec, [cluster.name for cluster in page.clusters]) or [self.only_cluster(workspace, page)]
+    async def resolve(self, steps: Steps[T]) -> T:
+        """See `Schedulers.resolve`."""
+        response = None
+        while True:
+            try:
+                request = steps.send(response)
+            except StopIteration as done:
+                return cast(T, done.value)
+            response = await self.call(request)
 
 
-class AsyncJob(Known):
-    """A job as it was when it was last asked for. Its methods do what those of `Job` do."""
+class AsyncJob(JobStatus):
+    """A snapshot of a job, with the methods of `Job` as coroutines."""
 
     def __init__(self, schedulers: AsyncSchedulers, message: job_pb2.Job) -> None:
         super().__init__(message)
         self._schedulers = schedulers
 
     async def refresh(self) -> AsyncJob:
-        """Asks the schedulers how it is now."""
+        """Fetches the job's current state."""
         self.message = await self._schedulers.call(services_pb2.GetJobRequest(name=self.name))
         return self
 
     async def watch(self) -> AsyncIterator[AsyncJob]:
-        """The job now and after each change, until it has ended."""
+        """Yields the job in its current state and after each change, until it has finished."""
         while not self.has_ended:
-            async for message in self._schedulers.stream(lambda: services_pb2.WatchJobRequest(name=self.name)):
+            async for message in self._schedulers.stream(services_pb2.WatchJobRequest(name=self.name)):
                 self.message = message
                 yield self
 
     async def wait(self, *, check: bool = True) -> AsyncJob:
-        """Returns when it has ended; `asyncio.wait_for` bounds the time.
+        """Waits until the job has finished. Use `asyncio.wait_for` for a timeout.
 
-        Raises JobFailedError if it failed, unless `check` is off.
+        Raises JobFailedError if the job failed, unless `check` is false.
         """
         async for _ in self.watch():
             pass
@@ -144,15 +106,15 @@ class AsyncJob(Known):
         return self
 
     async def read(self, file: str = "", *, follow: bool = False, attempt: int = 0, directory: str = "stdouterr") -> AsyncIterator[bytes]:
-        """The bytes of a file that it writes: by default its first stdout."""
+        """Yields the bytes of a job's file, by default its first stdout."""
         request = services_pb2.StreamLogsRequest(name=self.name, file=file, follow=follow, attempt=attempt, output_directory_id=directory)
-        async for chunk in self._schedulers.stream(lambda: request):
+        async for chunk in self._schedulers.stream(request):
             data = new_data(request, chunk)
             if data:
                 yield data
 
     async def logs(self, file: str = "", *, follow: bool = True, attempt: int = 0) -> AsyncIterator[str]:
-        """What it prints, as text: all that is there, and with `follow` what comes until it has ended."""
+        """Yields the job's output as text. With `follow`, keeps yielding new output until the job has finished."""
         decoder = codecs.getincrementaldecoder("utf-8")("replace")
         while True:
             try:
@@ -167,7 +129,7 @@ class AsyncJob(Known):
                 await asyncio.sleep(0.2)
 
     async def files(self, directory: str = "stdouterr", below: str = "", *, attempt: int = 0) -> list[File]:
-        """Files of its logs, or of the output directory of this id; empty before anything was written."""
+        """Lists the job's log files, or the files of the output directory with this ID. Empty if nothing has been written yet."""
         request = services_pb2.ListJobFilesRequest(name=self.name, output_directory_id=directory, directory=below, attempt=attempt)
         try:
             return files_of(await self._schedulers.call(request))
@@ -175,28 +137,28 @@ class AsyncJob(Known):
             return []
 
     async def explain(self) -> str:
-        """Why it waits: one sentence."""
+        """Returns a sentence that explains why the job is waiting."""
         return str((await self._schedulers.call(services_pb2.ExplainJobRequest(name=self.name))).summary)
 
     async def terminate(self) -> AsyncJob:
-        """Ends it. Without effect if it has ended."""
+        """Terminates (cancels) the job. Has no effect on a finished job."""
         self.message = await self._schedulers.call(services_pb2.TerminateJobRequest(name=self.name))
         return self
 
     async def delete(self) -> None:
-        """Ends it if need be, and removes it."""
+        """Deletes the job, terminating it first if necessary."""
         try:
             await self._schedulers.call(services_pb2.DeleteJobRequest(name=self.name))
         except NotFoundError:
-            # Also the answer to a repeated call.
+            # A retry of a successful request also gets this error.
             return
 
     async def hold(self) -> AsyncJob:
-        """Keeps it from starting."""
+        """Prevents the queued job from starting."""
         return await self._change("hold")
 
     async def release(self) -> AsyncJob:
-        """Lets it start after `hold`."""
+        """Lets a held job start."""
         return await self._change("release")
 
     async def update(
@@ -211,15 +173,15 @@ class AsyncJob(Known):
         return await self._change("update", time_limit=time_limit, max_retries=max_retries, priority=priority, cluster=cluster)
 
     async def retry(self, *, time_limit: float | timedelta | None = None) -> AsyncJob:
-        """Queues it again after it has failed, optionally with a new time limit."""
+        """Requeues the failed job, optionally with a new time limit."""
         return await self._change("retry", time_limit=time_limit)
 
     async def requeue(self) -> AsyncJob:
-        """Stops it with its grace time and queues it again. No retry is counted."""
+        """Stops the job, allowing its grace period, and requeues it. Does not count as a retry."""
         return await self._change("requeue")
 
     async def signal(self, signal: str | Signals) -> AsyncJob:
-        """Sends a signal such as `"USR1"` to its tasks on all nodes."""
+        """Sends a signal such as `"USR1"` to the job's tasks on all nodes."""
         return await self._change("signal", signal=signal)
 
     async def _change(self, action: str, **values: Any) -> AsyncJob:
@@ -228,25 +190,21 @@ class AsyncJob(Known):
 
 
 class AsyncJobs:
-    """All jobs: `client.jobs`."""
+    """Creates, finds and changes jobs. Available as `client.jobs`."""
 
-    def __init__(self, schedulers: AsyncSchedulers, scope: AsyncScope) -> None:
+    def __init__(self, schedulers: AsyncSchedulers, scope: Scope) -> None:
         self._schedulers = schedulers
         self._scope = scope
 
     async def create(self, name: str, spec: Spec, *, workspace: str | None = None, experiment: str | None = None) -> AsyncJob:
-        """Queues a job, as `Jobs.create`."""
-        wanted = message_of(spec)
-        parent = await self._scope.experiment(workspace, experiment)
-        if not wanted.HasField("cluster") and not wanted.clusters:
-            set_clusters(wanted, await self._scope.clusters(parent, wanted))
-        return AsyncJob(self._schedulers, warned(await self._schedulers.call(creation(parent, name, wanted))))
+        """Submits a job. See `Jobs.create`."""
+        request = await self._schedulers.resolve(self._scope.create_request(name, spec, workspace, experiment))
+        return AsyncJob(self._schedulers, warned(await self._schedulers.call(request)))
 
     async def get(self, name: str, *, workspace: str | None = None, experiment: str | None = None) -> AsyncJob:
-        """A job by its resource name, or by its last part."""
-        if "/" not in name:
-            name = f"{await self._scope.experiment(workspace, experiment, make=False)}/jobs/{name}"
-        return AsyncJob(self._schedulers, await self._schedulers.call(services_pb2.GetJobRequest(name=name)))
+        """Fetches a job by its resource name or its short name."""
+        request = await self._schedulers.resolve(self._scope.get_request(name, workspace, experiment))
+        return AsyncJob(self._schedulers, await self._schedulers.call(request))
 
     async def change(
         self,
@@ -257,19 +215,14 @@ class AsyncJobs:
         experiment: str | None = None,
         **values: Any,
     ) -> Changes:
-        """Changes the named jobs and arrays, or the jobs of an experiment that match a filter, in one call.
-
-        `action` is `hold`, `release`, `update`, `retry`, `requeue`, `signal`, `terminate` or `delete`. `values` are the arguments of the
-        job's method of that name.
-        """
-        is_qualified = names and all("/" in name for name in names)
-        parent = "" if is_qualified else await self._scope.experiment(workspace, experiment, make=False)
-        return changes_of(await self._schedulers.call(change_request(action, names, parent, filter, **values), repeatable=False))
+        """Changes several jobs in one request. See `Jobs.change`."""
+        request = await self._schedulers.resolve(self._scope.change_request(action, names, filter, workspace, experiment, **values))
+        return changes_of(await self._schedulers.call(request, repeatable=False))
 
     async def list(
         self, filter: str = "", *, workspace: str = "-", experiment: str = "-", newest_first: bool = True
     ) -> AsyncIterator[AsyncJob]:
-        """Jobs that match a filter, as `Jobs.list`."""
+        """Yields the jobs that match a filter. See `Jobs.list`."""
         request = listing(filter, workspace, experiment, newest_first)
         while True:
             page = await self._schedulers.call(request)
@@ -281,12 +234,12 @@ class AsyncJobs:
 
 
 class AsyncClient:
-    """As `Client`, for one event loop: `async with AsyncClient() as client: job = await client.run("python train.py")`."""
+    """Like `Client`, for use in one event loop: `async with AsyncClient() as client: job = await client.run("python train.py")`."""
 
     def __init__(self, config: Config | str | None = None, *, timeout: float = 30.0) -> None:
         self.config = config if isinstance(config, Config) else Config.load(config)
         self._schedulers = AsyncSchedulers(self.config, timeout)
-        self.jobs = AsyncJobs(self._schedulers, AsyncScope(self._schedulers, self.config))
+        self.jobs = AsyncJobs(self._schedulers, Scope(self.config))
 
     async def __aenter__(self) -> AsyncClient:
         return self
@@ -295,7 +248,7 @@ class AsyncClient:
         await self.close()
 
     async def close(self) -> None:
-        """Ends all connections."""
+        """Closes all connections."""
         await self._schedulers.close()
 
     async def run(
@@ -316,12 +269,11 @@ class AsyncClient:
         workspace: str | None = None,
         experiment: str | None = None,
     ) -> AsyncJob:
-        """Queues a command, as `Client.run`."""
-        line, spec = spec_of(self.config, command, gpus, nodes, image, environment, cluster)
-        add_dependencies(spec, depends_on)
+        """Submits a command as a job. See `Client.run`."""
+        default_name, spec = command_job(self.config, command, gpus, nodes, image, environment, depends_on, cluster)
         require(spec, gpu_model, gpu_memory_gb, node_labels, exclude)
-        return await self.jobs.create(name or name_of(line), spec, workspace=workspace, experiment=experiment)
+        return await self.jobs.create(name or default_name, spec, workspace=workspace, experiment=experiment)
 
     async def call(self, request: Message) -> Any:
-        """Makes any other call, as `Client.call`."""
+        """Sends any other API request. See `Client.call`."""
         return await self._schedulers.call(request)

@@ -1,4 +1,4 @@
-"""Requests and results of changes of existing jobs."""
+"""Requests that change existing jobs, and their results."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from signal import Signals
 
-from .v1 import job_pb2, services_pb2
+from .v1 import services_pb2
 
 
 @dataclass(frozen=True)
@@ -16,7 +16,7 @@ class Skipped:
 
     count: int
     reason: str
-    """One sentence about the first of them."""
+    """Why the first of these jobs was skipped."""
     refused: bool
     """False if the action does not apply to jobs in their state."""
 
@@ -43,26 +43,23 @@ def change_request(
     cluster: str | None = None,
     signal: str | Signals | None = None,
 ) -> services_pb2.ChangeJobsRequest:
-    """Asks for a change of the named jobs and arrays, or of the jobs of `parent` that match the filter."""
+    """Builds a request that changes the named jobs and arrays, or the jobs of `parent` that match the filter."""
     if bool(names) == (filter is not None):
         raise ValueError("pass either names or a filter")
     full_names = [name if "/" in name else f"{parent}/jobs/{name}" for name in names]
-    request = services_pb2.ChangeJobsRequest(names=full_names, parent="" if names else parent, filter=filter)
-    change = request.change
-    change.action = services_pb2.JobAction.Value(f"JOB_ACTION_{action.upper()}")
+    change = services_pb2.JobChange(
+        action=f"JOB_ACTION_{action.upper()}",
+        max_retry_count=max_retries,
+        scheduling_priority=None if priority is None else f"SCHEDULING_PRIORITY_{priority.upper()}",
+        cluster=cluster,
+    )
     if time_limit is not None:
         change.max_wall_clock_time.FromTimedelta(time_limit if isinstance(time_limit, timedelta) else timedelta(seconds=time_limit))
-    if max_retries is not None:
-        change.max_retry_count = max_retries
-    if priority is not None:
-        change.scheduling_priority = job_pb2.SchedulingPriority.Value(f"SCHEDULING_PRIORITY_{priority.upper()}")
-    if cluster is not None:
-        change.cluster = cluster
     if signal is not None:
         change.signal = signal.name if isinstance(signal, Signals) else "SIG" + signal.upper().removeprefix("SIG")
-    return request
+    return services_pb2.ChangeJobsRequest(names=full_names, parent="" if names else parent, filter=filter, change=change)
 
 
 def changes_of(answer: services_pb2.ChangeJobsResponse) -> Changes:
-    """The result in an answer."""
+    """Converts a response to its result."""
     return Changes(answer.changed, list(answer.jobs), [Skipped(it.count, it.reason, it.refused) for it in answer.skipped])

@@ -1,4 +1,4 @@
-"""The entrance: a client of one site."""
+"""The blocking client, which is the package's main entry point."""
 
 from __future__ import annotations
 
@@ -23,17 +23,16 @@ LAUNCHERS = re.compile(r"(python|bash|sh|env|torchrun|mpirun|accelerate)[0-9.]*"
 
 
 class Client:
-    """Connects to the schedulers when it is first used. Threads may share it; processes that fork must each make their own."""
+    """A client of one installation. It connects on first use and is thread-safe. After a fork, each process must create its own client."""
 
     def __init__(self, config: Config | str | os.PathLike[str] | None = None, *, timeout: float = 30.0) -> None:
-        """`config`: what the client must know, or the command's configuration file; by default the usual one.
+        """`config`: a `Config`, or the path of a configuration file. Default: the file that the `trainyard` command uses.
 
-        `timeout`: seconds for which a call goes on trying.
+        `timeout`: how many seconds a request may take, including retries.
         """
         self.config = config if isinstance(config, Config) else Config.load(config)
         self._schedulers = Schedulers(self.config, timeout)
-        self._scope = Scope(self._schedulers, self.config)
-        self.jobs = Jobs(self._schedulers, self._scope)
+        self.jobs = Jobs(self._schedulers, Scope(self.config))
 
     def __enter__(self) -> Client:
         return self
@@ -42,7 +41,7 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        """Ends all connections."""
+        """Closes all connections."""
         self._schedulers.close()
 
     def run(
@@ -63,35 +62,35 @@ class Client:
         workspace: str | None = None,
         experiment: str | None = None,
     ) -> Job:
-        """Queues a command: a line for bash, or words. Nothing is copied: files that it names must be on the nodes.
+        """Submits a command as a job: a bash command line, or a list of arguments. No files are copied to the nodes.
 
-        `gpus` of each node; by default whole nodes. `depends_on`: jobs or arrays as `NAME`, `NAME:failure` or `NAME:end`.
-        With several clusters the job starts in the first that has room. It runs only on nodes with one of the `gpu_model`s, at least
-        `gpu_memory_gb` on each GPU and all `node_labels`, and never on those in `exclude`.
+        `gpus` is per node; by default the job gets whole nodes. `depends_on` names jobs or arrays as `NAME`, `NAME:failure` or `NAME:end`.
+        With several clusters, the job starts in the first that has capacity. It runs only on nodes with one of the `gpu_model`s, at least
+        `gpu_memory_gb` on each GPU and all `node_labels`, and never on the nodes in `exclude`.
         """
-        line, spec = spec_of(self.config, command, gpus, nodes, image, environment, cluster)
-        add_dependencies(spec, depends_on)
+        default_name, spec = command_job(self.config, command, gpus, nodes, image, environment, depends_on, cluster)
         require(spec, gpu_model, gpu_memory_gb, node_labels, exclude)
-        return self.jobs.create(name or name_of(line), spec, workspace=workspace, experiment=experiment)
+        return self.jobs.create(name or default_name, spec, workspace=workspace, experiment=experiment)
 
     def call(self, request: Message) -> Any:
-        """Makes any other call: `client.call(services_pb2.ListNodesRequest()).nodes`.
+        """Sends any other API request, for example `client.call(services_pb2.ListNodesRequest()).nodes`.
 
-        Creates must carry a `request_id` and updates an `etag`: a call whose answer was lost is repeated.
+        A request whose response is lost is retried, so set `request_id` in create requests and `etag` in update requests.
         """
         return self._schedulers.call(request)
 
 
-def spec_of(
+def command_job(
     config: Config,
     command: str | Sequence[str],
     gpus: int | None,
     nodes: int,
     image: str | None,
     environment: Mapping[str, str] | None,
+    depends_on: str | Sequence[str],
     cluster: str | Sequence[str] | None,
 ) -> tuple[str, job_pb2.JobSpec]:
-    """The line for bash, and the job that runs it."""
+    """Returns a default name and the specification of a job that runs the command."""
     line = command if isinstance(command, str) else shlex.join(command)
     spec = job_pb2.JobSpec(node_count=nodes, std_out_err_path_prefix=config.logs)
     spec.custom_toolkit_settings.command_line = line
@@ -102,21 +101,17 @@ def spec_of(
     if cluster is not None:
         set_clusters(spec, entries(cluster))
     for variable, value in (environment or {}).items():
-        # As it is: job files would put variables in place.
+        # Escape `$`, because variables in a job's values are expanded on the node.
         spec.environment_variables.add(name=variable, value=value.replace("$", r"\$"))
-    return line, spec
-
-
-def add_dependencies(spec: job_pb2.JobSpec, depends_on: str | Sequence[str]) -> None:
-    """Adds dependencies that are written as for `--depends-on`."""
     for text in [depends_on] if isinstance(depends_on, str) else depends_on:
         name, _, condition = text.partition(":")
-        value = job_pb2.DependencyCondition.Value(f"DEPENDENCY_CONDITION_{(condition or 'success').upper()}")
-        spec.depends_on.add(job={"id": name}, condition=value)
+        required = job_pb2.DependencyCondition.Value(f"DEPENDENCY_CONDITION_{(condition or 'success').upper()}")
+        spec.depends_on.add(job={"id": name}, condition=required)
+    return name_of(line), spec
 
 
 def name_of(line: str) -> str:
-    """A new name for a job: that of its script, and some letters."""
+    """Generates a job name from the script's name and a random suffix."""
     stem = "run"
     for word in line.split():
         file = word.rpartition("/")[2].partition(".")[0]

@@ -1,4 +1,4 @@
-"""Finds the schedulers, who the client is, and what `trainyard config set` has named: the same files and variables as the command."""
+"""Reads scheduler addresses, credentials and defaults from the same files and environment variables as the `trainyard` command."""
 
 from __future__ import annotations
 
@@ -17,32 +17,32 @@ else:
 
 @dataclass(frozen=True)
 class Config:
-    """What a client must know. `Config.load()` reads it; a program may also fill it in."""
+    """A client's configuration. Read it with `Config.load()`, or construct it directly."""
 
     servers: tuple[str, ...]
     """`HOST:PORT` of the schedulers, in any order."""
     authority: bytes = field(repr=False)
-    """The certificate of the group's authority, in PEM."""
+    """The installation's CA certificate, in PEM format."""
     certificate: bytes | None = field(default=None, repr=False)
-    """The client's certificate, in PEM."""
+    """The client's certificate, in PEM format."""
     key: bytes | None = field(default=None, repr=False)
-    """Its key, in PEM."""
+    """The client's private key, in PEM format."""
     token: str | None = field(default=None, repr=False)
-    """An API token, in place of a certificate."""
+    """An API token, used instead of a certificate."""
     workspace: str | None = None
-    """For calls that name none."""
+    """The default workspace."""
     experiment: str | None = None
-    """For calls that name none."""
+    """The default experiment."""
     cluster: str | None = None
-    """For jobs that name none."""
+    """The default cluster."""
     logs: str = "$AZ_BATCHAI_JOB_TEMP_DIR"
-    """Directory of the nodes below which `Client.run` keeps what jobs print."""
+    """Directory on the nodes below which jobs of `Client.run` write their logs."""
 
     @classmethod
     def load(cls, path: str | os.PathLike[str] | None = None) -> Config:
-        """Reads the configuration of the command: this file, else `$TRAINYARD_CONFIG`, else `~/.config/trainyard/config.toml`.
+        """Reads the configuration from `path`. The default is `$TRAINYARD_CONFIG` if set, otherwise `~/.config/trainyard/config.toml`.
 
-        Raises OSError if a file cannot be read, and ValueError if it says something wrong.
+        Raises OSError if a file cannot be read, and ValueError if its contents are invalid.
         """
         file = Path(path) if path is not None else default_path()
         said = read(file)
@@ -52,10 +52,10 @@ class Config:
             token = (file.parent / str(said["token_file"])).read_text().strip()
         certificate, key = folder / "cert.pem", folder / "key.pem"
         if not token and not certificate.is_file():
-            raise ValueError(f"{file}: neither a certificate in {folder} nor an API token says who this client is")
+            raise ValueError(f"{file}: no credentials: found neither a certificate in {folder} nor an API token")
         servers = said.get("servers")
         if not isinstance(servers, list) or not servers:
-            raise ValueError(f'{file}: names no scheduler; write servers = ["HOST:PORT"]')
+            raise ValueError(f'{file}: no scheduler is configured; add servers = ["HOST:PORT"]')
         beside = file.with_name("defaults.toml")
         usual = read(beside) if beside.is_file() else {}
 
@@ -77,7 +77,7 @@ class Config:
 
 
 def default_path() -> Path:
-    """Where the command's configuration is."""
+    """Returns the path of the `trainyard` command's configuration file."""
     named = os.environ.get("TRAINYARD_CONFIG")
     if named:
         return Path(named)
@@ -86,7 +86,7 @@ def default_path() -> Path:
 
 
 def read(path: Path) -> Mapping[str, Any]:
-    """A file in TOML; its name stands in every error."""
+    """Reads a TOML file. Errors include the file's path."""
     try:
         return tomllib.loads(path.read_text(encoding="utf-8"))
     except tomllib.TOMLDecodeError as error:

@@ -1,19 +1,17 @@
-"""Errors as exceptions. A refusal has the schedulers' own sentence, and typed facts for programs."""
+"""Exceptions. Errors from the schedulers carry the original message and machine-readable details."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Union
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, Union
 
 import grpc
 
-if TYPE_CHECKING:
-    # For annotations alone: `_jobs` raises these errors.
-    from ._jobs import Known
+from ._status import JobStatus
 
 
 class TrainyardError(Exception):
-    """Whatever went wrong between this program and the schedulers."""
+    """Base class of the errors of requests and jobs."""
 
     def __init__(
         self,
@@ -28,52 +26,52 @@ class TrainyardError(Exception):
         self.code = code
         """Name of the gRPC status, such as `NOT_FOUND`."""
         self.reason = reason
-        """Tells refusals of one code apart, such as `QUOTA_EXCEEDED`."""
+        """Distinguishes errors that have the same code, such as `QUOTA_EXCEEDED`."""
         self.facts: Mapping[str, str] = facts or {}
-        """Numbers and names behind the message."""
+        """The values mentioned in the message, by name."""
         self.fields: Mapping[str, str] = fields or {}
-        """What is wrong with each field of the request."""
+        """The problem with each invalid field of the request."""
 
 
 class NotFoundError(TrainyardError):
-    """There is no such resource."""
+    """The resource does not exist."""
 
 
 class AlreadyExistsError(TrainyardError):
-    """The name is taken."""
+    """A resource with this name already exists."""
 
 
 class InvalidArgumentError(TrainyardError):
-    """Something in the request is wrong: see `fields`."""
+    """The request is invalid; see `fields`."""
 
 
 class FailedPreconditionError(TrainyardError):
-    """Not as things are now."""
+    """The operation is not possible in the resource's current state."""
 
 
 class PermissionDeniedError(TrainyardError):
-    """This user may not do that."""
+    """The user does not have permission for the operation."""
 
 
 class UnauthenticatedError(TrainyardError):
-    """The schedulers do not know who this is."""
+    """The client's credentials are missing or invalid."""
 
 
 class QuotaExceededError(TrainyardError):
-    """A limit is reached: trying again does not help."""
+    """A quota has been reached. Retrying does not help."""
 
 
 class UnavailableError(TrainyardError):
-    """No scheduler answered in time. Whether a change was made is not known then."""
+    """No scheduler responded in time. A requested change may or may not have been made."""
 
 
 class JobFailedError(TrainyardError):
-    """A job ended otherwise than with 0."""
+    """A job finished without succeeding."""
 
-    def __init__(self, job: Known) -> None:
+    def __init__(self, job: JobStatus) -> None:
         super().__init__(f"{job.name} failed: {job.error or f'exit code {job.exit_code}'}", code="JOB_FAILED")
         self.job = job
-        """As it ended."""
+        """The job in its final state."""
 
 
 KINDS: Mapping[str, type[TrainyardError]] = {
@@ -89,7 +87,7 @@ KINDS: Mapping[str, type[TrainyardError]] = {
 
 
 class Refusal:
-    """A failed call: what its status and details say."""
+    """The decoded status and details of a failed request."""
 
     def __init__(self, error: grpc.RpcError) -> None:
         self.code: str = error.code().name
@@ -98,13 +96,14 @@ class Refusal:
         self.facts: dict[str, str] = {}
         self.fields: dict[str, str] = {}
         self.delay: float | None = None
-        """Seconds after which the schedulers want to be asked again."""
-        for key, value in error.trailing_metadata() or ():
+        """The retry delay that the schedulers requested, in seconds."""
+        metadata: Iterable[Any] = error.trailing_metadata() or ()
+        for key, value in metadata:
             if key == "grpc-status-details-bin":
                 self._read(value)
 
     def _read(self, status: bytes) -> None:
-        # google.rpc.Status, whose modules few people have installed.
+        # Decodes google.rpc.Status by hand, to avoid a dependency on its generated modules.
         for number, detail in parts(status):
             if number != 3 or not isinstance(detail, bytes):
                 continue
@@ -134,7 +133,7 @@ class Refusal:
                     self.delay = number_of(time.get(1)) + number_of(time.get(2)) / 1e9
 
     def is_unanswered(self) -> bool:
-        """Whether the call has no answer yet, so that it may be tried again."""
+        """Whether the error is transient, so that a retry may succeed."""
         return (
             self.code == "UNAVAILABLE"
             or (self.code == "ABORTED" and self.reason == "LEADERSHIP_LOST")
@@ -142,11 +141,11 @@ class Refusal:
         )
 
     def is_without_effect(self) -> bool:
-        """Whether a call that has no answer was certainly not carried out."""
+        """Whether a request that failed with a transient error was certainly not carried out."""
         return self.reason in ("OVERLOADED", "NOT_LEADER")
 
     def error(self) -> TrainyardError:
-        """The exception for callers."""
+        """Returns the exception to raise."""
         kind = QuotaExceededError if self.reason == "QUOTA_EXCEEDED" else KINDS.get(self.code, TrainyardError)
         return kind(self.message, code=self.code, reason=self.reason, facts=self.facts, fields=self.fields)
 
@@ -155,7 +154,7 @@ Part = Union[int, bytes]
 
 
 def parts(message: bytes) -> Iterator[tuple[int, Part]]:
-    """The fields of an encoded message. Ends where it cannot be read: details only add to the message that everybody gets."""
+    """Yields the fields of an encoded message. Stops at malformed data, because the details only supplement the error message."""
     at = 0
 
     def varint() -> int:
@@ -186,10 +185,10 @@ def parts(message: bytes) -> Iterator[tuple[int, Part]]:
 
 
 def text(part: Any) -> str:
-    """A field as text."""
+    """Returns a field's value as a string."""
     return part.decode("utf-8", "replace") if isinstance(part, bytes) else ""
 
 
 def number_of(part: Any) -> int:
-    """A field as a number."""
+    """Returns a field's value as an integer."""
     return part if isinstance(part, int) else 0

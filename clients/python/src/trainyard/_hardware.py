@@ -8,16 +8,16 @@ from collections.abc import Sequence
 from .v1 import job_pb2
 
 MAX_CLUSTERS = 16
-"""Most clusters that one job can wait in."""
+"""Maximum number of clusters in which one job can be queued."""
 
 
 def entries(value: str | Sequence[str]) -> list[str]:
-    """A list, or a text with commas between its entries. Commas in brackets, as in `gpu[1,3]`, separate nothing."""
+    """Splits a comma-separated string, or copies a list. Commas in brackets, as in `gpu[1,3]`, are not separators."""
     return re.split(r",(?![^\[]*\])", value) if isinstance(value, str) else list(value)
 
 
 def set_clusters(spec: job_pb2.JobSpec, names: Sequence[str]) -> None:
-    """Names the clusters of a job, in order of preference."""
+    """Sets the clusters of a job, in order of preference."""
     if names:
         spec.cluster.id = names[0]
     if len(names) > 1:

@@ -1,28 +1,22 @@
-"""Jobs: made, watched, read and ended."""
+"""Creating, watching, reading and terminating jobs with the blocking client."""
 
 from __future__ import annotations
 
 import codecs
 import time
-import uuid
 import warnings
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import timedelta
 from signal import Signals
-from typing import Any, Union
-
-from google.protobuf import json_format
+from typing import Any
 
 from ._changes import Changes, change_request, changes_of
 from ._errors import JobFailedError, NotFoundError
-from ._hardware import set_clusters
 from ._schedulers import Schedulers
-from ._scope import Scope
+from ._scope import Scope, Spec
+from ._status import JobStatus
 from .v1 import job_pb2, services_pb2
-
-Spec = Union[job_pb2.JobSpec, Mapping[str, Any]]
-"""What a job file says: a message, or its keys as a dictionary."""
 
 
 @dataclass(frozen=True)
@@ -30,91 +24,37 @@ class File:
     """A file that a job wrote."""
 
     name: str
-    """Without its directory."""
+    """The file name, without its directory."""
     size: int
-    """Bytes."""
+    """The size in bytes."""
     is_directory: bool
     node: str
-    """The node that has it."""
+    """The node that has the file."""
 
 
-class Known:
-    """What is known of a job."""
-
-    def __init__(self, message: job_pb2.Job) -> None:
-        self.message = message
-        """Everything that the schedulers say of it."""
-
-    def __repr__(self) -> str:
-        return f"<Job {self.name} {self.state}>"
-
-    @property
-    def name(self) -> str:
-        """Resource name: `workspaces/W/experiments/E/jobs/J`."""
-        return str(self.message.name)
-
-    @property
-    def id(self) -> str:
-        """The last part of the name."""
-        return self.name.rpartition("/")[2]
-
-    @property
-    def state(self) -> str:
-        """`queued`, `running`, `terminating`, `succeeded` or `failed`."""
-        name = job_pb2.ExecutionState.Name(self.message.execution_state)
-        return str(name).replace("EXECUTION_STATE_", "").lower()
-
-    @property
-    def has_ended(self) -> bool:
-        """Whether it has succeeded or failed."""
-        return self.state in ("succeeded", "failed")
-
-    @property
-    def exit_code(self) -> int | None:
-        """Of a job that has ended by itself."""
-        info = self.message.execution_info
-        return int(info.exit_code) if info.HasField("exit_code") else None
-
-    @property
-    def error(self) -> str:
-        """What went wrong, the first cause first."""
-        return "; ".join(error.message for error in self.message.execution_info.errors)
-
-    @property
-    def user(self) -> str:
-        """Who made it."""
-        return str(self.message.user)
-
-    @property
-    def nodes(self) -> list[str]:
-        """Where it runs, or ran last."""
-        attempts = self.message.attempts
-        return [node.node.rpartition("/")[2] for node in attempts[-1].nodes] if attempts else []
-
-
-class Job(Known):
-    """A job as it was when it was last asked for: see `refresh`."""
+class Job(JobStatus):
+    """A snapshot of a job. Call `refresh` to update it."""
 
     def __init__(self, schedulers: Schedulers, message: job_pb2.Job) -> None:
         super().__init__(message)
         self._schedulers = schedulers
 
     def refresh(self) -> Job:
-        """Asks the schedulers how it is now."""
+        """Fetches the job's current state."""
         self.message = self._schedulers.call(services_pb2.GetJobRequest(name=self.name))
         return self
 
     def watch(self) -> Iterator[Job]:
-        """The job now and after each change, until it has ended."""
+        """Yields the job in its current state and after each change, until it has finished."""
         while not self.has_ended:
-            for message in self._schedulers.stream(lambda: services_pb2.WatchJobRequest(name=self.name)):
+            for message in self._schedulers.stream(services_pb2.WatchJobRequest(name=self.name)):
                 self.message = message
                 yield self
 
     def wait(self, timeout: float | None = None, *, check: bool = True) -> Job:
-        """Returns when it has ended.
+        """Waits until the job has finished.
 
-        Raises JobFailedError if it failed, unless `check` is off, and TimeoutError after `timeout` seconds.
+        Raises JobFailedError if the job failed, unless `check` is false, and TimeoutError after `timeout` seconds.
         """
         if timeout is None:
             for _ in self.watch():
@@ -130,15 +70,15 @@ class Job(Known):
         return self
 
     def read(self, file: str = "", *, follow: bool = False, attempt: int = 0, directory: str = "stdouterr") -> Iterator[bytes]:
-        """The bytes of a file that it writes: by default its first stdout. `directory` is `stdouterr` or the id of an output directory."""
+        """Yields the bytes of a job's file, by default its first stdout. `directory` is `stdouterr` or an output directory's ID."""
         request = services_pb2.StreamLogsRequest(name=self.name, file=file, follow=follow, attempt=attempt, output_directory_id=directory)
-        for chunk in self._schedulers.stream(lambda: request):
+        for chunk in self._schedulers.stream(request):
             data = new_data(request, chunk)
             if data:
                 yield data
 
     def logs(self, file: str = "", *, follow: bool = True, attempt: int = 0) -> Iterator[str]:
-        """What it prints, as text: all that is there, and with `follow` what comes until it has ended."""
+        """Yields the job's output as text. With `follow`, keeps yielding new output until the job has finished."""
         decoder = codecs.getincrementaldecoder("utf-8")("replace")
         while True:
             try:
@@ -153,7 +93,7 @@ class Job(Known):
                 time.sleep(0.2)
 
     def files(self, directory: str = "stdouterr", below: str = "", *, attempt: int = 0) -> list[File]:
-        """Files of its logs, or of the output directory of this id; empty before anything was written."""
+        """Lists the job's log files, or the files of the output directory with this ID. Empty if nothing has been written yet."""
         request = services_pb2.ListJobFilesRequest(name=self.name, output_directory_id=directory, directory=below, attempt=attempt)
         try:
             answer = self._schedulers.call(request)
@@ -162,28 +102,28 @@ class Job(Known):
         return files_of(answer)
 
     def explain(self) -> str:
-        """Why it waits: one sentence."""
+        """Returns a sentence that explains why the job is waiting."""
         return str(self._schedulers.call(services_pb2.ExplainJobRequest(name=self.name)).summary)
 
     def terminate(self) -> Job:
-        """Ends it. Without effect if it has ended."""
+        """Terminates (cancels) the job. Has no effect on a finished job."""
         self.message = self._schedulers.call(services_pb2.TerminateJobRequest(name=self.name))
         return self
 
     def delete(self) -> None:
-        """Ends it if need be, and removes it."""
+        """Deletes the job, terminating it first if necessary."""
         try:
             self._schedulers.call(services_pb2.DeleteJobRequest(name=self.name))
         except NotFoundError:
-            # Also the answer to a repeated call.
+            # A retry of a successful request also gets this error.
             return
 
     def hold(self) -> Job:
-        """Keeps it from starting."""
+        """Prevents the queued job from starting."""
         return self._change("hold")
 
     def release(self) -> Job:
-        """Lets it start after `hold`."""
+        """Lets a held job start."""
         return self._change("release")
 
     def update(
@@ -198,15 +138,15 @@ class Job(Known):
         return self._change("update", time_limit=time_limit, max_retries=max_retries, priority=priority, cluster=cluster)
 
     def retry(self, *, time_limit: float | timedelta | None = None) -> Job:
-        """Queues it again after it has failed, optionally with a new time limit."""
+        """Requeues the failed job, optionally with a new time limit."""
         return self._change("retry", time_limit=time_limit)
 
     def requeue(self) -> Job:
-        """Stops it with its grace time and queues it again. No retry is counted."""
+        """Stops the job, allowing its grace period, and requeues it. Does not count as a retry."""
         return self._change("requeue")
 
     def signal(self, signal: str | Signals) -> Job:
-        """Sends a signal such as `"USR1"` to its tasks on all nodes."""
+        """Sends a signal such as `"USR1"` to the job's tasks on all nodes."""
         return self._change("signal", signal=signal)
 
     def _change(self, action: str, **values: Any) -> Job:
@@ -215,8 +155,8 @@ class Job(Known):
 
 
 def new_data(request: services_pb2.StreamLogsRequest, chunk: services_pb2.StreamLogsResponse) -> bytes:
-    """What a part of a log has that was not read yet. The request then asks for what comes after it."""
-    # A stream that goes on elsewhere may begin earlier than asked.
+    """Returns the part of a chunk that has not been read yet, and advances the request past it."""
+    # A resumed stream may start before the requested offset.
     data = chunk.data[request.offset - chunk.offset :] if chunk.offset < request.offset else chunk.data
     request.attempt, request.file = chunk.attempt, chunk.file
     request.offset += len(data)
@@ -224,25 +164,8 @@ def new_data(request: services_pb2.StreamLogsRequest, chunk: services_pb2.Stream
 
 
 def files_of(answer: services_pb2.ListJobFilesResponse) -> list[File]:
-    """The files of an answer."""
+    """Converts a response to a list of files."""
     return [File(f.name, f.size_bytes, f.is_directory, f.node) for f in answer.files]
-
-
-def message_of(spec: Spec) -> job_pb2.JobSpec:
-    """What a job file says, as a message of its own."""
-    wanted = job_pb2.JobSpec()
-    if isinstance(spec, job_pb2.JobSpec):
-        wanted.CopyFrom(spec)
-    else:
-        json_format.ParseDict(dict(spec), wanted)
-    return wanted
-
-
-def creation(parent: str, name: str, spec: job_pb2.JobSpec) -> services_pb2.CreateJobRequest:
-    """Asks for a new job."""
-    request = services_pb2.CreateJobRequest(parent=parent, job_id=name, request_id=str(uuid.uuid4()))
-    request.job.spec.CopyFrom(spec)
-    return request
 
 
 def warned(job: job_pb2.Job) -> job_pb2.Job:
@@ -253,7 +176,7 @@ def warned(job: job_pb2.Job) -> job_pb2.Job:
 
 
 def listing(filter: str, workspace: str, experiment: str, newest_first: bool) -> services_pb2.ListJobsRequest:
-    """Asks for the first page of a list."""
+    """Builds the request for the first page of a job list."""
     return services_pb2.ListJobsRequest(
         parent=f"workspaces/{workspace}/experiments/{experiment}",
         filter=filter,
@@ -262,25 +185,21 @@ def listing(filter: str, workspace: str, experiment: str, newest_first: bool) ->
 
 
 class Jobs:
-    """All jobs: `client.jobs`."""
+    """Creates, finds and changes jobs. Available as `client.jobs`."""
 
     def __init__(self, schedulers: Schedulers, scope: Scope) -> None:
         self._schedulers = schedulers
         self._scope = scope
 
     def create(self, name: str, spec: Spec, *, workspace: str | None = None, experiment: str | None = None) -> Job:
-        """Queues a job. `spec` has the keys of job files, in protobuf's form of JSON: durations are written `600s`."""
-        wanted = message_of(spec)
-        parent = self._scope.experiment(workspace, experiment)
-        if not wanted.HasField("cluster") and not wanted.clusters:
-            set_clusters(wanted, self._scope.clusters(parent, wanted))
-        return Job(self._schedulers, warned(self._schedulers.call(creation(parent, name, wanted))))
+        """Submits a job. `spec` has the keys of a job file, in protobuf's JSON mapping: write durations as `600s`."""
+        request = self._schedulers.resolve(self._scope.create_request(name, spec, workspace, experiment))
+        return Job(self._schedulers, warned(self._schedulers.call(request)))
 
     def get(self, name: str, *, workspace: str | None = None, experiment: str | None = None) -> Job:
-        """A job by its resource name, or by its last part."""
-        if "/" not in name:
-            name = f"{self._scope.experiment(workspace, experiment, make=False)}/jobs/{name}"
-        return Job(self._schedulers, self._schedulers.call(services_pb2.GetJobRequest(name=name)))
+        """Fetches a job by its resource name or its short name."""
+        request = self._schedulers.resolve(self._scope.get_request(name, workspace, experiment))
+        return Job(self._schedulers, self._schedulers.call(request))
 
     def change(
         self,
@@ -291,17 +210,16 @@ class Jobs:
         experiment: str | None = None,
         **values: Any,
     ) -> Changes:
-        """Changes the named jobs and arrays, or the jobs of an experiment that match a filter, in one call.
+        """Changes the named jobs and arrays, or the jobs of an experiment that match a filter, in one request.
 
         `action` is `hold`, `release`, `update`, `retry`, `requeue`, `signal`, `terminate` or `delete`. `values` are the arguments of the
         job's method of that name.
         """
-        is_qualified = names and all("/" in name for name in names)
-        parent = "" if is_qualified else self._scope.experiment(workspace, experiment, make=False)
-        return changes_of(self._schedulers.call(change_request(action, names, parent, filter, **values), repeatable=False))
+        request = self._schedulers.resolve(self._scope.change_request(action, names, filter, workspace, experiment, **values))
+        return changes_of(self._schedulers.call(request, repeatable=False))
 
     def list(self, filter: str = "", *, workspace: str = "-", experiment: str = "-", newest_first: bool = True) -> Iterator[Job]:
-        """Jobs that match a filter, such as `state = running AND user = alice`. `-` stands for any workspace or experiment."""
+        """Yields the jobs that match a filter, such as `state = running AND user = alice`. `-` matches any workspace or experiment."""
         request = listing(filter, workspace, experiment, newest_first)
         while True:
             page = self._schedulers.call(request)

@@ -1,4 +1,4 @@
-"""Finds the call for a request: each message that asks for something belongs to one method of one service."""
+"""Maps a request message to its gRPC method. Each request type belongs to exactly one method."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from . import v1
 
 
 class Method(NamedTuple):
-    """How a request is sent, and what comes back."""
+    """A gRPC method: its path, its response class, and whether it streams responses."""
 
     path: str
     answer: Any
@@ -22,14 +22,14 @@ class Method(NamedTuple):
 
 
 def concrete(descriptor: Any) -> Any:
-    """The class of a message."""
+    """Returns the Python class for a message descriptor."""
     find = getattr(message_factory, "GetMessageClass", None)
-    # Releases of protobuf before 4.22 have only this.
+    # protobuf releases before 4.22 have only the private attribute.
     return find(descriptor) if find else descriptor._concrete_class
 
 
 def methods(files: Iterable[Any]) -> dict[str, Method]:
-    """By full name of the request."""
+    """Returns all methods, keyed by the full name of the request type."""
     return {
         method.input_type.full_name: Method(
             f"/{service.full_name}/{method.name}", concrete(method.output_type), getattr(method, "server_streaming", False)
@@ -41,7 +41,7 @@ def methods(files: Iterable[Any]) -> dict[str, Method]:
 
 
 def modules() -> Iterable[Any]:
-    """The generated modules."""
+    """Yields the generated modules."""
     for module in pkgutil.iter_modules(v1.__path__):
         if module.name.endswith("_pb2"):
             yield importlib.import_module(f"{v1.__name__}.{module.name}")
@@ -51,9 +51,9 @@ METHODS = methods(module.DESCRIPTOR for module in modules())
 
 
 def method_of(request: Message) -> Method:
-    """The method that takes this request."""
+    """Returns the method that accepts this request."""
     name = request.DESCRIPTOR.full_name
     try:
         return METHODS[name]
     except KeyError:
-        raise TypeError(f"{name} is no request; one of trainyard.v1.services_pb2 is, such as ListNodesRequest") from None
+        raise TypeError(f"{name} is not a request message; pass a request such as trainyard.v1.services_pb2.ListNodesRequest") from None

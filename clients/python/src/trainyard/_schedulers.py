@@ -1,4 +1,4 @@
-"""Calls that survive the loss of a scheduler: any of them answers, and another one is asked when one does not."""
+"""Sends requests with retries and failover. Any scheduler can handle a request; if one does not respond, the next is tried."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ import random
 import re
 import threading
 import time
-from collections.abc import Iterator
-from typing import Any, Callable
+from collections.abc import Generator, Iterator
+from typing import Any, Callable, TypeVar, cast
 
 import grpc
 from google.protobuf.message import Message
@@ -17,8 +17,12 @@ from ._config import Config
 from ._errors import Refusal
 from ._protocol import method_of
 
+T = TypeVar("T")
+Steps = Generator[Message, Any, T]
+"""An operation without I/O: it yields requests, is sent their responses, and returns a result."""
+
 ROLE = "member.trainyard"
-"""Certificates name the role of a server and not its host."""
+"""The name to verify. Server certificates contain a role instead of a host name."""
 FIRST_PAUSE_S, LAST_PAUSE_S = 0.02, 0.5
 OPTIONS = [
     ("grpc.ssl_target_name_override", ROLE),
@@ -31,7 +35,7 @@ OPTIONS = [
 
 
 class Connections:
-    """Connections to all schedulers, made when they are first used, and which of them is asked."""
+    """Connections to the schedulers, opened on first use, and the choice of the scheduler to use."""
 
     def __init__(self, config: Config, timeout: float) -> None:
         self.timeout = timeout
@@ -46,97 +50,102 @@ class Connections:
         self._lock = threading.Lock()
 
     def _take_all(self) -> list[Any]:
-        """The open ones, to end them: later calls make new ones."""
+        """Removes and returns the open channels, for closing. Later requests open new channels."""
         with self._lock:
             channels = [channel for channel in self._channels if channel is not None]
             self._channels = [None] * len(self._addresses)
             return channels
 
-    def _channel(self, connect: Callable[..., Any]) -> tuple[int, Any]:
+    def _stub(self, connect: Callable[..., Any], request: Message, *, stream: bool = False) -> tuple[int, Any]:
+        """Returns the index of the preferred scheduler, and a function that sends the request to it."""
+        method = method_of(request)
         with self._lock:
             index = self._preferred
             if self._channels[index] is None:
                 self._channels[index] = connect(self._addresses[index], self._credentials, options=OPTIONS)
-            return index, self._channels[index]
+            channel = self._channels[index]
+        stub = channel.unary_stream if stream else channel.unary_unary
+        return index, stub(method.path, type(request).SerializeToString, method.answer.FromString)
 
-    def _go_on(self, index: int, refusal: Refusal) -> None:
-        """Asks the next one from now on. One that is only busy passes calls on to the same leader as the others."""
+    def _retry_delay(self, index: int, refusal: Refusal, backoff: Backoff, *, repeatable: bool = True) -> float:
+        """Returns the seconds to wait before retrying a failed request. Raises the error if the request must not be retried."""
         with self._lock:
+            # Switching does not help if the scheduler is only overloaded: all schedulers forward to the same leader.
             if refusal.is_unanswered() and refusal.delay is None and self._preferred == index:
                 self._preferred = (index + 1) % len(self._addresses)
+        delay = backoff.delay(refusal) if repeatable or refusal.is_without_effect() else None
+        if delay is None:
+            raise refusal.error()
+        return delay
 
 
 class Schedulers(Connections):
-    """Calls. Threads may share them."""
+    """Sends blocking requests. Thread-safe."""
 
     def close(self) -> None:
-        """Ends all connections."""
+        """Closes all connections."""
         for channel in self._take_all():
             channel.close()
 
     def call(self, request: Message, *, repeatable: bool = True) -> Any:
-        """Makes a call. One that failed without an answer is repeated, unless it may have been carried out and must not be twice."""
-        method = method_of(request)
-        deadline = time.monotonic() + self.timeout
-        patience = Patience(deadline)
+        """Sends a request, and retries it after transient errors.
+
+        A request that is not `repeatable` is retried only if it certainly had no effect.
+        """
+        backoff = Backoff(self.timeout)
         while True:
-            index, channel = self._channel(grpc.secure_channel)
-            send = channel.unary_unary(method.path, type(request).SerializeToString, method.answer.FromString)
+            index, send = self._stub(grpc.secure_channel, request)
             try:
-                return send(request, timeout=max(deadline - time.monotonic(), 0.001), metadata=self._metadata)
+                return send(request, timeout=backoff.remaining(), metadata=self._metadata)
             except grpc.RpcError as error:
                 refusal = Refusal(error)
-            self._go_on(index, refusal)
-            if not (repeatable or refusal.is_without_effect()) or not patience.allows(refusal):
-                raise refusal.error()
+            time.sleep(self._retry_delay(index, refusal, backoff, repeatable=repeatable))
 
-    def stream(self, request: Callable[[], Message]) -> Iterator[Any]:
-        """The messages of a stream. After a lost connection it goes on with what `request` asks for then."""
-        patience = Patience(time.monotonic() + self.timeout)
+    def stream(self, request: Message) -> Iterator[Any]:
+        """Yields the messages of a stream. After a lost connection, resends `request`, which the caller may have updated to resume."""
+        backoff: Backoff | None = Backoff(self.timeout)
         while True:
-            wanted = request()
-            method = method_of(wanted)
-            index, channel = self._channel(grpc.secure_channel)
-            send = channel.unary_stream(method.path, type(wanted).SerializeToString, method.answer.FromString)
-            messages = send(wanted, metadata=self._metadata)
+            index, send = self._stub(grpc.secure_channel, request, stream=True)
+            messages = send(request, metadata=self._metadata)
             try:
                 for message in messages:
-                    patience = Patience(None)
+                    backoff = None
                     yield message
                 return
             except grpc.RpcError as error:
                 refusal = Refusal(error)
             finally:
-                # Whoever reads no further tells the scheduler so.
+                # Notifies the scheduler if the caller stops reading early.
                 messages.cancel()
-            self._go_on(index, refusal)
-            if patience.deadline is None:
-                patience.deadline = time.monotonic() + self.timeout
-            if not patience.allows(refusal):
-                raise refusal.error()
+            backoff = backoff or Backoff(self.timeout)
+            time.sleep(self._retry_delay(index, refusal, backoff))
+
+    def resolve(self, steps: Steps[T]) -> T:
+        """Sends each request that `steps` yields, and returns its result."""
+        response = None
+        while True:
+            try:
+                request = steps.send(response)
+            except StopIteration as done:
+                return cast(T, done.value)
+            response = self.call(request)
 
 
-class Patience:
-    """Decides after a failure whether to try again, and when."""
+class Backoff:
+    """Exponential backoff until a deadline."""
 
-    def __init__(self, deadline: float | None) -> None:
-        self.deadline = deadline
+    def __init__(self, timeout: float) -> None:
+        self._deadline = time.monotonic() + timeout
         self._pause = FIRST_PAUSE_S
 
-    def allows(self, refusal: Refusal) -> bool:
-        """Whether it is worth another try. Returns when it is time for that."""
-        pause = self.pause(refusal)
-        if pause is None:
-            return False
-        time.sleep(pause)
-        return True
+    def remaining(self) -> float:
+        """Returns the seconds until the deadline; always positive."""
+        return max(self._deadline - time.monotonic(), 0.001)
 
-    def pause(self, refusal: Refusal) -> float | None:
-        """Seconds to wait before another try; `None`: it is not worth one."""
+    def delay(self, refusal: Refusal) -> float | None:
+        """Returns the seconds to wait before a retry, or None if the error is permanent or the deadline would pass."""
         if not refusal.is_unanswered():
             return None
         pause = refusal.delay if refusal.delay is not None else self._pause * random.uniform(0.5, 1.0)
         self._pause = min(self._pause * 2, LAST_PAUSE_S)
-        if self.deadline is None or time.monotonic() + pause >= self.deadline:
-            return None
-        return pause
+        return pause if time.monotonic() + pause < self._deadline else None

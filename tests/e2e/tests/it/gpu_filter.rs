@@ -213,8 +213,11 @@ fn a_container_is_filtered_on_a_machine_with_its_own_kernel() {
     let archive = cluster.folder().join("image.tar");
     let archive = archive.to_str().unwrap();
     podman(&["save", "--quiet", "--output", archive, &image.0]);
+    // /var/tmp gets an overlay instead of an empty tmpfs, because the checkout may be below it.
     let load = format!(
-        "for d in /var/lib /var/tmp /var/cache /dev/shm; do mkdir -p $d; mount -t tmpfs tmpfs $d; done; podman --cgroup-manager=cgroupfs load -i {archive}"
+        "for d in /var/lib /var/cache /dev/shm; do mkdir -p $d; mount -t tmpfs tmpfs $d; done; mkdir /run/tmp-upper /run/tmp-work; \
+         mount -t overlay -o lowerdir=/var/tmp,upperdir=/run/tmp-upper,workdir=/run/tmp-work overlay /var/tmp; \
+         podman --cgroup-manager=cgroupfs load -i {archive}"
     );
     cluster
         .machine(MACHINE)

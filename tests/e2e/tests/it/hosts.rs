@@ -126,11 +126,11 @@ fn a_machine_with_its_own_kernel_writes_through_nfs_and_comes_back_after_a_power
     let _server = Ganesha::start(&storage, &export).unwrap();
     let mut machine = Uml::boot(&net, "machine", &share, MEMORY_MIB).unwrap();
 
-    let mount = "mkdir -p /mnt/nfs && mount -t nfs -o vers=4.1,proto=tcp storage:/export /mnt/nfs";
+    let mount = "mkdir -p /run/nfs && mount -t nfs -o vers=4.1,proto=tcp storage:/export /run/nfs";
     machine.run(mount, 20 * SECONDS).unwrap();
     machine
         .run(
-            "echo from $(uname -r) > /mnt/nfs/file && sync /mnt/nfs/file",
+            "echo from $(uname -r) > /run/nfs/file && sync /run/nfs/file",
             10 * SECONDS,
         )
         .unwrap();
@@ -172,7 +172,7 @@ fn a_machine_with_its_own_kernel_writes_through_nfs_and_comes_back_after_a_power
     machine.power_on().unwrap();
     machine.run(mount, 20 * SECONDS).unwrap();
     assert_eq!(
-        machine.run("cat /mnt/nfs/file", 5 * SECONDS).unwrap(),
+        machine.run("cat /run/nfs/file", 5 * SECONDS).unwrap(),
         written
     );
     machine.stop().unwrap();

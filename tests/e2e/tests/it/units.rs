@@ -33,10 +33,12 @@ fn no_job_is_lost_whatever_is_done_to_the_agents_unit() {
     let builder = Cluster::builder().nodes(0).machines(1).systemd();
     let mut cluster = builder.start().unwrap();
     cluster.open_workspace(1).unwrap();
-    // It wants to write to /tmp, where the test's folder lies.
+    // systemd-analyze writes to /tmp, which is read-only here. An overlay keeps the agent's binary visible if the checkout is below /tmp.
     let verify = format!(
         "ln -sf /bin/true /usr/bin/trainyard-scheduler; cp {UNITS}/trainyard-scheduler.service /etc/systemd/system; \
-         unshare --mount sh -c 'mount -t tmpfs tmpfs /tmp && cd /etc/systemd/system && \
+         mkdir /run/tmp-upper /run/tmp-work; \
+         unshare --mount sh -c 'mount -t overlay -o lowerdir=/tmp,upperdir=/run/tmp-upper,workdir=/run/tmp-work overlay /tmp && \
+         cd /etc/systemd/system && \
          systemd-analyze verify --man=no {UNIT}.service trainyard-scheduler.service' 2>&1"
     );
     assert_eq!(on_machine(&mut cluster, &verify), "");

@@ -255,15 +255,15 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn an_unknown_user_is_named() {
-        if Uid::effective().is_root() {
-            let error = TaskUser::resolve(Some("no-such-user-here")).unwrap_err();
-            assert!(
-                error
-                    .to_string()
-                    .contains("useradd --system no-such-user-here"),
-                "{error}"
-            );
-        }
+        assert!(Uid::effective().is_root(), "needs root");
+        let error = TaskUser::resolve(Some("no-such-user-here")).unwrap_err();
+        assert!(
+            error
+                .to_string()
+                .contains("useradd --system no-such-user-here"),
+            "{error}"
+        );
     }
 }

@@ -46,9 +46,7 @@ esac
 
 /// They are started in namespaces, which takes root.
 fn hosts() -> Vec<Host> {
-    if !nix::unistd::Uid::effective().is_root() {
-        return Vec::new();
-    }
+    assert!(nix::unistd::Uid::effective().is_root(), "needs root");
     vec![
         Host::new("apptainer", APPTAINER),
         Host::new("enroot", ENROOT),
@@ -103,6 +101,7 @@ impl Host {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn the_first_process_is_in_the_cgroup_with_the_gpu_filter() {
     for hierarchy in super::device_filter::hierarchies() {
         for host in hosts() {
@@ -131,6 +130,7 @@ async fn the_first_process_is_in_the_cgroup_with_the_gpu_filter() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_container_runs_until_it_is_removed() {
     for host in hosts() {
         let first = host.runtime.start(&host.wanted("good"), |_| ()).await;
@@ -149,6 +149,7 @@ async fn a_container_runs_until_it_is_removed() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn an_image_is_got_once() {
     for host in hosts() {
         for expected in [
@@ -169,6 +170,7 @@ async fn an_image_is_got_once() {
 
 /// Tasks would enter the process that it names.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn an_image_cannot_pass_another_process_off_as_its_container() {
     if let Some(host) = hosts().first() {
         let started = host.runtime.start(&host.wanted("liar"), |_| ()).await;
@@ -179,6 +181,7 @@ async fn an_image_cannot_pass_another_process_off_as_its_container() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_start_that_fails_gives_the_runtimes_words() {
     for host in hosts() {
         let mut said = Vec::new();
@@ -196,6 +199,7 @@ async fn a_start_that_fails_gives_the_runtimes_words() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_start_can_be_given_up() {
     for host in hosts() {
         let (pulls, pulling) = oneshot::channel();

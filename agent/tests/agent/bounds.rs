@@ -8,14 +8,14 @@ use trainyard_proto::v1::ResourcesPerNode;
 
 use super::shim::{Scene, wait};
 
-/// Runs a command under bounds of this host's controllers. `None`: it has none.
+/// Runs a command under bounds of this host's controllers.
 async fn run(
     name: &str,
     command: &str,
     part: ResourcesPerNode,
     change: impl Fn(&mut Bound),
-) -> Option<(Scene, ExitRecord)> {
-    let controllers = Controllers::detect()?;
+) -> (Scene, ExitRecord) {
+    let controllers = Controllers::detect().expect("needs cgroup controllers");
     let job = format!("test-{name}-{}", std::process::id());
     let mut scene = Scene::new(command);
     scene.spec.bounds = controllers.bounds(&job, &part, 64);
@@ -27,10 +27,11 @@ async fn run(
     for bound in &scene.spec.bounds {
         std::fs::remove_dir(&bound.group).unwrap();
     }
-    Some((scene, record))
+    (scene, record)
 }
 
 #[tokio::test]
+#[ignore = "needs cgroup controllers"]
 async fn a_task_that_wants_more_memory_than_its_job_has_is_ended_and_says_so() {
     let part = ResourcesPerNode {
         memory_gb: 1,
@@ -45,23 +46,20 @@ async fn a_task_that_wants_more_memory_than_its_job_has_is_ended_and_says_so() {
         }
     };
     let takes = |mb: u32| format!("exec /usr/bin/perl -e '$x = qq(a) x {mb}_000_000'");
-    let Some((_, record)) = run("memory", &takes(100), part, smaller).await else {
-        return;
-    };
+    let (_, record) = run("memory", &takes(100), part, smaller).await;
     assert_eq!((record.exit_code, record.out_of_memory), (137, true));
-    let (_, record) = run("modest", &takes(1), part, smaller).await.unwrap();
+    let (_, record) = run("modest", &takes(1), part, smaller).await;
     assert_eq!((record.exit_code, record.out_of_memory), (0, false));
 }
 
 #[tokio::test]
+#[ignore = "needs cgroup controllers"]
 async fn a_task_that_forks_without_end_leaves_the_host_its_processes() {
     let bomb = r#"exec /usr/bin/perl -e '
         while (defined(my $child = fork)) { if (!$child) { sleep 100; exit } push @children, $child }
         print scalar @children; kill 9, @children'"#;
     let part = ResourcesPerNode::default();
-    let Some((scene, record)) = run("forks", bomb, part, |_| {}).await else {
-        return;
-    };
+    let (scene, record) = run("forks", bomb, part, |_| {}).await;
     assert_eq!(record.exit_code, 0);
     assert_eq!(
         scene.read("spool/stdout.txt"),
@@ -71,6 +69,7 @@ async fn a_task_that_forks_without_end_leaves_the_host_its_processes() {
 }
 
 #[tokio::test]
+#[ignore = "needs cgroup controllers"]
 async fn a_task_has_the_processor_time_that_its_job_asked_for() {
     let busy =
         "for i in 1 2 3 4; do (while :; do :; done) & done; sleep 1; kill $(jobs -p); wait; times";
@@ -89,9 +88,7 @@ async fn a_task_has_the_processor_time_that_its_job_asked_for() {
         }
     };
     let begun = Instant::now();
-    let Some((scene, _)) = run("cpus", busy, part, tenth).await else {
-        return;
-    };
+    let (scene, _) = run("cpus", busy, part, tenth).await;
     let all = begun.elapsed().as_secs_f64();
     // Two lines such as `0m0.130s 0m0.010s`.
     let said = scene.read("spool/stdout.txt");

@@ -12,11 +12,9 @@ use super::shim::{Scene, wait};
 /// Prints the nodes of the directory that the cgroup does not deny. Without a driver they fail with another error.
 const OPEN: &str = r#"for node in *; do case $( (: <$node) 2>&1) in *permitted*) ;; *) printf '%s ' $node;; esac; done"#;
 
-/// The hierarchy that an agent would choose, and the v2 tree of a hybrid host. None without root.
+/// The hierarchy that an agent would choose, and the v2 tree of a hybrid host.
 pub(super) fn hierarchies() -> Vec<Hierarchy> {
-    if !nix::unistd::Uid::effective().is_root() {
-        return Vec::new();
-    }
+    assert!(nix::unistd::Uid::effective().is_root(), "needs root");
     let confinement = Confinement::detect();
     let chosen = Hierarchy::detect(Controllers::detect().as_ref(), &confinement).unwrap();
     match (&chosen, confinement) {
@@ -42,6 +40,7 @@ async fn opened(bound: &Bound, nodes: &Path) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_task_opens_its_own_gpus_and_every_other_device() {
     for hierarchy in hierarchies() {
         let nodes = tempfile::tempdir().unwrap();

@@ -26,19 +26,19 @@ struct Node {
 }
 
 impl Node {
-    fn start() -> Option<Node> {
+    fn start() -> Node {
         let place = Place::new();
-        let mounts = Mounts::below(&place)?;
+        let mounts = Mounts::below(&place);
         fs::create_dir(place.data()).unwrap();
         let (kind, size) = (Some("tmpfs"), Some("size=140m,nr_inodes=3000"));
         mount(kind, &place.data(), kind, MsFlags::empty(), size).unwrap();
         let agent = Agent::start(&place);
-        Some(Node {
+        Node {
             agent,
             _mounts: mounts,
             place,
             jobs: 0,
-        })
+        }
     }
 
     async fn submit(&mut self, command: &str) -> Assignment {
@@ -100,10 +100,9 @@ fn shell(directory: &Path, command: &str) {
 }
 
 #[tokio::test]
+#[ignore = "needs permission to mount"]
 async fn a_job_that_fills_the_disk_is_told_so_and_the_node_recovers() {
-    let Some(mut node) = Node::start() else {
-        return;
-    };
+    let mut node = Node::start();
     for (command, code) in [
         (FILLERS[0], "JobFailed"),
         (FILLERS[1], "JobFailed"),
@@ -129,10 +128,9 @@ async fn a_job_that_fills_the_disk_is_told_so_and_the_node_recovers() {
 }
 
 #[tokio::test]
+#[ignore = "needs permission to mount"]
 async fn a_disk_that_others_fill_fails_no_job() {
-    let Some(mut node) = Node::start() else {
-        return;
-    };
+    let mut node = Node::start();
     for filler in FILLERS {
         for (command, exit_code, code) in
             [("true", 0, "DiskFull"), ("echo x >result", 1, "NodeError")]
@@ -162,10 +160,9 @@ async fn a_disk_that_others_fill_fails_no_job() {
 }
 
 #[tokio::test]
+#[ignore = "needs permission to mount"]
 async fn results_stay_on_a_full_disk_until_their_job_is_deleted() {
-    let Some(mut node) = Node::start() else {
-        return;
-    };
+    let mut node = Node::start();
     let job = node.submit("head -c 1M /dev/zero >model.pt").await;
     node.agent.until(&job, Phase::Exited).await;
     node.agent.finish(&job).await;
@@ -189,10 +186,9 @@ async fn results_stay_on_a_full_disk_until_their_job_is_deleted() {
 }
 
 #[tokio::test]
+#[ignore = "needs permission to mount"]
 async fn a_read_only_disk_is_the_nodes_fault_and_holds_no_job() {
-    let Some(mut node) = Node::start() else {
-        return;
-    };
+    let mut node = Node::start();
     let read_only = |data: &Path| {
         mount(Some(data), data, NONE, MsFlags::MS_BIND, NONE).unwrap();
         let flags = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY;

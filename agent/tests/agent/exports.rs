@@ -17,16 +17,12 @@ struct Server {
 }
 
 impl Server {
-    /// `None` where this machine has no nfs-ganesha.
-    fn new() -> Option<Server> {
-        let Some(_) = find_program() else {
-            eprintln!("no nfs-ganesha here, or not root: nothing is tested");
-            return None;
-        };
+    fn new() -> Server {
+        assert!(find_program().is_some(), "needs root and nfs-ganesha");
         let (port, _) = free_ports("127.0.0.1", 1).unwrap();
         let place = Place::new();
         fs::create_dir(place.path().join("srv")).unwrap();
-        Some(Server { place, port })
+        Server { place, port }
     }
 
     fn settings(&self) -> Settings {
@@ -91,8 +87,9 @@ async fn until_nothing(agent: &Agent) {
 }
 
 #[tokio::test]
+#[ignore = "needs root and nfs-ganesha"]
 async fn exports_come_change_outlive_the_agent_and_go_while_their_directories_stay() {
-    let Some(server) = Server::new() else { return };
+    let server = Server::new();
     let mut agent = server.agent();
     want(&mut agent, &[export("one")]).await;
     let status = until(&agent, "one", |status| status.ready).await;
@@ -138,8 +135,9 @@ async fn exports_come_change_outlive_the_agent_and_go_while_their_directories_st
 }
 
 #[tokio::test]
+#[ignore = "needs root and nfs-ganesha"]
 async fn a_server_that_dies_is_started_again() {
-    let Some(server) = Server::new() else { return };
+    let server = Server::new();
     let mut agent = server.agent();
     want(&mut agent, &[export("one")]).await;
     until(&agent, "one", |status| status.ready).await;
@@ -161,8 +159,9 @@ async fn a_server_that_dies_is_started_again() {
 }
 
 #[tokio::test]
+#[ignore = "needs root and nfs-ganesha"]
 async fn what_cannot_be_exported_says_why_and_disturbs_no_other() {
-    let Some(server) = Server::new() else { return };
+    let server = Server::new();
     let mut agent = server.agent();
     let below = |uid: &str, path: &str| Export {
         directory: server.place.path().join(path).display().to_string(),
@@ -194,8 +193,9 @@ async fn what_cannot_be_exported_says_why_and_disturbs_no_other() {
 }
 
 #[tokio::test]
+#[ignore = "needs root and nfs-ganesha"]
 async fn a_port_that_is_taken_is_named_and_taken_when_it_is_free() {
-    let Some(server) = Server::new() else { return };
+    let server = Server::new();
     let taken = std::net::TcpListener::bind(("127.0.0.1", server.port)).unwrap();
     let mut agent = server.agent();
     want(&mut agent, &[export("one")]).await;

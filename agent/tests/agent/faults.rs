@@ -9,11 +9,10 @@ use crate::node::{Agent, Place, until_file};
 use crate::ownership::{Mounts, fuse};
 
 #[tokio::test]
+#[ignore = "needs FUSE mounts"]
 async fn a_volume_that_breaks_under_a_job_is_to_blame_for_its_failure() {
     let place = Place::new();
-    let Some(_mounts) = Mounts::below(&place) else {
-        return;
-    };
+    let _mounts = Mounts::below(&place);
     let (source, go, begun) = (
         place.path().join("source"),
         place.path().join("go"),
@@ -37,9 +36,7 @@ async fn a_volume_that_breaks_under_a_job_is_to_blame_for_its_failure() {
     // Its program has ended, as that of a mount command may.
     fs::rename(&source, place.path().join("before")).unwrap();
     fuse(&source, 0);
-    if !is_mounted(&source) {
-        return;
-    }
+    assert!(is_mounted(&source), "needs FUSE mounts");
     fs::write(&go, "").unwrap();
     let status = agent.until(&job, Phase::Exited).await;
     assert_eq!(status.exit_code, Some(2), "{status:?}");

@@ -38,18 +38,19 @@ async fn without_cgroups_the_session_and_the_writers_of_the_logs_die_with_the_sh
 }
 
 #[tokio::test]
+#[ignore = "needs cgroup v2"]
 async fn the_cgroup_of_a_task_dies_with_the_shim() {
     let mut scene = Scene::new(HIDDEN);
     scene.spec.group = Confinement::detect().group(&format!("test-guard-{}", std::process::id()));
-    if scene.spec.group.is_some() {
-        child_dies(&scene, Signal::SIGKILL).await;
-    }
+    assert!(scene.spec.group.is_some(), "needs cgroup v2");
+    child_dies(&scene, Signal::SIGKILL).await;
 }
 
 #[tokio::test]
+#[ignore = "needs cgroup v1"]
 async fn with_cgroup_v1_the_group_of_the_job_dies_with_the_shim() {
     let Some(v1 @ Controllers::Separate { pids: Some(_), .. }) = Controllers::detect() else {
-        return;
+        panic!("needs cgroup v1");
     };
     let mut scene = Scene::new(HIDDEN);
     let name = format!("test-guard-{}", std::process::id());

@@ -231,11 +231,10 @@ async fn the_epilog_waits_for_a_prolog_that_a_killed_agent_left_running() {
 }
 
 #[tokio::test]
+#[ignore = "needs permission to mount"]
 async fn no_job_starts_while_a_required_mount_is_missing() {
     let place = Place::new();
-    let Some(_mounts) = Mounts::below(&place) else {
-        return;
-    };
+    let _mounts = Mounts::below(&place);
     let (home, link) = (place.path().join("home"), place.path().join("link"));
     fs::create_dir(&home).unwrap();
     std::os::unix::fs::symlink(&home, &link).unwrap();
@@ -271,12 +270,12 @@ async fn no_job_starts_while_a_required_mount_is_missing() {
 }
 
 #[tokio::test]
+#[ignore = "needs FUSE mounts"]
 async fn a_required_mount_that_hangs_is_reported_until_it_is_replaced() {
     let place = Place::new();
     let device = fs::File::options().read(true).write(true).open("/dev/fuse");
-    let (Some(_mounts), Ok(server)) = (Mounts::below(&place), device) else {
-        return;
-    };
+    let server = device.expect("needs FUSE mounts");
+    let _mounts = Mounts::below(&place);
     // Its server never answers.
     let home = place.path().join("home");
     fs::create_dir(&home).unwrap();

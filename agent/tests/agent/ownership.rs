@@ -19,14 +19,14 @@ use crate::scheduler::{Manner, Scheduler};
 pub(super) struct Mounts(PathBuf);
 
 impl Mounts {
-    /// `None` where the test may not mount.
-    pub(super) fn below(place: &Place) -> Option<Mounts> {
+    /// Panics if the test is not permitted to mount.
+    pub(super) fn below(place: &Place) -> Mounts {
         let probe = place.path().join("probe");
         fs::create_dir(&probe).unwrap();
         let mounts = Mounts(place.path().to_owned());
-        tmpfs(&probe)?;
+        tmpfs(&probe).expect("needs permission to mount");
         umount2(&probe, MntFlags::empty()).unwrap();
-        Some(mounts)
+        mounts
     }
 }
 
@@ -151,11 +151,10 @@ async fn jobs_survive_the_upgrade_from_an_agent_that_left_no_note() {
 }
 
 #[tokio::test]
+#[ignore = "needs permission to mount"]
 async fn the_agent_works_on_file_systems_that_an_administrator_mounted() {
     let place = Place::new();
-    let Some(_mounts) = Mounts::below(&place) else {
-        return;
-    };
+    let _mounts = Mounts::below(&place);
     tmpfs(&place.data()).unwrap();
     tmpfs(&place.data().join("jobs")).unwrap();
     let mounted = mounts_below(&place.data()).unwrap();
@@ -188,11 +187,10 @@ async fn the_agent_works_on_file_systems_that_an_administrator_mounted() {
 }
 
 #[tokio::test]
+#[ignore = "needs permission to mount"]
 async fn what_somebody_put_into_the_directories_of_a_job_outlives_it() {
     let place = Place::new();
-    let Some(_mounts) = Mounts::below(&place) else {
-        return;
-    };
+    let _mounts = Mounts::below(&place);
     let theirs = place.path().join("theirs");
     fs::create_dir(&theirs).unwrap();
     fs::write(theirs.join("file"), "kept").unwrap();
@@ -239,10 +237,11 @@ fn agent_log(place: &Place, uid: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs permission to mount"]
 async fn what_comes_into_the_directory_later_is_left_alone() {
     let place = Place::new();
     let host = host(&place);
-    let mounts = Mounts::below(&place);
+    let _mounts = Mounts::below(&place);
     for file in [
         "jobs/alice/thesis",
         "attempts/2026/results",
@@ -254,9 +253,7 @@ async fn what_comes_into_the_directory_later_is_left_alone() {
         fs::create_dir_all(file.parent().unwrap()).unwrap();
         fs::write(file, "").unwrap();
     }
-    if mounts.is_some() {
-        tmpfs(&place.data().join("mounts/w/c/theirs")).unwrap();
-    }
+    tmpfs(&place.data().join("mounts/w/c/theirs")).unwrap();
     let before = tree(&place.data());
     let scan = record::scan(&host.dirs).unwrap();
     assert!(scan.unreadable.is_empty());

@@ -6,10 +6,9 @@ use super::shim::{Scene, wait};
 
 /// Only root can run tasks as somebody else.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_secluded_task_sees_no_processes_of_other_users() {
-    if !Credentials::own().is_root() {
-        return;
-    }
+    assert!(Credentials::own().is_root(), "needs root");
     // Other tests mount elsewhere meanwhile.
     let mounts = || {
         let all = std::fs::read_to_string("/proc/self/mountinfo").unwrap();

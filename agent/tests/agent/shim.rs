@@ -447,9 +447,10 @@ async fn a_killed_shim_takes_its_task_along_and_the_rest_is_killed_on_adoption()
 }
 
 #[tokio::test]
+#[ignore = "needs cgroup v2"]
 async fn the_cgroup_of_a_lost_task_is_ended_and_removed() {
     let Confinement::CgroupV2 { base } = Confinement::detect() else {
-        return;
+        panic!("needs cgroup v2");
     };
     let mut scene = Scene::new("(setsid setsid sleep 200 & echo $! > left); sleep 200");
     let group = base.join(format!("test-lost-{}", std::process::id()));
@@ -515,10 +516,9 @@ async fn variables_are_in_no_file_and_no_argument() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_task_of_another_user_runs_as_it_and_owns_its_files() {
-    if !nix::unistd::Uid::effective().is_root() {
-        return;
-    }
+    assert!(nix::unistd::Uid::effective().is_root(), "needs root");
     let mut scene = Scene::new("id -u; id -g; id -G; cat /proc/self/oom_score_adj");
     scene.spec.user = Credentials {
         uid: 65534,
@@ -541,9 +541,10 @@ async fn a_task_of_another_user_runs_as_it_and_owns_its_files() {
 }
 
 #[tokio::test]
+#[ignore = "needs cgroup v2"]
 async fn a_cgroup_holds_and_ends_all_of_a_task() {
     let Confinement::CgroupV2 { base } = Confinement::detect() else {
-        return;
+        panic!("needs cgroup v2");
     };
     let mut scene =
         Scene::new("cat /proc/self/cgroup; (setsid sleep 100 & echo $! > left); exit 4");

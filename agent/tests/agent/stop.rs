@@ -71,24 +71,28 @@ async fn saves(command: &str, ranks: usize) {
 }
 
 #[tokio::test]
+#[ignore = "needs python3-torch"]
 async fn a_trainer_with_data_loaders_saves_behind_tee() {
-    if has_torch() {
-        saves(&format!("{PYTHON} train.py 2>&1 | tee log; echo after"), 1).await;
-    }
+    assert!(has_torch(), "needs python3-torch");
+    saves(&format!("{PYTHON} train.py 2>&1 | tee log; echo after"), 1).await;
 }
 
 #[tokio::test]
+#[ignore = "needs python3-torch"]
 async fn the_workers_of_torchrun_save() {
-    if has_torch() {
-        let torchrun = "-m torch.distributed.run --standalone --nproc_per_node 2";
-        saves(&format!("{PYTHON} {torchrun} train.py"), 2).await;
-    }
+    assert!(has_torch(), "needs python3-torch");
+    let torchrun = "-m torch.distributed.run --standalone --nproc_per_node 2";
+    saves(&format!("{PYTHON} {torchrun} train.py"), 2).await;
 }
 
 #[tokio::test]
+#[ignore = "needs python3-torch and Open MPI"]
 async fn the_ranks_of_mpirun_save() {
-    if has_torch() && Path::new("/usr/bin/mpirun.openmpi").exists() {
-        let mpirun = "mpirun.openmpi --oversubscribe --bind-to none -np 2";
-        saves(&format!("{mpirun} {PYTHON} train.py"), 2).await;
-    }
+    assert!(has_torch(), "needs python3-torch");
+    assert!(
+        Path::new("/usr/bin/mpirun.openmpi").exists(),
+        "needs Open MPI"
+    );
+    let mpirun = "mpirun.openmpi --oversubscribe --bind-to none -np 2";
+    saves(&format!("{mpirun} {PYTHON} train.py"), 2).await;
 }

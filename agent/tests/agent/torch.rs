@@ -1,5 +1,5 @@
 //! Real PyTorch under the launchers, where Debian's `python3-torch` is installed: two nodes on one host, gloo, a sum
-//! over all processes. Left out elsewhere.
+//! over all processes. Skipped elsewhere.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -137,10 +137,9 @@ async fn run(make: impl Fn(&Path) -> JobSpec) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "needs python3-torch"]
 async fn torchrun_joins_the_processes_of_two_nodes() {
-    if !has_torch() {
-        return;
-    }
+    assert!(has_torch(), "needs python3-torch");
     let lines = run(|script| JobSpec {
         torchrun_settings: Some(Box::new(TorchrunSettings {
             python_script_file_path: script.display().to_string(),
@@ -160,10 +159,9 @@ async fn torchrun_joins_the_processes_of_two_nodes() {
 }
 
 #[tokio::test]
+#[ignore = "needs python3-torch"]
 async fn pytorch_ranks_meet_at_the_init_method() {
-    if !has_torch() {
-        return;
-    }
+    assert!(has_torch(), "needs python3-torch");
     let lines = run(|script| JobSpec {
         py_torch_settings: Some(Box::new(PyTorchSettings {
             python_script_file_path: script.display().to_string(),

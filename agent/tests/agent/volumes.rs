@@ -106,10 +106,9 @@ async fn a_host_path_appears_and_goes() {
 }
 
 #[tokio::test]
+#[ignore = "needs permission to mount"]
 async fn a_mount_command_gets_the_mount_point_and_is_not_run_again() {
-    if !can_mount() {
-        return;
-    }
+    assert!(can_mount(), "needs permission to mount");
     let place = Place::new();
     let helper = helper(Duration::from_secs(20));
     let record = place.record();
@@ -160,10 +159,9 @@ async fn a_mount_command_gets_the_mount_point_and_is_not_run_again() {
 }
 
 #[tokio::test]
+#[ignore = "needs permission to mount"]
 async fn a_mount_in_use_goes_lazily() {
-    if !can_mount() {
-        return;
-    }
+    assert!(can_mount(), "needs permission to mount");
     let place = Place::new();
     let helper = helper(Duration::from_secs(20));
     let record = place.record();
@@ -184,10 +182,9 @@ async fn a_mount_in_use_goes_lazily() {
 }
 
 #[tokio::test]
+#[ignore = "needs permission to mount"]
 async fn what_somebody_else_mounted_is_never_unmounted() {
-    if !can_mount() {
-        return;
-    }
+    assert!(can_mount(), "needs permission to mount");
     let place = Place::new();
     let helper = helper(Duration::from_secs(20));
     let record = place.record();
@@ -230,10 +227,9 @@ async fn what_somebody_else_mounted_is_never_unmounted() {
 }
 
 #[tokio::test]
+#[ignore = "needs permission to mount"]
 async fn writes_are_given_up_only_where_nobody_else_can_write() {
-    if !can_mount() {
-        return;
-    }
+    assert!(can_mount(), "needs permission to mount");
     let place = Place::new();
     let helper = helper(Duration::from_secs(20));
     let record = place.record();
@@ -343,10 +339,10 @@ async fn a_mount_that_hangs_is_given_up_with_all_that_it_started() {
 }
 
 #[tokio::test]
+#[ignore = "needs root and mount.nfs"]
 async fn an_nfs_mount_that_fails_repeats_the_programs_words() {
-    if !nix::unistd::Uid::effective().is_root() || !Path::new("/sbin/mount.nfs").exists() {
-        return;
-    }
+    assert!(nix::unistd::Uid::effective().is_root(), "needs root");
+    assert!(Path::new("/sbin/mount.nfs").exists(), "needs mount.nfs");
     let place = Place::new();
     let nfs = NfsVolume {
         file_server: "workspaces/w/fileServers/f".into(),

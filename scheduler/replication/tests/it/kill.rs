@@ -40,10 +40,9 @@ fn last(stored: &Stored) -> u64 {
 
 /// The process that is killed: writes for ever, and says what is durable.
 #[test]
-fn writer() {
-    let Ok(directory) = std::env::var(DIRECTORY) else {
-        return;
-    };
+#[ignore = "not a test: the entry point of a child process"]
+fn writer_process_to_kill() {
+    let directory = std::env::var(DIRECTORY).unwrap();
     let (mut store, stored) = open(Path::new(&directory)).unwrap();
     let mut index = last(&stored);
     let mut kept_from = stored.truncated.index;
@@ -107,7 +106,8 @@ fn what_was_called_durable_survives_sigkill() {
             child.env(JOURNAL, "");
         }
         let mut child = child
-            .args(["kill::writer", "--exact", "--nocapture", "--test-threads=1"])
+            .arg("kill::writer_process_to_kill")
+            .args(["--exact", "--ignored", "--nocapture", "--test-threads=1"])
             .env(DIRECTORY, directory.path())
             .stdout(Stdio::piped())
             .spawn()

@@ -87,10 +87,9 @@ impl Promised {
 
 /// The process that starts after the power cut: it must find all that was promised, and be able to go on.
 #[test]
-fn survivor() {
-    let Ok(directory) = std::env::var(DIRECTORY) else {
-        return;
-    };
+#[ignore = "not a test: the entry point of a child process"]
+fn survivor_process_after_the_cut() {
+    let directory = std::env::var(DIRECTORY).unwrap();
     recorder::never_sync();
     let directory = Path::new(&directory);
     let text = std::fs::read_to_string(directory.join("promised")).unwrap();
@@ -154,7 +153,8 @@ fn restart(directory: &Path) -> Option<String> {
     let output = directory.join("output");
     let file = std::fs::File::create(&output).unwrap();
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["survivor", "--exact", "--nocapture", "--test-threads=1"])
+        .arg("survivor_process_after_the_cut")
+        .args(["--exact", "--ignored", "--nocapture", "--test-threads=1"])
         .env(DIRECTORY, directory)
         .env("RUST_BACKTRACE", "0")
         .stdout(Stdio::null())

@@ -89,6 +89,7 @@ async fn what_a_proxy_sends_needs_a_token() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
 async fn a_new_site_refuses_metrics_to_other_accounts_of_its_host() {
     let group = group(1).await;
     let address = group.daemons[0].as_ref().unwrap().http_address.unwrap();
@@ -97,9 +98,7 @@ async fn a_new_site_refuses_metrics_to_other_accounts_of_its_host() {
             .await
             .starts_with("HTTP/1.1 200 ")
     );
-    if !nix::unistd::geteuid().is_root() {
-        return;
-    }
+    assert!(nix::unistd::geteuid().is_root(), "needs root");
     let script = format!(
         "exec 3<>/dev/tcp/127.0.0.1/{}; printf 'GET /metrics HTTP/1.1\\r\\nhost: x\\r\\n\\r\\n' >&3; head -1 <&3",
         address.port()

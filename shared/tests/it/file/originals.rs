@@ -1,6 +1,6 @@
 //! Batch AI's own job files and schemas, which are not part of this repository: what they hold is read as it is.
 //!
-//! `tests/run` sets the variables where a copy lies beside the checkout. Without them these tests say so and pass.
+//! `tests/run` sets the environment variables, and runs these tests, if it finds a copy next to the checkout.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -22,13 +22,10 @@ const RENAMED: [(&str, &str); 5] = [
     ("CNTKsettings", "CntkSettings"),
 ];
 
-/// The folder that a variable names.
-fn folder(variable: &str) -> Option<PathBuf> {
-    let folder = std::env::var_os(variable).map(PathBuf::from);
-    if folder.is_none() {
-        println!("{variable} names no folder: nothing was checked");
-    }
-    folder
+/// The directory that an environment variable names.
+fn folder(variable: &str) -> PathBuf {
+    let folder = std::env::var_os(variable);
+    PathBuf::from(folder.unwrap_or_else(|| panic!("needs {variable}")))
 }
 
 /// Every `job.json` in the folder and those below it.
@@ -45,10 +42,9 @@ fn job_files(folder: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
+#[ignore = "needs TRAINYARD_BATCHAI_RECIPES"]
 fn the_public_recipes_are_read_as_they_are() {
-    let Some(folder) = folder(RECIPES) else {
-        return;
-    };
+    let folder = folder(RECIPES);
     let files = job_files(&folder);
     assert!(!files.is_empty(), "no job.json below {}", folder.display());
     for path in files {
@@ -82,10 +78,9 @@ fn agrees(schema: &Value, kind: &Kind) -> bool {
 }
 
 #[test]
+#[ignore = "needs TRAINYARD_BATCHAI_SCHEMAS"]
 fn the_table_of_fields_says_what_the_schemas_say() {
-    let Some(folder) = folder(SCHEMAS) else {
-        return;
-    };
+    let folder = folder(SCHEMAS);
     let types = types();
     let mut seen = BTreeSet::new();
     for kind in ["job", "cluster", "nfs"] {

@@ -11,9 +11,16 @@ use tempfile::TempDir;
 use trainyard_e2e::cluster::{Binary, binary};
 use trainyard_e2e::output;
 
-/// Where the page has the data of the group, and the directory of its share.
-const DATA: &str = "/tmp/trainyard";
-const SHARE: &str = "/tmp/data";
+/// Placeholders for the directories that the page puts in /tmp. Scripts also contain paths of the checkout, which may be /tmp/trainyard itself.
+const DATA: &str = "@data@";
+const SHARE: &str = "@share@";
+
+/// Replaces the page's directories with their placeholders.
+fn with_placeholders(printed: &str) -> String {
+    printed
+        .replace("/tmp/trainyard", DATA)
+        .replace("/tmp/data", SHARE)
+}
 
 fn repository() -> PathBuf {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
@@ -42,7 +49,7 @@ fn blocks(page: &str, heading: &str, language: &str) -> Vec<String> {
     let begin = format!("```{language}\n");
     let blocks = section.split(&begin).skip(1);
     blocks
-        .map(|rest| rest.split_once("```").unwrap().0.to_owned())
+        .map(|rest| with_placeholders(rest.split_once("```").unwrap().0))
         .collect()
 }
 
@@ -51,7 +58,7 @@ fn blocks(page: &str, heading: &str, language: &str) -> Vec<String> {
 fn beside_a_group(folder: &Path, more: &str, script: &str) -> String {
     let page = page();
     let start = page.split_once("```sh\n").unwrap().1;
-    let start = start.split_once("```").unwrap().0.trim();
+    let start = with_placeholders(start.split_once("```").unwrap().0.trim());
     let binaries = binary(Binary::Command).unwrap();
     let whole = format!(
         "ip link set lo up\n\
@@ -67,15 +74,10 @@ fn beside_a_group(folder: &Path, more: &str, script: &str) -> String {
         binaries = binaries.parent().unwrap().display(),
         folder = folder.display(),
     );
-    let local = |path: &str| {
-        folder
-            .join(path.trim_start_matches("/tmp/"))
-            .display()
-            .to_string()
-    };
+    let local = |name: &str| folder.join(name).display().to_string();
     let whole = whole
-        .replace(DATA, &local(DATA))
-        .replace(SHARE, &local(SHARE));
+        .replace(DATA, &local("trainyard"))
+        .replace(SHARE, &local("data"));
     let mut command = Command::new("unshare");
     command
         .args(["--net", "bash", "-ec", &whole])
@@ -280,10 +282,9 @@ fn programs_that_name_azure_send_their_files_by_the_shim() {
 
 /// Drives every operation of the SDK, where a copy of that program lies beside the checkout.
 #[test]
+#[ignore = "needs TRAINYARD_BATCHAI_CHECK"]
 fn every_operation_of_the_sdk_works() {
-    let Some(check) = original("TRAINYARD_BATCHAI_CHECK") else {
-        return;
-    };
+    let check = original("TRAINYARD_BATCHAI_CHECK");
     let script = format!(
         "{} {} http://127.0.0.1:8444 --token $(cat {DATA}/clients/admin/token) --share data 1>&2\n",
         installed("batchai", "python").display(),
@@ -295,12 +296,11 @@ fn every_operation_of_the_sdk_works() {
 /// Runs public programs of 2018, where a copy of them lies beside the checkout: each has a folder with a script `run`, and in `dev` the flags that
 /// say what its names mean here.
 #[test]
-#[ignore = "takes minutes: tests/run frameworks"]
+#[ignore = "needs tests/setup-frameworks and TRAINYARD_BATCHAI_PROGRAMS"]
 fn public_programs_run_as_they_are() {
-    let Some(programs) = original("TRAINYARD_BATCHAI_PROGRAMS") else {
-        return;
-    };
-    for program in fs::read_dir(programs).unwrap() {
+    let programs = original("TRAINYARD_BATCHAI_PROGRAMS");
+    let mut count = 0;
+    for program in fs::read_dir(&programs).unwrap() {
         let program = program.unwrap().path();
         let Ok(flags) = fs::read_to_string(program.join("dev")) else {
             continue;
@@ -318,14 +318,13 @@ fn public_programs_run_as_they_are() {
             repository().join("deploy/shim").display(),
         );
         beside_a_group(folder.path(), flags.trim(), &script);
+        count += 1;
     }
+    assert!(count > 0, "no program in {}", programs.display());
 }
 
-/// What a variable names that `tests/run` sets where a copy lies beside the checkout.
-fn original(variable: &str) -> Option<PathBuf> {
-    let path = std::env::var_os(variable).map(PathBuf::from);
-    if path.is_none() {
-        println!("{variable} names nothing: nothing was checked");
-    }
-    path
+/// The path in an environment variable that `tests/run` sets if it finds a copy next to the checkout.
+fn original(variable: &str) -> PathBuf {
+    let path = std::env::var_os(variable);
+    PathBuf::from(path.unwrap_or_else(|| panic!("needs {variable}")))
 }

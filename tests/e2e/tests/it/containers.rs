@@ -221,7 +221,7 @@ fn ranks_of_mpi_meet_across_containers() {
 }
 
 #[test]
-#[ignore = "nightly: makes an image of a gigabyte"]
+#[ignore = "builds an image of a gigabyte"]
 fn torchrun_starts_its_processes_in_containers() {
     let packages = [
         "libpython3.11-minimal",

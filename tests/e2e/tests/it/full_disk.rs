@@ -128,12 +128,10 @@ fn on_a_disk_in_memory() {
 }
 
 #[test]
+#[ignore = "needs a loop device"]
 fn on_ext4_without_reserved_blocks() {
     let mut loops = std::process::Command::new("losetup");
-    if output(loops.arg("--find")).is_err() {
-        eprintln!("this machine has no loop device: ext4 is not tried");
-        return;
-    }
+    assert!(output(loops.arg("--find")).is_ok(), "needs a loop device");
     outlive_a_full_disk(|cluster, _| {
         let image = cluster.folder().join("disk");
         let file = std::fs::File::create(&image).unwrap();

@@ -1,7 +1,7 @@
 //! `az batchai` of azure-cli: the commands that the page prints, and every other one. The network has nothing but this group, so that no command
 //! can reach Azure.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::{beside_a_group, blocks, folder, installed, page, repository};
 
@@ -35,13 +35,7 @@ fn az_batchai_works_as_it_is_printed() {
 
 /// The last release but few whose commands for file servers work. It wants an old Python.
 #[test]
+#[ignore = "needs azure-cli 2.24.2"]
 fn az_batchai_of_old_works_as_it_is_printed() {
-    let az: PathBuf = repository().join("target/frameworks/azure-cli-old/bin/az");
-    if !az.exists() {
-        println!(
-            "tests/setup-frameworks found no Python 3.8 for azure-cli 2.24.2: nothing was checked"
-        );
-        return;
-    }
-    works(&az, "yes");
+    works(&installed("azure-cli-old", "az"), "yes");
 }

@@ -8,7 +8,7 @@
 //! What this crate must never do: know what a command means, read a configuration, or acknowledge what is not on a
 //! majority's disks.
 
-pub mod data_dir;
+pub mod decode;
 pub mod engine;
 pub mod failpoint;
 pub mod node;
@@ -16,33 +16,22 @@ pub mod store;
 pub mod transport;
 
 mod driver;
-mod encoding;
 mod error;
-mod handle;
-mod inbox;
-mod job;
-mod log_view;
-mod logging;
-mod machine;
 mod membership;
 mod options;
-mod peer_directory;
-mod seed;
-mod status;
-mod times;
 
-pub use encoding::{Encode, EncodeJob, Encoded};
+pub use engine::snapshot_encoder::{Encode, EncodeJob, Encoded};
 pub use error::{
     ChangeError, FatalError, InboundError, ProposeError, REMOVED, ReadError, StartError,
     StoreError, TransferError,
 };
-pub use handle::{Handle, Replication};
-pub use inbox::{Changed, Inbound};
-pub use job::{Done, Job};
-pub use machine::{Applied, AppliedEntry, StateMachine};
+pub use driver::handle::{Handle, Replication};
+pub use driver::inbox::{Changed, Inbound};
+pub use engine::job::{Done, Job};
+pub use engine::state_machine::{Applied, AppliedEntry, StateMachine};
 pub use membership::{Change, MAX_VOTERS, Peer, Roster, member_of, raft_id};
 pub use options::{Limits, MAX_MEMBER_ID, Member, Options, Release};
-pub use peer_directory::PeerDirectory;
-pub use seed::{seed, seed_successor};
-pub use status::{MemberProgress, Part, Role, Run, Status};
-pub use times::Times;
+pub use transport::peer_directory::PeerDirectory;
+pub use store::seed::{seed, seed_successor};
+pub use driver::status::{MemberProgress, Part, Role, Run, Status};
+pub use driver::timings::Times;

@@ -13,11 +13,12 @@ use trainyard_shared::outln;
 use trainyard_shared::text::duration;
 use trainyard_shared::tls::Site;
 
-use crate::backup::keep::{KeepArgs, keep};
-use crate::backup::recover::{MAX_TERM, RecoverArgs, recover};
-use crate::backup::restore::{RestoreArgs, RestoreError, restore};
+use crate::admin::backup::restore_here::{MAX_TERM, RecoverArgs, recover};
+use crate::admin::backup::restore_new::{RestoreArgs, RestoreError, restore};
+use crate::admin::backup::save::{KeepArgs, keep};
+use crate::admin::{init, setup};
 use crate::config::{Config, Overrides};
-use crate::{init, join, run, site};
+use crate::daemon::{join, run};
 
 /// Trainyard's scheduler: keeps jobs, nodes and clusters, and decides what runs where.
 #[derive(Debug, Parser)]
@@ -58,7 +59,7 @@ enum Command {
     /// Make a new group of schedulers, beginning with this host; or with --out all files of a new installation, to copy them
     Init(InitCommand),
     /// Make this host a further scheduler of a group that runs
-    Join(site::JoinArgs),
+    Join(setup::JoinArgs),
     /// Issue a certificate for one more member, node or client
     Issue(init::IssueArgs),
     /// Save a backup of the scheduler that runs on this host, and keep the newest ones; for timers
@@ -98,7 +99,7 @@ struct InitCommand {
     #[arg(long, value_name = "DIR")]
     authority: Option<PathBuf>,
     #[command(flatten)]
-    place: site::Place,
+    place: setup::Place,
 }
 
 impl InitCommand {
@@ -106,7 +107,7 @@ impl InitCommand {
         let site = self.authority.as_deref().map(Site::load).transpose();
         let site = site.map_err(|e| init::InitError::Usage(format!("--authority: {e}")))?;
         let Some(out) = self.out else {
-            return site::found(&self.place, site.as_ref());
+            return setup::found(&self.place, site.as_ref());
         };
         let args = init::InitArgs {
             out,
@@ -142,7 +143,7 @@ struct RestoreCommand {
     #[arg(long, value_name = "TERM", conflicts_with = "out", value_parser = clap::value_parser!(u64).range(..=MAX_TERM))]
     above_term: Option<u64>,
     #[command(flatten)]
-    place: site::Place,
+    place: setup::Place,
     /// Directory to make for the files of a new installation with a new authority; it must not exist or be empty
     #[arg(long, value_name = "DIR", requires = "members", conflicts_with_all = ["listen", "dir"])]
     out: Option<PathBuf>,
@@ -310,7 +311,9 @@ fn dispatch(command: Command) -> Result<(), Failure> {
             rejoin(&path, &config)
         }
         Command::Init(command) => command.run().map_err(init_failure),
-        Command::Join(args) => runtime()?.block_on(site::join(&args)).map_err(init_failure),
+        Command::Join(args) => runtime()?
+            .block_on(setup::join(&args))
+            .map_err(init_failure),
         Command::Issue(args) => init::issue(&args).map_err(init_failure),
         Command::Backup { config, kept } => {
             let config = config.load().map_err(Failure::Usage)?;

@@ -23,19 +23,20 @@ use trainyard_replication::ProposeError;
 use trainyard_shared::daemon::traces::Traces;
 use trainyard_shared::tls::Live;
 
-use crate::access::{self, Notes};
-use crate::changes::Changes;
-use crate::channels::Channels;
-use crate::clocks::Clocks;
+use crate::auth::audit::buffer::Notes;
+use crate::auth::{audit, current_user};
 use crate::config::Config;
-use crate::connections::OpenConnections;
-use crate::leadership::Leadership;
-use crate::levels::releases;
-use crate::load::Load;
-use crate::machine::{Decision, SharedState};
-use crate::meters::Meters;
-use crate::secrets::Keyring;
-use crate::status;
+use crate::leader::term::Leadership;
+use crate::monitoring::meters::Meters;
+use crate::pki::secrets::Keyring;
+use crate::replica::changes::Changes;
+use crate::replica::clock_trust::Clocks;
+use crate::replica::feature_level::releases;
+use crate::replica::state_machine::{Decision, SharedState};
+use crate::rpc::backpressure::Load;
+use crate::rpc::channels::Channels;
+use crate::rpc::connections::OpenConnections;
+use crate::rpc::status;
 
 /// Metadata by which a client asks for a read from the member's own state: the value is `stale`.
 pub const CONSISTENCY_METADATA: &str = "trainyard-consistency";
@@ -76,7 +77,7 @@ pub struct Context {
     pub clock: Clock,
     /// Whether that clock may be gone by when something is removed because of its age.
     pub clocks: Clocks,
-    /// Held by the create that proposes the start of its job as well: see [`crate::early`].
+    /// Held by the create that proposes the start of its job as well: see [`crate::services::create_and_start`].
     pub starting: tokio::sync::Mutex<()>,
 }
 
@@ -149,7 +150,7 @@ impl Context {
         if !validate_only {
             return self.propose(kind).await;
         }
-        access::audit::settled();
+        audit::settled();
         // What was acknowledged before counts.
         self.catch_up(&MetadataMap::new()).await?;
         let command = self.command(kind);
@@ -171,14 +172,14 @@ impl Context {
         let begun = Instant::now();
         let applied = self.log.propose(command.encode_to_vec()).await?;
         self.meters.proposals.observe(begun.elapsed());
-        access::audit::settled();
+        audit::settled();
         Ok(applied.outcome)
     }
 
     /// A command at this moment, with the user whose call this task answers.
     pub fn command(&self, kind: Kind) -> Command {
         let command = levels::command(kind, self.clock.now());
-        match access::caller() {
+        match current_user::caller() {
             Some(caller) if *self.changes.level.borrow() >= Level::USERS => {
                 levels::asked_by((*caller).clone(), command)
             }

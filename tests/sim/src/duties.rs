@@ -21,9 +21,9 @@ use trainyard_planted::{Fault, is_planted};
 use trainyard_proto::store::v1::command::Kind;
 use trainyard_proto::store::v1::{ApplyPlan, LostNode, MarkNodesLost, ReportAttempts, Sweep};
 use trainyard_replication::{Applied, ProposeError};
-use trainyard_scheduler::changes::Changes;
-use trainyard_scheduler::loops::{After, after};
-use trainyard_scheduler::machine::Decision;
+use trainyard_scheduler::leader::loops::{After, after};
+use trainyard_scheduler::replica::changes::Changes;
+use trainyard_scheduler::replica::state_machine::Decision;
 
 use self::sessions::{Greeted, Serving};
 use crate::clock::MS;

@@ -19,8 +19,8 @@ use trainyard_replication::store::{LogStore, MemoryDisk, Owner, Platter};
 use trainyard_replication::{
     Done, Encoded, FatalError, Job, Limits, StartError, StoreError, member_of,
 };
-use trainyard_scheduler::changes::Changes;
-use trainyard_scheduler::machine::{Machine, SharedState};
+use trainyard_scheduler::replica::changes::Changes;
+use trainyard_scheduler::replica::state_machine::{Machine, SharedState};
 
 use crate::client::Call;
 use crate::clock::{Clock, MS, Nanos};

@@ -1,7 +1,7 @@
 //! Changes of the membership: an administrator who adds, removes and replaces schedulers, and schedulers without data that ask for an
 //! identity.
 //!
-//! Both ask as people and daemons do (`trainyard member`, `trainyard_scheduler::join`), and ask again until they know what became of it.
+//! Both ask as people and daemons do (`trainyard member`, `trainyard_scheduler::daemon::join`), and ask again until they know what became of it.
 //! The leader decides. Nobody here may take a disk away that the group cannot do without: no scheduler could help that.
 
 use std::collections::BTreeSet;

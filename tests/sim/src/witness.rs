@@ -25,7 +25,7 @@ use trainyard_history::{DEFAULT_STEPS, History, Verdict, check};
 use trainyard_proto::store::v1::{Command, command::Kind};
 use trainyard_proto::v1::{AttemptNode, AttemptNodePhase, AttemptOutcome, AttemptPhase, Job};
 use trainyard_replication::{AppliedEntry, Encode, StateMachine};
-use trainyard_scheduler::machine::{Decision, Machine, SharedState};
+use trainyard_scheduler::replica::state_machine::{Decision, Machine, SharedState};
 use trainyard_shared::job::accessors::has_ended;
 
 use crate::clock::Nanos;

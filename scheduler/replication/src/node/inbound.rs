@@ -1,21 +1,13 @@
 //! Messages from peers: checked before raft-rs sees them, because raft-rs panics on what it thinks impossible.
 
-use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
 
 use super::Node;
+use super::outcome::StepError;
+use crate::decode;
 use crate::error::{FatalError, InboundError};
 use crate::membership::member_of;
 use crate::store::Position;
-
-/// What a message from a peer led to.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum StepError {
-    /// It was refused; nothing has changed.
-    Refused(InboundError),
-    /// It proves that this member must stop.
-    Fatal(FatalError),
-}
 
 impl<P, R> Node<P, R> {
     /// Takes a message from a peer, in raft-rs's encoding.
@@ -56,7 +48,7 @@ impl<P, R> Node<P, R> {
 
     fn parse(&self, from: u64, bytes: &[u8]) -> Result<Message, StepError> {
         let message =
-            Message::parse_from_bytes(bytes).map_err(|error| refused(from, &error.to_string()))?;
+            decode::parse::<Message>(bytes).map_err(|error| refused(from, &error.to_string()))?;
         if message.from != from || message.to != self.raw.raft.id {
             return Err(refused(from, "sender or receiver differ from the envelope"));
         }

@@ -7,18 +7,10 @@ use raft::eraftpb::{ConfChangeTransition, ConfChangeV2, ConfState, Message, Mess
 use std::collections::BTreeSet;
 
 use super::Node;
+use super::outcome::Changing;
 use crate::error::ChangeError;
 use crate::membership::{Change, Group, Plan, Roster, Round, birth_of, member_of, nodes};
 use crate::store::{BOOTSTRAP_TERM, Position};
-
-/// A change that is in the log and not finished yet.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Changing {
-    /// Its entry.
-    pub position: Position,
-    /// Raft id of the member that it makes, if it makes one.
-    pub born: Option<u64>,
-}
 
 impl<P, R> Node<P, R> {
     /// Proposes a change of the membership. Its end is told by [`Node::change_result`].

@@ -15,9 +15,12 @@
 
 mod inbound;
 mod membership;
+mod outcome;
 mod proposals;
 mod reads;
 mod work;
+pub(crate) mod log_view;
+pub(crate) mod logging;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -27,16 +30,15 @@ use raft::{Config, ProgressState, RawNode, StateRole};
 #[cfg(feature = "planted")]
 use trainyard_planted::{Fault, is_planted};
 
-use crate::error::{ProposeError, ReadError, TransferError};
-use crate::log_view::LogView;
+use crate::error::{ProposeError, TransferError};
+use crate::node::log_view::LogView;
 use crate::membership::{Peer, Roster, Round, member_of};
 use crate::options::Limits;
 use crate::store::{Position, SnapshotInfo, Stored};
 use reads::Reads;
 use work::Unwritten;
 
-pub use inbound::StepError;
-pub use membership::Changing;
+pub use outcome::{Answers, Changing, StepError};
 pub use reads::Question;
 pub use work::{Batch, Committed, End, Outbound, Payload, Work, Write};
 
@@ -110,27 +112,6 @@ struct Inflight<P> {
     index: u64,
     id: u64,
     token: P,
-}
-
-/// Tokens that came back without a committed entry.
-#[derive(Debug)]
-pub struct Answers<P, R> {
-    /// Proposals that failed.
-    pub proposals: Vec<(P, ProposeError)>,
-    /// Reads that may be served now, with the index that was confirmed.
-    pub reads: Vec<(R, u64)>,
-    /// Reads that failed.
-    pub failed_reads: Vec<(R, ReadError)>,
-}
-
-impl<P, R> Default for Answers<P, R> {
-    fn default() -> Self {
-        Answers {
-            proposals: Vec::new(),
-            reads: Vec::new(),
-            failed_reads: Vec::new(),
-        }
-    }
 }
 
 /// The step machine: see the module. `P` is the token of a proposal, `R` that of a read.
@@ -213,7 +194,7 @@ impl<P, R> Node<P, R> {
         let raw = RawNode::new(
             &raft_config,
             LogView::new(stored),
-            &crate::logging::logger(),
+            &crate::node::logging::logger(),
         )?;
         let mut node = Node {
             raw,

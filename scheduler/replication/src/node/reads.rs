@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use super::Answers;
+use super::outcome::Answers;
 use crate::error::ReadError;
 
 /// What a read is for.

@@ -10,8 +10,9 @@ use raft::eraftpb::{
 };
 
 use super::Node;
+use crate::decode;
 use crate::error::ProposeError;
-use crate::log_view::cost;
+use crate::node::log_view::cost;
 use crate::membership::Roster;
 use crate::store::{Position, SnapshotInfo};
 
@@ -319,10 +320,10 @@ impl<P, R> Node<P, R> {
     fn apply_membership(&mut self, entry: &Entry) {
         let applied = match entry.entry_type {
             EntryType::EntryNormal => return,
-            EntryType::EntryConfChange => ConfChange::parse_from_bytes(&entry.data)
+            EntryType::EntryConfChange => decode::parse::<ConfChange>(&entry.data)
                 .map_err(raft::Error::from)
                 .and_then(|change| Ok((self.raw.apply_conf_change(&change)?, Bytes::new()))),
-            EntryType::EntryConfChangeV2 => ConfChangeV2::parse_from_bytes(&entry.data)
+            EntryType::EntryConfChangeV2 => decode::parse::<ConfChangeV2>(&entry.data)
                 .map_err(raft::Error::from)
                 .and_then(|change| Ok((self.raw.apply_conf_change(&change)?, change.context))),
         };

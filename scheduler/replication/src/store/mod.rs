@@ -12,14 +12,16 @@
 mod disk;
 mod journal;
 mod load;
-mod mark;
 mod memory;
 pub(crate) mod owner;
 pub(crate) mod record;
-mod room;
 mod sled_disk;
 mod sled_files;
 mod snapshot;
+pub mod data_dir;
+pub(crate) mod seed;
+mod preallocate;
+mod high_water;
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -22,8 +22,8 @@ use nix::fcntl::{Flock, FlockArg};
 
 use super::disk::{Disk, DiskReader, Visit};
 use super::journal::{self, Change, Journal, Pass};
-use super::mark::MarkFile;
-use super::{room, sled_files};
+use super::high_water::MarkFile;
+use super::{preallocate, sled_files};
 use crate::error::{StartError, StoreError, is_full};
 
 /// A page above a quarter of a segment would become a file of its own: 1 MiB holds a leaf with 34 of our largest values,
@@ -203,7 +203,7 @@ impl SledDisk {
     /// Called before anything is written: a piece begins only when there is room for all of it.
     fn begin(&self) -> Result<(), StoreError> {
         match self.unsynced {
-            0 => room::ensure(&self.data, &self.directory),
+            0 => preallocate::ensure(&self.data, &self.directory),
             _ => Ok(()),
         }
     }
@@ -324,7 +324,7 @@ fn open_sled(data_dir: &Path, data: &File, mark: u64) -> Result<sled::Db, StoreE
         Ok(Ok(db)) => return Ok(db),
         // The index file that it makes at each start found no room; the next start removes what there is of it.
         Ok(Err(sled::Error::Io(error))) if is_full(&error) => {
-            return Err(room::lacking(data, data_dir, INDEX_BYTES));
+            return Err(preallocate::lacking(data, data_dir, INDEX_BYTES));
         }
         Ok(Err(sled::Error::Io(error))) if error.kind() != std::io::ErrorKind::UnexpectedEof => {
             return Err(StoreError::io(format!("opening {}", log.display()), &error));

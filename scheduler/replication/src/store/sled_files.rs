@@ -6,7 +6,7 @@
 use std::fs::{File, OpenOptions};
 use std::path::{Path, PathBuf};
 
-use super::{journal, room};
+use super::{journal, preallocate};
 use crate::error::StoreError;
 
 /// Prepares a directory that sled is about to open, and opens its data file. What is there of a database that was never completed is
@@ -22,7 +22,7 @@ pub(super) fn prepare(data_dir: &Path, log: &Path, complete: bool) -> Result<Fil
         .truncate(false)
         .open(&path)
         .map_err(|error| StoreError::io(format!("opening {}", path.display()), &error))?;
-    room::ensure(&data, data_dir)?;
+    preallocate::ensure(&data, data_dir)?;
     data.sync_all()
         .map_err(|error| StoreError::io(format!("syncing {}", path.display()), &error))?;
     Ok(data)

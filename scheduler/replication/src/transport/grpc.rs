@@ -21,7 +21,7 @@ use trainyard_proto::v1::RaftMessages;
 use trainyard_proto::v1::peer_service_client::PeerServiceClient;
 
 use super::dialer::{Dialer, describe};
-use super::{Reports, Transport, snapshots};
+use super::{Reports, Transport, send_snapshot};
 use crate::membership::{Peer, member_of};
 use crate::options::{Limits, Options};
 use crate::store::SnapshotSource;
@@ -154,7 +154,7 @@ impl Transport for GrpcTransport {
             let (index, bytes) = (source.position().index, source.total_bytes());
             let member = member_of(to);
             tracing::info!(member, index, bytes, "sending a snapshot");
-            let sent = snapshots::send(&dialer, &peer, message, source).await;
+            let sent = send_snapshot::send(&dialer, &peer, message, source).await;
             if let Err(error) = &sent {
                 tracing::warn!(member, index, %error, "the snapshot did not arrive");
             }
@@ -342,7 +342,7 @@ impl Stream for Messages {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::inbox::ReportSink;
+    use crate::driver::inbox::ReportSink;
     use tokio::net::TcpListener;
     use tonic::transport::Endpoint;
 

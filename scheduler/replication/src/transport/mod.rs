@@ -6,8 +6,9 @@
 mod dialer;
 mod grpc;
 mod server;
-mod snapshots;
-mod taking;
+pub(crate) mod peer_directory;
+mod receive_snapshot;
+mod send_snapshot;
 
 use std::sync::Weak;
 
@@ -17,7 +18,7 @@ pub use dialer::Dial;
 pub use grpc::GrpcTransport;
 pub use server::{CallerMember, PeerServer};
 
-use crate::inbox::ReportSink;
+use crate::driver::inbox::ReportSink;
 use crate::membership::Peer;
 use crate::store::SnapshotSource;
 

@@ -12,9 +12,9 @@ use trainyard_proto::v1::{
     SnapshotChunk, SnapshotHeader,
 };
 
-use super::taking::Taking;
+use super::receive_snapshot::Taking;
 use crate::error::{ChangeError, InboundError};
-use crate::inbox::Inbound;
+use crate::driver::inbox::Inbound;
 use crate::membership::{Change, member_of};
 use crate::options::{Options, Release};
 

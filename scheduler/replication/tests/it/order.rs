@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
+use trainyard_replication::decode;
 use trainyard_replication::engine::{Engine, Outbox, SnapshotPolicy};
 use trainyard_replication::node::{Node, NodeConfig};
 use trainyard_replication::store::{
@@ -109,7 +110,7 @@ struct RecordingOutbox {
 
 impl Outbox for RecordingOutbox {
     fn message(&mut self, to: u64, message: Bytes) {
-        let kind = Message::parse_from_bytes(&message).unwrap().msg_type;
+        let kind = decode::parse::<Message>(&message).unwrap().msg_type;
         self.steps.lock().unwrap().push(Step::Sent(kind));
         self.sent.push((to, message));
     }

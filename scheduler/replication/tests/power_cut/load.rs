@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
+use trainyard_replication::decode;
 use trainyard_replication::engine::{Engine, Outbox, SnapshotPolicy};
 use trainyard_replication::node::{Node, NodeConfig};
 use trainyard_replication::store::{
@@ -88,7 +89,7 @@ struct Sent {
 impl Outbox for Sent {
     fn message(&mut self, to: u64, message: Bytes) {
         if self.recorded {
-            let said = Message::parse_from_bytes(&message).unwrap();
+            let said = decode::parse::<Message>(&message).unwrap();
             let before_vote = MessageType::MsgRequestPreVote;
             if said.msg_type != before_vote
                 && said.msg_type != MessageType::MsgRequestPreVoteResponse
@@ -328,14 +329,14 @@ fn settle(members: &mut BTreeMap<u64, Box<dyn Member>>) {
             };
             member.work(&mut sent);
             for (to, message) in sent.messages {
-                network.push_back((*id, to, Message::parse_from_bytes(&message).unwrap(), None));
+                network.push_back((*id, to, decode::parse::<Message>(&message).unwrap(), None));
             }
             for (to, message, mut source) in sent.snapshots {
                 let mut data = Vec::new();
                 while let Some(chunk) = source.next_chunk().unwrap() {
                     data.extend_from_slice(&chunk);
                 }
-                let message = Message::parse_from_bytes(&message).unwrap();
+                let message = decode::parse::<Message>(&message).unwrap();
                 network.push_back((*id, to, message, Some(data.into())));
             }
         }

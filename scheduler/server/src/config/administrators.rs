@@ -3,7 +3,7 @@
 use toml::Spanned;
 use trainyard_shared::names::check_user_id;
 
-use super::ConfigError;
+use super::error::ConfigError;
 
 /// The names, checked.
 pub(super) fn check(

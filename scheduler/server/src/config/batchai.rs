@@ -9,7 +9,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::validate;
 
-use super::ConfigError;
+use super::error::ConfigError;
 
 /// An image that is the host itself.
 const HOST: &str = "host";

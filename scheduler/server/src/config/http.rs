@@ -6,7 +6,8 @@ use serde::Deserialize;
 use toml::Spanned;
 use trainyard_shared::daemon::web::{Settings, Token};
 
-use super::{ConfigError, check_address};
+use super::address::check_address;
+use super::error::ConfigError;
 
 /// What `[http]` says.
 #[derive(Debug, Clone, PartialEq, Eq)]

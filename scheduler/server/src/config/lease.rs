@@ -9,7 +9,8 @@ use toml::Spanned;
 use trainyard_core::lease::LeaseTimes;
 use trainyard_core::levels::Level;
 
-use super::{Config, ConfigError};
+use super::Config;
+use super::error::ConfigError;
 
 /// Long enough for a switch, or all schedulers, to be started again.
 const LEASE_MS: u64 = 300_000;

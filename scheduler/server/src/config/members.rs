@@ -2,8 +2,9 @@
 
 use toml::Spanned;
 
-use super::mistakes::Mistakes;
-use super::{At, File, MemberConfig, check_address};
+use super::address::check_address;
+use super::error::{At, Mistakes};
+use super::{File, MemberConfig};
 
 /// Checks `[[members]]`. `id_at`: where the file says who this member is.
 pub(super) fn check_members(

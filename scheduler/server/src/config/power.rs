@@ -7,7 +7,8 @@ use std::time::Duration;
 use serde::Deserialize;
 use toml::Spanned;
 
-use super::{ConfigError, check_address};
+use super::address::check_address;
+use super::error::ConfigError;
 
 /// How hosts are switched on and off.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use toml::Spanned;
 use trainyard_proto::v1::RetentionPolicy;
 use trainyard_shared::text::duration;
 
-use super::ConfigError;
+use super::error::ConfigError;
 
 /// For how long by default: 90 days.
 const KEEP_JOBS_FOR: Duration = Duration {

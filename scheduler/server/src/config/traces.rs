@@ -5,7 +5,7 @@ use std::path::Path;
 use toml::Spanned;
 use trainyard_shared::daemon::traces::{Settings, Table};
 
-use super::{At, ConfigError};
+use super::error::{At, ConfigError};
 
 /// Checks the table. `base`: what paths are relative to.
 pub(super) fn check(

@@ -15,9 +15,10 @@ use trainyard_shared::health::{Kind, Problem, Severity};
 use trainyard_shared::names::last_segment;
 
 use crate::context::Context;
-use crate::leadership::Leadership;
-use crate::levels::VERSION;
-use crate::{authority, warnings};
+use crate::leader::term::Leadership;
+use crate::monitoring::warnings;
+use crate::pki::authority;
+use crate::replica::feature_level::VERSION;
 
 /// Most nodes that are named, because something is wrong with them.
 const MOST_NAMED: usize = 100;

@@ -4,8 +4,8 @@
 //! everything else wants an API token. Connections, headers and bodies are bounded, and an answer must begin in time.
 
 mod batchai;
+mod local_user;
 mod metrics;
-mod peer;
 mod sign_in;
 
 use std::net::SocketAddr;
@@ -32,8 +32,8 @@ use trainyard_shared::tls::Server;
 
 use crate::config::Config;
 use crate::context::Context;
-use crate::error::RunError;
-use crate::request::MAX_CLIENT_BYTES;
+use crate::daemon::error::RunError;
+use crate::rpc::request::MAX_CLIENT_BYTES;
 
 pub use sign_in::Tokens;
 
@@ -216,7 +216,8 @@ async fn may_read_metrics(config: &Config, caller: Option<Caller>, headers: &Hea
     if !config.restrict_local_metrics {
         return true;
     }
-    let is_privileged = tokio::task::spawn_blocking(move || peer::is_privileged(local.address));
+    let is_privileged =
+        tokio::task::spawn_blocking(move || local_user::is_privileged(local.address));
     is_privileged.await.unwrap_or(false)
 }
 

@@ -7,7 +7,7 @@ use tonic::Status;
 use trainyard_http::{SignIn, caller_address};
 use trainyard_proto::store::v1::Caller;
 
-use crate::access;
+use crate::auth;
 use crate::context::Context;
 
 /// The API tokens in the state.
@@ -19,7 +19,7 @@ impl SignIn for Tokens {
         &'a self,
         token: &'a str,
     ) -> Pin<Box<dyn Future<Output = Result<String, Status>> + Send + 'a>> {
-        Box::pin(access::sign_in(&self.0, token, caller_address()))
+        Box::pin(auth::sign_in(&self.0, token, caller_address()))
     }
 
     fn refused(&self, user: &str, action: &str, status: &Status) {

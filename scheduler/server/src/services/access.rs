@@ -18,12 +18,15 @@ use trainyard_proto::v1::{
 use trainyard_shared::client::{CANCELLED_JOBS, RUNNING_JOB, RUNNING_JOBS};
 use trainyard_shared::names::{TokenName, UserName, WorkspaceName};
 
-use super::{check_request_id, child, mask, name, required, resource, unexpected};
-use crate::access::{self, NewToken};
+use super::fields::{check_request_id, child, name, required};
+use super::reply::{respond, unexpected};
+use super::resource::listing;
+use super::{resource, update_mask};
+use crate::auth::{self, NewToken};
 use crate::context::Context;
-use crate::front::client_name;
-use crate::page::{Listing, Paged};
-use crate::status;
+use crate::rpc::paging::{Listing, Paged};
+use crate::rpc::router::client_name;
+use crate::rpc::status;
 
 /// Most administrators that an answer names.
 const MOST_NAMED: usize = 100;
@@ -70,14 +73,9 @@ impl AccessService for Accesses {
         request: Request<ListUsersRequest>,
     ) -> Result<Response<ListUsersResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        let listing = Listing {
-            collection: "users",
-            page_size: request.page_size,
-            page_token: &request.page_token,
-            ..Listing::default()
-        };
-        let page = resource::list(&self.0, &metadata, listing, |state, after, limit| {
-            resource::by_name(after, limit, |after, limit| state.users(after, limit))
+        let listing = listing!("users", "", request);
+        let page = resource::list_by_name(&self.0, &metadata, listing, |state, after, limit| {
+            state.users(after, limit)
         })
         .await?;
         Ok(Response::new(ListUsersResponse {
@@ -93,7 +91,7 @@ impl AccessService for Accesses {
         let request = request.into_inner();
         let user = required("user", request.user)?;
         let _: UserName = name("user.name", &user.name)?;
-        let (_, mask) = mask::named(request.update_mask.as_ref(), "User", &["description"])?;
+        let (_, mask) = update_mask::named(request.update_mask.as_ref(), "User", &["description"])?;
         let command = store::UpdateUser {
             user: Some(user),
             update_mask: Some(mask),
@@ -152,11 +150,7 @@ impl AccessService for Accesses {
     ) -> Result<Response<()>, Status> {
         let request = request.into_inner();
         let user: UserName = name("name", &request.name)?;
-        let command = store::Delete {
-            name: request.name,
-            etag: request.etag,
-            ..store::Delete::default()
-        };
+        let command = resource::deletion(request.name, request.etag);
         let cancelled =
             match resource::delete::<UserName>(&self.0, command, Kind::DeleteUser).await? {
                 Reply::Count(count) => count,
@@ -222,17 +216,9 @@ impl AccessService for Accesses {
         if request.parent != "users/-" {
             let _: UserName = name("parent", &request.parent)?;
         }
-        let listing = Listing {
-            collection: "tokens",
-            parent: &request.parent,
-            page_size: request.page_size,
-            page_token: &request.page_token,
-            ..Listing::default()
-        };
-        let page = resource::list(&self.0, &metadata, listing, |state, after, limit| {
-            resource::by_name(after, limit, |after, limit| {
-                state.tokens(&request.parent, after, limit)
-            })
+        let listing = listing!("tokens", &request.parent, request);
+        let page = resource::list_by_name(&self.0, &metadata, listing, |state, after, limit| {
+            state.tokens(&request.parent, after, limit)
         })
         .await?;
         Ok(Response::new(ListTokensResponse {
@@ -308,7 +294,7 @@ impl AccessService for Accesses {
             ..User::default()
         });
         Ok(Response::new(WhoAmIResponse {
-            unrestricted: access::is_unrestricted(&self.0, &caller),
+            unrestricted: auth::is_unrestricted(&self.0, &caller),
             user: Some(user),
         }))
     }
@@ -336,7 +322,7 @@ impl Accesses {
 
     /// What the caller may know of a user whose roles he changes: all, or the roles in workspaces that he owns.
     fn shown(&self, user: User) -> User {
-        let may = |need, resource: &str| access::require(&self.0, need, resource).is_ok();
+        let may = |need, resource: &str| auth::require(&self.0, need, resource).is_ok();
         if may(Need::BeUser, &user.name) || may(Need::Role(Role::Reader), "") {
             return user;
         }
@@ -351,10 +337,7 @@ impl Accesses {
     }
 
     async fn user(&self, command: Kind) -> Result<Response<User>, Status> {
-        match self.0.propose(command).await? {
-            Reply::User(user) => Ok(Response::new(user)),
-            other => Err(unexpected(&other)),
-        }
+        respond(self.0.propose(command).await?)
     }
 }
 

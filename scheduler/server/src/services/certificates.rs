@@ -23,13 +23,18 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::tls::{Authority, JoinToken, NoJoinToken, Role, read_key};
 
-use super::{Members, required, unexpected};
+use super::fields::required;
+use super::members::Members;
+use super::reply::unexpected;
+use crate::admin::settings_transfer;
+use crate::auth;
 use crate::config::check_address;
 use crate::context::Context;
-use crate::front::{certified_role, client_address, client_name};
-use crate::loops::FIRST_TOKENS;
-use crate::secrets::KEY_FILE;
-use crate::{access, authority, certificates, portable, status};
+use crate::leader::loops::FIRST_TOKENS;
+use crate::pki::secrets::KEY_FILE;
+use crate::pki::{authority, certificates};
+use crate::rpc::router::{certified_role, client_address, client_name};
+use crate::rpc::status;
 
 /// How long a join token lasts that does not say it.
 const DEFAULT_LIFE_S: i64 = 3_600;
@@ -90,7 +95,7 @@ impl CertificateService for Certificates {
         if token.kind() == JoinTokenKind::Member {
             // It gives all keys of the group.
             let administrator = Need::Role(AccessRole::Administrator);
-            access::require(&self.0, administrator, "")?;
+            auth::require(&self.0, administrator, "")?;
         }
         if token.uses > MOST_USES {
             let text = format!("is {}; at most {MOST_USES} are possible", token.uses);
@@ -249,7 +254,7 @@ impl Certificates {
             .token
             .parse()
             .map_err(|error: NoJoinToken| status::invalid_field("token", error.to_string()))?;
-        access::audit::about(&token.name(), "");
+        auth::audit::about(&token.name(), "");
         if self.0.config.tls_dir.join(FIRST_TOKENS).exists() {
             let text = "the group has just begun and does not know its first join tokens yet";
             return Err(status::unavailable("STARTING", text));
@@ -297,7 +302,7 @@ impl Certificates {
         members.add_member(Request::new(add)).await?;
         answer.authority_key = authority.key();
         answer.authority_chain = authority.chain().to_owned();
-        answer.settings = Some(portable::for_join(&self.0));
+        answer.settings = Some(settings_transfer::for_join(&self.0));
         let secrets = self.0.config.tls_dir.join(KEY_FILE);
         if secrets.exists() {
             answer.secrets_key = read_key(&secrets, "").map_err(internal)?;
@@ -386,7 +391,7 @@ impl Certificates {
             key_hash: signed.key_hash.to_vec(),
         };
         let issued = self.0.propose(Kind::IssueCertificate(command));
-        match access::caller() {
+        match auth::caller() {
             Some(_) => issued.await?,
             // A host is no user: the audit trail has it by its certificate.
             None => {
@@ -394,7 +399,7 @@ impl Certificates {
                     user: name,
                     address: from.to_owned(),
                 };
-                access::answer(caller, issued).await?
+                auth::answer(caller, issued).await?
             }
         };
         Ok(signed.certificate)

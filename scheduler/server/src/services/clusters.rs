@@ -7,7 +7,7 @@ use trainyard_core::access::Need;
 use trainyard_core::filter::Kind as FilterKind;
 use trainyard_core::job_limits;
 use trainyard_core::levels::Level;
-use trainyard_core::{ClustersQuery, MOST_QUEUED_JOBS, Reply};
+use trainyard_core::{ClustersQuery, MOST_QUEUED_JOBS};
 use trainyard_proto::store::v1::{self as store, command::Kind};
 use trainyard_proto::v1::cluster_service_server::ClusterService;
 use trainyard_proto::v1::{
@@ -19,14 +19,13 @@ use trainyard_shared::names::{ClusterName, WorkspaceName};
 use trainyard_shared::rpc::redact;
 use trainyard_shared::validate;
 
-use super::{
-    check, check_etag, check_request_id, child, list_parent, mask, name, required, resource,
-    unexpected,
-};
-use crate::access::{self, Reader};
+use super::fields::{check, check_etag, check_request_id, child, list_parent, name, required};
+use super::reply::respond;
+use super::{resource, update_mask};
+use crate::auth::{self, Reader};
 use crate::context::{Context, new_uid};
-use crate::page::Listing;
-use crate::status;
+use crate::rpc::paging::Listing;
+use crate::rpc::status;
 
 /// What `UpdateCluster` can change.
 const MUTABLE: [&str; 2] = ["scale_settings", "scheduling_policy"];
@@ -60,10 +59,7 @@ impl ClusterService for Clusters {
             cluster: Some(cluster),
             request_id: request.request_id,
         });
-        match self.0.create(command, request.validate_only).await? {
-            Reply::Cluster(cluster) => Ok(Response::new(*cluster)),
-            other => Err(unexpected(&other)),
-        }
+        respond(self.0.create(command, request.validate_only).await?)
     }
 
     async fn get_cluster(
@@ -165,13 +161,13 @@ impl ClusterService for Clusters {
             &MUTABLE[..1]
         };
         let mask = request.update_mask.as_ref();
-        let mutable = mask::with_newer(
+        let mutable = update_mask::with_newer(
             mask,
             mutable,
             &job_limits::PATHS,
             given.job_limits.is_some(),
         );
-        let (paths, mask) = mask::named(mask, "Cluster", &mutable)?;
+        let (paths, mask) = update_mask::named(mask, "Cluster", &mutable)?;
         // What the mask leaves out is not looked at, so it can be anything.
         let mut cluster = Cluster {
             name: given.name,
@@ -191,10 +187,7 @@ impl ClusterService for Clusters {
             cluster: Some(cluster),
             update_mask: Some(mask),
         };
-        match self.0.propose(Kind::UpdateCluster(command)).await? {
-            Reply::Cluster(cluster) => Ok(Response::new(*cluster)),
-            other => Err(unexpected(&other)),
-        }
+        respond(self.0.propose(Kind::UpdateCluster(command)).await?)
     }
 
     async fn share_cluster(
@@ -224,17 +217,14 @@ impl ClusterService for Clusters {
         };
         // Its root jobs could read the guests' jobs and file servers.
         if allows_root && !add.is_empty() {
-            access::require(&self.0, Need::Role(Role::Operator), "")?;
+            auth::require(&self.0, Need::Role(Role::Operator), "")?;
         }
         let command = store::ShareCluster {
             name: cluster,
             add,
             remove,
         };
-        match self.0.propose(Kind::ShareCluster(command)).await? {
-            Reply::Cluster(cluster) => Ok(Response::new(*cluster)),
-            other => Err(unexpected(&other)),
-        }
+        respond(self.0.propose(Kind::ShareCluster(command)).await?)
     }
 
     async fn delete_cluster(
@@ -247,9 +237,6 @@ impl ClusterService for Clusters {
             etag: request.etag,
             force: request.force,
         };
-        match resource::delete::<ClusterName>(&self.0, command, Kind::DeleteCluster).await? {
-            Reply::ClusterDeleted(response) => Ok(Response::new(response)),
-            other => Err(unexpected(&other)),
-        }
+        respond(resource::delete::<ClusterName>(&self.0, command, Kind::DeleteCluster).await?)
     }
 }

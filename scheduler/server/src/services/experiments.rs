@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use tonic::{Request, Response, Status};
-use trainyard_core::Reply;
 use trainyard_proto::store::v1::{self as store, command::Kind};
 use trainyard_proto::v1::experiment_service_server::ExperimentService;
 use trainyard_proto::v1::{
@@ -12,9 +11,11 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::names::{ExperimentName, WorkspaceName};
 
-use super::{check_request_id, child, list_parent, name, resource, unexpected};
+use super::fields::{check_request_id, child, list_parent, name};
+use super::reply::respond;
+use super::resource;
+use super::resource::listing;
 use crate::context::{Context, new_uid};
-use crate::page::Listing;
 
 /// See the module.
 #[derive(Debug, Clone)]
@@ -40,10 +41,7 @@ impl ExperimentService for Experiments {
             experiment: Some(experiment),
             request_id: request.request_id,
         };
-        match self.0.propose(Kind::CreateExperiment(command)).await? {
-            Reply::Experiment(experiment) => Ok(Response::new(experiment)),
-            other => Err(unexpected(&other)),
-        }
+        respond(self.0.propose(Kind::CreateExperiment(command)).await?)
     }
 
     async fn get_experiment(
@@ -63,17 +61,9 @@ impl ExperimentService for Experiments {
     ) -> Result<Response<ListExperimentsResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
         list_parent(&request.parent)?;
-        let listing = Listing {
-            collection: "experiments",
-            parent: &request.parent,
-            page_size: request.page_size,
-            page_token: &request.page_token,
-            ..Listing::default()
-        };
-        let page = resource::list(&self.0, &metadata, listing, |state, after, limit| {
-            resource::by_name(after, limit, |after, limit| {
-                state.experiments(&request.parent, after, limit)
-            })
+        let listing = listing!("experiments", &request.parent, request);
+        let page = resource::list_by_name(&self.0, &metadata, listing, |state, after, limit| {
+            state.experiments(&request.parent, after, limit)
         })
         .await?;
         Ok(Response::new(ListExperimentsResponse {
@@ -88,11 +78,7 @@ impl ExperimentService for Experiments {
         request: Request<DeleteExperimentRequest>,
     ) -> Result<Response<()>, Status> {
         let request = request.into_inner();
-        let command = store::Delete {
-            name: request.name,
-            etag: request.etag,
-            ..store::Delete::default()
-        };
+        let command = resource::deletion(request.name, request.etag);
         resource::delete::<ExperimentName>(&self.0, command, Kind::DeleteExperiment).await?;
         Ok(Response::new(()))
     }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use tonic::{Request, Response, Status};
-use trainyard_core::Reply;
 use trainyard_proto::store::v1::{self as store, command::Kind};
 use trainyard_proto::v1::file_server_service_server::FileServerService;
 use trainyard_proto::v1::{
@@ -13,9 +12,11 @@ use trainyard_proto::v1::{
 use trainyard_shared::names::{FileServerName, WorkspaceName};
 use trainyard_shared::validate;
 
-use super::{check, check_request_id, child, list_parent, name, required, resource, unexpected};
+use super::fields::{check, check_request_id, child, list_parent, name, required};
+use super::reply::respond;
+use super::resource;
+use super::resource::listing;
 use crate::context::{Context, new_uid};
-use crate::page::Listing;
 
 /// See the module.
 #[derive(Debug, Clone)]
@@ -42,10 +43,7 @@ impl FileServerService for FileServers {
             file_server: Some(file_server),
             request_id: request.request_id,
         });
-        match self.0.create(command, request.validate_only).await? {
-            Reply::FileServer(file_server) => Ok(Response::new(*file_server)),
-            other => Err(unexpected(&other)),
-        }
+        respond(self.0.create(command, request.validate_only).await?)
     }
 
     async fn get_file_server(
@@ -65,17 +63,9 @@ impl FileServerService for FileServers {
     ) -> Result<Response<ListFileServersResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
         list_parent(&request.parent)?;
-        let listing = Listing {
-            collection: "fileServers",
-            parent: &request.parent,
-            page_size: request.page_size,
-            page_token: &request.page_token,
-            ..Listing::default()
-        };
-        let page = resource::list(&self.0, &metadata, listing, |state, after, limit| {
-            resource::by_name(after, limit, |after, limit| {
-                state.file_servers(&request.parent, after, limit)
-            })
+        let listing = listing!("fileServers", &request.parent, request);
+        let page = resource::list_by_name(&self.0, &metadata, listing, |state, after, limit| {
+            state.file_servers(&request.parent, after, limit)
         })
         .await?;
         Ok(Response::new(ListFileServersResponse {

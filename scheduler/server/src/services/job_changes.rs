@@ -16,12 +16,13 @@ use trainyard_shared::job::accessors::{applies_to, spec_with_clusters};
 use trainyard_shared::names::{JobName, last_segment};
 use trainyard_shared::validate;
 
+use super::fields::{check, name, required};
 use super::jobs::{check_cluster, check_priority, check_retry, list_parent};
+use super::reply::unexpected;
 use super::resource::{self, SCAN_BUDGET};
-use super::{check, name, required, unexpected};
-use crate::access::{self, Reader};
+use crate::auth::{self, Reader};
 use crate::context::Context;
-use crate::status;
+use crate::rpc::status;
 
 /// Jobs of one log entry: some tens of kilobytes, and milliseconds to apply.
 const BATCH: usize = 1_000;
@@ -133,7 +134,7 @@ impl Call<'_> {
 
     async fn add_named(&mut self, name: &str) {
         // First, so that the answer does not reveal which jobs exist.
-        if let Err(denied) = access::require(self.context, Need::Role(Role::Reader), name) {
+        if let Err(denied) = auth::require(self.context, Need::Role(Role::Reader), name) {
             return self.skipped.refuse(name, denied);
         }
         let job = self.context.state().select_job(name);
@@ -198,7 +199,7 @@ impl Call<'_> {
             }
             _ => Need::EnterJob,
         };
-        access::require(self.context, need, &job.name)?;
+        auth::require(self.context, need, &job.name)?;
         match change.action() {
             JobAction::Retry => check_retry(self.context, &name("names", &job.name)?),
             JobAction::Update => {

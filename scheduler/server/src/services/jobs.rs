@@ -22,17 +22,17 @@ use trainyard_shared::job::sweep;
 use trainyard_shared::names::{ClusterName, ExperimentName, JobName, WorkspaceName};
 use trainyard_shared::validate;
 
-use super::{
-    check, check_etag, check_request_id, child, job_changes, mask, name, required, resource,
-    unexpected,
-};
-use crate::access;
+use super::fields::{check, check_etag, check_request_id, child, name, required};
+use super::reply::unexpected;
+use super::{job_changes, resource, update_mask};
+use crate::auth;
 use crate::context::{Context, new_uid, wants_stale};
-use crate::early;
-use crate::front::client_name;
-use crate::page::Listing;
-use crate::traces::Submission;
-use crate::{logs, status, watch};
+use crate::monitoring::traces::Submission;
+use crate::rpc::paging::Listing;
+use crate::rpc::router::client_name;
+use crate::rpc::status;
+use crate::services::create_and_start;
+use crate::services::{logs, watch};
 
 /// Jobs that one command ends: the log must not be held up by one client.
 const TERMINATE_BATCH: usize = 500;
@@ -95,7 +95,7 @@ impl JobService for Jobs {
             job: Some(new_job(name.to_string(), spec, user)),
             request_id: request.request_id,
         };
-        match early::create_job(&self.0, command, request.validate_only).await? {
+        match create_and_start::create_job(&self.0, command, request.validate_only).await? {
             Reply::Job(job) => {
                 submission.created_job(&job, request.validate_only);
                 Ok(self.with_warnings(*job))
@@ -181,11 +181,7 @@ impl JobService for Jobs {
 
     async fn delete_job(&self, request: Request<DeleteJobRequest>) -> Result<Response<()>, Status> {
         let request = request.into_inner();
-        let command = store::Delete {
-            name: request.name,
-            etag: request.etag,
-            ..store::Delete::default()
-        };
+        let command = resource::deletion(request.name, request.etag);
         resource::delete::<JobName>(&self.0, command, Kind::DeleteJob).await?;
         Ok(Response::new(()))
     }
@@ -202,8 +198,8 @@ impl JobService for Jobs {
         let parent: ExperimentName = name("parent", &request.parent)?;
         let mut filter = resource::filter(FilterKind::Job, &request.filter)?;
         let owner = Need::Role(Role::Owner);
-        if let Some(caller) = access::caller()
-            && access::require(&self.0, owner, parent.as_str()).is_err()
+        if let Some(caller) = auth::caller()
+            && auth::require(&self.0, owner, parent.as_str()).is_err()
         {
             let user = &caller.user;
             // Jobs of others are left alone. Comparisons are joined by AND only, so that nothing in the caller's can widen this one.
@@ -261,7 +257,7 @@ impl JobService for Jobs {
         let given = required("job", request.job)?;
         let name: JobName = name("job.name", &given.name)?;
         check_etag(&given.etag)?;
-        let (paths, mask) = mask::named(request.update_mask.as_ref(), "Job", &MUTABLE)?;
+        let (paths, mask) = update_mask::named(request.update_mask.as_ref(), "Job", &MUTABLE)?;
         // What the mask leaves out is not looked at, so it can be anything.
         let asked = given.spec.unwrap_or_default();
         let mut spec = JobSpec::default();
@@ -335,7 +331,7 @@ impl JobService for Jobs {
         let remark = |node: &str| leadership.as_ref()?.remark(&state, node);
         remarks::add_silent_nodes(&state, &mut explanation, remark, &now);
         trainyard_core::problems::add_to(&mut explanation, &state, remark, &now);
-        let rights = access::Reader::current().rights(&self.0, &state);
+        let rights = auth::Reader::current().rights(&self.0, &state);
         state.limit_explanation(rights, &mut explanation);
         Ok(Response::new(explanation))
     }
@@ -405,7 +401,7 @@ pub(super) fn check_cluster(
                 {
                     return Ok(());
                 }
-                access::require(context, Need::Role(Role::Contributor), cluster.as_str())
+                auth::require(context, Need::Role(Role::Contributor), cluster.as_str())
             }
             _ => Ok(()),
         })
@@ -435,10 +431,10 @@ pub(super) fn check_priority(
     spec: &JobSpec,
 ) -> Result<(), Status> {
     let priority = spec.scheduling_priority();
-    let Some(caller) = access::caller().filter(|_| priority == SchedulingPriority::High) else {
+    let Some(caller) = auth::caller().filter(|_| priority == SchedulingPriority::High) else {
         return Ok(());
     };
-    if access::require(context, Need::Role(Role::Operator), "").is_ok() {
+    if auth::require(context, Need::Role(Role::Operator), "").is_ok() {
         return Ok(());
     }
     let checked = context

@@ -20,10 +20,13 @@ use trainyard_shared::client::PROBE;
 use trainyard_shared::names::MemberName;
 use trainyard_shared::rpc::reason;
 
-use super::name;
+use super::fields::name;
+use crate::auth;
 use crate::config::check_address;
 use crate::context::{Context, wants_stale};
-use crate::{access, levels, others, site_settings, status, warnings};
+use crate::monitoring::warnings;
+use crate::replica::{feature_level, peers, site_settings};
+use crate::rpc::status;
 
 /// How long the next leader may take to be known here.
 const SUCCESSOR_WAIT: Duration = Duration::from_secs(2);
@@ -191,7 +194,7 @@ impl Members {
                     false => None,
                 },
                 // Hashes of commands with passwords in them are not for users.
-                settings: (own && access::caller().is_none())
+                settings: (own && auth::caller().is_none())
                     .then(|| site_settings::describe(&self.0)),
             })
         };
@@ -213,7 +216,7 @@ impl Members {
             self.ask_others(&mut members).await;
             members
         } else {
-            others::leaders_view(&self.0).await.unwrap_or_default()
+            peers::leaders_view(&self.0).await.unwrap_or_default()
         };
         let own = members
             .into_iter()
@@ -225,7 +228,7 @@ impl Members {
     async fn probe_others(&self, members: &mut [Member]) {
         let others = members.iter().filter(|m| m.id != self.0.config.member_id);
         let others: Vec<_> = others.map(|m| (m.id, m.address.clone())).collect();
-        let mut answers = others::ask(&self.0, others).await;
+        let mut answers = peers::ask(&self.0, others).await;
         for member in members {
             if let Some(answer) = answers.remove(&member.id) {
                 *member = Member {
@@ -238,7 +241,7 @@ impl Members {
 
     /// Updates the leader's verdict on its clock, which retention does only every few minutes.
     fn judge_clock(&self, ahead: &BTreeMap<u64, i64>) {
-        let voters = others::voters(&self.0).into_iter();
+        let voters = peers::voters(&self.0).into_iter();
         let voters = voters.map(|(id, _)| (format!("members/{id}"), ahead.get(&id).copied()));
         let voters: Vec<_> = voters.collect();
         let found = compare(&voters);
@@ -253,7 +256,7 @@ impl Members {
         let own = self.0.config.member_id;
         let others = members.iter().filter(|m| m.healthy && m.id != own);
         let others = others.map(|m| (m.id, m.address.clone()));
-        let mut answers = others::ask(&self.0, others.collect::<Vec<_>>()).await;
+        let mut answers = peers::ask(&self.0, others.collect::<Vec<_>>()).await;
         let this = members.iter().find(|member| member.id == own).cloned();
         let ahead = answers
             .iter()
@@ -296,8 +299,8 @@ impl Members {
     }
 
     async fn change(&self, change: Change) -> Result<(), Status> {
-        let members = levels::releases(&self.0.log.status().borrow());
-        levels::admit_membership(self.0.state().feature_level(), &members)
+        let members = feature_level::releases(&self.0.log.status().borrow());
+        feature_level::admit_membership(self.0.state().feature_level(), &members)
             .map_err(|why| status::precondition(reason::FEATURE_LEVEL, "", why, []))?;
         match self.0.log.change(change).await {
             Ok(_) => Ok(()),

@@ -2,7 +2,6 @@
 
 use tonic::metadata::MetadataMap;
 use tonic::{Response, Status};
-use trainyard_core::Reply;
 use trainyard_proto::store::v1::{self as store, command::Kind};
 use trainyard_proto::v1::{
     CreateNodeClassRequest, DeleteNodeClassRequest, GetNodeClassRequest, ListNodeClassesRequest,
@@ -11,9 +10,11 @@ use trainyard_proto::v1::{
 use trainyard_shared::names::NodeClassName;
 use trainyard_shared::validate;
 
-use super::{check, check_request_id, child, required, resource, unexpected};
+use super::fields::{check, check_request_id, child, required};
+use super::reply::respond;
+use super::resource;
+use super::resource::listing;
 use crate::context::Context;
-use crate::page::Listing;
 
 /// One class, declared or reported.
 pub(super) async fn get(
@@ -33,16 +34,9 @@ pub(super) async fn list(
     metadata: &MetadataMap,
     request: &ListNodeClassesRequest,
 ) -> Result<Response<ListNodeClassesResponse>, Status> {
-    let listing = Listing {
-        collection: "nodeClasses",
-        page_size: request.page_size,
-        page_token: &request.page_token,
-        ..Listing::default()
-    };
-    let page = resource::list(context, metadata, listing, |state, after, limit| {
-        resource::by_name(after, limit, |after, limit| {
-            state.node_classes(after, limit)
-        })
+    let listing = listing!("nodeClasses", "", request);
+    let page = resource::list_by_name(context, metadata, listing, |state, after, limit| {
+        state.node_classes(after, limit)
     })
     .await?;
     Ok(Response::new(ListNodeClassesResponse {
@@ -65,10 +59,7 @@ pub(super) async fn create(
         node_class: Some(class),
         request_id: request.request_id,
     };
-    match context.propose(Kind::CreateNodeClass(command)).await? {
-        Reply::NodeClass(class) => Ok(Response::new(*class)),
-        other => Err(unexpected(&other)),
-    }
+    respond(context.propose(Kind::CreateNodeClass(command)).await?)
 }
 
 /// Takes a declaration back.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 use trainyard_core::filter::Kind as FilterKind;
-use trainyard_core::{NodesQuery, Refusal, Reply, remarks};
+use trainyard_core::{NodesQuery, Refusal, remarks};
 use trainyard_proto::store::v1::{self as store, command::Kind};
 use trainyard_proto::v1::node_service_server::NodeService;
 use trainyard_proto::v1::{
@@ -16,12 +16,15 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::names::{NodeName, WorkspaceName};
 
-use super::{metrics, name, node_classes, required, resource, unexpected};
-use crate::access::Reader;
+use super::fields::{name, required};
+use super::reply::respond;
+use super::{node_classes, node_metrics, resource};
+use crate::auth::Reader;
 use crate::context::Context;
-use crate::front::client_name;
-use crate::page::Listing;
-use crate::{others, status};
+use crate::replica::peers;
+use crate::rpc::paging::Listing;
+use crate::rpc::router::client_name;
+use crate::rpc::status;
 
 /// Longest reason of a reservation.
 const MAX_REASON_BYTES: usize = 1_000;
@@ -112,10 +115,7 @@ impl NodeService for Nodes {
         let request = request.into_inner();
         let _: NodeName = name("name", &request.name)?;
         let command = store::RetryNode { name: request.name };
-        match self.0.propose(Kind::RetryNode(command)).await? {
-            Reply::Node(node) => Ok(Response::new(*node)),
-            other => Err(unexpected(&other)),
-        }
+        respond(self.0.propose(Kind::RetryNode(command)).await?)
     }
 
     async fn reserve_node(
@@ -138,7 +138,7 @@ impl NodeService for Nodes {
                 let text = "must be between zero and ten years";
                 return Err(status::invalid_field("deadline_after", text));
             }
-            let mut deadline = others::majority_time(&self.0).await;
+            let mut deadline = peers::majority_time(&self.0).await;
             deadline.seconds = deadline.seconds.saturating_add(after.seconds);
             reservation.deadline = Some(deadline);
         }
@@ -147,10 +147,7 @@ impl NodeService for Nodes {
             node: request.name,
             reservation: Some(reservation),
         };
-        match self.0.propose(Kind::ReserveNode(command)).await? {
-            Reply::Node(node) => Ok(Response::new(*node)),
-            other => Err(unexpected(&other)),
-        }
+        respond(self.0.propose(Kind::ReserveNode(command)).await?)
     }
 
     async fn unreserve_node(
@@ -163,10 +160,7 @@ impl NodeService for Nodes {
             node: request.name,
             start_time: request.start_time,
         };
-        match self.0.propose(Kind::UnreserveNode(command)).await? {
-            Reply::Node(node) => Ok(Response::new(*node)),
-            other => Err(unexpected(&other)),
-        }
+        respond(self.0.propose(Kind::UnreserveNode(command)).await?)
     }
 
     async fn mark_node_lost(
@@ -210,7 +204,9 @@ impl NodeService for Nodes {
     ) -> Result<Response<ListNodeMetricsResponse>, Status> {
         self.0.catch_up(request.metadata()).await?;
         let request = request.into_inner();
-        metrics::list(&self.0, &request).await.map(Response::new)
+        node_metrics::list(&self.0, &request)
+            .await
+            .map(Response::new)
     }
 
     async fn get_node_class(

@@ -13,11 +13,11 @@ use trainyard_core::{ListCursor, Listed, Reply, State};
 use trainyard_proto::store::v1::{self as store, command::Kind};
 use trainyard_shared::names::NameError;
 
-use super::{check_etag, name};
-use crate::access::Reader;
+use super::fields::{check_etag, name};
+use crate::auth::Reader;
 use crate::context::Context;
-use crate::page::{Listing, Paged, Pager};
-use crate::status;
+use crate::rpc::paging::{Listing, Paged, Pager};
+use crate::rpc::status;
 
 /// Resources that are looked at while the state is held: well below a millisecond.
 pub(super) const SCAN_BUDGET: usize = 256;
@@ -91,6 +91,33 @@ pub(super) async fn list<T: Paged>(
     })
 }
 
+/// The [`Listing`] of a request that has `page_size` and `page_token`, but no filter and no order.
+macro_rules! listing {
+    ($collection:literal, $parent:expr, $request:ident) => {
+        $crate::rpc::paging::Listing {
+            collection: $collection,
+            parent: $parent,
+            page_size: $request.page_size,
+            page_token: &$request.page_token,
+            ..Default::default()
+        }
+    };
+}
+pub(super) use listing;
+
+/// Returns one page of a short list that is ordered by name. `read` returns a limited number of items after a name.
+pub(super) async fn list_by_name<T: Paged>(
+    context: &Context,
+    metadata: &MetadataMap,
+    listing: Listing<'_>,
+    read: impl Fn(&State, &str, usize) -> Vec<T>,
+) -> Result<Page<T>, Status> {
+    list(context, metadata, listing, move |state, after, limit| {
+        by_name(after, limit, |after, limit| read(state, after, limit))
+    })
+    .await
+}
+
 /// A slice of a list that is kept in order of name and never long: `read` gives at most so many after a name.
 pub(super) fn by_name<T: Paged>(
     after: &ListCursor,
@@ -123,6 +150,12 @@ fn at_position(field: &str, error: &FilterError) -> Status {
         field,
         format!("at character {}: {}", error.position, error.message),
     )
+}
+
+/// The command that deletes a resource without force.
+pub(super) fn deletion(name: String, etag: String) -> store::Delete {
+    let force = false;
+    store::Delete { name, etag, force }
 }
 
 /// Proposes the deletion of one resource.

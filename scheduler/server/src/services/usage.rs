@@ -5,7 +5,7 @@ use std::sync::Arc;
 use prost::Message as _;
 use prost_types::Timestamp;
 use tonic::{Request, Response, Status};
-use trainyard_core::{Refusal, Reply, State, user_limits};
+use trainyard_core::{Refusal, State, user_limits};
 use trainyard_proto::store::v1::{self as store, command::Kind};
 use trainyard_proto::v1::usage_service_server::UsageService;
 use trainyard_proto::v1::{
@@ -15,10 +15,12 @@ use trainyard_proto::v1::{
 use trainyard_shared::names::{ExperimentName, QuotaName, WorkspaceName};
 use trainyard_shared::validate;
 
-use super::{check, check_etag, mask, name, required, unexpected};
-use crate::access::Reader;
+use super::fields::{check, check_etag, name, required};
+use super::reply::respond;
+use super::update_mask;
+use crate::auth::Reader;
 use crate::context::Context;
-use crate::status;
+use crate::rpc::status;
 
 /// What `UpdateQuota` can change.
 const MUTABLE: [&str; 7] = [
@@ -61,17 +63,14 @@ impl UsageService for Usages {
         check_etag(&quota.etag)?;
         let has_users = quota.each_user.is_some() || !quota.users.is_empty();
         let mask = request.update_mask.as_ref();
-        let mutable = mask::with_newer(mask, &MUTABLE, &user_limits::PATHS, has_users);
-        let (_, mask) = mask::named(mask, "Quota", &mutable)?;
+        let mutable = update_mask::with_newer(mask, &MUTABLE, &user_limits::PATHS, has_users);
+        let (_, mask) = update_mask::named(mask, "Quota", &mutable)?;
         check(&name, &validate::quota(&quota))?;
         let command = store::UpdateQuota {
             quota: Some(quota),
             update_mask: Some(mask),
         };
-        match self.0.propose(Kind::UpdateQuota(command)).await? {
-            Reply::Quota(quota) => Ok(Response::new(quota)),
-            other => Err(unexpected(&other)),
-        }
+        respond(self.0.propose(Kind::UpdateQuota(command)).await?)
     }
 
     async fn list_usages(

@@ -15,13 +15,13 @@ use trainyard_proto::v1::{
 use trainyard_shared::names::WorkspaceName;
 use trainyard_shared::validate;
 
-use super::{
-    check, check_etag, check_request_id, child, mask, name, required, resource, unexpected,
-};
-use crate::access;
+use super::fields::{check, check_etag, check_request_id, child, name, required};
+use super::reply::unexpected;
+use super::resource::listing;
+use super::{resource, update_mask};
+use crate::auth;
 use crate::context::{Context, new_uid};
-use crate::page::Listing;
-use crate::status;
+use crate::rpc::status;
 
 /// What `UpdateWorkspace` can change.
 const MUTABLE: [&str; 7] = [
@@ -56,7 +56,7 @@ impl Workspaces {
         wanted: &mut Workspace,
         changes_storage: bool,
     ) -> Result<(), Status> {
-        let Err(denied) = access::require(&self.0, Need::Role(Role::Operator), "") else {
+        let Err(denied) = auth::require(&self.0, Need::Role(Role::Operator), "") else {
             return Ok(());
         };
         self.0.catch_up(&MetadataMap::new()).await?;
@@ -96,7 +96,7 @@ impl WorkspaceService for Workspaces {
         workspace.name = name.to_string();
         workspace.uid = new_uid();
         // Decided here, so that the log holds it and every member does the same.
-        let default = crate::site_settings::in_force(&self.0).retention;
+        let default = crate::replica::site_settings::in_force(&self.0).retention;
         workspace.retention = workspace.retention.or(default);
         let command = Kind::CreateWorkspace(store::CreateWorkspace {
             workspace: Some(workspace),
@@ -128,14 +128,9 @@ impl WorkspaceService for Workspaces {
         request: Request<ListWorkspacesRequest>,
     ) -> Result<Response<ListWorkspacesResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        let listing = Listing {
-            collection: "workspaces",
-            page_size: request.page_size,
-            page_token: &request.page_token,
-            ..Listing::default()
-        };
-        let page = resource::list(&self.0, &metadata, listing, |state, after, limit| {
-            resource::by_name(after, limit, |after, limit| state.workspaces(after, limit))
+        let listing = listing!("workspaces", "", request);
+        let page = resource::list_by_name(&self.0, &metadata, listing, |state, after, limit| {
+            state.workspaces(after, limit)
         })
         .await?;
         Ok(Response::new(ListWorkspacesResponse {
@@ -153,9 +148,10 @@ impl WorkspaceService for Workspaces {
         let given = required("workspace", request.workspace)?;
         let name: WorkspaceName = name("workspace.name", &given.name)?;
         check_etag(&given.etag)?;
-        let (paths, mask) = mask::named(request.update_mask.as_ref(), "Workspace", &MUTABLE)?;
+        let (paths, mask) =
+            update_mask::named(request.update_mask.as_ref(), "Workspace", &MUTABLE)?;
         if OF_SITE.iter().any(|path| paths.contains(path)) {
-            access::require(&self.0, Need::Role(Role::Operator), "")?;
+            auth::require(&self.0, Need::Role(Role::Operator), "")?;
         }
         // What the mask leaves out is not looked at, so it can be anything.
         let mut workspace = Workspace {
@@ -204,11 +200,7 @@ impl WorkspaceService for Workspaces {
         request: Request<DeleteWorkspaceRequest>,
     ) -> Result<Response<()>, Status> {
         let request = request.into_inner();
-        let command = store::Delete {
-            name: request.name,
-            etag: request.etag,
-            ..store::Delete::default()
-        };
+        let command = resource::deletion(request.name, request.etag);
         resource::delete::<WorkspaceName>(&self.0, command, Kind::DeleteWorkspace).await?;
         Ok(Response::new(()))
     }

@@ -7,7 +7,7 @@ use trainyard_proto::v1::access_service_client::AccessServiceClient;
 use trainyard_proto::v1::job_service_client::JobServiceClient;
 use trainyard_proto::v1::watch_service_client::WatchServiceClient;
 use trainyard_proto::v1::*;
-use trainyard_scheduler::methods::{Audited, Callers, Method};
+use trainyard_scheduler::rpc::methods::{Audited, Callers, Method};
 
 use crate::common::{Group, furnish, job_request, within};
 

@@ -11,10 +11,10 @@ use trainyard_proto::store::v1::{Command, CreateWorkspace, command::Kind};
 use trainyard_proto::v1::Workspace;
 use trainyard_replication::transport::GrpcTransport;
 use trainyard_replication::{Handle, Member, Options, Replication};
-use trainyard_scheduler::changes::Changes;
 use trainyard_scheduler::config::{Config, Overrides};
-use trainyard_scheduler::machine::{Decision, Machine, SharedState};
-use trainyard_scheduler::run::Daemon;
+use trainyard_scheduler::daemon::run::Daemon;
+use trainyard_scheduler::replica::changes::Changes;
+use trainyard_scheduler::replica::state_machine::{Decision, Machine, SharedState};
 use trainyard_shared::tls::{Authority, Role};
 
 use crate::common::within;

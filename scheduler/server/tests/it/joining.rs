@@ -9,7 +9,7 @@ use trainyard_proto::v1::certificate_service_client::CertificateServiceClient;
 use trainyard_proto::v1::member_service_client::MemberServiceClient;
 use trainyard_proto::v1::*;
 use trainyard_scheduler::config::{Config, Overrides};
-use trainyard_scheduler::run::Daemon;
+use trainyard_scheduler::daemon::run::Daemon;
 use trainyard_shared::client::join::{JoinError, join, join_in_turn};
 use trainyard_shared::client::renewal::{renew, take_new};
 use trainyard_shared::tls::{self, Authority, JoinToken, Role, write_key};

@@ -4,9 +4,9 @@ use tonic::Code;
 use tonic::transport::Channel;
 use trainyard_proto::v1::member_service_client::MemberServiceClient;
 use trainyard_proto::v1::*;
+use trainyard_scheduler::admin::init::{IssueArgs, Subject, issue};
 use trainyard_scheduler::config::{Config, Overrides};
-use trainyard_scheduler::init::{IssueArgs, Subject, issue};
-use trainyard_scheduler::run::{Daemon, RunError};
+use trainyard_scheduler::daemon::run::{Daemon, RunError};
 
 use crate::common::{Group, create_job, furnish, get_job, within};
 

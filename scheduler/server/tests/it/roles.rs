@@ -13,7 +13,7 @@ use trainyard_proto::v1::access_service_client::AccessServiceClient;
 use trainyard_proto::v1::job_service_client::JobServiceClient;
 use trainyard_proto::v1::workspace_service_client::WorkspaceServiceClient;
 use trainyard_proto::v1::*;
-use trainyard_scheduler::methods::{Callers, Method};
+use trainyard_scheduler::rpc::methods::{Callers, Method};
 use trainyard_shared::rpc::unknown_fields::request_of;
 use trainyard_shared::rpc::wire_field::text_at;
 

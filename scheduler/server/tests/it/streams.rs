@@ -15,7 +15,7 @@ use trainyard_proto::v1::inside_service_client::InsideServiceClient;
 use trainyard_proto::v1::job_service_client::JobServiceClient;
 use trainyard_proto::v1::node_inside_service_server::{NodeInsideService, NodeInsideServiceServer};
 use trainyard_proto::v1::*;
-use trainyard_scheduler::certificates::admit;
+use trainyard_scheduler::pki::certificates::admit;
 use trainyard_shared::client::{CANCELLED_JOBS, RUNNING_JOB};
 use trainyard_shared::tls::{self, Authority, Server};
 

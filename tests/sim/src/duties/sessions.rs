@@ -1,4 +1,4 @@
-//! The leader's side of the agents' sessions, as `trainyard_scheduler::sessions` has it: who is welcomed, registered, told and heard.
+//! The leader's side of the agents' sessions, as `trainyard_scheduler::leader::sessions` has it: who is welcomed, registered, told and heard.
 
 use std::pin::pin;
 use std::sync::{Arc, PoisonError};
@@ -15,7 +15,7 @@ use trainyard_proto::store::v1::command::Kind;
 use trainyard_proto::v1::{
     AgentMessage, Hello, SchedulerMessage, Welcome, agent_message, scheduler_message,
 };
-use trainyard_scheduler::changes::Subscription;
+use trainyard_scheduler::replica::changes::Subscription;
 
 use super::{Desk, Duties, Duty, STOP_GRACE_MS};
 use crate::clock::MS;

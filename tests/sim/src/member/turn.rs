@@ -7,7 +7,7 @@ use trainyard_replication::engine::Outbox;
 use trainyard_replication::node::{Question, Role, StepError};
 use trainyard_replication::store::SnapshotSource;
 use trainyard_replication::{Applied, ProposeError, REMOVED, ReadError, member_of};
-use trainyard_scheduler::machine::Decision;
+use trainyard_scheduler::replica::state_machine::Decision;
 
 use super::{Doom, ELECTION_TICKS, Member, Process, Reader, SimJob, TICK, Waiter, Work};
 use crate::client::{Answer, Call, Shown};

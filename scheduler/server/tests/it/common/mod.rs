@@ -18,9 +18,9 @@ use trainyard_proto::v1::experiment_service_client::ExperimentServiceClient;
 use trainyard_proto::v1::job_service_client::JobServiceClient;
 use trainyard_proto::v1::workspace_service_client::WorkspaceServiceClient;
 use trainyard_proto::v1::*;
+use trainyard_scheduler::admin::init::{InitArgs, init};
 use trainyard_scheduler::config::{Config, Overrides};
-use trainyard_scheduler::init::{InitArgs, init};
-use trainyard_scheduler::run::{Daemon, RunError};
+use trainyard_scheduler::daemon::run::{Daemon, RunError};
 use trainyard_shared::tls::{Identity, Server};
 
 /// How long anything may take before a test gives up.

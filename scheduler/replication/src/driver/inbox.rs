@@ -1,0 +1,479 @@
+//! The bounded queue into the replication thread, which takes all that waits in one go.
+//!
+//! Callers never wait for the thread to be idle, and the thread takes all that has gathered with one swap under the lock: that
+//! is the group commit. It is woken only if it sleeps. Proposals and reads over the bounds are refused; peer messages over
+//! the bound make their sender wait, which slows the peer's stream down.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use tokio::sync::{Notify, oneshot, watch};
+
+use crate::engine::snapshot_encoder::Encoded;
+use crate::error::{ChangeError, InboundError, ProposeError, ReadError, TransferError};
+use crate::engine::state_machine::Applied;
+use crate::membership::{Change, Roster};
+use crate::node::Question;
+use crate::options::{Limits, Release};
+use crate::driver::status::Status;
+
+/// Changes of the membership that may wait. One at a time is carried out, the others are refused.
+const MAX_QUEUED_CHANGES: usize = 64;
+
+/// Where the answer to a proposal goes.
+pub(crate) type ProposeReply<O> = oneshot::Sender<Result<Applied<O>, ProposeError>>;
+/// Where the answer to a read goes.
+pub(crate) type ReadReply = oneshot::Sender<Result<u64, ReadError>>;
+/// Where the answer to a transfer goes.
+pub(crate) type TransferReply = oneshot::Sender<Result<(), TransferError>>;
+
+/// Where the answer to a snapshot goes.
+pub(crate) type SnapshotReply = oneshot::Sender<Result<(), InboundError>>;
+
+/// Where the answer to a change of the membership goes.
+pub(crate) type ChangeReply = oneshot::Sender<Result<Changed, ChangeError>>;
+
+/// A change of the membership that has happened.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Changed {
+    /// Raft id of the member that it made, if it made one.
+    pub raft_id: Option<u64>,
+    /// Everybody who belongs to the group now.
+    pub roster: Roster,
+}
+
+/// Something from a peer, in order.
+pub(crate) enum PeerInput {
+    /// A peer says where it is reached.
+    Introduction {
+        from: u64,
+        address: String,
+    },
+    Messages {
+        from: u64,
+        messages: Vec<Bytes>,
+    },
+    /// What the peer says of its software, at the beginning of a stream.
+    Release {
+        from: u64,
+        release: Release,
+    },
+    Snapshot {
+        from: u64,
+        message: Bytes,
+        data: Bytes,
+        reply: SnapshotReply,
+    },
+}
+
+/// Everything that gathered since the last look.
+pub(crate) struct Batch<O> {
+    pub(crate) proposals: Vec<(ProposeReply<O>, Vec<u8>)>,
+    pub(crate) reads: Vec<(ReadReply, Question)>,
+    pub(crate) peer: Vec<PeerInput>,
+    pub(crate) unreachable: BTreeSet<u64>,
+    pub(crate) gone: BTreeSet<u64>,
+    pub(crate) snapshots: BTreeMap<u64, bool>,
+    pub(crate) transfers: Vec<(Option<u64>, TransferReply)>,
+    pub(crate) encoded: Option<Encoded>,
+    pub(crate) changes: Vec<(Change, ChangeReply)>,
+    /// A peer says that this member was removed.
+    pub(crate) removed: bool,
+}
+
+impl<O> Default for Batch<O> {
+    fn default() -> Self {
+        Batch {
+            proposals: Vec::new(),
+            reads: Vec::new(),
+            peer: Vec::new(),
+            unreachable: BTreeSet::new(),
+            gone: BTreeSet::new(),
+            snapshots: BTreeMap::new(),
+            transfers: Vec::new(),
+            encoded: None,
+            changes: Vec::new(),
+            removed: false,
+        }
+    }
+}
+
+impl<O> Batch<O> {
+    fn is_empty(&self) -> bool {
+        self.proposals.is_empty()
+            && self.reads.is_empty()
+            && self.peer.is_empty()
+            && self.unreachable.is_empty()
+            && self.gone.is_empty()
+            && self.snapshots.is_empty()
+            && self.transfers.is_empty()
+            && self.encoded.is_none()
+            && self.changes.is_empty()
+            && !self.removed
+    }
+}
+
+struct State<O> {
+    batch: Batch<O>,
+    proposal_bytes: usize,
+    peer_bytes: usize,
+    /// The thread waits on the condition variable.
+    asleep: bool,
+    /// Somebody waits for room.
+    crowded: bool,
+    closed: bool,
+}
+
+/// See the module.
+pub(crate) struct Inbox<O> {
+    state: Mutex<State<O>>,
+    wake: Condvar,
+    room: Notify,
+    /// Peers' streams end when it says so.
+    hung_up: watch::Sender<bool>,
+    limits: Limits,
+}
+
+impl<O> Inbox<O> {
+    pub(crate) fn new(limits: Limits) -> Self {
+        Inbox {
+            state: Mutex::new(State {
+                batch: Batch::default(),
+                proposal_bytes: 0,
+                peer_bytes: 0,
+                asleep: false,
+                crowded: false,
+                closed: false,
+            }),
+            wake: Condvar::new(),
+            room: Notify::new(),
+            hung_up: watch::Sender::new(false),
+            limits,
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State<O>> {
+        // The state is consistent between any two statements that could panic.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn wake(&self, state: MutexGuard<'_, State<O>>) {
+        let asleep = state.asleep;
+        drop(state);
+        if asleep {
+            self.wake.notify_one();
+        }
+    }
+
+    /// Takes everything; waits for something until `deadline`. Gives `false` when the queue is closed.
+    pub(crate) fn take(&self, into: &mut Batch<O>, deadline: Instant) -> bool {
+        let mut state = self.lock();
+        while state.batch.is_empty() && !state.closed {
+            let left = deadline.saturating_duration_since(Instant::now());
+            if left.is_zero() {
+                break;
+            }
+            state.asleep = true;
+            state = self.sleep(state, left);
+            state.asleep = false;
+        }
+        std::mem::swap(&mut state.batch, into);
+        state.proposal_bytes = 0;
+        state.peer_bytes = 0;
+        let crowded = std::mem::take(&mut state.crowded);
+        let open = !state.closed;
+        drop(state);
+        if crowded {
+            self.room.notify_waiters();
+        }
+        open
+    }
+
+    fn sleep<'a>(
+        &'a self,
+        state: MutexGuard<'a, State<O>>,
+        left: Duration,
+    ) -> MutexGuard<'a, State<O>> {
+        match self.wake.wait_timeout(state, left) {
+            Ok((state, _)) => state,
+            Err(poisoned) => poisoned.into_inner().0,
+        }
+    }
+
+    /// Lets nothing more in; what waits is dropped by the thread.
+    pub(crate) fn close(&self) {
+        let mut state = self.lock();
+        state.closed = true;
+        self.wake(state);
+        self.room.notify_waiters();
+        self.hang_up();
+    }
+
+    /// Ends the peers' streams and lets no new ones begin.
+    pub(crate) fn hang_up(&self) {
+        self.hung_up.send_replace(true);
+    }
+
+    pub(crate) fn propose(
+        &self,
+        command: Vec<u8>,
+        reply: ProposeReply<O>,
+    ) -> Result<(), ProposeError> {
+        let mut state = self.lock();
+        if state.closed {
+            return Err(ProposeError::Stopped);
+        }
+        let bytes = state.proposal_bytes + command.len();
+        if state.batch.proposals.len() >= self.limits.max_queued_proposals
+            || bytes > self.limits.max_queued_proposal_bytes
+        {
+            return Err(ProposeError::Overloaded);
+        }
+        state.proposal_bytes = bytes;
+        state.batch.proposals.push((reply, command));
+        self.wake(state);
+        Ok(())
+    }
+
+    pub(crate) fn read(&self, reply: ReadReply, question: Question) -> Result<(), ReadError> {
+        let mut state = self.lock();
+        if state.closed {
+            return Err(ReadError::Stopped);
+        }
+        if state.batch.reads.len() >= self.limits.max_queued_reads {
+            return Err(ReadError::Overloaded);
+        }
+        state.batch.reads.push((reply, question));
+        self.wake(state);
+        Ok(())
+    }
+
+    pub(crate) fn transfer(
+        &self,
+        to: Option<u64>,
+        reply: TransferReply,
+    ) -> Result<(), TransferError> {
+        let mut state = self.lock();
+        if state.closed {
+            return Err(TransferError::Stopped);
+        }
+        state.batch.transfers.push((to, reply));
+        self.wake(state);
+        Ok(())
+    }
+
+    /// Puts an encoded snapshot in.
+    pub(crate) fn encoded(&self, encoded: Encoded) {
+        let mut state = self.lock();
+        if !state.closed {
+            state.batch.encoded = Some(encoded);
+            self.wake(state);
+        }
+    }
+
+    pub(crate) async fn put_change(&self, change: Change) -> Result<Changed, ChangeError> {
+        let (reply, answer) = oneshot::channel();
+        {
+            let mut state = self.lock();
+            if state.closed {
+                return Err(ChangeError::Stopped);
+            }
+            if state.batch.changes.len() >= MAX_QUEUED_CHANGES {
+                return Err(ChangeError::UnderWay);
+            }
+            state.batch.changes.push((change, reply));
+            self.wake(state);
+        }
+        answer.await.unwrap_or(Err(ChangeError::Stopped))
+    }
+
+    /// Puts something from a peer in; waits while there is no room. A snapshot's data counts as taken already.
+    pub(crate) async fn peer(&self, input: PeerInput) -> Result<(), InboundError> {
+        let bytes = match &input {
+            PeerInput::Messages { messages, .. } => messages.iter().map(Bytes::len).sum(),
+            PeerInput::Release { release, .. } => release.version.len(),
+            PeerInput::Snapshot { message, .. } => message.len(),
+            PeerInput::Introduction { address, .. } => address.len(),
+        };
+        loop {
+            let room = self.room.notified();
+            tokio::pin!(room);
+            {
+                let mut state = self.lock();
+                if state.closed {
+                    return Err(InboundError::Stopped);
+                }
+                // Anything fits into an empty queue.
+                if state.peer_bytes == 0
+                    || state.peer_bytes + bytes <= self.limits.max_queued_peer_bytes
+                {
+                    state.peer_bytes += bytes;
+                    state.batch.peer.push(input);
+                    self.wake(state);
+                    return Ok(());
+                }
+                state.crowded = true;
+                // Registered under the lock, so that the thread's notice cannot be missed.
+                room.as_mut().enable();
+            }
+            room.await;
+        }
+    }
+}
+
+/// What a transport reports back.
+pub(crate) trait ReportSink: Send + Sync {
+    fn unreachable(&self, peer: u64);
+    fn gone(&self, peer: u64);
+    fn snapshot(&self, peer: u64, arrived: bool);
+    fn removed(&self);
+}
+
+impl<O: Send> ReportSink for Inbox<O> {
+    fn unreachable(&self, peer: u64) {
+        let mut state = self.lock();
+        if state.batch.unreachable.insert(peer) {
+            self.wake(state);
+        }
+    }
+
+    fn gone(&self, peer: u64) {
+        let mut state = self.lock();
+        state.batch.gone.insert(peer);
+        self.wake(state);
+    }
+
+    fn snapshot(&self, peer: u64, arrived: bool) {
+        let mut state = self.lock();
+        state.batch.snapshots.insert(peer, arrived);
+        self.wake(state);
+    }
+
+    fn removed(&self) {
+        let mut state = self.lock();
+        state.batch.removed = true;
+        self.wake(state);
+    }
+}
+
+/// What a server puts in.
+#[tonic::async_trait]
+pub(crate) trait PeerSink: Send + Sync {
+    async fn put(&self, input: PeerInput) -> Result<(), InboundError>;
+    async fn change(&self, change: Change) -> Result<Changed, ChangeError>;
+    fn hung_up(&self) -> watch::Receiver<bool>;
+}
+
+#[tonic::async_trait]
+impl<O: Send> PeerSink for Inbox<O> {
+    async fn put(&self, input: PeerInput) -> Result<(), InboundError> {
+        self.peer(input).await
+    }
+
+    async fn change(&self, change: Change) -> Result<Changed, ChangeError> {
+        self.put_change(change).await
+    }
+
+    fn hung_up(&self) -> watch::Receiver<bool> {
+        self.hung_up.subscribe()
+    }
+}
+
+/// The way in for what comes from peers.
+#[derive(Clone)]
+pub struct Inbound {
+    sink: Arc<dyn PeerSink>,
+    status: watch::Receiver<Status>,
+    raft_id: u64,
+    max_snapshot_bytes: u64,
+}
+
+impl Inbound {
+    pub(crate) fn new<O: Send + 'static>(
+        inbox: Arc<Inbox<O>>,
+        status: watch::Receiver<Status>,
+        raft_id: u64,
+    ) -> Self {
+        Inbound {
+            max_snapshot_bytes: inbox.limits.max_snapshot_bytes,
+            sink: inbox,
+            status,
+            raft_id,
+        }
+    }
+
+    /// Takes messages from a peer, in order; waits while too much is queued.
+    pub async fn messages(&self, from: u64, messages: Vec<Bytes>) -> Result<(), InboundError> {
+        self.sink.put(PeerInput::Messages { from, messages }).await
+    }
+
+    /// Takes what a peer says of its software.
+    pub async fn release(&self, from: u64, release: Release) -> Result<(), InboundError> {
+        self.sink.put(PeerInput::Release { from, release }).await
+    }
+
+    /// This member's raft id.
+    pub fn raft_id(&self) -> u64 {
+        self.raft_id
+    }
+
+    /// What the member says about itself.
+    pub fn status(&self) -> watch::Receiver<Status> {
+        self.status.clone()
+    }
+
+    /// A peer says where it is reached.
+    pub async fn introduction(&self, from: u64, address: String) -> Result<(), InboundError> {
+        let input = PeerInput::Introduction { from, address };
+        self.sink.put(input).await
+    }
+
+    /// Changes the membership: [`crate::Handle::change`].
+    pub async fn change(&self, change: Change) -> Result<Changed, ChangeError> {
+        self.sink.change(change).await
+    }
+
+    /// Takes a whole snapshot from a peer; resolves when it is on the disk, or was not needed any more.
+    pub async fn snapshot(
+        &self,
+        from: u64,
+        message: Bytes,
+        data: Bytes,
+    ) -> Result<(), InboundError> {
+        self.check_snapshot_size(data.len() as u64)?;
+        let (reply, answer) = oneshot::channel();
+        self.sink
+            .put(PeerInput::Snapshot {
+                from,
+                message,
+                data,
+                reply,
+            })
+            .await?;
+        answer.await.unwrap_or(Err(InboundError::Stopped))
+    }
+
+    /// Resolves when the peers' streams must end: [`crate::Handle::hang_up_peers`], or the end of replication.
+    pub async fn hung_up(&self) {
+        let mut hung_up = self.sink.hung_up();
+        // An error means that the member is gone.
+        let _ = hung_up.wait_for(|hung_up| *hung_up).await;
+    }
+
+    /// Whether a snapshot of this size would be taken.
+    pub fn check_snapshot_size(&self, bytes: u64) -> Result<(), InboundError> {
+        let limit = self.max_snapshot_bytes;
+        match bytes <= limit {
+            true => Ok(()),
+            false => Err(InboundError::TooLarge { bytes, limit }),
+        }
+    }
+}
+
+impl std::fmt::Debug for Inbound {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Inbound").finish_non_exhaustive()
+    }
+}

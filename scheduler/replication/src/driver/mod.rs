@@ -1,0 +1,506 @@
+//! The replication thread: the clock, the queue and the transport around an [`Engine`].
+//!
+//! It takes everything that has gathered, does what follows from it, answers, and looks again: one write and one sync per look, however
+//! much has gathered. It sleeps only when there is nothing to do. It decides nothing. Snapshots are encoded on a thread of their own.
+//!
+//! A disk may hang, and a command may take long. The thread leaves its seat while it works on a [`crate::Job`], and when a tick is due
+//! before it is back, a second thread sits down for a moment: it ticks, hears the peers and speaks to them. So a busy member is never
+//! taken for a dead one. As a rule the first one is back in time, and the second has only looked at the clock.
+
+pub(crate) mod handle;
+pub(crate) mod inbox;
+pub(crate) mod status;
+pub(crate) mod timings;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, TryLockError, mpsc};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use tokio::sync::watch;
+
+use crate::engine::snapshot_encoder::EncodeJob;
+use crate::engine::{Engine, Outbox};
+use crate::error::{ChangeError, FatalError, InboundError, ReadError, TransferError};
+use crate::failpoint::reach;
+use crate::driver::inbox::{Batch, ChangeReply, Changed, Inbox, PeerInput, ProposeReply, ReadReply, SnapshotReply, TransferReply};
+use crate::engine::job::{Done, Job};
+use crate::engine::state_machine::StateMachine;
+use crate::membership::member_of;
+use crate::node::{Changing, Role, StepError};
+use crate::options::Release;
+use crate::transport::peer_directory::PeerDirectory;
+use crate::driver::status::{Run, Status};
+use crate::store::{Disk, SnapshotSource};
+use crate::driver::timings::Times;
+use crate::transport::Transport;
+
+/// The engine with the tokens of the driver.
+pub(crate) type DriverEngine<S, D> =
+    Engine<S, D, ProposeReply<<S as StateMachine>::Outcome>, ReadReply>;
+
+struct PendingTransfer {
+    to: u64,
+    deadline: Instant,
+    reply: TransferReply,
+}
+
+struct PendingChange {
+    changing: Changing,
+    reply: ChangeReply,
+}
+
+/// What waits for an event of the group.
+#[derive(Default)]
+pub(crate) struct Pending {
+    transfers: Vec<PendingTransfer>,
+    changes: Vec<PendingChange>,
+    /// Peers whose snapshots are on their way to the disk, and what became of the announcements.
+    snapshots: Vec<(SnapshotReply, Result<(), InboundError>)>,
+}
+
+/// What whoever has the seat works with: see the module.
+pub(crate) struct Driver<S: StateMachine, D: Disk, T> {
+    pub(crate) member_id: u64,
+    pub(crate) times: Arc<Times>,
+    pub(crate) engine: DriverEngine<S, D>,
+    pub(crate) inbox: Arc<Inbox<S::Outcome>>,
+    pub(crate) outbox: Grouping<T>,
+    pub(crate) status: watch::Sender<Status>,
+    pub(crate) tick: Duration,
+    pub(crate) next_tick: Instant,
+    /// How long a transfer of leadership may take.
+    pub(crate) transfer_timeout: Duration,
+    /// What each member said of its software last.
+    pub(crate) releases: BTreeMap<u64, Release>,
+    pub(crate) directory: PeerDirectory,
+    /// The roster that the status shows.
+    pub(crate) published: u64,
+    pub(crate) pending: Pending,
+    /// What the stand-in met, and the thread must end with.
+    pub(crate) failure: Option<FatalError>,
+}
+
+type Seat<S, D, T> = Mutex<Driver<S, D, T>>;
+
+/// Runs until the queue is closed or something fatal happens.
+pub(crate) fn run<S: StateMachine, D: Disk, T: Transport>(
+    seat: &Seat<S, D, T>,
+    tick: Duration,
+) -> Result<(), FatalError> {
+    thread::scope(|scope| {
+        let (end, ended) = mpsc::channel();
+        thread::Builder::new()
+            .name("replication-2".to_owned())
+            .spawn_scoped(scope, move || stand_in(seat, tick, &ended))
+            .map_err(|error| FatalError::Bug(format!("cannot start a thread: {error}")))?;
+        let result = work(seat);
+        drop(end);
+        result
+    })
+}
+
+fn work<S: StateMachine, D: Disk, T: Transport>(seat: &Seat<S, D, T>) -> Result<(), FatalError> {
+    let mut driver = sit_down(seat)?;
+    driver.introduce();
+    let mut busy = true;
+    loop {
+        let deadline = if busy {
+            Instant::now()
+        } else {
+            driver.next_tick
+        };
+        if !driver.serve(deadline)? {
+            driver.abandon();
+            return Ok(());
+        }
+        busy = false;
+        while let Some(job) = driver.take_job() {
+            let (upkeep, applies) = (job.is_upkeep(), job.applies());
+            drop(driver);
+            let begun = Instant::now();
+            let done = job.run();
+            let took = begun.elapsed();
+            let done = done.in_time(took);
+            driver = sit_down(seat)?;
+            match applies {
+                true => driver.times.applies.observe(took),
+                false if upkeep => {}
+                false => driver.times.writes.observe(took),
+            }
+            driver.finish(done)?;
+            if upkeep || Instant::now() >= driver.next_tick {
+                busy = true;
+                break;
+            }
+        }
+    }
+}
+
+/// Serves at each tick for which nobody sits.
+fn stand_in<S: StateMachine, D: Disk, T: Transport>(
+    seat: &Seat<S, D, T>,
+    tick: Duration,
+    ended: &mpsc::Receiver<()>,
+) {
+    while ended.recv_timeout(tick) == Err(mpsc::RecvTimeoutError::Timeout) {
+        let mut driver = match seat.try_lock() {
+            Ok(driver) => driver,
+            Err(TryLockError::WouldBlock) => continue,
+            Err(TryLockError::Poisoned(_)) => return,
+        };
+        let now = Instant::now();
+        if driver.failure.is_none() && now >= driver.next_tick {
+            // A closed queue is for the other thread.
+            driver.failure = driver.serve(now).err();
+        }
+    }
+}
+
+fn sit_down<S: StateMachine, D: Disk, T: Transport>(
+    seat: &Seat<S, D, T>,
+) -> Result<MutexGuard<'_, Driver<S, D, T>>, FatalError> {
+    let mut driver = seat
+        .lock()
+        .map_err(|_| FatalError::Bug("the second thread broke down".to_owned()))?;
+    match driver.failure.take() {
+        Some(failure) => Err(failure),
+        None => Ok(driver),
+    }
+}
+
+impl<S: StateMachine, D: Disk, T: Transport> Driver<S, D, T> {
+    /// Takes what has gathered, or waits for something until `deadline`, and does what can be done at once. `false`: the queue is closed.
+    fn serve(&mut self, deadline: Instant) -> Result<bool, FatalError> {
+        let mut batch = Batch::default();
+        if !self.inbox.take(&mut batch, deadline) {
+            return Ok(false);
+        }
+        self.feed(batch)?;
+        let now = Instant::now();
+        let ticked = now >= self.next_tick;
+        if ticked {
+            self.engine.tick();
+            self.next_tick += self.tick;
+            if self.next_tick < now {
+                // This member was held up. Time that it slept through says nothing about its peers.
+                self.next_tick = now + self.tick;
+            }
+        }
+        let looked = self.engine.look(&mut self.outbox);
+        self.conclude(looked, ticked)?;
+        Ok(true)
+    }
+
+    fn take_job(&mut self) -> Option<Job<S, D, ProposeReply<S::Outcome>>> {
+        let job = self.engine.take_job(&mut self.outbox);
+        if let Some(job) = self.engine.take_encode_job() {
+            self.encode(job);
+        }
+        job
+    }
+
+    fn finish(&mut self, done: Done<S, D, ProposeReply<S::Outcome>>) -> Result<(), FatalError> {
+        let finished = self.engine.finish(done, &mut self.outbox);
+        self.conclude(finished, false)
+    }
+
+    /// Tells everybody what came of it.
+    fn conclude(&mut self, looked: Result<(), FatalError>, ticked: bool) -> Result<(), FatalError> {
+        if let Err(error) = looked {
+            // Whoever had this member removed waits for an answer.
+            self.settle_changes();
+            return Err(error);
+        }
+        self.answer()?;
+        self.settle_transfers();
+        self.settle_changes();
+        self.introduce();
+        self.publish(ticked);
+        Ok(())
+    }
+
+    /// Hands over what has gathered. Peers first: their news decides what a proposal meets.
+    fn feed(&mut self, batch: Batch<S::Outcome>) -> Result<(), FatalError> {
+        if batch.removed {
+            self.engine.told_removed();
+        }
+        for peer in batch.unreachable {
+            self.engine.report_unreachable(peer);
+        }
+        for peer in batch.gone {
+            self.engine.report_gone(peer);
+        }
+        for (peer, arrived) in batch.snapshots {
+            self.engine.report_snapshot(peer, arrived);
+        }
+        if let Some(encoded) = batch.encoded {
+            self.engine.encoded(encoded);
+        }
+        for input in batch.peer {
+            match input {
+                PeerInput::Messages { from, messages } => {
+                    for message in messages {
+                        // Refused messages are logged; nobody waits for an answer to them.
+                        let _ = tolerate(self.engine.step(from, &message))?;
+                    }
+                }
+                PeerInput::Release { from, release } => {
+                    self.releases.insert(member_of(from), release);
+                }
+                PeerInput::Snapshot {
+                    from,
+                    message,
+                    data,
+                    reply,
+                } => {
+                    let taken = tolerate(self.engine.step_snapshot(from, &message, data))?;
+                    self.pending.snapshots.push((reply, taken));
+                }
+                PeerInput::Introduction { from, address } => {
+                    self.directory.introduce(self.engine.node(), from, &address);
+                }
+            }
+        }
+        if !batch.proposals.is_empty() {
+            self.engine.propose(batch.proposals);
+        }
+        for (reply, question) in batch.reads {
+            self.engine.read(reply, question);
+        }
+        for (to, reply) in batch.transfers {
+            match self.engine.transfer(to) {
+                Ok(to) => self.pending.transfers.push(PendingTransfer {
+                    to,
+                    deadline: Instant::now() + self.transfer_timeout,
+                    reply,
+                }),
+                Err(error) => {
+                    let _ = reply.send(Err(error));
+                }
+            }
+        }
+        for (change, reply) in batch.changes {
+            match self.engine.change(&change) {
+                Ok(changing) => self.pending.changes.push(PendingChange { changing, reply }),
+                Err(error) => {
+                    let _ = reply.send(Err(error));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Encodes a snapshot on a thread of its own. One that fails is made up for by the next.
+    fn encode(&self, job: EncodeJob) {
+        let index = job.position().index;
+        let inbox = Arc::downgrade(&self.inbox);
+        let spawned = std::thread::Builder::new()
+            .name("snapshot".to_owned())
+            .spawn(move || {
+                let begun = Instant::now();
+                let encoded = job.run().in_time(begun.elapsed());
+                if let Some(inbox) = inbox.upgrade() {
+                    inbox.encoded(encoded);
+                }
+            });
+        if let Err(error) = spawned {
+            tracing::error!(index, %error, "cannot start a thread to encode a snapshot");
+        }
+    }
+
+    /// Tells the transport of changed members.
+    fn introduce(&mut self) {
+        let node = self.engine.node();
+        let Some(peers) = self.directory.changed(node) else {
+            return;
+        };
+        let own = node.raft_id();
+        let address = node.roster().get(own).map_or("", |peer| &peer.address);
+        self.outbox.transport.connect(own, address, &peers);
+    }
+
+    /// Sends results to those who wait; whoever went away misses nothing.
+    fn answer(&mut self) -> Result<(), FatalError> {
+        let results = self.engine.take_results();
+        if !results.proposals.is_empty() {
+            reach("answer")?;
+        }
+        for (reply, result) in results.proposals {
+            let _ = reply.send(result);
+        }
+        for (reply, result) in results.reads {
+            let _ = reply.send(result);
+        }
+        if !self.engine.is_receiving() {
+            for (reply, taken) in self.pending.snapshots.drain(..) {
+                let _ = reply.send(taken);
+            }
+        }
+        Ok(())
+    }
+
+    fn settle_transfers(&mut self) {
+        let transfers = &mut self.pending.transfers;
+        if transfers.is_empty() {
+            return;
+        }
+        let now = Instant::now();
+        let leads = self.engine.node().is_leader();
+        let mut late = false;
+        for transfer in transfers.extract_if(.., |transfer| !leads || transfer.deadline <= now) {
+            late |= leads;
+            let result = match leads {
+                false => Ok(()),
+                true => Err(TransferError::TimedOut { to: transfer.to }),
+            };
+            let _ = transfer.reply.send(result);
+        }
+        if late {
+            self.engine.abort_transfer();
+        }
+        // One that has just joined ignores the request until it has applied that it votes: it is asked again.
+        if let Some(transfer) = transfers.first()
+            && !self.engine.node().is_transferring()
+        {
+            let _ = self.engine.transfer(Some(transfer.to));
+        }
+    }
+
+    fn settle_changes(&mut self) {
+        let node = self.engine.node();
+        let mut waiting = Vec::new();
+        for change in self.pending.changes.drain(..) {
+            let Some(result) = node.change_result(&change.changing) else {
+                waiting.push(change);
+                continue;
+            };
+            let changed = result.map(|()| Changed {
+                raft_id: change.changing.born,
+                roster: node.roster().clone(),
+            });
+            // Whoever asked may have gone away.
+            let _ = change.reply.send(changed);
+        }
+        self.pending.changes = waiting;
+    }
+
+    fn abandon(&mut self) {
+        let pending = std::mem::take(&mut self.pending);
+        // Dropping a proposal's reply tells its waiter that replication stopped.
+        let (_, reads) = self.engine.abandon();
+        for reply in reads {
+            let _ = reply.send(Err(ReadError::Stopped));
+        }
+        for change in pending.changes {
+            let _ = change.reply.send(Err(ChangeError::Stopped));
+        }
+        for transfer in pending.transfers {
+            let _ = transfer.reply.send(Err(TransferError::Stopped));
+        }
+    }
+
+    fn publish(&mut self, ticked: bool) {
+        let node = self.engine.node();
+        let changed = {
+            let known = self.status.borrow();
+            let urgent = known.role != node.role()
+                || known.term != node.term()
+                || known.leader != node.leader()
+                || known.ready != node.is_ready()
+                || self.published != node.roster_version();
+            // The rest is for people and metrics; waking every watcher at every commit would cost more than it tells.
+            urgent || ticked
+        };
+        if !changed {
+            return;
+        }
+        self.published = self.engine.node().roster_version();
+        let status = self.describe(Run::Running);
+        self.status.send_if_modified(|known| {
+            let changed = *known != status;
+            *known = status;
+            changed
+        });
+    }
+
+    pub(crate) fn describe(&self, run: Run) -> Status {
+        describe(self.member_id, &self.engine, &self.releases, run)
+    }
+}
+
+/// The status of an engine.
+pub(crate) fn describe<S: StateMachine, D: Disk>(
+    member_id: u64,
+    engine: &DriverEngine<S, D>,
+    releases: &BTreeMap<u64, Release>,
+    run: Run,
+) -> Status {
+    let node = engine.node();
+    let running = run == Run::Running;
+    Status {
+        member_id,
+        raft_id: node.raft_id(),
+        role: if running { node.role() } else { Role::Follower },
+        term: node.term(),
+        leader: node.leader(),
+        ready: running && node.is_ready(),
+        applied: node.applied_index(),
+        committed: node.committed_index(),
+        last_index: node.last_index(),
+        first_index: node.first_index(),
+        snapshot_index: node.snapshot_index(),
+        members: node.members(),
+        releases: releases.clone(),
+        log_bytes: node.log_bytes(),
+        disk_bytes: engine.disk_bytes(),
+        run,
+    }
+}
+
+/// A refused message is worth a line in the log; only a fatal one ends the thread.
+fn tolerate(stepped: Result<(), StepError>) -> Result<Result<(), InboundError>, FatalError> {
+    match stepped {
+        Ok(()) => Ok(Ok(())),
+        Err(StepError::Fatal(error)) => Err(error),
+        Err(StepError::Refused(error)) => {
+            tracing::warn!(%error, "refused a message from a peer");
+            Ok(Err(error))
+        }
+    }
+}
+
+/// Groups messages by peer, so that each peer gets one batch per turn.
+pub(crate) struct Grouping<T> {
+    pub(crate) transport: T,
+    groups: Vec<(u64, Vec<Bytes>)>,
+}
+
+impl<T> Grouping<T> {
+    pub(crate) fn new(transport: T) -> Self {
+        Grouping {
+            transport,
+            groups: Vec::new(),
+        }
+    }
+}
+
+impl<T: Transport> Outbox for Grouping<T> {
+    fn message(&mut self, to: u64, message: Bytes) {
+        match self.groups.iter_mut().find(|(peer, _)| *peer == to) {
+            Some((_, messages)) => messages.push(message),
+            None => self.groups.push((to, vec![message])),
+        }
+    }
+
+    fn snapshot(&mut self, to: u64, message: Bytes, source: SnapshotSource) {
+        self.transport.send_snapshot(to, message, source);
+    }
+
+    fn flush(&mut self) {
+        for (to, messages) in self.groups.drain(..) {
+            self.transport.send(to, messages);
+        }
+    }
+}

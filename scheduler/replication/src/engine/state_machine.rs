@@ -1,0 +1,41 @@
+//! The state machine that the replicated log drives: the daemon's state, seen through three calls.
+
+use crate::engine::snapshot_encoder::Encode;
+
+/// One committed command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AppliedEntry<'a> {
+    /// Its index in the log; rises, with gaps.
+    pub index: u64,
+    /// The term of the leader that proposed it.
+    pub term: u64,
+    /// The command, as it was proposed.
+    pub command: &'a [u8],
+}
+
+/// The state that the log drives. Called from the replication thread only, which does nothing else meanwhile: no call may
+/// wait for anything.
+pub trait StateMachine: Send + 'static {
+    /// What applying one command gives.
+    type Outcome: Send + 'static;
+
+    /// Applies committed commands in order and gives one outcome for each. Must be deterministic: same log, same state, on every
+    /// member. One call takes a whole batch, so that a lock is taken once.
+    fn apply(&mut self, entries: &[AppliedEntry<'_>]) -> Vec<Self::Outcome>;
+
+    /// Captures the whole state as it is now, for a snapshot. Must take milliseconds, however large the state is: what costs
+    /// time belongs into the encoding, which runs elsewhere while entries are applied. Equal states give equal bytes.
+    fn capture(&self) -> Encode;
+
+    /// Replaces the whole state by one that was captured at `index`; the error says why it cannot.
+    fn restore(&mut self, index: u64, bytes: &[u8]) -> Result<(), String>;
+}
+
+/// A command that was proposed here is on a majority's disks and applied.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Applied<O> {
+    /// Its index in the log.
+    pub index: u64,
+    /// What applying it gave.
+    pub outcome: O,
+}

@@ -1,0 +1,42 @@
+//! The results of a node's inputs: peer messages, membership changes, proposals and reads.
+
+use crate::error::{FatalError, InboundError, ProposeError, ReadError};
+
+/// What a message from a peer led to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum StepError {
+    /// It was refused; nothing has changed.
+    Refused(InboundError),
+    /// It proves that this member must stop.
+    Fatal(FatalError),
+}
+
+/// A change that is in the log and not finished yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Changing {
+    /// Its entry.
+    pub position: Position,
+    /// Raft id of the member that it makes, if it makes one.
+    pub born: Option<u64>,
+}
+
+/// Tokens that came back without a committed entry.
+#[derive(Debug)]
+pub struct Answers<P, R> {
+    /// Proposals that failed.
+    pub proposals: Vec<(P, ProposeError)>,
+    /// Reads that may be served now, with the index that was confirmed.
+    pub reads: Vec<(R, u64)>,
+    /// Reads that failed.
+    pub failed_reads: Vec<(R, ReadError)>,
+}
+
+impl<P, R> Default for Answers<P, R> {
+    fn default() -> Self {
+        Answers {
+            proposals: Vec::new(),
+            reads: Vec::new(),
+            failed_reads: Vec::new(),
+        }
+    }
+}

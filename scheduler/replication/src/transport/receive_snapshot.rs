@@ -1,0 +1,176 @@
+//! Receives a snapshot piece by piece, checks it, and keeps what has arrived for a while when the transfer breaks.
+//!
+//! One snapshot at a time takes memory here, never more than the limit on its size. What is kept counts for exactly the snapshot
+//! that it belongs to; any other replaces it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use raft::eraftpb::Message;
+use tokio::sync::{Mutex, OwnedMutexGuard};
+use tonic::{Status, Streaming};
+use trainyard_proto::v1::{SnapshotChunk, SnapshotHeader};
+
+use crate::decode;
+
+/// Largest piece that is taken.
+const MAX_CHUNK_BYTES: usize = 1024 * 1024;
+/// How long a part is kept for its sender to go on.
+const KEPT: Duration = Duration::from_secs(300);
+
+/// Which snapshot it is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Identity {
+    index: u64,
+    term: u64,
+    total_bytes: u64,
+    crc32: u32,
+}
+
+impl Identity {
+    fn of(header: &SnapshotHeader) -> Result<Self, Status> {
+        let message = decode::parse::<Message>(&header.message)
+            .map_err(|error| Status::invalid_argument(format!("the announcement: {error}")))?;
+        let metadata = message.get_snapshot().get_metadata();
+        Ok(Identity {
+            index: metadata.index,
+            term: metadata.term,
+            total_bytes: header.total_bytes,
+            crc32: header.crc32,
+        })
+    }
+}
+
+#[derive(Debug)]
+struct Part {
+    identity: Identity,
+    data: BytesMut,
+    /// Counts transfers, so that a part that was continued is not dropped for its old age.
+    transfer: u64,
+}
+
+/// The place for one snapshot: see the module.
+#[derive(Debug, Default, Clone)]
+pub(super) struct Taking(Arc<Mutex<Option<Part>>>);
+
+/// The right to fill the place. When it is dropped before the end, the part stays for a while.
+pub(super) struct Turn {
+    place: Taking,
+    part: OwnedMutexGuard<Option<Part>>,
+}
+
+impl Taking {
+    /// Bytes of this snapshot that are there already.
+    pub(super) fn progress(&self, header: &SnapshotHeader) -> Result<u64, Status> {
+        let identity = Identity::of(header)?;
+        let part = self.0.try_lock().map_err(|_| busy())?;
+        Ok(part
+            .as_ref()
+            .filter(|part| part.identity == identity)
+            .map_or(0, |part| part.data.len() as u64))
+    }
+
+    /// Takes the place for this snapshot.
+    pub(super) fn begin(&self, header: &SnapshotHeader, offset: u64) -> Result<Turn, Status> {
+        let identity = Identity::of(header)?;
+        let mut place = self.0.clone().try_lock_owned().map_err(|_| busy())?;
+        let transfer = place.as_ref().map_or(0, |part| part.transfer) + 1;
+        let known = place
+            .take()
+            .filter(|part| part.identity == identity && offset > 0);
+        // What is announced is only a hint until it has arrived.
+        const FIRST_BYTES: u64 = 64 * 1024 * 1024;
+        let data = known.map_or_else(
+            || BytesMut::with_capacity(header.total_bytes.min(FIRST_BYTES) as usize),
+            |part| part.data,
+        );
+        *place = Some(Part {
+            identity,
+            data,
+            transfer,
+        });
+        Ok(Turn {
+            place: self.clone(),
+            part: place,
+        })
+    }
+}
+
+impl Turn {
+    /// Takes the rest of the snapshot. After an error what was good so far stays for the next transfer.
+    pub(super) async fn receive(
+        mut self,
+        first: SnapshotChunk,
+        mut stream: Streaming<SnapshotChunk>,
+    ) -> Result<Bytes, Status> {
+        let mut next = Some(first);
+        while let Some(chunk) = next {
+            self.add(&chunk)?;
+            next = stream.message().await?;
+        }
+        self.finish()
+    }
+
+    fn add(&mut self, chunk: &SnapshotChunk) -> Result<(), Status> {
+        let Some(part) = self.part.as_mut() else {
+            return Err(broken("it is gone"));
+        };
+        let there = part.data.len() as u64;
+        if chunk.offset != there || chunk.data.len() > MAX_CHUNK_BYTES {
+            return Err(broken("a gap between its pieces"));
+        }
+        if crc32fast::hash(&chunk.data) != chunk.crc32 {
+            return Err(broken("a piece's checksum does not match"));
+        }
+        if there + chunk.data.len() as u64 > part.identity.total_bytes {
+            return Err(broken("it is longer than announced"));
+        }
+        part.data.extend_from_slice(&chunk.data);
+        Ok(())
+    }
+
+    fn finish(&mut self) -> Result<Bytes, Status> {
+        let complete = |part: &Part| part.data.len() as u64 == part.identity.total_bytes;
+        if !self.part.as_ref().is_some_and(complete) {
+            return Err(broken("it ends too early"));
+        }
+        match self.part.take() {
+            Some(part) if crc32fast::hash(&part.data) == part.identity.crc32 => {
+                Ok(part.data.freeze())
+            }
+            _ => Err(broken("its checksum does not match")),
+        }
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        let Some(transfer) = self.part.as_ref().map(|part| part.transfer) else {
+            return;
+        };
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else {
+            *self.part = None;
+            return;
+        };
+        let place = Arc::downgrade(&self.place.0);
+        runtime.spawn(async move {
+            tokio::time::sleep(KEPT).await;
+            // A transfer that is under way has a number of its own.
+            if let Some(place) = place.upgrade()
+                && let Ok(mut part) = place.try_lock()
+                && part.as_ref().is_some_and(|part| part.transfer == transfer)
+            {
+                *part = None;
+            }
+        });
+    }
+}
+
+fn busy() -> Status {
+    Status::resource_exhausted("another snapshot is on its way here")
+}
+
+fn broken(what: &str) -> Status {
+    Status::data_loss(format!("the snapshot is broken: {what}"))
+}

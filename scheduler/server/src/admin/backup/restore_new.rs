@@ -1,0 +1,129 @@
+//! `restore --out`: a new group that begins with the state of a backup.
+//!
+//! The group gets an authority and an identity of its own, as `init` makes them, so that schedulers, agents and clients of the
+//! old one cannot speak to it. What cannot be true any more is settled by the rules that hold anyway: every node is lost until its
+//! agent comes with a new certificate, so that what ran is queued again, or ends if it was being ended. Nothing here may invent a
+//! rule of its own.
+
+use std::path::{Path, PathBuf};
+
+use prost_types::Timestamp;
+use trainyard_core::{State, levels};
+use trainyard_proto::store::v1::command::Kind;
+use trainyard_proto::store::v1::{LostNode, MarkNodesLost};
+use trainyard_proto::v1::NodeState;
+use trainyard_replication::{Member, Options};
+use trainyard_replication::store::seed;
+use trainyard_shared::outln;
+use trainyard_shared::tls::{TlsError, read_key};
+
+use super::file::{self, BackupError};
+use crate::admin::init::{self, InitArgs, InitError};
+use crate::pki::secrets::Keyring;
+
+/// Arguments of `restore --out`.
+#[derive(Debug)]
+pub struct RestoreArgs {
+    /// The backup.
+    pub file: PathBuf,
+    /// The `secrets.pem` of the old group.
+    pub secrets_key: Option<PathBuf>,
+    /// The new group.
+    pub group: InitArgs,
+}
+
+/// Why no group was made.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    /// The file cannot be used.
+    #[error(transparent)]
+    File(#[from] BackupError),
+    /// The key of the secrets cannot be used.
+    #[error("--secrets-key: {0}")]
+    Key(#[from] TlsError),
+    /// The new group cannot be made.
+    #[error(transparent)]
+    Init(#[from] InitError),
+}
+
+/// Makes the new group.
+pub fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
+    let (header, mut state) = file::read(&args.file)?;
+    let old_key = match &args.secrets_key {
+        Some(path) => Some((Keyring::read(path)?, read_key(path, "")?)),
+        None => None,
+    };
+    let lost = unopened(&state, old_key.as_ref().map(|(keyring, _)| keyring));
+    state.forget_authorities();
+    // A new log starts after index 1.
+    let index = state.index().max(1) + 1;
+    lose_all_nodes(&mut state, index, header.time.unwrap_or_default());
+    let bytes = bytes::Bytes::from(state.to_snapshot());
+    init::create(&args.group, None, |out, cluster_id| {
+        if let Some((_, text)) = &old_key {
+            init::add_secrets_key(&args.group, out, text)?;
+        }
+        for (id, _) in &args.group.members {
+            let options = options(&args.group, out, cluster_id, *id);
+            seed(&options, state.index(), bytes.clone()).map_err(|source| InitError::Data {
+                member: *id,
+                source: Box::new(source),
+            })?;
+        }
+        Ok(())
+    })?;
+    outln!(
+        "it begins with the state of {} at revision {}; what ran then is queued again. Stop the old group before you start this one, \
+         and give each node its new certificate first, or wait until its lease is over (lease_ms, 5 minutes by default): until then \
+         nodes of the old group go on with the same jobs",
+        args.file.display(),
+        header.index
+    );
+    outln!(
+        "it has a new authority and default settings: every user needs the new ca.pem, also with an API token. `restore --here` keeps \
+         the authority and the settings"
+    );
+    if let Some(first) = lost.first() {
+        eprintln!(
+            "warning: {} jobs and clusters have secrets that this group cannot open, {first} first: they fail. To keep them, remove {} \
+             and restore again with --secrets-key",
+            lost.len(),
+            args.group.out.display()
+        );
+    }
+    Ok(())
+}
+
+/// What has secrets that nobody in the new group can open.
+fn unopened(state: &State, keyring: Option<&Keyring>) -> Vec<String> {
+    let opens = |sealed| keyring.is_some_and(|keyring| keyring.open(sealed).is_ok());
+    state
+        .all_sealed_secrets()
+        .filter(|(_, sealed)| !opens(sealed))
+        .map(|(resource, _)| resource.to_owned())
+        .collect()
+}
+
+/// All nodes are lost as of the moment of the backup, so that nobody is charged for the time since.
+pub(super) fn lose_all_nodes(state: &mut State, index: u64, time: Timestamp) {
+    let nodes = state.nodes("", usize::MAX);
+    let connected = nodes.iter().filter(|node| node.state() != NodeState::Lost);
+    let lost = connected.map(|node| LostNode {
+        node: node.name.clone(),
+        session_epoch: node.session_epoch,
+    });
+    let command = Kind::MarkNodesLost(MarkNodesLost {
+        nodes: lost.collect(),
+    });
+    state.apply(index, &levels::command(command, time));
+}
+
+fn options(group: &InitArgs, out: &Path, cluster_id: &str, member_id: u64) -> Options {
+    let members = group.members.iter().map(|(id, address)| Member {
+        id: *id,
+        name: format!("members/{id}"),
+        address: address.clone(),
+    });
+    let data_dir = out.join(format!("members/{member_id}/data"));
+    Options::new(data_dir, cluster_id, member_id, members.collect())
+}

@@ -1,0 +1,208 @@
+//! API tokens: makes their values, and finds out whose one is.
+//!
+//! A value is `ty_ID_SECRET`. The state knows the id and the hash of the whole; 160 random bits cannot be guessed, so that a fast hash is
+//! enough. A value must never reach the log, the state or an error.
+
+use std::net::IpAddr;
+
+use http::HeaderMap;
+use http::header::AUTHORIZATION;
+use ring::digest::{SHA256, digest};
+use ring::rand::{SecureRandom as _, SystemRandom};
+use tonic::Status;
+use trainyard_core::access::TokenRefusal;
+use trainyard_proto::store::v1::Caller;
+
+use crate::context::Context;
+use crate::replica::peers;
+use crate::rpc::backpressure::Demand;
+use crate::rpc::status;
+
+/// What every value begins with, so that people and scanners of repositories know one when they see it.
+const PREFIX: &str = "ty_";
+/// Letters of an id: 60 bits.
+const ID_LEN: usize = 12;
+/// Letters of a secret: 160 bits.
+const SECRET_LEN: usize = 32;
+/// Five bits each. None can be taken for another, and none separates.
+const LETTERS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
+
+/// A new value of a token.
+#[derive(Debug)]
+pub struct NewToken {
+    /// Last segment of its name.
+    pub id: String,
+    /// For its holder alone.
+    pub value: String,
+    /// For the state.
+    pub hash: Vec<u8>,
+}
+
+impl NewToken {
+    /// For this user. The same request, by its id, gives the same token another value, so that the repeat of a create whose answer was
+    /// lost leaves no token behind that nobody has.
+    pub fn make(user: &str, request_id: &str) -> Result<Self, Status> {
+        let mut random = [0; ID_LEN + SECRET_LEN];
+        SystemRandom::new()
+            .fill(&mut random)
+            .map_err(|_| status::internal("the system gives no random bytes"))?;
+        let (id, secret) = random.split_at(ID_LEN);
+        let id = match request_id {
+            "" => letters(id),
+            _ => {
+                let asked = digest(&SHA256, format!("{user}\n{request_id}").as_bytes());
+                letters(asked.as_ref().get(..ID_LEN).unwrap_or(id))
+            }
+        };
+        let value = format!("{PREFIX}{id}_{}", letters(secret));
+        let hash = hash(&value);
+        Ok(Self { id, value, hash })
+    }
+}
+
+fn letters(bytes: &[u8]) -> String {
+    let letter = |byte: &u8| char::from(LETTERS[usize::from(byte % 32)]);
+    bytes.iter().map(letter).collect()
+}
+
+fn hash(value: &str) -> Vec<u8> {
+    digest(&SHA256, value.as_bytes()).as_ref().to_vec()
+}
+
+/// The id in a value, if it looks like one.
+fn id_of(value: &str) -> Option<&str> {
+    let (id, secret) = value.strip_prefix(PREFIX)?.split_once('_')?;
+    let is_plain = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    let is_one = id.len() == ID_LEN && secret.len() == SECRET_LEN;
+    (is_one && is_plain(id) && is_plain(secret)).then_some(id)
+}
+
+/// The API token behind a call that lasts, without its value.
+#[derive(Debug)]
+pub struct ShownToken {
+    id: String,
+    hash: Vec<u8>,
+}
+
+impl ShownToken {
+    /// Keeps what is needed to check this value again.
+    pub fn new(value: &str) -> Self {
+        Self {
+            id: id_of(value).unwrap_or_default().to_owned(),
+            hash: hash(value),
+        }
+    }
+
+    /// UNAUTHENTICATED if the token was deleted or has expired.
+    pub fn check(&self, context: &Context) -> Result<(), Status> {
+        let now = context.clock.now();
+        let found = context
+            .state()
+            .token_holder(&self.id, &self.hash, &now)
+            .map(drop);
+        found.map_err(|why| status::unauthenticated(why.to_string()))
+    }
+}
+
+/// The API token of a request: `authorization: Bearer VALUE`.
+pub fn bearer(headers: &HeaderMap) -> Option<&str> {
+    let (scheme, value) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    scheme
+        .eq_ignore_ascii_case("bearer")
+        .then_some(value.trim())
+}
+
+/// The name of the user whose API token this is. `from`: where the call comes from.
+///
+/// # Errors
+/// UNAUTHENTICATED with the reason.
+pub async fn sign_in(
+    context: &Context,
+    value: &str,
+    from: Option<IpAddr>,
+) -> Result<String, Status> {
+    let from = from.map_or_else(String::new, |address| address.to_string());
+    let refused = |token: Option<&str>, why: String| {
+        let caller = Caller {
+            user: token.map_or("", user_of).to_owned(),
+            address: from.clone(),
+        };
+        let status = status::unauthenticated(why);
+        let what = ("SignIn", token.unwrap_or_default());
+        let now = context.clock.now();
+        context.notes.note(now, &caller, what, Err(&status));
+        status
+    };
+    let Some(id) = id_of(value) else {
+        let why = "this is no API token: one is written ty_ID_SECRET and has 48 characters; copy the whole value";
+        return Err(refused(None, why.to_owned()));
+    };
+    let hash = hash(value);
+    let look = || {
+        let now = context.clock.now();
+        let state = context.state();
+        state.token_holder(id, &hash, &now).map(str::to_owned)
+    };
+    let mut found = look();
+    if found == Err(TokenRefusal::Unknown) {
+        // It is made up, or too new to be known here. Those who guess have the places of one caller.
+        let mut place = context.load.admit(Demand::Read, &format!("token/{from}"))?;
+        place.turn().await;
+        peers::catch_up(context).await?;
+        found = look();
+    }
+    found.map_err(|why| refused(why.token(), why.to_string()))
+}
+
+/// The name of the user whose token this is, by its resource name.
+fn user_of(token: &str) -> &str {
+    token.split('/').nth(1).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_tells_its_id_and_nothing_else_does() {
+        let token = NewToken::make("users/ann", "").unwrap();
+        assert_eq!(token.value.len(), 48);
+        assert_eq!(id_of(&token.value), Some(&*token.id));
+        assert_eq!(hash(&token.value), token.hash);
+        let cut = &token.value[..47];
+        for wrong in [
+            "",
+            "ty_",
+            "ty__",
+            "ty_a_b",
+            cut,
+            &format!("{cut}é"),
+            &format!("{cut} "),
+        ] {
+            assert_eq!(id_of(wrong), None, "{wrong}");
+        }
+    }
+
+    #[test]
+    fn a_repeated_request_makes_the_same_token_with_another_value() {
+        let make = |user, request| NewToken::make(user, request).unwrap();
+        let (first, repeat) = (make("users/a", "r"), make("users/a", "r"));
+        assert_eq!(first.id, repeat.id);
+        assert_ne!(first.value, repeat.value);
+        assert_ne!(first.id, make("users/b", "r").id);
+        assert_ne!(make("users/a", "").id, make("users/a", "").id);
+    }
+
+    #[test]
+    fn the_scheme_is_read_without_regard_to_case() {
+        let of = |text: &str| {
+            let mut headers = HeaderMap::new();
+            headers.insert(AUTHORIZATION, text.parse().unwrap());
+            bearer(&headers).map(str::to_owned)
+        };
+        assert_eq!(of("Bearer ty_a").as_deref(), Some("ty_a"));
+        assert_eq!(of("bearer  ty_a").as_deref(), Some("ty_a"));
+        assert_eq!(of("Basic ty_a"), None);
+        assert_eq!(of("ty_a"), None);
+    }
+}

@@ -1,0 +1,223 @@
+//! Gathers calls that never become a command, for the audit trail: refused ones, those about the group of schedulers or a backup, and those that
+//! lead into jobs, nodes and storages.
+//!
+//! Calls that are alike are counted together, and brought into the log some seconds later by the leader. So a flood of them costs one entry of
+//! the log and some lines of the daemon's own log, whatever it tries. All text is bounded and escaped here, since callers choose it.
+
+use std::collections::BTreeMap;
+use std::mem;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use prost_types::Timestamp;
+use tokio::sync::Notify;
+use tonic::{Code, Status};
+use tonic_types::StatusExt as _;
+use trainyard_core::access::{OK, escape_record};
+use trainyard_proto::store::v1::Caller;
+use trainyard_proto::v1::AuditRecord;
+
+/// Different refusals that a report tells apart. Further ones are counted in one record.
+const MOST: usize = 100;
+/// Successful calls that are reported without waiting for the pause, and most records in one log entry.
+pub(crate) const BATCH: usize = 200;
+/// Different successful calls that are kept while no leader takes them. Refusals do not count, so strangers cannot displace changes.
+const MOST_CHANGES: usize = 10_000;
+
+/// User, address, action and result; for a successful call also its resource and operation.
+type Alike = [String; 6];
+
+/// Records that are not in the log yet, in order of arrival.
+#[derive(Debug, Default)]
+struct Pending {
+    records: Vec<AuditRecord>,
+    positions: BTreeMap<Alike, usize>,
+    changes: usize,
+}
+
+/// What is not in the log yet.
+#[derive(Debug, Default)]
+pub struct Notes {
+    pending: Mutex<Pending>,
+    pub(crate) some: Notify,
+    pub(crate) batch: Notify,
+}
+
+impl Notes {
+    /// Notes a call and what came of it.
+    pub fn note(
+        &self,
+        now: Timestamp,
+        caller: &Caller,
+        what: (&str, &str),
+        result: Result<(), &Status>,
+    ) {
+        let Err(status) = result else {
+            return self.succeeded(now, caller, what, "");
+        };
+        let record = record(now, caller, what, &reason_of(status), status.message());
+        if self.add(record.clone()) {
+            let AuditRecord {
+                user,
+                address,
+                action,
+                resource,
+                message,
+                ..
+            } = record;
+            tracing::warn!(user, address, resource, "{action} was refused: {message}");
+        }
+    }
+
+    /// Notes a successful call. `operation` tells apart what one method can do to a resource; it may be empty.
+    pub fn succeeded(&self, now: Timestamp, caller: &Caller, what: (&str, &str), operation: &str) {
+        self.add(record(now, caller, what, OK, operation));
+    }
+
+    /// Returns whether the record is the first of its kind, and is kept apart from the others.
+    pub(crate) fn add(&self, mut record: AuditRecord) -> bool {
+        let is_change = record.result == OK;
+        let detail = |text: &String| {
+            if is_change {
+                text.clone()
+            } else {
+                String::new()
+            }
+        };
+        let mut alike = [
+            record.user.clone(),
+            record.address.clone(),
+            record.action.clone(),
+            record.result.clone(),
+            detail(&record.resource),
+            detail(&record.message),
+        ];
+        let mut pending = self.lock();
+        let is_full = match is_change {
+            true => pending.changes >= MOST_CHANGES,
+            false => pending.records.len() - pending.changes >= MOST,
+        };
+        if is_full && !pending.positions.contains_key(&alike) {
+            alike = Alike::default();
+            record = AuditRecord {
+                time: record.time,
+                message: "further calls, which are not told apart".to_owned(),
+                count: record.count,
+                ..AuditRecord::default()
+            };
+        }
+        let position = pending.positions.get(&alike).copied();
+        if let Some(known) = position.and_then(|position| pending.records.get_mut(position)) {
+            known.count += record.count;
+            return false;
+        }
+        let position = pending.records.len();
+        pending.positions.insert(alike, position);
+        pending.records.push(record);
+        pending.changes += usize::from(is_change && !is_full);
+        if pending.changes >= BATCH {
+            self.batch.notify_one();
+        }
+        self.some.notify_one();
+        !is_full
+    }
+
+    pub(crate) fn take(&self) -> Vec<AuditRecord> {
+        mem::take(&mut *self.lock()).records
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Pending> {
+        // Nothing that holds the lock can leave the notes half-changed.
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn record(
+    now: Timestamp,
+    caller: &Caller,
+    (action, resource): (&str, &str),
+    result: &str,
+    message: &str,
+) -> AuditRecord {
+    let mut record = AuditRecord {
+        revision: 0,
+        time: Some(now),
+        user: caller.user.clone(),
+        address: caller.address.clone(),
+        action: action.to_owned(),
+        resource: resource.to_owned(),
+        result: result.to_owned(),
+        message: message.to_owned(),
+        count: 1,
+    };
+    escape_record(&mut record);
+    record
+}
+
+/// The reason that programs read, or the code.
+fn reason_of(status: &Status) -> String {
+    let info = status.get_details_error_info();
+    info.map_or_else(|| code(status.code()), |info| info.reason)
+}
+
+fn code(code: Code) -> String {
+    format!("{code:?}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flood_of_refusals_is_a_few_records() {
+        let notes = Notes::default();
+        let refusal = Status::unauthenticated("no");
+        let call = |user: String, resource: &str| {
+            let caller = Caller {
+                user,
+                address: "10.0.0.1".into(),
+            };
+            let now = Timestamp::default();
+            notes.note(now, &caller, ("GetJob", resource), Err(&refusal));
+        };
+        for n in 0..1_000 {
+            call("ann".into(), &format!("j{n}"));
+        }
+        for n in 0..1_000 {
+            call(format!("u{n}"), "j");
+        }
+        let records = notes.take();
+        assert_eq!(records.len(), MOST + 1);
+        assert_eq!(records.iter().map(|r| r.count).sum::<u64>(), 2_000);
+        let ann = records.iter().find(|record| record.user == "ann").unwrap();
+        assert_eq!((ann.count, &*ann.result), (1_000, "Unauthenticated"));
+        assert!(notes.take().is_empty());
+    }
+
+    #[test]
+    fn refusals_do_not_displace_changes() {
+        let (notes, now) = (Notes::default(), Timestamp::default());
+        let refusal = Status::unauthenticated("no");
+        for n in 0..500 {
+            let stranger = Caller {
+                user: String::new(),
+                address: format!("a{n}"),
+            };
+            notes.note(now, &stranger, ("SignIn", ""), Err(&refusal));
+            for operation in ["write", "delete"] {
+                notes.succeeded(
+                    now,
+                    &Caller::default(),
+                    ("ChangeStorage", &format!("f{n}")),
+                    operation,
+                );
+            }
+        }
+        let mut records = notes.take();
+        records.retain(|record| record.result == OK);
+        assert_eq!(records.len(), 1_000);
+        assert_eq!(
+            (&*records[999].resource, &*records[999].message),
+            ("f499", "delete")
+        );
+    }
+}

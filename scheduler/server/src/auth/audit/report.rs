@@ -1,0 +1,65 @@
+//! Sends buffered audit records to the leader, which writes them to the replicated log.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tonic::Status;
+use trainyard_core::levels::Level;
+use trainyard_proto::store::v1::{TakeAudit, command::Kind};
+use trainyard_proto::v1::access_service_client::AccessServiceClient;
+use trainyard_proto::v1::{AuditRecord, ReportCallsRequest};
+
+use crate::auth::audit::buffer::BATCH;
+use crate::context::Context;
+
+/// Time between two reports.
+const PAUSE: Duration = Duration::from_secs(5);
+
+/// Reports to the leader until the daemon ends.
+pub async fn run(context: Arc<Context>) {
+    let mut has_failed = false;
+    loop {
+        tokio::select! {
+            () = context.notes.some.notified() => {}
+            () = context.stopping.cancelled() => return,
+        }
+        tokio::select! {
+            () = tokio::time::sleep(PAUSE) => {}
+            () = context.notes.batch.notified(), if !has_failed => {}
+            // What is gathered goes along if there is time.
+            () = context.stopping.cancelled() => {}
+        }
+        if *context.changes.level.borrow() < Level::USERS {
+            // The log cannot hold them yet; the daemon's own log has them.
+            context.notes.take();
+            continue;
+        }
+        let records = context.notes.take();
+        has_failed = false;
+        for batch in records.chunks(BATCH) {
+            if !has_failed && let Err(error) = send(&context, batch.to_vec()).await {
+                tracing::debug!(%error, "calls are not in the audit trail yet");
+                has_failed = true;
+            }
+            if has_failed {
+                for record in batch {
+                    context.notes.add(record.clone());
+                }
+            }
+        }
+    }
+}
+
+async fn send(context: &Context, records: Vec<AuditRecord>) -> Result<(), Status> {
+    match context.leader() {
+        None => {
+            let command = Kind::TakeAudit(TakeAudit { records });
+            context.propose(command).await.map(drop)
+        }
+        Some((id, address)) => {
+            let mut leader = AccessServiceClient::new(context.channels.member(id, &address)?);
+            let request = ReportCallsRequest { records };
+            leader.report_calls(request).await.map(drop)
+        }
+    }
+}

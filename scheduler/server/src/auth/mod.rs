@@ -1,0 +1,85 @@
+//! Who calls, and what he may do.
+//!
+//! The front knows the user of each call and asks [`authorize`] before a service sees it. The user then goes with the task that answers, so that
+//! a service can ask for more with [`require`], lists and watches show no more than he may read, and the log says who asked for a command.
+//! What a member does by itself has no user and needs no role. Decisions are those of `core::access`.
+
+mod api_tokens;
+pub mod audit;
+pub(crate) mod current_user;
+pub mod open_streams;
+
+use std::sync::Arc;
+
+use tonic::Status;
+use trainyard_core::State;
+use trainyard_core::access::{Need, Rights};
+use trainyard_proto::store::v1::Caller;
+use trainyard_proto::v1::Role;
+
+use crate::context::Context;
+use crate::rpc::status;
+
+pub use api_tokens::{NewToken, ShownToken, bearer, sign_in};
+pub use current_user::{answer, caller};
+
+/// What the user may do. Names in the configuration are administrators whatever the log says.
+fn rights<'a>(context: &Context, state: &'a State, user: &str) -> Rights<'a> {
+    let administrators = &context.config.administrators;
+    if administrators.iter().any(|name| name == user) {
+        return Rights::All;
+    }
+    // Until the leader has brought the setting into the log, it counts here.
+    state.rights(user, !administrators.is_empty())
+}
+
+/// Whether somebody may do everything.
+pub fn is_unrestricted(context: &Context, user: &str) -> bool {
+    let state = context.state();
+    rights(context, &state, user).include(Role::Administrator, "")
+}
+
+/// Refuses a call of this user that needs this for the resource.
+pub fn authorize(context: &Context, user: &str, need: Need, resource: &str) -> Result<(), Status> {
+    let state = context.state();
+    let rights = rights(context, &state, user);
+    let decided = state.authorize(user, rights, need, resource);
+    drop(state);
+    decided.map_err(|denied| status::denied(&denied))
+}
+
+/// As [`authorize`], for what a service finds to be needed beyond the table of methods.
+pub fn require(context: &Context, need: Need, resource: &str) -> Result<(), Status> {
+    match caller() {
+        Some(caller) => authorize(context, &caller.user, need, resource),
+        None => Ok(()),
+    }
+}
+
+/// Whose eyes a list or a watch is for.
+#[derive(Debug, Clone)]
+pub struct Reader(Option<Arc<Caller>>);
+
+impl Reader {
+    /// The user whose call this task answers.
+    pub fn current() -> Self {
+        Self(caller())
+    }
+
+    /// Whether he may read everything now.
+    pub fn sees_all(&self, context: &Context, state: &State) -> bool {
+        self.rights(context, state).read_all()
+    }
+
+    /// What they may do now.
+    pub fn rights<'a>(&self, context: &Context, state: &'a State) -> Rights<'a> {
+        let caller = self.0.as_ref();
+        caller.map_or(Rights::All, |caller| rights(context, state, &caller.user))
+    }
+
+    /// Whether he may see this resource now.
+    pub fn sees(&self, context: &Context, state: &State, resource: &str) -> bool {
+        let user = self.0.as_ref().map(|caller| &caller.user);
+        user.is_none_or(|user| state.shows(rights(context, state, user), user, resource))
+    }
+}

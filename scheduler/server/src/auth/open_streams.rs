@@ -1,0 +1,311 @@
+//! Ends open streams when the role, API token or certificate behind them is gone.
+//!
+//! The request and response bodies of a call that can last are kept where one task, which checks all such calls every second, can drop
+//! them. So a stream ends in both directions even if its client reads nothing, and a service only has to stop when its response is dropped.
+//!
+//! The member that a client called checks the API token. The member that answers checks the roles that its service named with [`require`].
+//! A certificate that is revoked or expired loses its whole connection.
+
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, Once, OnceLock, PoisonError, Weak};
+use std::task::{Context as TaskContext, Poll, Waker};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderMap, Request, Response};
+use http_body::{Body as HttpBody, Frame};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::transport::server::TlsConnectInfo;
+use tower::{Layer, Service};
+use trainyard_core::access::Need;
+use trainyard_proto::store::v1::Caller;
+use trainyard_shared::daemon::spawn;
+use trainyard_shared::names::last_segment;
+use trainyard_shared::tls::{Role, peer_role};
+
+use crate::auth::{self, ShownToken};
+use crate::context::Context;
+use crate::pki::certificates::is_expired_client;
+use crate::rpc::backpressure::Demand;
+use crate::rpc::connections::Owner;
+use crate::rpc::methods::Method;
+
+/// Time between two checks.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+tokio::task_local! {
+    static CALL: Arc<Call>;
+}
+
+/// As [`auth::require`], for as long as the call that this task answers is open.
+pub fn require(context: &Context, need: Need, resource: &str) -> Result<(), Status> {
+    auth::require(context, need, resource)?;
+    let (Some(caller), Ok(call)) = (auth::caller(), CALL.try_with(Arc::clone)) else {
+        return Ok(());
+    };
+    // A client may have waited before it said what it wants.
+    call.check_token()?;
+    lock(&call.needs).push((caller, need, resource.to_owned()));
+    call.watch();
+    Ok(())
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+type OpenCalls = Arc<Mutex<Vec<Weak<Call>>>>;
+
+/// One call that can last.
+struct Call {
+    context: Arc<Context>,
+    /// Such as `ExecJob`.
+    method: String,
+    /// Whether it is also checked before each message of the response. A shell is not: it must not wait while a long command is applied.
+    checks_messages: bool,
+    token: Option<ShownToken>,
+    needs: Mutex<Vec<(Arc<Caller>, Need, String)>>,
+    /// Why it was ended.
+    refusal: OnceLock<Status>,
+    request: Mutex<Slot>,
+    response: Mutex<Slot>,
+    open: OpenCalls,
+    is_watched: Once,
+}
+
+/// The body of one direction, and the task that waits for it.
+#[derive(Debug, Default)]
+struct Slot {
+    body: Option<Body>,
+    waker: Option<Waker>,
+}
+
+impl Call {
+    /// Not before the front has admitted the call: until then this member may not know a new token.
+    fn watch(self: &Arc<Self>) {
+        self.is_watched
+            .call_once(|| lock(&self.open).push(Arc::downgrade(self)));
+    }
+
+    fn check_token(&self) -> Result<(), Status> {
+        let token = self.token.as_ref();
+        token.map_or(Ok(()), |token| token.check(&self.context))
+    }
+
+    /// Ends the call unless its caller could still make it. Returns whether it stays open.
+    fn check(&self) -> bool {
+        let context = &self.context;
+        let needs = lock(&self.needs).clone();
+        let checked = self.check_token().and_then(|()| {
+            needs.iter().try_for_each(|(caller, need, resource)| {
+                auth::authorize(context, &caller.user, *need, resource)
+            })
+        });
+        let Err(refusal) = checked else {
+            return self.refusal.get().is_none();
+        };
+        if self.refusal.set(refusal.clone()).is_err() {
+            return false;
+        }
+        if let Some((caller, _, resource)) = needs.first() {
+            let (now, what) = (context.clock.now(), (&*self.method, &**resource));
+            context.notes.note(now, caller, what, Err(&refusal));
+        }
+        for slot in [&self.request, &self.response] {
+            let Slot { body, waker } = std::mem::take(&mut *lock(slot));
+            drop(body);
+            waker.into_iter().for_each(Waker::wake);
+        }
+        false
+    }
+
+    fn slot(&self, direction: Direction) -> MutexGuard<'_, Slot> {
+        lock(match direction {
+            Direction::Request => &self.request,
+            Direction::Response => &self.response,
+        })
+    }
+
+    fn hold(self: &Arc<Self>, direction: Direction, body: Body) -> Body {
+        let mut slot = self.slot(direction);
+        slot.body = self.refusal.get().is_none().then_some(body);
+        drop(slot);
+        Body::new(Held {
+            call: Arc::clone(self),
+            direction,
+            is_over: false,
+        })
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Direction {
+    Request,
+    Response,
+}
+
+/// A body that ends with the refusal once it was taken out of its slot.
+struct Held {
+    call: Arc<Call>,
+    direction: Direction,
+    is_over: bool,
+}
+
+impl HttpBody for Held {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut TaskContext<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let Self {
+            call,
+            direction,
+            is_over,
+        } = &mut *self;
+        let mut slot = call.slot(*direction);
+        if let Some(body) = &mut slot.body {
+            let polled = Pin::new(body).poll_frame(cx);
+            slot.waker = polled.is_pending().then(|| cx.waker().clone());
+            drop(slot);
+            let is_message = matches!(&polled, Poll::Ready(Some(Ok(frame))) if frame.is_data());
+            let is_checked =
+                is_message && call.checks_messages && *direction == Direction::Response;
+            if !is_checked || call.check() {
+                return polled;
+            }
+        }
+        let refusal = call
+            .refusal
+            .get()
+            .filter(|_| !std::mem::replace(is_over, true));
+        Poll::Ready(refusal.map(|refusal| match direction {
+            Direction::Request => Err(refusal.clone()),
+            Direction::Response => {
+                let mut trailers = HeaderMap::new();
+                refusal.add_header(&mut trailers)?;
+                Ok(Frame::trailers(trailers))
+            }
+        }))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        let slot = self.call.slot(self.direction);
+        slot.body.as_ref().map_or(self.is_over, Body::is_end_stream)
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        let body = self.call.slot(self.direction).body.take();
+        drop(body);
+    }
+}
+
+/// Makes [`Watched`] services. Goes around the front.
+#[derive(Debug, Clone)]
+pub struct StreamsLayer {
+    context: Arc<Context>,
+    open: OpenCalls,
+}
+
+impl StreamsLayer {
+    /// Starts the task that checks open calls until the daemon stops.
+    pub fn start(context: Arc<Context>) -> Self {
+        let open = OpenCalls::default();
+        let layer = Self {
+            context: Arc::clone(&context),
+            open: Arc::clone(&open),
+        };
+        spawn::spawn(async move {
+            let pause = || tokio::time::sleep(INTERVAL);
+            while context
+                .stopping
+                .run_until_cancelled(pause())
+                .await
+                .is_some()
+            {
+                let mut calls = std::mem::take(&mut *lock(&open));
+                calls.retain(|call| call.upgrade().is_some_and(|call| call.check()));
+                lock(&open).append(&mut calls);
+                let now = context.clock.now();
+                context
+                    .connections
+                    .close(|shown| is_expired_client(shown, &now));
+            }
+        });
+        layer
+    }
+}
+
+impl<S> Layer<S> for StreamsLayer {
+    type Service = Watched<S>;
+
+    fn layer(&self, inner: S) -> Watched<S> {
+        let layer = self.clone();
+        Watched { inner, layer }
+    }
+}
+
+/// See the module.
+#[derive(Debug, Clone)]
+pub struct Watched<S> {
+    inner: S,
+    layer: StreamsLayer,
+}
+
+impl<S> Service<Request<Body>> for Watched<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>>,
+    S::Future: Send + 'static,
+{
+    type Response = Response<Body>;
+    type Error = S::Error;
+    type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, S::Error>> + Send>>;
+
+    fn poll_ready(&mut self, cx: &mut TaskContext<'_>) -> Poll<Result<(), S::Error>> {
+        self.inner.poll_ready(cx)
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let path = request.uri().path();
+        let method = Method::of(path);
+        if !method.can_last() {
+            return Box::pin(self.inner.call(request));
+        }
+        let call = Arc::new(Call {
+            method: last_segment(path).to_owned(),
+            context: Arc::clone(&self.layer.context),
+            checks_messages: method.demand != Some(Demand::Inside),
+            token: token_of(&request),
+            needs: Mutex::default(),
+            refusal: OnceLock::new(),
+            request: Mutex::default(),
+            response: Mutex::default(),
+            open: Arc::clone(&self.layer.open),
+            is_watched: Once::new(),
+        });
+        let request = request.map(|body| call.hold(Direction::Request, body));
+        let answer = CALL.scope(Arc::clone(&call), self.inner.call(request));
+        Box::pin(async move {
+            let answer = answer.await?;
+            if answer.body().is_end_stream() {
+                return Ok(answer);
+            }
+            call.watch();
+            Ok(answer.map(|body| call.hold(Direction::Response, body)))
+        })
+    }
+}
+
+/// The API token of a client without a certificate, or the one that a member's HTTP port calls with for its user.
+fn token_of(request: &Request<Body>) -> Option<ShownToken> {
+    let value = auth::bearer(request.headers())?;
+    let connection = request.extensions().get::<TlsConnectInfo<Arc<Owner>>>()?;
+    let counts = connection
+        .peer_certs()
+        .is_none_or(|shown| matches!(peer_role(&shown), Ok((_, Role::Member(_)))));
+    counts.then(|| ShownToken::new(value))
+}

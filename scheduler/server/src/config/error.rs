@@ -1,0 +1,118 @@
+//! Gathers the mistakes of a configuration, and says what was probably meant. Words only: it must never correct anything.
+
+use std::path::PathBuf;
+
+/// Why a configuration is not taken.
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
+    /// The file cannot be read.
+    #[error(
+        "{path}: cannot be read: {source}; {}", match source.kind() {
+            std::io::ErrorKind::PermissionDenied => {
+                "run this as root, or give the file's directory, with all that is in it, to the user that runs the scheduler"
+            }
+            _ => "name the file with --config or TRAINYARD_SCHEDULER_CONFIG",
+        }
+    )]
+    Read {
+        /// The file.
+        path: PathBuf,
+        /// What the system said.
+        source: std::io::Error,
+    },
+    /// Something in the file is wrong.
+    #[error("{path}:{line}:{column}: {problem}")]
+    Invalid {
+        /// The file.
+        path: PathBuf,
+        /// Line, from 1.
+        line: usize,
+        /// Column, from 1.
+        column: usize,
+        /// The key and what to write instead.
+        problem: String,
+    },
+    /// A flag or variable is wrong.
+    #[error("{flag}: {problem}")]
+    Override {
+        /// The flag.
+        flag: &'static str,
+        /// What to write instead.
+        problem: String,
+    },
+    /// Several mistakes, a line each, in the order of the file.
+    #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
+    Several(Vec<ConfigError>),
+}
+
+/// Makes an error of a place in the file and a sentence.
+pub(super) type At<'a> = &'a dyn Fn(usize, String) -> ConfigError;
+
+/// What is wrong so far.
+pub(super) struct Mistakes(pub(super) Vec<ConfigError>);
+
+impl Mistakes {
+    /// One more.
+    pub(super) fn add(&mut self, mistake: ConfigError) {
+        self.0.push(mistake);
+    }
+
+    /// What was checked, or one more mistake.
+    pub(super) fn unless<T>(&mut self, checked: Result<T, ConfigError>) -> Option<T> {
+        checked.map_err(|mistake| self.add(mistake)).ok()
+    }
+
+    /// All of them, in the order of the file.
+    pub(super) fn into_error(mut self) -> ConfigError {
+        self.0.sort_by_key(|mistake| match mistake {
+            ConfigError::Invalid { line, column, .. } => (*line, *column),
+            _ => (0, 0),
+        });
+        match self.0.len() {
+            1 => self.0.remove(0),
+            _ => ConfigError::Several(self.0),
+        }
+    }
+}
+
+/// Adds to the parser's words which known key was probably meant.
+pub(super) fn explain(message: &str) -> String {
+    let quoted: Vec<&str> = message.split('`').skip(1).step_by(2).collect();
+    match quoted.split_first() {
+        Some((unknown, known)) if message.starts_with("unknown field") => {
+            let best = known
+                .iter()
+                .map(|k| (distance(unknown, k), *k))
+                .min()
+                .filter(|(d, k)| *d <= 2.max(k.len() / 3));
+            match best {
+                Some((_, meant)) => {
+                    format!("{unknown}: there is no such key; did you mean `{meant}`?")
+                }
+                None => format!(
+                    "{unknown}: there is no such key; the keys here are {}",
+                    known.join(", ")
+                ),
+            }
+        }
+        _ => message.trim_end().to_owned(),
+    }
+}
+
+/// Levenshtein's distance.
+fn distance(a: &str, b: &str) -> usize {
+    let b: Vec<char> = b.chars().collect();
+    let mut row: Vec<usize> = (0..=b.len()).collect();
+    for (i, ca) in a.chars().enumerate() {
+        let mut diagonal = i;
+        let mut left = i + 1;
+        for (cell, cb) in row[1..].iter_mut().zip(&b) {
+            let substituted = diagonal + usize::from(ca != *cb);
+            diagonal = *cell;
+            left = substituted.min(*cell + 1).min(left + 1);
+            *cell = left;
+        }
+        row[0] = i + 1;
+    }
+    row[b.len()]
+}

@@ -1,0 +1,481 @@
+//! The scheduler's configuration: one TOML file, with the listen address and the directories overridable by flags and
+//! environment.
+//!
+//! Every error names the file, the line and the key. It must never fall back to a default for something that was written
+//! wrongly: an unknown key is an error.
+
+mod address;
+mod administrators;
+mod batchai;
+mod error;
+mod http;
+mod lease;
+mod members;
+mod power;
+mod retention;
+mod traces;
+
+use std::path::{Path, PathBuf};
+
+use serde::Deserialize;
+use toml::Spanned;
+use trainyard_core::lease::LeaseTimes;
+use trainyard_core::levels::Level;
+use trainyard_proto::v1::RetentionPolicy;
+use trainyard_replication::MAX_MEMBER_ID;
+use trainyard_shared::daemon::traces::{Settings as TraceSettings, Table as TraceTable};
+use trainyard_shared::daemon::{logging, settings};
+
+pub use address::check_address;
+pub(crate) use address::listen_at;
+pub use batchai::BatchAiConfig;
+pub use error::ConfigError;
+use error::{At, Mistakes, explain};
+pub use http::{HttpConfig, is_loopback};
+use members::{check_join, check_members};
+pub use power::{FenceConfig, PowerConfig, Wake};
+
+/// What one member is told when it starts.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Config {
+    /// This member's id, at least 1.
+    pub member_id: u64,
+    /// `HOST:PORT` to listen on for clients, agents and peers.
+    pub listen: String,
+    /// Directory of this member's log and state; made if missing.
+    pub data_dir: PathBuf,
+    /// Directory with `ca.pem`, `cert.pem` and `key.pem`.
+    pub tls_dir: PathBuf,
+    /// The members that the group began with, in order of id. Who belongs to it now, the log says. Empty for one that joins.
+    pub members: Vec<MemberConfig>,
+    /// `HOST:PORT` of running members. With an empty data directory this member joins them.
+    pub join: Vec<String>,
+    /// Leases of nodes.
+    pub lease: LeaseTimes,
+    /// Whether the file says how long a lease lasts.
+    pub lease_is_set: bool,
+    /// Clock and log of the replication.
+    pub raft: RaftConfig,
+    /// How much clients may ask for at a time.
+    pub limits: LimitsConfig,
+    /// Milliseconds between SIGTERM and SIGKILL when tasks are ended.
+    pub stop_grace_ms: u64,
+    /// Directory for what retention removes; made when it is needed.
+    pub export_dir: PathBuf,
+    /// Days for which records of usage are kept.
+    pub usage_retention_days: u32,
+    /// How long a new workspace keeps finished jobs unless it says so itself.
+    pub retention: RetentionPolicy,
+    /// How hosts are switched on and off; `None`: they are not.
+    pub power: Option<PowerConfig>,
+    /// How silent hosts are switched off; `None`: they are not.
+    pub fence: Option<FenceConfig>,
+    /// Where browsers, monitoring and programs of Batch AI are answered; `None`: nowhere.
+    pub http: Option<HttpConfig>,
+    /// Where traces of jobs go; `None`: nowhere.
+    pub traces: Option<TraceSettings>,
+    /// Names of clients who are administrators whatever the log says. Roles count as soon as one is named.
+    pub administrators: Vec<String>,
+    /// Whether programs on this host need the metrics token too, unless they run as root or as the scheduler's account. It is not in
+    /// `[http]`, because `init` writes it and that table turns the port on.
+    pub restrict_local_metrics: bool,
+    /// What names in programs of Batch AI stand for.
+    pub batchai: BatchAiConfig,
+    /// What is logged, as `TRAINYARD_LOG`, which comes first; empty: the usual.
+    pub log: String,
+    /// The newest feature level that this member knows: that of its release, unless a test has it stand in for an older one.
+    pub feature_level: Level,
+    /// The file as it was read.
+    pub source: Source,
+}
+
+/// A configuration file as it was read.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Source {
+    /// The directory that its paths are relative to.
+    pub base: PathBuf,
+    /// Its text, which may contain tokens.
+    pub text: String,
+}
+
+impl std::fmt::Debug for Source {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Source").finish_non_exhaustive()
+    }
+}
+
+/// One member of the replication group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MemberConfig {
+    /// Its id, at least 1.
+    pub id: u64,
+    /// `HOST:PORT` where the other members, agents and clients reach it.
+    pub address: String,
+}
+
+/// Clock and log of the replication.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct RaftConfig {
+    /// Milliseconds of a tick.
+    pub tick_ms: u64,
+    /// Ticks without a leader before an election.
+    pub election_ticks: usize,
+    /// Ticks between the leader's heartbeats.
+    pub heartbeat_ticks: usize,
+    /// Bytes of log after which a snapshot is taken.
+    pub snapshot_log_bytes: u64,
+    /// Largest state that is taken from another member.
+    pub max_snapshot_bytes: u64,
+}
+
+impl Default for RaftConfig {
+    fn default() -> Self {
+        Self {
+            tick_ms: 50,
+            election_ticks: 10,
+            heartbeat_ticks: 2,
+            snapshot_log_bytes: 64 * 1024 * 1024,
+            max_snapshot_bytes: 2048 * 1024 * 1024,
+        }
+    }
+}
+
+/// Requests of clients that a member takes in at a time, from their arrival to the last byte of the answer. One client gets at
+/// most half of each. Above them callers are told to come back later.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct LimitsConfig {
+    /// Commands: creates, updates, deletes. An eighth of them is worked on at a time, client by client.
+    pub writes: usize,
+    /// Reads of one resource; an eighth at a time as well.
+    pub reads: usize,
+    /// Pages of lists, explanations and reports; a 32nd at a time.
+    pub lists: usize,
+    /// Watches.
+    pub watches: usize,
+    /// Streams of logs and lists of files.
+    pub files: usize,
+}
+
+impl Default for LimitsConfig {
+    fn default() -> Self {
+        Self {
+            writes: 4096,
+            reads: 4096,
+            lists: 128,
+            watches: 4096,
+            files: 1024,
+        }
+    }
+}
+
+/// What flags and environment put in place of the file's values. Paths are relative to the working directory.
+#[derive(Debug, Clone, Default)]
+pub struct Overrides {
+    /// In place of `listen`.
+    pub listen: Option<String>,
+    /// In place of `data_dir`.
+    pub data_dir: Option<PathBuf>,
+    /// In place of `tls_dir`.
+    pub tls_dir: Option<PathBuf>,
+    /// Only for tests: see [`Config::feature_level`].
+    pub feature_level: Option<u32>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct File {
+    member_id: Option<Spanned<u64>>,
+    listen: Option<Spanned<String>>,
+    #[serde(default = "default_data_dir")]
+    data_dir: PathBuf,
+    #[serde(default = "default_tls_dir")]
+    tls_dir: PathBuf,
+    members: Option<Spanned<Vec<FileMember>>>,
+    join: Option<Spanned<Vec<Spanned<String>>>>,
+    lease: Option<Spanned<lease::FileLease>>,
+    raft: Option<Spanned<RaftConfig>>,
+    limits: Option<Spanned<LimitsConfig>>,
+    stop_grace_ms: Option<Spanned<u64>>,
+    export_dir: Option<PathBuf>,
+    usage_retention_days: Option<Spanned<u32>>,
+    keep_jobs_for: Option<Spanned<String>>,
+    keep_jobs: Option<u32>,
+    power: Option<Spanned<power::FilePower>>,
+    http: Option<Spanned<http::FileHttp>>,
+    traces: Option<Spanned<TraceTable>>,
+    #[serde(default)]
+    administrators: Vec<Spanned<String>>,
+    #[serde(default)]
+    restrict_local_metrics: bool,
+    batchai: Option<Spanned<BatchAiConfig>>,
+    log: Option<Spanned<String>>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct FileMember {
+    id: Spanned<u64>,
+    address: Spanned<String>,
+}
+
+fn default_data_dir() -> PathBuf {
+    PathBuf::from("data")
+}
+
+fn default_tls_dir() -> PathBuf {
+    PathBuf::from("tls")
+}
+
+impl Config {
+    /// Reads the file and puts the overrides in place.
+    pub fn load(path: &Path, overrides: &Overrides) -> Result<Self, ConfigError> {
+        let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Read {
+            path: path.to_owned(),
+            source,
+        })?;
+        Self::parse(path, &text, overrides)
+    }
+
+    /// As [`Config::load`], from a text that was read already; `path` is for messages and for relative paths.
+    pub fn parse(path: &Path, text: &str, overrides: &Overrides) -> Result<Self, ConfigError> {
+        let at = |offset: usize, problem: String| {
+            let (line, column) = settings::place(text, offset);
+            ConfigError::Invalid {
+                path: path.to_owned(),
+                line,
+                column,
+                problem,
+            }
+        };
+        let (file, found) = settings::read::<File>(text);
+        let found = found.into_iter();
+        let mut wrong = Mistakes(
+            found
+                .map(|mistake| at(mistake.offset, explain(&mistake.message)))
+                .collect(),
+        );
+        let Some(file) = file else {
+            return Err(wrong.into_error());
+        };
+        let (id, id_at) = match &file.member_id {
+            Some(id) => (*id.get_ref(), id.span().start),
+            None => (0, 0),
+        };
+        if file.member_id.is_none() && !text.contains("member_id") {
+            wrong.add(at(
+                0,
+                "missing field `member_id`: which scheduler this is, as in its certificate".into(),
+            ));
+        } else if file.member_id.is_some() && !(1..=MAX_MEMBER_ID).contains(&id) {
+            wrong.add(at(
+                id_at,
+                format!("member_id: must be between 1 and {MAX_MEMBER_ID}"),
+            ));
+        }
+        let members = check_members(&file, id_at, &at, &mut wrong);
+        let join = check_join(&file, &at, &mut wrong);
+        let own = members.iter().find(|m| m.id == id);
+        // Beside other mistakes, who else is there is not sure.
+        if own.is_none() && join.is_empty() && wrong.0.is_empty() {
+            let ids: Vec<String> = members.iter().map(|m| m.id.to_string()).collect();
+            wrong.add(at(
+                id_at,
+                format!(
+                    "member_id: {id} is not among the ids of [[members]] ({})",
+                    ids.join(", ")
+                ),
+            ));
+        }
+        let listen = match (&overrides.listen, &file.listen) {
+            (Some(flag), _) => {
+                let checked = check_address(flag).map_err(|problem| ConfigError::Override {
+                    flag: "--listen",
+                    problem,
+                });
+                wrong.unless(checked);
+                flag.clone()
+            }
+            (None, Some(listen)) => {
+                let checked = check_address(listen.get_ref())
+                    .map_err(|problem| at(listen.span().start, format!("listen: {problem}")));
+                wrong.unless(checked);
+                listen.get_ref().clone()
+            }
+            (None, None) => match own {
+                Some(own) => own.address.clone(),
+                None if !wrong.0.is_empty() => String::new(),
+                None => {
+                    wrong.add(at(
+                        id_at,
+                        "listen: is missing: a member that joins says where it listens, such as listen = \"s4:7400\"".into(),
+                    ));
+                    String::new()
+                }
+            },
+        };
+        let lease = wrong.unless(lease::check(file.lease.as_ref(), &at));
+        let raft = check_raft(&file, &at, &mut wrong);
+        let limits = check_limits(&file, &at, &mut wrong);
+        let stop_grace_ms = match &file.stop_grace_ms {
+            None => 10_000,
+            Some(ms) => {
+                if !(1..=3_600_000).contains(ms.get_ref()) {
+                    wrong.add(at(
+                        ms.span().start,
+                        "stop_grace_ms: must be between 1 and 3600000 (an hour)".into(),
+                    ));
+                }
+                *ms.get_ref()
+            }
+        };
+        let usage_retention_days = match &file.usage_retention_days {
+            None => 400,
+            Some(days) => {
+                if !(1..=36_500).contains(days.get_ref()) {
+                    wrong.add(at(
+                        days.span().start,
+                        "usage_retention_days: must be between 1 and 36500 (a hundred years)"
+                            .into(),
+                    ));
+                }
+                *days.get_ref()
+            }
+        };
+        let base = path.parent().unwrap_or_else(|| Path::new(""));
+        let kept = retention::check(file.keep_jobs_for.as_ref(), file.keep_jobs, &at);
+        let retention = wrong.unless(kept);
+        let power = wrong.unless(power::check(file.power.as_ref(), &at));
+        let http = wrong.unless(http::check(file.http.as_ref(), base, &at));
+        let traces = wrong.unless(traces::check(file.traces.as_ref(), base, &at));
+        let administrators = wrong.unless(administrators::check(&file.administrators, &at));
+        let batchai = wrong.unless(batchai::check(file.batchai, &at));
+        if let Some(log) = &file.log
+            && let Err(error) = logging::check_level(log.get_ref())
+        {
+            wrong.add(at(log.span().start, format!("log: {error}")));
+        }
+        let (
+            Some((lease, lease_is_set)),
+            Some(retention),
+            Some((power, fence)),
+            Some(http),
+            Some(traces),
+            Some(administrators),
+            Some(batchai),
+            true,
+        ) = (
+            lease,
+            retention,
+            power,
+            http,
+            traces,
+            administrators,
+            batchai,
+            wrong.0.is_empty(),
+        )
+        else {
+            return Err(wrong.into_error());
+        };
+        let below =
+            |flag: &Option<PathBuf>, own: &Path| flag.clone().unwrap_or_else(|| base.join(own));
+        let data_dir = below(&overrides.data_dir, &file.data_dir);
+        let export_dir = match &file.export_dir {
+            Some(dir) => base.join(dir),
+            None => data_dir.join("exports"),
+        };
+        Ok(Self {
+            member_id: id,
+            listen,
+            data_dir,
+            tls_dir: below(&overrides.tls_dir, &file.tls_dir),
+            members,
+            join,
+            lease,
+            lease_is_set,
+            raft,
+            limits,
+            stop_grace_ms,
+            export_dir,
+            usage_retention_days,
+            administrators,
+            restrict_local_metrics: file.restrict_local_metrics,
+            retention,
+            power,
+            fence,
+            http,
+            traces,
+            batchai,
+            log: file.log.map_or_else(String::new, Spanned::into_inner),
+            feature_level: overrides.feature_level.map_or(Level::NEWEST, Level::new),
+            source: Source {
+                base: base.to_owned(),
+                text: text.to_owned(),
+            },
+        })
+    }
+}
+
+fn check_raft(file: &File, at: At<'_>, wrong: &mut Mistakes) -> RaftConfig {
+    let Some(spanned) = &file.raft else {
+        return RaftConfig::default();
+    };
+    let raft = *spanned.get_ref();
+    let mut refuse = |is_wrong: bool, problem: String| {
+        if is_wrong {
+            wrong.add(at(spanned.span().start, problem));
+        }
+    };
+    refuse(
+        !(1..=10_000).contains(&raft.tick_ms),
+        "raft.tick_ms: must be between 1 and 10000".to_owned(),
+    );
+    refuse(
+        raft.heartbeat_ticks == 0
+            || raft.election_ticks <= raft.heartbeat_ticks
+            || raft.election_ticks > 1_000,
+        format!(
+            "raft.election_ticks: {} must be more than heartbeat_ticks ({}, at least 1) and at most 1000",
+            raft.election_ticks, raft.heartbeat_ticks
+        ),
+    );
+    refuse(
+        !(64 * 1024..=16 * 1024 * 1024 * 1024).contains(&raft.snapshot_log_bytes),
+        "raft.snapshot_log_bytes: must be between 65536 (64 KiB) and 17179869184 (16 GiB)"
+            .to_owned(),
+    );
+    refuse(
+        !(1024 * 1024..=64 * 1024 * 1024 * 1024).contains(&raft.max_snapshot_bytes),
+        "raft.max_snapshot_bytes: must be between 1048576 (1 MiB) and 68719476736 (64 GiB)"
+            .to_owned(),
+    );
+    raft
+}
+
+fn check_limits(file: &File, at: At<'_>, wrong: &mut Mistakes) -> LimitsConfig {
+    let Some(spanned) = &file.limits else {
+        return LimitsConfig::default();
+    };
+    let limits = *spanned.get_ref();
+    let all = [
+        ("writes", limits.writes),
+        ("reads", limits.reads),
+        ("lists", limits.lists),
+        ("watches", limits.watches),
+        ("files", limits.files),
+    ];
+    // A member passes all that it took in on to the leader, over one connection.
+    for (key, limit) in all {
+        if !(2..=4096).contains(&limit) {
+            wrong.add(at(
+                spanned.span().start,
+                format!("limits.{key}: {limit} must be between 2 and 4096"),
+            ));
+        }
+    }
+    limits
+}
+
+#[cfg(test)]
+mod tests;

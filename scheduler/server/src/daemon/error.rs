@@ -1,0 +1,111 @@
+//! What ends the daemon, with the way out.
+
+use std::io;
+use std::path::PathBuf;
+
+use trainyard_replication::StartError;
+use trainyard_shared::tls::{Role, TlsError};
+
+use crate::daemon::join::JoinError;
+use crate::replica::feature_level::TooOld;
+
+/// Why the daemon did not start, or ended by itself.
+#[derive(Debug, thiserror::Error)]
+pub enum RunError {
+    /// The certificate or key is missing or wrong.
+    #[error("tls_dir: {0}")]
+    Tls(#[from] TlsError),
+    /// The certificate is another's.
+    #[error(
+        "tls_dir {dir}: the certificate is for {role:?}, but this is member {member}; point tls_dir at this member's own, or \
+         issue one: trainyard-scheduler issue --member {member}"
+    )]
+    WrongRole {
+        /// The directory.
+        dir: PathBuf,
+        /// Whom the certificate is for.
+        role: Role,
+        /// This member.
+        member: u64,
+    },
+    /// The address cannot be listened on.
+    #[error(
+        "listen: cannot listen on {address}: {source}; stop what listens there, or give another address with --listen"
+    )]
+    Listen {
+        /// The address.
+        address: String,
+        /// What the system said.
+        source: io::Error,
+    },
+    /// The address for HTTP cannot be listened on.
+    #[error(
+        "http.{key}: cannot listen on {address}: {source}; stop what listens there, or write another address"
+    )]
+    ListenHttp {
+        /// The key of `[http]`.
+        key: &'static str,
+        /// The address.
+        address: String,
+        /// What the system said.
+        source: io::Error,
+    },
+    /// The certificate of the HTTP port is of no use.
+    #[error("http.certificate: {0}")]
+    HttpCertificate(TlsError),
+    /// A file for the collector of traces is of no use.
+    #[error("{0}")]
+    Traces(String),
+    /// This release is older than what its group has risen to.
+    #[error("{}: {why}", .dir.display())]
+    TooOld {
+        /// The data directory.
+        dir: PathBuf,
+        /// What to start instead.
+        why: TooOld,
+    },
+    /// The replicated log did not start.
+    #[error(transparent)]
+    Start(#[from] StartError),
+    /// This member could not join a cluster that runs.
+    #[error(transparent)]
+    Join(#[from] JoinError),
+    /// This member does not belong to the cluster any more.
+    #[error("{0}")]
+    Removed(String),
+    /// The replicated log ended by itself.
+    #[error("replication ended: {0}")]
+    Replication(String),
+    /// The server broke down.
+    #[error("the server broke down: {0}")]
+    Serve(String),
+    /// The runtime or the signals cannot be set up.
+    #[error("cannot set up the runtime: {0}")]
+    Runtime(#[from] io::Error),
+}
+
+impl RunError {
+    /// Whether the configuration has to be changed.
+    pub fn is_configuration(&self) -> bool {
+        match self {
+            RunError::Tls(_)
+            | RunError::WrongRole { .. }
+            | RunError::Listen { .. }
+            | RunError::ListenHttp { .. }
+            | RunError::HttpCertificate(_)
+            | RunError::Traces(_) => true,
+            RunError::Start(error) => matches!(
+                error,
+                StartError::Invalid { .. }
+                    | StartError::WrongOwner { .. }
+                    | StartError::Empty { .. }
+            ),
+            RunError::TooOld { .. }
+            | RunError::Join(_)
+            | RunError::Removed(_)
+            | RunError::Replication(_)
+            | RunError::Serve(_)
+            | RunError::Runtime(_) => false,
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Gets an identity for a member with an empty disk: it asks the members that run, and their leader admits it.
+//!
+//! `run` does so for a member whose configuration says `join`, and waits until somebody has added it. `rejoin` does so for one whose
+//! data is damaged or lost. Neither ever removes data, and neither starts a member under an identity that it had before.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use tonic::Code;
+use trainyard_proto::v1::peer_service_client::PeerServiceClient;
+use trainyard_proto::v1::{JoinReply, JoinRequest};
+use trainyard_replication::{Roster, StartError};
+use trainyard_replication::store::data_dir;
+use trainyard_shared::tls::{Identity, Live};
+
+use crate::config::Config;
+use crate::rpc::channels;
+
+/// Pause between two rounds of questions.
+const PAUSE: Duration = Duration::from_secs(1);
+/// How long one member may take to answer. Admission is a change in the log.
+const ANSWER_WAIT: Duration = Duration::from_secs(10);
+/// Rounds of `rejoin`, so that an election under way does no harm.
+const ROUNDS: usize = 5;
+
+/// Why a member did not join.
+#[derive(Debug, thiserror::Error)]
+pub enum JoinError {
+    /// Nobody answered.
+    #[error(
+        "no member that could admit this one answers ({0}): a majority of the others must run. Where there is none, only a backup can \
+         bring the data back"
+    )]
+    Nobody(String),
+    /// The leader said no.
+    #[error("{0}")]
+    Refused(String),
+    /// There is nobody to ask.
+    #[error("nobody to ask: name other members in `join`, such as join = [\"s1:7400\"]")]
+    NoAddress,
+    /// The data directory cannot be filled, or is in use.
+    #[error(transparent)]
+    Data(#[from] StartError),
+}
+
+/// Makes the data directory of a member that joins, once it has been added. Waits for that, and says what it waits for.
+pub async fn enter(config: &Config, identity: &Identity) -> Result<(), JoinError> {
+    let mut said = String::new();
+    loop {
+        let error = match ask(config, identity, false).await {
+            Ok(admission) => return admission.fill(config, identity),
+            Err(error @ (JoinError::Nobody(_) | JoinError::Refused(_))) => error.to_string(),
+            Err(error) => return Err(error),
+        };
+        if said != error {
+            tracing::warn!("waiting to join: {error}");
+            said = error;
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Gives a member whose data is damaged or lost a new identity, and sets the old data aside. Tells where.
+pub async fn rejoin(config: &Config, identity: &Identity) -> Result<PathBuf, JoinError> {
+    data_dir::check_idle(&config.data_dir)?;
+    let mut round = 1;
+    let admission = loop {
+        match ask(config, identity, true).await {
+            Err(JoinError::Nobody(_)) if round < ROUNDS => round += 1,
+            other => break other?,
+        }
+        tokio::time::sleep(PAUSE).await;
+    };
+    let aside = data_dir::set_aside(&config.data_dir)?;
+    admission.fill(config, identity)?;
+    Ok(aside)
+}
+
+/// What the leader gave.
+struct Admission {
+    raft_id: u64,
+    roster: Roster,
+}
+
+impl Admission {
+    fn fill(self, config: &Config, identity: &Identity) -> Result<(), JoinError> {
+        let cluster_id = identity.cluster_id();
+        data_dir::join(&config.data_dir, cluster_id, self.raft_id, self.roster)?;
+        tracing::info!("admitted: the data comes from the other members now");
+        Ok(())
+    }
+}
+
+/// Asks one member after the other, and whomever they name.
+async fn ask(
+    config: &Config,
+    identity: &Identity,
+    data_lost: bool,
+) -> Result<Admission, JoinError> {
+    let others = config.members.iter().filter(|m| m.id != config.member_id);
+    let others = others.map(|member| member.address.clone());
+    let mut addresses: Vec<String> = config.join.iter().cloned().chain(others).collect();
+    if addresses.is_empty() {
+        return Err(JoinError::NoAddress);
+    }
+    let mut silent = String::new();
+    let mut next = 0;
+    // The leader is named by an address that may not be in the list yet.
+    while let Some(address) = addresses.get(next).cloned() {
+        next += 1;
+        match ask_one(config, identity, &address, data_lost).await {
+            Ok(reply) if reply.raft_id != 0 => {
+                return Ok(Admission {
+                    raft_id: reply.raft_id,
+                    roster: Roster::from_proto(&reply.roster.unwrap_or_default()),
+                });
+            }
+            Ok(reply) if !reply.leader.is_empty() => {
+                if !addresses.contains(&reply.leader) {
+                    addresses.insert(next, reply.leader);
+                }
+            }
+            Ok(_) => silent = format!("{address}: it knows no leader"),
+            Err(status)
+                if matches!(
+                    status.code(),
+                    Code::FailedPrecondition | Code::PermissionDenied
+                ) =>
+            {
+                return Err(JoinError::Refused(status.message().to_owned()));
+            }
+            Err(status) => silent = format!("{address}: {}", status.message()),
+        }
+    }
+    Err(JoinError::Nobody(silent))
+}
+
+async fn ask_one(
+    config: &Config,
+    identity: &Identity,
+    address: &str,
+    data_lost: bool,
+) -> Result<JoinReply, tonic::Status> {
+    let live = Live::new(identity.clone());
+    let live = live.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
+    let channel = channels::peer(&live, address).map_err(tonic::Status::unavailable)?;
+    let request = JoinRequest {
+        cluster_id: identity.cluster_id().to_owned(),
+        member_id: config.member_id,
+        data_lost,
+    };
+    let mut client = PeerServiceClient::new(channel);
+    match tokio::time::timeout(ANSWER_WAIT, client.join(request)).await {
+        Ok(reply) => reply.map(tonic::Response::into_inner),
+        Err(_) => Err(tonic::Status::deadline_exceeded("it does not answer")),
+    }
+}

@@ -1,0 +1,77 @@
+//! Reads the settings again when SIGHUP asks for it (`systemctl reload`): takes over what it can, and says what waits for a restart.
+
+use trainyard_shared::client::renewal::take_new;
+use trainyard_shared::daemon::logging;
+
+use crate::config::Config;
+use crate::context::Context;
+use crate::pki::certificates;
+
+/// Takes over what `read` has given. A file with a mistake changes nothing.
+pub fn reload(context: &Context, read: Result<Config, String>) {
+    let new = match read {
+        Ok(new) => new,
+        Err(error) => {
+            tracing::error!("the settings stay as they were: {error}");
+            return;
+        }
+    };
+    let mut taken = Vec::new();
+    let before = context.identity.identity();
+    let writing = certificates::writing();
+    match take_new(&context.identity, &context.config.tls_dir) {
+        Ok(()) if context.identity.identity() != before => taken.push("certificate"),
+        Ok(()) => {}
+        Err(error) => tracing::error!("the certificate stays as it was: {error}"),
+    }
+    drop(writing);
+    if context.load.change(&new.limits) {
+        taken.push("limits");
+    }
+    match logging::set_level(&new.log) {
+        Ok(true) => taken.push("log"),
+        Ok(false) => {}
+        Err(error) => tracing::error!("log: {error}"),
+    }
+    let waiting = waiting(&context.config, &new);
+    let list = |names: &[&str]| match names {
+        [] => "nothing".to_owned(),
+        names => names.join(", "),
+    };
+    tracing::info!(
+        "settings were read again; taken over: {}; changed, and in need of a restart: {}",
+        list(&taken),
+        list(&waiting)
+    );
+}
+
+/// Settings that differ and count from the next start on.
+fn waiting(old: &Config, new: &Config) -> Vec<&'static str> {
+    macro_rules! differing {
+        ($($name:literal: $field:ident,)*) => {
+            [$((old.$field != new.$field).then_some($name)),*]
+        };
+    }
+    let differing = differing! {
+        "member_id": member_id,
+        "listen": listen,
+        "data_dir": data_dir,
+        "tls_dir": tls_dir,
+        "members": members,
+        "join": join,
+        "lease": lease,
+        "raft": raft,
+        "stop_grace_ms": stop_grace_ms,
+        "export_dir": export_dir,
+        "usage_retention_days": usage_retention_days,
+        "keep_jobs": retention,
+        "power": power,
+        "power.fence_command": fence,
+        "http": http,
+        "restrict_local_metrics": restrict_local_metrics,
+        "traces": traces,
+        "administrators": administrators,
+        "batchai": batchai,
+    };
+    differing.into_iter().flatten().collect()
+}

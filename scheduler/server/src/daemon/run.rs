@@ -1,0 +1,497 @@
+//! Puts the daemon together, runs it, and takes it apart again.
+//!
+//! Order of the start: identity, socket, log, loops, services. Order of the end: leadership is handed over while
+//! everything still works; then streams end, the log stops, and calls finish.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio_stream::Stream;
+use tokio_util::sync::CancellationToken;
+use tonic::transport::Server;
+use tonic_health::ServingStatus;
+use tonic_health::server::HealthReporter;
+use trainyard_http::Site;
+use trainyard_proto::FILE_DESCRIPTOR_SET;
+use trainyard_proto::v1 as proto;
+use trainyard_proto::v1::peer_service_server::PeerServiceServer;
+use trainyard_replication::transport::{GrpcTransport, PeerServer};
+use trainyard_replication::{Handle, Member, Options, Part, REMOVED, Release, Replication, Run, Status};
+use trainyard_replication::store::data_dir;
+use trainyard_shared::daemon::spawn;
+use trainyard_shared::daemon::stop_signals::{Asked, Reload, Stop};
+use trainyard_shared::rpc::{http2, status_size};
+use trainyard_shared::tls::{Identity, Live, Role};
+
+use crate::auth;
+use crate::auth::audit::buffer::Notes;
+use crate::auth::open_streams::StreamsLayer;
+use crate::config::Config;
+use crate::context::{Clock, Context};
+pub use crate::daemon::error::RunError;
+use crate::daemon::join;
+use crate::daemon::reload;
+use crate::http::{self, Ports, Tokens};
+use crate::leader::loops;
+use crate::leader::sessions::Sessions;
+use crate::monitoring::grpc_metrics::CallsLayer;
+use crate::monitoring::meters::Meters;
+use crate::monitoring::traces;
+use crate::pki::authority;
+use crate::pki::certificates;
+use crate::pki::secrets::Keyring;
+use crate::replica::changes::Changes;
+use crate::replica::clock_trust::Clocks;
+use crate::replica::feature_level;
+use crate::replica::state_machine::{Decision, Machine};
+use crate::rpc::backpressure::Load;
+use crate::rpc::channels::{self, Channels};
+use crate::rpc::connections::{self, Connection, OpenConnections};
+use crate::rpc::request::MAX_CLIENT_BYTES;
+use crate::rpc::router::FrontLayer;
+use crate::services::backup::Backups;
+use crate::services::inside::{Inside, Storages};
+use crate::services::watch::stream::Watches;
+use crate::services::{
+    Accesses, Certificates, Clusters, Experiments, FileServers, Jobs, Members, Nodes, Usages,
+    Workspaces,
+};
+
+/// Largest message of an agent: a whole view.
+const MAX_AGENT_BYTES: usize = 4 * 1024 * 1024;
+/// How long leadership may take to be handed over at a stop.
+const HANDOVER_WAIT: Duration = Duration::from_secs(3);
+/// How long calls may take to finish at a stop.
+const DRAIN_WAIT: Duration = Duration::from_secs(5);
+/// How long a TLS handshake may take.
+const HANDSHAKE_WAIT: Duration = Duration::from_secs(10);
+
+type ServerTask = JoinHandle<Result<(), tonic::transport::Error>>;
+
+/// Loads this member's identity and checks that it is this member's.
+pub fn load_identity(config: &Config) -> Result<Identity, RunError> {
+    let identity = Identity::load_any(&config.tls_dir)?;
+    // One that was off for months signs another one for itself.
+    let identity = certificates::renew_own(config, &identity)?.unwrap_or(identity);
+    identity.check_time(&config.tls_dir)?;
+    match identity.role() {
+        Role::Member(id) if *id == config.member_id => Ok(identity),
+        role => Err(RunError::WrongRole {
+            dir: config.tls_dir.clone(),
+            role: role.clone(),
+            member: config.member_id,
+        }),
+    }
+}
+
+/// Runs the daemon until a signal asks it to end. Returns which; none if it was removed from its group. `read` gives the settings anew.
+pub fn blocking(
+    config: Config,
+    read: impl Fn() -> Result<Config, String>,
+) -> Result<Option<Asked>, RunError> {
+    raise_file_limit();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()?;
+    let result = runtime.block_on(async {
+        let mut stop = Stop::listen()?;
+        let mut changed = Reload::listen()?;
+        // A member that joins waits until it has been added.
+        let daemon = tokio::select! {
+            daemon = Daemon::start(config, None) => daemon?,
+            asked = stop.asked() => return Ok(Some(asked)),
+        };
+        let asked = loop {
+            tokio::select! {
+                asked = stop.asked() => break asked,
+                () = changed.asked() => reload::reload(&daemon.context, read()),
+                error = daemon.failed() => {
+                    daemon.stop().await;
+                    return match error {
+                        // Somebody wanted it so, and a service manager shall not start it again.
+                        RunError::Removed(why) => {
+                            tracing::warn!("{why}");
+                            Ok(None)
+                        }
+                        error => Err(error),
+                    };
+                }
+            }
+        };
+        tracing::info!("{}: stopping", asked.name());
+        daemon.stop().await;
+        Ok(Some(asked))
+    });
+    // A blocking task that hangs must not keep the process.
+    runtime.shutdown_timeout(Duration::from_secs(1));
+    result
+}
+
+/// A running daemon.
+#[derive(Debug)]
+pub struct Daemon {
+    /// What its parts share.
+    pub context: Arc<Context>,
+    /// Where it listens.
+    pub address: SocketAddr,
+    /// Where it answers browsers and monitoring, if it does.
+    pub http_address: Option<SocketAddr>,
+    supervisor: JoinHandle<()>,
+    levels: JoinHandle<()>,
+    reports: JoinHandle<()>,
+    server: ServerTask,
+    listening: JoinHandle<()>,
+    http: Option<JoinHandle<()>>,
+    health: JoinHandle<()>,
+    drain: CancellationToken,
+}
+
+impl Daemon {
+    /// Starts everything; returns when it listens. `listener` stands in for the configured address.
+    pub async fn start(config: Config, listener: Option<TcpListener>) -> Result<Self, RunError> {
+        let identity = load_identity(&config)?;
+        let live = Live::new(identity.clone())?;
+        let secrets = Keyring::load(&config.tls_dir)?;
+        let listener = match listener {
+            Some(listener) => listener,
+            None => TcpListener::bind(&config.listen)
+                .await
+                .map_err(|source| RunError::Listen {
+                    address: config.listen.clone(),
+                    source,
+                })?,
+        };
+        let address = listener.local_addr()?;
+        let http = Ports::open(&config).await?;
+        let http_address = http.as_ref().and_then(Ports::address);
+        feature_level::check(&config.data_dir, config.feature_level).map_err(|why| {
+            RunError::TooOld {
+                dir: config.data_dir.clone(),
+                why,
+            }
+        })?;
+        if !config.join.is_empty() && data_dir::is_unused(&config.data_dir) {
+            join::enter(&config, &identity).await?;
+        }
+        let changes = Arc::new(Changes::default());
+        let (machine, state) = Machine::knowing(config.feature_level, Arc::clone(&changes));
+        let options = options(&config, &identity);
+        let log = start_log(options.clone(), live.clone(), machine).await?;
+        let (known, members) = (Arc::clone(&state), log.status());
+        let peers = PeerServer::service(&options, log.inbound(), move || {
+            let state = known.read().unwrap_or_else(PoisonError::into_inner);
+            let group = state.feature_level();
+            drop(state);
+            feature_level::admit_membership(group, &feature_level::releases(&members.borrow()))
+        });
+        let (published, leadership) = watch::channel(None);
+        let context = Arc::new(Context {
+            cluster_id: identity.cluster_id().to_owned(),
+            log,
+            state,
+            changes,
+            leadership,
+            channels: Channels::new(live.clone()),
+            identity: live,
+            connections: OpenConnections::default(),
+            load: Load::new(&config.limits),
+            meters: Meters::new(&config.data_dir),
+            traces: traces::start(&config).map_err(RunError::Traces)?,
+            secrets: secrets.unwrap_or_default(),
+            notes: Notes::default(),
+            stopping: CancellationToken::new(),
+            clock: Clock::default(),
+            clocks: Clocks::default(),
+            starting: tokio::sync::Mutex::default(),
+            config,
+        });
+        let supervisor = spawn::spawn(loops::supervise(Arc::clone(&context), published));
+        let levels = spawn::spawn(feature_level::follow(
+            context.changes.level.subscribe(),
+            context.config.data_dir.clone(),
+            options.may_journal.clone(),
+            context.stopping.clone(),
+        ));
+        let reports = spawn::spawn(auth::report::run(Arc::clone(&context)));
+        let drain = CancellationToken::new();
+        spawn::spawn(certificates::run(Arc::clone(&context)));
+        spawn::spawn(authority::follow(Arc::clone(&context)));
+        let open = context.connections.clone();
+        let (incoming, listening) = connections::accept(listener, max_connections(), open);
+        let (server, health) = serve(&context, incoming, peers, drain.clone())?;
+        let http = match http {
+            None => None,
+            Some(http) => {
+                let own = context.channels.own(address);
+                let own = own.map_err(|status| RunError::Serve(status.message().to_owned()))?;
+                let site = Site::new(own, Arc::new(Tokens(Arc::clone(&context))));
+                Some(http::serve(&context, http, site))
+            }
+        };
+        tracing::info!(
+            "trainyard-scheduler ready member={} listen={address}",
+            context.config.member_id
+        );
+        Ok(Self {
+            context,
+            address,
+            http_address,
+            supervisor,
+            levels,
+            reports,
+            server,
+            listening,
+            http,
+            health,
+            drain,
+        })
+    }
+
+    /// Resolves if the daemon cannot go on.
+    pub async fn failed(&self) -> RunError {
+        let why = match self.context.log.end().await {
+            Run::Removed => return RunError::Removed(REMOVED.to_owned()),
+            Run::Failed(why) => Some(why),
+            Run::Running | Run::Stopped => None,
+        };
+        let halted = self.context.changes.halted.get().cloned();
+        let why = halted
+            .or(why)
+            .unwrap_or_else(|| "it was stopped".to_owned());
+        RunError::Replication(why)
+    }
+
+    /// Stops cleanly: hands leadership over, ends streams, stops the log, lets calls finish. Another daemon can then have the
+    /// address and the data directory.
+    pub async fn stop(self) {
+        let Self {
+            context,
+            supervisor,
+            levels,
+            reports,
+            server,
+            listening,
+            http,
+            health,
+            drain,
+            ..
+        } = self;
+        let others = |log: &Status| {
+            log.members
+                .iter()
+                .any(|m| m.part == Part::Voter && m.id != log.member_id)
+        };
+        if context.leadership.borrow().is_some() && others(&context.log.status().borrow()) {
+            let handover = context.log.transfer_leadership(None);
+            match tokio::time::timeout(HANDOVER_WAIT, handover).await {
+                Ok(Ok(())) => tracing::info!("leadership handed over"),
+                Ok(Err(error)) => tracing::warn!(%error, "leadership was not handed over"),
+                Err(_) => tracing::warn!("leadership was not handed over in time"),
+            }
+        }
+        context.stopping.cancel();
+        // Ends the peers' streams as well, which would otherwise stay open; calls that wait for the log end as unavailable,
+        // and their clients go on with another member.
+        context.log.clone().stop().await;
+        drain.cancel();
+        let abort = server.abort_handle();
+        if tokio::time::timeout(DRAIN_WAIT, server).await.is_err() {
+            tracing::warn!("some calls did not finish in time");
+            abort.abort();
+        }
+        if listening.await.is_err() {
+            tracing::error!("accepting connections had broken down (a bug)");
+        }
+        health.abort();
+        reports.abort();
+        if let Some(http) = http {
+            // Its streams may have no end.
+            http.abort();
+        }
+        if supervisor.await.is_err() {
+            tracing::error!("the leader's supervisor had broken down (a bug)");
+        }
+        context.traces.finish().await;
+        if levels.await.is_err() {
+            tracing::error!("the task that stores the feature level had broken down (a bug)");
+        }
+        tracing::info!("stopped");
+    }
+}
+
+/// What replication is told.
+fn options(config: &Config, identity: &Identity) -> Options {
+    let members = config.members.iter().map(|m| Member {
+        id: m.id,
+        name: format!("members/{}", m.id),
+        address: m.address.clone(),
+    });
+    let mut options = Options::new(
+        &config.data_dir,
+        identity.cluster_id(),
+        config.member_id,
+        members.collect(),
+    );
+    options.release = Release {
+        version: feature_level::VERSION.to_owned(),
+        feature_level: config.feature_level.number(),
+    };
+    options.tick_ms = config.raft.tick_ms;
+    options.election_ticks = config.raft.election_ticks;
+    options.heartbeat_ticks = config.raft.heartbeat_ticks;
+    options.snapshot_after_log_bytes = config.raft.snapshot_log_bytes;
+    options.limits.max_snapshot_bytes = config.raft.max_snapshot_bytes;
+    let least = options
+        .snapshot_after_log_bytes
+        .saturating_add(options.retain_log_bytes);
+    options.max_log_bytes = options.max_log_bytes.max(least.saturating_mul(3));
+    options
+}
+
+/// Opens the log and starts its thread. Reading the disk may take a while and blocks, so it has a thread of its own.
+async fn start_log(
+    options: Options,
+    identity: Live,
+    machine: Machine,
+) -> Result<Handle<Decision>, RunError> {
+    let runtime = tokio::runtime::Handle::current();
+    let transport = GrpcTransport::new(&options, runtime, move |peer| {
+        channels::peer(&identity, &peer.address)
+    });
+    let started =
+        tokio::task::spawn_blocking(move || Replication::start(options, machine, transport));
+    match started.await {
+        Ok(started) => Ok(started?),
+        Err(error) => Err(RunError::Replication(error.to_string())),
+    }
+}
+
+/// Starts the server and the reporter of its health.
+fn serve(
+    context: &Arc<Context>,
+    incoming: impl Stream<Item = io::Result<Connection>> + Send + 'static,
+    peers: PeerServiceServer<PeerServer>,
+    drain: CancellationToken,
+) -> Result<(ServerTask, JoinHandle<()>), RunError> {
+    let wrong = |error: &dyn std::fmt::Display| RunError::Serve(error.to_string());
+    let (reporter, health) = tonic_health::server::health_reporter();
+    // Tools of all ages, which also want to show details of errors.
+    let described = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET)
+    };
+    let reflection = described().build_v1().map_err(|e| wrong(&e))?;
+    let older_reflection = described().build_v1alpha().map_err(|e| wrong(&e))?;
+    let shared = || Arc::clone(context);
+    let jobs = proto::job_service_server::JobServiceServer::new(Jobs(shared()));
+    let workspaces =
+        proto::workspace_service_server::WorkspaceServiceServer::new(Workspaces(shared()));
+    let clusters = proto::cluster_service_server::ClusterServiceServer::new(Clusters(shared()));
+    let file_servers =
+        proto::file_server_service_server::FileServerServiceServer::new(FileServers(shared()));
+    let experiments =
+        proto::experiment_service_server::ExperimentServiceServer::new(Experiments(shared()));
+    let nodes = proto::node_service_server::NodeServiceServer::new(Nodes(shared()));
+    let usages = proto::usage_service_server::UsageServiceServer::new(Usages(shared()));
+    let members = proto::member_service_server::MemberServiceServer::new(Members(shared()));
+    let backups = proto::backup_service_server::BackupServiceServer::new(Backups::new(shared()));
+    let accesses = proto::access_service_server::AccessServiceServer::new(Accesses(shared()));
+    let certificates =
+        proto::certificate_service_server::CertificateServiceServer::new(Certificates(shared()));
+    let watches = proto::watch_service_server::WatchServiceServer::new(Watches(shared()));
+    let inside = proto::inside_service_server::InsideServiceServer::new(Inside(shared()));
+    let storages = proto::storage_service_server::StorageServiceServer::new(Storages(shared()));
+    let agents = proto::agent_service_server::AgentServiceServer::new(Sessions(shared()));
+    // Another member forwards all its clients over one connection.
+    let server = http2::server(Server::builder())
+        .http2_keepalive_interval(Some(Duration::from_secs(10)))
+        .http2_keepalive_timeout(Some(Duration::from_secs(10)))
+        .layer(status_size::layer())
+        .layer(CallsLayer(Arc::clone(&context.meters.calls)))
+        .layer(StreamsLayer::start(shared()))
+        .layer(FrontLayer::new(shared()))
+        .add_service(jobs.max_decoding_message_size(MAX_CLIENT_BYTES))
+        .add_service(workspaces.max_decoding_message_size(MAX_CLIENT_BYTES))
+        .add_service(clusters.max_decoding_message_size(MAX_CLIENT_BYTES))
+        .add_service(file_servers.max_decoding_message_size(MAX_CLIENT_BYTES))
+        .add_service(experiments.max_decoding_message_size(MAX_CLIENT_BYTES))
+        .add_service(nodes.max_decoding_message_size(MAX_CLIENT_BYTES))
+        .add_service(usages.max_decoding_message_size(MAX_CLIENT_BYTES))
+        .add_service(members.max_decoding_message_size(MAX_CLIENT_BYTES))
+        .add_service(accesses.max_decoding_message_size(MAX_CLIENT_BYTES))
+        .add_service(certificates.max_decoding_message_size(MAX_CLIENT_BYTES))
+        .add_service(backups)
+        .add_service(watches.max_decoding_message_size(MAX_CLIENT_BYTES))
+        .add_service(inside.max_decoding_message_size(MAX_CLIENT_BYTES))
+        .add_service(storages.max_decoding_message_size(MAX_CLIENT_BYTES))
+        .add_service(agents.max_decoding_message_size(MAX_AGENT_BYTES))
+        .add_service(peers)
+        .add_service(health)
+        .add_service(reflection)
+        .add_service(older_reflection);
+    let incoming =
+        (context.identity).handshakes(incoming, HANDSHAKE_WAIT, |connection| connection.address());
+    let drained = drain.cancelled_owned();
+    let server = spawn::spawn(server.serve_with_incoming_shutdown(incoming, drained));
+    let health = spawn::spawn(report_health(Arc::clone(context), reporter));
+    Ok((server, health))
+}
+
+/// Serving means: a leader is known, so that this member can answer or forward any call.
+async fn report_health(context: Arc<Context>, reporter: HealthReporter) {
+    let mut log = context.log.status();
+    let mut shown = None;
+    loop {
+        let leads = log.borrow_and_update().leader.is_some();
+        if shown != Some(leads) {
+            shown = Some(leads);
+            let status = if leads {
+                ServingStatus::Serving
+            } else {
+                ServingStatus::NotServing
+            };
+            reporter.set_service_status("", status).await;
+            reporter
+                .set_service_status("trainyard.v1.JobService", status)
+                .await;
+        }
+        tokio::select! {
+            changed = log.changed() => if changed.is_err() { break },
+            () = context.stopping.cancelled() => break,
+        }
+    }
+    reporter
+        .set_service_status("", ServingStatus::NotServing)
+        .await;
+    reporter
+        .set_service_status("trainyard.v1.JobService", ServingStatus::NotServing)
+        .await;
+}
+
+/// Allows as many open files as the system lets this process have: each client, agent and member is one.
+fn raise_file_limit() {
+    use nix::sys::resource::{Resource, getrlimit, setrlimit};
+    match getrlimit(Resource::RLIMIT_NOFILE) {
+        Ok((soft, hard)) if soft < hard => {
+            if let Err(error) = setrlimit(Resource::RLIMIT_NOFILE, hard, hard) {
+                tracing::warn!(%error, "cannot raise the limit of open files");
+            }
+        }
+        Ok(_) => {}
+        Err(error) => tracing::warn!(%error, "cannot read the limit of open files"),
+    }
+}
+
+/// Connections that others may open: seven of eight files that this process may have.
+fn max_connections() -> usize {
+    use nix::sys::resource::{Resource, getrlimit};
+    let files = getrlimit(Resource::RLIMIT_NOFILE).map_or(1024, |(soft, _)| soft);
+    usize::try_from(files - files / 8).unwrap_or(usize::MAX)
+}

@@ -1,0 +1,53 @@
+//! Ends attempts that run longer than `constraints.maxWallClockTime`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use trainyard_core::deadlines::Deadlines;
+use trainyard_proto::store::v1::command::Kind;
+
+use super::retry::{After, after};
+use crate::context::Context;
+use crate::leader::term::Leadership;
+
+/// Changes that come closer together than this are looked at together: finding the next deadline visits all running
+/// jobs, and deadlines are whole seconds.
+const GATHER: Duration = Duration::from_millis(250);
+
+/// Runs until the leadership is lost.
+pub(super) async fn run(context: Arc<Context>, leadership: Arc<Leadership>) {
+    let mut deadlines = Deadlines::default();
+    loop {
+        let (now, now_ms) = (context.clock.now(), leadership.now_ms());
+        let (overdue, next) = deadlines.look(&context.state(), &now, now_ms);
+        let some_overdue = !overdue.is_empty();
+        for job in overdue {
+            tracing::info!(
+                job = job.name,
+                "maxWallClockTime has passed: the job is ended"
+            );
+            match context.decide(Kind::TerminateJob(job)).await {
+                Ok(Ok(_)) => {}
+                Ok(Err(refusal)) => tracing::debug!(%refusal, "an overdue job was gone"),
+                Err(error) => match after("overdue job", &error) {
+                    After::Retry => break,
+                    After::End => return,
+                },
+            }
+        }
+        if some_overdue {
+            tokio::time::sleep(GATHER).await;
+            continue;
+        }
+        let due = async {
+            match next {
+                Some(at_ms) => tokio::time::sleep_until(leadership.instant(at_ms).into()).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            () = due => {}
+            () = context.changes.deadlines.notified() => tokio::time::sleep(GATHER).await,
+        }
+    }
+}

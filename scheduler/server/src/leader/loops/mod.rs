@@ -1,0 +1,110 @@
+//! Loops that only the leader runs: placement, leases, deadlines, deletions, retention, power.
+//!
+//! [`supervise`] begins a term when this member leads and its state is complete, runs the loops for as long as it lasts,
+//! and ends it when the leadership is gone. The loops are woken by changes and by time; none of them polls.
+
+mod administrators;
+mod audit;
+mod clocks;
+mod confirm;
+mod deadlines;
+mod deletions;
+mod fence;
+mod first_tokens;
+mod leases;
+mod levels;
+mod placement;
+mod power;
+pub(crate) mod recovery;
+mod retention;
+mod retry;
+mod site_settings;
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use trainyard_replication::Status;
+use trainyard_shared::daemon::spawn::{Boxed, boxed};
+
+use crate::context::Context;
+use crate::leader::term::Leadership;
+use crate::monitoring::traces;
+pub use first_tokens::FIRST_TOKENS;
+pub use retry::{After, after};
+
+/// Follows the replicated log's idea of who leads, until the daemon stops.
+pub async fn supervise(context: Arc<Context>, published: watch::Sender<Option<Arc<Leadership>>>) {
+    let mut log = context.log.status();
+    loop {
+        let term = tokio::select! {
+            status = log.wait_for(leads) => match status {
+                Ok(status) => status.term,
+                // Replication has ended; the daemon ends too.
+                Err(_) => return,
+            },
+            () = context.stopping.cancelled() => return,
+        };
+        let leadership = Leadership::of_state(term, &context.state(), context.config.lease);
+        let leadership = Arc::new(leadership);
+        tracing::info!(term, "leads");
+        published.send_replace(Some(Arc::clone(&leadership)));
+        let mut loops: JoinSet<()> = all(&context, &leadership).into_iter().collect();
+        // An error means that replication has ended, which ends the term as well.
+        tokio::select! {
+            _ = log.wait_for(|status| !leads(status) || status.term != term) => {}
+            () = context.stopping.cancelled() => {}
+            // The lease times have changed: the same member starts its term again.
+            () = leadership.ended.cancelled() => {}
+            () = defect(&mut loops) => {}
+        }
+        tracing::info!(term, "leads no more");
+        published.send_replace(None);
+        leadership.ended.cancel();
+        loops.shutdown().await;
+    }
+}
+
+/// The loops of one term.
+fn all(context: &Arc<Context>, leadership: &Arc<Leadership>) -> Vec<Boxed<()>> {
+    let (context, leadership) = (|| Arc::clone(context), || Arc::clone(leadership));
+    let mut loops = vec![
+        boxed(placement::run(context(), leadership())),
+        boxed(leases::run(context(), leadership())),
+        boxed(confirm::run(context(), leadership())),
+        boxed(levels::run(context())),
+        boxed(site_settings::run(context(), leadership())),
+        boxed(recovery::run(context(), leadership())),
+        boxed(administrators::run(context())),
+        boxed(audit::run(context())),
+        boxed(first_tokens::run(context())),
+        boxed(deadlines::run(context(), leadership())),
+        boxed(deletions::run(context())),
+        boxed(retention::jobs(context())),
+        boxed(retention::usage(context())),
+        boxed(traces::run(context(), leadership())),
+    ];
+    if let Some(config) = context().config.power.clone() {
+        loops.push(boxed(power::run(context(), leadership(), config)));
+    }
+    if let Some(config) = context().config.fence.clone() {
+        loops.push(boxed(fence::run(context(), leadership(), config)));
+    }
+    loops
+}
+
+fn leads(status: &Status) -> bool {
+    status.ready && status.leader == Some(status.member_id)
+}
+
+/// Resolves when a loop broke down by a defect. The term then ends, and the same member begins it anew.
+async fn defect(loops: &mut JoinSet<()>) {
+    while let Some(ended) = loops.join_next().await {
+        if let Err(error) = ended {
+            tracing::error!(%error, "a loop of the leader broke down (a bug); it is started again");
+            return;
+        }
+    }
+    // All ended in order: leadership is about to be lost.
+    std::future::pending::<()>().await;
+}

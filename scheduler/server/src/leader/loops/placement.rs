@@ -1,0 +1,111 @@
+//! Places jobs: plans on the state as it is, proposes the plan, and looks again, until there is nothing to do. Woken by
+//! changes, and when time alone may change the plan (an idle delay, a period of a limit).
+//!
+//! One plan is on its way at a time. `apply` verifies each part of it again, so a plan that is out of date by then does no
+//! harm. It must never propose the same plan twice in a row: what did not change the state the first time will not the
+//! second time.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use nix::time::{ClockId, clock_gettime};
+use trainyard_core::deadlines::postpone_evictions;
+use trainyard_core::placement::{self, Next, Planner};
+use trainyard_proto::store::v1::{ApplyPlan, command::Kind};
+
+use super::retry::{After, after, until};
+use crate::context::Context;
+use crate::leader::term::Leadership;
+use crate::replica::peers;
+
+/// Pause after the log was overloaded.
+const PAUSE: Duration = Duration::from_millis(20);
+
+/// Longest sleep, so that a step of the host's clock is noticed.
+const LONGEST: Duration = Duration::from_secs(60);
+/// Longest sleep while only this member's clock says that the deadline of a drain has passed.
+const POSTPONED: Duration = Duration::from_secs(5);
+/// A look that costs no more than this may be repeated at once.
+const BRIEF: Duration = Duration::from_millis(2);
+/// Shortest sleep: what time alone changes is not urgent to the millisecond.
+const SHORTEST: Duration = Duration::from_millis(100);
+
+/// Runs until the leadership is lost.
+pub(super) async fn run(context: Arc<Context>, leadership: Arc<Leadership>) {
+    let mut planner = Planner::default();
+    loop {
+        let (mut plan, mut wait, took) = match plan(&context, &leadership).await {
+            Ok(planned) => planned,
+            Err(error) => {
+                tracing::error!(%error, "placement broke down (a bug); it looks again at the next change");
+                (ApplyPlan::default(), LONGEST, Duration::ZERO)
+            }
+        };
+        if plan.preemptions.iter().any(|it| !it.node.is_empty()) {
+            let now = peers::majority_time(&context).await;
+            postpone_evictions(&context.state(), &mut plan, &now);
+            wait = wait.min(POSTPONED);
+        }
+        let plan = match planner.next(plan) {
+            Next::Propose(plan) => plan,
+            next => {
+                if let Next::Stuck(plan) = next {
+                    tracing::error!(
+                        starts = plan.starts.len(),
+                        assignments = plan.assignments.len(),
+                        releases = plan.releases.len(),
+                        targets = plan.targets.len(),
+                        "a plan had no effect (a bug); placement waits for a change"
+                    );
+                }
+                // A rest of several times the look: when thousands of agents come back, each of them is a change, and looking again
+                // at once for each would take a processor from them.
+                if took > BRIEF {
+                    tokio::time::sleep((took * 9).min(SHORTEST)).await;
+                }
+                tokio::select! {
+                    () = context.changes.placement.notified() => {}
+                    () = tokio::time::sleep(wait.max(SHORTEST)) => {}
+                }
+                continue;
+            }
+        };
+        match context.decide(Kind::ApplyPlan(plan)).await {
+            Ok(Ok(_)) => {}
+            Ok(Err(refusal)) => tracing::warn!(%refusal, "a plan was refused"),
+            Err(error) => match after("plan", &error) {
+                After::Retry => {
+                    planner.dropped();
+                    tokio::time::sleep(PAUSE).await;
+                }
+                After::End => return,
+            },
+        }
+    }
+}
+
+/// A plan, how long until time alone may change it, and the processor time that it took. On a thread of its own: a pass over a long queue takes
+/// a while, and nobody else should wait for it.
+async fn plan(
+    context: &Arc<Context>,
+    leadership: &Arc<Leadership>,
+) -> Result<(ApplyPlan, Duration, Duration), tokio::task::JoinError> {
+    let context = Arc::clone(context);
+    let leadership = Arc::clone(leadership);
+    tokio::task::spawn_blocking(move || {
+        let began = processor_time();
+        let state = context.state();
+        let unresponsive = leadership.unresponsive(&state);
+        let now = context.clock.now();
+        let wait = placement::next_change(&state, &now).map_or(LONGEST, |at| until(&now, &at));
+        let plan = placement::plan(&state, &unresponsive, &now);
+        let took = processor_time().saturating_sub(began);
+        (plan, wait.min(LONGEST), took)
+    })
+    .await
+}
+
+/// Of this thread. A look costs no more because others keep the processors busy, and jobs need not wait for them.
+fn processor_time() -> Duration {
+    clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).map_or(Duration::ZERO, Duration::from)
+}

@@ -1,0 +1,64 @@
+//! What a loop does after a failed proposal, and how long it sleeps.
+
+use std::time::Duration;
+
+use prost_types::Timestamp;
+use trainyard_replication::ProposeError;
+
+/// What a loop does after a proposal failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum After {
+    /// Try again after a moment.
+    Retry,
+    /// Replication has stopped.
+    End,
+}
+
+/// Decides that for the error of a proposal.
+pub fn after(what: &str, error: &ProposeError) -> After {
+    match error {
+        ProposeError::Overloaded => After::Retry,
+        // A leader that hands over says so as well, and goes on leading if nothing comes of it. If it does lose the leadership,
+        // the term's end ends the loop.
+        ProposeError::NotLeader { .. } | ProposeError::Uncertain => After::Retry,
+        ProposeError::TooLarge { .. } => {
+            tracing::error!(%error, what, "a command of the leader itself is too large");
+            After::Retry
+        }
+        ProposeError::Stopped => {
+            tracing::debug!(%error, what, "the leader's loop ends");
+            After::End
+        }
+    }
+}
+
+/// How long it is until `at`; nothing when that has passed.
+pub(super) fn until(now: &Timestamp, at: &Timestamp) -> Duration {
+    let nanos = |t: &Timestamp| i128::from(t.seconds) * 1_000_000_000 + i128::from(t.nanos);
+    let left = (nanos(at) - nanos(now)).max(0);
+    u64::try_from(left).map_or(Duration::MAX, Duration::from_nanos)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_transfer_that_comes_to_nothing_leaves_the_leaders_loops_at_work() {
+        // What a leader answers while it hands over.
+        let refused = ProposeError::NotLeader { leader: Some(2) };
+        assert_eq!(after("plan", &refused), After::Retry);
+        assert_eq!(after("plan", &ProposeError::Stopped), After::End);
+    }
+
+    #[test]
+    fn the_time_left_is_never_negative() {
+        let at = |seconds, nanos| Timestamp { seconds, nanos };
+        assert_eq!(until(&at(5, 0), &at(3, 0)), Duration::ZERO);
+        assert_eq!(
+            until(&at(5, 900_000_000), &at(6, 0)),
+            Duration::from_millis(100)
+        );
+        assert_eq!(until(&at(0, 0), &at(i64::MAX, 0)), Duration::MAX);
+    }
+}

@@ -1,0 +1,476 @@
+//! Sessions of agents: Hello, heartbeats, what a node observed, what it shall hold.
+//!
+//! Both directions carry whole views, so a session keeps no history: of several reports that wait, the newest counts; of
+//! several changes of the desired view, one message with the newest goes out. A session belongs to one term of one
+//! leader and ends with it; the agent then connects to the next leader and sends everything again. It must never
+//! acknowledge a heartbeat of a session that was replaced or whose lease has expired.
+//!
+//! A Hello may be old: an agent gives a connection up, and the network delivers what was in it once a newer session has begun. Whoever
+//! believed its view would give away the GPUs of jobs that have started since. So a node is registered only when its agent has
+//! answered Welcome in the same session, and with the view that it has then.
+//!
+//! Two hosts may have the same identity. The second one is refused before anything else happens: it must neither get a lease nor
+//! renew the other's.
+
+mod check;
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, watch};
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
+use tonic::metadata::MetadataMap;
+use tonic::{Request, Response, Status, Streaming};
+use trainyard_core::identity::{self, Doubt};
+use trainyard_core::levels::{Level, has_labels};
+use trainyard_core::load::return_window;
+use trainyard_core::{Reply, State, sessions};
+use trainyard_proto::store::v1::{RegisterNode, ReportAttempts, command::Kind};
+use trainyard_proto::v1::agent_service_server::AgentService;
+use trainyard_proto::v1::{
+    AgentMessage, Hello, SchedulerMessage, Welcome, agent_message, scheduler_message,
+};
+use trainyard_replication::ProposeError;
+use trainyard_shared::daemon::spawn;
+use trainyard_shared::rpc::leader_term::{self, OldTerm};
+use trainyard_shared::rpc::reason::{IDENTITY_IN_USE, NODE_DELETED};
+use trainyard_shared::tls::Role;
+
+use self::check::{check_hello, check_observed};
+use crate::context::Context;
+use crate::leader::term::{Heard, Leadership, Superseded};
+use crate::pki::authority;
+use crate::replica::changes::Subscription;
+use crate::rpc::backpressure::Place;
+use crate::rpc::connections::Caller;
+use crate::rpc::status;
+
+/// How long an agent may take to say Hello.
+const HELLO_WAIT: Duration = Duration::from_secs(10);
+/// How long it may take to answer Welcome, beyond the time between two heartbeats: some say nothing before the first.
+const ANSWER_WAIT: Duration = Duration::from_secs(5);
+/// Messages on their way to an agent.
+const OUTBOUND: usize = 8;
+
+/// The service that agents call.
+#[derive(Debug, Clone)]
+pub struct Sessions(pub Arc<Context>);
+
+type Outbound = mpsc::Sender<Result<SchedulerMessage, Status>>;
+
+#[tonic::async_trait]
+impl AgentService for Sessions {
+    type SessionStream = ReceiverStream<Result<SchedulerMessage, Status>>;
+
+    async fn session(
+        &self,
+        request: Request<Streaming<AgentMessage>>,
+    ) -> Result<Response<Self::SessionStream>, Status> {
+        let certified = match request
+            .extensions()
+            .get::<Caller>()
+            .map(|caller| Arc::clone(&caller.0))
+        {
+            Some(role) => match &*role {
+                Role::Node(name) => name.clone(),
+                Role::Member(_) | Role::Client(_) => {
+                    return Err(Status::permission_denied("sessions are for agents"));
+                }
+            },
+            None => return Err(Status::unauthenticated("a client certificate is needed")),
+        };
+        let leadership = self.0.leading()?;
+        let arrival = self.0.load.arrive(&certified)?;
+        check_term(&self.0, &leadership, &certified, request.metadata()).await?;
+        let context = Arc::clone(&self.0);
+        let inbound = request.into_inner();
+        let (outbound, stream) = mpsc::channel(OUTBOUND);
+        // In a task of its own: some clients send Hello only after the answer's headers have come.
+        spawn::spawn(async move {
+            let ended = serve(
+                &context,
+                &leadership,
+                &certified,
+                arrival,
+                inbound,
+                &outbound,
+            )
+            .await;
+            if let Err(status) = ended {
+                tracing::info!(node = certified, reason = status.message(), "session ended");
+                // The agent may be gone, or not reading: then it learns from the end of the stream.
+                let _ = outbound.try_send(Err(status));
+            } else {
+                tracing::info!(node = certified, "session ended by the agent");
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(stream)))
+    }
+}
+
+/// Refuses an agent that would refuse this leader. Its Hello would count as a lease, so its node would never be lost.
+async fn check_term(
+    context: &Context,
+    leadership: &Leadership,
+    node: &str,
+    metadata: &MetadataMap,
+) -> Result<(), Status> {
+    let term = leadership.term;
+    let highest = metadata.get(leader_term::HEADER);
+    let highest = highest.and_then(|value| value.to_str().ok()?.parse().ok());
+    let Some(highest) = highest.filter(|highest| *highest > term) else {
+        return Ok(());
+    };
+    // A leader that was deposed names its successor instead.
+    context.catch_up(&MetadataMap::new()).await?;
+    let reason = OldTerm { term, highest }.to_string();
+    tracing::info!(node, reason, "session refused");
+    Err(Status::failed_precondition(reason))
+}
+
+/// One session from Hello to its end.
+async fn serve(
+    context: &Arc<Context>,
+    leadership: &Arc<Leadership>,
+    certified: &str,
+    arrival: Place,
+    mut inbound: Streaming<AgentMessage>,
+    outbound: &Outbound,
+) -> Result<(), Status> {
+    let mut hello = hello(&mut inbound).await?;
+    let node = check_hello(certified, &hello)?.to_string();
+    leadership
+        .admit(&context.state(), &hello)
+        .map_err(|doubt| doubted(&node, &doubt))?;
+    let dismissed = hello.observed.as_ref().is_some_and(|o| o.dismissed);
+    if dismissed && !context.state().has_node(&node) {
+        return Err(deleted(&node));
+    }
+    let speaker = identity::speaker(&hello).to_owned();
+    // The log has no use for it.
+    hello.instance.clear();
+    // Before the registration, so that no change after it is missed.
+    let mut desired = context
+        .changes
+        .desired(&node)
+        .map_err(|e| status::too_many(&e))?;
+    let trust = context.changes.trust.subscribe();
+    let version = hello.agent_version.clone();
+    leadership.hello_received(&node);
+    let granted_ms = lease_ms(context, leadership);
+    // Welcome gives a lease, which a leader that was deposed meanwhile must not.
+    context.catch_up(&MetadataMap::new()).await?;
+    let Some(answer) = welcome(context, leadership, &mut inbound, outbound).await? else {
+        return Ok(());
+    };
+    if let Some(agent_message::Kind::Observed(observed)) = &answer.kind {
+        check_observed(observed)?;
+        hello.observed = Some(observed.clone());
+    }
+    if let Some(observed) = &mut hello.observed {
+        sessions::leave_out_news(observed, context.state().feature_level());
+    }
+    let labels_withheld =
+        has_labels(&hello) && context.state().feature_level() < Level::HARDWARE_CHOICE;
+    if let Some(inventory) = hello.inventory.as_mut().filter(|_| labels_withheld) {
+        inventory.labels.clear();
+    }
+    let register = Kind::RegisterNode(RegisterNode { hello: Some(hello) });
+    let epoch = match context.propose(register).await? {
+        Reply::Node(node) => node.session_epoch,
+        other => {
+            return Err(status::internal(format!(
+                "registering a node gave {other:?}"
+            )));
+        }
+    };
+    // The registration is among the changes, and the first view that goes out shows what came of it.
+    desired.catch_up();
+    let ended = leadership
+        .open(&node, &speaker, epoch)
+        .map_err(superseded)?;
+    tracing::info!(node, epoch, version, "session begins");
+    // The next one may come.
+    drop(arrival);
+    // The node takes work from now on.
+    context.changes.placement.notify_one();
+    let mut session = Session {
+        context,
+        leadership,
+        view: sessions::Session::new(&node, epoch),
+        ended,
+        granted_ms,
+        labels_withheld,
+        trust,
+        owes_trust: true,
+        named: Vec::new(),
+        outbound,
+    };
+    let result = match session.take(answer) {
+        Ok(()) => session.run(inbound, desired).await,
+        Err(status) => Err(status),
+    };
+    leadership.close(&node, epoch);
+    result
+}
+
+/// Welcomes an agent and waits for the first thing it says then. `None` if it has gone.
+async fn welcome(
+    context: &Context,
+    leadership: &Leadership,
+    inbound: &mut Streaming<AgentMessage>,
+    outbound: &Outbound,
+) -> Result<Option<AgentMessage>, Status> {
+    let lease = &leadership.lease;
+    let lease_ms = lease_ms(context, leadership);
+    let nodes = context.state().node_count();
+    let window = return_window(nodes, Duration::from_millis(lease_ms));
+    let welcome = scheduler_message::Kind::Welcome(Welcome {
+        term: leadership.term,
+        lease_ms,
+        heartbeat_ms: lease.heartbeat_ms,
+        return_window_ms: u64::try_from(window.as_millis()).unwrap_or(u64::MAX),
+    });
+    if outbound.send(Ok(message(welcome))).await.is_err() {
+        return Ok(None);
+    }
+    let patience = ANSWER_WAIT + Duration::from_millis(lease.heartbeat_ms);
+    tokio::time::timeout(patience, inbound.message())
+        .await
+        .map_err(|_| Status::deadline_exceeded("the agent did not answer Welcome"))?
+}
+
+/// How long an acknowledged heartbeat keeps a lease now. Grows once, at the end of an upgrade.
+fn lease_ms(context: &Context, leadership: &Leadership) -> u64 {
+    let level = context.state().feature_level();
+    context.config.lease_ms(&leadership.lease, level)
+}
+
+async fn hello(inbound: &mut Streaming<AgentMessage>) -> Result<Hello, Status> {
+    let first = tokio::time::timeout(HELLO_WAIT, inbound.message())
+        .await
+        .map_err(|_| Status::deadline_exceeded("no Hello came within 10 seconds"))??;
+    match first.and_then(|message| message.kind) {
+        Some(agent_message::Kind::Hello(hello)) => Ok(hello),
+        Some(agent_message::Kind::Heartbeat(_) | agent_message::Kind::Observed(_)) | None => {
+            Err(Status::invalid_argument("the first message must be Hello"))
+        }
+    }
+}
+
+struct Session<'a> {
+    context: &'a Arc<Context>,
+    leadership: &'a Arc<Leadership>,
+    /// What was said and is to be said.
+    view: sessions::Session,
+    /// Cancelled when the term is over, a newer session has begun, or the lease has expired.
+    ended: CancellationToken,
+    /// How long its lease lasts at least.
+    granted_ms: u64,
+    /// Whether the node was registered without its labels, which schedulers of an older release would not keep.
+    labels_withheld: bool,
+    /// Changes of what counts of certificates.
+    trust: watch::Receiver<u64>,
+    /// Whether the agent is still to be told of it.
+    owes_trust: bool,
+    /// The schedulers that the agent was told of.
+    named: Vec<String>,
+    outbound: &'a Outbound,
+}
+
+/// A report on its way through the log.
+type Report = Pin<Box<dyn Future<Output = Result<(), Status>> + Send>>;
+
+impl Session<'_> {
+    async fn run(
+        mut self,
+        mut inbound: Streaming<AgentMessage>,
+        mut desired: Subscription,
+    ) -> Result<(), Status> {
+        let outbound = self.outbound.clone();
+        let ended = self.ended.clone();
+        let mut report: Option<Report> = None;
+        loop {
+            if report.is_none() {
+                report = self.next_report();
+            }
+            let sending = self.owes_trust || self.view.has_message();
+            tokio::select! {
+                biased;
+                () = ended.cancelled() => return Err(self.end_reason()),
+                () = self.context.stopping.cancelled() => return Err(status::stopping()),
+                done = async { match report.as_mut() {
+                    Some(report) => report.await,
+                    None => std::future::pending().await,
+                } } => {
+                    report = None;
+                    done?;
+                }
+                () = desired.changed() => {
+                    if !self.context.state().has_node(self.view.node()) {
+                        return Err(deleted(self.view.node()));
+                    }
+                    self.view.desired_changed();
+                }
+                Ok(()) = self.trust.changed() => self.owes_trust = true,
+                permit = outbound.reserve(), if sending => match permit {
+                    Ok(permit) => permit.send(Ok(self.next_message())),
+                    Err(_) => return Ok(()),
+                },
+                received = inbound.message() => match received? {
+                    Some(received) => self.take(received)?,
+                    None => return Ok(()),
+                },
+            }
+        }
+    }
+
+    /// A message of the agent.
+    fn take(&mut self, received: AgentMessage) -> Result<(), Status> {
+        match received.kind {
+            Some(agent_message::Kind::Heartbeat(heartbeat)) => {
+                if self.lease_grows() {
+                    let why =
+                        "leases last longer now that all schedulers are upgraded: connect again";
+                    return Err(status::unavailable("LEASE_GROWS", why));
+                }
+                if self.labels_withheld
+                    && self.context.state().feature_level() >= Level::HARDWARE_CHOICE
+                {
+                    let why =
+                        "nodes can have labels now that all schedulers are upgraded: connect again";
+                    return Err(status::unavailable("LABELS_KNOWN", why));
+                }
+                self.owes_trust |= self.named != self.context.addresses();
+                let (node, epoch) = (self.view.node(), self.view.epoch());
+                match self.leadership.renew(node, epoch).map_err(superseded)? {
+                    Heard::Renewed { was_silent } => {
+                        if was_silent {
+                            self.context.changes.placement.notify_one();
+                        }
+                        self.view.renewed(heartbeat.sequence);
+                    }
+                    Heard::Unproven => {
+                        tracing::debug!(
+                            node,
+                            "a heartbeat is not acknowledged: no majority answers"
+                        );
+                    }
+                }
+            }
+            Some(agent_message::Kind::Observed(observed)) => {
+                check_observed(&observed)?;
+                self.view.observed(observed);
+            }
+            Some(agent_message::Kind::Hello(_)) => {
+                return Err(Status::invalid_argument(
+                    "Hello came a second time in one session",
+                ));
+            }
+            // A newer agent may send what this release does not know.
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Whether the agent would get a longer lease now. Must not wait for the state: heartbeats are answered while it is busy.
+    fn lease_grows(&self) -> bool {
+        let (config, lease) = (&self.context.config, &self.leadership.lease);
+        let grown = |state: &State| self.granted_ms < config.lease_ms(lease, state.feature_level());
+        self.granted_ms < lease.lease_ms
+            && self
+                .context
+                .state
+                .try_read()
+                .is_ok_and(|state| grown(&state))
+    }
+
+    fn next_message(&mut self) -> SchedulerMessage {
+        if std::mem::take(&mut self.owes_trust) {
+            let trust = authority::trust(self.context);
+            self.named.clone_from(&trust.schedulers);
+            return message(scheduler_message::Kind::Trust(trust));
+        }
+        if let Some(mut ack) = self.view.next_ack() {
+            if let Some(scheduler_message::Kind::HeartbeatAck(ack)) = &mut ack.kind {
+                ack.time = Some(self.context.clock.now());
+            }
+            return ack;
+        }
+        let state = self.context.state();
+        let stop_grace_ms = self.context.config.stop_grace_ms;
+        let mut message = self.view.next_message(&state, stop_grace_ms);
+        if let Some(scheduler_message::Kind::Desired(desired)) = &mut message.kind {
+            self.context.secrets.fill(desired, &state);
+        }
+        message
+    }
+
+    fn next_report(&mut self) -> Option<Report> {
+        if !self.view.has_view() {
+            return None;
+        }
+        let report = self.view.next_report(&self.context.state())?;
+        let context = Arc::clone(self.context);
+        Some(Box::pin(
+            async move { propose_report(&context, report).await },
+        ))
+    }
+
+    fn end_reason(&self) -> Status {
+        if self.leadership.ended.is_cancelled() {
+            let leader = self.context.leader();
+            status::not_leader(leader.as_ref().map(|(_, address)| address.as_str()))
+        } else {
+            superseded(Superseded)
+        }
+    }
+}
+
+/// Brings a report into the log, however long the log is busy.
+async fn propose_report(context: &Context, report: ReportAttempts) -> Result<(), Status> {
+    let mut wait = Duration::from_millis(10);
+    loop {
+        match context.decide(Kind::ReportAttempts(report.clone())).await {
+            Ok(Ok(_)) => return Ok(()),
+            Ok(Err(refusal)) => {
+                // Core ignores what does not fit any more; a refusal means that the node is gone or registered anew.
+                return Err(status::refusal(&refusal));
+            }
+            Err(ProposeError::Overloaded) => {
+                tokio::time::sleep(wait).await;
+                wait = (wait * 2).min(Duration::from_millis(500));
+            }
+            Err(error) => {
+                return Err(status::propose_error(&error, |id| context.address_of(id)));
+            }
+        }
+    }
+}
+
+fn message(kind: scheduler_message::Kind) -> SchedulerMessage {
+    SchedulerMessage { kind: Some(kind) }
+}
+
+fn doubted(node: &str, doubt: &Doubt) -> Status {
+    match doubt {
+        Doubt::Undecided(retry_ms) => {
+            status::overloaded(doubt.to_string(), Duration::from_millis(*retry_ms))
+        }
+        Doubt::Served(_) | Doubt::Unproven(..) => {
+            status::precondition(IDENTITY_IN_USE, node, doubt.to_string(), [])
+        }
+    }
+}
+
+/// To an agent that knows of the deletion.
+fn deleted(node: &str) -> Status {
+    let message = format!("{node} was deleted: start its agent again to bring it back");
+    status::precondition(NODE_DELETED, node, message, [])
+}
+
+fn superseded(error: Superseded) -> Status {
+    Status::aborted(error.to_string())
+}

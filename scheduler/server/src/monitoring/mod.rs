@@ -1,0 +1,6 @@
+//! TODO
+
+pub mod grpc_metrics;
+pub mod meters;
+pub mod traces;
+pub mod warnings;

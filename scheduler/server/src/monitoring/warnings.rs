@@ -1,0 +1,193 @@
+//! Warnings of what an administrator should look after on this member, while there is time: `trainyard member list` shows it, and
+//! the leader logs it.
+//!
+//! All history is held in memory and travels whole to a member that joins or has lost its disk. Each bound of that is named from half of
+//! it on.
+
+use std::path::Path;
+use std::sync::atomic::Ordering;
+
+use nix::sys::statvfs::statvfs;
+use prost_types::Timestamp;
+use trainyard_shared::text::time;
+
+use crate::context::Context;
+use crate::leader::loops::recovery;
+use crate::pki::authority;
+use crate::replica::site_settings;
+
+/// Bytes that the log may grow to while another scheduler catches up.
+const LOG_MAX: u64 = 512 << 20;
+/// Days before its end from which on a certificate is warned of.
+const CERTIFICATE_DAYS: i64 = 14;
+
+/// Everything that is to be said of this member, a sentence each.
+pub fn of(context: &Context) -> Vec<String> {
+    // Only a leader removes anything, and only a leader keeps this up to date.
+    let leads = context.leadership.borrow().is_some();
+    let doubt = context.clocks.doubt().filter(|_| leads);
+    let kept = doubt.map(|why| format!("nothing is removed because of its age: {why}"));
+    let config = &context.config;
+    let state = context.changes.state_bytes.load(Ordering::Relaxed);
+    let disk = free_disk(&config.data_dir).and_then(|free| of_disk(free, state as u64));
+    let certificate = of_certificate(&certificate_end(context), context.clock.now().seconds);
+    let all = kept.into_iter().chain(disk).chain(certificate);
+    let all = all
+        .chain(authority::warning(context))
+        .chain(of_metrics(context))
+        .chain(site_settings::warnings(context))
+        .chain(of_leader(context));
+    all.chain(of_history(context)).collect()
+}
+
+/// A recovery in progress, and what keeps silent hosts from being fenced.
+fn of_leader(context: &Context) -> Vec<String> {
+    let Some(leadership) = context.leadership.borrow().clone() else {
+        return Vec::new();
+    };
+    let waits = recovery::waits_for(&context.state(), &leadership);
+    let recovery = waits.map(|what| {
+        format!("the site was restored from a backup, and jobs from that backup wait {what}")
+    });
+    let fencing = leadership.fence_warnings.borrow().clone();
+    recovery.into_iter().chain(fencing).collect()
+}
+
+/// Metrics name every workspace, and jobs share the network of their host.
+fn of_metrics(context: &Context) -> Option<String> {
+    let http = context.config.http.as_ref()?;
+    let is_chosen = context.config.restrict_local_metrics || http.settings.open_metrics;
+    (!is_chosen && context.state().workspaces("", 2).len() > 1).then(|| {
+        "every user and job on its host can read the metrics of all workspaces: add `restrict_local_metrics = true` at the top of \
+         scheduler.toml and restart the scheduler"
+            .to_owned()
+    })
+}
+
+/// Bytes that a disk has left for this process.
+pub fn free_disk(data_dir: &Path) -> Option<u64> {
+    let disk = statvfs(data_dir).ok()?;
+    disk.blocks_available().checked_mul(disk.fragment_size())
+}
+
+/// When the certificate ends that this member shows. What lies on the disk may be newer, or damaged.
+pub fn certificate_end(context: &Context) -> Timestamp {
+    Timestamp {
+        seconds: context.identity.identity().expires().as_second(),
+        nanos: 0,
+    }
+}
+
+/// The log may grow to its bound, and a new snapshot lies beside the old one.
+fn of_disk(free: u64, state: u64) -> Option<String> {
+    let mib = |bytes: u64| bytes >> 20;
+    let need = LOG_MAX.saturating_add(state);
+    (free < need).then(|| {
+        format!(
+            "its disk has {} MiB left, and may need {} MiB: free some or enlarge it, since without room this scheduler ends",
+            mib(free),
+            mib(need)
+        )
+    })
+}
+
+fn of_certificate(end: &Timestamp, now_s: i64) -> Option<String> {
+    let days = (end.seconds - now_s).div_euclid(86_400);
+    (days < CERTIFICATE_DAYS).then(|| {
+        format!(
+            "its certificate ends on {}, and from then on nobody talks to it: issue another with `trainyard-scheduler issue --member`, \
+             and start the scheduler again",
+            time::format(end)
+        )
+    })
+}
+
+/// What is to be said of the size of the history.
+pub fn of_history(context: &Context) -> Vec<String> {
+    let state = context.changes.state_bytes.load(Ordering::Relaxed);
+    let limit = context.config.raft.max_snapshot_bytes;
+    let state = size(u64::try_from(state).unwrap_or(u64::MAX), limit).map(|sizes| {
+        format!(
+            "the state has {sizes} that another scheduler takes (raft.max_snapshot_bytes): keep finished jobs for a shorter time \
+             with `trainyard workspace update --keep-jobs-for`, or raise the limit on every scheduler"
+        )
+    });
+    let memory = memory().and_then(|(used, all)| size(used, all)).map(|sizes| {
+        format!(
+            "this scheduler takes {sizes} of memory that it may have: keep finished jobs for a shorter time with `trainyard \
+             workspace update --keep-jobs-for`, or give it more"
+        )
+    });
+    state.into_iter().chain(memory).collect()
+}
+
+/// `1.2 GiB of the 2.0 GiB`, from half of the limit on.
+fn size(used: u64, limit: u64) -> Option<String> {
+    let gib = |bytes: u64| bytes as f64 / f64::from(1 << 30);
+    (used >= limit / 2).then(|| format!("{:.1} GiB of the {:.1} GiB", gib(used), gib(limit)))
+}
+
+/// Bytes of memory that this process takes, and that it may take: what its control group allows, or the host has.
+fn memory() -> Option<(u64, u64)> {
+    let used = field(
+        &std::fs::read_to_string("/proc/self/status").ok()?,
+        "VmRSS:",
+    )?;
+    let host = field(&std::fs::read_to_string("/proc/meminfo").ok()?, "MemTotal:")?;
+    Some((used, group_limit().map_or(host, |limit| limit.min(host))))
+}
+
+/// A field of the kernel's tables, whose unit is KiB.
+fn field(table: &str, name: &str) -> Option<u64> {
+    let line = table.lines().find_map(|line| line.strip_prefix(name))?;
+    let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
+    kib.checked_mul(1024)
+}
+
+/// `memory.max` of the control group, version 2. None: no limit.
+fn group_limit() -> Option<u64> {
+    let groups = std::fs::read_to_string("/proc/self/cgroup").ok()?;
+    let own = groups.lines().find_map(|line| line.strip_prefix("0::/"))?;
+    let limit = std::fs::read_to_string(format!("/sys/fs/cgroup/{own}/memory.max")).ok()?;
+    limit.trim().parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_warning_comes_from_half_of_the_limit_on() {
+        const GIB: u64 = 1 << 30;
+        assert_eq!(size(GIB - 1, 2 * GIB), None);
+        let said = Some("1.0 GiB of the 2.0 GiB".to_owned());
+        assert_eq!(size(GIB, 2 * GIB), said);
+        assert!(size(3 * GIB, 2 * GIB).is_some());
+    }
+
+    #[test]
+    fn a_small_disk_and_a_certificate_that_ends_are_warned_of_in_time() {
+        const MIB: u64 = 1 << 20;
+        assert_eq!(of_disk(600 * MIB, 80 * MIB), None);
+        let said = of_disk(500 * MIB, 80 * MIB).unwrap_or_default();
+        assert!(
+            said.contains("has 500 MiB left, and may need 592 MiB"),
+            "{said}"
+        );
+        let end = Timestamp {
+            seconds: 20 * 86_400,
+            nanos: 0,
+        };
+        assert_eq!(of_certificate(&end, 5 * 86_400), None);
+        let said = of_certificate(&end, 7 * 86_400).unwrap_or_default();
+        assert!(said.contains("ends on 1970-01-21T00:00:00Z"), "{said}");
+    }
+
+    #[test]
+    fn the_kernel_says_how_much_memory_there_is() {
+        let (used, all) = memory().unwrap();
+        assert!(0 < used && used < all, "{used} {all}");
+        assert_eq!(field("A:   1 kB\nB:\t 2 kB\n", "B:"), Some(2048));
+        assert_eq!(field("A: 1 kB", "C:"), None);
+    }
+}

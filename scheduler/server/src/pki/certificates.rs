@@ -1,0 +1,171 @@
+//! Certificates while the daemon runs: keeps its own one new, and refuses those that were revoked.
+//!
+//! Every member has the key of the authority and signs for itself, so that it needs no other one. A revoked certificate is refused where a
+//! connection shows it first; connections that are open are closed as soon as this member knows of the revocation.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use prost_types::Timestamp;
+use tonic::Status;
+use trainyard_proto::store::v1::Caller;
+use trainyard_proto::v1::Certificate;
+use trainyard_shared::client::renewal::take_new;
+use trainyard_shared::tls::{AUTHORITY_KEY_FILE, Authority, Certified, Identity, Role, TlsError};
+
+use crate::config::Config;
+use crate::context::Context;
+use crate::rpc::status;
+
+/// Between two looks at the own certificate.
+const INTERVAL: Duration = Duration::from_secs(3_600);
+
+/// Runs until the daemon stops.
+pub async fn run(context: Arc<Context>) {
+    let mut look = tokio::time::interval(INTERVAL);
+    loop {
+        tokio::select! {
+            _ = look.tick() => {
+                let shared = Arc::clone(&context);
+                let kept = tokio::task::spawn_blocking(move || keep_new(&shared)).await;
+                if let Ok(Err(error)) = kept {
+                    tracing::warn!("the certificate of this scheduler could not be renewed: {error}");
+                }
+            }
+            () = context.changes.certificates.notified() => close_revoked(&context),
+            () = context.stopping.cancelled() => return,
+        }
+    }
+}
+
+/// Takes a newer certificate from the directory, or makes one when it is time. Waits for the disk.
+fn keep_new(context: &Context) -> Result<(), TlsError> {
+    let _writing = writing();
+    take_new(&context.identity, &context.config.tls_dir)?;
+    match renew_own(&context.config, &context.identity.identity())? {
+        Some(identity) => context.identity.replace(identity),
+        None => Ok(()),
+    }
+}
+
+/// Signs another certificate for this member when it is time, if it has the authority's key.
+///
+/// # Errors
+/// The files cannot be read or written.
+pub fn renew_own(config: &Config, identity: &Identity) -> Result<Option<Identity>, TlsError> {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH);
+    let now_s = i64::try_from(since.unwrap_or_default().as_secs()).unwrap_or(i64::MAX);
+    if !identity.is_due(now_s) || !config.tls_dir.join(AUTHORITY_KEY_FILE).exists() {
+        return Ok(None);
+    }
+    let authority = Authority::load(&config.tls_dir)?;
+    let signed = authority.sign(identity.role(), &identity.request()?)?;
+    let renewed = identity.renewed(identity.authority().to_owned(), signed.certificate)?;
+    renewed.save(&config.tls_dir)?;
+    tracing::info!(end = %renewed.expires(), "the certificate was renewed");
+    Ok(Some(renewed))
+}
+
+/// Refuses a certificate that was revoked or has expired.
+///
+/// # Errors
+/// UNAUTHENTICATED with the time and the way out.
+pub fn admit(context: &Context, shown: &Certified, from: Option<IpAddr>) -> Result<(), Status> {
+    let name = shown.role.to_string();
+    let revoked = context.changes.revocations();
+    let now = context.clock.now();
+    let refused = match revoked.time_of(&name, &shown.serial, shown.issued_s) {
+        Some(time) => status::unauthenticated(format!(
+            "this certificate of {name} was revoked at {time}: its holder joins again with a new join token, or asks an \
+             administrator for one"
+        )),
+        None if is_expired_client(shown, &now) => status::unauthenticated(format!(
+            "this certificate of {name} has expired; ask an administrator for a new one"
+        )),
+        None => return Ok(()),
+    };
+    let caller = Caller {
+        user: name,
+        address: from.map_or_else(String::new, |from| from.to_string()),
+    };
+    let what = ("SignIn", &*format!("serial/{}", shown.serial));
+    context.notes.note(now, &caller, what, Err(&refused));
+    Err(refused)
+}
+
+/// TLS checks the expiry neither on an open connection nor when a session is resumed. Daemons are left out: they renew their
+/// certificates and keep their connections.
+pub fn is_expired_client(shown: &Certified, now: &Timestamp) -> bool {
+    matches!(shown.role, Role::Client(_)) && shown.expires_s < now.seconds
+}
+
+fn close_revoked(context: &Context) {
+    context
+        .channels
+        .refuse(context.state().revoked_certificates());
+    let closed = context.connections.close(|shown| {
+        let name = shown.role.to_string();
+        let state = context.state();
+        let revoked = state.revoked(&name, &shown.serial, shown.issued_s);
+        revoked.is_some() || !state.trusts(&shown.authority)
+    });
+    if closed > 0 {
+        let text = "connections with certificates that do not count any more were closed";
+        tracing::warn!(closed, "{text}");
+    }
+}
+
+/// The authority, if this member has its key.
+///
+/// # Errors
+/// FAILED_PRECONDITION with the way out.
+pub fn authority(context: &Context) -> Result<Authority, Status> {
+    Authority::load(&context.config.tls_dir).map_err(|error| {
+        tracing::warn!("cannot issue certificates: {error}");
+        let text = "this group of schedulers cannot issue certificates: copy ca.key from the directory of the authority into the tls_dir \
+                    of each scheduler, readable for its user alone; or make a folder for the host with `trainyard-scheduler issue`";
+        status::precondition("NO_AUTHORITY_KEY", "", text, [])
+    })
+}
+
+/// The newest certificate of everybody who got one from a scheduler or is connected to this one, and what was revoked, by name.
+pub fn known(context: &Context) -> BTreeMap<String, Certificate> {
+    let seconds = |seconds| Some(Timestamp { seconds, nanos: 0 });
+    let state = context.state();
+    let mut all: BTreeMap<String, Certificate> = state
+        .certificates()
+        .map(|known| (known.name.clone(), known.clone()))
+        .collect();
+    for shown in context.connections.certificates() {
+        let name = shown.role.to_string();
+        let known = all.entry(name.clone()).or_default();
+        // Of two of one second, that in the state is what its holder got last.
+        let is_newer = known.issue_time.is_none_or(|t| t.seconds < shown.issued_s);
+        if is_newer {
+            *known = Certificate {
+                name,
+                serial: shown.serial,
+                issue_time: seconds(shown.issued_s),
+                expire_time: seconds(shown.expires_s),
+                authority: shown.authority,
+                ..Certificate::default()
+            };
+        }
+        known.connected = true;
+    }
+    for revoked in state.revoked_certificates() {
+        let known = all.entry(revoked.name.clone());
+        known.or_insert_with(|| revoked.clone()).revoke_time = revoked.revoke_time;
+    }
+    all
+}
+
+/// Held by whoever writes files of this member's identity: two tasks do, and a service.
+static WRITING: Mutex<()> = Mutex::new(());
+
+/// To be held while the files of this member's identity are written.
+pub fn writing() -> MutexGuard<'static, ()> {
+    WRITING.lock().unwrap_or_else(PoisonError::into_inner)
+}

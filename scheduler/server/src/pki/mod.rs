@@ -1,0 +1,5 @@
+//! TODO
+
+pub mod authority;
+pub mod certificates;
+pub mod secrets;

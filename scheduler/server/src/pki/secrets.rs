@@ -1,0 +1,395 @@
+//! Secrets of jobs and clusters: sealed before they reach the log, opened for the nodes that need them.
+//!
+//! All schedulers of a group have the same key, `secrets.pem` beside their certificates. What is blank in a resource lies sealed beside it
+//! in the state, so that whoever has only the data of a scheduler, a backup, or an answer of the API learns nothing.
+//!
+//! A value must never reach the log, the disk, an answer or an error but sealed.
+
+use std::path::{Path, PathBuf};
+
+use prost::Message as _;
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use ring::digest::{SHA256, digest};
+use ring::hmac;
+use ring::rand::{SecureRandom as _, SystemRandom};
+use tonic::Status;
+use trainyard_core::State;
+use trainyard_proto::store::v1::SecretValues;
+use trainyard_proto::v1::{
+    Desired, EnvironmentVariableWithSecretValue, JobSpec, NodeSetup, PrivateRegistryCredentials,
+};
+use trainyard_shared::tls::{self, TlsError};
+
+use crate::rpc::status;
+
+/// Name of the file.
+pub const KEY_FILE: &str = "secrets.pem";
+/// What the blocks of the file are called.
+const TAG: &str = "TRAINYARD SECRETS KEY";
+const KEY_LEN: usize = 32;
+/// Beginning of what is sealed: which key did it.
+const ID_LEN: usize = 8;
+const HINT: &str = "copy it from the directory of the authority or from another scheduler";
+
+/// The keys of this scheduler: the first seals, all of them open.
+#[derive(Debug, Default)]
+pub struct Keyring(Vec<Key>);
+
+#[derive(Debug)]
+struct Key {
+    id: [u8; ID_LEN],
+    key: LessSafeKey,
+    /// Makes keys for other purposes.
+    base: hmac::Key,
+}
+
+/// Why secrets stay sealed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Unopened {
+    /// They were sealed with a key that is not here.
+    #[error(
+        "its secrets were sealed with a key that this scheduler does not have; give all schedulers the same {KEY_FILE}"
+    )]
+    OtherKey,
+    /// They are not there, or not what was sealed.
+    #[error("its secrets are damaged or lost; create it again")]
+    Damaged,
+}
+
+/// The text of a key file with a new key.
+///
+/// # Errors
+/// The system gives no random bytes.
+pub fn new_key() -> Result<String, std::io::Error> {
+    let mut key = [0; KEY_LEN];
+    SystemRandom::new()
+        .fill(&mut key)
+        .map_err(|_| std::io::Error::other("the system gives no random bytes"))?;
+    Ok(pem::encode(&pem::Pem::new(TAG, key)))
+}
+
+impl Keyring {
+    /// Reads the key file in `dir`. `None`: there is none, as in a group that an older release made.
+    ///
+    /// # Errors
+    /// It cannot be read or holds something else.
+    pub fn load(dir: &Path) -> Result<Option<Self>, TlsError> {
+        let path = dir.join(KEY_FILE);
+        path.exists().then(|| Self::read(&path)).transpose()
+    }
+
+    /// Reads a key file.
+    ///
+    /// # Errors
+    /// It cannot be read or holds something else.
+    pub fn read(path: &Path) -> Result<Self, TlsError> {
+        let text = tls::read_key(path, HINT).map_err(|error| match error {
+            // The usual advice is about certificates.
+            TlsError::KeyExposed { path, mode } => TlsError::Content {
+                path,
+                what: format!("can be read by every user of this machine (mode {mode:o})"),
+                hint: "run `chmod 600` on it. If it may have been seen, treat the secrets of jobs and the keys in backups as known",
+            },
+            other => other,
+        })?;
+        Self::parse(path, &text)
+    }
+
+    fn parse(path: &Path, text: &str) -> Result<Self, TlsError> {
+        let wrong = |what: String| TlsError::Content {
+            path: PathBuf::from(path),
+            what,
+            hint: HINT,
+        };
+        let blocks = pem::parse_many(text).map_err(|error| wrong(error.to_string()))?;
+        let keys: Option<Vec<Key>> = blocks
+            .iter()
+            .map(|block| Key::new(block.contents()).filter(|_| block.tag() == TAG))
+            .collect();
+        keys.filter(|keys| !keys.is_empty())
+            .map(Self)
+            .ok_or_else(|| wrong(format!("holds no {TAG}")))
+    }
+
+    /// Keys for another purpose, which say nothing of these and are the same on all schedulers.
+    pub fn derive(&self, purpose: &str) -> Vec<[u8; KEY_LEN]> {
+        let keys = self.0.iter().filter_map(|key| {
+            let tag = hmac::sign(&key.base, purpose.as_bytes());
+            tag.as_ref().try_into().ok()
+        });
+        keys.collect()
+    }
+
+    /// Seals values. Nothing for none.
+    pub fn seal(&self, values: &SecretValues) -> Option<Vec<u8>> {
+        self.seal_for("", values.encode_to_vec())
+    }
+
+    /// Seals bytes so that only [`Keyring::open_for`] with the same purpose opens them. `None`: there is no key.
+    pub fn seal_for(&self, purpose: &str, mut text: Vec<u8>) -> Option<Vec<u8>> {
+        let Key { id, key, .. } = self.0.first()?;
+        let mut nonce = [0; NONCE_LEN];
+        SystemRandom::new().fill(&mut nonce).ok()?;
+        key.seal_in_place_append_tag(
+            Nonce::assume_unique_for_key(nonce),
+            Aad::from(purpose),
+            &mut text,
+        )
+        .ok()?;
+        Some([id.as_slice(), &nonce, &text].concat())
+    }
+
+    /// Opens what was sealed.
+    ///
+    /// # Errors
+    /// It cannot be.
+    pub fn open(&self, sealed: &[u8]) -> Result<SecretValues, Unopened> {
+        let opened = self.open_for("", sealed)?;
+        SecretValues::decode(opened.as_slice()).map_err(|_| Unopened::Damaged)
+    }
+
+    /// Opens what [`Keyring::seal_for`] sealed.
+    ///
+    /// # Errors
+    /// The key is not here, or the bytes have changed.
+    pub fn open_for(&self, purpose: &str, sealed: &[u8]) -> Result<Vec<u8>, Unopened> {
+        let (id, rest) = sealed
+            .split_first_chunk::<ID_LEN>()
+            .ok_or(Unopened::Damaged)?;
+        let (nonce, text) = rest
+            .split_first_chunk::<NONCE_LEN>()
+            .ok_or(Unopened::Damaged)?;
+        let mut keys = self.0.iter();
+        let key = keys.find(|key| key.id == *id).ok_or(Unopened::OtherKey)?;
+        let mut text = text.to_vec();
+        let nonce = Nonce::assume_unique_for_key(*nonce);
+        let opened = key.key.open_in_place(nonce, Aad::from(purpose), &mut text);
+        Ok(opened.map_err(|_| Unopened::Damaged)?.to_vec())
+    }
+
+    /// Takes the values of secrets out of a new job or cluster, and gives them sealed; empty if it has none.
+    ///
+    /// # Errors
+    /// This scheduler has no key.
+    pub fn take(&self, from: &mut impl HasSecrets) -> Result<Vec<u8>, Status> {
+        let values = exchange(from, SecretValues::default());
+        if values == SecretValues::default() {
+            return Ok(Vec::new());
+        }
+        self.seal(&values).ok_or_else(|| {
+            status::precondition(
+                "NO_SECRETS_KEY",
+                "secrets",
+                format!(
+                    "this group of schedulers has no key to keep secrets with: `trainyard-scheduler issue --member` makes {KEY_FILE} in the \
+                     directory of the authority; copy it into the tls_dir of every scheduler and start them again"
+                ),
+                [],
+            )
+        })
+    }
+
+    /// Puts the secrets of all that a node shall hold in their places. What cannot be opened is said to the node, which tells the user.
+    pub fn fill(&self, desired: &mut Desired, state: &State) {
+        for assignment in &mut desired.assignments {
+            if let Some(spec) = &mut assignment.spec {
+                let filled = self.put(spec, state.sealed_secrets(&assignment.job));
+                assignment.shortcoming = filled.err().map_or_else(String::new, |e| e.to_string());
+            }
+        }
+        if let Some(order) = &mut desired.setup
+            && let Some(task) = order.setup_task.take()
+        {
+            let mut setup = NodeSetup {
+                setup_task: Some(task),
+                ..NodeSetup::default()
+            };
+            let filled = self.put(&mut setup, state.sealed_secrets(&order.cluster));
+            order.shortcoming = filled.err().map_or_else(String::new, |e| e.to_string());
+            order.setup_task = setup.setup_task;
+        }
+    }
+
+    fn put(&self, into: &mut impl HasSecrets, sealed: Option<&[u8]>) -> Result<(), Unopened> {
+        let (variables, credentials) = into.places();
+        if variables.is_empty() && credentials.is_none() {
+            return Ok(());
+        }
+        let values = self.open(sealed.ok_or(Unopened::Damaged)?)?;
+        exchange(into, values);
+        Ok(())
+    }
+}
+
+impl Key {
+    fn new(bytes: &[u8]) -> Option<Self> {
+        let mut id = [0; ID_LEN];
+        id.copy_from_slice(digest(&SHA256, bytes).as_ref().get(..ID_LEN)?);
+        let key = UnboundKey::new(&AES_256_GCM, bytes).ok()?;
+        Some(Self {
+            id,
+            key: LessSafeKey::new(key),
+            base: hmac::Key::new(hmac::HMAC_SHA256, bytes),
+        })
+    }
+}
+
+/// What may have secrets.
+pub trait HasSecrets {
+    /// Where they stand.
+    fn places(
+        &mut self,
+    ) -> (
+        &mut [EnvironmentVariableWithSecretValue],
+        Option<&mut PrivateRegistryCredentials>,
+    );
+}
+
+impl HasSecrets for JobSpec {
+    fn places(
+        &mut self,
+    ) -> (
+        &mut [EnvironmentVariableWithSecretValue],
+        Option<&mut PrivateRegistryCredentials>,
+    ) {
+        let settings = self.container_settings.as_mut();
+        let registry = settings.and_then(|settings| settings.image_source_registry.as_mut());
+        let credentials = registry.and_then(|registry| registry.credentials.as_mut());
+        (&mut self.secrets, credentials)
+    }
+}
+
+impl HasSecrets for NodeSetup {
+    fn places(
+        &mut self,
+    ) -> (
+        &mut [EnvironmentVariableWithSecretValue],
+        Option<&mut PrivateRegistryCredentials>,
+    ) {
+        let task = self.setup_task.as_mut();
+        (task.map_or(&mut [], |task| &mut task.secrets), None)
+    }
+}
+
+/// Puts these values in, and gives those that stood there.
+fn exchange(resource: &mut impl HasSecrets, values: SecretValues) -> SecretValues {
+    let (variables, credentials) = resource.places();
+    let mut new = values.variables.into_iter();
+    let replace = |place: &mut String, new: String| std::mem::replace(place, new);
+    SecretValues {
+        variables: variables
+            .iter_mut()
+            .map(|variable| replace(&mut variable.value, new.next().unwrap_or_default()))
+            .collect(),
+        registry_password: credentials.map_or_else(String::new, |credentials| {
+            replace(&mut credentials.password, values.registry_password)
+        }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use trainyard_proto::v1::{Assignment, ContainerSettings, ImageSourceRegistry};
+
+    fn keyring(text: &str) -> Keyring {
+        Keyring::parse(Path::new("k"), text).unwrap()
+    }
+
+    #[test]
+    fn a_key_that_all_users_can_read_is_refused_with_advice_for_this_key() {
+        use std::os::unix::fs::PermissionsExt as _;
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), new_key().unwrap()).unwrap();
+        std::fs::set_permissions(file.path(), std::fs::Permissions::from_mode(0o644)).unwrap();
+        let said = Keyring::read(file.path()).err().unwrap().to_string();
+        assert!(
+            said.contains("chmod 600") && !said.contains("certificate"),
+            "{said}"
+        );
+    }
+
+    fn job() -> JobSpec {
+        let credentials = PrivateRegistryCredentials {
+            username: "u".into(),
+            password: "geheim".into(),
+            ..PrivateRegistryCredentials::default()
+        };
+        JobSpec {
+            secrets: vec![EnvironmentVariableWithSecretValue {
+                name: "TOKEN".into(),
+                value: "hush".into(),
+                ..EnvironmentVariableWithSecretValue::default()
+            }],
+            container_settings: Some(Box::new(ContainerSettings {
+                image_source_registry: Some(ImageSourceRegistry {
+                    credentials: Some(credentials),
+                    ..ImageSourceRegistry::default()
+                }),
+                ..ContainerSettings::default()
+            })),
+            ..JobSpec::default()
+        }
+    }
+
+    #[test]
+    fn what_is_taken_out_comes_back_and_is_nowhere_meanwhile() {
+        let keys = keyring(&new_key().unwrap());
+        let mut spec = job();
+        let sealed = keys.take(&mut spec).unwrap();
+        let visible = [spec.encode_to_vec(), sealed.clone()].concat();
+        for secret in ["hush", "geheim"] {
+            let found = visible
+                .windows(secret.len())
+                .any(|w| w == secret.as_bytes());
+            assert!(!found, "{secret}");
+        }
+        assert_eq!(spec.secrets[0].name, "TOKEN");
+        keys.put(&mut spec, Some(&sealed)).unwrap();
+        assert_eq!(spec, job());
+        assert!(keys.take(&mut JobSpec::default()).unwrap().is_empty());
+    }
+
+    #[test]
+    fn a_new_key_seals_and_the_old_one_still_opens() {
+        let (old, new) = (new_key().unwrap(), new_key().unwrap());
+        let mut spec = job();
+        let sealed = keyring(&old).take(&mut spec).unwrap();
+        let both = keyring(&format!("{new}{old}"));
+        assert!(both.open(&sealed).is_ok());
+        assert_eq!(keyring(&new).open(&sealed), Err(Unopened::OtherKey));
+        let sealed = both.take(&mut job()).unwrap();
+        assert!(keyring(&new).open(&sealed).is_ok());
+        let mut spoilt = sealed.clone();
+        *spoilt.last_mut().unwrap() ^= 1;
+        assert_eq!(both.open(&spoilt), Err(Unopened::Damaged));
+        assert_eq!(both.open(&sealed[..5]), Err(Unopened::Damaged));
+    }
+
+    #[test]
+    fn without_a_key_secrets_are_refused_and_a_node_is_told_why() {
+        let none = Keyring::default();
+        let error = none.take(&mut job()).unwrap_err();
+        assert!(error.message().contains(KEY_FILE), "{error}");
+        let mut desired = Desired {
+            assignments: vec![Assignment {
+                spec: Some(job()),
+                ..Assignment::default()
+            }],
+            ..Desired::default()
+        };
+        none.fill(&mut desired, &State::default());
+        assert!(desired.assignments[0].shortcoming.contains("lost"));
+    }
+
+    #[test]
+    fn a_key_file_must_hold_keys() {
+        for text in [
+            "",
+            "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n",
+        ] {
+            let error = Keyring::parse(Path::new("dir/secrets.pem"), text).unwrap_err();
+            assert!(error.to_string().starts_with("dir/secrets.pem"), "{error}");
+        }
+    }
+}

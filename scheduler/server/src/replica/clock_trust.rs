@@ -1,0 +1,103 @@
+//! Keeps whether this member may go by its clock when something is removed because of its age, and the note of a scheduler that
+//! is alone. What counts is decided in [`trainyard_core::clocks`]; [`crate::leader::loops`] asks the other members.
+
+use std::path::Path;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use trainyard_core::clocks::{Doubt, Pace};
+use trainyard_shared::daemon::atomic_file;
+
+/// File in the data directory with the last time that was believed, in seconds since 1970.
+const NOTE: &str = "believed-time";
+/// Seconds after which the note is written anew.
+const NOTE_EVERY_S: u64 = 600;
+
+/// See the module.
+#[derive(Debug)]
+pub struct Clocks {
+    started: Instant,
+    alone: Mutex<Option<Alone>>,
+    doubt: Mutex<Option<Doubt>>,
+}
+
+/// Of a scheduler that is alone.
+#[derive(Debug)]
+struct Alone {
+    pace: Pace,
+    noted_s: Option<i64>,
+}
+
+impl Default for Clocks {
+    fn default() -> Self {
+        Self {
+            started: Instant::now(),
+            alone: Mutex::default(),
+            doubt: Mutex::default(),
+        }
+    }
+}
+
+impl Clocks {
+    /// Why nothing is removed because of its age, as it was found last.
+    pub fn doubt(&self) -> Option<String> {
+        lock(&self.doubt).as_ref().map(Doubt::to_string)
+    }
+
+    /// Keeps what was found, and says in the log when that changes. Returns whether the clock is sure.
+    pub fn settle(&self, found: Result<(), Doubt>) -> bool {
+        let doubt = found.err();
+        let mut known = lock(&self.doubt);
+        match (&*known, &doubt) {
+            (None, Some(why)) => tracing::warn!(
+                "finished jobs and records of usage are kept, however old they are: {why}"
+            ),
+            (Some(_), None) => tracing::info!("the time is sure again: what is too old is removed"),
+            (None, None) | (Some(_), Some(_)) => {}
+        }
+        *known = doubt;
+        known.is_none()
+    }
+
+    /// Judges the clock of a scheduler that is alone, by its own pace. `newest_s`: the latest time that the state knows of. Also gives
+    /// the time that is to be noted with [`note`], if it is time for that.
+    pub fn look_alone(
+        &self,
+        clock_s: i64,
+        data_dir: &Path,
+        newest_s: impl FnOnce() -> Option<i64>,
+    ) -> (Result<(), Doubt>, Option<i64>) {
+        let now_s = i64::try_from(self.started.elapsed().as_secs()).unwrap_or(i64::MAX);
+        let mut alone = lock(&self.alone);
+        let alone = alone.get_or_insert_with(|| {
+            let noted_s = read(data_dir);
+            let believed_s = noted_s.or_else(newest_s).unwrap_or(clock_s);
+            Alone {
+                pace: Pace::new(believed_s, now_s),
+                noted_s,
+            }
+        });
+        let found = alone.pace.look(clock_s, now_s);
+        let believed_s = alone.pace.believed_s();
+        let is_old = |noted: i64| believed_s.abs_diff(noted) >= NOTE_EVERY_S;
+        let news = alone.noted_s.is_none_or(is_old).then_some(believed_s);
+        alone.noted_s = news.or(alone.noted_s);
+        (found, news)
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // Nothing that holds a lock here can leave it half-changed.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn read(data_dir: &Path) -> Option<i64> {
+    let text = std::fs::read_to_string(data_dir.join(NOTE)).ok()?;
+    text.trim().parse().ok()
+}
+
+/// Writes the time that was believed last beside the data.
+pub fn note(data_dir: &Path, believed_s: i64) -> std::io::Result<()> {
+    let text = format!("{believed_s}\n");
+    atomic_file::replace_durably(&data_dir.join(NOTE), text.as_bytes(), 0o644)
+}

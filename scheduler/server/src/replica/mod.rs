@@ -1,0 +1,9 @@
+//! TODO
+
+pub mod changes;
+pub mod clock_trust;
+pub mod events;
+pub mod feature_level;
+pub mod peers;
+pub mod site_settings;
+pub mod state_machine;

@@ -1,0 +1,138 @@
+//! Asks the other members: about themselves, since only they know how large their data is and what their clock shows, and the leader how far
+//! the log is.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use prost_types::Timestamp;
+use tokio::task::JoinSet;
+use tonic::metadata::{MetadataMap, MetadataValue};
+use tonic::transport::Channel;
+use tonic::{Request, Status};
+use trainyard_core::clocks::correction_s;
+use trainyard_proto::v1::member_service_client::MemberServiceClient;
+use trainyard_proto::v1::workspace_service_client::WorkspaceServiceClient;
+use trainyard_proto::v1::{ListMembersRequest, ListWorkspacesRequest, Member};
+use trainyard_replication::Part;
+
+use crate::context::{CONSISTENCY_METADATA, Context};
+use crate::rpc::channels::Channels;
+use crate::rpc::status;
+
+/// How long another member may take to answer.
+const ASK_WAIT: Duration = Duration::from_millis(500);
+/// The same when its silence is taken to mean that it is down.
+const PROBE_WAIT: Duration = Duration::from_secs(3);
+/// How long the leader may take to answer after asking the others.
+const LEADER_WAIT: Duration = Duration::from_secs(1);
+
+/// Waits until the state here holds everything that was acknowledged before the call. A follower asks the leader how far that is.
+pub async fn catch_up(context: &Context) -> Result<(), Status> {
+    let Some((id, address)) = context.leader() else {
+        return context.catch_up(&MetadataMap::new()).await;
+    };
+    let leader = context.channels.member(id, &address)?;
+    let request = ListWorkspacesRequest {
+        page_size: 1,
+        ..ListWorkspacesRequest::default()
+    };
+    let revision = WorkspaceServiceClient::new(leader)
+        .list_workspaces(request)
+        .await?
+        .into_inner()
+        .revision;
+    let mut log = context.log.status();
+    // Told anew with every tick.
+    log.wait_for(|_| context.state().index() >= revision)
+        .await
+        .map(drop)
+        .map_err(|_| status::stopping())
+}
+
+/// Ids and addresses of the other members that vote.
+pub fn voters(context: &Context) -> Vec<(u64, String)> {
+    let log = context.log.status();
+    let log = log.borrow();
+    let others = log
+        .members
+        .iter()
+        .filter(|member| member.part == Part::Voter && member.id != log.member_id);
+    others
+        .map(|member| (member.id, member.address.clone()))
+        .collect()
+}
+
+/// The present time by the clocks of most members, so that one wrong clock moves no deadline.
+pub async fn majority_time(context: &Context) -> Timestamp {
+    let answers = ask(context, voters(context)).await;
+    let mut now = context.clock.now();
+    let ahead_s = answers.values().filter_map(|answer| answer.ahead_s);
+    now.seconds = now.seconds.saturating_add(correction_s(ahead_s));
+    now
+}
+
+/// A member in its own words.
+#[derive(Debug)]
+pub struct Answer {
+    /// What it says of itself.
+    pub member: Member,
+    /// Seconds that its clock is ahead of the one here; `None`: its release does not say.
+    pub ahead_s: Option<i64>,
+}
+
+/// Asks these members, by id and address, all at once. Who does not answer is missing.
+pub async fn ask(
+    context: &Context,
+    members: impl IntoIterator<Item = (u64, String)>,
+) -> BTreeMap<u64, Answer> {
+    let mut asked = JoinSet::new();
+    for (id, address) in members {
+        let Ok(channel) = context.channels.member(id, &address) else {
+            continue;
+        };
+        asked.spawn(async move {
+            let members = own_view(channel, ASK_WAIT).await?;
+            members.into_iter().find(|member| member.id == id)
+        });
+    }
+    let mut answers = BTreeMap::new();
+    while let Some(answer) = asked.join_next().await {
+        if let Ok(Some(member)) = answer {
+            // The way here takes milliseconds, and clocks are compared by the hour.
+            let now_s = context.clock.now().seconds;
+            let ahead_s = member.time.map(|time| time.seconds.saturating_sub(now_s));
+            answers.insert(member.id, Answer { member, ahead_s });
+        }
+    }
+    answers
+}
+
+/// The first of these addresses at which a scheduler of this group answers, whether or not it has a leader.
+pub async fn first_that_answers(channels: &Channels, addresses: &[String]) -> Option<String> {
+    let mut asked = JoinSet::new();
+    for (id, address) in (0..).zip(addresses.iter().cloned()) {
+        if let Ok(channel) = channels.member(id, &address) {
+            asked.spawn(async { own_view(channel, PROBE_WAIT).await.map(|_| address) });
+        }
+    }
+    asked.join_all().await.into_iter().flatten().next()
+}
+
+/// The members as the leader describes them to clients; `None` unless another member leads and answers in time.
+pub async fn leaders_view(context: &Context) -> Option<Vec<Member>> {
+    let (id, address) = context.leader()?;
+    let mut client = MemberServiceClient::new(context.channels.member(id, &address).ok()?);
+    let answer = client.list_members(ListMembersRequest {});
+    let answer = tokio::time::timeout(LEADER_WAIT, answer).await;
+    Some(answer.ok()?.ok()?.into_inner().members)
+}
+
+/// The members as the one behind the channel sees them.
+async fn own_view(channel: Channel, wait: Duration) -> Option<Vec<Member>> {
+    let mut request = Request::new(ListMembersRequest {});
+    let stale = MetadataValue::from_static("stale");
+    request.metadata_mut().insert(CONSISTENCY_METADATA, stale);
+    let mut client = MemberServiceClient::new(channel);
+    let answer = tokio::time::timeout(wait, client.list_members(request)).await;
+    Some(answer.ok()?.ok()?.into_inner().members)
+}

@@ -1,0 +1,376 @@
+//! Back-pressure: every request of a client takes a place before it may take memory or time, and gives it back when the last
+//! byte of its answer has left.
+//!
+//! Each kind of request has a room of its own, so that a flood of watches leaves creates alone. Who gets a place is for
+//! [`Room`] to say (one client never gets all), whose turn it is for [`FairQueue`], and when a refused caller comes back for
+//! [`RetrySchedule`]; this module only locks, waits and counts. What the cluster does by itself (sessions of agents, their reports,
+//! plans, deletions, peers) passes no room of clients, and the rooms together are far smaller than the queue of the log: so there
+//! is always a way for it. It must never hold a lock across an await.
+
+use std::collections::HashMap;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::task::{Context as TaskContext, Poll};
+use std::time::{Duration, Instant};
+
+use http_body::{Body as HttpBody, Frame, SizeHint};
+use tokio::sync::oneshot;
+use tonic::Status;
+use tonic::body::Body;
+use trainyard_core::load::{FairQueue, RetrySchedule};
+use trainyard_shared::rpc::fair_limit::Room;
+
+use crate::config::LimitsConfig;
+use crate::rpc::status;
+
+/// Longest that a refused caller is asked to wait.
+const LONGEST: Duration = Duration::from_secs(5);
+/// Agents that may be on their way from Hello to the registration of their node. Most of that time they wait for each other, not for the
+/// leader: with fewer the leader would idle.
+const MAX_ARRIVALS: usize = 1_024;
+/// Calls to the service of members, by which an administrator must reach a cluster that is flooded.
+const MAX_ADMINISTRATION: usize = 64;
+/// Commands that people run in jobs, and connections to ports of jobs: a browser opens a dozen.
+const MAX_INSIDE: usize = 2_048;
+
+/// What a request asks of a scheduler.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Demand {
+    /// A command for the log.
+    Write,
+    /// A look at one resource.
+    Read,
+    /// A look at many.
+    List,
+    /// A stream of changes.
+    Watch,
+    /// Bytes or names of files, relayed from nodes.
+    Files,
+    /// A way into a job or a node, for as long as somebody needs it.
+    Inside,
+    /// The group of schedulers itself.
+    Administration,
+}
+
+/// The rooms of a scheduler.
+#[derive(Debug)]
+pub struct Load(RwLock<(LimitsConfig, Rooms)>);
+
+#[derive(Debug)]
+struct Rooms {
+    writes: Arc<Limiter>,
+    reads: Arc<Limiter>,
+    lists: Arc<Limiter>,
+    watches: Arc<Limiter>,
+    files: Arc<Limiter>,
+    inside: Arc<Limiter>,
+    administration: Arc<Limiter>,
+    arrivals: Arc<Limiter>,
+}
+
+impl Load {
+    /// Empty rooms.
+    pub fn new(limits: &LimitsConfig) -> Self {
+        Self(RwLock::new((*limits, Rooms::new(limits))))
+    }
+
+    /// Other limits for whoever comes from now on. Says whether they differ.
+    pub fn change(&self, limits: &LimitsConfig) -> bool {
+        let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let differs = known.0 != *limits;
+        if differs {
+            *known = (*limits, Rooms::new(limits));
+        }
+        differs
+    }
+
+    /// Takes a place for a request of `who`. Before it is worked on here, it waits for [`Place::turn`].
+    pub fn admit(&self, demand: Demand, who: &str) -> Result<Place, Status> {
+        self.room(|rooms| rooms.of(demand)).enter(who)
+    }
+
+    /// Takes a place for an agent that begins a session, to be kept until it is registered. A new leader so takes as many at a
+    /// time as it can serve soon, and tells the others when to come.
+    pub fn arrive(&self, node: &str) -> Result<Place, Status> {
+        self.room(|rooms| &rooms.arrivals).enter(node)
+    }
+
+    fn room(&self, which: impl Fn(&Rooms) -> &Arc<Limiter>) -> Arc<Limiter> {
+        let known = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        Arc::clone(which(&known.1))
+    }
+}
+
+impl Rooms {
+    fn new(limits: &LimitsConfig) -> Self {
+        let micros = Duration::from_micros;
+        let limiter = |what, room, turns: Option<usize>, pace| {
+            Arc::new(Limiter {
+                what,
+                began: Instant::now(),
+                queue: Mutex::new(Queue {
+                    room: Room::new(room),
+                    turns: turns.map(FairQueue::new),
+                    retries: RetrySchedule::new(Duration::from_millis(50), pace, LONGEST),
+                    waiting: HashMap::new(),
+                    tickets: 0,
+                }),
+            })
+        };
+        Self {
+            writes: limiter(
+                "commands",
+                limits.writes,
+                Some(limits.writes / 8),
+                micros(500),
+            ),
+            reads: limiter("reads", limits.reads, Some(limits.reads / 8), micros(200)),
+            // A page is much work: few at a time, so that a processor stays free for what is urgent.
+            lists: limiter(
+                "lists",
+                limits.lists,
+                Some(limits.lists / 32),
+                micros(20_000),
+            ),
+            watches: limiter("watches", limits.watches, None, micros(2_000)),
+            files: limiter("readers of files", limits.files, None, micros(5_000)),
+            inside: limiter(
+                "commands in jobs and connections to them",
+                MAX_INSIDE,
+                None,
+                micros(5_000),
+            ),
+            administration: limiter(
+                "calls about members",
+                MAX_ADMINISTRATION,
+                None,
+                micros(10_000),
+            ),
+            arrivals: limiter("arriving agents", MAX_ARRIVALS, None, micros(1_000)),
+        }
+    }
+
+    fn of(&self, demand: Demand) -> &Arc<Limiter> {
+        match demand {
+            Demand::Write => &self.writes,
+            Demand::Read => &self.reads,
+            Demand::List => &self.lists,
+            Demand::Watch => &self.watches,
+            Demand::Files => &self.files,
+            Demand::Inside => &self.inside,
+            Demand::Administration => &self.administration,
+        }
+    }
+}
+
+/// One kind of request.
+#[derive(Debug)]
+struct Limiter {
+    /// Plural, for people.
+    what: &'static str,
+    began: Instant,
+    queue: Mutex<Queue>,
+}
+
+#[derive(Debug)]
+struct Queue {
+    room: Room,
+    /// None: whoever is in the room goes on at once.
+    turns: Option<FairQueue>,
+    retries: RetrySchedule,
+    /// Those who wait for their turn, by ticket. As many as the room holds at most.
+    waiting: HashMap<u64, oneshot::Sender<()>>,
+    tickets: u64,
+}
+
+impl Limiter {
+    fn enter(self: &Arc<Self>, who: &str) -> Result<Place, Status> {
+        let mut queue = self.lock();
+        if !queue.room.enter(who) {
+            let delay = queue.retries.next(self.began.elapsed());
+            drop(queue);
+            let text = format!(
+                "this scheduler has too many {} at the moment, or too many of yours; try again in {} ms",
+                self.what,
+                delay.as_millis()
+            );
+            return Err(status::overloaded(text, delay));
+        }
+        drop(queue);
+        Ok(Place {
+            limiter: Arc::clone(self),
+            who: who.to_owned(),
+            ticket: None,
+        })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Queue> {
+        // Nothing that holds the lock can leave the queue half-changed.
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Queue {
+    /// A call has done its work, or does not want to begin any more.
+    fn end_turn(&mut self, who: &str, ticket: u64) {
+        let Some(turns) = &mut self.turns else {
+            return;
+        };
+        if turns.cancel(who, ticket) {
+            self.waiting.remove(&ticket);
+            return;
+        }
+        let next = turns.end().and_then(|next| self.waiting.remove(&next));
+        if let Some(next) = next {
+            // One that has gone meanwhile ends its turn when its place is dropped.
+            let _ = next.send(());
+        }
+    }
+}
+
+/// A place in a room. Dropping it gives it back.
+#[derive(Debug)]
+pub struct Place {
+    limiter: Arc<Limiter>,
+    who: String,
+    /// While it waits for its turn or has it.
+    ticket: Option<u64>,
+}
+
+impl Place {
+    /// Waits until it is this request's turn to be worked on. A request that is passed on to another member needs none here.
+    pub async fn turn(&mut self) {
+        let turn = {
+            let mut queue = self.limiter.lock();
+            let queue = &mut *queue;
+            let Some(turns) = &mut queue.turns else {
+                return;
+            };
+            queue.tickets += 1;
+            let ticket = queue.tickets;
+            self.ticket = Some(ticket);
+            if turns.begin(&self.who, ticket) {
+                return;
+            }
+            let (sender, receiver) = oneshot::channel();
+            queue.waiting.insert(ticket, sender);
+            receiver
+        };
+        // The sender is dropped unused only together with this place.
+        let _ = turn.await;
+    }
+
+    /// The work is done and the answer is on its way: others may begin. The place is kept until the answer has left, since it
+    /// takes memory until then.
+    pub fn answer(mut self, body: Body) -> Body {
+        if let Some(ticket) = self.ticket.take() {
+            self.limiter.lock().end_turn(&self.who, ticket);
+        }
+        Body::new(Answer { body, _place: self })
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let mut queue = self.limiter.lock();
+        if let Some(ticket) = self.ticket {
+            queue.end_turn(&self.who, ticket);
+        }
+        queue.room.leave(&self.who);
+    }
+}
+
+/// The body of an answer, with the place that it takes.
+struct Answer {
+    body: Body,
+    _place: Place,
+}
+
+impl HttpBody for Answer {
+    type Data = <Body as HttpBody>::Data;
+    type Error = <Body as HttpBody>::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut TaskContext<'_>,
+    ) -> Poll<Option<Result<Frame<Self::Data>, Self::Error>>> {
+        Pin::new(&mut self.body).poll_frame(cx)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tonic::Code;
+    use tonic_types::StatusExt as _;
+    use trainyard_shared::rpc::reason;
+
+    fn load() -> Load {
+        Load::new(&LimitsConfig {
+            writes: 16,
+            reads: 8,
+            lists: 4,
+            watches: 4,
+            files: 4,
+        })
+    }
+
+    #[test]
+    fn a_greedy_client_is_refused_with_a_delay_and_others_go_on() {
+        let load = load();
+        let mut held = Vec::new();
+        let refused = loop {
+            match load.admit(Demand::Watch, "greedy") {
+                Ok(place) => held.push(place),
+                Err(status) => break status,
+            }
+        };
+        assert_eq!(held.len(), 2, "half of the room");
+        assert_eq!(refused.code(), Code::ResourceExhausted);
+        let details = refused.get_error_details();
+        assert_eq!(details.error_info().unwrap().reason, reason::OVERLOADED);
+        let delay = details.retry_info().unwrap().retry_delay.unwrap();
+        assert!(delay >= Duration::from_millis(50), "{delay:?}");
+        load.admit(Demand::Watch, "modest").unwrap();
+        load.admit(Demand::Write, "greedy").unwrap();
+        held.pop();
+        load.admit(Demand::Watch, "greedy").unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_call_that_is_given_up_leaves_its_turn_to_others() {
+        let load = load();
+        let begin = async |who: &str| {
+            let mut place = load.admit(Demand::Write, who).unwrap();
+            place.turn().await;
+            place
+        };
+        // Two work at a time; the third waits.
+        let (first, second) = (begin("a").await, begin("a").await);
+        let mut third = Box::pin(begin("b"));
+        assert!(is_pending(&mut third).await);
+        assert_eq!(load.room(|rooms| &rooms.writes).lock().waiting.len(), 1);
+        drop(third);
+        assert!(load.room(|rooms| &rooms.writes).lock().waiting.is_empty());
+        drop(first);
+        let third = begin("b").await;
+        // An answer that nobody reads holds its place, but nobody up.
+        let unread = second.answer(Body::new("unread".to_owned()));
+        drop(begin("b").await);
+        drop((third, unread));
+        assert_eq!(load.room(|rooms| &rooms.writes).lock().room.taken(), 0);
+    }
+
+    /// Polls once.
+    async fn is_pending<F: Future + Unpin>(future: &mut F) -> bool {
+        std::future::poll_fn(|cx| Poll::Ready(Pin::new(&mut *future).poll(cx).is_pending())).await
+    }
+}

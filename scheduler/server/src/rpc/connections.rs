@@ -1,0 +1,373 @@
+//! The connections that others open to this member: how many there may be, and whose each one is.
+//!
+//! A connection belongs to nobody until its first request shows a certificate; all of those share the room of one caller
+//! (see [`Room`]), so that neither a flood of silent connections nor one busy client can take the last place from an agent or
+//! another member. Handshakes are much work, so only some are made at a time: after a change of the leader thousands of agents
+//! come, and a handshake that takes turns with thousands of others ends after everybody's deadline. Some more wait in the
+//! kernel's queue, which is short for the same reason: who has waited there for seconds is about to give up, and a handshake with
+//! one that has given up is lost work, of which an overloaded host would soon do nothing else.
+
+use std::io;
+use std::net::IpAddr;
+use std::os::fd::AsFd as _;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::socket::{Backlog, listen};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::task::JoinHandle;
+use tokio::time::Sleep;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{Stream, StreamExt as _};
+use tonic::Status;
+use tonic::transport::server::{Connected, TcpIncoming};
+use trainyard_shared::daemon::spawn;
+use trainyard_shared::rpc::coalesce::Coalesced;
+use trainyard_shared::rpc::fair_limit::Room;
+use trainyard_shared::rpc::http2;
+use trainyard_shared::tls::{Certified, Latch, Role};
+
+use crate::rpc::status;
+
+/// Handshakes at a time: enough to wait for the network without idling, few enough that each is done long before its caller gives
+/// up, also on a host that is busy with other things.
+const MAX_HANDSHAKES: usize = 64;
+/// Connections that may wait to be accepted. The kernel leaves further ones without an answer, and their callers try again.
+const MAX_WAITING: i32 = 128;
+/// Time after which a handshake that is not done counts as slow and lets others begin: silence costs no turn.
+const HANDSHAKE_TURN: Duration = Duration::from_secs(1);
+/// Longest that a connection may be open before its first request.
+const SILENCE: Duration = Duration::from_secs(30);
+/// Pause after the system refused to give a connection: it is out of files or memory.
+const PAUSE: Duration = Duration::from_millis(100);
+/// Name under which connections count that have shown nobody's certificate yet. No caller has it.
+const NOBODY: &str = "";
+/// When a client with too many connections may try again.
+const COME_BACK: Duration = Duration::from_secs(1);
+
+type Places = Arc<Mutex<Room>>;
+
+fn lock(places: &Places) -> MutexGuard<'_, Room> {
+    // Nothing that holds the lock can leave the room half-changed.
+    places.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The connections that others have opened, so that those of a revoked certificate can be closed.
+#[derive(Debug, Clone, Default)]
+pub struct OpenConnections(Arc<Mutex<Vec<Weak<Owner>>>>);
+
+impl OpenConnections {
+    fn add(&self, owner: &Arc<Owner>) {
+        let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        // Before it grows, which is seldom.
+        if open.len() == open.capacity() {
+            open.retain(|owner| owner.strong_count() > 0);
+        }
+        open.push(Arc::downgrade(owner));
+    }
+
+    fn owners(&self) -> Vec<Arc<Owner>> {
+        let open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        open.iter().filter_map(Weak::upgrade).collect()
+    }
+
+    /// The certificates that they have shown.
+    pub fn certificates(&self) -> Vec<Certified> {
+        let owners = self.owners();
+        let shown = owners.iter().filter_map(|owner| owner.certified.get());
+        shown.cloned().collect()
+    }
+
+    /// Closes those whose certificate is meant, with all calls on them. Says how many.
+    pub fn close(&self, is_meant: impl Fn(&Certified) -> bool) -> usize {
+        let owners = self.owners();
+        let meant = owners
+            .iter()
+            .filter(|owner| owner.certified.get().is_some_and(&is_meant));
+        meant.map(|owner| owner.latch.close()).count()
+    }
+}
+
+/// Accepts connections, `limit` at a time, until the stream is dropped. The address is free again when the task has ended.
+pub fn accept(
+    listener: TcpListener,
+    limit: usize,
+    open: OpenConnections,
+) -> (
+    impl Stream<Item = io::Result<Connection>> + Send + 'static,
+    JoinHandle<()>,
+) {
+    // A second call for a socket that listens already changes the length of its queue.
+    if let Err(error) = Backlog::new(MAX_WAITING).and_then(|queue| listen(&listener, queue)) {
+        tracing::warn!(%error, "cannot shorten the queue of connections");
+    }
+    let (sender, accepted) = mpsc::channel(1);
+    let incoming = http2::incoming(listener);
+    let listening = spawn::spawn(async move {
+        tokio::select! {
+            () = accept_all(incoming, limit, &open, &sender) => {}
+            () = sender.closed() => {}
+        }
+    });
+    (ReceiverStream::new(accepted), listening)
+}
+
+async fn accept_all(
+    mut incoming: TcpIncoming,
+    limit: usize,
+    open: &OpenConnections,
+    accepted: &mpsc::Sender<io::Result<Connection>>,
+) {
+    let places: Places = Arc::new(Mutex::new(Room::new(limit)));
+    let handshakes = Arc::new(Semaphore::new(MAX_HANDSHAKES));
+    while let Ok(handshake) = Arc::clone(&handshakes).acquire_owned().await {
+        let stream = match incoming.next().await {
+            Some(Ok(stream)) => stream,
+            Some(Err(error)) => {
+                tracing::warn!(%error, "cannot accept a connection");
+                tokio::time::sleep(PAUSE).await;
+                continue;
+            }
+            None => return,
+        };
+        if has_left(&stream) {
+            continue;
+        }
+        if !lock(&places).enter(NOBODY) {
+            // The other side sees a closed connection and goes on with another member.
+            tracing::warn!(limit, "too many connections: one more was closed");
+            continue;
+        }
+        let address = stream.peer_addr().map(|peer| peer.ip().to_canonical());
+        let owner = Arc::new(Owner {
+            places: Arc::clone(&places),
+            caller: OnceLock::new(),
+            address: address.ok(),
+            certified: OnceLock::new(),
+            latch: Latch::default(),
+        });
+        open.add(&owner);
+        let connection = Connection {
+            stream: Coalesced::new(stream),
+            owner,
+            handshake: Mutex::new(Some(handshake)),
+            patience: Some(Patience::new()),
+        };
+        if accepted.send(Ok(connection)).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Whether the other side has closed the connection already.
+fn has_left(stream: &TcpStream) -> bool {
+    // nix has no name for this flag.
+    let hung_up = PollFlags::from_bits_retain(nix::libc::POLLRDHUP);
+    let mut looked_at = [PollFd::new(stream.as_fd(), hung_up)];
+    poll(&mut looked_at, PollTimeout::ZERO).is_ok_and(|found| found > 0)
+}
+
+/// Who calls: the role in the certificate. An extension of every request that passed the front.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Caller(pub Arc<Role>);
+
+/// Whose a connection is. Every request on it carries this in its extensions.
+#[derive(Debug)]
+pub struct Owner {
+    places: Places,
+    caller: OnceLock<(Caller, String)>,
+    address: Option<IpAddr>,
+    /// What its certificate says, if it has shown one.
+    certified: OnceLock<Certified>,
+    latch: Latch,
+}
+
+impl Owner {
+    /// Where the other end is.
+    pub fn address(&self) -> Option<IpAddr> {
+        self.address
+    }
+
+    /// Notes the certificate. From then on the connection ends when that is revoked.
+    pub fn certify(&self, certified: Certified) {
+        // All requests of a connection show the same one.
+        let _ = self.certified.set(certified);
+    }
+
+    /// The caller at the other end. `find` reads it from the certificate; that is done once for a connection.
+    pub fn caller(&self, find: impl FnOnce() -> Result<Caller, Status>) -> Result<Caller, Status> {
+        if let Some((caller, _)) = self.caller.get() {
+            return Ok(caller.clone());
+        }
+        let caller = find()?;
+        let name = caller.0.to_string();
+        let mut places = lock(&self.places);
+        // Requests that came at the same time on a new connection: the first one has settled it.
+        if self.caller.get().is_some() {
+            return Ok(caller);
+        }
+        if !places.hand_over(NOBODY, &name) {
+            drop(places);
+            let text = format!("{name} has too many connections to this scheduler; close some");
+            return Err(status::overloaded(text, COME_BACK));
+        }
+        let _ = self.caller.set((caller.clone(), name));
+        Ok(caller)
+    }
+}
+
+impl Drop for Owner {
+    fn drop(&mut self) {
+        let name = self.caller.get().map_or(NOBODY, |(_, name)| name);
+        lock(&self.places).leave(name);
+    }
+}
+
+/// An accepted connection.
+#[derive(Debug)]
+pub struct Connection {
+    stream: Coalesced<TcpStream>,
+    owner: Arc<Owner>,
+    handshake: Mutex<Option<OwnedSemaphorePermit>>,
+    /// Until its first request.
+    patience: Option<Patience>,
+}
+
+/// Watches a connection that belongs to nobody yet.
+#[derive(Debug)]
+struct Patience {
+    timer: Pin<Box<Sleep>>,
+    /// Whether the time for a handshake is over, and that for the first request runs.
+    slow: bool,
+}
+
+impl Patience {
+    fn new() -> Self {
+        Self {
+            timer: Box::pin(tokio::time::sleep(HANDSHAKE_TURN)),
+            slow: false,
+        }
+    }
+}
+
+impl Connection {
+    /// Where the other end is.
+    pub fn address(&self) -> Option<IpAddr> {
+        self.owner.address
+    }
+
+    fn end_handshake(&self) {
+        let mut handshake = self
+            .handshake
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        handshake.take();
+    }
+
+    /// Whether the other side has been silent for too long.
+    fn is_given_up(&mut self, cx: &mut Context<'_>) -> bool {
+        if self.owner.caller.get().is_some() {
+            self.patience = None;
+        }
+        while let Some(patience) = &mut self.patience {
+            if patience.timer.as_mut().poll(cx).is_pending() {
+                return false;
+            }
+            if patience.slow {
+                return true;
+            }
+            patience.slow = true;
+            patience
+                .timer
+                .as_mut()
+                .reset(tokio::time::Instant::now() + SILENCE);
+            self.end_handshake();
+        }
+        false
+    }
+}
+
+impl Connected for Connection {
+    type ConnectInfo = Arc<Owner>;
+
+    /// Called once, when the handshake is done.
+    fn connect_info(&self) -> Arc<Owner> {
+        self.end_handshake();
+        Arc::clone(&self.owner)
+    }
+}
+
+impl AsyncRead for Connection {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.patience.is_some() && self.is_given_up(cx) {
+            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+        }
+        self.owner.latch.check(cx)?;
+        Pin::new(&mut self.stream).poll_read(cx, buffer)
+    }
+}
+
+impl AsyncWrite for Connection {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.owner.latch.check(cx)?;
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.owner.latch.check(cx)?;
+        Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.owner.latch.check(cx)?;
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    #[tokio::test]
+    async fn who_gave_up_while_waiting_costs_no_handshake() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let mut impatient = TcpStream::connect(address).await.unwrap();
+        impatient.write_all(b"impatient").await.unwrap();
+        drop(impatient);
+        let mut patient = TcpStream::connect(address).await.unwrap();
+        patient.write_all(b"patient").await.unwrap();
+        let (accepted, _) = accept(listener, 10, OpenConnections::default());
+        let mut accepted = Box::pin(accepted);
+        let mut connection = accepted.next().await.unwrap().unwrap();
+        let mut greeting = [0; 7];
+        connection.read_exact(&mut greeting).await.unwrap();
+        assert_eq!(&greeting, b"patient");
+    }
+}

@@ -1,0 +1,548 @@
+//! The table of all methods: who may call each, which role that takes and for which resource, which member answers it, and which limit it
+//! counts against.
+//!
+//! A row that names no role is for administrators. A method that is not in the table is of a newer release, and for administrators as well.
+//! Its service says who may call it; a client's call is passed on to the leader, which may know it.
+
+use std::fmt;
+
+use trainyard_core::access::Need;
+use trainyard_proto::v1::Role as AccessRole;
+use trainyard_shared::tls::Role;
+
+use crate::rpc::backpressure::Demand;
+
+/// What kind of call a method is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Method {
+    /// Who may call it.
+    pub callers: Callers,
+    /// Which member answers it.
+    pub answered_by: AnsweredBy,
+    /// The limit that it counts against; `None` for what the group does by itself.
+    pub demand: Option<Demand>,
+    /// What a client needs to call it.
+    pub need: Need,
+    /// Where the request names the resource for which that counts, such as `cluster.name`. Empty: it is about the whole site.
+    pub at: &'static str,
+}
+
+const READER: Need = Need::Role(AccessRole::Reader);
+const CONTRIBUTOR: Need = Need::Role(AccessRole::Contributor);
+const OWNER: Need = Need::Role(AccessRole::Owner);
+const OPERATOR: Need = Need::Role(AccessRole::Operator);
+const ADMINISTRATOR: Need = Need::Role(AccessRole::Administrator);
+
+/// Which calls of a method the audit trail records. Denied calls are always recorded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Audited {
+    /// No others: the method changes nothing.
+    Denied,
+    /// Its command, by the log entry that carries it, and calls that fail before there is one.
+    Command,
+    /// Every call, when its response starts.
+    AtStart,
+    /// Every call, when its response ends: only then is the result known.
+    AtEnd,
+}
+
+/// Who may call a method.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Callers {
+    /// Clients and, for what they pass on, members.
+    Clients,
+    /// Agents.
+    Agents,
+    /// The other members.
+    Members,
+    /// Anyone with a certificate of this group.
+    All,
+    /// As `All`, and whoever has no certificate.
+    Strangers,
+}
+
+/// Which member answers a call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AnsweredBy {
+    /// The leader; other members pass the call on to it.
+    Leader,
+    /// The leader, or the member that was asked if the client takes an answer that may be stale.
+    LeaderOrStale,
+    /// The leader, to which the caller must connect.
+    LeaderItself,
+    /// The member that was asked. It makes sure itself that it knows enough.
+    Asked,
+}
+
+/// A command for the log.
+const CHANGE: Method = of_clients(AnsweredBy::Leader, Demand::Write);
+/// A look at one resource.
+const READ: Method = of_clients(AnsweredBy::LeaderOrStale, Demand::Read);
+/// A look at many resources.
+const LIST: Method = of_clients(AnsweredBy::LeaderOrStale, Demand::List);
+/// A stream of changes.
+const WATCH: Method = of_clients(AnsweredBy::LeaderOrStale, Demand::Watch);
+/// What nodes alone know, such as bytes of files.
+const FILES: Method = of_clients(AnsweredBy::LeaderOrStale, Demand::Files);
+/// A look at the group of schedulers.
+const LIST_MEMBERS: Method = of_clients(AnsweredBy::LeaderOrStale, Demand::Administration);
+/// A change of the group of schedulers.
+const CHANGE_MEMBERS: Method = of_clients(AnsweredBy::Leader, Demand::Administration);
+/// The state of the member that was asked.
+const BACKUP: Method = of_clients(AnsweredBy::Asked, Demand::Administration);
+/// How somebody gets his first certificate.
+const JOIN: Method = Method {
+    callers: Callers::Strangers,
+    answered_by: AnsweredBy::Leader,
+    demand: Some(Demand::Write),
+    need: Need::Nothing,
+    at: "",
+};
+/// How he gets the next one.
+const RENEW: Method = Method {
+    callers: Callers::All,
+    ..JOIN
+};
+/// A way into a job or a node. The first message names it, so that the service asks for the role. A change of the leader does not disturb it.
+const ENTER: Method = of_clients(AnsweredBy::Asked, Demand::Inside);
+/// Files on the storage of a workspace, by way of a node.
+const STORAGE: Method = of_clients(AnsweredBy::Asked, Demand::Files);
+/// The session of a node.
+const SESSION: Method = Method {
+    callers: Callers::Agents,
+    answered_by: AnsweredBy::LeaderItself,
+    demand: None,
+    need: ADMINISTRATOR,
+    at: "",
+};
+/// What members tell the leader.
+const REPORT: Method = Method {
+    callers: Callers::Members,
+    answered_by: AnsweredBy::LeaderItself,
+    demand: None,
+    need: ADMINISTRATOR,
+    at: "",
+};
+/// What replicates the log.
+const REPLICATION: Method = Method {
+    callers: Callers::Members,
+    answered_by: AnsweredBy::Asked,
+    demand: None,
+    need: ADMINISTRATOR,
+    at: "",
+};
+
+/// Services with their methods. Those of `trainyard.v1` are named without their package.
+const SERVICES: &[(&str, &[(&str, Method)])] = &[
+    (
+        "AccessService",
+        &[
+            ("CreateUser", CHANGE),
+            ("GetUser", READ.needs(Need::BeUser, "name")),
+            ("ListUsers", LIST.needs(Need::List, "")),
+            ("UpdateUser", CHANGE),
+            ("GrantRole", CHANGE.needs(Need::GiveRole, "workspace")),
+            ("RevokeRole", CHANGE.needs(Need::GiveRole, "workspace")),
+            ("EnforceRoles", CHANGE),
+            ("DeleteUser", CHANGE),
+            ("CreateToken", CHANGE.needs(Need::BeUser, "parent")),
+            ("ListTokens", LIST.needs(Need::BeUser, "parent")),
+            ("DeleteToken", CHANGE.needs(Need::BeUser, "name")),
+            ("ListAuditRecords", LIST.needs(READER, "")),
+            ("ReportCalls", REPORT),
+            ("WhoAmI", READ.needs(Need::Nothing, "")),
+        ],
+    ),
+    ("AgentService", &[("Session", SESSION)]),
+    ("BackupService", &[("StreamBackup", BACKUP)]),
+    (
+        "CertificateService",
+        &[
+            ("JoinGroup", JOIN),
+            ("CreateJoinToken", CHANGE.needs(OPERATOR, "")),
+            ("ListJoinTokens", LIST.needs(OPERATOR, "")),
+            ("DeleteJoinToken", CHANGE.needs(OPERATOR, "")),
+            ("RenewCertificate", RENEW),
+            ("ListCertificates", LIST.needs(READER, "")),
+            ("RevokeCertificate", CHANGE),
+            ("ListAuthorities", READ.needs(Need::Nothing, "")),
+            ("ReplaceAuthority", CHANGE),
+            ("RemoveAuthority", CHANGE),
+        ],
+    ),
+    (
+        "ClusterService",
+        &[
+            ("CreateCluster", CHANGE.needs(OPERATOR, "")),
+            ("GetCluster", READ.needs(Need::See, "name")),
+            ("ListClusters", LIST.needs(Need::List, "parent")),
+            ("UpdateCluster", CHANGE.needs(OWNER, "cluster.name")),
+            ("ShareCluster", CHANGE.needs(OWNER, "name")),
+            ("DeleteCluster", CHANGE.needs(OPERATOR, "")),
+            ("GetClusterQueue", LIST.needs(Need::See, "name")),
+        ],
+    ),
+    (
+        "ExperimentService",
+        &[
+            ("CreateExperiment", CHANGE.needs(CONTRIBUTOR, "parent")),
+            ("GetExperiment", READ.needs(READER, "name")),
+            ("ListExperiments", LIST.needs(Need::List, "parent")),
+            ("DeleteExperiment", CHANGE.needs(OWNER, "name")),
+        ],
+    ),
+    (
+        "FileServerService",
+        &[
+            ("CreateFileServer", CHANGE.needs(OPERATOR, "")),
+            ("GetFileServer", READ.needs(READER, "name")),
+            ("ListFileServers", LIST.needs(Need::List, "parent")),
+            ("DeleteFileServer", CHANGE.needs(OPERATOR, "")),
+        ],
+    ),
+    (
+        "InsideService",
+        &[
+            ("ExecJob", ENTER.needs(Need::AnyRole, "")),
+            ("ForwardJob", ENTER.needs(Need::AnyRole, "")),
+            ("ExecNode", ENTER),
+        ],
+    ),
+    (
+        "JobService",
+        &[
+            ("CreateJob", CHANGE.needs(CONTRIBUTOR, "parent")),
+            ("CreateJobArray", CHANGE.needs(CONTRIBUTOR, "parent")),
+            ("GetJob", READ.needs(READER, "name")),
+            ("ListJobs", LIST.needs(Need::List, "parent")),
+            ("ExplainJob", LIST.needs(READER, "name")),
+            ("WatchJob", WATCH.needs(READER, "name")),
+            ("ListJobFiles", FILES.needs(READER, "name")),
+            ("StreamLogs", FILES.needs(READER, "name")),
+            ("TerminateJob", CHANGE.needs(Need::EndJob, "name")),
+            ("TerminateJobs", CHANGE.needs(CONTRIBUTOR, "parent")),
+            ("UpdateJob", CHANGE.needs(Need::EnterJob, "job.name")),
+            ("RetryJob", CHANGE.needs(Need::EnterJob, "name")),
+            // The service checks the rights for each job.
+            ("ChangeJobs", CHANGE.needs(Need::List, "parent")),
+            ("DeleteJob", CHANGE.needs(Need::DeleteJob, "name")),
+        ],
+    ),
+    (
+        "MemberService",
+        &[
+            ("ListMembers", LIST_MEMBERS.needs(READER, "")),
+            ("AddMember", CHANGE_MEMBERS),
+            ("ReplaceMember", CHANGE_MEMBERS.needs(ADMINISTRATOR, "name")),
+            ("RemoveMember", CHANGE_MEMBERS.needs(ADMINISTRATOR, "name")),
+            (
+                "TransferLeadership",
+                CHANGE_MEMBERS.needs(ADMINISTRATOR, "name"),
+            ),
+        ],
+    ),
+    (
+        "NodeService",
+        &[
+            ("GetNode", READ.needs(Need::See, "name")),
+            ("ListNodes", LIST.needs(Need::List, "")),
+            ("DeleteNode", CHANGE.needs(OPERATOR, "")),
+            ("RetryNode", CHANGE.needs(OPERATOR, "")),
+            ("ReserveNode", CHANGE.needs(OPERATOR, "")),
+            ("UnreserveNode", CHANGE.needs(OPERATOR, "")),
+            ("MarkNodeLost", CHANGE.needs(OPERATOR, "")),
+            ("ListNodeMetrics", FILES.needs(READER, "job")),
+            ("GetNodeClass", READ.needs(Need::AnyRole, "")),
+            ("ListNodeClasses", LIST.needs(Need::List, "")),
+            ("CreateNodeClass", CHANGE.needs(OPERATOR, "")),
+            ("DeleteNodeClass", CHANGE.needs(OPERATOR, "")),
+        ],
+    ),
+    (
+        "PeerService",
+        &[
+            ("Exchange", REPLICATION),
+            ("InstallSnapshot", REPLICATION),
+            ("ResumeSnapshot", REPLICATION),
+            ("Join", REPLICATION),
+        ],
+    ),
+    (
+        "StorageService",
+        &[
+            ("ReadStorage", STORAGE.needs(Need::AnyRole, "")),
+            ("ChangeStorage", STORAGE.needs(Need::AnyRole, "")),
+        ],
+    ),
+    (
+        "UsageService",
+        &[
+            ("GetQuota", READ.needs(READER, "name")),
+            ("UpdateQuota", CHANGE.needs(OPERATOR, "")),
+            ("ListUsages", LIST.needs(Need::List, "parent")),
+            ("ReportUsage", LIST.needs(READER, "parent")),
+        ],
+    ),
+    ("WatchService", &[("Watch", WATCH.needs(Need::AnyRole, ""))]),
+    (
+        "WorkspaceService",
+        &[
+            ("CreateWorkspace", CHANGE.needs(OPERATOR, "")),
+            ("GetWorkspace", READ.needs(READER, "name")),
+            ("ListWorkspaces", LIST.needs(Need::List, "")),
+            ("UpdateWorkspace", CHANGE.needs(OWNER, "workspace.name")),
+            ("DeleteWorkspace", CHANGE.needs(OPERATOR, "")),
+        ],
+    ),
+    (
+        "grpc.health.v1.Health",
+        &[
+            ("Check", of_all(Demand::Read)),
+            ("List", of_all(Demand::List)),
+            ("Watch", of_all(Demand::Watch)),
+        ],
+    ),
+];
+
+const fn of_clients(answered_by: AnsweredBy, demand: Demand) -> Method {
+    Method {
+        callers: Callers::Clients,
+        answered_by,
+        demand: Some(demand),
+        need: ADMINISTRATOR,
+        at: "",
+    }
+}
+
+const fn of_all(demand: Demand) -> Method {
+    Method {
+        callers: Callers::All,
+        answered_by: AnsweredBy::Asked,
+        demand: Some(demand),
+        need: Need::Nothing,
+        at: "",
+    }
+}
+
+impl Method {
+    const fn needs(self, need: Need, at: &'static str) -> Self {
+        Self { need, at, ..self }
+    }
+
+    /// The name under which the audit trail has the method of this path, and which of its calls it records.
+    pub fn audit(path: &str) -> (&'static str, Audited) {
+        let called = path.rsplit('/').next().unwrap_or(path);
+        let mut names = SERVICES.iter().flat_map(|(_, methods)| *methods);
+        // Callers choose the path, and must not fill the trail with names of their own.
+        let name = names.find(|(name, _)| *name == called);
+        let name = name.map_or("UnknownMethod", |(name, _)| name);
+        let method = Self::of(path);
+        let audited = match method.demand {
+            Some(Demand::Write) => Audited::Command,
+            Some(Demand::Inside) => Audited::AtStart,
+            // Changes of the membership, and backups, which hold everything.
+            Some(Demand::Administration) if method.need == ADMINISTRATOR => Audited::AtStart,
+            _ if name == "ChangeStorage" => Audited::AtEnd,
+            _ => Audited::Denied,
+        };
+        (name, audited)
+    }
+
+    /// Whether it may be a stream, which [`streams`](crate::auth::open_streams) ends when its caller loses the right to it.
+    pub fn can_last(self) -> bool {
+        !matches!(
+            self.demand,
+            None | Some(Demand::Write | Demand::Read | Demand::List)
+        )
+    }
+
+    /// The method of this path, `/trainyard.v1.JobService/CreateJob`.
+    pub fn of(path: &str) -> Self {
+        let path = path.strip_prefix('/').unwrap_or(path);
+        let (service, method) = path.split_once('/').unwrap_or((path, ""));
+        let ours = service.strip_prefix("trainyard.v1.");
+        let (_, methods) = SERVICES
+            .iter()
+            .find(|(name, _)| *name == ours.unwrap_or(service))
+            .unwrap_or(&("", &[]));
+        if let Some((_, known)) = methods.iter().find(|(name, _)| *name == method) {
+            return *known;
+        }
+        match methods.first() {
+            Some((_, first)) if matches!(first.callers, Callers::Agents | Callers::Members) => {
+                *first
+            }
+            _ if ours.is_some() => CHANGE,
+            // Reflection, and paths that no service has.
+            _ => of_all(Demand::Read),
+        }
+    }
+}
+
+impl Callers {
+    /// Whether one with this role may call.
+    pub fn include(self, role: &Role) -> bool {
+        match (self, role) {
+            (Callers::All | Callers::Strangers, _)
+            | (Callers::Members, Role::Member(_))
+            | (Callers::Agents, Role::Node(_))
+            | (Callers::Clients, Role::Client(_) | Role::Member(_)) => true,
+            (Callers::Members, Role::Node(_) | Role::Client(_))
+            | (Callers::Agents, Role::Member(_) | Role::Client(_))
+            | (Callers::Clients, Role::Node(_)) => false,
+        }
+    }
+}
+
+impl fmt::Display for Callers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Callers::Clients => "clients",
+            Callers::Agents => "agents",
+            Callers::Members => "schedulers",
+            Callers::All | Callers::Strangers => "everyone",
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    /// Service and name of every method that schedulers serve, by the protocol itself.
+    fn methods() -> BTreeSet<(String, String)> {
+        use prost::Message as _;
+        let files =
+            prost_types::FileDescriptorSet::decode(trainyard_proto::FILE_DESCRIPTOR_SET).unwrap();
+        let services = files.file.iter().flat_map(|file| &file.service);
+        services
+            // Agents serve these.
+            .filter(|service| {
+                ![
+                    "NodeFileService",
+                    "NodeInsideService",
+                    "NodeMetricsService",
+                    "NodeTaskService",
+                ]
+                .contains(&service.name())
+            })
+            .flat_map(|service| {
+                let named = |name: &str| (service.name().to_owned(), name.to_owned());
+                service.method.iter().map(move |m| named(m.name()))
+            })
+            .collect()
+    }
+
+    #[test]
+    fn the_table_names_every_method_of_the_protocol_and_no_other() {
+        let rows = SERVICES
+            .iter()
+            .filter(|(service, _)| !service.contains('.'))
+            .flat_map(|(service, methods)| {
+                let named = |name: &str| ((*service).to_owned(), name.to_owned());
+                methods.iter().map(move |(name, _)| named(name))
+            });
+        let rows: BTreeSet<_> = rows.collect();
+        assert_eq!(rows, methods());
+    }
+
+    #[test]
+    fn only_reads_may_be_stale() {
+        let methods = methods();
+        assert!(methods.len() > 40, "{methods:?}");
+        for (service, name) in methods {
+            let path = format!("/trainyard.v1.{service}/{name}");
+            let method = Method::of(&path);
+            if method.callers != Callers::Clients {
+                continue;
+            }
+            let writes = [
+                "Create",
+                "Update",
+                "Delete",
+                "Terminate",
+                "Mark",
+                "Revoke",
+                "Retry",
+                "ChangeJobs",
+                "Add",
+                "Replace",
+                "Remove",
+                "Transfer",
+                "Reserve",
+                "Unreserve",
+                "Grant",
+                "Share",
+                "Enforce",
+            ]
+            .iter()
+            .any(|verb| name.starts_with(verb));
+            let leader_alone = method.answered_by == AnsweredBy::Leader;
+            assert_eq!(leader_alone, writes, "{path}");
+        }
+    }
+
+    #[test]
+    fn each_method_counts_against_its_limit() {
+        for (path, demand) in [
+            ("/trainyard.v1.JobService/CreateJob", Demand::Write),
+            ("/trainyard.v1.JobService/TerminateJobs", Demand::Write),
+            ("/trainyard.v1.NodeService/RetryNode", Demand::Write),
+            ("/trainyard.v1.JobService/GetJob", Demand::Read),
+            ("/trainyard.v1.JobService/ListJobs", Demand::List),
+            ("/trainyard.v1.JobService/ExplainJob", Demand::List),
+            ("/trainyard.v1.UsageService/ReportUsage", Demand::List),
+            ("/trainyard.v1.JobService/ListJobFiles", Demand::Files),
+            ("/trainyard.v1.JobService/StreamLogs", Demand::Files),
+            ("/trainyard.v1.JobService/WatchJob", Demand::Watch),
+            ("/trainyard.v1.WatchService/Watch", Demand::Watch),
+            (
+                "/trainyard.v1.MemberService/ListMembers",
+                Demand::Administration,
+            ),
+            ("/grpc.health.v1.Health/Watch", Demand::Watch),
+            ("/grpc.health.v1.Health/Check", Demand::Read),
+            ("/", Demand::Read),
+        ] {
+            assert_eq!(Method::of(path).demand, Some(demand), "{path}");
+        }
+    }
+
+    #[test]
+    fn each_service_admits_its_callers_and_no_other() {
+        let member = Role::Member(1);
+        let node = Role::Node("n".into());
+        let client = Role::Client("c".into());
+        // (path, member, node, client)
+        let cases = [
+            ("/trainyard.v1.PeerService/Exchange", true, false, false),
+            ("/trainyard.v1.PeerService/Unheard", true, false, false),
+            ("/trainyard.v1.AgentService/Session", false, true, false),
+            ("/trainyard.v1.AgentService/Unheard", false, true, false),
+            ("/trainyard.v1.JobService/CreateJob", true, false, true),
+            ("/trainyard.v1.Unheard/Of", true, false, true),
+            ("/grpc.health.v1.Health/Check", true, true, true),
+            (
+                "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+                true,
+                true,
+                true,
+            ),
+            ("/", true, true, true),
+        ];
+        for (path, m, n, c) in cases {
+            let callers = Method::of(path).callers;
+            assert_eq!(
+                (
+                    callers.include(&member),
+                    callers.include(&node),
+                    callers.include(&client)
+                ),
+                (m, n, c),
+                "{path}"
+            );
+        }
+    }
+}

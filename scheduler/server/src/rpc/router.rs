@@ -1,0 +1,506 @@
+//! Authenticates every request, admits it, and routes it to the member that answers.
+//!
+//! The caller's role comes from the certificate of the connection. Who shows none is the user of the API token in the call. A client's
+//! request that only the leader can answer is passed on to it as it is, body and all; a header stops it from being passed on twice, and another
+//! names the client, which only a member is believed to say. A request takes a place in [`Load`](crate::rpc::backpressure::Load) before
+//! anything is done for it, here and again at the leader. The member that answers a call passes it through [`audit`].
+
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use http::header::AUTHORIZATION;
+use http::{Extensions, HeaderValue, Request, Response};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::transport::server::TlsConnectInfo;
+use tower::{Layer, Service, ServiceExt as _};
+use trainyard_proto::store::v1::Caller as Asker;
+use trainyard_replication::Part;
+use trainyard_replication::transport::CallerMember;
+use trainyard_shared::client::{AUTHORITIES, SCHEDULERS, TIME};
+use trainyard_shared::tls::{Certified, Role};
+
+use crate::auth;
+use crate::auth::audit;
+use crate::context::{CONSISTENCY_METADATA, Context};
+use crate::pki::certificates;
+use crate::rpc::backpressure::Place;
+use crate::rpc::connections::{Caller, Owner};
+use crate::rpc::methods::{AnsweredBy, Callers, Method};
+use crate::rpc::{request, status};
+
+/// Header of a request that another member passed on: the id of that member.
+const FORWARDED: &str = "trainyard-forwarded";
+/// Header of a request that another member passed on: the name of the client that sent it.
+const USER: &str = "trainyard-user";
+/// Header of a request that another member passed on: the address that it came from.
+const ADDRESS: &str = "trainyard-address";
+/// Header of a request that another member passed on: the role in the certificate of who sent it.
+const CERTIFIED: &str = "trainyard-certified";
+/// Refusal of a call without credentials.
+const NO_CREDENTIALS: &str = "this call shows neither a client's certificate nor an API token (authorization: Bearer ty_...)";
+/// How long a request waits for a leader to be elected.
+const LEADER_WAIT: Duration = Duration::from_secs(3);
+/// How long an answer may take once the leader that should give it leads no more.
+const DEPOSED_WAIT: Duration = Duration::from_millis(500);
+
+/// Name of the client that sent a request, wherever it came in; empty when a member asks by itself.
+pub fn client_name<T>(request: &tonic::Request<T>) -> String {
+    let passed_on = request.metadata().get(USER);
+    name_of(
+        request.extensions(),
+        passed_on.and_then(|name| name.to_str().ok()),
+    )
+}
+
+/// Whose call it is, and where it came from. The request has passed [`Router::pass`].
+fn asker(request: &Request<Body>) -> Asker {
+    let header = |name| request.headers().get(name)?.to_str().ok();
+    Asker {
+        user: name_of(request.extensions(), header(USER)),
+        address: header(ADDRESS).unwrap_or_default().to_owned(),
+    }
+}
+
+/// As [`asker`], but a node is named by its certificate.
+fn audited_caller(request: &Request<Body>) -> Asker {
+    let mut asker = asker(request);
+    let role = request
+        .extensions()
+        .get::<Caller>()
+        .map(|caller| &*caller.0);
+    if let Some(node @ Role::Node(_)) = role {
+        asker.user = node.to_string();
+    }
+    asker
+}
+
+fn name_of(extensions: &Extensions, passed_on: Option<&str>) -> String {
+    match extensions.get::<Caller>().map(|caller| &*caller.0) {
+        Some(Role::Client(name)) => name.clone(),
+        Some(Role::Member(_)) => passed_on.unwrap_or_default().to_owned(),
+        Some(Role::Node(_)) | None => String::new(),
+    }
+}
+
+/// Address of the host that sent a request, wherever it came in.
+pub fn client_address<T>(request: &tonic::Request<T>) -> &str {
+    let address = request.metadata().get(ADDRESS);
+    address
+        .and_then(|address| address.to_str().ok())
+        .unwrap_or_default()
+}
+
+/// Where the other end of the connection is.
+fn address_of(request: &Request<Body>) -> Option<IpAddr> {
+    let connection = request.extensions().get::<TlsConnectInfo<Arc<Owner>>>();
+    connection.and_then(|connection| connection.get_ref().address())
+}
+
+/// The role in the certificate that the sender of a request has shown, wherever it came in; none for who shows an API token.
+pub fn certified_role<T>(request: &tonic::Request<T>) -> Option<Role> {
+    let connection = request.extensions().get::<TlsConnectInfo<Arc<Owner>>>()?;
+    let own = Certified::read(&connection.peer_certs()?).ok()?.role;
+    if !matches!(own, Role::Member(_)) || request.metadata().get(FORWARDED).is_none() {
+        return Some(own);
+    }
+    request
+        .metadata()
+        .get(CERTIFIED)?
+        .to_str()
+        .ok()?
+        .parse()
+        .ok()
+}
+
+/// Makes [`Front`]s.
+#[derive(Debug, Clone)]
+pub struct FrontLayer(Arc<Router>);
+
+impl FrontLayer {
+    /// The front of a daemon.
+    pub fn new(context: Arc<Context>) -> Self {
+        Self(Arc::new(Router { context }))
+    }
+}
+
+impl<S> Layer<S> for FrontLayer {
+    type Service = Front<S>;
+
+    fn layer(&self, inner: S) -> Front<S> {
+        Front {
+            inner,
+            router: Arc::clone(&self.0),
+        }
+    }
+}
+
+/// See the module.
+#[derive(Debug, Clone)]
+pub struct Front<S> {
+    inner: S,
+    router: Arc<Router>,
+}
+
+#[derive(Debug)]
+struct Router {
+    context: Arc<Context>,
+}
+
+impl<S> Service<Request<Body>> for Front<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>
+        + Clone
+        + Send
+        + 'static,
+    S::Future: Send,
+{
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+
+    fn poll_ready(&mut self, cx: &mut std::task::Context<'_>) -> Poll<Result<(), Infallible>> {
+        self.inner.poll_ready(cx)
+    }
+
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        // The service that was polled ready must be the one that is called.
+        let fresh = self.inner.clone();
+        let mut inner = std::mem::replace(&mut self.inner, fresh);
+        let router = Arc::clone(&self.router);
+        let patience = request::patience(request.headers());
+        let answer = async move {
+            let method = Method::of(request.uri().path());
+            let (mut place, route) = match router.pass(method, &mut request).await {
+                Ok(passed) => passed,
+                Err(status) => return Ok(status.into_http()),
+            };
+            let answer = match route {
+                Route::Here => {
+                    if let Some(place) = &mut place {
+                        place.turn().await;
+                    }
+                    let caller = audited_caller(&request);
+                    let audit = Method::audit(request.uri().path());
+                    let answer = async {
+                        let asker = asker(&request);
+                        if method.callers == Callers::Clients {
+                            request = match router.authorize(method, &asker, request).await {
+                                Ok(authorized) => authorized,
+                                Err(status) => return status.into_http(),
+                            };
+                        }
+                        let Ok(answer) = auth::answer(asker, inner.call(request)).await;
+                        answer
+                    };
+                    // What a member does for no user is not audited.
+                    if caller.user.is_empty()
+                        && matches!(method.callers, Callers::Clients | Callers::Members)
+                    {
+                        answer.await
+                    } else {
+                        audit::Call::answer(Arc::clone(&router.context), caller, audit, answer)
+                            .await
+                    }
+                }
+                Route::Leader(id, address) => router.forward(request, id, &address).await,
+            };
+            let mut answer = match place {
+                Some(place) => answer.map(|body| place.answer(body)),
+                None => answer,
+            };
+            if method.callers == Callers::Clients {
+                router.name_group(&mut answer);
+            }
+            Ok(answer)
+        };
+        Box::pin(async move {
+            let Some(patience) = patience else {
+                return answer.await;
+            };
+            let answer = tokio::time::timeout(patience, answer).await;
+            answer.unwrap_or_else(|_| Ok(status::too_late().into_http()))
+        })
+    }
+}
+
+/// Who answers a request.
+enum Route {
+    Here,
+    Leader(u64, String),
+}
+
+impl Router {
+    /// Admits the request and decides who answers it. What clients ask for takes a place.
+    async fn pass(
+        &self,
+        method: Method,
+        request: &mut Request<Body>,
+    ) -> Result<(Option<Place>, Route), Status> {
+        let (caller, address) = match self.caller(request).await {
+            // Whoever joins has no name yet.
+            Err(_) if method.callers == Callers::Strangers => (None, address_of(request)),
+            Err(status) => {
+                // A wrong token or certificate is recorded where it is checked.
+                if status.message() == NO_CREDENTIALS {
+                    self.refused(request, String::new(), "SignIn", &status);
+                }
+                return Err(status);
+            }
+            Ok((caller, address)) => (Some(caller), address),
+        };
+        let role = caller.as_ref().map(|caller| &*caller.0);
+        // It has done its work, and is nobody else's business.
+        request.headers_mut().remove(AUTHORIZATION);
+        if let Some(role) = role.filter(|role| !method.callers.include(role)) {
+            let status = Status::permission_denied(format!(
+                "{} is for {}, and the certificate of this connection is for {}",
+                request.uri().path(),
+                method.callers,
+                describe(role)
+            ));
+            let user = match role {
+                Role::Client(name) => name.clone(),
+                Role::Member(_) | Role::Node(_) => role.to_string(),
+            };
+            self.refused(
+                request,
+                user,
+                Method::audit(request.uri().path()).0,
+                &status,
+            );
+            return Err(status);
+        }
+        let forwarded =
+            request.headers().contains_key(FORWARDED) && matches!(role, Some(Role::Member(_)));
+        if let Some(Role::Member(id)) = role {
+            request.extensions_mut().insert(CallerMember(*id));
+        } else {
+            request.headers_mut().remove(USER);
+            request.headers_mut().remove(ADDRESS);
+            let address = address.and_then(|address| address.to_string().parse().ok());
+            if let Some(address) = address {
+                request.headers_mut().insert(ADDRESS, address);
+            }
+        }
+        if let Some(caller) = caller {
+            request.extensions_mut().insert(caller);
+        }
+        let place = match method.demand {
+            Some(demand) => {
+                let who = on_behalf_of(request);
+                Some(self.context.load.admit(demand, &who)?)
+            }
+            None => None,
+        };
+        let stale = |request: &Request<Body>| {
+            let asked = request.headers().get(CONSISTENCY_METADATA);
+            asked.is_some_and(|value| value.as_bytes() == b"stale")
+        };
+        let route = match method.answered_by {
+            AnsweredBy::Asked => Route::Here,
+            AnsweredBy::LeaderOrStale if stale(request) => Route::Here,
+            AnsweredBy::LeaderOrStale | AnsweredBy::Leader => self.route(!forwarded).await?,
+            AnsweredBy::LeaderItself => self.route(false).await?,
+        };
+        Ok((place, route))
+    }
+
+    /// Checks the request, and that its user may make it. What members ask for by themselves has no user.
+    async fn authorize(
+        &self,
+        method: Method,
+        asker: &Asker,
+        request: Request<Body>,
+    ) -> Result<Request<Body>, Status> {
+        let (request, about) = request::checked(request, method.at).await?;
+        if !asker.user.is_empty() {
+            auth::authorize(&self.context, &asker.user, method.need, &about)?;
+        }
+        Ok(request)
+    }
+
+    /// Says which authorities count and where the schedulers are, so that a client whose files say something else renews them.
+    fn name_group(&self, answer: &mut Response<Body>) {
+        let ids = self.context.changes.authorities.borrow().clone();
+        let addresses = {
+            let log = self.context.log.status();
+            let log = log.borrow();
+            let voters = log.members.iter().filter(|m| m.part == Part::Voter);
+            let voters: Vec<&str> = voters.map(|member| member.address.as_str()).collect();
+            voters.join(",")
+        };
+        // A forwarded answer keeps the leader's time.
+        let now_s = self.context.clock.now().seconds;
+        answer.headers_mut().entry(TIME).or_insert(now_s.into());
+        for (name, value) in [(AUTHORITIES, ids), (SCHEDULERS, addresses)] {
+            if !value.is_empty()
+                && let Ok(value) = HeaderValue::try_from(value)
+            {
+                answer.headers_mut().insert(name, value);
+            }
+        }
+    }
+
+    /// Records a call that is refused before it is routed.
+    fn refused(&self, request: &Request<Body>, user: String, action: &str, status: &Status) {
+        let address = address_of(request).map_or_else(String::new, |address| address.to_string());
+        let (now, caller) = (self.context.clock.now(), Asker { user, address });
+        self.context
+            .notes
+            .note(now, &caller, (action, ""), Err(status));
+    }
+
+    /// Waits until this member leads or knows who does.
+    async fn route(&self, may_forward: bool) -> Result<Route, Status> {
+        let context = &self.context;
+        if context.leadership.borrow().is_some() {
+            return Ok(Route::Here);
+        }
+        let mut leadership = context.leadership.clone();
+        let mut log = context.log.status();
+        let deadline = tokio::time::sleep(LEADER_WAIT);
+        tokio::pin!(deadline);
+        loop {
+            if leadership.borrow_and_update().is_some() {
+                return Ok(Route::Here);
+            }
+            log.mark_unchanged();
+            match context.leader() {
+                Some((id, address)) if may_forward => return Ok(Route::Leader(id, address)),
+                Some((_, address)) => return Err(status::not_leader(Some(&address))),
+                None => {}
+            }
+            tokio::select! {
+                changed = leadership.changed() => if changed.is_err() { return Err(status::stopping()); },
+                changed = log.changed() => if changed.is_err() { return Err(status::stopping()); },
+                () = context.stopping.cancelled() => return Err(status::stopping()),
+                () = &mut deadline => return Err(status::not_leader(None)),
+            }
+        }
+    }
+
+    /// Passes a request on to the leader.
+    async fn forward(
+        &self,
+        mut request: Request<Body>,
+        leader: u64,
+        address: &str,
+    ) -> Response<Body> {
+        let context = &self.context;
+        let mut channel = match context.channels.member(leader, address) {
+            Ok(channel) => channel,
+            Err(status) => return status.into_http(),
+        };
+        request
+            .headers_mut()
+            .insert(FORWARDED, HeaderValue::from(context.config.member_id));
+        if let Some(user) = client_of(&request) {
+            request.headers_mut().insert(USER, user);
+        }
+        if request.uri().path().ends_with("/RenewCertificate") {
+            let connection = request.extensions().get::<TlsConnectInfo<Arc<Owner>>>();
+            let shown = connection.and_then(TlsConnectInfo::peer_certs);
+            let shown = shown.and_then(|shown| Certified::read(&shown).ok());
+            let role = shown.and_then(|shown| HeaderValue::try_from(shown.role.to_string()).ok());
+            request.headers_mut().remove(CERTIFIED);
+            if let Some(role) = role {
+                request.headers_mut().insert(CERTIFIED, role);
+            }
+        }
+        let answer = async {
+            let ready = channel.ready().await?;
+            ready.call(request).await
+        };
+        let mut log = context.log.status();
+        let deposed = async {
+            // An error means that replication has stopped here; the answer may still come.
+            let _ = log.wait_for(|s| s.leader != Some(leader)).await;
+            tokio::time::sleep(DEPOSED_WAIT).await;
+        };
+        tokio::select! {
+            answer = answer => answer.unwrap_or_else(|error| {
+                tracing::debug!(leader, %error, "the leader did not answer");
+                let text = format!("the leader at {address} does not answer: {error}");
+                status::unavailable("LEADER_UNREACHABLE", text).into_http()
+            }),
+            () = deposed => {
+                let text = format!("the leader at {address} lost its office before it answered; retry");
+                status::unavailable(status::LEADERSHIP_LOST, text).into_http()
+            }
+        }
+    }
+
+    /// The role in the certificate of the connection, which TLS has verified. Without one: the user whose API token the call has.
+    /// Also where the other end is.
+    async fn caller(
+        &self,
+        request: &mut Request<Body>,
+    ) -> Result<(Caller, Option<IpAddr>), Status> {
+        let unknown = || status::unauthenticated(NO_CREDENTIALS);
+        let connection = request
+            .extensions()
+            .get::<TlsConnectInfo<Arc<Owner>>>()
+            .ok_or_else(unknown)?;
+        let owner = connection.get_ref();
+        let Some(certificates) = connection.peer_certs() else {
+            let token = auth::bearer(request.headers()).ok_or_else(unknown)?;
+            let user = auth::sign_in(&self.context, token, owner.address()).await?;
+            let caller = Caller(Arc::new(Role::Client(user)));
+            // Each call says anew whose it is; the connection counts as that of the first.
+            owner.caller(|| Ok(caller.clone()))?;
+            return Ok((caller, owner.address()));
+        };
+        let caller = owner.caller(|| {
+            let shown = Certified::read(&certificates)
+                .map_err(|e| Status::unauthenticated(e.to_string()))?;
+            if shown.cluster_id != self.context.cluster_id {
+                return Err(Status::unauthenticated(format!(
+                    "the certificate is of cluster {}, and this member is of cluster {}",
+                    shown.cluster_id, self.context.cluster_id
+                )));
+            }
+            // First of all: a revocation from now on closes the connection.
+            owner.certify(shown.clone());
+            certificates::admit(&self.context, &shown, owner.address())?;
+            Ok(Caller(Arc::new(shown.role)))
+        })?;
+        Ok((caller, owner.address()))
+    }
+}
+
+/// Whose request it is, whichever member it came in by. The request has passed [`Router::caller`].
+fn on_behalf_of(request: &Request<Body>) -> String {
+    let user = request.headers().get(USER).and_then(|u| u.to_str().ok());
+    match (
+        request
+            .extensions()
+            .get::<Caller>()
+            .map(|caller| &*caller.0),
+        user,
+    ) {
+        (Some(Role::Member(_)), Some(user)) => Role::Client(user.to_owned()).to_string(),
+        (Some(role), _) => role.to_string(),
+        (None, _) => String::new(),
+    }
+}
+
+/// The client whose own connection a request came by. Names of clients are plain words, which any header can hold.
+fn client_of(request: &Request<Body>) -> Option<HeaderValue> {
+    match &*request.extensions().get::<Caller>()?.0 {
+        Role::Client(name) => HeaderValue::from_str(name).ok(),
+        Role::Member(_) | Role::Node(_) => None,
+    }
+}
+
+fn describe(role: &Role) -> String {
+    match role {
+        Role::Member(id) => format!("scheduler {id}"),
+        Role::Node(name) => format!("node {name}"),
+        Role::Client(name) => format!("client {name}"),
+    }
+}

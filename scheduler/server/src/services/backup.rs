@@ -1,0 +1,129 @@
+//! `BackupService`: captures the state of this member and streams it as a backup file.
+//!
+//! The capture costs nothing; encoding runs on a thread of its own, one backup at a time, as fast as the reader takes it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+use trainyard_core::State;
+use trainyard_core::access::Need;
+use trainyard_proto::store::v1::BackupHeader;
+use trainyard_proto::v1::backup_service_server::BackupService;
+use trainyard_proto::v1::{Backup, BackupChunk, Role, StreamBackupRequest};
+
+use crate::admin::backup::{file, keys};
+use crate::auth::open_streams;
+use crate::context::Context;
+use crate::pki::secrets::KEY_FILE;
+use crate::replica::{feature_level, peers};
+
+const CHUNK_BYTES: usize = 256 * 1024;
+/// Chunks ahead of the reader.
+const CHUNKS_AHEAD: usize = 4;
+/// How long this member may take to catch up with the leader.
+const CATCH_UP: Duration = Duration::from_secs(10);
+
+/// See the module.
+#[derive(Debug, Clone)]
+pub struct Backups {
+    context: Arc<Context>,
+    /// Each backup holds a whole state in memory.
+    turn: Arc<Semaphore>,
+}
+
+impl Backups {
+    /// The service of this member.
+    pub fn new(context: Arc<Context>) -> Self {
+        Self {
+            context,
+            turn: Arc::new(Semaphore::new(1)),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl BackupService for Backups {
+    type StreamBackupStream = ReceiverStream<Result<BackupChunk, Status>>;
+
+    async fn stream_backup(
+        &self,
+        request: Request<StreamBackupRequest>,
+    ) -> Result<Response<Self::StreamBackupStream>, Status> {
+        let turn = Arc::clone(&self.turn).try_acquire_owned().map_err(|_| {
+            Status::resource_exhausted(
+                "this scheduler is writing another backup; wait until it is done, or ask another scheduler with --server",
+            )
+        })?;
+        if !request.into_inner().stale {
+            let caught_up = tokio::time::timeout(CATCH_UP, peers::catch_up(&self.context));
+            caught_up.await.map_err(|_| {
+                Status::deadline_exceeded(
+                    "this scheduler is far behind the leader; ask another with --server",
+                )
+            })??;
+        }
+        // The front may have looked at roles that this member did not know to be gone.
+        open_streams::require(&self.context, Need::Role(Role::Administrator), "")?;
+        let state = self.context.state().capture();
+        let backup = Backup {
+            cluster_id: self.context.cluster_id.clone(),
+            revision: state.index(),
+            time: Some(self.context.clock.now()),
+            release: feature_level::VERSION.to_owned(),
+            ..Backup::default()
+        };
+        let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
+        let context = Arc::clone(&self.context);
+        tokio::task::spawn_blocking(move || {
+            let time = backup.time.unwrap_or_default();
+            if send(&context, &state, backup, &sender, turn) {
+                context.meters.backed_up(&time);
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(receiver)))
+    }
+}
+
+/// Encodes and sends; a reader that hangs up ends it. Tells whether all was sent.
+fn send(
+    context: &Context,
+    state: &State,
+    mut backup: Backup,
+    chunks: &mpsc::Sender<Result<BackupChunk, Status>>,
+    _turn: OwnedSemaphorePermit,
+) -> bool {
+    let bytes = state.to_snapshot();
+    let sealed_site = keys::seal(context, &bytes);
+    if sealed_site.is_some() {
+        let key = context.config.tls_dir.join(KEY_FILE);
+        let key = std::path::absolute(&key).unwrap_or(key);
+        backup.key_file = key.display().to_string();
+    }
+    let header = BackupHeader {
+        sealed_site: sealed_site.unwrap_or_default(),
+        cluster_id: backup.cluster_id.clone(),
+        index: backup.revision,
+        time: backup.time,
+        release: backup.release.clone(),
+        ..BackupHeader::default()
+    };
+    let head = file::head(header, &bytes);
+    backup.total_bytes = (head.len() + bytes.len()) as u64;
+    let mut backup = Some(backup);
+    let mut crc = crc32fast::Hasher::new();
+    for data in std::iter::once(head.as_slice()).chain(bytes.chunks(CHUNK_BYTES)) {
+        crc.update(data);
+        let chunk = BackupChunk {
+            backup: backup.take(),
+            data: data.to_vec(),
+            crc32: crc.clone().finalize(),
+        };
+        if chunks.blocking_send(Ok(chunk)).is_err() {
+            return false;
+        }
+    }
+    true
+}

@@ -1,0 +1,283 @@
+//! `InsideService`: ways into running jobs and nodes, relayed to the agent that has them.
+//!
+//! [`place`] decides from the state alone which node is meant. A stream stays with the member that was asked, so that a change of the leader
+//! disturbs nobody's shell. Nothing rests here: a message is taken from one side when the other has room for it.
+
+mod locate;
+mod rank;
+mod storage;
+
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::metadata::MetadataMap;
+use tonic::transport::Channel;
+use tonic::{Code, Request, Response, Status, Streaming};
+use trainyard_core::access::Need;
+use trainyard_proto::v1::inside_service_server::InsideService;
+use trainyard_proto::v1::node_inside_service_client::NodeInsideServiceClient;
+use trainyard_proto::v1::{
+    ExecRequest, ExecResponse, ForwardRequest, ForwardResponse, InsideTarget, NodeExecRequest,
+    NodeForwardRequest, Role, exec_request, forward_request,
+};
+use trainyard_shared::daemon::spawn;
+use trainyard_shared::rpc::overload;
+use trainyard_shared::rpc::reason::NODE_UNREACHABLE;
+
+use crate::auth::audit;
+use crate::auth::open_streams;
+use crate::context::Context;
+use crate::rpc::router::client_name;
+use crate::rpc::status;
+use locate::Place;
+pub use storage::Storages;
+
+/// Messages on their way to a client, and to an agent.
+const QUEUED: usize = 4;
+/// How long a client may take to say what it wants.
+const FIRST_WAIT: Duration = Duration::from_secs(10);
+
+type Relayed<T> = ReceiverStream<Result<T, Status>>;
+type Messages<T> = ReceiverStream<T>;
+
+/// See the module.
+#[derive(Debug, Clone)]
+pub struct Inside(pub Arc<Context>);
+
+#[tonic::async_trait]
+impl InsideService for Inside {
+    type ExecJobStream = Relayed<ExecResponse>;
+    type ExecNodeStream = Relayed<ExecResponse>;
+    type ForwardJobStream = Relayed<ForwardResponse>;
+
+    async fn exec_job(
+        &self,
+        request: Request<Streaming<ExecRequest>>,
+    ) -> Result<Response<Self::ExecJobStream>, Status> {
+        let user = client_name(&request);
+        let (metadata, _, mut messages) = request.into_parts();
+        let first = first(&mut messages).await?;
+        let Some(exec_request::Kind::Start(start)) = &first.kind else {
+            return Err(no_start());
+        };
+        let (job, node, rank) = (start.job.clone(), start.node.clone(), start.rank);
+        audit::about(&job, "");
+        let place = self.of_job(&metadata, &job, &node, rank).await?;
+        self.exec(user, place, first, messages).await
+    }
+
+    async fn exec_node(
+        &self,
+        request: Request<Streaming<ExecRequest>>,
+    ) -> Result<Response<Self::ExecNodeStream>, Status> {
+        let user = client_name(&request);
+        let (metadata, _, mut messages) = request.into_parts();
+        let first = first(&mut messages).await?;
+        let Some(exec_request::Kind::Start(start)) = &first.kind else {
+            return Err(no_start());
+        };
+        audit::about(&locate::full(&start.node), "");
+        self.0.catch_up(&metadata).await?;
+        // The front may have looked at roles that this member did not know to be gone.
+        open_streams::require(&self.0, Need::Role(Role::Administrator), "")?;
+        let place = locate::of_node(&self.0.state(), &start.node)?;
+        self.exec(user, place, first, messages).await
+    }
+
+    async fn forward_job(
+        &self,
+        request: Request<Streaming<ForwardRequest>>,
+    ) -> Result<Response<Self::ForwardJobStream>, Status> {
+        let user = client_name(&request);
+        let (metadata, _, mut messages) = request.into_parts();
+        let first = first(&mut messages).await?;
+        let Some(forward_request::Kind::Start(start)) = &first.kind else {
+            return Err(no_start());
+        };
+        let (job, node, rank) = (start.job.clone(), start.node.clone(), start.rank);
+        audit::about(&job, "");
+        let place = self.of_job(&metadata, &job, &node, rank).await?;
+        let first = NodeForwardRequest {
+            target: Some(place.target(user)),
+            request: Some(first),
+        };
+        let wrap = |request| NodeForwardRequest {
+            target: None,
+            request: Some(request),
+        };
+        let call = |mut agent: NodeInsideServiceClient<Channel>, messages| async move {
+            agent.forward_here(messages).await
+        };
+        self.relay(place, first, messages, wrap, call).await
+    }
+}
+
+impl Inside {
+    async fn of_job(
+        &self,
+        metadata: &MetadataMap,
+        job: &str,
+        node: &str,
+        rank: Option<u32>,
+    ) -> Result<Place, Status> {
+        self.0.catch_up(metadata).await?;
+        // A command in a job has the job's account and secrets.
+        open_streams::require(&self.0, Need::EnterJob, job)?;
+        let spec = self.0.state().job(job).and_then(|job| job.spec.clone());
+        if let Some(cluster) = spec.and_then(|spec| spec.cluster) {
+            // It may be the cluster of another workspace.
+            if !self.0.state().is_guest_on(&cluster.id, job) {
+                open_streams::require(&self.0, Need::Role(Role::Contributor), &cluster.id)?;
+            }
+        }
+        locate::of_job(&self.0.state(), job, node, rank)
+    }
+
+    async fn exec(
+        &self,
+        user: String,
+        place: Place,
+        first: ExecRequest,
+        rest: Streaming<ExecRequest>,
+    ) -> Result<Response<Relayed<ExecResponse>>, Status> {
+        let first = NodeExecRequest {
+            target: Some(place.target(user)),
+            request: Some(first),
+        };
+        let wrap = |request| NodeExecRequest {
+            target: None,
+            request: Some(request),
+        };
+        let call = |mut agent: NodeInsideServiceClient<Channel>, messages| async move {
+            agent.exec_here(messages).await
+        };
+        self.relay(place, first, rest, wrap, call).await
+    }
+
+    /// Calls the agent with the client's messages, and passes its answers on until either side leaves.
+    async fn relay<Q, N, A, F>(
+        &self,
+        place: Place,
+        first: N,
+        rest: Streaming<Q>,
+        wrap: fn(Q) -> N,
+        call: impl FnOnce(NodeInsideServiceClient<Channel>, Messages<N>) -> F,
+    ) -> Result<Response<Relayed<A>>, Status>
+    where
+        Q: Send + 'static,
+        N: Send + 'static,
+        A: Send + 'static,
+        F: Future<Output = Result<Response<Streaming<A>>, Status>> + Send,
+    {
+        let (channels, node) = (&self.0.channels, &place.node);
+        // Copies are many and short, and their agent reads all that it is sent.
+        let (channel, hangup) = match place.may_repeat {
+            true => (channels.agent(node, &place.address)?, None),
+            false => channels
+                .exclusive(node, &place.address)
+                .map(|(channel, hangup)| (channel, Some(hangup)))?,
+        };
+        let (to, messages) = mpsc::channel(QUEUED);
+        // There is room.
+        let _ = to.send(first).await;
+        spawn::spawn(pass(rest, wrap, to));
+        let messages = ReceiverStream::new(messages);
+        let answers = call(NodeInsideServiceClient::new(channel), messages).await;
+        let mut answers = answers
+            .map_err(|error| explain(&self.0, &place, error))?
+            .into_inner();
+        let (sender, receiver) = mpsc::channel(QUEUED);
+        let context = Arc::clone(&self.0);
+        spawn::spawn(async move {
+            // The agent ends the command when it loses the connection.
+            let _hangup = hangup;
+            loop {
+                let answer = tokio::select! {
+                    answer = answers.message() => answer,
+                    () = sender.closed() => return,
+                    () = context.stopping.cancelled() => Err(status::stopping()),
+                };
+                let (answer, last) = match answer {
+                    Ok(Some(answer)) => (Ok(answer), false),
+                    Ok(None) => return,
+                    Err(error) => (Err(explain(&context, &place, error)), true),
+                };
+                if sender.send(answer).await.is_err() || last {
+                    return;
+                }
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(receiver)))
+    }
+}
+
+/// Passes a client's messages on. One that is cut off ends the stream, and with it what it began.
+async fn pass<Q, N>(mut from: Streaming<Q>, wrap: fn(Q) -> N, to: mpsc::Sender<N>) {
+    while let Ok(Some(message)) = from.message().await {
+        if to.send(wrap(message)).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// What a client wants. It may not send anything for a while.
+async fn first<Q>(messages: &mut Streaming<Q>) -> Result<Q, Status> {
+    let first = tokio::time::timeout(FIRST_WAIT, messages.message()).await;
+    first.map_err(|_| no_start())??.ok_or_else(no_start)
+}
+
+fn no_start() -> Status {
+    status::invalid_field("start", "must be the first message")
+}
+
+/// An agent's refusal with the name of its node, or why nothing is heard of it. Never a code on which clients repeat a call: a command
+/// must not run twice.
+fn explain(context: &Context, place: &Place, error: Status) -> Status {
+    let node = &place.node;
+    if let Some(delay) = overload::delay(&error) {
+        return status::overloaded(format!("{node}: {}", error.message()), delay);
+    }
+    // What the connection itself says has a source, whatever its code is.
+    let broken = std::error::Error::source(&error).is_some();
+    match error.code() {
+        Code::Unimplemented => status::precondition(
+            "AGENT_TOO_OLD",
+            node,
+            format!("the agent of {node} is older and cannot do this: upgrade it"),
+            [],
+        ),
+        Code::Unavailable | Code::Unknown | Code::Cancelled | Code::DeadlineExceeded => {
+            lost(context, place, &error)
+        }
+        _ if broken => lost(context, place, &error),
+        code => Status::new(code, format!("{node}: {}", error.message())),
+    }
+}
+
+fn lost(context: &Context, place: &Place, error: &Status) -> Status {
+    context.channels.note_silence(&place.node);
+    let node = &place.node;
+    if place.may_repeat {
+        let text = format!("{node} does not answer: {}", error.message());
+        return status::unavailable(NODE_UNREACHABLE, text);
+    }
+    let text = format!(
+        "{node} does not answer any more: {}; what was begun there ends by itself, and can be begun again when the node is back",
+        error.message()
+    );
+    status::precondition(NODE_UNREACHABLE, node, text, [])
+}
+
+impl Place {
+    fn target(&self, user: String) -> InsideTarget {
+        InsideTarget {
+            user,
+            job: self.job.clone(),
+            uid: self.uid.clone(),
+            attempt: self.attempt,
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! `StorageService`: files on the storage of a workspace, by a node that has it.
+
+use std::sync::Arc;
+
+use tonic::transport::Channel;
+use tonic::{Request, Response, Status, Streaming};
+use trainyard_core::access::Need;
+use trainyard_proto::v1::node_inside_service_client::NodeInsideServiceClient;
+use trainyard_proto::v1::storage_service_server::StorageService;
+use trainyard_proto::v1::{
+    NodeStorageRequest, Role, SharedDirectory, StorageRequest, StorageResponse, StorageStart,
+    storage_request, storage_start::Operation,
+};
+use trainyard_shared::names::WorkspaceName;
+
+use super::locate::{Place, full};
+use super::{Inside, Relayed, first, no_start};
+use crate::auth;
+use crate::auth::open_streams;
+use crate::context::Context;
+use crate::rpc::router::client_name;
+use crate::rpc::status;
+
+/// See the module.
+#[derive(Debug, Clone)]
+pub struct Storages(pub Arc<Context>);
+
+#[tonic::async_trait]
+impl StorageService for Storages {
+    type ReadStorageStream = Relayed<StorageResponse>;
+    type ChangeStorageStream = Relayed<StorageResponse>;
+
+    async fn read_storage(
+        &self,
+        request: Request<Streaming<StorageRequest>>,
+    ) -> Result<Response<Self::ReadStorageStream>, Status> {
+        let reads =
+            |operation: &Operation| matches!(operation, Operation::List(_) | Operation::Read(_));
+        self.relay(request, reads, Role::Reader).await
+    }
+
+    async fn change_storage(
+        &self,
+        request: Request<Streaming<StorageRequest>>,
+    ) -> Result<Response<Self::ChangeStorageStream>, Status> {
+        let changes =
+            |operation: &Operation| !matches!(operation, Operation::List(_) | Operation::Read(_));
+        self.relay(request, changes, Role::Contributor).await
+    }
+}
+
+impl Storages {
+    async fn relay(
+        &self,
+        request: Request<Streaming<StorageRequest>>,
+        may: fn(&Operation) -> bool,
+        needs: Role,
+    ) -> Result<Response<Relayed<StorageResponse>>, Status> {
+        let user = client_name(&request);
+        let (metadata, _, mut messages) = request.into_parts();
+        let first = first(&mut messages).await?;
+        let Some(storage_request::Kind::Start(start)) = &first.kind else {
+            return Err(no_start());
+        };
+        let StorageStart {
+            workspace,
+            storage,
+            path,
+            ..
+        } = start;
+        let resource = format!("{workspace}/storages/{storage}/{path}");
+        auth::audit::about(&resource, start.operation.as_ref().map_or("", name_of));
+        if !start.operation.as_ref().is_some_and(may) {
+            let text = "must be one of this method: ReadStorage lists and reads, ChangeStorage writes and deletes";
+            return Err(status::invalid_field("start.operation", text));
+        }
+        self.0.catch_up(&metadata).await?;
+        open_streams::require(&self.0, Need::Role(needs), &start.workspace)?;
+        let (place, directory) = self.find(start)?;
+        let first = NodeStorageRequest {
+            place: Some(SharedDirectory { user, ..directory }),
+            request: Some(first),
+        };
+        let wrap = |request| NodeStorageRequest {
+            place: None,
+            request: Some(request),
+        };
+        let call = |mut agent: NodeInsideServiceClient<Channel>, messages| async move {
+            agent.store_here(messages).await
+        };
+        let inside = Inside(Arc::clone(&self.0));
+        inside.relay(place, first, messages, wrap, call).await
+    }
+
+    /// The first node that has the storage, or the one that was asked for. One that has just been silent comes last: a client whose copy was cut
+    /// off calls again, and goes on by way of another.
+    fn find(&self, start: &StorageStart) -> Result<(Place, SharedDirectory), Status> {
+        let workspace: WorkspaceName = start
+            .workspace
+            .parse()
+            .map_err(|error| status::name("start.workspace", &error))?;
+        if start.storage.is_empty() {
+            return Err(status::invalid_field("start.storage", "is missing"));
+        }
+        let everywhere = auth::require(&self.0, Need::Role(Role::Operator), "").is_ok();
+        let now = self.0.clock.now();
+        let places =
+            self.0
+                .state()
+                .storage_places(workspace.as_ref(), &start.storage, everywhere, &now);
+        let mut places = places.map_err(|refusal| status::refusal(&refusal))?;
+        places.sort_by_key(|place| self.0.channels.last_silence(&place.node));
+        let nodes: Vec<String> = places.iter().map(|place| place.node.clone()).collect();
+        let asked = full(&start.node);
+        let chosen = places
+            .into_iter()
+            .find(|place| start.node.is_empty() || place.node == asked);
+        let chosen = chosen.ok_or_else(|| {
+            let text = format!(
+                "{asked} does not have {}; {} do",
+                start.storage,
+                nodes.join(", ")
+            );
+            status::invalid_field("start.node", text)
+        })?;
+        let place = Place {
+            node: chosen.node,
+            address: chosen.agent_address,
+            may_repeat: true,
+            ..Place::default()
+        };
+        Ok((place, chosen.directory))
+    }
+}
+
+/// The operation, for the audit trail.
+fn name_of(operation: &Operation) -> &'static str {
+    match operation {
+        Operation::List(_) => "list",
+        Operation::Read(_) => "read",
+        Operation::Write(_) | Operation::Join(_) => "write",
+        Operation::Delete(_) => "delete",
+        Operation::Make(_) => "create directory",
+        Operation::Blank(_) => "create empty file",
+        Operation::Patch(_) => "write range",
+        Operation::Block(_) => "write block",
+    }
+}

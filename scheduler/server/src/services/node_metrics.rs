@@ -1,0 +1,171 @@
+//! `ListNodeMetrics`: asks the agents what their nodes and jobs use, and adds what the state knows of them.
+
+use std::collections::BTreeMap;
+
+use tonic::{Code, Status};
+use trainyard_core::filter::Kind as FilterKind;
+use trainyard_core::{ListCursor, NodesQuery, State};
+use trainyard_proto::v1::node_metrics_service_client::NodeMetricsServiceClient;
+use trainyard_proto::v1::{
+    GetNodeMetricsRequest, ListNodeMetricsRequest, ListNodeMetricsResponse, Node, NodeMetrics,
+    NodeState,
+};
+use trainyard_shared::names::JobName;
+
+use super::fields::name;
+use super::resource;
+use crate::context::Context;
+use crate::rpc::agent_fanout::ask_all;
+use crate::rpc::status;
+
+/// Most nodes that one call asks.
+const MOST_NODES: usize = 1_000;
+
+/// Lists them. The state is up to date.
+pub(super) async fn list(
+    context: &Context,
+    request: &ListNodeMetricsRequest,
+) -> Result<ListNodeMetricsResponse, Status> {
+    let query = NodesQuery {
+        filter: resource::filter(FilterKind::Node, &request.filter)?,
+        order: resource::order(FilterKind::Node, "")?,
+    };
+    let mut nodes = {
+        let state = context.state();
+        let found = match request.job.as_str() {
+            "" => all(&state, &query),
+            job => {
+                let _: JobName = name("job", job)?;
+                of_job(&state, job)?
+            }
+        };
+        if found.len() > MOST_NODES {
+            let text = format!(
+                "leaves {} nodes, and at most {MOST_NODES} are asked at a time; filter by a cluster, such as cluster = \
+                 \"workspaces/w/clusters/c\"",
+                found.len()
+            );
+            return Err(status::invalid_field("filter", text));
+        }
+        let known = found.into_iter().map(|node| {
+            let holders = holders(&state, &node);
+            (node.name.clone(), (node, holders))
+        });
+        known.collect::<BTreeMap<_, _>>()
+    };
+    let connected =
+        |(node, _): &&(Node, _)| !matches!(node.state(), NodeState::Lost | NodeState::Unspecified);
+    let asked = nodes.values().filter(connected);
+    let asked = asked.map(|(node, _)| (node.name.clone(), node.agent_address.clone()));
+    let answers = ask_all(context, asked.collect(), |channel| async move {
+        let mut agent = NodeMetricsServiceClient::new(channel);
+        let answer = agent.get_node_metrics(GetNodeMetricsRequest {}).await?;
+        Ok(answer.into_inner())
+    });
+    let complete = |(name, answer): (String, Result<NodeMetrics, Status>)| {
+        let (node, holders) = nodes.remove(&name)?;
+        Some(complete(&node, &holders, answer, &request.job))
+    };
+    let nodes = answers.await.into_iter().filter_map(complete).collect();
+    Ok(ListNodeMetricsResponse { nodes })
+}
+
+fn all(state: &State, query: &NodesQuery) -> Vec<Node> {
+    let page = state.list_nodes(query, &ListCursor::default(), MOST_NODES + 1, usize::MAX);
+    page.items
+}
+
+/// The nodes of a job's latest attempt.
+fn of_job(state: &State, name: &str) -> Result<Vec<Node>, Status> {
+    let job = state.job(name).ok_or_else(|| status::not_found(name))?;
+    let attempt = job.attempts.last();
+    let parts = attempt.iter().flat_map(|attempt| &attempt.nodes);
+    Ok(parts.filter_map(|part| state.node(&part.node)).collect())
+}
+
+/// Which job holds each GPU of a node.
+fn holders(state: &State, node: &Node) -> BTreeMap<u32, String> {
+    let mut holders = BTreeMap::new();
+    // `JOB#ATTEMPT`
+    let jobs = node.attempts.iter();
+    for name in jobs.filter_map(|attempt| attempt.rsplit_once('#').map(|(job, _)| job)) {
+        let job = state.job(name);
+        let attempt = job.as_ref().and_then(|job| job.attempts.last());
+        let parts = attempt.iter().flat_map(|attempt| &attempt.nodes);
+        for part in parts.filter(|part| part.node == node.name) {
+            holders.extend(part.gpus.iter().map(|gpu| (*gpu, name.to_owned())));
+        }
+    }
+    holders
+}
+
+fn complete(
+    node: &Node,
+    holders: &BTreeMap<u32, String>,
+    answer: Result<NodeMetrics, Status>,
+    job: &str,
+) -> NodeMetrics {
+    let mut metrics = answer.unwrap_or_else(|status| NodeMetrics {
+        error: match status.code() {
+            Code::Unimplemented => format!(
+                "its agent, {}, is older and does not tell: upgrade it",
+                node.agent_version
+            ),
+            _ => status.message().to_owned(),
+        },
+        ..NodeMetrics::default()
+    });
+    let inventory = node.inventory.as_ref();
+    metrics.node.clone_from(&node.name);
+    metrics.total_cpus = inventory.map_or(0, |inventory| inventory.cpus);
+    metrics.total_memory_bytes = inventory.map_or(0, |inventory| inventory.memory_bytes);
+    for gpu in &mut metrics.gpus {
+        gpu.job = holders.get(&gpu.index).cloned().unwrap_or_default();
+    }
+    if !job.is_empty() {
+        metrics.gpus.retain(|gpu| gpu.job == job);
+        metrics.attempts.retain(|attempt| attempt.job == job);
+    }
+    metrics
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use trainyard_proto::v1::{AttemptMetrics, GpuMetrics};
+
+    #[test]
+    fn a_job_sees_its_own_part_of_a_node() {
+        let node = Node {
+            name: "nodes/n".into(),
+            ..Node::default()
+        };
+        let holders = [(0, "j".to_owned()), (1, "k".to_owned())].into();
+        let answer = NodeMetrics {
+            gpus: (0..3)
+                .map(|index| GpuMetrics {
+                    index,
+                    ..GpuMetrics::default()
+                })
+                .collect(),
+            attempts: vec![
+                AttemptMetrics {
+                    job: "j".into(),
+                    ..AttemptMetrics::default()
+                },
+                AttemptMetrics {
+                    job: "k".into(),
+                    ..AttemptMetrics::default()
+                },
+            ],
+            ..NodeMetrics::default()
+        };
+        let all = complete(&node, &holders, Ok(answer.clone()), "");
+        assert_eq!((all.gpus.len(), all.attempts.len()), (3, 2));
+        assert_eq!(all.gpus[1].job, "k");
+        let own = complete(&node, &holders, Ok(answer), "j");
+        assert_eq!((own.gpus.len(), own.attempts.len()), (1, 1));
+        let old = complete(&node, &holders, Err(Status::unimplemented("")), "");
+        assert!(old.error.contains("upgrade it"), "{old:?}");
+    }
+}

@@ -1,7 +1,8 @@
-//! What the pages and protocols on the HTTP port of a scheduler have in common: who asks, and calls to the schedulers in that name.
+//! Code shared by the pages and protocols on a scheduler's HTTP port: identifying the user, and sending gRPC requests on that user's
+//! behalf.
 //!
-//! Everything that HTTP serves is a translation of the gRPC services, which alone decide. Nothing here keeps a state, so that any
-//! member answers.
+//! Everything served over HTTP is a translation of the gRPC services, which make all decisions. This crate keeps no state, so any
+//! scheduler can respond.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -111,16 +112,16 @@ impl Site {
         let name = self.sign_in.user(token).await?;
         let header = name
             .parse()
-            .map_err(|_| Status::internal("the name of the user fits in no header (a bug)"))?;
+            .map_err(|_| Status::internal("the user name is not a valid header value (a bug)"))?;
         let mut bearer: MetadataValue<Ascii> = format!("Bearer {token}")
             .parse()
-            .map_err(|_| Status::internal("the API token fits in no header (a bug)"))?;
+            .map_err(|_| Status::internal("the API token is not a valid header value (a bug)"))?;
         bearer.set_sensitive(true);
         Ok(User {
             name,
             calls: InterceptedService::new(
                 self.channel.clone(),
-                InTheName {
+                OnBehalfOf {
                     user: header,
                     bearer,
                     address: caller_address().and_then(|from| from.to_string().parse().ok()),
@@ -131,7 +132,7 @@ impl Site {
 }
 
 /// The gRPC services of the schedulers, for the stubs of `trainyard_proto`: calls are made in the name of a user.
-pub type Calls = InterceptedService<Channel, InTheName>;
+pub type Calls = InterceptedService<Channel, OnBehalfOf>;
 
 /// Somebody who has signed in.
 #[derive(Debug, Clone)]
@@ -156,14 +157,14 @@ impl User {
 
 /// Names the user in each call, and where he is.
 #[derive(Debug, Clone)]
-pub struct InTheName {
+pub struct OnBehalfOf {
     user: MetadataValue<Ascii>,
     /// Their API token, so that a stream ends when the token is deleted or expires.
     bearer: MetadataValue<Ascii>,
     address: Option<MetadataValue<Ascii>>,
 }
 
-impl Interceptor for InTheName {
+impl Interceptor for OnBehalfOf {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         let metadata = request.metadata_mut();
         metadata.insert(USER, self.user.clone());

@@ -1,11 +1,12 @@
 //! The only place that parses bytes with the `protobuf` 2 crate, which raft-rs requires. `clippy.toml` forbids direct calls.
 //!
-//! RUSTSEC-2024-0437 describes a stack overflow caused by nested groups in unknown fields, and only `protobuf` 3 has a fix. Raft
-//! messages never contain groups, so [`parse`] rejects every group before the parser runs. The check is a loop without recursion. It
-//! visits each field once and skips the contents of `bytes` fields, so its cost does not depend on the size of the commands.
+//! RUSTSEC-2024-0437 describes a stack overflow caused by nested groups in unknown fields, and lists a fix only for `protobuf` 3. Release
+//! 2.28 happens to fail at the second level of groups instead of recursing, but this crate does not rely on that: Raft messages never
+//! contain groups, so [`parse`] rejects every group before the parser runs. The check is a loop without recursion. It visits each field
+//! once and skips the contents of `bytes` fields, so its cost does not depend on the size of the commands.
 //!
-//! A membership change is opaque data inside its entry, and comes through here when the entry is applied. raft-rs parses such data
-//! itself only in proposals, which a node never accepts from a peer.
+//! A membership change is opaque data inside its entry, and is parsed here when the entry is applied. raft-rs parses such data itself
+//! only in proposals, which a node never accepts from a peer. The store has its own record format.
 
 use protobuf::error::WireError;
 use protobuf::wire_format::WireType;

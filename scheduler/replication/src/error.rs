@@ -1,4 +1,4 @@
-//! Errors of this crate, as types. Every text names the thing and what to do next.
+//! The error types of this crate. Every message names the subject and the next step.
 
 use std::path::PathBuf;
 
@@ -15,7 +15,7 @@ pub enum StartError {
     },
     /// Another process uses the directory.
     #[error(
-        "{path} is in use by {holder}: stop that process first, or give this scheduler a data directory of its own"
+        "{path} is in use by {holder}: stop that process first, or give this scheduler its own data directory"
     )]
     InUse {
         /// The directory.
@@ -25,8 +25,8 @@ pub enum StartError {
     },
     /// The directory belongs to another user.
     #[error(
-        "{path}: this scheduler runs as user {user}, who may not write there; run it as the owner, or give the directory, with all \
-         that is in it, to that user: chown -R {user}: {path}"
+        "{path}: this scheduler runs as user {user}, who may not write there. Run the scheduler as the directory's owner, or change \
+         the owner with `chown -R {user}: {path}`"
     )]
     Forbidden {
         /// The directory.
@@ -36,8 +36,8 @@ pub enum StartError {
     },
     /// The directory belongs to another cluster or another member.
     #[error(
-        "{path} belongs to member {found_member} of cluster {found_cluster}, but this scheduler is member {member} of \
-         cluster {cluster}: point data_dir at this member's own directory"
+        "{path} belongs to scheduler {found_member} of installation {found_cluster}, but this is scheduler {member} of installation \
+         {cluster}: point data_dir at this scheduler's own directory"
     )]
     WrongOwner {
         /// The directory.
@@ -53,15 +53,14 @@ pub enum StartError {
     },
     /// The directory is empty, and nobody said how to fill it.
     #[error(
-        "{path} is empty, and this member is not among those that the cluster begins with: list them as members, or join a cluster \
-         that runs"
+        "{path} is empty, and this scheduler is not one of the initial schedulers: list it under `members`, or join a running installation"
     )]
     Empty {
         /// The directory.
         path: PathBuf,
     },
     /// A store is to be made where one is.
-    #[error("{path} holds data already: nothing is ever written over it")]
+    #[error("{path} already contains data, which is never overwritten")]
     Used {
         /// The directory.
         path: PathBuf,
@@ -71,8 +70,9 @@ pub enum StartError {
     Store(#[from] StoreError),
     /// The state machine refused the stored snapshot.
     #[error(
-        "the snapshot at log index {index} cannot be restored: {why}. If this release is older than the one that wrote it, \
-         start the newer one; otherwise keep this member stopped and the others running (a majority of them serves on), and never start it empty"
+        "the snapshot at log index {index} cannot be restored: {why}. If a newer release wrote the snapshot, start that release. \
+         Otherwise keep this scheduler stopped and the others running (a majority continues to serve), and never start it with an \
+         empty data directory"
     )]
     Restore {
         /// Log index of the snapshot.
@@ -81,7 +81,7 @@ pub enum StartError {
         why: String,
     },
     /// raft refused its configuration or state.
-    #[error("the consensus library refused to start: {0}")]
+    #[error("the Raft library failed to start: {0}")]
     Consensus(String),
     /// The thread could not be started.
     #[error("cannot start the replication thread: {0}")]
@@ -93,9 +93,9 @@ pub enum StartError {
 pub enum StoreError {
     /// A record is not what was written.
     #[error(
-        "the data in {place} is damaged: {record}: {why}. This member does not start from damaged data, nor may it start empty. \
-         While a majority of the others runs, `trainyard-scheduler rejoin --config FILE` sets this data aside and fetches everything \
-         from them"
+        "the data in {place} is damaged: {record}: {why}. This scheduler does not start with damaged data, and must not start with an \
+         empty directory. While a majority of the other schedulers is running, `trainyard-scheduler rejoin --config FILE` moves this \
+         data aside and fetches a new copy from them"
     )]
     Damaged {
         /// Directory or file.
@@ -128,15 +128,14 @@ pub enum StoreError {
         why: String,
     },
     /// The disk is full.
-    #[error("no space left for {what}: free space on that disk, then start this member again")]
+    #[error("no space left for {what}: free space on that disk, then start this scheduler again")]
     Full {
         /// Directory or file.
         what: String,
     },
     /// There is too little room to begin. Nothing was written.
     #[error(
-        "the disk of {path} has {free_mib} MiB free, but the log needs {needed_mib} MiB more: free space there, then start this \
-         member again"
+        "the disk of {path} has {free_mib} MiB free, but the log needs {needed_mib} MiB more: free space there, then start this scheduler again"
     )]
     NoRoom {
         /// The data directory.
@@ -173,7 +172,7 @@ pub(crate) fn is_full(error: &std::io::Error) -> bool {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// This member does not lead; the command was not and will not be applied.
-    #[error("this member is not the leader{}", leader_hint(*.leader))]
+    #[error("this scheduler is not the leader{}", leader_hint(*.leader))]
     NotLeader {
         /// Who leads, as far as this member knows.
         leader: Option<u64>,
@@ -192,11 +191,11 @@ pub enum ProposeError {
     /// Leadership was lost while the command was on its way: it may or may not be applied. Ask again with the same
     /// request id.
     #[error(
-        "leadership changed while the command was on its way; it may have been applied: retry with the same request id"
+        "the leader changed while the command was in progress, so the command may have been applied: retry with the same request ID"
     )]
     Uncertain,
     /// Replication has stopped on this member. A command on its way may or may not be applied.
-    #[error("replication has stopped on this member")]
+    #[error("replication has stopped on this scheduler")]
     Stopped,
 }
 
@@ -204,19 +203,21 @@ pub enum ProposeError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// This member does not lead.
-    #[error("this member is not the leader{}", leader_hint(*.leader))]
+    #[error("this scheduler is not the leader{}", leader_hint(*.leader))]
     NotLeader {
         /// Who leads, as far as this member knows.
         leader: Option<u64>,
     },
     /// No majority confirmed the leader in time.
-    #[error("no majority confirmed this leader in time: the cluster may be cut in two")]
+    #[error(
+        "no majority confirmed this leader in time: the network between the schedulers may be partitioned"
+    )]
     TimedOut,
     /// Too many reads are waiting.
     #[error("the scheduler is overloaded: try again in a moment")]
     Overloaded,
     /// Replication has stopped on this member.
-    #[error("replication has stopped on this member")]
+    #[error("replication has stopped on this scheduler")]
     Stopped,
 }
 
@@ -224,22 +225,22 @@ pub enum ReadError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
     /// This member does not lead.
-    #[error("this member is not the leader{}", leader_hint(*.leader))]
+    #[error("this scheduler is not the leader{}", leader_hint(*.leader))]
     NotLeader {
         /// Who leads, as far as this member knows.
         leader: Option<u64>,
     },
     /// No other member could take over.
-    #[error("no other member is there to take over the leadership")]
+    #[error("no other scheduler is available to take over the leadership")]
     NoTarget,
     /// The target did not take over in time.
-    #[error("member {to} did not take over the leadership in time")]
+    #[error("scheduler {to} did not take over the leadership in time")]
     TimedOut {
         /// The target.
         to: u64,
     },
     /// Replication has stopped on this member.
-    #[error("replication has stopped on this member")]
+    #[error("replication has stopped on this scheduler")]
     Stopped,
 }
 
@@ -247,37 +248,39 @@ pub enum TransferError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
     /// This member does not lead.
-    #[error("this member is not the leader{}", leader_hint(*.leader))]
+    #[error("this scheduler is not the leader{}", leader_hint(*.leader))]
     NotLeader {
         /// Who leads, as far as this member knows.
         leader: Option<u64>,
     },
     /// Another change is not finished, or the leader is new and has not applied everything yet.
-    #[error("another change of the membership is under way: try again in a moment")]
+    #[error("another membership change is in progress: try again in a moment")]
     UnderWay,
     /// A member that was added has not caught up yet.
     #[error(
-        "member {member} is still joining: start it and wait until `trainyard member list` shows it as a voter, or give it up with \
-         `trainyard member remove {member}`"
+        "scheduler {member} is still joining: start it and wait until `trainyard member list` shows it as a voter, or cancel the join \
+         with `trainyard member remove {member}`"
     )]
     StillJoining {
         /// The member that joins.
         member: u64,
     },
     /// No such member id can be given.
-    #[error("{member} cannot be a member's id: ids are between 1 and 65535")]
+    #[error("{member} is not a valid scheduler ID: IDs are between 1 and 65535")]
     BadMember {
         /// The id.
         member: u64,
     },
     /// The id is taken.
-    #[error("member {member} exists already: choose another id, or use `trainyard member replace`")]
+    #[error(
+        "scheduler {member} already exists: choose another ID, or use `trainyard member replace`"
+    )]
     MemberExists {
         /// The id.
         member: u64,
     },
     /// The address is taken.
-    #[error("{address} is member {member}'s: each member has an address of its own")]
+    #[error("{address} is the address of scheduler {member}: each scheduler needs its own address")]
     AddressTaken {
         /// The address.
         address: String,
@@ -285,13 +288,15 @@ pub enum ChangeError {
         member: u64,
     },
     /// There are as many as there may be.
-    #[error("there are {most} voting members, and there cannot be more: replace one instead")]
+    #[error(
+        "there are already {most} voting schedulers, which is the maximum: replace one instead"
+    )]
     TooMany {
         /// The bound.
         most: usize,
     },
     /// No such member.
-    #[error("there is no member {member}; the members are {}", list(.members))]
+    #[error("there is no scheduler {member}; the schedulers are {}", list(.members))]
     NoSuchMember {
         /// The id.
         member: u64,
@@ -300,8 +305,8 @@ pub enum ChangeError {
     },
     /// Nobody would be left.
     #[error(
-        "member {member} is the last voting member: a cluster cannot be without one. To move it to another host, use `trainyard member \
-         replace`"
+        "scheduler {member} is the last voting scheduler, and an installation needs at least one. To move it to another host, use \
+         `trainyard member replace`"
     )]
     LastMember {
         /// The member.
@@ -309,8 +314,8 @@ pub enum ChangeError {
     },
     /// Too few of those who would vote after the change answer now, so that the cluster would stand still.
     #[error(
-        "changing member {member} now would stop the cluster: it would have {voters} voting members, of which {needed} must answer, but \
-         only {} {} ({}); silent: {}. Bring a silent member back or remove it first",
+        "changing scheduler {member} now would stop the installation: {needed} of its {voters} voters would have to respond, but only \
+         {} {} ({}); silent: {}. Bring a silent scheduler back or remove it first",
         .active.len(), if .active.len() == 1 { "does" } else { "do" }, list(.active), list(.silent)
     )]
     QuorumLost {
@@ -327,8 +332,7 @@ pub enum ChangeError {
     },
     /// Nobody has added this member.
     #[error(
-        "member {member} does not belong to the cluster: run `trainyard member add {member}=HOST:PORT` with the address where it will be \
-         reached"
+        "scheduler {member} does not belong to the installation: run `trainyard member add {member}=HOST:PORT` with the scheduler's address"
     )]
     NotInvited {
         /// The member that asks.
@@ -336,8 +340,8 @@ pub enum ChangeError {
     },
     /// The member had a disk before.
     #[error(
-        "member {member} belongs to the cluster and has its data on some disk: start it there. If that disk is lost, run \
-         `trainyard-scheduler rejoin --config FILE`"
+        "scheduler {member} belongs to the installation and already has data on a disk: start it with that disk. If the disk is lost, \
+         run `trainyard-scheduler rejoin --config FILE`"
     )]
     HasData {
         /// The member that asks.
@@ -345,11 +349,11 @@ pub enum ChangeError {
     },
     /// Leadership was lost while the change was on its way.
     #[error(
-        "leadership changed while the change was on its way; `trainyard member list` shows whether it has happened"
+        "the leader changed while the change was in progress; `trainyard member list` shows whether the change was made"
     )]
     Uncertain,
     /// Replication has stopped on this member.
-    #[error("replication has stopped on this member")]
+    #[error("replication has stopped on this scheduler")]
     Stopped,
 }
 
@@ -357,10 +361,10 @@ pub enum ChangeError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InboundError {
     /// Replication has stopped on this member.
-    #[error("replication has stopped on this member")]
+    #[error("replication has stopped on this scheduler")]
     Stopped,
     /// The message is not one that a member sends.
-    #[error("refused a message from member {from}: {why}")]
+    #[error("refused a message from scheduler {from}: {why}")]
     Malformed {
         /// The sender.
         from: u64,
@@ -368,13 +372,13 @@ pub enum InboundError {
         why: String,
     },
     /// The sender was removed from the cluster, and should be told so.
-    #[error("refused a message from member {member}, which was removed from the cluster")]
+    #[error("refused a message from scheduler {member}, which was removed from the installation")]
     Removed {
         /// The sender's member id.
         member: u64,
     },
     /// The snapshot is larger than this member takes.
-    #[error("refused a snapshot of {bytes} bytes; the limit here is {limit}")]
+    #[error("refused a snapshot of {bytes} bytes; this scheduler's limit is {limit}")]
     TooLarge {
         /// Its size.
         bytes: u64,
@@ -391,8 +395,8 @@ pub enum FatalError {
     Store(#[from] StoreError),
     /// A peer knows of entries that this member acknowledged and no longer has.
     #[error(
-        "this member has lost entries of the log that it had acknowledged (up to index {acknowledged}, but its log ends at \
-         {last}): keep the others running and bring it back with `trainyard-scheduler rejoin --config FILE`"
+        "this scheduler has lost log entries that it had acknowledged (up to index {acknowledged}, but its log ends at {last}): keep \
+         the other schedulers running and recover this one with `trainyard-scheduler rejoin --config FILE`"
     )]
     LostEntries {
         /// What the leader knows of.
@@ -412,9 +416,9 @@ pub enum FatalError {
 }
 
 /// What a member says that was removed.
-pub const REMOVED: &str = "this member was removed from the cluster, and ends. Its data is of no use any more. To use this host \
-     again, run `trainyard member token create`, and here the `join` command that it prints. Unless the site was restored from a \
-     backup, `trainyard member add` and then `trainyard-scheduler rejoin` here also work";
+pub const REMOVED: &str = "this scheduler was removed from the installation and is stopping. Its data is no longer needed. To use this host again, run \
+    `trainyard member token create`, then run the printed `join` command on this host. Unless the site was restored from a backup, you \
+    can instead run `trainyard member add`, then `trainyard-scheduler rejoin` on this host";
 
 fn list(members: &[u64]) -> String {
     let ids: Vec<String> = members.iter().map(u64::to_string).collect();
@@ -426,7 +430,7 @@ fn list(members: &[u64]) -> String {
 
 fn leader_hint(leader: Option<u64>) -> String {
     match leader {
-        Some(id) => format!("; member {id} is"),
+        Some(id) => format!("; the leader is scheduler {id}"),
         None => "; no leader is known at the moment".to_owned(),
     }
 }

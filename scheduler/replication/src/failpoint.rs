@@ -1,17 +1,18 @@
-//! Named places where a test makes this member die, fail or wait, to see that no moment is a bad one.
+//! Named points at which a test can crash, fail or delay this member, to show that a fault is safe at any moment.
 //!
-//! The variable `FAILPOINTS` says where and how, as in `persist=1%return(crash);sync=5%sleep(300)`: `return(crash)` ends the process at
-//! once, `return(error)` is a disk that fails, the rest is described at [`fail::cfg`]. Only builds with debug assertions look
-//! at it: in a release build nothing is left of this module, and it must never decide anything there.
+//! The environment variable `FAILPOINTS` selects the points and actions, as in `persist=1%return(crash);sync=5%sleep(300)`.
+//! `return(crash)` ends the process immediately, `return(error)` simulates a disk failure, and [`fail::cfg`] describes the other actions.
+//! Only builds with debug assertions read the variable. In a release build this module compiles to nothing and must never affect
+//! behaviour.
 //!
-//! | place | moment |
+//! | point | moment |
 //! |---|---|
 //! | `persist` | before entries and hard state are written |
-//! | `sync` | written, not yet synced |
-//! | `send` | synced; what depends on it is not sent yet |
-//! | `apply` | sent; committed entries are not applied yet |
-//! | `answer` | applied; nobody who waits knows yet |
-//! | `snapshot` | before a piece of a snapshot is written, or the last one counts |
+//! | `sync` | after the write, before the sync |
+//! | `send` | after the sync, before the messages that depend on it are sent |
+//! | `apply` | after sending, before committed entries are applied |
+//! | `answer` | after applying, before waiting callers are notified |
+//! | `snapshot` | before a chunk of a snapshot is written, or the last chunk takes effect |
 
 use crate::error::StoreError;
 

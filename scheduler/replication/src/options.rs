@@ -1,6 +1,6 @@
-//! Options of a member: who it is, who the others are, how fast the clock ticks and how much may queue.
+//! The options of a member: its identity, its peers, the tick interval and the queue limits.
 //!
-//! Plain data with checked bounds; it must never read a file or an environment itself.
+//! This is plain data with range checks. The module must never read a file or an environment variable.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -165,11 +165,12 @@ impl Options {
             .chain([&self.member_id])
             .find(|id| !valid.contains(id))
         {
-            let why = format!("{id} is no member id: they are between 1 and {MAX_MEMBER_ID}");
+            let why =
+                format!("{id} is not a valid scheduler ID: IDs are between 1 and {MAX_MEMBER_ID}");
             return bad("members", why);
         }
         if let Some(pair) = ids.windows(2).find(|pair| pair[0] == pair[1]) {
-            return bad("members", format!("two members have the id {}", pair[0]));
+            return bad("members", format!("two schedulers have the ID {}", pair[0]));
         }
         if self.tick_ms == 0 {
             return bad("tick_ms", "must be at least 1".into());
@@ -191,8 +192,8 @@ impl Options {
             return bad(
                 "max_log_bytes",
                 format!(
-                    "{} must be at least three times snapshot_after_log_bytes plus retain_log_bytes ({least}): the log grows on \
-                     while a snapshot is written and while a member catches up",
+                    "{} must be at least three times snapshot_after_log_bytes plus retain_log_bytes ({least}): the log keeps growing \
+                     while a snapshot is written and while a scheduler catches up",
                     self.max_log_bytes
                 ),
             );

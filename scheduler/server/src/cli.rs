@@ -15,12 +15,12 @@ use trainyard_shared::tls::Site;
 
 use crate::admin::backup::restore_here::{MAX_TERM, RecoverArgs, recover};
 use crate::admin::backup::restore_new::{RestoreArgs, RestoreError, restore};
-use crate::admin::backup::save::{KeepArgs, keep};
+use crate::admin::backup::save::{SaveArgs, save};
 use crate::admin::{init, setup};
 use crate::config::{Config, Overrides};
 use crate::daemon::{join, run};
 
-/// Trainyard's scheduler: keeps jobs, nodes and clusters, and decides what runs where.
+/// The Trainyard scheduler: stores jobs, nodes and clusters, and decides where jobs run.
 #[derive(Debug, Parser)]
 #[command(name = "trainyard-scheduler", version = env!("TRAINYARD_VERSION"))]
 pub struct Cli {
@@ -30,14 +30,14 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run this member until SIGTERM, SIGINT or SIGHUP
+    /// Run this scheduler until it receives SIGTERM, SIGINT or SIGHUP
     ///
-    /// SIGHUP comes when the terminal is closed; started by `nohup`, it runs on. With TRAINYARD_ON_HANGUP=reload, as in its systemd unit,
-    /// SIGHUP has it read certificates and some settings again.
+    /// Closing the terminal sends SIGHUP; under `nohup`, the scheduler keeps running. With TRAINYARD_ON_HANGUP=reload, which the systemd
+    /// unit sets, SIGHUP reloads the certificates and some settings instead.
     Run {
         #[command(flatten)]
         config: ConfigArgs,
-        /// Form of the log lines on stderr
+        /// Format of the log lines on stderr
         #[arg(
             long,
             value_enum,
@@ -46,30 +46,30 @@ enum Command {
         )]
         log_format: LogFormat,
     },
-    /// Check a configuration file and say what is wrong with it
+    /// Check a configuration file and report its errors
     CheckConfig {
         #[command(flatten)]
         config: ConfigArgs,
     },
-    /// Bring this member back when its data is damaged or lost: set the data aside and fetch everything from the others
+    /// Recover this scheduler when its data is damaged or lost: move the data aside and fetch a new copy from the other schedulers
     Rejoin {
         #[command(flatten)]
         config: ConfigArgs,
     },
-    /// Make a new group of schedulers, beginning with this host; or with --out all files of a new installation, to copy them
+    /// Create an installation with this host as its first scheduler, or with --out write the files for all hosts
     Init(InitCommand),
-    /// Make this host a further scheduler of a group that runs
+    /// Add this host to a running installation as another scheduler
     Join(setup::JoinArgs),
-    /// Issue a certificate for one more member, node or client
+    /// Issue a certificate for an additional scheduler, node or client
     Issue(init::IssueArgs),
-    /// Save a backup of the scheduler that runs on this host, and keep the newest ones; for timers
+    /// Save a backup of the scheduler on this host and delete the oldest backups; intended for timers
     Backup {
         #[command(flatten)]
         config: ConfigArgs,
         #[command(flatten)]
-        kept: KeepArgs,
+        kept: SaveArgs,
     },
-    /// Bring the site back from a backup on this host; or with --out make a new installation from it
+    /// Restore the site from a backup on this host, or with --out create a new installation from the backup
     Restore(RestoreCommand),
     /// Write the manual pages and completion scripts, for packages
     #[command(hide = true)]
@@ -78,7 +78,7 @@ enum Command {
 
 #[derive(Debug, Args)]
 struct InitCommand {
-    /// Directory to make for the files of all hosts; it must not exist or be empty
+    /// Directory to create for the files of all hosts; it must be empty or not exist
     #[arg(
         long,
         value_name = "DIR",
@@ -86,20 +86,21 @@ struct InitCommand {
         conflicts_with_all = ["listen", "dir"]
     )]
     out: Option<PathBuf>,
-    /// With --out: a scheduler and the address where everyone reaches it; once for each member
+    /// With --out: a scheduler's ID and the address at which other hosts reach it; repeat for each scheduler
     #[arg(long = "member", value_name = "ID=HOST:PORT", requires = "out", value_parser = init::parse_member)]
     members: Vec<(u64, String)>,
     /// With --out: a node that will run an agent; may be repeated
     #[arg(long = "node", value_name = "NAME", requires = "out")]
     nodes: Vec<String>,
-    /// With --out: a person or program that will use the command or the API; may be repeated
+    /// With --out: a user or program that will use the CLI or the API; may be repeated
     #[arg(long = "client", value_name = "NAME", requires = "out")]
     clients: Vec<String>,
-    /// Make the group's authority below the site's own, whose ca.pem and ca.key lie there. The schedulers do not get that key
+    /// Directory with the ca.pem and ca.key of your own certificate authority (CA), which signs the installation's CA. The schedulers do
+    /// not get this key
     #[arg(long, value_name = "DIR")]
     authority: Option<PathBuf>,
     #[command(flatten)]
-    place: setup::Place,
+    place: setup::HostArgs,
 }
 
 impl InitCommand {
@@ -107,7 +108,7 @@ impl InitCommand {
         let site = self.authority.as_deref().map(Site::load).transpose();
         let site = site.map_err(|e| init::InitError::Usage(format!("--authority: {e}")))?;
         let Some(out) = self.out else {
-            return setup::found(&self.place, site.as_ref());
+            return setup::init_host(&self.place, site.as_ref());
         };
         let args = init::InitArgs {
             out,
@@ -122,38 +123,38 @@ impl InitCommand {
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("how").args(["here", "out"]).required(true))]
 struct RestoreCommand {
-    /// Backup that `trainyard backup save` or the daily timer wrote
+    /// Backup file written by `trainyard backup save` or the daily timer
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Make this host the site's only scheduler, with the same authority, settings and secrets, and start it
+    /// Start this host as the site's only scheduler, with the same certificate authority, settings and secrets
     #[arg(long)]
     here: bool,
     /// The secrets.pem of the old schedulers. It decrypts the keys in the backup and the secrets of jobs [default with --here:
     /// tls/secrets.pem in --dir]
     #[arg(long, value_name = "FILE")]
     secrets_key: Option<PathBuf>,
-    /// With --here: set aside the files of a stopped scheduler on this host
+    /// With --here: move aside the files of a stopped scheduler on this host
     #[arg(long, conflicts_with = "out")]
     replace: bool,
-    /// With --here: for how long all old schedulers have certainly been down, such as 20m. Jobs from the backup wait that much less.
-    /// At most the age of the backup counts
+    /// With --here: how long all old schedulers have certainly been down, such as 20m. Jobs from the backup wait that much less. The
+    /// value is capped at the age of the backup
     #[arg(long, value_name = "DURATION", conflicts_with = "out", value_parser = parse_ms)]
     down_for: Option<u64>,
     /// With --here: start above this term. Needed only if agents log "term ... is below TERM" after a restore
     #[arg(long, value_name = "TERM", conflicts_with = "out", value_parser = clap::value_parser!(u64).range(..=MAX_TERM))]
     above_term: Option<u64>,
     #[command(flatten)]
-    place: setup::Place,
-    /// Directory to make for the files of a new installation with a new authority; it must not exist or be empty
+    place: setup::HostArgs,
+    /// Directory to create for the files of a new installation with a new certificate authority; it must be empty or not exist
     #[arg(long, value_name = "DIR", requires = "members", conflicts_with_all = ["listen", "dir"])]
     out: Option<PathBuf>,
-    /// With --out: a scheduler and the address where everyone reaches it; once for each member
+    /// With --out: a scheduler's ID and the address at which other hosts reach it; repeat for each scheduler
     #[arg(long = "member", value_name = "ID=HOST:PORT", conflicts_with = "here", value_parser = init::parse_member)]
     members: Vec<(u64, String)>,
     /// With --out: a node that will run an agent; may be repeated
     #[arg(long = "node", value_name = "NAME", conflicts_with = "here")]
     nodes: Vec<String>,
-    /// With --out: a person or program that will use the command or the API; may be repeated
+    /// With --out: a user or program that will use the CLI or the API; may be repeated
     #[arg(long = "client", value_name = "NAME", conflicts_with = "here")]
     clients: Vec<String>,
 }
@@ -195,7 +196,7 @@ fn parse_ms(text: &str) -> Result<u64, String> {
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 enum LogFormat {
-    /// Lines for people
+    /// Human-readable lines
     Text,
     /// One JSON object per line
     Json,
@@ -206,16 +207,16 @@ struct ConfigArgs {
     /// Configuration file
     #[arg(long, value_name = "FILE", env = "TRAINYARD_SCHEDULER_CONFIG")]
     config: PathBuf,
-    /// Address to listen on, instead of the file's
+    /// Address to listen on; overrides the configuration file
     #[arg(long, value_name = "HOST:PORT", env = "TRAINYARD_SCHEDULER_LISTEN")]
     listen: Option<String>,
-    /// Directory of the log and the state, instead of the file's
+    /// Directory for the log and the state; overrides the configuration file
     #[arg(long, value_name = "DIR", env = "TRAINYARD_SCHEDULER_DATA_DIR")]
     data_dir: Option<PathBuf>,
-    /// Directory of ca.pem, cert.pem and key.pem, instead of the file's
+    /// Directory with ca.pem, cert.pem and key.pem; overrides the configuration file
     #[arg(long, value_name = "DIR", env = "TRAINYARD_SCHEDULER_TLS_DIR")]
     tls_dir: Option<PathBuf>,
-    /// For tests of rolling upgrades: know this feature level only, as an older release would
+    /// For tests of rolling upgrades: support only this feature level, as an older release would
     #[arg(
         long,
         value_name = "LEVEL",
@@ -278,7 +279,7 @@ fn dispatch(command: Command) -> Result<(), Failure> {
                 .and_then(|()| logging::set_level(&config.log))
                 .map_err(|e| Failure::Usage(e.to_string()))?;
             if trainyard_replication::failpoint::arm() {
-                tracing::warn!("FAILPOINTS is set: this member fails on purpose");
+                tracing::warn!("FAILPOINTS is set: this scheduler will fail on purpose");
             }
             let ended = run::blocking(config, || given.load()).map_err(|e| {
                 if e.is_configuration() {
@@ -297,7 +298,7 @@ fn dispatch(command: Command) -> Result<(), Failure> {
             let identity =
                 run::load_identity(&config).map_err(|e| Failure::Usage(e.to_string()))?;
             outln!(
-                "ok: member {} of cluster {}, listens on {}, keeps its data in {}",
+                "ok: scheduler {} of installation {}, listens on {}, keeps its data in {}",
                 config.member_id,
                 identity.cluster_id(),
                 config.listen,
@@ -318,7 +319,7 @@ fn dispatch(command: Command) -> Result<(), Failure> {
         Command::Backup { config, kept } => {
             let config = config.load().map_err(Failure::Usage)?;
             let (path, advice) = runtime()?
-                .block_on(keep(&config, &kept))
+                .block_on(save(&config, &kept))
                 .map_err(Failure::Runtime)?;
             outln!("saved {}", path.display());
             eprintln!("{advice}");
@@ -352,9 +353,9 @@ fn rejoin(path: &Path, config: &Config) -> Result<(), Failure> {
         .block_on(join::rejoin(config, &identity))
         .map_err(|e| Failure::Runtime(e.to_string()))?;
     outln!(
-        "member {} is admitted again, with an empty data directory. Now start it: trainyard-scheduler run --config {}\n\
-         It fetches everything from the others and then votes again; `trainyard member list` shows how far it is.\n\
-         What was there before is in {}: delete it once nobody wants to look at it",
+        "scheduler {} has been admitted again, with an empty data directory. Now start it: trainyard-scheduler run --config {}\nIt \
+         will fetch the data from the other schedulers and then vote again; `trainyard member list` shows the progress.\nThe previous \
+         data is in {}: delete it when you no longer need it",
         config.member_id,
         path.display(),
         aside.display()

@@ -1,9 +1,7 @@
-//! The context that every service and loop of the daemon shares: the log, the state, who leads, the channels.
+//! The context that all services and loops share: the log, the state, the current leadership and the channels.
 //!
-//! Also the only way to propose a command. Whatever is not deterministic (time, UUIDs) is decided here, on the leader,
-//! and travels inside the command.
-//!
-//! `access` and `calls` import it although it holds their records: each keeps its record and the code that fills it in one place.
+//! It is also the only way to propose a command. Non-deterministic values (time, UUIDs) are chosen here, on the leader, and are carried
+//! in the command.
 
 use std::sync::{Arc, Mutex, PoisonError, RwLockReadGuard, TryLockError};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
@@ -23,7 +21,7 @@ use trainyard_replication::ProposeError;
 use trainyard_shared::daemon::traces::Traces;
 use trainyard_shared::tls::Live;
 
-use crate::auth::audit::buffer::Notes;
+use crate::auth::audit::buffer::AuditBuffer;
 use crate::auth::{audit, current_user};
 use crate::config::Config;
 use crate::leader::term::Leadership;
@@ -70,7 +68,7 @@ pub struct Context {
     /// Seals and opens secrets.
     pub secrets: Keyring,
     /// Calls that are still to be brought into the audit trail.
-    pub notes: Notes,
+    pub audit: AuditBuffer,
     /// Cancelled when the daemon stops.
     pub stopping: CancellationToken,
     /// Time of the last command, so that the time in the log does not go back with every correction of the host's clock.

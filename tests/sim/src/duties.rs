@@ -21,7 +21,7 @@ use trainyard_planted::{Fault, is_planted};
 use trainyard_proto::store::v1::command::Kind;
 use trainyard_proto::store::v1::{ApplyPlan, LostNode, MarkNodesLost, ReportAttempts, Sweep};
 use trainyard_replication::{Applied, ProposeError};
-use trainyard_scheduler::leader::loops::{After, after};
+use trainyard_scheduler::leader::loops::{NextStep, after};
 use trainyard_scheduler::replica::changes::Changes;
 use trainyard_scheduler::replica::state_machine::Decision;
 
@@ -123,8 +123,8 @@ impl Loop {
             return Loop::Ended;
         }
         match after("simulated duty", error) {
-            After::Retry => Loop::Waits(now_ms + PAUSE_MS),
-            After::End => Loop::Ended,
+            NextStep::Retry => Loop::Waits(now_ms + PAUSE_MS),
+            NextStep::End => Loop::Ended,
         }
     }
 }
@@ -297,8 +297,8 @@ impl Duties {
             }
             (Duty::Lost(_), Ok(_)) => self.leases = Loop::Looks,
             (Duty::Lost(nodes), Err(error)) => match after("lost nodes", &error) {
-                After::Retry => self.mark_lost(desk, nodes),
-                After::End => self.leases = Loop::Ended,
+                NextStep::Retry => self.mark_lost(desk, nodes),
+                NextStep::End => self.leases = Loop::Ended,
             },
             (Duty::Overdue, Ok(_)) => self.deadlines = Loop::Looks,
             (Duty::Overdue, Err(error)) => self.deadlines = Loop::failed(&error, now_ms),

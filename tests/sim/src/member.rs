@@ -15,9 +15,9 @@ use trainyard_core::{State, levels};
 use trainyard_proto::store::v1::command::Kind;
 use trainyard_replication::engine::{Engine, SnapshotPolicy};
 use trainyard_replication::node::{Node, NodeConfig};
-use trainyard_replication::store::{LogStore, MemoryDisk, Owner, Platter};
+use trainyard_replication::store::{DurableImage, LogStore, MemoryDisk, Owner};
 use trainyard_replication::{
-    Done, Encoded, FatalError, Job, Limits, StartError, StoreError, member_of,
+    Encoded, FatalError, Job, JobResult, Limits, StartError, StoreError, member_of,
 };
 use trainyard_scheduler::replica::changes::Changes;
 use trainyard_scheduler::replica::state_machine::{Machine, SharedState};
@@ -79,11 +79,11 @@ pub(crate) enum Work {
     /// Its work is done at the end.
     Job(Box<SimJob>),
     /// Its work was done at the beginning.
-    Done(Box<Done<Watched, MemoryDisk, Waiter>>),
+    Done(Box<JobResult<Watched, MemoryDisk, Waiter>>),
 }
 
 impl Work {
-    fn done(self) -> Done<Watched, MemoryDisk, Waiter> {
+    fn done(self) -> JobResult<Watched, MemoryDisk, Waiter> {
         match self {
             Work::Job(job) => job.run(),
             Work::Done(done) => *done,
@@ -134,7 +134,7 @@ pub(crate) struct Process {
 pub(crate) struct Member {
     pub(crate) id: u64,
     pub(crate) clock: Clock,
-    pub(crate) platter: Platter,
+    pub(crate) platter: DurableImage,
     /// Counts its starts.
     pub(crate) life: u64,
     /// Stands still until then.
@@ -180,7 +180,7 @@ impl Member {
         Member {
             id,
             clock,
-            platter: Platter::new(),
+            platter: DurableImage::new(),
             life: 0,
             paused_until: 0,
             off_until: 0,

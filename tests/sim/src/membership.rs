@@ -6,8 +6,10 @@
 
 use std::collections::BTreeSet;
 
-use trainyard_replication::store::{LogStore, Owner, Platter};
-use trainyard_replication::{Change, ChangeError, Changed, MemberProgress, Part, member_of};
+use trainyard_replication::store::{DurableImage, LogStore, Owner};
+use trainyard_replication::{
+    Change, ChangeError, CompletedChange, MemberProgress, VotingStatus, member_of,
+};
 
 use crate::clock::{Clock, MS, Nanos, SECOND};
 use crate::env::{Env, Place};
@@ -46,7 +48,7 @@ pub(crate) enum Step {
         /// Whose request it was.
         request: Request,
         /// What the scheduler says.
-        answer: Result<Changed, ChangeError>,
+        answer: Result<CompletedChange, ChangeError>,
     },
 }
 
@@ -82,7 +84,7 @@ pub(crate) struct Request {
 #[derive(Debug, Clone)]
 pub(crate) struct Group {
     index: u64,
-    parts: Vec<(u64, Part)>,
+    parts: Vec<(u64, VotingStatus)>,
 }
 
 impl Group {
@@ -90,7 +92,7 @@ impl Group {
     pub(crate) fn new(members: u64) -> Self {
         Group {
             index: 1,
-            parts: (1..=members).map(|id| (id, Part::Voter)).collect(),
+            parts: (1..=members).map(|id| (id, VotingStatus::Voter)).collect(),
         }
     }
 
@@ -111,7 +113,7 @@ impl Group {
     }
 
     /// The raft ids of those who have this part.
-    fn with(&self, part: Part) -> impl Iterator<Item = u64> {
+    fn with(&self, part: VotingStatus) -> impl Iterator<Item = u64> {
         let parts = self.parts.iter().filter(move |known| known.1 == part);
         parts.map(|(id, _)| *id)
     }
@@ -149,7 +151,7 @@ enum Fate {
     Refused,
 }
 
-fn fate(change: &Change, answer: &Result<Changed, ChangeError>) -> Fate {
+fn fate(change: &Change, answer: &Result<CompletedChange, ChangeError>) -> Fate {
     let new = match change {
         Change::Add { member, .. } | Change::Replace { member, .. } => Some(*member),
         Change::Remove { .. } | Change::Join { .. } => None,
@@ -255,7 +257,7 @@ impl World {
         self.env.after(delay, Event::Membership(next));
     }
 
-    fn settle(&mut self, number: u64, answer: &Result<Changed, ChangeError>) {
+    fn settle(&mut self, number: u64, answer: &Result<CompletedChange, ChangeError>) {
         if number != self.administrator.number {
             return;
         }
@@ -301,10 +303,20 @@ impl World {
 
     /// What the administrator wants next.
     fn wish(&mut self) -> Option<Change> {
-        let voters: Vec<u64> = self.env.group.with(Part::Voter).map(member_of).collect();
+        let voters: Vec<u64> = self
+            .env
+            .group
+            .with(VotingStatus::Voter)
+            .map(member_of)
+            .collect();
         let old = voters.get(self.env.rng.usize(..voters.len().max(1)))?;
         let old = *old;
-        let learner = self.env.group.with(Part::Learner).next().map(member_of);
+        let learner = self
+            .env
+            .group
+            .with(VotingStatus::Learner)
+            .next()
+            .map(member_of);
         if let Some(member) = learner {
             // It may be given up before it has caught up.
             let given_up = self.env.chance(150) && self.can_spare(member);
@@ -354,7 +366,7 @@ impl World {
     /// Whether a member may lose its disk now. One at a time, and not while somebody goes.
     pub(crate) fn may_lose_disk(&self, member: u64) -> bool {
         let goes = matches!(self.administrator.wish, Some(Change::Remove { .. }));
-        !goes && self.env.group.with(Part::Voter).count() > 2 && self.can_spare(member)
+        !goes && self.env.group.with(VotingStatus::Voter).count() > 2 && self.can_spare(member)
     }
 
     /// A disk is lost with everything on it.
@@ -379,7 +391,11 @@ impl World {
             return Err(format!("{change:?} has not happened yet"));
         }
         let group = &self.env.group;
-        if let Some((id, part)) = group.parts.iter().find(|(_, part)| *part != Part::Voter) {
+        if let Some((id, part)) = group
+            .parts
+            .iter()
+            .find(|(_, part)| *part != VotingStatus::Voter)
+        {
             return Err(format!(
                 "member {} ({id}) is still {part:?}",
                 member_of(*id)
@@ -388,7 +404,10 @@ impl World {
         for member in self.members.values() {
             let (id, seat) = (member.id, &member.seat);
             let applied = member.process.as_ref().map(|p| p.state().index());
-            if group.with(Part::Voter).any(|voter| voter == seat.raft_id) {
+            if group
+                .with(VotingStatus::Voter)
+                .any(|voter| voter == seat.raft_id)
+            {
                 if applied != Some(index) {
                     return Err(format!(
                         "member {id} has applied {applied:?}, but the log reaches {index}"
@@ -450,13 +469,13 @@ impl Member {
     }
 
     /// What a scheduler says to a member that wants to join.
-    fn admitted(&mut self, env: &mut Env, answer: Result<Changed, ChangeError>) {
+    fn admitted(&mut self, env: &mut Env, answer: Result<CompletedChange, ChangeError>) {
         let id = self.id;
         let (false, Some(data_lost)) = (self.seat.left, self.seat.joins) else {
             return;
         };
         let given = match answer {
-            Ok(Changed {
+            Ok(CompletedChange {
                 raft_id: Some(raft_id),
                 roster,
             }) => Some((raft_id, roster)),
@@ -478,7 +497,7 @@ impl Member {
             return env.after(PAUSE, Event::Membership(again));
         };
         env.note(|| format!("member {id} has the identity {raft_id} now"));
-        let platter = Platter::new();
+        let platter = DurableImage::new();
         let owner = Owner {
             cluster_id: "sim".to_owned(),
             member_id: id,

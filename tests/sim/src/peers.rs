@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 
 use trainyard_replication::engine::Engine;
-use trainyard_replication::node::{Changing, Node};
+use trainyard_replication::node::{ChangeInProgress, Node};
 use trainyard_replication::store::Disk;
 use trainyard_replication::{
-    Change, ChangeError, Changed, Member as Founder, PeerDirectory, StateMachine, member_of,
+    Change, ChangeError, CompletedChange, Member as Founder, PeerDirectory, StateMachine, member_of,
 };
 
 use crate::env::{Env, Place};
@@ -40,8 +40,8 @@ pub(crate) struct Peers {
     streams: BTreeMap<u64, u64>,
     /// Changes that wait for the replication thread.
     pub(crate) asked: Vec<(Request, Change)>,
-    under_way: Vec<(Request, Changing)>,
-    answers: Vec<(Request, Result<Changed, ChangeError>)>,
+    under_way: Vec<(Request, ChangeInProgress)>,
+    answers: Vec<(Request, Result<CompletedChange, ChangeError>)>,
 }
 
 impl Peers {
@@ -126,7 +126,7 @@ impl Peers {
             let Some(result) = node.change_result(changing) else {
                 return true;
             };
-            let changed = result.map(|()| Changed {
+            let changed = result.map(|()| CompletedChange {
                 raft_id: changing.born,
                 roster: node.roster().clone(),
             });

@@ -1,4 +1,4 @@
-//! The daemon's side: starting a member and talking to its thread.
+//! The daemon's interface: starts a member and sends requests to its thread.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
@@ -7,20 +7,20 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{oneshot, watch};
 
-use crate::driver::{self, Driver, Grouping, describe};
+use crate::driver::inbox::{CompletedChange, Inbound, Inbox, ReportSink};
+use crate::driver::status::{RunState, Status};
+use crate::driver::timings::Timings;
+use crate::driver::{self, Driver, PeerBatcher, describe};
+use crate::engine::state_machine::{Applied, StateMachine};
 use crate::engine::{Engine, SnapshotPolicy};
 use crate::error::{
     ChangeError, FatalError, InboundError, ProposeError, REMOVED, ReadError, StartError,
     TransferError,
 };
-use crate::driver::inbox::{Changed, Inbound, Inbox, ReportSink};
-use crate::engine::state_machine::{Applied, StateMachine};
 use crate::membership::Change;
-use crate::node::{Node, NodeConfig, Question};
+use crate::node::{Node, NodeConfig, ReadPurpose};
 use crate::options::Options;
-use crate::driver::status::{Run, Status};
 use crate::store::{Disk, LogStore, Owner, SledDisk, owner};
-use crate::driver::timings::Times;
 use crate::transport::{Reports, Transport};
 
 /// Starts members.
@@ -44,7 +44,7 @@ impl Replication {
         let disk = SledDisk::open(&data_dir)?.journaled(options.may_journal.clone());
         let handle = Self::start_on(disk, options, machine, transport)?;
         if let Err(error) = owner::note(&data_dir, &owner) {
-            tracing::warn!(%error, "cannot note whose {} is", data_dir.display());
+            tracing::warn!(%error, "cannot record the owner of {}", data_dir.display());
         }
         Ok(handle)
     }
@@ -91,15 +91,15 @@ impl Replication {
         let weak: std::sync::Weak<dyn ReportSink> = Arc::downgrade(&inbox) as _;
         transport.start(Reports(weak));
         let releases = BTreeMap::from([(options.member_id, options.release.clone())]);
-        let first = describe(options.member_id, &engine, &releases, Run::Running);
+        let first = describe(options.member_id, &engine, &releases, RunState::Running);
         let (status, watcher) = watch::channel(first);
-        let times = Arc::new(Times::default());
+        let times = Arc::new(Timings::default());
         let driver = Driver {
             member_id: options.member_id,
             times: times.clone(),
             engine,
             inbox: inbox.clone(),
-            outbox: Grouping::new(transport),
+            outbox: PeerBatcher::new(transport),
             status,
             tick: Duration::from_millis(options.tick_ms),
             next_tick: Instant::now() + Duration::from_millis(options.tick_ms),
@@ -152,14 +152,14 @@ fn thread<S: StateMachine, D: Disk, T: Transport>(driver: Driver<S, D, T>) {
         Err(panic) => Err(FatalError::Bug(panic_text(panic.as_ref()))),
     };
     let run = match end {
-        Ok(()) => Run::Stopped,
+        Ok(()) => RunState::Stopped,
         Err(FatalError::Removed) => {
             tracing::warn!("{REMOVED}");
-            Run::Removed
+            RunState::Removed
         }
         Err(error) => {
             tracing::error!(%error, "replication ended");
-            Run::Failed(error.to_string())
+            RunState::Failed(error.to_string())
         }
     };
     let last = driver.describe(run);
@@ -178,7 +178,7 @@ fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
     } else if let Some(text) = panic.downcast_ref::<&str>() {
         (*text).to_owned()
     } else {
-        "a panic without words".to_owned()
+        "a panic without a message".to_owned()
     }
 }
 
@@ -186,7 +186,7 @@ struct Shared<O: Send + 'static> {
     inbox: Arc<Inbox<O>>,
     status: watch::Receiver<Status>,
     raft_id: u64,
-    times: Arc<Times>,
+    times: Arc<Timings>,
     max_command_bytes: usize,
 }
 
@@ -225,15 +225,15 @@ impl<O: Send + 'static> Handle<O> {
     /// Resolves once this member is known to have led after the call began and has applied everything that was committed
     /// then: reading the state after it is linearizable. Gives the index that was confirmed.
     pub async fn read_barrier(&self) -> Result<u64, ReadError> {
-        self.ask(Question::State).await
+        self.ask(ReadPurpose::State).await
     }
 
     /// Resolves once this member is known to have led after the call began, however much there is to write or to apply.
     pub async fn prove_leadership(&self) -> Result<(), ReadError> {
-        self.ask(Question::Leadership).await.map(drop)
+        self.ask(ReadPurpose::Leadership).await.map(drop)
     }
 
-    async fn ask(&self, question: Question) -> Result<u64, ReadError> {
+    async fn ask(&self, question: ReadPurpose) -> Result<u64, ReadError> {
         let (reply, answer) = oneshot::channel();
         self.shared.inbox.read(reply, question)?;
         answer.await.unwrap_or(Err(ReadError::Stopped))
@@ -245,7 +245,7 @@ impl<O: Send + 'static> Handle<O> {
     }
 
     /// How long its work takes.
-    pub fn times(&self) -> &Times {
+    pub fn times(&self) -> &Timings {
         &self.shared.times
     }
 
@@ -258,7 +258,7 @@ impl<O: Send + 'static> Handle<O> {
 
     /// Changes the membership; resolves when the change has happened. A member that was added catches up after that and becomes a
     /// voter by itself, which [`Status::members`] shows.
-    pub async fn change(&self, change: Change) -> Result<Changed, ChangeError> {
+    pub async fn change(&self, change: Change) -> Result<CompletedChange, ChangeError> {
         self.shared.inbox.put_change(change).await
     }
 
@@ -276,22 +276,22 @@ impl<O: Send + 'static> Handle<O> {
     /// Resolves when replication has ended and its disk is free again: `None` after [`Handle::stop`], else why.
     pub async fn ended(&self) -> Option<String> {
         match self.end().await {
-            Run::Running | Run::Stopped => None,
-            Run::Removed => Some(REMOVED.to_owned()),
-            Run::Failed(why) => Some(why),
+            RunState::Running | RunState::Stopped => None,
+            RunState::Removed => Some(REMOVED.to_owned()),
+            RunState::Failed(why) => Some(why),
         }
     }
 
     /// As [`Handle::ended`], for callers who tell the ends apart.
-    pub async fn end(&self) -> Run {
+    pub async fn end(&self) -> RunState {
         let mut status = self.shared.status.clone();
         loop {
             match &status.borrow_and_update().run {
-                Run::Running => {}
+                RunState::Running => {}
                 end => return end.clone(),
             }
             if status.changed().await.is_err() {
-                return Run::Failed("the replication thread is gone".to_owned());
+                return RunState::Failed("the replication thread has stopped".to_owned());
             }
         }
     }

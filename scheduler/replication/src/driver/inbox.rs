@@ -1,8 +1,8 @@
-//! The bounded queue into the replication thread, which takes all that waits in one go.
+//! The bounded queue into the replication thread.
 //!
-//! Callers never wait for the thread to be idle, and the thread takes all that has gathered with one swap under the lock: that
-//! is the group commit. It is woken only if it sleeps. Proposals and reads over the bounds are refused; peer messages over
-//! the bound make their sender wait, which slows the peer's stream down.
+//! Callers never wait for the thread to be idle. The thread takes all queued input with one swap under the lock, which implements group
+//! commit, and is woken only if it is asleep. Proposals and reads above the limits are refused. Peer messages above the limit block their
+//! sender, which slows down the peer's stream.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -11,13 +11,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::sync::{Notify, oneshot, watch};
 
-use crate::engine::snapshot_encoder::Encoded;
-use crate::error::{ChangeError, InboundError, ProposeError, ReadError, TransferError};
-use crate::engine::state_machine::Applied;
-use crate::membership::{Change, Roster};
-use crate::node::Question;
-use crate::options::{Limits, Release};
 use crate::driver::status::Status;
+use crate::engine::snapshot_encoder::Encoded;
+use crate::engine::state_machine::Applied;
+use crate::error::{ChangeError, InboundError, ProposeError, ReadError, TransferError};
+use crate::membership::{Change, Roster};
+use crate::node::ReadPurpose;
+use crate::options::{Limits, Release};
 
 /// Changes of the membership that may wait. One at a time is carried out, the others are refused.
 const MAX_QUEUED_CHANGES: usize = 64;
@@ -33,11 +33,11 @@ pub(crate) type TransferReply = oneshot::Sender<Result<(), TransferError>>;
 pub(crate) type SnapshotReply = oneshot::Sender<Result<(), InboundError>>;
 
 /// Where the answer to a change of the membership goes.
-pub(crate) type ChangeReply = oneshot::Sender<Result<Changed, ChangeError>>;
+pub(crate) type ChangeReply = oneshot::Sender<Result<CompletedChange, ChangeError>>;
 
 /// A change of the membership that has happened.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Changed {
+pub struct CompletedChange {
     /// Raft id of the member that it made, if it made one.
     pub raft_id: Option<u64>,
     /// Everybody who belongs to the group now.
@@ -71,7 +71,7 @@ pub(crate) enum PeerInput {
 /// Everything that gathered since the last look.
 pub(crate) struct Batch<O> {
     pub(crate) proposals: Vec<(ProposeReply<O>, Vec<u8>)>,
-    pub(crate) reads: Vec<(ReadReply, Question)>,
+    pub(crate) reads: Vec<(ReadReply, ReadPurpose)>,
     pub(crate) peer: Vec<PeerInput>,
     pub(crate) unreachable: BTreeSet<u64>,
     pub(crate) gone: BTreeSet<u64>,
@@ -237,7 +237,7 @@ impl<O> Inbox<O> {
         Ok(())
     }
 
-    pub(crate) fn read(&self, reply: ReadReply, question: Question) -> Result<(), ReadError> {
+    pub(crate) fn read(&self, reply: ReadReply, question: ReadPurpose) -> Result<(), ReadError> {
         let mut state = self.lock();
         if state.closed {
             return Err(ReadError::Stopped);
@@ -273,7 +273,7 @@ impl<O> Inbox<O> {
         }
     }
 
-    pub(crate) async fn put_change(&self, change: Change) -> Result<Changed, ChangeError> {
+    pub(crate) async fn put_change(&self, change: Change) -> Result<CompletedChange, ChangeError> {
         let (reply, answer) = oneshot::channel();
         {
             let mut state = self.lock();
@@ -362,7 +362,7 @@ impl<O: Send> ReportSink for Inbox<O> {
 #[tonic::async_trait]
 pub(crate) trait PeerSink: Send + Sync {
     async fn put(&self, input: PeerInput) -> Result<(), InboundError>;
-    async fn change(&self, change: Change) -> Result<Changed, ChangeError>;
+    async fn change(&self, change: Change) -> Result<CompletedChange, ChangeError>;
     fn hung_up(&self) -> watch::Receiver<bool>;
 }
 
@@ -372,7 +372,7 @@ impl<O: Send> PeerSink for Inbox<O> {
         self.peer(input).await
     }
 
-    async fn change(&self, change: Change) -> Result<Changed, ChangeError> {
+    async fn change(&self, change: Change) -> Result<CompletedChange, ChangeError> {
         self.put_change(change).await
     }
 
@@ -431,7 +431,7 @@ impl Inbound {
     }
 
     /// Changes the membership: [`crate::Handle::change`].
-    pub async fn change(&self, change: Change) -> Result<Changed, ChangeError> {
+    pub async fn change(&self, change: Change) -> Result<CompletedChange, ChangeError> {
         self.sink.change(change).await
     }
 

@@ -1,11 +1,11 @@
 //! The replication thread: the clock, the queue and the transport around an [`Engine`].
 //!
-//! It takes everything that has gathered, does what follows from it, answers, and looks again: one write and one sync per look, however
-//! much has gathered. It sleeps only when there is nothing to do. It decides nothing. Snapshots are encoded on a thread of their own.
+//! In each turn the thread takes all queued input, processes it and responds, with one write and one sync regardless of the amount of
+//! input. It sleeps only when it has no work, and it makes no decisions. Snapshots are encoded on a separate thread.
 //!
-//! A disk may hang, and a command may take long. The thread leaves its seat while it works on a [`crate::Job`], and when a tick is due
-//! before it is back, a second thread sits down for a moment: it ticks, hears the peers and speaks to them. So a busy member is never
-//! taken for a dead one. As a rule the first one is back in time, and the second has only looked at the clock.
+//! A disk can hang, and a command can be slow. The thread therefore releases its lock (its *seat*) while it runs a [`crate::Job`]. If a
+//! tick is due before the job finishes, a standby thread briefly takes the lock, ticks, and exchanges messages with the peers, so that a
+//! busy member is never mistaken for a dead one. Usually the job finishes in time, and the standby thread only reads the clock.
 
 pub(crate) mod handle;
 pub(crate) mod inbox;
@@ -20,21 +20,24 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::sync::watch;
 
+use crate::driver::inbox::{
+    Batch, ChangeReply, CompletedChange, Inbox, PeerInput, ProposeReply, ReadReply, SnapshotReply,
+    TransferReply,
+};
+use crate::driver::status::{RunState, Status};
+use crate::driver::timings::Timings;
+use crate::engine::job::{Job, JobResult};
 use crate::engine::snapshot_encoder::EncodeJob;
+use crate::engine::state_machine::StateMachine;
 use crate::engine::{Engine, Outbox};
 use crate::error::{ChangeError, FatalError, InboundError, ReadError, TransferError};
 use crate::failpoint::reach;
-use crate::driver::inbox::{Batch, ChangeReply, Changed, Inbox, PeerInput, ProposeReply, ReadReply, SnapshotReply, TransferReply};
-use crate::engine::job::{Done, Job};
-use crate::engine::state_machine::StateMachine;
 use crate::membership::member_of;
-use crate::node::{Changing, Role, StepError};
+use crate::node::{ChangeInProgress, Role, StepError};
 use crate::options::Release;
-use crate::transport::peer_directory::PeerDirectory;
-use crate::driver::status::{Run, Status};
 use crate::store::{Disk, SnapshotSource};
-use crate::driver::timings::Times;
 use crate::transport::Transport;
+use crate::transport::peer_directory::PeerDirectory;
 
 /// The engine with the tokens of the driver.
 pub(crate) type DriverEngine<S, D> =
@@ -47,7 +50,7 @@ struct PendingTransfer {
 }
 
 struct PendingChange {
-    changing: Changing,
+    changing: ChangeInProgress,
     reply: ChangeReply,
 }
 
@@ -63,10 +66,10 @@ pub(crate) struct Pending {
 /// What whoever has the seat works with: see the module.
 pub(crate) struct Driver<S: StateMachine, D: Disk, T> {
     pub(crate) member_id: u64,
-    pub(crate) times: Arc<Times>,
+    pub(crate) times: Arc<Timings>,
     pub(crate) engine: DriverEngine<S, D>,
     pub(crate) inbox: Arc<Inbox<S::Outcome>>,
-    pub(crate) outbox: Grouping<T>,
+    pub(crate) outbox: PeerBatcher<T>,
     pub(crate) status: watch::Sender<Status>,
     pub(crate) tick: Duration,
     pub(crate) next_tick: Instant,
@@ -82,11 +85,11 @@ pub(crate) struct Driver<S: StateMachine, D: Disk, T> {
     pub(crate) failure: Option<FatalError>,
 }
 
-type Seat<S, D, T> = Mutex<Driver<S, D, T>>;
+type DriverLock<S, D, T> = Mutex<Driver<S, D, T>>;
 
 /// Runs until the queue is closed or something fatal happens.
 pub(crate) fn run<S: StateMachine, D: Disk, T: Transport>(
-    seat: &Seat<S, D, T>,
+    seat: &DriverLock<S, D, T>,
     tick: Duration,
 ) -> Result<(), FatalError> {
     thread::scope(|scope| {
@@ -101,7 +104,9 @@ pub(crate) fn run<S: StateMachine, D: Disk, T: Transport>(
     })
 }
 
-fn work<S: StateMachine, D: Disk, T: Transport>(seat: &Seat<S, D, T>) -> Result<(), FatalError> {
+fn work<S: StateMachine, D: Disk, T: Transport>(
+    seat: &DriverLock<S, D, T>,
+) -> Result<(), FatalError> {
     let mut driver = sit_down(seat)?;
     driver.introduce();
     let mut busy = true;
@@ -140,7 +145,7 @@ fn work<S: StateMachine, D: Disk, T: Transport>(seat: &Seat<S, D, T>) -> Result<
 
 /// Serves at each tick for which nobody sits.
 fn stand_in<S: StateMachine, D: Disk, T: Transport>(
-    seat: &Seat<S, D, T>,
+    seat: &DriverLock<S, D, T>,
     tick: Duration,
     ended: &mpsc::Receiver<()>,
 ) {
@@ -159,11 +164,11 @@ fn stand_in<S: StateMachine, D: Disk, T: Transport>(
 }
 
 fn sit_down<S: StateMachine, D: Disk, T: Transport>(
-    seat: &Seat<S, D, T>,
+    seat: &DriverLock<S, D, T>,
 ) -> Result<MutexGuard<'_, Driver<S, D, T>>, FatalError> {
     let mut driver = seat
         .lock()
-        .map_err(|_| FatalError::Bug("the second thread broke down".to_owned()))?;
+        .map_err(|_| FatalError::Bug("the standby replication thread panicked".to_owned()))?;
     match driver.failure.take() {
         Some(failure) => Err(failure),
         None => Ok(driver),
@@ -201,7 +206,10 @@ impl<S: StateMachine, D: Disk, T: Transport> Driver<S, D, T> {
         job
     }
 
-    fn finish(&mut self, done: Done<S, D, ProposeReply<S::Outcome>>) -> Result<(), FatalError> {
+    fn finish(
+        &mut self,
+        done: JobResult<S, D, ProposeReply<S::Outcome>>,
+    ) -> Result<(), FatalError> {
         let finished = self.engine.finish(done, &mut self.outbox);
         self.conclude(finished, false)
     }
@@ -376,7 +384,7 @@ impl<S: StateMachine, D: Disk, T: Transport> Driver<S, D, T> {
                 waiting.push(change);
                 continue;
             };
-            let changed = result.map(|()| Changed {
+            let changed = result.map(|()| CompletedChange {
                 raft_id: change.changing.born,
                 roster: node.roster().clone(),
             });
@@ -417,7 +425,7 @@ impl<S: StateMachine, D: Disk, T: Transport> Driver<S, D, T> {
             return;
         }
         self.published = self.engine.node().roster_version();
-        let status = self.describe(Run::Running);
+        let status = self.describe(RunState::Running);
         self.status.send_if_modified(|known| {
             let changed = *known != status;
             *known = status;
@@ -425,7 +433,7 @@ impl<S: StateMachine, D: Disk, T: Transport> Driver<S, D, T> {
         });
     }
 
-    pub(crate) fn describe(&self, run: Run) -> Status {
+    pub(crate) fn describe(&self, run: RunState) -> Status {
         describe(self.member_id, &self.engine, &self.releases, run)
     }
 }
@@ -435,10 +443,10 @@ pub(crate) fn describe<S: StateMachine, D: Disk>(
     member_id: u64,
     engine: &DriverEngine<S, D>,
     releases: &BTreeMap<u64, Release>,
-    run: Run,
+    run: RunState,
 ) -> Status {
     let node = engine.node();
-    let running = run == Run::Running;
+    let running = run == RunState::Running;
     Status {
         member_id,
         raft_id: node.raft_id(),
@@ -472,21 +480,21 @@ fn tolerate(stepped: Result<(), StepError>) -> Result<Result<(), InboundError>, 
 }
 
 /// Groups messages by peer, so that each peer gets one batch per turn.
-pub(crate) struct Grouping<T> {
+pub(crate) struct PeerBatcher<T> {
     pub(crate) transport: T,
     groups: Vec<(u64, Vec<Bytes>)>,
 }
 
-impl<T> Grouping<T> {
+impl<T> PeerBatcher<T> {
     pub(crate) fn new(transport: T) -> Self {
-        Grouping {
+        PeerBatcher {
             transport,
             groups: Vec::new(),
         }
     }
 }
 
-impl<T: Transport> Outbox for Grouping<T> {
+impl<T: Transport> Outbox for PeerBatcher<T> {
     fn message(&mut self, to: u64, message: Bytes) {
         match self.groups.iter_mut().find(|(peer, _)| *peer == to) {
             Some((_, messages)) => messages.push(message),

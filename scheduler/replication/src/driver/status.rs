@@ -1,9 +1,9 @@
-//! Status of a member, as it says of itself.
+//! The status that a member reports about itself.
 
 use std::collections::BTreeMap;
 
 use crate::membership::birth_of;
-pub use crate::node::{MemberProgress, Part, Role};
+pub use crate::node::{MemberProgress, Role, VotingStatus};
 use crate::options::Release;
 
 /// A member's view of the cluster and of itself. Changes of role, leader and term show at once, the rest at every tick.
@@ -40,12 +40,12 @@ pub struct Status {
     /// Bytes of the log's file on the disk.
     pub disk_bytes: u64,
     /// Whether replication runs.
-    pub run: Run,
+    pub run: RunState,
 }
 
 /// Whether replication runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Run {
+pub enum RunState {
     /// It runs.
     Running,
     /// It was stopped.
@@ -67,7 +67,9 @@ impl Status {
 
     /// Whether a node was surely removed: as [`crate::node::Node::has_removed`].
     pub fn has_removed(&self, raft_id: u64) -> bool {
-        self.members.iter().any(|known| known.part != Part::Learner)
+        self.members
+            .iter()
+            .any(|known| known.part != VotingStatus::Learner)
             && self.members.iter().all(|known| known.raft_id != raft_id)
             && birth_of(raft_id) <= self.applied
     }

@@ -1,8 +1,8 @@
-//! Jobs that take long and run apart from the engine: a write with its sync, commands to apply, a piece of a snapshot.
+//! Slow jobs that run outside the engine: a write with its sync, commands to apply, or a chunk of a snapshot.
 //!
-//! The engine hands a job out together with the store or the state machine that it needs, goes on without it, and takes it back with the
-//! result. So one job of each kind may be out at a time: what is to be written need not wait for a command that takes long. A job runs on
-//! any thread and knows no clock. After an error nothing of it may be used any more.
+//! The engine hands out a job together with the store or the state machine, continues without that part, and gets it back with the
+//! result. One job of each kind can therefore run at a time, and writes do not wait for a slow command. A job runs on any thread and uses
+//! no clock. After an error, no part of the job may be used again.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use raft::eraftpb::HardState;
 #[cfg(feature = "planted")]
 use trainyard_planted::{Fault, is_planted};
 
+use crate::engine::state_machine::{Applied, AppliedEntry, StateMachine};
 use crate::error::FatalError;
 use crate::failpoint::reach;
-use crate::engine::state_machine::{Applied, AppliedEntry, StateMachine};
-use crate::node::{Batch, End, Write};
+use crate::node::{Batch, BatchEnd, Write};
 use crate::store::{Disk, LogStore, Position, SnapshotInfo};
 
 /// Bytes of a snapshot written in one job: it delays the commits behind it by a few milliseconds.
@@ -45,7 +45,12 @@ pub(crate) enum Outcome<S: StateMachine, D, P> {
     /// Everything up to the write of this number is durable, and whether a snapshot from a peer is among it.
     Written(Box<LogStore<D>>, u64, bool),
     /// Up to where, from which snapshot on, and what became of the proposals.
-    Applied(S, End, Option<SnapshotInfo>, Vec<(P, Applied<S::Outcome>)>),
+    Applied(
+        S,
+        BatchEnd,
+        Option<SnapshotInfo>,
+        Vec<(P, Applied<S::Outcome>)>,
+    ),
     /// The snapshot, if it counts now.
     Upkept(Box<LogStore<D>>, Option<OwnSnapshot>),
 }
@@ -56,7 +61,7 @@ pub struct Job<S, D, P> {
 }
 
 /// The result of a [`Job`], for [`crate::engine::Engine::finish`].
-pub struct Done<S: StateMachine, D, P> {
+pub struct JobResult<S: StateMachine, D, P> {
     pub(crate) outcome: Result<Outcome<S, D, P>, FatalError>,
     pub(crate) took: Duration,
 }
@@ -73,23 +78,23 @@ impl<S: StateMachine, D: Disk, P> Job<S, D, P> {
     }
 
     /// Does the work; waits for the disk.
-    pub fn run(self) -> Done<S, D, P> {
+    pub fn run(self) -> JobResult<S, D, P> {
         let outcome = match self.task {
             Task::Write(store, writes) => write(store, writes),
             Task::Apply(machine, batch, data) => apply(machine, batch, data),
             Task::Upkeep(store, snapshot) => keep_up(store, snapshot),
         };
-        Done {
+        JobResult {
             outcome,
             took: Duration::ZERO,
         }
     }
 }
 
-impl<S: StateMachine, D, P> Done<S, D, P> {
+impl<S: StateMachine, D, P> JobResult<S, D, P> {
     /// Says how long the job took, which counts for when a snapshot is due.
     pub fn in_time(self, took: Duration) -> Self {
-        Done { took, ..self }
+        JobResult { took, ..self }
     }
 }
 
@@ -154,7 +159,7 @@ fn apply<S: StateMachine, D, P>(
         let outcomes = machine.apply(&entries);
         if outcomes.len() != batch.committed.len() {
             return Err(FatalError::StateMachine(format!(
-                "{} commands gave {} outcomes",
+                "the number of commands ({}) differs from the number of outcomes ({})",
                 batch.committed.len(),
                 outcomes.len()
             )));

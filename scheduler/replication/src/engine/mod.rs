@@ -1,11 +1,11 @@
-//! One member without clock, thread or network: the step machine, its store and its state machine, bound together in the one
-//! right order. The driver turns it in production, the simulator in tests; both run this very code.
+//! One member without a clock, thread or network: the step machine, its store and its state machine, run in the required order. The
+//! driver runs this code in production, and the simulator runs the same code in tests.
 //!
-//! What takes long is a [`Job`], done by whoever drives the engine: a write with its sync, commands to apply, a piece of a snapshot. It
-//! takes the store or the state machine with it, so that one for the disk and one that applies may be out side by side. The engine itself
-//! never waits: it goes on with ticks and messages, so that a disk that hangs or a command that takes long does not silence its member.
+//! Slow work is a [`Job`], which the caller runs: a write with its sync, commands to apply, or a chunk of a snapshot. A job takes
+//! ownership of the store or the state machine, so one disk job and one apply job can run at the same time. The engine never waits. It
+//! keeps handling ticks and messages, so a hung disk or a slow command does not make the member silent.
 //!
-//! The order never changes: a leader's messages, write, sync, everybody's messages, apply, answer. Snapshots are captured here and
+//! The order is always: send the leader's messages, write, sync, send all other messages, apply, respond. Snapshots are captured here and
 //! encoded elsewhere: see [`Engine::take_encode_job`].
 
 pub(crate) mod job;
@@ -19,13 +19,15 @@ use bytes::Bytes;
 #[cfg(feature = "planted")]
 use trainyard_planted::{Fault, is_planted};
 
+use crate::engine::job::{Job, JobResult, Outcome, OwnSnapshot, Task};
 use crate::engine::snapshot_encoder::{EncodeJob, Encoded, EncoderSlot};
+use crate::engine::state_machine::{Applied, StateMachine};
 use crate::error::{ChangeError, FatalError, ProposeError, ReadError, TransferError};
 use crate::failpoint::reach;
-use crate::engine::job::{Done, Job, Outcome, OwnSnapshot, Task};
-use crate::engine::state_machine::{Applied, StateMachine};
 use crate::membership::Change;
-use crate::node::{Batch, Changing, Node, Outbound, Payload, Question, StepError, Work, Write};
+use crate::node::{
+    Batch, ChangeInProgress, Node, Outbound, Payload, ReadPurpose, StepError, Work, Write,
+};
 use crate::store::{Disk, LogStore, Position, SnapshotInfo, SnapshotSource};
 
 /// Bytes of log that are applied in one go at most, as far as they came in several pieces.
@@ -194,7 +196,7 @@ impl<S: StateMachine, D: Disk, P, R> Engine<S, D, P, R> {
     }
 
     /// Asks for a linearizable read, or for a proof of the leadership.
-    pub fn read(&mut self, token: R, question: Question) {
+    pub fn read(&mut self, token: R, question: ReadPurpose) {
         self.node.read(token, question);
     }
 
@@ -237,7 +239,7 @@ impl<S: StateMachine, D: Disk, P, R> Engine<S, D, P, R> {
     }
 
     /// Proposes a change of the membership. The rest happens by itself: see [`Node::change_result`] for its end.
-    pub fn change(&mut self, change: &Change) -> Result<Changing, ChangeError> {
+    pub fn change(&mut self, change: &Change) -> Result<ChangeInProgress, ChangeError> {
         self.node.change(change)
     }
 
@@ -338,7 +340,11 @@ impl<S: StateMachine, D: Disk, P, R> Engine<S, D, P, R> {
     }
 
     /// Takes the result of a job, and looks at once: more may be possible now.
-    pub fn finish(&mut self, done: Done<S, D, P>, out: &mut impl Outbox) -> Result<(), FatalError> {
+    pub fn finish(
+        &mut self,
+        done: JobResult<S, D, P>,
+        out: &mut impl Outbox,
+    ) -> Result<(), FatalError> {
         match done.outcome? {
             Outcome::Written(store, number, installed) => {
                 if installed {

@@ -1,7 +1,7 @@
-//! Encodes snapshots on another thread while entries are applied: the engine hands a job out and takes its result back.
+//! Encodes snapshots on another thread while entries are applied: the engine hands out a job and later receives its result.
 //!
-//! The engine neither waits for it nor counts on it. A job that is dropped, whose thread dies or
-//! whose result comes too late costs nothing but another snapshot. At most one is out at a time.
+//! The engine neither waits for the job nor depends on it. If the job is dropped, its thread dies or its result arrives too late, the
+//! only cost is another snapshot. At most one job runs at a time.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The state machine that the replicated log drives: the daemon's state, seen through three calls.
+//! The trait through which the replicated log drives the daemon's state.
 
 use crate::engine::snapshot_encoder::Encode;
 

@@ -1,11 +1,11 @@
-//! Members of the group, and the rules of their changes: pure functions over what the leader knows.
+//! The set of members and the rules for changing it, as pure functions of what the leader knows.
 //!
-//! A change never touches the voters in one go. It enters a joint configuration, in which both the old and the new majority must
-//! agree, and the leader leaves that as soon as the entry is applied. Whoever is new starts as a learner, and its last step into
-//! the voters takes the member along that it replaces. One change is under way at a time.
+//! A change never replaces the voters in one step. It enters a joint configuration, in which both the old and the new majority must
+//! agree, and the leader leaves that configuration as soon as the entry is applied. A new member starts as a learner; its promotion to
+//! voter also removes the member that it replaces. Only one change runs at a time.
 //!
-//! A member with a new disk is a new node of the raft group: see [`raft_id`]. Nothing here may give an old id out again, as a disk
-//! that was lost may have voted or acknowledged.
+//! A member with a new disk is a new Raft node: see [`raft_id`]. An old ID must never be reused, because a lost disk may have voted or
+//! acknowledged entries.
 
 mod round;
 
@@ -494,25 +494,29 @@ mod tests {
         let three = || world(&[1, 2, 3], &[], &[]);
         let remove = |member| Change::Remove { member };
         let cases = [
-            (three(), add(3, "x:1"), "member 3 exists"),
-            (three(), add(4, "s2:1"), "s2:1 is member 2's"),
+            (three(), add(3, "x:1"), "scheduler 3 already exists"),
+            (
+                three(),
+                add(4, "s2:1"),
+                "s2:1 is the address of scheduler 2",
+            ),
             (three(), add(0, "x:1"), "between 1 and 65535"),
-            (three(), remove(7), "the members are 1, 2, 3"),
+            (three(), remove(7), "the schedulers are 1, 2, 3"),
             (world(&[1], &[], &[]), remove(1), "the last"),
             (
                 world(&[1, 2, 3], &[], &[3]),
                 remove(2),
-                "2 voting members, of which 2 must answer, but only 1 does (1); silent: 3",
+                "2 of its 2 voters would have to respond, but only 1 does (1); silent: 3",
             ),
             (
                 world(&[1, 2, 3], &[raft_id(9, 4)], &[]),
                 add(5, "x:1"),
-                "member 4 is still joining",
+                "scheduler 4 is still joining",
             ),
             (
                 world(&[1, 2, 3], &[raft_id(9, 4)], &[]),
                 remove(2),
-                "member 4 is still joining",
+                "scheduler 4 is still joining",
             ),
         ];
         for (world, change, words) in cases {

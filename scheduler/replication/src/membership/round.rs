@@ -1,4 +1,4 @@
-//! Measures whether a learner keeps up with the log, before it may become a voter. It never decides who becomes one.
+//! Measures whether a learner keeps up with the log well enough to become a voter. The promotion is decided elsewhere.
 
 /// How far a learner is, measured in rounds as the Raft thesis does (4.2.1): a round brings over what the log held when the round
 /// began. Once a round takes less than an election timeout, the learner is no burden as a voter.

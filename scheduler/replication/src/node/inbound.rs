@@ -1,4 +1,4 @@
-//! Messages from peers: checked before raft-rs sees them, because raft-rs panics on what it thinks impossible.
+//! Validates peer messages before raft-rs sees them, because raft-rs panics on input that it considers impossible.
 
 use raft::eraftpb::{Message, MessageType};
 
@@ -36,7 +36,10 @@ impl<P, R> Node<P, R> {
             term: metadata.term,
         };
         if position.index == 0 || metadata.get_conf_state().voters.is_empty() {
-            return Err(refused(from, "a snapshot of nothing"));
+            return Err(refused(
+                from,
+                "a snapshot without an index or without voters",
+            ));
         }
         self.take(from, message)?;
         let wanted = self.raw.snap().is_some_and(|pending| {
@@ -57,7 +60,7 @@ impl<P, R> Node<P, R> {
             return Err(StepError::Refused(InboundError::Removed { member }));
         }
         if from == self.raw.raft.id {
-            return Err(refused(from, "the sender is this member"));
+            return Err(refused(from, "the sender is this scheduler"));
         }
         if message.term == 0 {
             return Err(refused(from, "a message without a term"));
@@ -82,7 +85,7 @@ impl<P, R> Node<P, R> {
             | MessageType::MsgTransferLeader
             | MessageType::MsgReadIndex
             | MessageType::MsgReadIndexResp => {
-                Err(refused(from, "a message that members do not send"))
+                Err(refused(from, "a message type that schedulers do not send"))
             }
         }
     }
@@ -127,7 +130,10 @@ impl<P, R> Node<P, R> {
                     && !message.reject
                     && message.index > last =>
             {
-                return Err(refused(from, "it acknowledges what was never sent"));
+                return Err(refused(
+                    from,
+                    "an acknowledgement of entries that were never sent",
+                ));
             }
             // The leader speaks only of what this member has acknowledged as durable.
             MessageType::MsgHeartbeat if message.term >= self.term() && message.commit > last => {

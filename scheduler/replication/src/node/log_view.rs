@@ -1,7 +1,7 @@
-//! The log in memory, as raft-rs reads it: everything from the last compaction on.
+//! The in-memory log that raft-rs reads: all entries since the last compaction.
 //!
-//! The store behind it only ever writes. Serving entries and terms from memory cannot fail and never waits for a disk. Its
-//! size is bounded by `max_log_bytes`. Its end may still be on its way to the disk: raft-rs counts what is durable by itself.
+//! The store behind it is only written. Serving entries and terms from memory cannot fail and never waits for a disk. `max_log_bytes`
+//! limits the size. The newest entries may not be on disk yet; raft-rs tracks which entries are durable.
 
 use std::cell::Cell;
 use std::collections::VecDeque;

@@ -1,4 +1,4 @@
-//! Hands raft-rs's log lines to `tracing`, under the target `raft`. Formats nothing that nobody will read.
+//! Forwards the log lines of raft-rs to `tracing` under the target `raft`. Disabled lines are not formatted.
 
 use std::fmt::Write;
 

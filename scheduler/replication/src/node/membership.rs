@@ -1,20 +1,21 @@
-//! Changes of the membership, as the leader carries them out: asked for once, then moved on by themselves at every tick.
+//! Carries out membership changes on the leader. A change is requested once and then advances automatically at every tick.
 //!
-//! The leader looks at the group and does the next step: it leaves a joint configuration, hands over if it does not belong to the new
-//! one, or makes a learner that has caught up a voter. What is left to do is in the log alone, so that any next leader goes on.
+//! The leader takes the next step for the current configuration: it leaves a joint configuration, hands over the leadership if it is not
+//! in the new configuration, or promotes a learner that has caught up. The remaining steps follow from the log, so the next leader can
+//! continue.
 
 use raft::eraftpb::{ConfChangeTransition, ConfChangeV2, ConfState, Message, MessageType};
 use std::collections::BTreeSet;
 
 use super::Node;
-use super::outcome::Changing;
+use super::outcome::ChangeInProgress;
 use crate::error::ChangeError;
 use crate::membership::{Change, Group, Plan, Roster, Round, birth_of, member_of, nodes};
 use crate::store::{BOOTSTRAP_TERM, Position};
 
 impl<P, R> Node<P, R> {
     /// Proposes a change of the membership. Its end is told by [`Node::change_result`].
-    pub fn change(&mut self, change: &Change) -> Result<Changing, ChangeError> {
+    pub fn change(&mut self, change: &Change) -> Result<ChangeInProgress, ChangeError> {
         if !self.is_leader() {
             let leader = self.leader();
             return Err(ChangeError::NotLeader { leader });
@@ -30,13 +31,13 @@ impl<P, R> Node<P, R> {
         let plan = self.group(&conf, |group| group.plan(change, position.index))?;
         let born = plan.born;
         match self.enter(plan) {
-            true => Ok(Changing { position, born }),
+            true => Ok(ChangeInProgress { position, born }),
             false => Err(ChangeError::UnderWay),
         }
     }
 
     /// What became of a change; `None` while it is under way.
-    pub fn change_result(&self, changing: &Changing) -> Option<Result<(), ChangeError>> {
+    pub fn change_result(&self, changing: &ChangeInProgress) -> Option<Result<(), ChangeError>> {
         let Position { index, term } = changing.position;
         let leads = self.is_leader() && self.term() == term;
         if self.applied_index() < index {
@@ -130,7 +131,7 @@ impl<P, R> Node<P, R> {
             } else if let Some(next) = self.successor(None) {
                 tracing::info!(
                     to = member_of(next),
-                    "handing over, because this member leaves"
+                    "handing over the leadership, because this scheduler is being removed"
                 );
                 self.raw.transfer_leader(next);
             }
@@ -150,10 +151,10 @@ impl<P, R> Node<P, R> {
         match self.group(&conf, |group| group.promote(learner)) {
             Ok(plan) => {
                 let member = member_of(learner);
-                tracing::info!(member, "a member has caught up and becomes a voter");
+                tracing::info!(member, "a scheduler has caught up and becomes a voter");
                 self.enter(plan);
             }
-            Err(error) => tracing::debug!(%error, "a learner waits to become a voter"),
+            Err(error) => tracing::debug!(%error, "a learner is waiting to become a voter"),
         }
     }
 
@@ -217,7 +218,7 @@ impl<P, R> Node<P, R> {
         match self.raw.propose_conf_change(Vec::new(), change) {
             Ok(()) => true,
             Err(error) => {
-                tracing::debug!(%error, "a change of the membership was not taken");
+                tracing::debug!(%error, "a membership change was rejected");
                 false
             }
         }

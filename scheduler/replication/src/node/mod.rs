@@ -1,26 +1,27 @@
-//! The step machine around raft-rs's `RawNode`: inputs in, work out. The law of this crate is here.
+//! The step machine around the `RawNode` of raft-rs: it takes inputs and returns work. This module defines the crate's ordering rules.
 //!
-//! No clock, no thread, no socket, no disk: the driver and the simulator feed it ticks, messages and commands, and do what it says
-//! in this order, always:
+//! It uses no clock, thread, socket or disk. The driver and the simulator feed it ticks, messages and commands, and always carry out its
+//! work in this order:
 //!
-//! 1. [`Node::ready`] gives [`Work`]: send its messages (a leader's appends may travel while it writes), write its [`Write`] to the
-//!    store **and sync it**, apply its batches,
-//! 2. [`Node::persisted`] for a write that is durable gives what waited for that: send its messages, apply its batches,
-//! 3. [`Node::applied`] for a batch that is applied.
+//! 1. [`Node::ready`] returns [`Work`]. Send its messages (a leader may send appends while it writes), write its [`Write`] to the store
+//!    **and sync it**, and apply its batches.
+//! 2. [`Node::persisted`], called for a durable write, returns the work that waited for the write. Send its messages and apply its
+//! batches.
+//! 3. Call [`Node::applied`] for each applied batch.
 //!
-//! Writes are written in their order, and batches applied in theirs. Ticks, messages and commands may come at any time between.
+//! Writes must be written in order, and batches applied in order. Ticks, messages and commands may arrive at any time in between.
 //!
-//! Every proposal and every read carries a token of the caller's choice; each comes back exactly once, either with its
-//! committed entry or through [`Node::take_answers`].
+//! Every proposal and every read carries a token that the caller chooses. Each token is returned exactly once, either with its committed
+//! entry or through [`Node::take_answers`].
 
 mod inbound;
+pub(crate) mod log_view;
+pub(crate) mod logging;
 mod membership;
 mod outcome;
 mod proposals;
 mod reads;
 mod work;
-pub(crate) mod log_view;
-pub(crate) mod logging;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -31,21 +32,21 @@ use raft::{Config, ProgressState, RawNode, StateRole};
 use trainyard_planted::{Fault, is_planted};
 
 use crate::error::{ProposeError, TransferError};
-use crate::node::log_view::LogView;
 use crate::membership::{Peer, Roster, Round, member_of};
+use crate::node::log_view::LogView;
 use crate::options::Limits;
 use crate::store::{Position, SnapshotInfo, Stored};
 use reads::Reads;
 use work::Unwritten;
 
-pub use outcome::{Answers, Changing, StepError};
-pub use reads::Question;
-pub use work::{Batch, Committed, End, Outbound, Payload, Work, Write};
+pub use outcome::{Answers, ChangeInProgress, StepError};
+pub use reads::ReadPurpose;
+pub use work::{Batch, BatchEnd, Committed, Outbound, Payload, Work, Write};
 
 /// Ticks that each member gives those before it to win an election.
 const TURN_TICKS: u64 = 2;
 /// Election timeouts after which a leader whose disk hangs hands over: whatever is asked of it waits for that disk.
-const PATIENCE: u64 = 6;
+const DISK_HANG_TIMEOUTS: u64 = 6;
 
 /// Draws an election timeout in ticks from a range; a simulator hands in its own generator.
 pub type Jitter = Box<dyn FnMut(Range<usize>) -> usize + Send>;
@@ -81,7 +82,7 @@ pub enum Role {
 
 /// What a member may do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Part {
+pub enum VotingStatus {
     /// Votes.
     Voter,
     /// Catches up, and votes once it has.
@@ -100,7 +101,7 @@ pub struct MemberProgress {
     /// `HOST:PORT` where it is reached.
     pub address: String,
     /// What it may do.
-    pub part: Part,
+    pub part: VotingStatus,
     /// Highest index known to be on its disk; 0 unless this member leads.
     pub matched: u64,
     /// Whether anything was heard from it within the last election timeout.
@@ -253,14 +254,17 @@ impl<P, R> Node<P, R> {
 
     /// Hands over if this node leads and its disk hangs.
     fn give_way(&mut self) {
-        let patience = PATIENCE * self.election_ticks as u64;
+        let patience = DISK_HANG_TIMEOUTS * self.election_ticks as u64;
         let hangs = |since: u64| self.now.saturating_sub(since) >= patience;
         if self.is_leader()
             && !self.is_transferring()
             && self.disk_since.is_some_and(hangs)
             && let Some(next) = self.successor(None)
         {
-            tracing::warn!(to = member_of(next), "handing over, because the disk hangs");
+            tracing::warn!(
+                to = member_of(next),
+                "handing over the leadership, because the disk hangs"
+            );
             self.raw.transfer_leader(next);
         }
     }
@@ -311,7 +315,7 @@ impl<P, R> Node<P, R> {
         self.stands_at = Some(self.now + TURN_TICKS * voters.len() as u64);
         // An election under way must not be disturbed by a higher term.
         if self.raw.raft.state != StateRole::Candidate {
-            tracing::info!("the leader's process has ended: standing for election");
+            tracing::info!("the leader's process has ended: starting an election");
             self.campaign();
         }
     }
@@ -544,11 +548,11 @@ impl<P, R> Node<P, R> {
                 raft_id: id,
                 address: peer.address.clone(),
                 part: if conf.voters.contains(&id) {
-                    Part::Voter
+                    VotingStatus::Voter
                 } else if conf.voters_outgoing.contains(&id) {
-                    Part::Leaving
+                    VotingStatus::Leaving
                 } else {
-                    Part::Learner
+                    VotingStatus::Learner
                 },
                 matched: progress.map_or(0, |progress| progress.matched),
                 recent_active: active.contains(&id),

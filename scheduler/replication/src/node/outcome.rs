@@ -1,6 +1,7 @@
 //! The results of a node's inputs: peer messages, membership changes, proposals and reads.
 
 use crate::error::{FatalError, InboundError, ProposeError, ReadError};
+use crate::store::Position;
 
 /// What a message from a peer led to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -13,7 +14,7 @@ pub enum StepError {
 
 /// A change that is in the log and not finished yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Changing {
+pub struct ChangeInProgress {
     /// Its entry.
     pub position: Position,
     /// Raft id of the member that it makes, if it makes one.

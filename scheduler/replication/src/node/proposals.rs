@@ -1,8 +1,8 @@
-//! Proposals and reads come in here: many commands become one append.
+//! Accepts proposals and reads, and combines many commands into one append.
 
 use raft::eraftpb::{Entry, Message, MessageType};
 
-use super::{Inflight, Node, Question};
+use super::{Inflight, Node, ReadPurpose};
 use crate::error::{ProposeError, ReadError};
 use crate::membership::member_of;
 
@@ -97,7 +97,7 @@ impl<P, R> Node<P, R> {
     }
 
     /// Asks for a linearizable read, or for a proof of the leadership.
-    pub fn read(&mut self, token: R, question: Question) {
+    pub fn read(&mut self, token: R, question: ReadPurpose) {
         #[cfg(feature = "planted")]
         if trainyard_planted::is_planted(trainyard_planted::Fault::ReadWithoutBarrier)
             && self.is_leader()

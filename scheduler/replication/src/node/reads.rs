@@ -1,8 +1,8 @@
 //! Linearizable reads: many readers share one round of confirmations.
 //!
-//! One round is under way at a time; whoever asks meanwhile goes with the next. A reader may only ride on a round that began
-//! after it asked. raft-rs repeats a round's question with every heartbeat, so a lost message costs time, never an answer;
-//! and every reader has a deadline.
+//! One round runs at a time. A reader may only use a round that started after its request, so readers that arrive during a round wait for
+//! the next one. raft-rs repeats a round's request with every heartbeat, so a lost message only causes a delay. Every reader has a
+//! deadline.
 
 use std::collections::VecDeque;
 
@@ -11,7 +11,7 @@ use crate::error::ReadError;
 
 /// What a read is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Question {
+pub enum ReadPurpose {
     /// The state: answered when everything that was committed is applied here.
     State,
     /// Whether this member leads: answered as soon as a majority says so, however much there is to write or to apply.
@@ -20,7 +20,7 @@ pub enum Question {
 
 struct Reader<R> {
     token: R,
-    question: Question,
+    question: ReadPurpose,
     deadline: u64,
 }
 
@@ -52,7 +52,7 @@ impl<R> Reads<R> {
         }
     }
 
-    pub(super) fn ask(&mut self, token: R, question: Question, now: u64) {
+    pub(super) fn ask(&mut self, token: R, question: ReadPurpose, now: u64) {
         self.waiting.push(Reader {
             token,
             question,
@@ -85,7 +85,8 @@ impl<R> Reads<R> {
         let matches = |round: &Round<R>| context == round.number.to_le_bytes();
         if let Some(mut round) = self.round.take_if(|round| matches(round)) {
             let readers = &mut round.readers;
-            let proven = readers.extract_if(.., |reader| reader.question == Question::Leadership);
+            let proven =
+                readers.extract_if(.., |reader| reader.question == ReadPurpose::Leadership);
             self.answered.extend(proven.map(|reader| (index, reader)));
             self.confirmed.push_back((index, round.readers));
         }

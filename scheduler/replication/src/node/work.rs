@@ -1,7 +1,7 @@
-//! Work that a node hands out: the order of these steps is the law in the module above.
+//! The work that a node returns. The parent module defines the order in which it must be done.
 //!
-//! Work is handed out while earlier work is still under way: a disk that hangs, or a command that takes long, holds up what depends on
-//! it, and neither the clock nor heartbeats.
+//! New work is returned while earlier work is still running. A hung disk or a slow command delays only the work that depends on it, never
+//! ticks or heartbeats.
 
 use bytes::Bytes;
 use protobuf::Message as _;
@@ -12,8 +12,8 @@ use raft::eraftpb::{
 use super::Node;
 use crate::decode;
 use crate::error::ProposeError;
-use crate::node::log_view::cost;
 use crate::membership::Roster;
+use crate::node::log_view::cost;
 use crate::store::{Position, SnapshotInfo};
 
 /// Where a message goes and what it is.
@@ -69,12 +69,12 @@ pub struct Batch<P> {
     /// Commands to apply, in order.
     pub committed: Vec<Committed<P>>,
     /// What to pass to [`Node::applied`] then.
-    pub end: End,
+    pub end: BatchEnd,
 }
 
 /// Up to where a [`Batch`] brings the state machine.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct End {
+pub struct BatchEnd {
     /// The highest index in it.
     pub index: u64,
     /// Bytes of log that it has.
@@ -146,7 +146,7 @@ impl<P, R> Node<P, R> {
             batches.push(Batch {
                 snapshot: snapshot.clone(),
                 committed: committed.filter_map(|entry| self.commit(entry)).collect(),
-                end: End { index, bytes },
+                end: BatchEnd { index, bytes },
             });
         }
         let waits = tells || snapshot.is_some();
@@ -283,7 +283,7 @@ impl<P, R> Node<P, R> {
     }
 
     /// Everything up to there is applied, or restored.
-    pub fn applied(&mut self, end: End) {
+    pub fn applied(&mut self, end: BatchEnd) {
         self.bytes_since_snapshot += end.bytes;
         let covered = |entry: &Entry| entry.index <= end.index;
         while self.membership.front().is_some_and(covered)

@@ -1,8 +1,8 @@
-//! Prepares a member's data directory while the member does not run: fills an empty one with the identity that a running cluster
-//! gave, and set damaged data aside.
+//! Prepares the data directory of a stopped member: initialises an empty directory with the identity that the running members assigned,
+//! or moves damaged data aside.
 //!
-//! Nothing here removes anything. Whatever is cut off halfway leaves a directory that is either still unused or refused at the next
-//! start; it must never leave one that starts empty under an old identity.
+//! Nothing here deletes data. An interrupted operation leaves a directory that is either still unused or refused at the next start. It
+//! must never leave a directory that starts empty under an old identity.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -63,7 +63,7 @@ pub fn set_aside(data_dir: &Path) -> Result<PathBuf, StartError> {
     };
     let fail = |error: std::io::Error| {
         StoreError::io(
-            format!("setting the data in {} aside", data_dir.display()),
+            format!("moving the data in {} aside", data_dir.display()),
             &error,
         )
     };

@@ -1,15 +1,14 @@
-//! The narrow trait behind which a disk stands: an ordered map from keys to values with one call that makes it durable.
+//! The disk abstraction: an ordered key-value map with one call that makes it durable.
 //!
-//! What every disk promises, and what its users may rely on: writes become durable in the order in which they were made (a
-//! crash keeps a prefix of the unsynced ones); after [`Disk::sync`] nothing before it is lost. A disk knows nothing of logs
-//! or snapshots.
+//! Every disk guarantees that writes become durable in the order in which they were made (a crash keeps a prefix of the unsynced writes),
+//! and that no write before a [`Disk::sync`] is lost. A disk knows nothing about logs or snapshots.
 
 use bytes::Bytes;
 
 use crate::error::StoreError;
 
 /// Sees one record of a scan; `false` ends the scan.
-pub type Visit<'a> = dyn FnMut(&[u8], Bytes) -> Result<bool, StoreError> + 'a;
+pub type RecordVisitor<'a> = dyn FnMut(&[u8], Bytes) -> Result<bool, StoreError> + 'a;
 
 /// An ordered map on a disk.
 pub trait Disk: Send + 'static {
@@ -23,7 +22,7 @@ pub trait Disk: Send + 'static {
     fn remove(&mut self, key: &[u8]) -> Result<(), StoreError>;
     /// Calls `visit` for every key with this prefix, in order, until it says `false`. An unreadable record ends the scan
     /// with an error.
-    fn scan(&self, prefix: &[u8], visit: &mut Visit<'_>) -> Result<(), StoreError>;
+    fn scan(&self, prefix: &[u8], visit: &mut RecordVisitor<'_>) -> Result<(), StoreError>;
     /// Makes everything durable, then remembers `mark` beside the map: see [`Disk::mark`].
     fn sync(&mut self, mark: u64) -> Result<(), StoreError>;
     /// The last mark whose sync certainly ended before the disk was opened; 0 if it was never synced. A store whose

@@ -1,9 +1,9 @@
-//! The high-water mark: a small file beside the log that says how far the log certainly reached.
+//! The high-water mark: a small file next to the log that records how far the log has certainly been written.
 //!
-//! The storage engine takes a damaged end of its file for a write that a power cut tore, and drops it silently. The mark tells the
-//! two apart: it is written after a sync, never before, so a log that ends short of it has lost acknowledged data. Writing it
-//! costs microseconds, because it is itself synced only once in a while: after a power cut it may lag, which is safe,
-//! but it never runs ahead. It also carries the fact that a store was ever completed: a vanished log never looks new.
+//! The storage engine treats a damaged end of its file as a write torn by a power cut, and drops it silently. The mark distinguishes the
+//! two cases. It is written only after a sync, so a log that ends before the mark has lost acknowledged data. Writing the mark takes
+//! microseconds, because the mark itself is synced only occasionally: after a power cut it may lag, which is safe, but it is never ahead.
+//! The mark also records that a store was completely created, so a store whose log has vanished never looks new.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;

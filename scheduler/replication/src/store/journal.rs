@@ -1,12 +1,12 @@
-//! The journal: a short file beside the database, which takes small batches before the database does.
+//! The journal: a short file next to the database that makes small batches durable before the database does.
 //!
-//! Each flush of the storage engine wakes all its threads and waits for the disk, before our own sync waits again. A batch in the journal is
-//! one write onto blocks that are there already, and one sync. The database takes it in memory then, and is flushed and synced only once
-//! the journal is long. Whatever it lacks after a crash is put into it anew when it is opened.
+//! Each flush of the storage engine wakes all its threads and waits for the disk, and our own sync then waits again. A batch in the
+//! journal costs one write to existing blocks and one sync. The database then takes the batch in memory, and is flushed and synced only
+//! when the journal is long. Batches that the database is missing after a crash are replayed when it is opened.
 //!
-//! The batches since the last such flush are a pass, which has a name of its own. The database holds the name of the last pass that it has
-//! whole, under [`TAKEN_KEY`]: that one counts no more, however much of it is still in the file. The name is written before anything
-//! that did not go through the journal, so that no old value ever comes back over a new one.
+//! The batches since the last flush form a *pass*, which has a unique name. The database stores the name of its last complete pass under
+//! [`TAKEN_KEY`], and that pass is ignored even if it is still in the file. The name is written before any write that bypasses the
+//! journal, so an old value can never overwrite a newer one.
 
 use std::fs::{File, OpenOptions};
 use std::io::Read as _;

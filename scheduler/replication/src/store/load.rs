@@ -1,4 +1,4 @@
-//! Opens a store: makes a new one, or reads an old one and proves that nothing is missing from it.
+//! Opens a store: creates a new one, or reads an existing one and verifies that nothing is missing.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -125,7 +125,7 @@ impl<D: Disk> LogStore<D> {
         let base = required(&disk, record::BASE_KEY)?;
         let body = record::open(&place, Kind::Base, record::BASE_KEY, &base)?;
         let base = Base::decode(body)
-            .ok_or_else(|| record::damaged(&place, record::BASE_KEY, "it makes no sense"))?;
+            .ok_or_else(|| record::damaged(&place, record::BASE_KEY, "it is malformed"))?;
         let mut replay = Replay::new(&base);
         let torn = read_log(&disk, &base, &mut replay)?;
         let position = Position {
@@ -183,7 +183,7 @@ fn check_owner<D: Disk>(disk: &D, owner: &Owner) -> Result<u64, StartError> {
     let value = required(disk, record::IDENTITY_KEY)?;
     let body = record::open(&place, Kind::Identity, record::IDENTITY_KEY, &value)?;
     let (cluster_id, raft_id) = record::decode_identity(body)
-        .ok_or_else(|| record::damaged(&place, record::IDENTITY_KEY, "it makes no sense"))?;
+        .ok_or_else(|| record::damaged(&place, record::IDENTITY_KEY, "it is malformed"))?;
     let member_id = member_of(raft_id);
     if cluster_id != owner.cluster_id || member_id != owner.member_id {
         return Err(StartError::WrongOwner {
@@ -207,7 +207,7 @@ fn read_log<D: Disk>(disk: &D, base: &Base, replay: &mut Replay) -> Result<Vec<u
     let mut broken = false;
     let scanned = disk.scan(record::LOG_PREFIX, &mut |key, value| {
         let Some(sequence) = record::log_sequence(key) else {
-            return Err(record::damaged(&place, key, "its key makes no sense"));
+            return Err(record::damaged(&place, key, "its key is malformed"));
         };
         if sequence < base.first_sequence {
             return Ok(true);
@@ -223,7 +223,7 @@ fn read_log<D: Disk>(disk: &D, base: &Base, replay: &mut Replay) -> Result<Vec<u
                 expected += 1;
                 replay
                     .fragment(sequence, body, &mut partial)
-                    .ok_or_else(|| record::damaged(&place, key, "it does not fit the log"))?;
+                    .ok_or_else(|| record::damaged(&place, key, "it does not match the log"))?;
             }
             (true, _) if expected <= mark => {
                 let key = Key::log(expected).0;
@@ -353,7 +353,7 @@ impl Replay {
             .as_ref()
             .map_or(truncated.index, |snapshot| snapshot.position.index);
         if applied > last || applied < truncated.index {
-            return Err(broken("its snapshot does not meet the log"));
+            return Err(broken("there is a gap between its snapshot and the log"));
         }
         if hard_state.commit > last {
             let why = format!(

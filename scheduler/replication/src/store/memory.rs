@@ -1,19 +1,18 @@
-//! A disk in memory that fails on demand: it loses its unsynced tail, tears a write, flips a bit, or is full.
+//! An in-memory disk that fails on demand: it can lose its unsynced tail, tear a write, flip a bit, or be full.
 //!
-//! For tests and the simulator. It must behave like the real disk in everything that [`Disk`] promises, and break only what
-//! a real disk may break.
+//! Tests and the simulator use it. It must keep all guarantees of [`Disk`], and fail only in ways that a real disk can.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-use super::disk::{Disk, DiskReader, Visit};
+use super::disk::{Disk, DiskReader, RecordVisitor};
 use crate::error::StoreError;
 
 /// The platter: what survives when a [`MemoryDisk`] is dropped. Clones share it.
 #[derive(Debug, Clone, Default)]
-pub struct Platter(Arc<Mutex<Image>>);
+pub struct DurableImage(Arc<Mutex<Image>>);
 
 #[derive(Debug, Default)]
 struct Image {
@@ -26,7 +25,7 @@ struct Image {
     failing: bool,
 }
 
-impl Platter {
+impl DurableImage {
     /// An empty platter.
     pub fn new() -> Self {
         Self::default()
@@ -125,7 +124,7 @@ fn set(map: &mut BTreeMap<Vec<u8>, Bytes>, key: Vec<u8>, value: Option<Bytes>) {
 /// A disk in memory: see the module.
 #[derive(Debug)]
 pub struct MemoryDisk {
-    platter: Platter,
+    platter: DurableImage,
     mark: u64,
 }
 
@@ -160,7 +159,7 @@ impl Disk for MemoryDisk {
         self.write(key, None)
     }
 
-    fn scan(&self, prefix: &[u8], visit: &mut Visit<'_>) -> Result<(), StoreError> {
+    fn scan(&self, prefix: &[u8], visit: &mut RecordVisitor<'_>) -> Result<(), StoreError> {
         let image = self.platter.lock();
         for (key, value) in image.current.range(prefix.to_vec()..) {
             if !key.starts_with(prefix) || !visit(key, value.clone())? {
@@ -204,7 +203,7 @@ impl Disk for MemoryDisk {
     }
 }
 
-impl DiskReader for Platter {
+impl DiskReader for DurableImage {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         Ok(self.lock().current.get(key).cloned())
     }

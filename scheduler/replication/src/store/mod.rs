@@ -1,35 +1,35 @@
 //! The log store: batches of entries, the hard state and one snapshot, on a [`Disk`].
 //!
-//! The log is a row of records with consecutive sequence numbers. One batch (everything that one turn of the replication thread
-//! persists) is one record, or several when it is large, and counts only when all of it is there; each batch carries the
-//! hard state. The base record says at which sequence number the log starts and which snapshot counts, so that
-//! compaction and the installation of a snapshot are each one small write. What a base leaves behind is removed bit by bit.
+//! The log is a sequence of consecutively numbered records. A batch (everything that one turn of the replication thread persists) is one
+//! record, or several if it is large, and is valid only when complete. Each batch includes the hard state. The base record holds the
+//! log's first sequence number and the current snapshot, so compaction and snapshot installation each take one small write. Obsolete
+//! records are deleted gradually.
 //!
-//! Reading happens once, at the start; entries are served from memory after that. Anything that is missing or wrong up
-//! to the disk's mark is an error which names the record: the store never drops acknowledged data and never starts empty
-//! by itself. An incomplete batch behind the mark is what a power cut leaves, was never acknowledged, and is dropped.
+//! The store is read once, at startup; afterwards entries are served from memory. Any missing or damaged record up to the high-water mark
+//! is an error that names the record: the store never drops acknowledged data and never starts empty automatically. An incomplete batch
+//! after the mark is the result of a power cut, was never acknowledged, and is dropped.
 
+pub mod data_dir;
 mod disk;
+mod high_water;
 mod journal;
 mod load;
 mod memory;
 pub(crate) mod owner;
+mod preallocate;
 pub(crate) mod record;
+pub(crate) mod seed;
 mod sled_disk;
 mod sled_files;
 mod snapshot;
-pub mod data_dir;
-pub(crate) mod seed;
-mod preallocate;
-mod high_water;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use raft::eraftpb::{ConfState, Entry, HardState};
 
-pub use disk::{Disk, DiskReader, Visit};
-pub use memory::{MemoryDisk, Platter};
+pub use disk::{Disk, DiskReader, RecordVisitor};
+pub use memory::{DurableImage, MemoryDisk};
 pub use sled_disk::SledDisk;
 pub(crate) use sled_disk::{mark_of, take_lock};
 pub use snapshot::{SnapshotInfo, SnapshotSource};

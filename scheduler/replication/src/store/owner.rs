@@ -1,7 +1,8 @@
-//! A note beside the database that says whose data directory it is, so that a wrong one can be refused before the database is
-//! opened: opening rearranges its file. The note can only refuse. It must never let anybody in: that is up to the record
-//! inside the database, which is read when the note has no objection, is missing or makes no sense. A note without a database
-//! means that the database was lost: it is never begun anew.
+//! A file next to the database that names the owner of the data directory. It allows a wrong directory to be refused before the database
+//! is opened, because opening modifies the database file.
+//!
+//! The file can only refuse access. Access is granted by the identity record inside the database, which is read when the file matches, is
+//! missing or is malformed. An owner file without a database means that the database was lost, and no new one is created.
 
 use std::path::Path;
 
@@ -54,7 +55,7 @@ fn has_a_store(data_dir: &Path) -> Result<(), StartError> {
     Err(StartError::Store(StoreError::Damaged {
         place: data_dir.display().to_string(),
         record: "the files log/db and high-water".to_owned(),
-        why: "both are missing, though this member has run here".to_owned(),
+        why: "both are missing, although this scheduler has run here before".to_owned(),
     }))
 }
 
@@ -81,23 +82,25 @@ mod tests {
 
     #[test]
     fn only_a_clear_note_of_somebody_else_refuses() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let mine = owner("yard", 1);
-        check(folder.path(), &mine).unwrap();
-        note(folder.path(), &mine).unwrap();
-        let nothing = check(folder.path(), &mine).unwrap_err();
+        check(dir.path(), &mine).unwrap();
+        note(dir.path(), &mine).unwrap();
+        let nothing = check(dir.path(), &mine).unwrap_err();
         assert!(nothing.to_string().contains("rejoin"), "{nothing}");
-        std::fs::create_dir(folder.path().join("log")).unwrap();
-        std::fs::write(folder.path().join("log/db"), "").unwrap();
-        check(folder.path(), &mine).unwrap();
+        std::fs::create_dir(dir.path().join("log")).unwrap();
+        std::fs::write(dir.path().join("log/db"), "").unwrap();
+        check(dir.path(), &mine).unwrap();
         for other in [owner("yard", 2), owner("other", 1)] {
-            let error = check(folder.path(), &other).unwrap_err();
+            let error = check(dir.path(), &other).unwrap_err();
             assert!(
-                error.to_string().contains("member 1 of cluster yard"),
+                error
+                    .to_string()
+                    .contains("scheduler 1 of installation yard"),
                 "{error}"
             );
         }
-        std::fs::write(folder.path().join(NAME), "\0torn").unwrap();
-        check(folder.path(), &owner("other", 9)).unwrap();
+        std::fs::write(dir.path().join(NAME), "\0torn").unwrap();
+        check(dir.path(), &owner("other", 9)).unwrap();
     }
 }

@@ -1,7 +1,8 @@
-//! Room on the disk, taken before it is needed: the log's file owns the blocks behind its end into which it grows.
+//! Reserves disk space in advance: the log file owns the blocks past its end into which it will grow.
 //!
-//! The storage engine writes while it opens, and a write that ends halfway for lack of room is the worst start there is. So a store is opened,
-//! and a piece of the log written, only once the file has blocks for all that this may write. Nobody else can take them away meanwhile.
+//! The storage engine writes while it opens, and a write that fails halfway on a full disk is the worst way to start. A store is
+//! therefore opened, and a part of the log is written, only after the file has blocks for everything that the operation may write. No
+//! other process can take those blocks.
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
@@ -22,7 +23,10 @@ const TAKEN: u64 = 16 * MIB;
 /// Sees to it that the file has blocks for everything up to its end and [`NEEDED`] bytes behind it. `place` is for the error.
 pub(super) fn ensure(file: &File, place: &Path) -> Result<(), StoreError> {
     let fail = |error: &std::io::Error| {
-        StoreError::io(format!("making room in {}", place.display()), error)
+        StoreError::io(
+            format!("reserving disk space in {}", place.display()),
+            error,
+        )
     };
     let metadata = file.metadata().map_err(|error| fail(&error))?;
     let has = metadata.blocks() * 512;

@@ -1,8 +1,8 @@
-//! The bytes of a stored record: format version, kind, checksum, body; and how a batch of entries is laid out.
+//! The encoding of a stored record, and the layout of a batch of entries.
 //!
-//! Every value is `format (1) | kind (1) | crc32 (4) | body`, and stays under [`MAX_VALUE`]. The checksum covers the key as
-//! well, so that a value at the wrong place counts as damaged. All integers are little-endian; keys are big-endian, so
-//! that they sort. Nothing here touches a disk.
+//! Every value is `format (1) | kind (1) | crc32 (4) | body` and is smaller than [`MAX_VALUE`]. The checksum also covers the key, so a
+//! value under the wrong key is detected as damaged. Integers are little-endian; keys are big-endian so that they sort. This module does
+//! no I/O.
 
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState};
 
@@ -141,7 +141,7 @@ pub(crate) fn open<'a>(
     value: &'a [u8],
 ) -> Result<&'a [u8], StoreError> {
     if value.len() < HEADER {
-        return Err(damaged(place, key, "it is cut short"));
+        return Err(damaged(place, key, "it is truncated"));
     }
     let stored = u32::from_le_bytes([value[2], value[3], value[4], value[5]]);
     if stored != checksum(key, value) {
@@ -156,7 +156,7 @@ pub(crate) fn open<'a>(
         });
     }
     if value[1] != kind as u8 {
-        return Err(damaged(place, key, "it is of another kind"));
+        return Err(damaged(place, key, "it has the wrong record type"));
     }
     Ok(&value[HEADER..])
 }

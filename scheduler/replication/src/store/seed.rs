@@ -1,7 +1,7 @@
-//! Makes the data of a member whose group begins with a given state instead of an empty one.
+//! Creates the data of a member whose installation starts from a given state instead of an empty one.
 //!
-//! Every member of the group must be given the same state and index: to consensus it looks as if each had installed the same
-//! snapshot. It must never touch data that is there.
+//! Every member must get the same state and index, so that to Raft they all appear to have installed the same snapshot. Existing data
+//! must never be modified.
 
 use bytes::Bytes;
 use raft::eraftpb::{ConfState, HardState};
@@ -60,7 +60,7 @@ fn open_unused(options: &Options, index: u64) -> Result<(SledDisk, Owner), Start
     if index <= BOOTSTRAP_INDEX {
         return Err(StartError::Invalid {
             field: "index",
-            why: format!("{index} must be above {BOOTSTRAP_INDEX}, where a new log begins"),
+            why: format!("{index} must be above {BOOTSTRAP_INDEX}, the first index of a new log"),
         });
     }
     let owner = Owner {
@@ -72,7 +72,7 @@ fn open_unused(options: &Options, index: u64) -> Result<(SledDisk, Owner), Start
         return Err(StartError::Invalid {
             field: "data_dir",
             why: format!(
-                "{} holds the data of a member already; name a new directory",
+                "{} already contains a scheduler's data; specify a new directory",
                 options.data_dir.display()
             ),
         });

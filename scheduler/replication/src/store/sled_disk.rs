@@ -1,12 +1,12 @@
-//! The real disk: a sled database and our own sync.
+//! The real disk: a sled database with our own sync.
 //!
-//! sled's `flush` calls `sync_file_range`, which survives a killed process but not a power cut, so after it we `fdatasync` a
-//! descriptor of our own on sled's one data file. sled does not know of that, and takes what it has flushed for safe: once a segment of its
-//! file is behind it, it writes over places whose content is there anew. So no segment may pass without a sync: however much is written
-//! in one batch, it is synced in pieces. Values under 30 KiB and a large segment keep every page, up to a full leaf of such values,
-//! inside the data file: nothing must ever appear under `blobs/`.
+//! sled's `flush` calls `sync_file_range`, which survives a killed process but not a power cut, so we then call `fdatasync` on our own
+//! descriptor of sled's single data file. sled is unaware of this and treats flushed data as safe: after it finishes a segment, it
+//! overwrites older locations whose content that segment replaces. Every segment must therefore be synced, and a large batch is synced in
+//! parts. Values under 30 KiB and a large segment size keep every page, up to a full leaf of such values, inside the data file: nothing
+//! may ever appear under `blobs/`.
 //!
-//! Where the [journal](super::journal) may be used, small batches wait for that alone.
+//! When the [journal](super::journal) is enabled, small batches wait only for the journal.
 
 use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File, OpenOptions};
@@ -20,9 +20,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use nix::fcntl::{Flock, FlockArg};
 
-use super::disk::{Disk, DiskReader, Visit};
-use super::journal::{self, Change, Journal, Pass};
+use super::disk::{Disk, DiskReader, RecordVisitor};
 use super::high_water::MarkFile;
+use super::journal::{self, Change, Journal, Pass};
 use super::{preallocate, sled_files};
 use crate::error::{StartError, StoreError, is_full};
 
@@ -170,7 +170,7 @@ impl SledDisk {
             match Journal::open(&self.directory.join("log").join(journal::NAME)) {
                 Ok(journal) => self.journal = Some(journal),
                 Err(error) => {
-                    tracing::warn!(%error, "cannot make a journal, so that small writes take longer");
+                    tracing::warn!(%error, "cannot create a journal, so small writes will be slower");
                     self.may_journal = Arc::default();
                 }
             }
@@ -243,7 +243,9 @@ fn make_directory(path: &Path) -> Result<(), StoreError> {
         .recursive(true)
         .mode(0o700)
         .create(path)
-        .map_err(|error| StoreError::io(format!("making the directory {}", path.display()), &error))
+        .map_err(|error| {
+            StoreError::io(format!("creating the directory {}", path.display()), &error)
+        })
 }
 
 /// Opens the mark, or makes it when there is no database either. One without the other is damage, and must still look like it
@@ -253,7 +255,7 @@ fn open_mark(data_dir: &Path, had_data: bool) -> Result<MarkFile, StoreError> {
     let damaged = |missing: &str, present: &str| StoreError::Damaged {
         place: data_dir.display().to_string(),
         record: format!("the file {missing}"),
-        why: format!("it is missing, though {present} is there"),
+        why: format!("it is missing, although {present} exists"),
     };
     match MarkFile::open(&path)? {
         None if had_data => Err(damaged("high-water", "log/db")),
@@ -298,7 +300,7 @@ pub(crate) fn take_lock(data_dir: &Path) -> Result<Flock<File>, StartError> {
             let mut pid = String::new();
             let _ = file.read_to_string(&mut pid);
             let holder = match pid.trim().parse::<u32>() {
-                Ok(pid) if pid == std::process::id() => "this very process".to_owned(),
+                Ok(pid) if pid == std::process::id() => "this process".to_owned(),
                 Ok(pid) => format!("process {pid}"),
                 Err(_) => "another process".to_owned(),
             };
@@ -330,7 +332,7 @@ fn open_sled(data_dir: &Path, data: &File, mark: u64) -> Result<sled::Db, StoreE
             return Err(StoreError::io(format!("opening {}", log.display()), &error));
         }
         Ok(Err(error)) => error.to_string(),
-        Err(_) => "the storage engine gave up on it".to_owned(),
+        Err(_) => "the storage engine could not read it".to_owned(),
     };
     Err(StoreError::Damaged {
         place: log.display().to_string(),
@@ -395,7 +397,7 @@ impl Disk for SledDisk {
         })
     }
 
-    fn scan(&self, prefix: &[u8], visit: &mut Visit<'_>) -> Result<(), StoreError> {
+    fn scan(&self, prefix: &[u8], visit: &mut RecordVisitor<'_>) -> Result<(), StoreError> {
         let waiting = self.waiting.iter();
         let waiting: BTreeMap<&[u8], Option<&[u8]>> = waiting
             .filter(|change| change.key.starts_with(prefix))

@@ -1,7 +1,7 @@
-//! The files of a sled database: made fit for it before it opens them, and durable after.
+//! Prepares the files of a sled database before sled opens them, and makes them durable afterwards.
 //!
-//! sled reads the newest file that is called `snap.*`, and takes one that it could not finish, for lack of power or room, for damage. It also
-//! builds on whatever it reads, though that may only be in memory yet.
+//! sled reads the newest file named `snap.*`, and treats a file left incomplete by a power cut or a full disk as corruption. It also
+//! builds on the data that it reads, even if that data is only in memory so far.
 
 use std::fs::{File, OpenOptions};
 use std::path::{Path, PathBuf};

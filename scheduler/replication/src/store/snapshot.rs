@@ -1,6 +1,6 @@
-//! Snapshots in the store: written chunk by chunk beside the log, made to count by one base record, read chunk by chunk.
+//! Snapshots in the store. A snapshot is written in chunks next to the log, activated by one base record, and read in chunks.
 //!
-//! A snapshot that was not finished leaves only garbage. A snapshot that somebody still reads is not removed.
+//! An unfinished snapshot leaves only garbage. A snapshot is not deleted while it is being read.
 
 use std::sync::Arc;
 
@@ -148,7 +148,7 @@ impl<D: Disk> LogStore<D> {
             return Err(StoreError::Damaged {
                 place: source.place.clone(),
                 record: format!("snapshot {}", expected.number),
-                why: "length or checksum of the whole do not match".to_owned(),
+                why: "its total length or checksum does not match".to_owned(),
             });
         }
         Ok(Some(bytes))

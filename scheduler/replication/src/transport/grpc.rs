@@ -1,8 +1,7 @@
-//! The transport over gRPC: one long-lived stream and one bounded queue per peer.
+//! The gRPC transport: one long-lived stream and one bounded queue per peer.
 //!
-//! A task per peer keeps its stream open, with a growing pause between attempts. While a peer is away its messages are dropped
-//! and it is reported; raft-rs sends anew what is still needed. Snapshots go by a call of their own, so that they never stand
-//! in the way of heartbeats.
+//! One task per peer keeps the stream open and reconnects with backoff. While a peer is unreachable, its messages are dropped and the
+//! peer is reported; raft-rs resends what is still needed. Snapshots use a separate RPC, so they never delay heartbeats.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
@@ -184,8 +183,8 @@ async fn keep_open(peer: Peer, messages: Messages, reports: Reports) {
         let broken = match exchange(&peer, &messages).await {
             // The queue's other end is gone, and with it the member.
             Ok(()) if messages.closed() => return,
-            Ok(()) => Broken::Lost("the peer ended the stream".to_owned()),
-            Err(Broken::Removed) => return reports.removed(),
+            Ok(()) => StreamFailure::Lost("the peer ended the stream".to_owned()),
+            Err(StreamFailure::Removed) => return reports.removed(),
             Err(broken) => broken,
         };
         if begun.elapsed() > LONGEST_PAUSE {
@@ -193,13 +192,13 @@ async fn keep_open(peer: Peer, messages: Messages, reports: Reports) {
             lost = false;
         }
         let member = member_of(peer.raft_id);
-        tracing::debug!(member, address = %peer.address, %broken, "no stream to a member");
+        tracing::debug!(member, address = %peer.address, %broken, "no stream to another scheduler");
         messages.discard();
         reports.unreachable(peer.raft_id);
         match broken {
-            Broken::Lost(_) if !std::mem::replace(&mut lost, true) => continue,
-            Broken::Refused if std::mem::take(&mut lost) => reports.gone(peer.raft_id),
-            Broken::Lost(_) | Broken::Refused | Broken::Removed => {}
+            StreamFailure::Lost(_) if !std::mem::replace(&mut lost, true) => continue,
+            StreamFailure::Refused if std::mem::take(&mut lost) => reports.gone(peer.raft_id),
+            StreamFailure::Lost(_) | StreamFailure::Refused | StreamFailure::Removed => {}
         }
         // Spread, so that members that lost each other do not meet in step.
         tokio::time::sleep(pause.mul_f64(0.5 + fastrand::f64())).await;
@@ -209,12 +208,12 @@ async fn keep_open(peer: Peer, messages: Messages, reports: Reports) {
 
 /// Why there is no stream.
 #[derive(Debug, thiserror::Error)]
-enum Broken {
+enum StreamFailure {
     /// The peer's host refused the connection: nobody listens there.
     #[error("the connection was refused")]
     Refused,
     /// This member does not belong to the cluster any more.
-    #[error("this member was removed")]
+    #[error("this scheduler was removed")]
     Removed,
     /// Anything else: the stream may have been open.
     #[error("{0}")]
@@ -222,16 +221,16 @@ enum Broken {
 }
 
 /// One stream, on a connection of its own: whatever was wrong with the last one is gone with it.
-async fn exchange(peer: &Peer, messages: &Messages) -> Result<(), Broken> {
-    let channel = (messages.dialer.dial)(peer).map_err(Broken::Lost)?;
+async fn exchange(peer: &Peer, messages: &Messages) -> Result<(), StreamFailure> {
+    let channel = (messages.dialer.dial)(peer).map_err(StreamFailure::Lost)?;
     match PeerServiceClient::new(channel)
         .exchange(messages.clone())
         .await
     {
         Ok(_) => Ok(()),
-        Err(status) if status.code() == tonic::Code::NotFound => Err(Broken::Removed),
-        Err(status) if is_refused(&status) => Err(Broken::Refused),
-        Err(status) => Err(Broken::Lost(describe(&status))),
+        Err(status) if status.code() == tonic::Code::NotFound => Err(StreamFailure::Removed),
+        Err(status) if is_refused(&status) => Err(StreamFailure::Refused),
+        Err(status) => Err(StreamFailure::Lost(describe(&status))),
     }
 }
 

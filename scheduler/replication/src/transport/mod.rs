@@ -1,14 +1,14 @@
-//! The transport of messages to peers: a narrow trait, and its form over gRPC.
+//! The transport of messages to peers: a small trait and its gRPC implementation.
 //!
-//! A transport may lose, delay and repeat messages, but must not invent or change them. It never makes the replication thread
-//! wait: what does not fit into its bounded queues is dropped and reported.
+//! A transport may lose, delay and repeat messages, but must not invent or modify them. It never blocks the replication thread: messages
+//! that do not fit into its bounded queues are dropped and reported.
 
 mod dialer;
 mod grpc;
-mod server;
 pub(crate) mod peer_directory;
 mod receive_snapshot;
 mod send_snapshot;
+mod server;
 
 use std::sync::Weak;
 

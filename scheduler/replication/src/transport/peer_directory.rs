@@ -1,7 +1,7 @@
-//! The peers that a member's transport can reach: everybody in its log, and those that introduced themselves before the log knew them.
+//! The peers that a member's transport can reach: all members in its log, and peers that connected before the log listed them.
 //!
-//! A member that was away may meet a leader that joined meanwhile. It must answer before it can learn from that leader's log who it is.
-//! Nothing here decides who belongs to the group.
+//! A member that was offline may meet a leader that joined in the meantime, and must respond before it can learn about that leader from
+//! the log. This module does not decide who is a member.
 
 use crate::membership::{MAX_VOTERS, Peer};
 use crate::node::Node;

@@ -1,7 +1,7 @@
-//! Receives a snapshot piece by piece, checks it, and keeps what has arrived for a while when the transfer breaks.
+//! Receives a snapshot in chunks, verifies it, and keeps the received part for a while if the transfer is interrupted.
 //!
-//! One snapshot at a time takes memory here, never more than the limit on its size. What is kept counts for exactly the snapshot
-//! that it belongs to; any other replaces it.
+//! Only one snapshot is held in memory at a time, up to the size limit. A partial snapshot is valid only for the same snapshot; any other
+//! snapshot replaces it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,19 +21,20 @@ const KEPT: Duration = Duration::from_secs(300);
 
 /// Which snapshot it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Identity {
+struct SnapshotId {
     index: u64,
     term: u64,
     total_bytes: u64,
     crc32: u32,
 }
 
-impl Identity {
+impl SnapshotId {
     fn of(header: &SnapshotHeader) -> Result<Self, Status> {
-        let message = decode::parse::<Message>(&header.message)
-            .map_err(|error| Status::invalid_argument(format!("the announcement: {error}")))?;
+        let message = decode::parse::<Message>(&header.message).map_err(|error| {
+            Status::invalid_argument(format!("the snapshot header is invalid: {error}"))
+        })?;
         let metadata = message.get_snapshot().get_metadata();
-        Ok(Identity {
+        Ok(SnapshotId {
             index: metadata.index,
             term: metadata.term,
             total_bytes: header.total_bytes,
@@ -43,8 +44,8 @@ impl Identity {
 }
 
 #[derive(Debug)]
-struct Part {
-    identity: Identity,
+struct PartialSnapshot {
+    identity: SnapshotId,
     data: BytesMut,
     /// Counts transfers, so that a part that was continued is not dropped for its old age.
     transfer: u64,
@@ -52,18 +53,18 @@ struct Part {
 
 /// The place for one snapshot: see the module.
 #[derive(Debug, Default, Clone)]
-pub(super) struct Taking(Arc<Mutex<Option<Part>>>);
+pub(super) struct SnapshotReceiver(Arc<Mutex<Option<PartialSnapshot>>>);
 
 /// The right to fill the place. When it is dropped before the end, the part stays for a while.
-pub(super) struct Turn {
-    place: Taking,
-    part: OwnedMutexGuard<Option<Part>>,
+pub(super) struct ReceiveGuard {
+    place: SnapshotReceiver,
+    part: OwnedMutexGuard<Option<PartialSnapshot>>,
 }
 
-impl Taking {
+impl SnapshotReceiver {
     /// Bytes of this snapshot that are there already.
     pub(super) fn progress(&self, header: &SnapshotHeader) -> Result<u64, Status> {
-        let identity = Identity::of(header)?;
+        let identity = SnapshotId::of(header)?;
         let part = self.0.try_lock().map_err(|_| busy())?;
         Ok(part
             .as_ref()
@@ -72,8 +73,12 @@ impl Taking {
     }
 
     /// Takes the place for this snapshot.
-    pub(super) fn begin(&self, header: &SnapshotHeader, offset: u64) -> Result<Turn, Status> {
-        let identity = Identity::of(header)?;
+    pub(super) fn begin(
+        &self,
+        header: &SnapshotHeader,
+        offset: u64,
+    ) -> Result<ReceiveGuard, Status> {
+        let identity = SnapshotId::of(header)?;
         let mut place = self.0.clone().try_lock_owned().map_err(|_| busy())?;
         let transfer = place.as_ref().map_or(0, |part| part.transfer) + 1;
         let known = place
@@ -85,19 +90,19 @@ impl Taking {
             || BytesMut::with_capacity(header.total_bytes.min(FIRST_BYTES) as usize),
             |part| part.data,
         );
-        *place = Some(Part {
+        *place = Some(PartialSnapshot {
             identity,
             data,
             transfer,
         });
-        Ok(Turn {
+        Ok(ReceiveGuard {
             place: self.clone(),
             part: place,
         })
     }
 }
 
-impl Turn {
+impl ReceiveGuard {
     /// Takes the rest of the snapshot. After an error what was good so far stays for the next transfer.
     pub(super) async fn receive(
         mut self,
@@ -114,14 +119,14 @@ impl Turn {
 
     fn add(&mut self, chunk: &SnapshotChunk) -> Result<(), Status> {
         let Some(part) = self.part.as_mut() else {
-            return Err(broken("it is gone"));
+            return Err(broken("the received part was discarded"));
         };
         let there = part.data.len() as u64;
         if chunk.offset != there || chunk.data.len() > MAX_CHUNK_BYTES {
-            return Err(broken("a gap between its pieces"));
+            return Err(broken("there is a gap between its chunks"));
         }
         if crc32fast::hash(&chunk.data) != chunk.crc32 {
-            return Err(broken("a piece's checksum does not match"));
+            return Err(broken("a chunk's checksum does not match"));
         }
         if there + chunk.data.len() as u64 > part.identity.total_bytes {
             return Err(broken("it is longer than announced"));
@@ -131,7 +136,7 @@ impl Turn {
     }
 
     fn finish(&mut self) -> Result<Bytes, Status> {
-        let complete = |part: &Part| part.data.len() as u64 == part.identity.total_bytes;
+        let complete = |part: &PartialSnapshot| part.data.len() as u64 == part.identity.total_bytes;
         if !self.part.as_ref().is_some_and(complete) {
             return Err(broken("it ends too early"));
         }
@@ -144,7 +149,7 @@ impl Turn {
     }
 }
 
-impl Drop for Turn {
+impl Drop for ReceiveGuard {
     fn drop(&mut self) {
         let Some(transfer) = self.part.as_ref().map(|part| part.transfer) else {
             return;
@@ -168,7 +173,7 @@ impl Drop for Turn {
 }
 
 fn busy() -> Status {
-    Status::resource_exhausted("another snapshot is on its way here")
+    Status::resource_exhausted("this scheduler is already receiving another snapshot")
 }
 
 fn broken(what: &str) -> Status {

@@ -1,7 +1,7 @@
-//! Sends one snapshot to a peer, and goes on where a broken transfer ended.
+//! Sends one snapshot to a peer, and resumes an interrupted transfer.
 //!
-//! Pieces are read from the store only as fast as the peer takes them. While transfers get further, however slowly, they are
-//! continued; the peer must not be told of a newer snapshot meanwhile, or it would begin anew each time.
+//! Chunks are read from the store only as fast as the peer accepts them. A transfer continues as long as it makes progress, however
+//! slowly. The peer must not be offered a newer snapshot in the meantime, or it would start again each time.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 const ANSWER: Duration = Duration::from_secs(10);
 
 /// Why an attempt ended.
-struct Broken {
+struct TransferFailure {
     why: String,
     /// Another attempt may succeed.
     again: bool,
@@ -68,7 +68,7 @@ pub(super) async fn send(
             member = member_of(peer.raft_id),
             offset,
             why = broken.why,
-            "a snapshot's transfer broke; it goes on"
+            "a snapshot transfer was interrupted; resuming"
         );
         tokio::time::sleep(pause.mul_f64(0.5 + fastrand::f64())).await;
         pause = (pause * 2).min(LONGEST_PAUSE);
@@ -81,10 +81,10 @@ async fn attempt(
     peer: &Peer,
     header: &SnapshotHeader,
     source: SnapshotSource,
-) -> (u64, Result<(), Broken>) {
+) -> (u64, Result<(), TransferFailure>) {
     let channel = match (dialer.dial)(peer) {
         Ok(channel) => channel,
-        Err(why) => return (0, Err(Broken { why, again: false })),
+        Err(why) => return (0, Err(TransferFailure { why, again: false })),
     };
     let mut client = PeerServiceClient::new(channel);
     let asked = tokio::time::timeout(ANSWER, client.resume_snapshot(header.clone())).await;
@@ -94,8 +94,8 @@ async fn attempt(
         Ok(Err(status)) if status.code() == Code::Unimplemented => 0,
         Ok(Err(status)) => return (0, Err(broken(&status))),
         Err(_) => {
-            let why = format!("no answer within {} s", ANSWER.as_secs());
-            return (0, Err(Broken { why, again: true }));
+            let why = format!("no response within {} s", ANSWER.as_secs());
+            return (0, Err(TransferFailure { why, again: true }));
         }
     };
     let (chunks, receiver) = mpsc::channel(CHUNKS_AHEAD);
@@ -108,20 +108,20 @@ async fn attempt(
     let call = client.install_snapshot(ReceiverStream::new(receiver));
     let called = match tokio::time::timeout(deadline, call).await {
         Ok(called) => called.map(drop).map_err(|status| broken(&status)),
-        Err(_) => Err(Broken {
-            why: format!("not taken within {} s", deadline.as_secs()),
+        Err(_) => Err(TransferFailure {
+            why: format!("not accepted within {} s", deadline.as_secs()),
             again: true,
         }),
     };
     let sent = match reader.await {
-        Ok(Err(why)) => Err(Broken { why, again: false }),
+        Ok(Err(why)) => Err(TransferFailure { why, again: false }),
         Ok(Ok(())) | Err(_) => called,
     };
     (offset, sent)
 }
 
 /// What the peer refuses it will refuse again; anything else may be the network's doing.
-fn broken(status: &tonic::Status) -> Broken {
+fn broken(status: &tonic::Status) -> TransferFailure {
     let again = !matches!(
         status.code(),
         Code::FailedPrecondition
@@ -130,7 +130,7 @@ fn broken(status: &tonic::Status) -> Broken {
             | Code::Unauthenticated
             | Code::Unimplemented
     );
-    Broken {
+    TransferFailure {
         why: describe(status),
         again,
     }

@@ -1,9 +1,9 @@
-//! The server side of the peer protocol, to be mounted by the daemon.
+//! The server side of the peer protocol, which the daemon mounts.
 //!
-//! It checks that a call is meant for this cluster and this member, puts snapshots together, and hands everything to the
-//! replication thread, whose pace it passes on to the caller. A member that was removed is told so. That the
-//! caller is a member at all, the daemon checks by its certificate before a call gets here; which member, this server checks if the
-//! daemon says so with [`CallerMember`].
+//! It checks that a request is meant for this installation and this member, assembles snapshots, and passes everything to the replication
+//! thread, whose backpressure reaches the caller. A removed member is informed of its removal. The daemon verifies by certificate that
+//! the caller is a member before a request gets here. This server also verifies which member it is, if the daemon supplies
+//! [`CallerMember`].
 
 use tonic::{Request, Response, Status, Streaming};
 use trainyard_proto::v1::peer_service_server::{PeerService, PeerServiceServer};
@@ -12,9 +12,9 @@ use trainyard_proto::v1::{
     SnapshotChunk, SnapshotHeader,
 };
 
-use super::receive_snapshot::Taking;
-use crate::error::{ChangeError, InboundError};
+use super::receive_snapshot::SnapshotReceiver;
 use crate::driver::inbox::Inbound;
+use crate::error::{ChangeError, InboundError};
 use crate::membership::{Change, member_of};
 use crate::options::{Options, Release};
 
@@ -36,7 +36,7 @@ pub struct PeerServer {
     cluster_id: String,
     inbound: Inbound,
     may_join: Box<dyn Fn() -> Result<(), String> + Send + Sync>,
-    taking: Taking,
+    taking: SnapshotReceiver,
 }
 
 impl PeerServer {
@@ -55,7 +55,7 @@ impl PeerServer {
             cluster_id: options.cluster_id.clone(),
             inbound,
             may_join: Box::new(may_join),
-            taking: Taking::default(),
+            taking: SnapshotReceiver::default(),
         })
         .max_decoding_message_size(2 * largest + ENVELOPE_BYTES)
     }
@@ -70,7 +70,7 @@ impl PeerServer {
         let wrong = |what: String| Err(Status::failed_precondition(what));
         if cluster_id != self.cluster_id {
             return wrong(format!(
-                "this scheduler belongs to cluster {}, the caller to {cluster_id}: check the members' addresses",
+                "this scheduler belongs to installation {}, but the caller belongs to {cluster_id}: check the schedulers' addresses",
                 self.cluster_id
             ));
         }
@@ -84,14 +84,14 @@ impl PeerServer {
         let own = self.inbound.raft_id();
         if member_of(to) != member_of(own) {
             return wrong(format!(
-                "this is member {}, the caller means {}: check the members' addresses",
+                "this is scheduler {}, but the request is for scheduler {}: check the schedulers' addresses",
                 member_of(own),
                 member_of(to)
             ));
         }
         if to != own {
             return wrong(format!(
-                "member {} has another disk than the caller thinks: it will hear of it",
+                "scheduler {} has a different disk than the caller expects; the caller will learn of the change",
                 member_of(own)
             ));
         }
@@ -147,7 +147,7 @@ impl PeerService for PeerServer {
         let caller = request.extensions().get::<CallerMember>().copied();
         let mut stream = request.into_inner();
         let Some(mut first) = stream.message().await? else {
-            return Err(Status::invalid_argument("a snapshot without a first piece"));
+            return Err(Status::invalid_argument("a snapshot without a first chunk"));
         };
         let Some(header) = first.header.take() else {
             return Err(Status::invalid_argument("a snapshot without a header"));
@@ -188,7 +188,7 @@ impl PeerService for PeerServer {
         } = request.into_inner();
         if cluster_id != self.cluster_id {
             return Err(Status::failed_precondition(format!(
-                "this scheduler belongs to cluster {}, the caller to {cluster_id}",
+                "this scheduler belongs to installation {}, but the caller belongs to {cluster_id}",
                 self.cluster_id
             )));
         }
@@ -230,7 +230,7 @@ impl PeerService for PeerServer {
 fn check_caller(caller: Option<CallerMember>, member: u64) -> Result<(), Status> {
     match caller {
         Some(CallerMember(id)) if id != member => Err(Status::permission_denied(format!(
-            "the certificate is member {id}'s, the message says {member}"
+            "the certificate is for scheduler {id}, but the message is from scheduler {member}"
         ))),
         _ => Ok(()),
     }

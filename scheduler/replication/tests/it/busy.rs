@@ -1,7 +1,7 @@
 //! Members that are at work: a disk that hangs, commands that take long. The clock and the peers go on meanwhile.
 
 use trainyard_replication::engine::SnapshotPolicy;
-use trainyard_replication::node::Question;
+use trainyard_replication::node::ReadPurpose;
 
 use crate::common::{Cluster, MEMBERS};
 
@@ -28,7 +28,7 @@ fn a_disk_that_hangs_for_a_second_or_two_costs_no_leadership() {
             cluster.run(2 * SECOND);
             let waits = hanging.contains(&leader);
             assert_eq!(cluster.proposals.contains_key(&token), !waits);
-            let proof = cluster.ask(leader, Question::Leadership);
+            let proof = cluster.ask(leader, ReadPurpose::Leadership);
             cluster.deliver();
             assert!(cluster.reads[&proof].is_ok(), "it leads, and can prove it");
             cluster.hanging.clear();

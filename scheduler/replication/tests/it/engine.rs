@@ -546,7 +546,7 @@ fn a_member_that_forgot_what_it_acknowledged_stops() {
     cluster.engines.remove(&follower);
     cluster
         .platters
-        .insert(follower, trainyard_replication::store::Platter::new());
+        .insert(follower, trainyard_replication::store::DurableImage::new());
     cluster.start(follower);
     let mut fatal = None;
     for _ in 0..10 {

@@ -11,7 +11,7 @@ use trainyard_replication::decode;
 use trainyard_replication::engine::{Engine, Outbox, SnapshotPolicy};
 use trainyard_replication::node::{Node, NodeConfig};
 use trainyard_replication::store::{
-    Disk, DiskReader, LogStore, MemoryDisk, Platter, SnapshotSource, Visit,
+    Disk, DiskReader, DurableImage, LogStore, MemoryDisk, RecordVisitor, SnapshotSource,
 };
 use trainyard_replication::{AppliedEntry, Encode, Limits, StateMachine, StoreError};
 
@@ -56,7 +56,7 @@ impl Disk for RecordingDisk {
         self.disk.remove(key)
     }
 
-    fn scan(&self, prefix: &[u8], visit: &mut Visit<'_>) -> Result<(), StoreError> {
+    fn scan(&self, prefix: &[u8], visit: &mut RecordVisitor<'_>) -> Result<(), StoreError> {
         self.disk.scan(prefix, visit)
     }
 
@@ -132,7 +132,7 @@ impl Watched {
     fn new(id: u64) -> Self {
         let steps = Steps::default();
         let disk = RecordingDisk {
-            disk: Platter::new().open(),
+            disk: DurableImage::new().open(),
             steps: steps.clone(),
         };
         let (store, stored) = LogStore::open(disk, &owner(id), &MEMBERS).unwrap();

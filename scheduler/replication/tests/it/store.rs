@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use raft::eraftpb::{ConfState, Entry, HardState};
 use trainyard_replication::store::{
-    Disk, LogStore, MemoryDisk, Owner, Platter, Position, SledDisk, SnapshotInfo, Stored,
+    Disk, DurableImage, LogStore, MemoryDisk, Owner, Position, SledDisk, SnapshotInfo, Stored,
 };
 use trainyard_replication::{Peer, Roster, StartError, StoreError, raft_id};
 
@@ -52,7 +52,7 @@ fn info(index: u64, term: u64) -> SnapshotInfo {
     }
 }
 
-fn open_memory(platter: &Platter) -> Result<(LogStore<MemoryDisk>, Stored), StartError> {
+fn open_memory(platter: &DurableImage) -> Result<(LogStore<MemoryDisk>, Stored), StartError> {
     LogStore::open(platter.open(), &owner(), &VOTERS)
 }
 
@@ -158,7 +158,7 @@ fn story<D: Disk>(open: &dyn Fn() -> Result<(LogStore<D>, Stored), StartError>) 
 
 #[test]
 fn everything_survives_on_the_memory_disk() {
-    let platter = Platter::new();
+    let platter = DurableImage::new();
     story(&|| open_memory(&platter));
     let chunks = platter.keys().iter().filter(|key| key[0] == b's').count();
     assert_eq!(chunks, 1, "old snapshots are removed");
@@ -253,7 +253,7 @@ fn compaction_gives_space_back() {
 
 #[test]
 fn another_cluster_or_member_is_refused_by_name() {
-    let platter = Platter::new();
+    let platter = DurableImage::new();
     open_memory(&platter).unwrap();
     let other = Owner {
         cluster_id: "other".into(),
@@ -262,7 +262,12 @@ fn another_cluster_or_member_is_refused_by_name() {
     let error = LogStore::open(platter.open(), &other, &VOTERS).unwrap_err();
     let text = error.to_string();
     assert!(matches!(error, StartError::WrongOwner { .. }));
-    for part in ["cluster yard", "member 2", "cluster other", "data_dir"] {
+    for part in [
+        "installation yard",
+        "scheduler 2",
+        "installation other",
+        "data_dir",
+    ] {
         assert!(text.contains(part), "{text}");
     }
     let other = Owner {
@@ -289,11 +294,14 @@ fn a_directory_in_use_is_refused() {
     let _held = open_sled(directory.path()).unwrap();
     let error = open_sled(directory.path()).unwrap_err();
     assert!(matches!(error, StartError::InUse { .. }), "{error}");
-    assert!(error.to_string().contains("this very process"), "{error}");
+    assert!(
+        error.to_string().contains("in use by this process"),
+        "{error}"
+    );
 }
 
 /// A store with three batches of one record each: sequences 2, 3 and 4 behind the first base's batch.
-fn three_batches(platter: &Platter) {
+fn three_batches(platter: &DurableImage) {
     let (mut store, _) = open_memory(platter).unwrap();
     for first in [2, 12, 22] {
         store
@@ -320,7 +328,7 @@ fn damaged_record(result: Result<(LogStore<MemoryDisk>, Stored), StartError>) ->
 fn every_flipped_bit_is_found_and_named() {
     for sequence in 1..=4 {
         for byte in [0, 1, 3, 6, 7, 40] {
-            let platter = Platter::new();
+            let platter = DurableImage::new();
             three_batches(&platter);
             assert!(platter.flip(&log_key(sequence), byte));
             let record = damaged_record(open_memory(&platter));
@@ -328,7 +336,7 @@ fn every_flipped_bit_is_found_and_named() {
         }
     }
     for (key, name) in [("i", "the identity record"), ("b", "the base record")] {
-        let platter = Platter::new();
+        let platter = DurableImage::new();
         three_batches(&platter);
         assert!(platter.flip(key.as_bytes(), 9));
         assert_eq!(damaged_record(open_memory(&platter)), name);
@@ -340,7 +348,7 @@ fn every_flipped_bit_is_found_and_named() {
 #[test]
 fn every_lost_record_is_found_and_named_even_the_last() {
     for sequence in 1..=4 {
-        let platter = Platter::new();
+        let platter = DurableImage::new();
         three_batches(&platter);
         assert!(platter.lose(&log_key(sequence)));
         let record = damaged_record(open_memory(&platter));
@@ -350,7 +358,7 @@ fn every_lost_record_is_found_and_named_even_the_last() {
 
 #[test]
 fn a_damaged_snapshot_is_found() {
-    let platter = Platter::new();
+    let platter = DurableImage::new();
     three_batches(&platter);
     let (mut store, _) = open_memory(&platter).unwrap();
     store.begin_snapshot(info(20, 2), vec![3; 100_000].into());
@@ -374,7 +382,7 @@ fn a_damaged_snapshot_is_found() {
 fn an_unsynced_tail_is_dropped_and_a_synced_one_never() {
     for keep in 0..6 {
         for torn in [false, true] {
-            let platter = Platter::new();
+            let platter = DurableImage::new();
             three_batches(&platter);
             let (mut store, _) = open_memory(&platter).unwrap();
             // One batch of several records that was never synced.
@@ -411,7 +419,7 @@ fn a_snapshot_counts_wholly_or_not_at_all() {
     for keep_log in [false, true] {
         for keep in 0..5 {
             for torn in [false, true] {
-                let platter = Platter::new();
+                let platter = DurableImage::new();
                 three_batches(&platter);
                 let (mut store, before) = open_memory(&platter).unwrap();
                 let index = if keep_log { 20 } else { 100 };
@@ -442,7 +450,7 @@ fn a_snapshot_counts_wholly_or_not_at_all() {
 #[test]
 fn a_store_whose_making_was_cut_off_is_made_again() {
     for keep in 0..3 {
-        let platter = Platter::new();
+        let platter = DurableImage::new();
         platter.set_failing(true);
         open_memory(&platter).unwrap_err();
         platter.crash(keep, true);
@@ -530,7 +538,7 @@ fn a_vanished_file_never_looks_like_a_new_member() {
 
 #[test]
 fn a_member_that_joins_keeps_its_identity_and_where_the_others_are() {
-    let platter = Platter::new();
+    let platter = DurableImage::new();
     let id = raft_id(70, 2);
     let mut roster = Roster::founders([(1, "s1:1".to_owned()), (3, "s3:1".to_owned())]);
     roster.extend([Peer {
@@ -545,6 +553,6 @@ fn a_member_that_joins_keeps_its_identity_and_where_the_others_are() {
     assert_eq!((stored.raft_id, stored.roster), (id, roster));
     assert!(stored.conf_state.voters.is_empty(), "it has no vote yet");
     // An empty disk of one that nobody listed stays empty.
-    let empty = LogStore::open(Platter::new().open(), &owner(), &[]).map(|_| ());
+    let empty = LogStore::open(DurableImage::new().open(), &owner(), &[]).map(|_| ());
     assert!(matches!(empty, Err(StartError::Empty { .. })), "{empty:?}");
 }

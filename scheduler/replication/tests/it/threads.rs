@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use tonic::transport::Endpoint;
 use trainyard_replication::transport::GrpcTransport;
 use trainyard_replication::{
-    AppliedEntry, Encode, Limits, Member, Options, Peer, ProposeError, ReadError, Replication, Run,
-    StateMachine, TransferError,
+    AppliedEntry, Encode, Limits, Member, Options, Peer, ProposeError, ReadError, Replication,
+    RunState, StateMachine, TransferError,
 };
 
 use crate::rig::{Kind, Rig, Shared, until};
@@ -250,7 +250,7 @@ async fn a_single_member_leads_at_once_and_refuses_what_is_too_much() {
         }
     }
     assert!(refused > 0, "a full queue refuses");
-    assert_eq!(handle.status().borrow().run, Run::Running);
+    assert_eq!(handle.status().borrow().run, RunState::Running);
     let ended = handle.clone();
     handle.stop().await;
     assert_eq!(ended.ended().await, None);
@@ -305,12 +305,12 @@ async fn strangers_are_refused() {
     let address = &rig.members[0].address;
     let status = ask(address, batch("other", 1)).await;
     assert_eq!(status.code(), tonic::Code::FailedPrecondition);
-    assert!(status.message().contains("cluster yard"), "{status}");
+    assert!(status.message().contains("installation yard"), "{status}");
     let status = ask(address, batch("yard", 3)).await;
-    assert!(status.message().contains("this is member 1"), "{status}");
+    assert!(status.message().contains("this is scheduler 1"), "{status}");
     let other_disk = trainyard_replication::raft_id(5, 1);
     let status = ask(address, batch("yard", other_disk)).await;
-    assert!(status.message().contains("another disk"), "{status}");
+    assert!(status.message().contains("a different disk"), "{status}");
     // One that was removed hears of it, whatever it knows of the others.
     rig.insist("an entry after which nobody joined").await;
     let mut removed = batch("yard", other_disk);

@@ -11,7 +11,7 @@ use trainyard_replication::decode;
 use trainyard_replication::engine::{Engine, Outbox, SnapshotPolicy};
 use trainyard_replication::node::{Node, NodeConfig};
 use trainyard_replication::store::{
-    Disk, LogStore, MemoryDisk, Owner, Platter, SledDisk, SnapshotSource, Stored,
+    Disk, DurableImage, LogStore, MemoryDisk, Owner, SledDisk, SnapshotSource, Stored,
 };
 use trainyard_replication::{AppliedEntry, Encode, Limits, StartError, StateMachine};
 
@@ -284,7 +284,7 @@ pub(crate) fn catching_up(path: &Path, seed: u64, rounds: usize, shape: Shape) {
     let mut random = fastrand::Rng::with_seed(seed);
     let mut members: BTreeMap<u64, Box<dyn Member>> = BTreeMap::new();
     for id in [1, 3] {
-        let disk: MemoryDisk = Platter::new().open();
+        let disk: MemoryDisk = DurableImage::new().open();
         let (store, stored) = LogStore::open(disk, &owner(id), &ALL).unwrap();
         members.insert(id, Box::new(start(store, stored, shape, false)));
     }

@@ -1,7 +1,7 @@
-//! `init` and `issue`: the authority, the certificates and the configuration files of an installation.
+//! `init --out` and `issue`: create the certificate authority, the certificates and the configuration files of an installation.
 //!
-//! `init` writes everything into a directory beside the target and renames it in one step, so that a half-made
-//! installation never looks like a whole one. Neither ever overwrites a key.
+//! `init` writes everything to a directory next to the target and renames it in one step, so an incomplete installation never looks
+//! complete. Neither command overwrites a key.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -24,16 +24,16 @@ const LOCAL_AUTHORITY: &str = "/etc/trainyard/scheduler/tls";
 /// Arguments of `init`.
 #[derive(Debug, Args)]
 pub struct InitArgs {
-    /// Directory to make; it must not exist or be empty
+    /// Directory to create; it must be empty or not exist
     #[arg(long, value_name = "DIR")]
     pub out: PathBuf,
-    /// A scheduler and the address where everyone reaches it; once for each member
+    /// A scheduler's ID and the address at which other hosts reach it; repeat for each scheduler
     #[arg(long = "member", value_name = "ID=HOST:PORT", required = true, value_parser = parse_member)]
     pub members: Vec<(u64, String)>,
     /// A node that will run an agent; may be repeated
     #[arg(long = "node", value_name = "NAME")]
     pub nodes: Vec<String>,
-    /// A person or program that will use the command or the API; may be repeated
+    /// A user or program that will use the CLI or the API; may be repeated
     #[arg(long = "client", value_name = "NAME")]
     pub clients: Vec<String>,
 }
@@ -41,34 +41,34 @@ pub struct InitArgs {
 /// Arguments of `issue`.
 #[derive(Debug, Args)]
 pub struct IssueArgs {
-    /// Directory of the authority: ca.pem and ca.key
+    /// Directory of the certificate authority, with ca.pem and ca.key
     #[arg(long, value_name = "DIR", default_value = LOCAL_AUTHORITY)]
     pub authority: PathBuf,
-    /// Whom the certificate is for
+    /// Subject of the certificate
     #[command(flatten)]
     pub subject: Subject,
-    /// Directory to make; it must not exist or be empty
+    /// Directory to create; it must be empty or not exist
     #[arg(long, value_name = "DIR")]
     pub out: PathBuf,
-    /// Where a new scheduler will be reached; writes its configuration file, which needs --scheduler as well
+    /// Address of a new scheduler; also writes its configuration file, which requires --scheduler
     #[arg(long, value_name = "HOST:PORT", requires = "member")]
     pub address: Option<String>,
-    /// A scheduler that runs, for the configuration file; may be repeated
+    /// Address of a running scheduler, for the configuration file; may be repeated
     #[arg(long = "scheduler", value_name = "HOST:PORT")]
     pub schedulers: Vec<String>,
 }
 
-/// Whom a certificate is for: exactly one.
+/// The subject of a certificate: exactly one of these.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 pub struct Subject {
-    /// A scheduler
+    /// Issue the certificate for the scheduler with this ID
     #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..=MAX_MEMBER_ID))]
     pub member: Option<u64>,
-    /// A node
+    /// Issue the certificate for this node
     #[arg(long, value_name = "NAME")]
     pub node: Option<String>,
-    /// A person or program
+    /// Issue the certificate for this user or program
     #[arg(long, value_name = "NAME")]
     pub client: Option<String>,
 }
@@ -88,7 +88,7 @@ pub enum InitError {
         source: std::io::Error,
     },
     /// The data of a member cannot be made.
-    #[error("the data of member {member}: {source}")]
+    #[error("the data of scheduler {member}: {source}")]
     Data {
         /// The member.
         member: u64,
@@ -112,7 +112,7 @@ pub(crate) fn parse_member(text: &str) -> Result<(u64, String), String> {
         .ok()
         .filter(|id| (1..=MAX_MEMBER_ID).contains(id))
         .ok_or_else(|| {
-            format!("{id:?} is not an id; ids are whole numbers from 1 to {MAX_MEMBER_ID}")
+            format!("{id:?} is not an ID; IDs are integers from 1 to {MAX_MEMBER_ID}")
         })?;
     check_address(address)?;
     Ok((id, address.to_owned()))
@@ -134,7 +134,10 @@ pub fn create(
     let parent = args.out.parent().filter(|p| !p.as_os_str().is_empty());
     let parent = parent.unwrap_or_else(|| Path::new("."));
     let name = args.out.file_name().ok_or_else(|| {
-        InitError::Usage(format!("--out: {} names no directory", args.out.display()))
+        InitError::Usage(format!(
+            "--out: {} is not a directory name",
+            args.out.display()
+        ))
     })?;
     check_free(&args.out)?;
     make_dir(parent)?;
@@ -142,7 +145,7 @@ pub fn create(
     partial_name.push(name);
     partial_name.push(format!(".{}.partial", std::process::id()));
     let partial = parent.join(partial_name);
-    make_private_dir(&partial)?;
+    create_private_dir(&partial)?;
     let made = fill(args, site, &partial).and_then(|cluster_id| {
         furnish(&partial, &cluster_id)?;
         fs::rename(&partial, &args.out).map_err(|source| InitError::Write {
@@ -166,13 +169,13 @@ fn check_init(args: &InitArgs) -> Result<(), InitError> {
             .any(|(other, at)| other == id || at == address)
         {
             return Err(InitError::Usage(format!(
-                "--member {id}={address}: each member needs an id and an address of its own"
+                "--member {id}={address}: each scheduler needs its own ID and its own address"
             )));
         }
     }
     if args.members.len() > 9 {
         return Err(InitError::Usage(format!(
-            "--member: at most 9 members; {} were given",
+            "--member: at most 9 schedulers are allowed; {} were given",
             args.members.len()
         )));
     }
@@ -214,11 +217,11 @@ pub(crate) fn new_authority(site: Option<&Site>) -> Result<Authority, InitError>
 fn fill(args: &InitArgs, site: Option<&Site>, out: &Path) -> Result<String, InitError> {
     let authority = new_authority(site)?;
     let addresses: Vec<String> = args.members.iter().map(|(_, a)| a.clone()).collect();
-    let authority_dir = make_private_dir(&out.join("authority"))?;
+    let authority_dir = create_private_dir(&out.join("authority"))?;
     authority.save(&authority_dir)?;
     let secrets = secrets_key(&authority_dir)?;
     for (id, _) in &args.members {
-        let dir = make_private_dir(&out.join("members").join(id.to_string()))?;
+        let dir = create_private_dir(&out.join("members").join(id.to_string()))?;
         save_identity(&authority, &Role::Member(*id), &dir)?;
         write_key(&dir.join("tls").join(KEY_FILE), &secrets)?;
         authority.save_key(&dir.join("tls"))?;
@@ -228,12 +231,12 @@ fn fill(args: &InitArgs, site: Option<&Site>, out: &Path) -> Result<String, Init
         )?;
     }
     for node in &args.nodes {
-        let dir = make_private_dir(&out.join("nodes").join(node))?;
+        let dir = create_private_dir(&out.join("nodes").join(node))?;
         save_identity(&authority, &Role::Node(node.clone()), &dir)?;
         write(&dir.join("agent.toml"), &agent_toml(node, &addresses))?;
     }
     for client in &args.clients {
-        let dir = make_private_dir(&out.join("clients").join(client))?;
+        let dir = create_private_dir(&out.join("clients").join(client))?;
         save_identity(&authority, &Role::Client(client.clone()), &dir)?;
         write(&dir.join("config.toml"), &client_toml(&addresses))?;
     }
@@ -249,7 +252,7 @@ pub fn issue(args: &IssueArgs) -> Result<(), InitError> {
         check_address(address).map_err(|e| InitError::Usage(format!("--address: {e}")))?;
         if args.schedulers.is_empty() {
             return Err(InitError::Usage(
-                "--address: the new scheduler must know one that runs: add --scheduler HOST:PORT"
+                "--address: the new scheduler needs the address of a running scheduler: add --scheduler HOST:PORT"
                     .into(),
             ));
         }
@@ -276,18 +279,19 @@ pub fn issue(args: &IssueArgs) -> Result<(), InitError> {
         }
         (None, None, None) => {
             return Err(InitError::Usage(
-                "say whom the certificate is for: --member, --node or --client".into(),
+                "specify the subject of the certificate with --member, --node or --client".into(),
             ));
         }
     };
     check_free(&args.out)?;
     if args.authority == Path::new(LOCAL_AUTHORITY) && !args.authority.exists() {
         return Err(InitError::Usage(format!(
-            "{LOCAL_AUTHORITY} cannot be read: run this as root on a scheduler's host, or name the authority's directory with --authority"
+            "{LOCAL_AUTHORITY} cannot be read: run this command as root on a scheduler's host, or specify the certificate authority's \
+             directory with --authority"
         )));
     }
     let authority = Authority::load(&args.authority)?;
-    make_private_dir(&args.out)?;
+    create_private_dir(&args.out)?;
     save_identity(&authority, &role, &args.out)?;
     if subject.member.is_some() {
         let secrets = secrets_key(&args.authority)?;
@@ -314,7 +318,7 @@ pub fn issue(args: &IssueArgs) -> Result<(), InitError> {
 fn secrets_key(authority: &Path) -> Result<String, InitError> {
     let path = authority.join(KEY_FILE);
     if path.exists() {
-        return Ok(read_key(&path, "make the directory readable for you")?);
+        return Ok(read_key(&path, "make the directory readable by your user")?);
     }
     let key = new_key().map_err(|source| InitError::Write {
         path: path.clone(),
@@ -342,7 +346,7 @@ pub(crate) fn save_identity(
     role: &Role,
     dir: &Path,
 ) -> Result<(), InitError> {
-    let tls = make_private_dir(&dir.join("tls"))?;
+    let tls = create_private_dir(&dir.join("tls"))?;
     authority.issue(role)?.save(&tls)?;
     Ok(())
 }
@@ -402,8 +406,8 @@ fn summary(args: &InitArgs) -> String {
     }
     let _ = write!(
         text,
-        "  authority: keep it offline; `trainyard-scheduler issue --authority {out}/authority` makes further certificates, and its {KEY_FILE} \
-         is needed to restore a backup"
+        "  authority: keep it offline; `trainyard-scheduler issue --authority {out}/authority` issues more certificates, and its \
+         {KEY_FILE} is needed to restore a backup"
     );
     text
 }
@@ -413,7 +417,7 @@ fn check_free(out: &Path) -> Result<(), InitError> {
         Ok(mut entries) => match entries.next() {
             None => Ok(()),
             Some(_) => Err(InitError::Usage(format!(
-                "--out: {} is not empty; name a new directory, so that no key is overwritten",
+                "--out: {} is not empty; specify a new directory, so that no key is overwritten",
                 out.display()
             ))),
         },
@@ -433,7 +437,7 @@ fn make_dir(path: &Path) -> Result<(), InitError> {
 }
 
 /// Makes a directory that only its owner can enter.
-pub(crate) fn make_private_dir(path: &Path) -> Result<PathBuf, InitError> {
+pub(crate) fn create_private_dir(path: &Path) -> Result<PathBuf, InitError> {
     use std::os::unix::fs::DirBuilderExt as _;
     fs::DirBuilder::new()
         .recursive(true)

@@ -1,6 +1,6 @@
-//! Carries a scheduler's settings to another host: to a scheduler that joins, and through a backup to one that is restored.
+//! Copies a scheduler's settings to another host: to a joining scheduler, or through a backup to a restored scheduler.
 //!
-//! The result always loads on the new host. Every setting that had to be changed or left out is reported in a note.
+//! The result always loads on the new host. Every setting that had to be changed or omitted is reported in a note.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -105,7 +105,7 @@ pub fn install(
             let copy = format!("tls/{section}-{key}.pem");
             write_key(&dir.join(&copy), text)?;
             notes.push(format!(
-                "{section}.{key} now names a copy of the file, {copy}"
+                "{section}.{key} now refers to a copy of the file, {copy}"
             ));
             values.insert(key.to_owned(), copy.into());
         } else {
@@ -138,7 +138,8 @@ pub fn keep_in_force(table: &mut Table, dir: &Path, in_force: &SiteSettings) -> 
     let mut notes = Vec::new();
     for (key, in_file, value) in differing(&of_file(&config), in_force) {
         notes.push(format!(
-            "{key} is {value}, as was in force, although the file of the scheduler that wrote the backup had {in_file}"
+            "{key} is set to {value}, the value that was in force, although the configuration file of the scheduler that wrote the \
+             backup had {in_file}"
         ));
         if !matches!(key, "lease_ms" | "fence_ms") {
             let value = value.parse().map_or(Value::String(value), Value::Integer);

@@ -1,7 +1,7 @@
-//! `init` without `--out`, and `join`: set this host up as the first scheduler of a group, or as a further one.
+//! `init` without `--out`, and `join`: set up this host as the first scheduler of an installation, or as an additional one.
 //!
-//! The files go where the unit expects them, and the unit is started. `init` prints what further schedulers and the hosts that run jobs have
-//! to type. Neither ever overwrites a key.
+//! The files are written where the systemd unit expects them, and the unit is started. `init` prints the commands to run on further
+//! schedulers and on nodes. Neither command overwrites a key.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ use trainyard_shared::client::join::{self, JoinError, client_toml, list, what_to
 use trainyard_shared::outln;
 use trainyard_shared::tls::{Authority, JoinToken, Role, Site, write_key};
 
-use crate::admin::init::{InitError, make_private_dir, new_authority, save_identity, write};
+use crate::admin::init::{InitError, create_private_dir, new_authority, save_identity, write};
 use crate::admin::settings_transfer::{self, ADMINISTRATOR};
 use crate::config::{check_address, listen_at};
 use crate::leader::loops::FIRST_TOKENS;
@@ -38,13 +38,13 @@ const FIRST_HOSTS: u32 = 1000;
 /// Schedulers that it is for: five are more than enough.
 const FIRST_MEMBERS: u32 = 4;
 
-/// Where this scheduler is and listens.
+/// The address and the directory of this scheduler.
 #[derive(Debug, Args)]
-pub struct Place {
-    /// Address where everybody reaches this scheduler [default: the host's name, port 7400]
+pub struct HostArgs {
+    /// Address at which other hosts reach this scheduler [default: the host's name, port 7400]
     #[arg(long, value_name = "HOST:PORT")]
     pub listen: Option<String>,
-    /// Directory for its files
+    /// Directory for the scheduler's files
     #[arg(long, value_name = "DIR", default_value = DIR)]
     pub dir: PathBuf,
 }
@@ -52,10 +52,10 @@ pub struct Place {
 /// Arguments of `join`.
 #[derive(Debug, Args)]
 pub struct JoinArgs {
-    /// A scheduler that runs; may be repeated
+    /// Address of a running scheduler; may be repeated
     #[arg(long = "scheduler", value_name = "HOST:PORT", required = true)]
     schedulers: Vec<String>,
-    /// Join token, as `trainyard-scheduler init` and `trainyard member token create` print it
+    /// Join token, as printed by `trainyard-scheduler init` or `trainyard member token create`
     #[arg(
         long,
         value_name = "TOKEN",
@@ -64,10 +64,10 @@ pub struct JoinArgs {
     )]
     token: JoinToken,
     #[command(flatten)]
-    place: Place,
+    place: HostArgs,
 }
 
-impl Place {
+impl HostArgs {
     /// Where everybody reaches the scheduler.
     pub(crate) fn address(&self) -> Result<String, InitError> {
         let address = match &self.listen {
@@ -97,8 +97,8 @@ impl Place {
             return Ok(());
         }
         Err(InitError::Usage(format!(
-            "this host has a scheduler, or had one: to replace it, stop it, move {} away, and run this command again; or name another \
-             directory with --dir",
+            "this host has a scheduler, or had one: to replace it, stop it, move {} away, and run this command again; or specify \
+             another directory with --dir",
             in_the_way.join(" and ")
         )))
     }
@@ -129,7 +129,7 @@ impl Place {
     /// Starts the unit, or says what to type instead.
     pub(crate) fn start(&self) -> String {
         if self.is_default() && join::start_unit(UNIT) {
-            return format!("{UNIT} runs, and starts with this host");
+            return format!("{UNIT} is running, and starts at boot");
         }
         let file = self.dir.join("scheduler.toml");
         format!(
@@ -143,11 +143,11 @@ impl Place {
 ///
 /// # Errors
 /// There is a scheduler already, or the files cannot be written.
-pub fn found(place: &Place, site: Option<&Site>) -> Result<(), InitError> {
+pub fn init_host(place: &HostArgs, site: Option<&Site>) -> Result<(), InitError> {
     let address = place.address()?;
     place.check_free()?;
     let authority = new_authority(site)?;
-    make_private_dir(&place.dir)?;
+    create_private_dir(&place.dir)?;
     let tls = place.dir.join("tls");
     save_identity(&authority, &Role::Member(1), &place.dir)?;
     authority.save_key(&tls)?;
@@ -157,7 +157,7 @@ pub fn found(place: &Place, site: Option<&Site>) -> Result<(), InitError> {
     let (members, kept) = first_token(&authority, JoinTokenKind::Member, FIRST_MEMBERS)?;
     first.extend(kept.encode_length_delimited_to_vec());
     std::fs::write(tls.join(FIRST_TOKENS), first).map_err(unwritable(&tls))?;
-    let client = make_client(
+    let client = create_client_files(
         place,
         &authority,
         ADMINISTRATOR,
@@ -170,12 +170,10 @@ pub fn found(place: &Place, site: Option<&Site>) -> Result<(), InitError> {
     // The last one: a scheduler that is half made does not start.
     write(&place.dir.join("scheduler.toml"), &settings)?;
     outln!(
-        "made {}; {}\n{client}\n{}\n\n\
-         further schedulers, as root on each host (three go on without one of them):\n  \
-         trainyard-scheduler join --scheduler {address} --token {}\n\
-         hosts that run jobs, as root on each:\n  \
-         trainyard-agent join --scheduler {address} --token {}\n\n\
-         Both lines can be used for 24 hours; `trainyard member token create` and `trainyard node token create` make others.",
+        "created {}; {}\n{client}\n{}\n\nTo add schedulers, run this as root on each host (three schedulers tolerate the loss of \
+         one):\n  trainyard-scheduler join --scheduler {address} --token {}\nTo add hosts that run jobs, run this as root on each \
+         host:\n  trainyard-agent join --scheduler {address} --token {}\n\nBoth tokens are valid for 24 hours; `trainyard member token \
+         create` and `trainyard node token create` create new ones.",
         place.dir.display(),
         place.start(),
         what_to_keep(&tls.join(KEY_FILE).display().to_string()),
@@ -216,8 +214,8 @@ fn first_token(
 }
 
 /// Makes the files of an administrator: where the command looks for them, unless somebody's are there. Returns a sentence that says where.
-pub(crate) fn make_client(
-    place: &Place,
+pub(crate) fn create_client_files(
+    place: &HostArgs,
     authority: &Authority,
     name: &str,
     schedulers: &[String],
@@ -225,11 +223,11 @@ pub(crate) fn make_client(
     let home = ConfigFile::default_path().filter(|path| place.is_default() && !path.exists());
     let file = home.unwrap_or_else(|| place.dir.join("client/config.toml"));
     let dir = file.parent().unwrap_or(&place.dir);
-    make_private_dir(dir)?;
+    create_private_dir(dir)?;
     save_identity(authority, &Role::Client(name.to_owned()), dir)?;
     write(&file, &client_toml(schedulers))?;
     Ok(format!(
-        "the command `trainyard` acts as the administrator {name} with {}",
+        "the `trainyard` command acts as the administrator {name}, using {}",
         file.display()
     ))
 }
@@ -247,7 +245,8 @@ pub async fn join(args: &JoinArgs) -> Result<(), InitError> {
         address: address.clone(),
         ..JoinGroupRequest::default()
     };
-    let say = |why: &str| eprintln!("waiting, since one scheduler joins at a time: {why}");
+    let say =
+        |why: &str| eprintln!("waiting, because only one scheduler can join at a time: {why}");
     let joined = join::join_in_turn(&args.schedulers, &args.token, &tls, request, say).await;
     let (_, answer) = joined.map_err(|error| match error {
         JoinError::Tls(error) => InitError::Tls(error),
@@ -274,14 +273,13 @@ pub async fn join(args: &JoinArgs) -> Result<(), InitError> {
     let (mut table, notes) = settings_transfer::install(&copied, &place.dir, &listen_at(&address))?;
     table.entry("restrict_local_metrics").or_insert(true.into());
     let all = [others.as_slice(), std::slice::from_ref(&address)].concat();
-    let client = make_client(place, &authority, &copied.administrator, &all)?;
+    let client = create_client_files(place, &authority, &copied.administrator, &all)?;
     let head = place.settings(id, &address);
     let settings = format!("{head}join = {}\n{table}", list(&others));
     // It may contain tokens.
     write_key(&place.dir.join("scheduler.toml"), &settings)?;
     outln!(
-        "this host is scheduler {id} at {address}; {}\nit votes as soon as it has caught up: `trainyard member list` shows how far it is\n\
-         {client}",
+        "this host is scheduler {id} at {address}; {}\nit votes as soon as it has caught up: `trainyard member list` shows the progress\n{client}",
         place.start()
     );
     for note in notes {
@@ -313,25 +311,25 @@ mod tests {
     #[test]
     fn what_init_makes_is_a_whole_scheduler_and_is_never_overwritten() {
         let dir = tempfile::tempdir().unwrap();
-        let place = Place {
+        let place = HostArgs {
             listen: Some("127.0.0.1:7411".into()),
             dir: dir.path().join("scheduler"),
         };
-        found(&place, None).unwrap();
+        init_host(&place, None).unwrap();
         let file = place.dir.join("scheduler.toml");
         let config = Config::load(&file, &Overrides::default()).unwrap();
         assert_eq!(config.members[0].address, "127.0.0.1:7411");
         assert!(Authority::load(&config.tls_dir).is_ok(), "it can issue");
         let client = ConfigFile::load(&place.dir.join("client/config.toml")).unwrap();
         assert!(client.client_config().is_ok());
-        let again = found(&place, None).unwrap_err().to_string();
+        let again = init_host(&place, None).unwrap_err().to_string();
         assert!(again.contains("this host has a scheduler"), "{again}");
     }
 
     #[test]
     fn the_data_of_an_earlier_scheduler_is_in_the_way() {
         let dir = tempfile::tempdir().unwrap();
-        let place = Place {
+        let place = HostArgs {
             listen: None,
             dir: dir.path().to_owned(),
         };

@@ -1,7 +1,7 @@
-//! API tokens: makes their values, and finds out whose one is.
+//! Creates and checks API tokens.
 //!
-//! A value is `ty_ID_SECRET`. The state knows the id and the hash of the whole; 160 random bits cannot be guessed, so that a fast hash is
-//! enough. A value must never reach the log, the state or an error.
+//! A token has the form `ty_ID_SECRET`. The state stores the ID and a hash of the whole value. The 160 random bits cannot be guessed, so
+//! a fast hash is sufficient. A token's value must never appear in the log, the state or an error.
 
 use std::net::IpAddr;
 
@@ -15,7 +15,7 @@ use trainyard_proto::store::v1::Caller;
 
 use crate::context::Context;
 use crate::replica::peers;
-use crate::rpc::backpressure::Demand;
+use crate::rpc::backpressure::RequestClass;
 use crate::rpc::status;
 
 /// What every value begins with, so that people and scanners of repositories know one when they see it.
@@ -45,7 +45,7 @@ impl NewToken {
         let mut random = [0; ID_LEN + SECRET_LEN];
         SystemRandom::new()
             .fill(&mut random)
-            .map_err(|_| status::internal("the system gives no random bytes"))?;
+            .map_err(|_| status::internal("the operating system returned no random bytes"))?;
         let (id, secret) = random.split_at(ID_LEN);
         let id = match request_id {
             "" => letters(id),
@@ -79,12 +79,12 @@ fn id_of(value: &str) -> Option<&str> {
 
 /// The API token behind a call that lasts, without its value.
 #[derive(Debug)]
-pub struct ShownToken {
+pub struct PresentedToken {
     id: String,
     hash: Vec<u8>,
 }
 
-impl ShownToken {
+impl PresentedToken {
     /// Keeps what is needed to check this value again.
     pub fn new(value: &str) -> Self {
         Self {
@@ -130,11 +130,11 @@ pub async fn sign_in(
         let status = status::unauthenticated(why);
         let what = ("SignIn", token.unwrap_or_default());
         let now = context.clock.now();
-        context.notes.note(now, &caller, what, Err(&status));
+        context.audit.note(now, &caller, what, Err(&status));
         status
     };
     let Some(id) = id_of(value) else {
-        let why = "this is no API token: one is written ty_ID_SECRET and has 48 characters; copy the whole value";
+        let why = "this is not an API token: a token has the form ty_ID_SECRET and 48 characters; copy the whole value";
         return Err(refused(None, why.to_owned()));
     };
     let hash = hash(value);
@@ -146,7 +146,9 @@ pub async fn sign_in(
     let mut found = look();
     if found == Err(TokenRefusal::Unknown) {
         // It is made up, or too new to be known here. Those who guess have the places of one caller.
-        let mut place = context.load.admit(Demand::Read, &format!("token/{from}"))?;
+        let mut place = context
+            .load
+            .admit(RequestClass::Read, &format!("token/{from}"))?;
         place.turn().await;
         peers::catch_up(context).await?;
         found = look();

@@ -1,8 +1,9 @@
-//! Who calls, and what he may do.
+//! Authentication and authorisation: who sent a request, and what that user may do.
 //!
-//! The front knows the user of each call and asks [`authorize`] before a service sees it. The user then goes with the task that answers, so that
-//! a service can ask for more with [`require`], lists and watches show no more than he may read, and the log says who asked for a command.
-//! What a member does by itself has no user and needs no role. Decisions are those of `core::access`.
+//! API tokens are checked in `api_tokens`, client certificates in [`crate::pki::certificates`], and roles here. The router identifies the
+//! user and calls [`authorize`] before a service sees the request. The user then stays attached to the task that handles the request, so
+//! that a service can check further rights with [`require`], lists and watches show only what the user may read, and the log records who
+//! requested a command. A scheduler's own work has no user and needs no role. The rules themselves are in `trainyard-core`.
 
 mod api_tokens;
 pub mod audit;
@@ -20,7 +21,7 @@ use trainyard_proto::v1::Role;
 use crate::context::Context;
 use crate::rpc::status;
 
-pub use api_tokens::{NewToken, ShownToken, bearer, sign_in};
+pub use api_tokens::{NewToken, PresentedToken, bearer, sign_in};
 pub use current_user::{answer, caller};
 
 /// What the user may do. Names in the configuration are administrators whatever the log says.

@@ -1,10 +1,11 @@
-//! Ends open streams when the role, API token or certificate behind them is gone.
+//! Ends open streams when the role, API token or certificate behind them is no longer valid.
 //!
-//! The request and response bodies of a call that can last are kept where one task, which checks all such calls every second, can drop
-//! them. So a stream ends in both directions even if its client reads nothing, and a service only has to stop when its response is dropped.
+//! The request and response bodies of long-lived requests are stored where one task, which checks all of them every second, can drop
+//! them. A stream therefore ends in both directions even if its client reads nothing, and a service only has to stop when its response is
+//! dropped.
 //!
-//! The member that a client called checks the API token. The member that answers checks the roles that its service named with [`require`].
-//! A certificate that is revoked or expired loses its whole connection.
+//! The scheduler that the client contacted checks the API token. The scheduler that handles the request checks the roles that its service
+//! named with [`require`]. A revoked or expired certificate loses its whole connection.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, Once, OnceLock, PoisonError, Weak};
@@ -24,10 +25,10 @@ use trainyard_shared::daemon::spawn;
 use trainyard_shared::names::last_segment;
 use trainyard_shared::tls::{Role, peer_role};
 
-use crate::auth::{self, ShownToken};
+use crate::auth::{self, PresentedToken};
 use crate::context::Context;
 use crate::pki::certificates::is_expired_client;
-use crate::rpc::backpressure::Demand;
+use crate::rpc::backpressure::RequestClass;
 use crate::rpc::connections::Owner;
 use crate::rpc::methods::Method;
 
@@ -64,7 +65,7 @@ struct Call {
     method: String,
     /// Whether it is also checked before each message of the response. A shell is not: it must not wait while a long command is applied.
     checks_messages: bool,
-    token: Option<ShownToken>,
+    token: Option<PresentedToken>,
     needs: Mutex<Vec<(Arc<Caller>, Need, String)>>,
     /// Why it was ended.
     refusal: OnceLock<Status>,
@@ -110,7 +111,7 @@ impl Call {
         }
         if let Some((caller, _, resource)) = needs.first() {
             let (now, what) = (context.clock.now(), (&*self.method, &**resource));
-            context.notes.note(now, caller, what, Err(&refusal));
+            context.audit.note(now, caller, what, Err(&refusal));
         }
         for slot in [&self.request, &self.response] {
             let Slot { body, waker } = std::mem::take(&mut *lock(slot));
@@ -131,7 +132,7 @@ impl Call {
         let mut slot = self.slot(direction);
         slot.body = self.refusal.get().is_none().then_some(body);
         drop(slot);
-        Body::new(Held {
+        Body::new(RevocableBody {
             call: Arc::clone(self),
             direction,
             is_over: false,
@@ -146,13 +147,13 @@ enum Direction {
 }
 
 /// A body that ends with the refusal once it was taken out of its slot.
-struct Held {
+struct RevocableBody {
     call: Arc<Call>,
     direction: Direction,
     is_over: bool,
 }
 
-impl HttpBody for Held {
+impl HttpBody for RevocableBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -197,14 +198,14 @@ impl HttpBody for Held {
     }
 }
 
-impl Drop for Held {
+impl Drop for RevocableBody {
     fn drop(&mut self) {
         let body = self.call.slot(self.direction).body.take();
         drop(body);
     }
 }
 
-/// Makes [`Watched`] services. Goes around the front.
+/// Makes [`StreamGuard`] services. Goes around the front.
 #[derive(Debug, Clone)]
 pub struct StreamsLayer {
     context: Arc<Context>,
@@ -241,22 +242,22 @@ impl StreamsLayer {
 }
 
 impl<S> Layer<S> for StreamsLayer {
-    type Service = Watched<S>;
+    type Service = StreamGuard<S>;
 
-    fn layer(&self, inner: S) -> Watched<S> {
+    fn layer(&self, inner: S) -> StreamGuard<S> {
         let layer = self.clone();
-        Watched { inner, layer }
+        StreamGuard { inner, layer }
     }
 }
 
 /// See the module.
 #[derive(Debug, Clone)]
-pub struct Watched<S> {
+pub struct StreamGuard<S> {
     inner: S,
     layer: StreamsLayer,
 }
 
-impl<S> Service<Request<Body>> for Watched<S>
+impl<S> Service<Request<Body>> for StreamGuard<S>
 where
     S: Service<Request<Body>, Response = Response<Body>>,
     S::Future: Send + 'static,
@@ -278,7 +279,7 @@ where
         let call = Arc::new(Call {
             method: last_segment(path).to_owned(),
             context: Arc::clone(&self.layer.context),
-            checks_messages: method.demand != Some(Demand::Inside),
+            checks_messages: method.demand != Some(RequestClass::Inside),
             token: token_of(&request),
             needs: Mutex::default(),
             refusal: OnceLock::new(),
@@ -301,11 +302,11 @@ where
 }
 
 /// The API token of a client without a certificate, or the one that a member's HTTP port calls with for its user.
-fn token_of(request: &Request<Body>) -> Option<ShownToken> {
+fn token_of(request: &Request<Body>) -> Option<PresentedToken> {
     let value = auth::bearer(request.headers())?;
     let connection = request.extensions().get::<TlsConnectInfo<Arc<Owner>>>()?;
     let counts = connection
         .peer_certs()
         .is_none_or(|shown| matches!(peer_role(&shown), Ok((_, Role::Member(_)))));
-    counts.then(|| ShownToken::new(value))
+    counts.then(|| PresentedToken::new(value))
 }

@@ -1,4 +1,4 @@
-//! `administrators`: clients who may do everything, whatever the log says.
+//! The setting `administrators`: clients that have all rights, regardless of the roles in the log.
 
 use toml::Spanned;
 use trainyard_shared::names::check_user_id;

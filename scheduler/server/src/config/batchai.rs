@@ -1,4 +1,5 @@
-//! The table `[batchai]`: what names in programs of Batch AI stand for at this site. It must be the same on every member, since any answers.
+//! The table `[batchai]`: maps the names that Batch AI programs use to this site. It must be identical on all schedulers, because any of
+//! them can respond.
 
 use std::collections::BTreeMap;
 
@@ -99,7 +100,7 @@ pub(super) fn check(
         host.is_some_and(|host| !host.is_empty() && !url.contains([' ', '{', '}', '?', '#']))
     };
     if !config.public_url.as_ref().is_none_or(is_url) {
-        let text = "batchai.public_url: write an address such as https://batchai.example.org";
+        let text = "batchai.public_url: must be a URL such as https://batchai.example.org";
         return Err(at(start, text.to_owned()));
     }
     Ok(config)

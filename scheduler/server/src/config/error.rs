@@ -1,4 +1,4 @@
-//! Gathers the mistakes of a configuration, and says what was probably meant. Words only: it must never correct anything.
+//! Configuration errors: collects them and suggests the key that was probably meant. It must never correct a value.
 
 use std::path::PathBuf;
 
@@ -9,9 +9,9 @@ pub enum ConfigError {
     #[error(
         "{path}: cannot be read: {source}; {}", match source.kind() {
             std::io::ErrorKind::PermissionDenied => {
-                "run this as root, or give the file's directory, with all that is in it, to the user that runs the scheduler"
+                "run this command as root, or make the scheduler's user the owner of the file's directory and its contents"
             }
-            _ => "name the file with --config or TRAINYARD_SCHEDULER_CONFIG",
+            _ => "specify the file with --config or TRAINYARD_SCHEDULER_CONFIG",
         }
     )]
     Read {
@@ -46,12 +46,12 @@ pub enum ConfigError {
 }
 
 /// Makes an error of a place in the file and a sentence.
-pub(super) type At<'a> = &'a dyn Fn(usize, String) -> ConfigError;
+pub(super) type ErrorAt<'a> = &'a dyn Fn(usize, String) -> ConfigError;
 
 /// What is wrong so far.
-pub(super) struct Mistakes(pub(super) Vec<ConfigError>);
+pub(super) struct ErrorList(pub(super) Vec<ConfigError>);
 
-impl Mistakes {
+impl ErrorList {
     /// One more.
     pub(super) fn add(&mut self, mistake: ConfigError) {
         self.0.push(mistake);
@@ -90,7 +90,7 @@ pub(super) fn explain(message: &str) -> String {
                     format!("{unknown}: there is no such key; did you mean `{meant}`?")
                 }
                 None => format!(
-                    "{unknown}: there is no such key; the keys here are {}",
+                    "{unknown}: there is no such key; the valid keys are {}",
                     known.join(", ")
                 ),
             }

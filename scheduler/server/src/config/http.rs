@@ -1,4 +1,4 @@
-//! The table `[http]`: where the scheduler answers browsers, monitoring and programs of Batch AI, and how.
+//! The table `[http]`: where and how the scheduler serves browsers, monitoring and Batch AI programs.
 
 use std::path::{Path, PathBuf};
 
@@ -54,7 +54,7 @@ pub(super) fn check(
     if let Some((plain, place)) = &plain_listen
         && !is_loopback(plain)
     {
-        let text = "http.plain_listen: is for programs on this host alone, such as 127.0.0.1:8080; others come by http.listen";
+        let text = "http.plain_listen: must be a loopback address, such as 127.0.0.1:8080; other hosts connect to http.listen";
         return Err(at(*place, text.to_owned()));
     }
     let path =

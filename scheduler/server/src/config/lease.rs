@@ -1,8 +1,7 @@
-//! The section `[lease]`: how long nodes may run tasks without the schedulers.
+//! The table `[lease]`: how long nodes may run tasks without contact with the schedulers.
 //!
-//! Whoever sets only `lease_ms` gets a fencing time that goes with it: a short one beside a long lease would let clocks that run a
-//! little wrong start jobs twice. While a member of an older release may come to lead, no node gets a longer lease than that one
-//! would count with.
+//! If only `lease_ms` is set, the fencing time is scaled to match: with a short fencing time and a long lease, slight clock drift could
+//! start a job twice. While a scheduler of an older release can become the leader, no node gets a longer lease than that release assumes.
 
 use serde::Deserialize;
 use toml::Spanned;
@@ -68,13 +67,13 @@ fn problem(times: &LeaseTimes) -> Option<String> {
     } = *times;
     if heartbeat_ms == 0 || heartbeat_ms > lease_ms / 3 {
         Some(format!(
-            "lease.heartbeat_ms: {heartbeat_ms} must be at least 1 and at most a third of lease_ms ({lease_ms}), so that one lost \
-             heartbeat costs no lease"
+            "lease.heartbeat_ms: {heartbeat_ms} must be at least 1 and at most a third of lease_ms ({lease_ms}), so that a lease \
+             survives one lost heartbeat"
         ))
     } else if fence_ms < MIN_FENCE_MS {
         Some(format!(
-            "lease.fence_ms: {fence_ms} must be at least {MIN_FENCE_MS}: in this time a cut-off node kills its tasks, and for a part \
-             of it the leader renews leases without asking the other schedulers again"
+            "lease.fence_ms: {fence_ms} must be at least {MIN_FENCE_MS}: a disconnected node needs this time to kill its tasks, and \
+             for part of this time the leader renews leases without consulting the other schedulers"
         ))
     } else if lease_ms > DAY_MS || fence_ms > DAY_MS {
         Some("lease: lease_ms and fence_ms must be at most 86400000 (a day)".into())

@@ -1,25 +1,24 @@
-//! The settings `members` and `join`: whom the group begins with, and whom a further member asks.
+//! The settings `members` and `join`: the initial schedulers, and the schedulers that a new one contacts.
 
 use toml::Spanned;
 
 use super::address::check_address;
-use super::error::{At, Mistakes};
+use super::error::{ErrorAt, ErrorList};
 use super::{File, MemberConfig};
 
 /// Checks `[[members]]`. `id_at`: where the file says who this member is.
 pub(super) fn check_members(
     file: &File,
     id_at: usize,
-    at: At<'_>,
-    wrong: &mut Mistakes,
+    at: ErrorAt<'_>,
+    wrong: &mut ErrorList,
 ) -> Vec<MemberConfig> {
     let mut members: Vec<MemberConfig> = Vec::new();
     let Some(listed) = &file.members else {
         if file.join.is_none() {
             wrong.add(at(
                 id_at,
-                "members: list those that the cluster begins with, or name running ones in join"
-                    .into(),
+                "members: list the initial schedulers, or list running schedulers in `join`".into(),
             ));
         }
         return members;
@@ -29,13 +28,13 @@ pub(super) fn check_members(
         if id == 0 {
             wrong.add(at(
                 member.id.span().start,
-                "members.id: ids start at 1".into(),
+                "members.id: IDs start at 1".into(),
             ));
         }
         if members.iter().any(|m| m.id == id) {
             wrong.add(at(
                 member.id.span().start,
-                format!("members.id: {id} is given twice; each member has an id of its own"),
+                format!("members.id: {id} is given twice; each scheduler needs its own ID"),
             ));
         }
         let address = member.address.get_ref();
@@ -47,7 +46,7 @@ pub(super) fn check_members(
             wrong.add(at(
                 address_at,
                 format!(
-                    "members.address: {address} is given twice; each member has an address of its own"
+                    "members.address: {address} is given twice; each scheduler needs its own address"
                 ),
             ));
         }
@@ -60,7 +59,7 @@ pub(super) fn check_members(
         wrong.add(at(
             listed.span().start,
             format!(
-                "members: there must be 1 to 9 of them, better an odd number; there are {}",
+                "members: there must be 1 to 9 schedulers, preferably an odd number; there are {}",
                 members.len()
             ),
         ));
@@ -70,12 +69,12 @@ pub(super) fn check_members(
 }
 
 /// Checks `join`.
-pub(super) fn check_join(file: &File, at: At<'_>, wrong: &mut Mistakes) -> Vec<String> {
+pub(super) fn check_join(file: &File, at: ErrorAt<'_>, wrong: &mut ErrorList) -> Vec<String> {
     let Some(join) = &file.join else {
         return Vec::new();
     };
     if join.get_ref().is_empty() {
-        let problem = "join: name at least one running member, such as join = [\"s1:7400\"]";
+        let problem = "join: list at least one running scheduler, such as join = [\"s1:7400\"]";
         wrong.add(at(join.span().start, problem.into()));
     }
     for address in join.get_ref() {

@@ -1,8 +1,6 @@
-//! The scheduler's configuration: one TOML file, with the listen address and the directories overridable by flags and
-//! environment.
+//! The scheduler's configuration: one TOML file. Flags and environment variables can override the listen address and the directories.
 //!
-//! Every error names the file, the line and the key. It must never fall back to a default for something that was written
-//! wrongly: an unknown key is an error.
+//! Every error names the file, the line and the key. An invalid value must never fall back to a default, and an unknown key is an error.
 
 mod address;
 mod administrators;
@@ -30,7 +28,7 @@ pub use address::check_address;
 pub(crate) use address::listen_at;
 pub use batchai::BatchAiConfig;
 pub use error::ConfigError;
-use error::{At, Mistakes, explain};
+use error::{ErrorAt, ErrorList, explain};
 pub use http::{HttpConfig, is_loopback};
 use members::{check_join, check_members};
 pub use power::{FenceConfig, PowerConfig, Wake};
@@ -251,7 +249,7 @@ impl Config {
         };
         let (file, found) = settings::read::<File>(text);
         let found = found.into_iter();
-        let mut wrong = Mistakes(
+        let mut wrong = ErrorList(
             found
                 .map(|mistake| at(mistake.offset, explain(&mistake.message)))
                 .collect(),
@@ -266,7 +264,7 @@ impl Config {
         if file.member_id.is_none() && !text.contains("member_id") {
             wrong.add(at(
                 0,
-                "missing field `member_id`: which scheduler this is, as in its certificate".into(),
+                "missing field `member_id`: set it to the scheduler ID in this scheduler's certificate".into(),
             ));
         } else if file.member_id.is_some() && !(1..=MAX_MEMBER_ID).contains(&id) {
             wrong.add(at(
@@ -283,7 +281,7 @@ impl Config {
             wrong.add(at(
                 id_at,
                 format!(
-                    "member_id: {id} is not among the ids of [[members]] ({})",
+                    "member_id: {id} is not among the IDs in [[members]] ({})",
                     ids.join(", ")
                 ),
             ));
@@ -309,7 +307,7 @@ impl Config {
                 None => {
                     wrong.add(at(
                         id_at,
-                        "listen: is missing: a member that joins says where it listens, such as listen = \"s4:7400\"".into(),
+                        "listen: is missing: a scheduler that joins needs a listen address, such as listen = \"s4:7400\"".into(),
                     ));
                     String::new()
                 }
@@ -417,7 +415,7 @@ impl Config {
     }
 }
 
-fn check_raft(file: &File, at: At<'_>, wrong: &mut Mistakes) -> RaftConfig {
+fn check_raft(file: &File, at: ErrorAt<'_>, wrong: &mut ErrorList) -> RaftConfig {
     let Some(spanned) = &file.raft else {
         return RaftConfig::default();
     };
@@ -453,7 +451,7 @@ fn check_raft(file: &File, at: At<'_>, wrong: &mut Mistakes) -> RaftConfig {
     raft
 }
 
-fn check_limits(file: &File, at: At<'_>, wrong: &mut Mistakes) -> LimitsConfig {
+fn check_limits(file: &File, at: ErrorAt<'_>, wrong: &mut ErrorList) -> LimitsConfig {
     let Some(spanned) = &file.limits else {
         return LimitsConfig::default();
     };

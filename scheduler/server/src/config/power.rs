@@ -63,11 +63,11 @@ pub(super) struct FilePower {
     fence_max_nodes: Option<Spanned<usize>>,
 }
 
-type At<'a> = &'a dyn Fn(usize, String) -> ConfigError;
+type ErrorAt<'a> = &'a dyn Fn(usize, String) -> ConfigError;
 
 pub(super) fn check(
     section: Option<&Spanned<FilePower>>,
-    at: At<'_>,
+    at: ErrorAt<'_>,
 ) -> Result<(Option<PowerConfig>, Option<FenceConfig>), ConfigError> {
     let Some(section) = section else {
         return Ok((None, None));
@@ -93,7 +93,7 @@ pub(super) fn check(
 fn fence(
     file: &FilePower,
     command_deadline: Duration,
-    at: At<'_>,
+    at: ErrorAt<'_>,
 ) -> Result<Option<FenceConfig>, ConfigError> {
     let after = file.fence_after_s.as_ref();
     let max_nodes = file.fence_max_nodes.as_ref();
@@ -123,7 +123,7 @@ fn power(
     file: &FilePower,
     start: usize,
     command_deadline: Duration,
-    at: At<'_>,
+    at: ErrorAt<'_>,
 ) -> Result<PowerConfig, ConfigError> {
     let stop_command = command("stop_command", file.stop_command.as_ref(), at)?;
     let wake = wake(file, start, at)?;
@@ -141,7 +141,8 @@ fn power(
     if stop_command.is_some() && stop_after_idle.is_none() {
         return Err(at(
             start,
-            "power.stop_command: is never run without power.stop_after_idle_s; give both or neither".into(),
+            "power.stop_command: is never run without power.stop_after_idle_s; set both or neither"
+                .into(),
         ));
     }
     let wake_deadline = seconds(
@@ -160,18 +161,18 @@ fn power(
     })
 }
 
-fn wake(file: &FilePower, start: usize, at: At<'_>) -> Result<Wake, ConfigError> {
+fn wake(file: &FilePower, start: usize, at: ErrorAt<'_>) -> Result<Wake, ConfigError> {
     let by_lan = file.wake_on_lan.as_ref().filter(|on| *on.get_ref());
     let by_command = command("wake_command", file.wake_command.as_ref(), at)?;
     let address = file.wake_on_lan_address.as_ref();
     match (by_command, by_lan) {
         (Some(_), Some(lan)) => Err(at(
             lan.span().start,
-            "power.wake_on_lan: there is a wake_command already; keep one of them".into(),
+            "power.wake_on_lan: cannot be combined with wake_command; remove one of them".into(),
         )),
         (None, None) => Err(at(
             start,
-            "power: says not how a host is switched on; give wake_command = [\"PROGRAM\", \"ARGUMENT\"] or wake_on_lan = true"
+            "power: does not specify how to switch a host on; set wake_command = [\"PROGRAM\", \"ARGUMENT\"] or wake_on_lan = true"
                 .into(),
         )),
         (Some(command), None) => match address {
@@ -199,7 +200,7 @@ fn wake(file: &FilePower, start: usize, at: At<'_>) -> Result<Wake, ConfigError>
 fn command(
     key: &str,
     given: Option<&Spanned<Vec<String>>>,
-    at: At<'_>,
+    at: ErrorAt<'_>,
 ) -> Result<Option<Vec<String>>, ConfigError> {
     let Some(given) = given else {
         return Ok(None);
@@ -219,7 +220,9 @@ fn command(
     if command.iter().any(|word| word.contains('\0')) {
         return Err(at(
             given.span().start,
-            format!("power.{key}: a word has a zero byte, which no program can be given"),
+            format!(
+                "power.{key}: an argument contains a zero byte, which cannot be passed to a program"
+            ),
         ));
     }
     Ok(Some(command.clone()))
@@ -230,7 +233,7 @@ fn seconds(
     given: Option<&Spanned<u64>>,
     least: u64,
     most: u64,
-    at: At<'_>,
+    at: ErrorAt<'_>,
 ) -> Result<Option<Duration>, ConfigError> {
     match given {
         None => Ok(None),

@@ -1,5 +1,5 @@
-//! The settings `keep_jobs_for` and `keep_jobs`: what a new workspace keeps of its finished jobs unless it says so itself. Existing
-//! workspaces never change by this.
+//! The settings `keep_jobs_for` and `keep_jobs`: the default retention of finished jobs in new workspaces. Existing workspaces are never
+//! affected.
 
 use prost_types::Duration;
 use toml::Spanned;
@@ -29,7 +29,7 @@ pub(super) fn check(
             let wrong = |problem| at(text.span().start, format!("keep_jobs_for: {problem}"));
             let length = duration::parse(text.get_ref()).map_err(|e| wrong(e.to_string()))?;
             if length.seconds < 0 || length.nanos < 0 {
-                let problem = "must not be negative; write P90D, or none to keep them for ever";
+                let problem = "must not be negative; use a duration such as P90D, or none to keep jobs forever";
                 return Err(wrong(problem.to_owned()));
             }
             Some(length)

@@ -1,4 +1,4 @@
-//! Configurations that are right, and what is said of those that are not.
+//! Valid configurations, and the error messages for invalid ones.
 
 use super::*;
 
@@ -48,8 +48,8 @@ fn a_member_that_joins_names_others_and_where_it_listens() {
     assert!(config.members.is_empty());
     for (from, to, words) in [
         ("listen = \"s4:7400\"\n", "", "listen: is missing"),
-        ("join = [\"s1:7400\"]\n", "", "members: list those"),
-        ("[\"s1:7400\"]", "[]", "join: name at least one"),
+        ("join = [\"s1:7400\"]\n", "", "members: list the initial"),
+        ("[\"s1:7400\"]", "[]", "join: list at least one"),
         ("s1:7400", "s1", "join: \"s1\" is not HOST:PORT"),
         ("member_id = 4", "member_id = 65536", "between 1 and 65535"),
     ] {
@@ -99,7 +99,7 @@ fn mistakes_are_named_with_their_place() {
         (
             "data_dir",
             "colour",
-            ":3:1: colour: there is no such key; the keys here are member_id, listen,",
+            ":3:1: colour: there is no such key; the valid keys are member_id, listen,",
         ),
         (
             "lease_ms",
@@ -109,7 +109,7 @@ fn mistakes_are_named_with_their_place() {
         (
             "member_id = 1",
             "member_id = 7",
-            ":1:13: member_id: 7 is not among the ids of [[members]] (1, 2)",
+            ":1:13: member_id: 7 is not among the IDs in [[members]] (1, 2)",
         ),
         ("id = 2", "id = 1", ":10:6: members.id: 1 is given twice"),
         (
@@ -276,7 +276,7 @@ fn fencing_needs_no_way_to_switch_hosts_on() {
         ),
         (
             "fence_command = [\"/off\"]\nwake_deadline_s = 9",
-            "switched on",
+            "switch a host on",
         ),
     ] {
         let error = section(keys).unwrap_err();
@@ -288,7 +288,10 @@ fn fencing_needs_no_way_to_switch_hosts_on() {
 fn mistakes_of_power_are_named_with_their_place() {
     let on = "wake_on_lan = true\n";
     let cases = [
-        ("".to_owned(), "power: says not how a host is switched on"),
+        (
+            "".to_owned(),
+            "power: does not specify how to switch a host on",
+        ),
         (
             "wake_command = []\n".into(),
             ":16:16: power.wake_command: must begin with the absolute path",
@@ -299,7 +302,7 @@ fn mistakes_of_power_are_named_with_their_place() {
         ),
         (
             format!("wake_command = [\"/on\"]\n{on}"),
-            ":17:15: power.wake_on_lan: there is a wake_command already",
+            ":17:15: power.wake_on_lan: cannot be combined with wake_command",
         ),
         (
             format!("{on}wake_on_lan_address = \"here\"\n"),

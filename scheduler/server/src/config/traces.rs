@@ -5,13 +5,13 @@ use std::path::Path;
 use toml::Spanned;
 use trainyard_shared::daemon::traces::{Settings, Table};
 
-use super::error::{At, ConfigError};
+use super::error::{ConfigError, ErrorAt};
 
 /// Checks the table. `base`: what paths are relative to.
 pub(super) fn check(
     file: Option<&Spanned<Table>>,
     base: &Path,
-    at: At<'_>,
+    at: ErrorAt<'_>,
 ) -> Result<Option<Settings>, ConfigError> {
     let Some(file) = file else { return Ok(None) };
     let mut table = file.get_ref().clone();

@@ -1,4 +1,4 @@
-//! What ends the daemon, with the way out.
+//! The errors that stop the daemon, each with its remedy.
 
 use std::io;
 use std::path::PathBuf;
@@ -17,8 +17,8 @@ pub enum RunError {
     Tls(#[from] TlsError),
     /// The certificate is another's.
     #[error(
-        "tls_dir {dir}: the certificate is for {role:?}, but this is member {member}; point tls_dir at this member's own, or \
-         issue one: trainyard-scheduler issue --member {member}"
+        "tls_dir {dir}: the certificate is for {role}, but this is scheduler {member}; point tls_dir at this scheduler's certificate, \
+         or issue one with `trainyard-scheduler issue --member {member}`"
     )]
     WrongRole {
         /// The directory.
@@ -30,7 +30,7 @@ pub enum RunError {
     },
     /// The address cannot be listened on.
     #[error(
-        "listen: cannot listen on {address}: {source}; stop what listens there, or give another address with --listen"
+        "listen: cannot listen on {address}: {source}; stop the process that uses the address, or specify another address with --listen"
     )]
     Listen {
         /// The address.
@@ -40,7 +40,7 @@ pub enum RunError {
     },
     /// The address for HTTP cannot be listened on.
     #[error(
-        "http.{key}: cannot listen on {address}: {source}; stop what listens there, or write another address"
+        "http.{key}: cannot listen on {address}: {source}; stop the process that uses the address, or configure another address"
     )]
     ListenHttp {
         /// The key of `[http]`.
@@ -77,7 +77,7 @@ pub enum RunError {
     #[error("replication ended: {0}")]
     Replication(String),
     /// The server broke down.
-    #[error("the server broke down: {0}")]
+    #[error("the server failed: {0}")]
     Serve(String),
     /// The runtime or the signals cannot be set up.
     #[error("cannot set up the runtime: {0}")]

@@ -1,7 +1,7 @@
-//! Gets an identity for a member with an empty disk: it asks the members that run, and their leader admits it.
+//! Obtains an identity for a scheduler with an empty disk: it contacts the running schedulers, and their leader admits it.
 //!
-//! `run` does so for a member whose configuration says `join`, and waits until somebody has added it. `rejoin` does so for one whose
-//! data is damaged or lost. Neither ever removes data, and neither starts a member under an identity that it had before.
+//! `run` does this when the configuration has `join`, and waits until an administrator has added the scheduler. `rejoin` does it when the
+//! data is damaged or lost. Neither deletes data, and neither reuses an earlier identity.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,8 +9,8 @@ use std::time::Duration;
 use tonic::Code;
 use trainyard_proto::v1::peer_service_client::PeerServiceClient;
 use trainyard_proto::v1::{JoinReply, JoinRequest};
-use trainyard_replication::{Roster, StartError};
 use trainyard_replication::store::data_dir;
+use trainyard_replication::{Roster, StartError};
 use trainyard_shared::tls::{Identity, Live};
 
 use crate::config::Config;
@@ -28,15 +28,17 @@ const ROUNDS: usize = 5;
 pub enum JoinError {
     /// Nobody answered.
     #[error(
-        "no member that could admit this one answers ({0}): a majority of the others must run. Where there is none, only a backup can \
-         bring the data back"
+        "no scheduler that could admit this one responds ({0}): a majority of the other schedulers must be running. Without a \
+         majority, the data can only be restored from a backup"
     )]
     Nobody(String),
     /// The leader said no.
     #[error("{0}")]
     Refused(String),
     /// There is nobody to ask.
-    #[error("nobody to ask: name other members in `join`, such as join = [\"s1:7400\"]")]
+    #[error(
+        "there is no scheduler to contact: list other schedulers in `join`, such as join = [\"s1:7400\"]"
+    )]
     NoAddress,
     /// The data directory cannot be filled, or is in use.
     #[error(transparent)]
@@ -86,7 +88,7 @@ impl Admission {
     fn fill(self, config: &Config, identity: &Identity) -> Result<(), JoinError> {
         let cluster_id = identity.cluster_id();
         data_dir::join(&config.data_dir, cluster_id, self.raft_id, self.roster)?;
-        tracing::info!("admitted: the data comes from the other members now");
+        tracing::info!("admitted: fetching the data from the other schedulers");
         Ok(())
     }
 }
@@ -120,7 +122,7 @@ async fn ask(
                     addresses.insert(next, reply.leader);
                 }
             }
-            Ok(_) => silent = format!("{address}: it knows no leader"),
+            Ok(_) => silent = format!("{address}: no leader is known"),
             Err(status)
                 if matches!(
                     status.code(),
@@ -152,6 +154,6 @@ async fn ask_one(
     let mut client = PeerServiceClient::new(channel);
     match tokio::time::timeout(ANSWER_WAIT, client.join(request)).await {
         Ok(reply) => reply.map(tonic::Response::into_inner),
-        Err(_) => Err(tonic::Status::deadline_exceeded("it does not answer")),
+        Err(_) => Err(tonic::Status::deadline_exceeded("no response")),
     }
 }

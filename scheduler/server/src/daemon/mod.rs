@@ -1,4 +1,4 @@
-//! TODO
+//! The life cycle of the daemon: joining, startup, reload and shutdown.
 
 pub(crate) mod error;
 pub mod join;

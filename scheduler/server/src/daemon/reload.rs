@@ -1,4 +1,4 @@
-//! Reads the settings again when SIGHUP asks for it (`systemctl reload`): takes over what it can, and says what waits for a restart.
+//! Reloads the settings on SIGHUP (`systemctl reload`): applies the changes that it can, and logs those that need a restart.
 
 use trainyard_shared::client::renewal::take_new;
 use trainyard_shared::daemon::logging;
@@ -12,7 +12,7 @@ pub fn reload(context: &Context, read: Result<Config, String>) {
     let new = match read {
         Ok(new) => new,
         Err(error) => {
-            tracing::error!("the settings stay as they were: {error}");
+            tracing::error!("keeping the current settings: {error}");
             return;
         }
     };
@@ -22,7 +22,7 @@ pub fn reload(context: &Context, read: Result<Config, String>) {
     match take_new(&context.identity, &context.config.tls_dir) {
         Ok(()) if context.identity.identity() != before => taken.push("certificate"),
         Ok(()) => {}
-        Err(error) => tracing::error!("the certificate stays as it was: {error}"),
+        Err(error) => tracing::error!("keeping the current certificate: {error}"),
     }
     drop(writing);
     if context.load.change(&new.limits) {
@@ -39,7 +39,7 @@ pub fn reload(context: &Context, read: Result<Config, String>) {
         names => names.join(", "),
     };
     tracing::info!(
-        "settings were read again; taken over: {}; changed, and in need of a restart: {}",
+        "settings were reloaded; applied: {}; changed, but a restart is needed: {}",
         list(&taken),
         list(&waiting)
     );

@@ -1,7 +1,7 @@
-//! Puts the daemon together, runs it, and takes it apart again.
+//! Starts, runs and stops the daemon.
 //!
-//! Order of the start: identity, socket, log, loops, services. Order of the end: leadership is handed over while
-//! everything still works; then streams end, the log stops, and calls finish.
+//! The startup order is identity, socket, log, loops, services. On shutdown, the leadership is handed over while everything still works;
+//! then streams end, the log stops, and requests finish.
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,16 +20,18 @@ use trainyard_http::Site;
 use trainyard_proto::FILE_DESCRIPTOR_SET;
 use trainyard_proto::v1 as proto;
 use trainyard_proto::v1::peer_service_server::PeerServiceServer;
-use trainyard_replication::transport::{GrpcTransport, PeerServer};
-use trainyard_replication::{Handle, Member, Options, Part, REMOVED, Release, Replication, Run, Status};
 use trainyard_replication::store::data_dir;
+use trainyard_replication::transport::{GrpcTransport, PeerServer};
+use trainyard_replication::{
+    Handle, Member, Options, REMOVED, Release, Replication, RunState, Status, VotingStatus,
+};
 use trainyard_shared::daemon::spawn;
 use trainyard_shared::daemon::stop_signals::{Asked, Reload, Stop};
 use trainyard_shared::rpc::{http2, status_size};
 use trainyard_shared::tls::{Identity, Live, Role};
 
 use crate::auth;
-use crate::auth::audit::buffer::Notes;
+use crate::auth::audit::buffer::AuditBuffer;
 use crate::auth::open_streams::StreamsLayer;
 use crate::config::Config;
 use crate::context::{Clock, Context};
@@ -203,7 +205,7 @@ impl Daemon {
             meters: Meters::new(&config.data_dir),
             traces: traces::start(&config).map_err(RunError::Traces)?,
             secrets: secrets.unwrap_or_default(),
-            notes: Notes::default(),
+            audit: AuditBuffer::default(),
             stopping: CancellationToken::new(),
             clock: Clock::default(),
             clocks: Clocks::default(),
@@ -217,7 +219,7 @@ impl Daemon {
             options.may_journal.clone(),
             context.stopping.clone(),
         ));
-        let reports = spawn::spawn(auth::report::run(Arc::clone(&context)));
+        let reports = spawn::spawn(auth::audit::report::run(Arc::clone(&context)));
         let drain = CancellationToken::new();
         spawn::spawn(certificates::run(Arc::clone(&context)));
         spawn::spawn(authority::follow(Arc::clone(&context)));
@@ -255,9 +257,9 @@ impl Daemon {
     /// Resolves if the daemon cannot go on.
     pub async fn failed(&self) -> RunError {
         let why = match self.context.log.end().await {
-            Run::Removed => return RunError::Removed(REMOVED.to_owned()),
-            Run::Failed(why) => Some(why),
-            Run::Running | Run::Stopped => None,
+            RunState::Removed => return RunError::Removed(REMOVED.to_owned()),
+            RunState::Failed(why) => Some(why),
+            RunState::Running | RunState::Stopped => None,
         };
         let halted = self.context.changes.halted.get().cloned();
         let why = halted
@@ -284,7 +286,7 @@ impl Daemon {
         let others = |log: &Status| {
             log.members
                 .iter()
-                .any(|m| m.part == Part::Voter && m.id != log.member_id)
+                .any(|m| m.part == VotingStatus::Voter && m.id != log.member_id)
         };
         if context.leadership.borrow().is_some() && others(&context.log.status().borrow()) {
             let handover = context.log.transfer_leadership(None);
@@ -301,11 +303,11 @@ impl Daemon {
         drain.cancel();
         let abort = server.abort_handle();
         if tokio::time::timeout(DRAIN_WAIT, server).await.is_err() {
-            tracing::warn!("some calls did not finish in time");
+            tracing::warn!("some requests did not finish in time");
             abort.abort();
         }
         if listening.await.is_err() {
-            tracing::error!("accepting connections had broken down (a bug)");
+            tracing::error!("the task that accepts connections panicked (a bug)");
         }
         health.abort();
         reports.abort();
@@ -314,11 +316,11 @@ impl Daemon {
             http.abort();
         }
         if supervisor.await.is_err() {
-            tracing::error!("the leader's supervisor had broken down (a bug)");
+            tracing::error!("the task that supervises the leader loops panicked (a bug)");
         }
         context.traces.finish().await;
         if levels.await.is_err() {
-            tracing::error!("the task that stores the feature level had broken down (a bug)");
+            tracing::error!("the task that stores the feature level panicked (a bug)");
         }
         tracing::info!("stopped");
     }

@@ -1,4 +1,4 @@
-//! Programs of Batch AI on the HTTP port: the routes of `trainyard-rest`, with what the configuration says.
+//! Mounts the Batch AI REST API (`trainyard-rest`) on the HTTP port, with the settings from the configuration.
 
 use axum::Router;
 use trainyard_http::Site;

@@ -1,14 +1,14 @@
-//! Writes the page `/metrics` of a scheduler, in Prometheus' text format.
+//! Writes a scheduler's `/metrics` page in the Prometheus text format.
 //!
-//! Each scheduler speaks for itself: its log, its disk, its calls. What is true of the whole site is told by the leader alone, so that sums
-//! over all schedulers are right. [Monitoring](../../../../docs/monitoring.md) lists every metric.
+//! Each scheduler reports its own log, disk and requests. Only the leader reports site-wide values, so sums over all schedulers are
+//! correct. The monitoring page of the manual lists every metric.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 use nix::sys::statvfs::statvfs;
 use trainyard_core::census::{Census, ClusterCensus, OTHERS};
-use trainyard_replication::{Part, Status};
+use trainyard_replication::{Status, VotingStatus};
 use trainyard_shared::daemon::prometheus::Page;
 use trainyard_shared::daemon::web::write_process;
 use trainyard_shared::health::{Kind, Problem, Severity};
@@ -21,9 +21,9 @@ use crate::pki::authority;
 use crate::replica::feature_level::VERSION;
 
 /// Most nodes that are named, because something is wrong with them.
-const MOST_NAMED: usize = 100;
+const MAX_NAMED: usize = 100;
 /// Most pairs of node and condition that have a series of their own.
-const MOST_CONDITIONS: usize = 1_000;
+const MAX_CONDITIONS: usize = 1_000;
 
 /// Everything now. Takes some milliseconds at a large site, so it does not belong on a thread that serves others.
 /// `warnings`: how many `trainyard status` shows for this scheduler.
@@ -37,7 +37,7 @@ pub(super) fn page(context: &Context, warnings: usize) -> String {
     certificates(&mut page, context);
     page.gauge(
         "trainyard_scheduler_warnings",
-        "Warnings that `trainyard status` shows for this scheduler.",
+        "Number of warnings that `trainyard status` shows for this scheduler.",
     )
     .is(warnings);
     context.meters.calls.write(&mut page);
@@ -45,7 +45,7 @@ pub(super) fn page(context: &Context, warnings: usize) -> String {
     context.traces.write(&mut page);
     page.gauge(
         "trainyard_last_backup_timestamp_seconds",
-        "Time of the last backup that this scheduler gave, in seconds since 1970; 0: none.",
+        "Unix time of the last backup taken from this scheduler; 0 if there was none.",
     )
     .is(context.meters.last_backup().unwrap_or(0));
     // The other schedulers say nothing of the site, so that nothing counts twice.
@@ -62,75 +62,75 @@ fn replication(page: &mut Page, context: &Context) {
     let mut gauge = |name, help: &str, value: u64| page.gauge(name, help).is(value);
     gauge(
         "trainyard_raft_is_leader",
-        "Whether this scheduler leads.",
+        "Whether this scheduler is the leader.",
         leads.into(),
     );
     gauge(
         "trainyard_raft_has_leader",
-        "Whether it knows a leader. Without one nothing can be changed.",
+        "Whether this scheduler knows a leader. Without a leader, nothing can be changed.",
         log.leader.is_some().into(),
     );
     gauge(
         "trainyard_raft_term",
-        "Term of the log. It rises with each election.",
+        "Current Raft term. It increases with each election.",
         log.term,
     );
     gauge(
         "trainyard_raft_committed_index",
-        "Last entry that a majority has.",
+        "Index of the last log entry that a majority of the schedulers has stored.",
         log.committed,
     );
     gauge(
         "trainyard_raft_applied_index",
-        "Last entry that is in the state.",
+        "Index of the last log entry applied to the state.",
         log.applied,
     );
     gauge(
         "trainyard_raft_log_bytes",
-        "Log that is held in memory.",
+        "Size of the log in memory.",
         log.log_bytes,
     );
     gauge(
         "trainyard_raft_disk_bytes",
-        "File of the log, with its snapshot.",
+        "Size of the log file, including its snapshot.",
         log.disk_bytes,
     );
     let state = context.changes.state_bytes.load(Ordering::Relaxed) as u64;
     gauge(
         "trainyard_snapshot_bytes",
-        "Size of the last snapshot of the state; 0: there was none since the start.",
+        "Size of the last snapshot of the state; 0 if there was none since the scheduler started.",
         state,
     );
     gauge(
         "trainyard_snapshot_limit_bytes",
-        "Largest snapshot that this scheduler takes from another: raft.max_snapshot_bytes.",
+        "Largest snapshot that this scheduler accepts from another scheduler (raft.max_snapshot_bytes).",
         context.config.raft.max_snapshot_bytes,
     );
     let times = context.log.times();
     page.histogram(
         "trainyard_log_sync_duration_seconds",
-        "Time for a write to the log, with the sync that makes it durable.",
+        "Time to write to the log, including the sync to disk.",
     )
     .times(&[], &times.writes);
     page.histogram(
         "trainyard_apply_duration_seconds",
-        "Time to apply the commands that are committed together.",
+        "Time to apply one batch of committed commands.",
     )
     .times(&[], &times.applies);
     page.histogram(
         "trainyard_propose_duration_seconds",
-        "Time from a command of a client or loop until it is durable and applied.",
+        "Time from the proposal of a command until it is durable and applied.",
     )
     .times(&[], &context.meters.proposals);
     let mut members = page.gauge(
         "trainyard_raft_members",
-        "Schedulers that belong to the group: voters, and learners that are on their way.",
+        "Schedulers in the installation: voters, and learners that are catching up.",
     );
     for (part, is_voter) in [("voter", true), ("learner", false)] {
         let count = log
             .members
             .iter()
-            .filter(|m| (m.part == Part::Voter) == is_voter);
+            .filter(|m| (m.part == VotingStatus::Voter) == is_voter);
         members.with(&[("part", part)], count.count());
     }
     if leads {
@@ -146,7 +146,7 @@ fn peers(page: &mut Page, log: &Status) {
     };
     let mut behind = page.gauge(
         "trainyard_raft_member_behind_entries",
-        "Committed entries that another scheduler has not on its disk yet. The leader tells.",
+        "Committed entries that another scheduler has not stored yet. Reported by the leader.",
     );
     for (id, member) in others() {
         let entries = log.committed.saturating_sub(member.matched);
@@ -154,7 +154,7 @@ fn peers(page: &mut Page, log: &Status) {
     }
     let mut reached = page.gauge(
         "trainyard_raft_member_up",
-        "Whether another scheduler was heard within an election timeout. The leader tells.",
+        "Whether another scheduler responded within the election timeout. Reported by the leader.",
     );
     for (id, member) in others() {
         reached.with(&[("member", &id)], member.recent_active);
@@ -169,17 +169,20 @@ fn disk(page: &mut Page, context: &Context) {
     let (unit, free, all) = (disk.fragment_size(), disk.blocks_available(), disk.blocks());
     page.gauge(
         "trainyard_disk_free_bytes",
-        "Free room on the disk of the data directory.",
+        "Free space on the disk of the data directory.",
     )
     .is(free * unit);
-    page.gauge("trainyard_disk_size_bytes", "Size of that disk.")
-        .is(all * unit);
+    page.gauge(
+        "trainyard_disk_size_bytes",
+        "Size of the disk of the data directory.",
+    )
+    .is(all * unit);
 }
 
 fn certificates(page: &mut Page, context: &Context) {
     let mut expiry = page.gauge(
         "trainyard_certificate_expiry_timestamp_seconds",
-        "When the certificate of this scheduler or of the authority expires, in seconds since 1970.",
+        "Unix time at which the certificate of this scheduler or of the certificate authority expires.",
     );
     let own = warnings::certificate_end(context);
     expiry.with(&[("certificate", "scheduler")], own.seconds);
@@ -203,19 +206,19 @@ fn site(page: &mut Page, context: &Context, leadership: &Leadership) {
     let found = found.into_iter().map(|(node, it)| (node.to_owned(), it));
     let found: Vec<(String, Problem)> = found.collect();
     drop(state);
-    page.gauge("trainyard_agent_sessions", "Agents that are connected.")
+    page.gauge("trainyard_agent_sessions", "Connected agents.")
         .is(leadership.sessions());
     page.gauge(
         "trainyard_silent_nodes",
-        "Nodes whose agents do not answer and that are not lost yet. They get no new jobs.",
+        "Nodes whose agents do not respond but that are not lost yet. These nodes get no new jobs.",
     )
     .is(silent);
     page.gauge(
         "trainyard_clock_is_sure",
-        "Whether the schedulers agree on the time. Else nothing is removed because of its age.",
+        "Whether the schedulers agree on the time. If they do not, nothing is removed because of its age.",
     )
     .is(context.clocks.doubt().is_none());
-    page.gauge("trainyard_jobs", "Jobs that are kept, finished ones too.")
+    page.gauge("trainyard_jobs", "Stored jobs, including finished jobs.")
         .is(census.jobs);
     problems(page, &found);
     clusters(page, &census.clusters);
@@ -227,7 +230,8 @@ fn site(page: &mut Page, context: &Context, leadership: &Leadership) {
 fn problems(page: &mut Page, found: &[(String, Problem)]) {
     let mut named = page.gauge(
         "trainyard_node_problem",
-        "Nodes that accept no jobs because of a fault, at most 100: lost, silent or unusable. Drained nodes are left out, unless they are silent and hold jobs.",
+        "Nodes that accept no jobs because of a fault (lost, silent or unusable), at most 100. Drained nodes are omitted unless they \
+         are silent and have jobs.",
     );
     let mut seen = BTreeSet::new();
     let errors = found
@@ -235,7 +239,7 @@ fn problems(page: &mut Page, found: &[(String, Problem)]) {
         .filter(|(_, it)| it.severity == Severity::Error);
     for (node, problem) in errors
         .filter(|(node, _)| seen.insert(node.clone()))
-        .take(MOST_NAMED)
+        .take(MAX_NAMED)
     {
         let state = match problem.kind {
             Kind::Lost => "lost",
@@ -251,14 +255,14 @@ fn problems(page: &mut Page, found: &[(String, Problem)]) {
             problem.condition.as_str(),
             problem.severity,
         );
-        if counts.len() >= MOST_CONDITIONS && !counts.contains_key(&key) {
+        if counts.len() >= MAX_CONDITIONS && !counts.contains_key(&key) {
             key = (OTHERS, OTHERS, problem.severity);
         }
         *counts.entry(key).or_default() += 1;
     }
     let mut conditions = page.gauge(
         "trainyard_node_conditions",
-        "Conditions of nodes. An error keeps jobs away, a warning does not, and a notice is a condition of a drained node.",
+        "Node conditions. An error prevents new jobs, a warning does not, and a notice is a condition of a drained node.",
     );
     for ((node, condition, severity), count) in counts {
         let labels = [
@@ -275,14 +279,14 @@ fn name(row: &ClusterCensus) -> [(&'static str, &str); 2] {
 }
 
 fn clusters(page: &mut Page, clusters: &[ClusterCensus]) {
-    let mut nodes = page.gauge("trainyard_nodes", "Nodes by cluster and by what they do.");
+    let mut nodes = page.gauge("trainyard_nodes", "Nodes by cluster and state.");
     for row in clusters {
         let [workspace, cluster] = name(row);
         for (state, count) in row.nodes.rows() {
             nodes.with(&[workspace, cluster, ("state", state)], count);
         }
     }
-    let mut gpus = page.gauge("trainyard_gpus", "GPUs by cluster and by what they do.");
+    let mut gpus = page.gauge("trainyard_gpus", "GPUs by cluster and state.");
     for row in clusters {
         let [workspace, cluster] = name(row);
         for (state, count) in row.gpus.rows() {
@@ -291,7 +295,7 @@ fn clusters(page: &mut Page, clusters: &[ClusterCensus]) {
     }
     let mut queued = page.gauge(
         "trainyard_queued_jobs",
-        "Jobs that wait, by cluster and by what they wait for.",
+        "Waiting jobs, by cluster and reason.",
     );
     for row in clusters {
         let [workspace, cluster] = name(row);
@@ -299,20 +303,20 @@ fn clusters(page: &mut Page, clusters: &[ClusterCensus]) {
             queued.with(&[workspace, cluster, ("reason", reason)], count);
         }
     }
-    let mut running = page.gauge("trainyard_running_jobs", "Jobs that hold nodes.");
+    let mut running = page.gauge("trainyard_running_jobs", "Jobs that have nodes allocated.");
     for row in clusters {
         running.with(&name(row), row.running);
     }
     let mut wanted = page.gauge(
         "trainyard_queued_gpus",
-        "GPUs that the jobs ask for that wait for nodes.",
+        "GPUs requested by jobs that are waiting for nodes.",
     );
     for row in clusters {
         wanted.with(&name(row), row.wanted_gpus);
     }
     let mut oldest = page.gauge(
         "trainyard_queue_oldest_timestamp_seconds",
-        "When the oldest job was submitted that waits for nodes, in seconds since 1970. Absent: none waits.",
+        "Unix time at which the oldest job that is waiting for nodes was submitted. Absent if no job is waiting.",
     );
     for row in clusters {
         if let Some(time) = row.oldest {
@@ -325,21 +329,21 @@ fn workspaces(page: &mut Page, census: &Census) {
     let rows = &census.workspaces;
     let mut gpus = page.gauge(
         "trainyard_workspace_gpus",
-        "GPUs that the jobs of a workspace hold.",
+        "GPUs allocated to the jobs of a workspace.",
     );
     for row in rows {
         gpus.with(&[("workspace", &row.workspace)], row.gpus);
     }
     let mut running = page.gauge(
         "trainyard_workspace_running_jobs",
-        "Jobs of a workspace that hold nodes.",
+        "Jobs of a workspace that have nodes allocated.",
     );
     for row in rows {
         running.with(&[("workspace", &row.workspace)], row.running);
     }
     let mut queued = page.gauge(
         "trainyard_workspace_queued_jobs",
-        "Jobs of a workspace that wait, whatever for.",
+        "Jobs of a workspace that are waiting, for any reason.",
     );
     for row in rows {
         queued.with(&[("workspace", &row.workspace)], row.queued);

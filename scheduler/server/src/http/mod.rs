@@ -1,7 +1,7 @@
-//! The HTTP port of a scheduler. It is off unless the configuration has `[http]`.
+//! The HTTP port of a scheduler. It is disabled unless the configuration has `[http]`.
 //!
-//! Whoever can reach the port learns whether the daemon lives. Metrics are for this host, or for who shows the token of the configuration;
-//! everything else wants an API token. Connections, headers and bodies are bounded, and an answer must begin in time.
+//! The health check needs no authentication. Metrics are available to the local host and to clients with the configured metrics token.
+//! Everything else requires an API token. Connections, headers and bodies are limited, and a response must start before a timeout.
 
 mod batchai;
 mod local_user;
@@ -110,7 +110,7 @@ pub fn serve(context: &Arc<Context>, ports: Ports, site: Site) -> JoinHandle<()>
         "http"
     };
     if let Some(address) = ports.address() {
-        tracing::info!("{scheme}://{address}/ answers browsers and monitoring");
+        tracing::info!("{scheme}://{address}/ serves the dashboard and metrics");
     }
     let routes = routes(Arc::clone(context), site);
     spawn::spawn(async move {
@@ -171,7 +171,7 @@ async fn guard(State(context): State<Arc<Context>>, request: Request, next: Next
     };
     let answer = tokio::time::timeout(LONGEST, answer).await;
     let answer = answer.unwrap_or_else(|_| {
-        let text = "no answer was found in a minute; try again later\n";
+        let text = "the request timed out after a minute; try again later\n";
         (StatusCode::SERVICE_UNAVAILABLE, text).into_response()
     });
     let code = answer.status().as_u16();

@@ -1,4 +1,4 @@
-//! Finds out whose an API token is, for everything on the HTTP port.
+//! Identifies the user of an API token for all routes on the HTTP port, through [`crate::auth::sign_in`].
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -28,6 +28,6 @@ impl SignIn for Tokens {
             address: caller_address().map_or_else(String::new, |address| address.to_string()),
         };
         let now = self.0.clock.now();
-        self.0.notes.note(now, &caller, (action, ""), Err(status));
+        self.0.audit.note(now, &caller, (action, ""), Err(status));
     }
 }

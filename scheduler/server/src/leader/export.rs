@@ -1,10 +1,10 @@
-//! Writes what retention removes to files, before it is removed: finished jobs as JSON lines, records of usage as CSV. Also
-//! what the audit trail has no room for, as `DIR/audit-2026-11-25.jsonl`.
+//! Exports data to files before retention deletes it: finished jobs as JSON lines, and usage records as CSV. Audit records that no longer
+//! fit in the state go to `DIR/audit-2026-11-25.jsonl`.
 //!
-//! One file per workspace and day of the export (UTC): `DIR/WORKSPACE/jobs-2026-11-25.jsonl` and `usage-2026-11-25.csv`.
-//! When a function here returns without an error, the bytes are on the disk. What is exported may be exported twice (the
-//! member may die before the removal is in the log), but must never be removed without having been exported. A line that
-//! was cut off by a crash belongs to nothing that was removed, and is cut away.
+//! There is one file per workspace and export day (UTC): `DIR/WORKSPACE/jobs-2026-11-25.jsonl` and `usage-2026-11-25.csv`. When a
+//! function here returns successfully, the data is on disk. Data may be exported twice (the scheduler may crash before the deletion is in
+//! the log), but must never be deleted without an export. A line truncated by a crash belongs to data that was not deleted, and is
+//! removed.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -22,7 +22,7 @@ const USAGE_HEADER: &str = "job,user,start_time,end_time,gpus,nodes,gpu_hours,no
 /// What was not written, and what to do.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{path} cannot be written: {source}; make room or give another export_dir. Nothing is removed before it is exported"
+    "{path} cannot be written: {source}; free disk space or set another export_dir. Nothing is removed before it is exported"
 )]
 pub struct ExportError {
     /// The file or directory.

@@ -1,4 +1,4 @@
-//! TODO
+//! Work that only the leader does, for the length of one [`term`]: agent [`sessions`] and background [`loops`].
 
 pub mod export;
 pub mod loops;

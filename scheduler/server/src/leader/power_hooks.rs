@@ -1,8 +1,8 @@
-//! Switches hosts on and off: runs the administrator's command for one node, or sends it a magic packet.
+//! Switches a host on or off by running the administrator's command or sending a Wake-on-LAN packet.
 //!
-//! A command has a deadline, its words are kept only as far as a reason needs them, and its whole process group is ended
-//! with it, also when the daemon stops waiting for it: nothing that it started in the group may be left behind. It gets no
-//! input and no shell. Nothing here decides whether a host should be on.
+//! A command has a deadline, gets no input and no shell, and only enough of its output is kept for an error message. Its whole process
+//! group is killed with it, also when the daemon stops waiting, so no process in the group is left behind. This module does not decide
+//! whether a host should be on.
 
 use std::net::SocketAddr;
 use std::process::Stdio;
@@ -44,15 +44,15 @@ pub async fn wake(config: &PowerConfig, host: &Host) -> Result<(), String> {
 /// Switches a host off; the error is a sentence for `state_reason`.
 pub async fn stop(config: &PowerConfig, host: &Host) -> Result<(), String> {
     let command = config.stop_command.as_ref().ok_or(
-        "power.stop_command is not set in the schedulers' configuration: set it, or stop the host by hand",
+        "power.stop_command is not set in the schedulers' configuration: set it, or stop the host manually",
     )?;
     run(command, host, config.command_deadline).await
 }
 
 /// Ends a process group when it is dropped.
-struct Group(Pid);
+struct ProcessGroupGuard(Pid);
 
-impl Drop for Group {
+impl Drop for ProcessGroupGuard {
     fn drop(&mut self) {
         // ESRCH: nothing is left of it, which is what is wanted.
         let _ = killpg(self.0, Signal::SIGKILL);
@@ -84,10 +84,10 @@ pub async fn run(command: &[String], host: &Host, deadline: Duration) -> Result<
     let group = child
         .id()
         .and_then(|id| i32::try_from(id).ok())
-        .map(|id| Group(Pid::from_raw(id)));
+        .map(|id| ProcessGroupGuard(Pid::from_raw(id)));
     let mut output = child.stdout.take();
     let mut errors = child.stderr.take();
-    let mut words = Words::default();
+    let mut words = OutputTail::default();
     let (mut a, mut b) = ([0; 1024], [0; 1024]);
     let over = tokio::time::sleep(deadline);
     tokio::pin!(over);
@@ -114,7 +114,7 @@ pub async fn run(command: &[String], host: &Host, deadline: Duration) -> Result<
     match status {
         Some(Ok(status)) if status.success() => Ok(()),
         Some(Ok(status)) => Err(format!("{program} ended with {status}; {words}")),
-        Some(Err(error)) => Err(format!("{program} cannot be waited for: {error}")),
+        Some(Err(error)) => Err(format!("cannot wait for {program}: {error}")),
         None => {
             // It was killed with its group; this only takes its exit status away.
             let _ = child.wait().await;
@@ -140,9 +140,9 @@ async fn read<R: AsyncRead + Unpin>(pipe: &mut Option<R>, buffer: &mut [u8]) -> 
 
 /// The last words of a command.
 #[derive(Debug, Default)]
-struct Words(Vec<u8>);
+struct OutputTail(Vec<u8>);
 
-impl Words {
+impl OutputTail {
     fn push(&mut self, bytes: &[u8]) {
         self.0.extend_from_slice(bytes);
         let excess = self.0.len().saturating_sub(MAX_WORDS);
@@ -150,15 +150,15 @@ impl Words {
     }
 }
 
-impl std::fmt::Display for Words {
+impl std::fmt::Display for OutputTail {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let text: String = String::from_utf8_lossy(&self.0)
             .chars()
             .map(|c| if c.is_control() { ' ' } else { c })
             .collect();
         match text.trim() {
-            "" => f.write_str("it said nothing"),
-            text => write!(f, "it said: {text}"),
+            "" => f.write_str("it printed nothing"),
+            text => write!(f, "it printed: {text}"),
         }
     }
 }
@@ -167,17 +167,17 @@ impl std::fmt::Display for Words {
 async fn wake_on_lan(address: &str, host: &Host) -> Result<(), String> {
     let mac = parse_mac(&host.mac).ok_or_else(|| {
         format!(
-            "its inventory has no hardware address for Wake-on-LAN ({:?}): give its agent an `address` of an Ethernet \
+            "the node's inventory has no hardware address for Wake-on-LAN ({:?}): set its agent's `address` to that of an Ethernet \
              interface, or use power.wake_command",
             host.mac
         )
     })?;
-    let failed = |e: std::io::Error| format!("no magic packet could be sent to {address}: {e}");
+    let failed = |e: std::io::Error| format!("cannot send a magic packet to {address}: {e}");
     let target = tokio::net::lookup_host(address)
         .await
         .map_err(failed)?
         .next()
-        .ok_or_else(|| format!("power.wake_on_lan_address: {address} has no address"))?;
+        .ok_or_else(|| format!("power.wake_on_lan_address: cannot resolve {address}"))?;
     let own = match target {
         SocketAddr::V4(_) => "0.0.0.0:0",
         SocketAddr::V6(_) => "[::]:0",

@@ -1,7 +1,7 @@
-//! One term of leadership: its leases and its sessions, with the clock and the wake-ups that [`SessionTable`] does without.
+//! One term of leadership: its leases and sessions. This module adds the clock and the wake-ups to the pure [`SessionTable`].
 //!
-//! Who owns what: leases and sessions live in the memory of the leader and die with its term; the state in the log only
-//! learns that a node registered (which gives the session its epoch) and that nodes were lost.
+//! Leases and sessions exist only in the leader's memory and end with the term. The log records only that a node registered (which gives
+//! the session its epoch) and that nodes were lost.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,7 +1,7 @@
-//! Counts the calls of the gRPC services, with their codes and times, by the names that gRPC's own tools for Prometheus have.
+//! Counts gRPC requests with their status codes and durations, under the metric names that gRPC's own Prometheus tools use.
 //!
-//! Only methods of the protocol have counts of their own: a caller can make up any path. A stream has no time, since it lasts for as long as
-//! its reader wants.
+//! Only methods of the protocol get their own series, because a caller can invent any path. Streams have no duration, because they last
+//! as long as the reader wants.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -116,7 +116,7 @@ impl Calls {
         let methods = || self.methods.values().chain([&self.others]);
         let mut handled = page.counter(
             "grpc_server_handled_total",
-            "Calls that were answered, by method and code. Those that were passed on to the leader count on both schedulers.",
+            "Completed gRPC requests, by method and status code. Requests that are forwarded to the leader are counted on both schedulers.",
         );
         for method in methods() {
             let [service, name] = method.labels();
@@ -129,7 +129,7 @@ impl Calls {
         }
         let mut times = page.histogram(
             "grpc_server_handling_seconds",
-            "Time until a call was answered. Streams have none.",
+            "Time to respond to a gRPC request. Streams are not measured.",
         );
         for method in methods() {
             let is_used = |count: &AtomicU64| count.load(Ordering::Relaxed) > 0;
@@ -220,18 +220,18 @@ where
         Box::pin(async move {
             let answer = answer.await?;
             call.ends_with(answer.headers());
-            Ok(answer.map(|body| Body::new(Answer { body, call })))
+            Ok(answer.map(|body| Body::new(CountedBody { body, call })))
         })
     }
 }
 
 /// The body of an answer. What came of the call stands at its end.
-struct Answer {
+struct CountedBody {
     body: Body,
     call: Call,
 }
 
-impl HttpBody for Answer {
+impl HttpBody for CountedBody {
     type Data = <Body as HttpBody>::Data;
     type Error = <Body as HttpBody>::Error;
 

@@ -1,4 +1,4 @@
-//! What a member counts for monitoring alone. Everything else that `/metrics` shows is kept anyway, and read when somebody asks.
+//! Counters that exist only for monitoring. All other values on `/metrics` are read from existing state on request.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -64,7 +64,7 @@ impl Meters {
         let text = format!("{}\n", time.seconds);
         let path = self.data_dir.join(BACKUP);
         if let Err(error) = atomic_file::replace_durably(&path, text.as_bytes(), 0o644) {
-            tracing::warn!(%error, "cannot note the time of the backup beside the data");
+            tracing::warn!(%error, "cannot record the time of the backup in the data directory");
         }
     }
 
@@ -115,12 +115,12 @@ impl Attempts {
     pub fn write(&self, page: &mut Page) {
         page.histogram(
             "trainyard_job_waiting_seconds",
-            "Time that jobs waited until they got their nodes. Its count is that of the starts.",
+            "Time that jobs waited for their nodes. The count is the number of starts.",
         )
         .times(&[], &self.waits);
         let mut ended = page.counter(
             "trainyard_attempts_ended_total",
-            "Attempts of jobs that have ended, by how.",
+            "Finished job attempts, by outcome.",
         );
         let counts = lock(&self.ended).clone();
         for outcome in OUTCOMES {
@@ -177,14 +177,14 @@ impl Requests {
     pub fn write(&self, page: &mut Page) {
         let mut counted = page.counter(
             "trainyard_http_requests_total",
-            "Requests to the HTTP port, by what they were for and the status of the answer.",
+            "Requests to the HTTP port, by purpose and response status.",
         );
         for ((part, code), count) in lock(&self.counts).iter() {
             counted.with(&[("part", part), ("code", &code.to_string())], *count);
         }
         page.histogram(
             "trainyard_http_request_duration_seconds",
-            "Time until the answer to a request to the HTTP port began.",
+            "Time until the response to an HTTP request started.",
         )
         .times(&[], &self.times);
     }

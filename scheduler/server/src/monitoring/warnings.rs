@@ -1,8 +1,7 @@
-//! Warnings of what an administrator should look after on this member, while there is time: `trainyard member list` shows it, and
-//! the leader logs it.
+//! Early warnings about this scheduler for administrators. `trainyard member list` shows them, and the leader logs them.
 //!
-//! All history is held in memory and travels whole to a member that joins or has lost its disk. Each bound of that is named from half of
-//! it on.
+//! All history is held in memory and is sent in full to a scheduler that joins or has lost its disk. Each related limit causes a warning
+//! once half of it is used.
 
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -84,7 +83,7 @@ fn of_disk(free: u64, state: u64) -> Option<String> {
     let need = LOG_MAX.saturating_add(state);
     (free < need).then(|| {
         format!(
-            "its disk has {} MiB left, and may need {} MiB: free some or enlarge it, since without room this scheduler ends",
+            "its disk has {} MiB left, and may need {} MiB: free space or enlarge the disk, because the scheduler stops when the disk is full",
             mib(free),
             mib(need)
         )
@@ -95,8 +94,8 @@ fn of_certificate(end: &Timestamp, now_s: i64) -> Option<String> {
     let days = (end.seconds - now_s).div_euclid(86_400);
     (days < CERTIFICATE_DAYS).then(|| {
         format!(
-            "its certificate ends on {}, and from then on nobody talks to it: issue another with `trainyard-scheduler issue --member`, \
-             and start the scheduler again",
+            "its certificate expires on {}, after which all connections to it fail: issue a new certificate with `trainyard-scheduler \
+             issue --member`, and restart the scheduler",
             time::format(end)
         )
     })
@@ -108,14 +107,14 @@ pub fn of_history(context: &Context) -> Vec<String> {
     let limit = context.config.raft.max_snapshot_bytes;
     let state = size(u64::try_from(state).unwrap_or(u64::MAX), limit).map(|sizes| {
         format!(
-            "the state has {sizes} that another scheduler takes (raft.max_snapshot_bytes): keep finished jobs for a shorter time \
+            "the state uses {sizes} that another scheduler accepts (raft.max_snapshot_bytes): keep finished jobs for a shorter time \
              with `trainyard workspace update --keep-jobs-for`, or raise the limit on every scheduler"
         )
     });
     let memory = memory().and_then(|(used, all)| size(used, all)).map(|sizes| {
         format!(
-            "this scheduler takes {sizes} of memory that it may have: keep finished jobs for a shorter time with `trainyard \
-             workspace update --keep-jobs-for`, or give it more"
+            "this scheduler uses {sizes} of memory available to it: keep finished jobs for a shorter time with `trainyard workspace \
+             update --keep-jobs-for`, or give it more memory"
         )
     });
     state.into_iter().chain(memory).collect()
@@ -180,7 +179,7 @@ mod tests {
         };
         assert_eq!(of_certificate(&end, 5 * 86_400), None);
         let said = of_certificate(&end, 7 * 86_400).unwrap_or_default();
-        assert!(said.contains("ends on 1970-01-21T00:00:00Z"), "{said}");
+        assert!(said.contains("expires on 1970-01-21T00:00:00Z"), "{said}");
     }
 
     #[test]

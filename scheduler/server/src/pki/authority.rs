@@ -1,8 +1,9 @@
-//! The authority that issues all certificates, while the daemon runs. Another one can take its place: the state says which ones count, and each
-//! member does what follows from it for its own files.
+//! The certificate authority (CA) of a running installation, and its replacement. The state lists the trusted CAs, and each scheduler
+//! updates its own files to match.
 //!
-//! The key of the new one is in the state, sealed with the key of the [secrets](crate::pki::secrets), so that every member has it whoever leads.
-//! What the new one issues is shown with a certificate by which the old one vouches for it: who has not heard of the change trusts it anyway.
+//! The key of a new CA is stored in the state, encrypted with the [secrets](crate::pki::secrets) key, so every scheduler has it
+//! regardless of which one leads. Certificates from the new CA are presented with a cross-certificate from the old CA, so peers that do
+//! not know about the change yet still trust them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,7 +47,9 @@ pub async fn follow(context: Arc<Context>) {
         if let Err(error) = done
             && said != error
         {
-            tracing::warn!("this scheduler cannot follow the change of the authority yet: {error}");
+            tracing::warn!(
+                "this scheduler cannot switch to the new certificate authority yet: {error}"
+            );
             said = error;
         }
         tokio::select! {
@@ -105,7 +108,10 @@ fn adopt(context: &Context) -> Result<(), String> {
         let trusting = trusting.map_err(text)?;
         trusting.save(dir).map_err(text)?;
         context.identity.replace(trusting).map_err(text)?;
-        tracing::info!(trusted = ids.join(", "), "other authorities count now");
+        tracing::info!(
+            trusted = ids.join(", "),
+            "the trusted certificate authorities have changed"
+        );
     }
     // After `ca.pem`, which must hold what belongs to the key.
     if !Authority::load(dir).is_ok_and(|known| known.id() == issuing.id) {
@@ -121,7 +127,7 @@ fn open(
 ) -> Result<Authority, String> {
     let values = context.secrets.open(&kept.sealed_key);
     let values = values.map_err(|_| {
-        "its key is sealed, and the secrets.pem here does not open it: copy secrets.pem from another scheduler".to_owned()
+        "the CA's key is encrypted, and this scheduler's secrets.pem does not decrypt it: copy secrets.pem from another scheduler".to_owned()
     })?;
     let key = values.variables.first().map_or("", String::as_str);
     Authority::parse(&public.certificate, kept.chain.clone(), key)
@@ -145,7 +151,7 @@ async fn renew_own(context: &Arc<Context>) -> Result<(), String> {
         () = context.stopping.cancelled() => return Ok(()),
     };
     if renewed.issuer() != newest {
-        return Err("the leader still issues by the old one".to_owned());
+        return Err("the leader still issues certificates with the old CA".to_owned());
     }
     let shared = Arc::clone(context);
     let keep = move || {
@@ -157,7 +163,7 @@ async fn renew_own(context: &Arc<Context>) -> Result<(), String> {
     apart(keep).await?;
     tracing::info!(
         authority = newest,
-        "this scheduler has a certificate of the new authority"
+        "this scheduler has a certificate from the new certificate authority"
     );
     Ok(())
 }
@@ -180,9 +186,9 @@ pub async fn replace(
         ..SecretValues::default()
     });
     let sealed_key = sealed.ok_or_else(|| {
-        let text = "the key of a new authority reaches the schedulers sealed, and this group has no key for that: `trainyard-scheduler issue \
-                    --member` makes secrets.pem in the directory of the authority; copy it into the tls_dir of every scheduler and start \
-                    them again";
+        let text = "the key of a new certificate authority must be encrypted for the schedulers, and this installation has no encryption key. \
+            `trainyard-scheduler issue --member` creates secrets.pem in the CA's directory; copy that file into the tls_dir of every \
+            scheduler and restart the schedulers";
         status::precondition("NO_SECRETS_KEY", "authority", text, [])
     })?;
     let made = public(&new);
@@ -201,7 +207,7 @@ pub async fn replace(
     tracing::warn!(
         new = made.id,
         old = old.id(),
-        "the authority is being replaced"
+        "the certificate authority is being replaced"
     );
     // What is asked for from now on is of the new one.
     take_over(context).await.map_err(status::internal)?;
@@ -238,7 +244,8 @@ pub async fn remove(
     }
     if !answer.locked_out.is_empty() && !request.force {
         let text = format!(
-            "{} would be locked out, whose certificates are of the old authority: wait until they have renewed them, or say that they may be",
+            "{} would be locked out, because their certificates are from the old certificate authority: wait until the certificates \
+             are renewed, or force the removal",
             names(&answer.locked_out)
         );
         return Err(status::precondition("LOCKED_OUT", "authority", text, []));
@@ -249,7 +256,7 @@ pub async fn remove(
     context.propose(command).await?;
     tracing::warn!(
         stays = newest.id,
-        "the old authority does not count any more"
+        "the old certificate authority is no longer trusted"
     );
     Ok(answer)
 }
@@ -345,11 +352,11 @@ pub fn warning(context: &Context) -> Option<String> {
         let behind = behind(context);
         return Some(match behind.is_empty() {
             true => format!(
-                "the authority of all certificates was replaced at {since}, and everybody known has a new one: `trainyard cert authority \
-                 remove` ends the trust in the old authority"
+                "the certificate authority was replaced at {since}, and all known certificates have been renewed: run `trainyard cert \
+                 authority remove` to stop trusting the old CA"
             ),
             false => format!(
-                "the authority of all certificates is being replaced since {since}: {} {} a certificate of the old one",
+                "the replacement of the certificate authority started at {since}: {} {} a certificate from the old CA",
                 names(&behind),
                 if behind.len() == 1 {
                     "still has"
@@ -363,7 +370,7 @@ pub fn warning(context: &Context) -> Option<String> {
     let days = (end.seconds - context.clock.now().seconds).div_euclid(86_400);
     (days < WARNED_DAYS).then(|| {
         format!(
-            "the authority ends on {}, and all certificates with it: `trainyard cert authority replace` makes another",
+            "the certificate authority expires on {}, and all certificates expire with it: run `trainyard cert authority replace` to create a new CA",
             time::format(&end)
         )
     })

@@ -1,7 +1,8 @@
-//! Certificates while the daemon runs: keeps its own one new, and refuses those that were revoked.
+//! Renews this scheduler's certificate, and refuses revoked certificates.
 //!
-//! Every member has the key of the authority and signs for itself, so that it needs no other one. A revoked certificate is refused where a
-//! connection shows it first; connections that are open are closed as soon as this member knows of the revocation.
+//! Every scheduler has the key of the certificate authority and signs its own certificate, so renewal needs no other scheduler. A revoked
+//! certificate is refused when a connection first presents it. Open connections are closed as soon as this scheduler learns of the
+//! revocation.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -78,8 +79,7 @@ pub fn admit(context: &Context, shown: &Certified, from: Option<IpAddr>) -> Resu
     let now = context.clock.now();
     let refused = match revoked.time_of(&name, &shown.serial, shown.issued_s) {
         Some(time) => status::unauthenticated(format!(
-            "this certificate of {name} was revoked at {time}: its holder joins again with a new join token, or asks an \
-             administrator for one"
+            "this certificate of {name} was revoked at {time}: to get a new certificate, join again with a new join token, or ask an administrator"
         )),
         None if is_expired_client(shown, &now) => status::unauthenticated(format!(
             "this certificate of {name} has expired; ask an administrator for a new one"
@@ -91,7 +91,7 @@ pub fn admit(context: &Context, shown: &Certified, from: Option<IpAddr>) -> Resu
         address: from.map_or_else(String::new, |from| from.to_string()),
     };
     let what = ("SignIn", &*format!("serial/{}", shown.serial));
-    context.notes.note(now, &caller, what, Err(&refused));
+    context.audit.note(now, &caller, what, Err(&refused));
     Err(refused)
 }
 
@@ -112,7 +112,7 @@ fn close_revoked(context: &Context) {
         revoked.is_some() || !state.trusts(&shown.authority)
     });
     if closed > 0 {
-        let text = "connections with certificates that do not count any more were closed";
+        let text = "closed connections whose certificates are no longer valid";
         tracing::warn!(closed, "{text}");
     }
 }
@@ -124,8 +124,8 @@ fn close_revoked(context: &Context) {
 pub fn authority(context: &Context) -> Result<Authority, Status> {
     Authority::load(&context.config.tls_dir).map_err(|error| {
         tracing::warn!("cannot issue certificates: {error}");
-        let text = "this group of schedulers cannot issue certificates: copy ca.key from the directory of the authority into the tls_dir \
-                    of each scheduler, readable for its user alone; or make a folder for the host with `trainyard-scheduler issue`";
+        let text = "this installation cannot issue certificates: copy ca.key from the certificate authority's directory into the tls_dir of \
+            each scheduler, readable only by the scheduler's user; or create the host's files with `trainyard-scheduler issue`";
         status::precondition("NO_AUTHORITY_KEY", "", text, [])
     })
 }

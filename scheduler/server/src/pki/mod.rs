@@ -1,4 +1,4 @@
-//! TODO
+//! Keys and certificates in a running scheduler: the certificate authority (CA), certificate checks, and the encryption of secrets.
 
 pub mod authority;
 pub mod certificates;

@@ -1,9 +1,9 @@
-//! Secrets of jobs and clusters: sealed before they reach the log, opened for the nodes that need them.
+//! Secrets of jobs and clusters: encrypted (*sealed*) before they reach the log, and decrypted for the nodes that need them.
 //!
-//! All schedulers of a group have the same key, `secrets.pem` beside their certificates. What is blank in a resource lies sealed beside it
-//! in the state, so that whoever has only the data of a scheduler, a backup, or an answer of the API learns nothing.
+//! All schedulers have the same key, `secrets.pem`, next to their certificates. A secret is blank in its resource and stored separately
+//! in the state in encrypted form, so a scheduler's data, a backup or an API response reveals nothing.
 //!
-//! A value must never reach the log, the disk, an answer or an error but sealed.
+//! A secret must never reach the log, the disk, a response or an error unencrypted.
 
 use std::path::{Path, PathBuf};
 
@@ -29,7 +29,7 @@ const TAG: &str = "TRAINYARD SECRETS KEY";
 const KEY_LEN: usize = 32;
 /// Beginning of what is sealed: which key did it.
 const ID_LEN: usize = 8;
-const HINT: &str = "copy it from the directory of the authority or from another scheduler";
+const HINT: &str = "copy it from the certificate authority's directory or from another scheduler";
 
 /// The keys of this scheduler: the first seals, all of them open.
 #[derive(Debug, Default)]
@@ -45,10 +45,10 @@ struct Key {
 
 /// Why secrets stay sealed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Unopened {
+pub enum DecryptError {
     /// They were sealed with a key that is not here.
     #[error(
-        "its secrets were sealed with a key that this scheduler does not have; give all schedulers the same {KEY_FILE}"
+        "its secrets were encrypted with a key that this scheduler does not have; give all schedulers the same {KEY_FILE}"
     )]
     OtherKey,
     /// They are not there, or not what was sealed.
@@ -64,7 +64,7 @@ pub fn new_key() -> Result<String, std::io::Error> {
     let mut key = [0; KEY_LEN];
     SystemRandom::new()
         .fill(&mut key)
-        .map_err(|_| std::io::Error::other("the system gives no random bytes"))?;
+        .map_err(|_| std::io::Error::other("the operating system returned no random bytes"))?;
     Ok(pem::encode(&pem::Pem::new(TAG, key)))
 }
 
@@ -88,7 +88,7 @@ impl Keyring {
             TlsError::KeyExposed { path, mode } => TlsError::Content {
                 path,
                 what: format!("can be read by every user of this machine (mode {mode:o})"),
-                hint: "run `chmod 600` on it. If it may have been seen, treat the secrets of jobs and the keys in backups as known",
+                hint: "run `chmod 600` on the file. If another user may have read it, treat the secrets of jobs and the keys in backups as compromised",
             },
             other => other,
         })?;
@@ -108,7 +108,7 @@ impl Keyring {
             .collect();
         keys.filter(|keys| !keys.is_empty())
             .map(Self)
-            .ok_or_else(|| wrong(format!("holds no {TAG}")))
+            .ok_or_else(|| wrong(format!("contains no {TAG}")))
     }
 
     /// Keys for another purpose, which say nothing of these and are the same on all schedulers.
@@ -143,28 +143,30 @@ impl Keyring {
     ///
     /// # Errors
     /// It cannot be.
-    pub fn open(&self, sealed: &[u8]) -> Result<SecretValues, Unopened> {
+    pub fn open(&self, sealed: &[u8]) -> Result<SecretValues, DecryptError> {
         let opened = self.open_for("", sealed)?;
-        SecretValues::decode(opened.as_slice()).map_err(|_| Unopened::Damaged)
+        SecretValues::decode(opened.as_slice()).map_err(|_| DecryptError::Damaged)
     }
 
     /// Opens what [`Keyring::seal_for`] sealed.
     ///
     /// # Errors
     /// The key is not here, or the bytes have changed.
-    pub fn open_for(&self, purpose: &str, sealed: &[u8]) -> Result<Vec<u8>, Unopened> {
+    pub fn open_for(&self, purpose: &str, sealed: &[u8]) -> Result<Vec<u8>, DecryptError> {
         let (id, rest) = sealed
             .split_first_chunk::<ID_LEN>()
-            .ok_or(Unopened::Damaged)?;
+            .ok_or(DecryptError::Damaged)?;
         let (nonce, text) = rest
             .split_first_chunk::<NONCE_LEN>()
-            .ok_or(Unopened::Damaged)?;
+            .ok_or(DecryptError::Damaged)?;
         let mut keys = self.0.iter();
-        let key = keys.find(|key| key.id == *id).ok_or(Unopened::OtherKey)?;
+        let key = keys
+            .find(|key| key.id == *id)
+            .ok_or(DecryptError::OtherKey)?;
         let mut text = text.to_vec();
         let nonce = Nonce::assume_unique_for_key(*nonce);
         let opened = key.key.open_in_place(nonce, Aad::from(purpose), &mut text);
-        Ok(opened.map_err(|_| Unopened::Damaged)?.to_vec())
+        Ok(opened.map_err(|_| DecryptError::Damaged)?.to_vec())
     }
 
     /// Takes the values of secrets out of a new job or cluster, and gives them sealed; empty if it has none.
@@ -181,8 +183,8 @@ impl Keyring {
                 "NO_SECRETS_KEY",
                 "secrets",
                 format!(
-                    "this group of schedulers has no key to keep secrets with: `trainyard-scheduler issue --member` makes {KEY_FILE} in the \
-                     directory of the authority; copy it into the tls_dir of every scheduler and start them again"
+                    "this installation has no key to encrypt secrets. `trainyard-scheduler issue --member` creates {KEY_FILE} in the \
+                     certificate authority's directory; copy that file into the tls_dir of every scheduler and restart the schedulers"
                 ),
                 [],
             )
@@ -210,12 +212,12 @@ impl Keyring {
         }
     }
 
-    fn put(&self, into: &mut impl HasSecrets, sealed: Option<&[u8]>) -> Result<(), Unopened> {
+    fn put(&self, into: &mut impl HasSecrets, sealed: Option<&[u8]>) -> Result<(), DecryptError> {
         let (variables, credentials) = into.places();
         if variables.is_empty() && credentials.is_none() {
             return Ok(());
         }
-        let values = self.open(sealed.ok_or(Unopened::Damaged)?)?;
+        let values = self.open(sealed.ok_or(DecryptError::Damaged)?)?;
         exchange(into, values);
         Ok(())
     }
@@ -357,13 +359,13 @@ mod tests {
         let sealed = keyring(&old).take(&mut spec).unwrap();
         let both = keyring(&format!("{new}{old}"));
         assert!(both.open(&sealed).is_ok());
-        assert_eq!(keyring(&new).open(&sealed), Err(Unopened::OtherKey));
+        assert_eq!(keyring(&new).open(&sealed), Err(DecryptError::OtherKey));
         let sealed = both.take(&mut job()).unwrap();
         assert!(keyring(&new).open(&sealed).is_ok());
         let mut spoilt = sealed.clone();
         *spoilt.last_mut().unwrap() ^= 1;
-        assert_eq!(both.open(&spoilt), Err(Unopened::Damaged));
-        assert_eq!(both.open(&sealed[..5]), Err(Unopened::Damaged));
+        assert_eq!(both.open(&spoilt), Err(DecryptError::Damaged));
+        assert_eq!(both.open(&sealed[..5]), Err(DecryptError::Damaged));
     }
 
     #[test]

@@ -1,7 +1,7 @@
-//! Notifies of changes of the state: watchers of jobs, sessions of nodes, and the loops.
+//! Notifies job watchers, agent sessions and the leader's loops of state changes.
 //!
-//! A subscription holds a counter, not a queue: however many changes happen, a slow reader sees one wake-up and reads
-//! the newest state. Nothing here grows with the number of changes, and publishing never waits for a reader.
+//! A subscription holds a counter, not a queue: after any number of changes, a slow reader wakes once and reads the newest state. Memory
+//! does not grow with the number of changes, and publishing never waits for a reader.
 
 use std::collections::HashMap;
 use std::sync::atomic::AtomicUsize;
@@ -86,8 +86,8 @@ pub struct Subscription {
 
 /// There are too many subscriptions already.
 #[derive(Debug, thiserror::Error)]
-#[error("this scheduler serves {MAX_SUBSCRIPTIONS} watchers already; try again later")]
-pub struct TooMany;
+#[error("this scheduler has reached its limit of {MAX_SUBSCRIPTIONS} watchers; try again later")]
+pub struct TooManySubscriptions;
 
 impl Changes {
     /// Wakes whoever wants to hear of these changes. Called after the state was unlocked.
@@ -166,21 +166,25 @@ impl Changes {
     }
 
     /// Subscribes to a job by resource name.
-    pub fn job(self: &Arc<Self>, name: &str) -> Result<Subscription, TooMany> {
+    pub fn job(self: &Arc<Self>, name: &str) -> Result<Subscription, TooManySubscriptions> {
         self.subscribe(Kind::Job, name)
     }
 
     /// Subscribes to what a node shall hold, by resource name.
-    pub fn desired(self: &Arc<Self>, node: &str) -> Result<Subscription, TooMany> {
+    pub fn desired(self: &Arc<Self>, node: &str) -> Result<Subscription, TooManySubscriptions> {
         self.subscribe(Kind::Desired, node)
     }
 
-    fn subscribe(self: &Arc<Self>, kind: Kind, name: &str) -> Result<Subscription, TooMany> {
+    fn subscribe(
+        self: &Arc<Self>,
+        kind: Kind,
+        name: &str,
+    ) -> Result<Subscription, TooManySubscriptions> {
         let mut topics = self.lock();
         let receivers = topics.jobs.len() + topics.desired.len();
         let receiver = match topics.of(kind).get(name) {
             Some(sender) => sender.subscribe(),
-            None if receivers >= MAX_SUBSCRIPTIONS => return Err(TooMany),
+            None if receivers >= MAX_SUBSCRIPTIONS => return Err(TooManySubscriptions),
             None => {
                 let (sender, receiver) = watch::channel(0);
                 topics.of(kind).insert(name.to_owned(), sender);

@@ -1,5 +1,5 @@
-//! Keeps whether this member may go by its clock when something is removed because of its age, and the note of a scheduler that
-//! is alone. What counts is decided in [`trainyard_core::clocks`]; [`crate::leader::loops`] asks the other members.
+//! Tracks whether this scheduler can trust its clock to delete data by age, and the time that a single scheduler records on disk.
+//! `trainyard-core` has the rules, and [`crate::leader::loops`] queries the other schedulers.
 
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -17,13 +17,13 @@ const NOTE_EVERY_S: u64 = 600;
 #[derive(Debug)]
 pub struct Clocks {
     started: Instant,
-    alone: Mutex<Option<Alone>>,
+    alone: Mutex<Option<SoloClock>>,
     doubt: Mutex<Option<Doubt>>,
 }
 
 /// Of a scheduler that is alone.
 #[derive(Debug)]
-struct Alone {
+struct SoloClock {
     pace: Pace,
     noted_s: Option<i64>,
 }
@@ -50,9 +50,11 @@ impl Clocks {
         let mut known = lock(&self.doubt);
         match (&*known, &doubt) {
             (None, Some(why)) => tracing::warn!(
-                "finished jobs and records of usage are kept, however old they are: {why}"
+                "finished jobs and usage records are kept regardless of their age: {why}"
             ),
-            (Some(_), None) => tracing::info!("the time is sure again: what is too old is removed"),
+            (Some(_), None) => tracing::info!(
+                "the clock is trusted again: expired jobs and usage records will be removed"
+            ),
             (None, None) | (Some(_), Some(_)) => {}
         }
         *known = doubt;
@@ -72,7 +74,7 @@ impl Clocks {
         let alone = alone.get_or_insert_with(|| {
             let noted_s = read(data_dir);
             let believed_s = noted_s.or_else(newest_s).unwrap_or(clock_s);
-            Alone {
+            SoloClock {
                 pace: Pace::new(believed_s, now_s),
                 noted_s,
             }

@@ -1,11 +1,10 @@
-//! The last events of this member's log, kept for those who watch.
+//! A ring buffer of the most recent log events, for watchers.
 //!
-//! Applying appends, watchers read by position. The ring is bounded by number and by bytes; what is dropped takes nobody's
-//! memory along, since a reader holds a number and not an event. A reader that was overrun is told so, and must never be
-//! given a later event in place of the ones it missed. The lock is held for a search or a push, never while events are
-//! looked at.
+//! Applying a command appends events, and watchers read by position. The ring is limited in entries and in bytes. Readers hold a position
+//! rather than an event, so dropped events free their memory. A reader that was overrun gets an error, and must never get a later event
+//! in place of those that it missed. The lock is held only for a search or a push, never while events are processed.
 //!
-//! The ring begins anew when the state is replaced by a snapshot: what happened before is then not known here.
+//! The ring is reset when a snapshot replaces the state, because earlier events are then unknown.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -59,7 +58,7 @@ impl Batch {
 /// See the module.
 #[derive(Debug)]
 pub struct Ring {
-    kept: Mutex<Kept>,
+    kept: Mutex<RingBuffer>,
     /// Counts appends, so that readers wake.
     appended: watch::Sender<u64>,
     max_events: usize,
@@ -67,7 +66,7 @@ pub struct Ring {
 }
 
 #[derive(Debug, Default)]
-struct Kept {
+struct RingBuffer {
     batches: VecDeque<Arc<Batch>>,
     events: usize,
     bytes: usize,
@@ -92,7 +91,7 @@ pub struct Position {
 /// What a reader asked for is not known here (any more).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "changes before revision {oldest} are not known here any more: list again, and watch from the revision of the list"
+    "this scheduler no longer has the changes before revision {oldest}: list again, and watch from the revision of the list"
 )]
 pub struct Overrun {
     /// The oldest revision of which everything is known.
@@ -165,12 +164,12 @@ impl Ring {
             let mut kept = self.lock();
             // One position is left out, so that even a reader that had read everything is overrun.
             let next = kept.next + 1;
-            *kept = Kept {
+            *kept = RingBuffer {
                 next,
                 first: next,
                 dropped: revision,
                 applied: revision,
-                ..Kept::default()
+                ..RingBuffer::default()
             };
         }
         self.wake();
@@ -272,13 +271,13 @@ impl Ring {
             .send_modify(|count| *count = count.wrapping_add(1));
     }
 
-    fn lock(&self) -> MutexGuard<'_, Kept> {
+    fn lock(&self) -> MutexGuard<'_, RingBuffer> {
         // Nothing that holds the lock can leave the ring half-changed.
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Kept {
+impl RingBuffer {
     fn shrink(&mut self, max_events: usize, max_bytes: usize) {
         while self.events > max_events || self.bytes > max_bytes {
             let Some(oldest) = self.batches.pop_front() else {

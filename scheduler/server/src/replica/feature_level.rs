@@ -1,7 +1,7 @@
-//! The feature level of the group as this member keeps it beside its data, so that an older release refuses to start there before
-//! it touches anything.
+//! Records the installation's feature level in the data directory, so that an older release refuses to start before it modifies anything.
 //!
-//! The note can only refuse. The truth is in the log and its snapshot: without the note an older release stops there.
+//! The file can only refuse a start. The log and its snapshot are authoritative: without the file, an older release stops when it reads
+//! them.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,8 +21,8 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The data is of a group that has risen above what this release knows.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the schedulers have risen to {group}, and this release ({VERSION}) knows up to {}: start the release that this member ran \
-     before ({version}), or a newer one. A group never goes back; nothing was changed",
+    "the installation has reached {group}, but this release ({VERSION}) supports only up to level {}: start the release that this scheduler \
+     ran before ({version}), or a newer one. The feature level cannot be lowered; nothing was changed",
     .known.number()
 )]
 pub struct TooOld {
@@ -81,7 +81,7 @@ pub async fn follow(
             match noted {
                 Ok(Ok(())) => may_journal.store(level >= Level::JOURNAL, Ordering::Relaxed),
                 Ok(Err(error)) => {
-                    tracing::warn!(%error, "cannot note the feature level beside the data");
+                    tracing::warn!(%error, "cannot record the feature level in the data directory");
                 }
                 Err(_) => {}
             }
@@ -109,7 +109,7 @@ pub fn admit_membership(group: Level, members: &[MemberRelease]) -> Result<(), S
     match levels::older_member(Level::MEMBERSHIP, members) {
         None => Ok(()),
         Some(older) => Err(format!(
-            "members cannot change while {} runs an older release, which does not know {}: upgrade it first",
+            "schedulers cannot be added or removed while {} runs an older release, which does not support {}: upgrade it first",
             older.member,
             Level::MEMBERSHIP
         )),
@@ -136,16 +136,16 @@ mod tests {
 
     #[test]
     fn only_a_note_above_what_is_known_refuses() {
-        let folder = tempfile::tempdir().unwrap();
-        check(folder.path(), Level::LOWEST).unwrap();
-        note(folder.path(), Level::new(2)).unwrap();
-        check(folder.path(), Level::new(2)).unwrap();
-        let words = check(folder.path(), Level::LOWEST).unwrap_err().to_string();
+        let dir = tempfile::tempdir().unwrap();
+        check(dir.path(), Level::LOWEST).unwrap();
+        note(dir.path(), Level::new(2)).unwrap();
+        check(dir.path(), Level::new(2)).unwrap();
+        let words = check(dir.path(), Level::LOWEST).unwrap_err().to_string();
         assert!(
             words.contains("feature level 2") && words.contains("or a newer one"),
             "{words}"
         );
-        std::fs::write(folder.path().join(NAME), "torn").unwrap();
-        check(folder.path(), Level::LOWEST).unwrap();
+        std::fs::write(dir.path().join(NAME), "torn").unwrap();
+        check(dir.path(), Level::LOWEST).unwrap();
     }
 }

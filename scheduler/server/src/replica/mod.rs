@@ -1,4 +1,4 @@
-//! TODO
+//! This scheduler's copy of the replicated state: applying commands, notifying readers, and comparing itself with the other schedulers.
 
 pub mod changes;
 pub mod clock_trust;

@@ -1,5 +1,5 @@
-//! Asks the other members: about themselves, since only they know how large their data is and what their clock shows, and the leader how far
-//! the log is.
+//! Queries the other schedulers for what only they know, such as their data size and their clock, and the leader for the position of the
+//! log.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use trainyard_core::clocks::correction_s;
 use trainyard_proto::v1::member_service_client::MemberServiceClient;
 use trainyard_proto::v1::workspace_service_client::WorkspaceServiceClient;
 use trainyard_proto::v1::{ListMembersRequest, ListWorkspacesRequest, Member};
-use trainyard_replication::Part;
+use trainyard_replication::VotingStatus;
 
 use crate::context::{CONSISTENCY_METADATA, Context};
 use crate::rpc::channels::Channels;
@@ -56,7 +56,7 @@ pub fn voters(context: &Context) -> Vec<(u64, String)> {
     let others = log
         .members
         .iter()
-        .filter(|member| member.part == Part::Voter && member.id != log.member_id);
+        .filter(|member| member.part == VotingStatus::Voter && member.id != log.member_id);
     others
         .map(|member| (member.id, member.address.clone()))
         .collect()
@@ -73,7 +73,7 @@ pub async fn majority_time(context: &Context) -> Timestamp {
 
 /// A member in its own words.
 #[derive(Debug)]
-pub struct Answer {
+pub struct PeerReport {
     /// What it says of itself.
     pub member: Member,
     /// Seconds that its clock is ahead of the one here; `None`: its release does not say.
@@ -84,7 +84,7 @@ pub struct Answer {
 pub async fn ask(
     context: &Context,
     members: impl IntoIterator<Item = (u64, String)>,
-) -> BTreeMap<u64, Answer> {
+) -> BTreeMap<u64, PeerReport> {
     let mut asked = JoinSet::new();
     for (id, address) in members {
         let Ok(channel) = context.channels.member(id, &address) else {
@@ -101,14 +101,14 @@ pub async fn ask(
             // The way here takes milliseconds, and clocks are compared by the hour.
             let now_s = context.clock.now().seconds;
             let ahead_s = member.time.map(|time| time.seconds.saturating_sub(now_s));
-            answers.insert(member.id, Answer { member, ahead_s });
+            answers.insert(member.id, PeerReport { member, ahead_s });
         }
     }
     answers
 }
 
 /// The first of these addresses at which a scheduler of this group answers, whether or not it has a leader.
-pub async fn first_that_answers(channels: &Channels, addresses: &[String]) -> Option<String> {
+pub async fn first_reachable(channels: &Channels, addresses: &[String]) -> Option<String> {
     let mut asked = JoinSet::new();
     for (id, address) in (0..).zip(addresses.iter().cloned()) {
         if let Ok(channel) = channels.member(id, &address) {
@@ -119,7 +119,7 @@ pub async fn first_that_answers(channels: &Channels, addresses: &[String]) -> Op
 }
 
 /// The members as the leader describes them to clients; `None` unless another member leads and answers in time.
-pub async fn leaders_view(context: &Context) -> Option<Vec<Member>> {
+pub async fn members_from_leader(context: &Context) -> Option<Vec<Member>> {
     let (id, address) = context.leader()?;
     let mut client = MemberServiceClient::new(context.channels.member(id, &address).ok()?);
     let answer = client.list_members(ListMembersRequest {});

@@ -1,7 +1,7 @@
-//! Compares this member's settings with those in force and with the other members' files, for the warnings of `trainyard status`.
+//! Compares this scheduler's settings with those in force and with the other schedulers' files, for the warnings of `trainyard status`.
 //!
-//! Leases and retention are replicated ([`trainyard_core::site_settings`]). The other settings take effect on whichever member leads or
-//! answers, so a difference is only reported.
+//! Lease and retention settings are replicated. The other settings take effect on whichever scheduler leads or responds, so a difference
+//! is only reported.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -103,7 +103,7 @@ pub fn warnings(context: &Context) -> Vec<String> {
     let missing = commands.into_iter().filter_map(|(key, command)| {
         let program = command?.first().filter(|it| !Path::new(it).exists())?;
         Some(format!(
-            "{program}, the program of power.{key}, does not exist on its host: install it there"
+            "{program}, the program in power.{key}, does not exist on the scheduler's host: install it there"
         ))
     });
     values.chain(missing).collect()

@@ -1,9 +1,7 @@
-//! The state machine that the replicated log drives: decodes commands, applies them to `core`'s state, and tells who
-//! wants to hear of it.
+//! The state machine that the replicated log drives: it decodes commands, applies them to the core's state, and notifies subscribers.
 //!
-//! Runs on the replication thread only. It must never wait for anybody: publishing is wake-ups, and the lock is held for
-//! one batch of entries. A command that this release does not know stops the member loudly; skipping it would make its
-//! state differ from the others'.
+//! It runs only on the replication thread and must never wait: publishing only wakes readers, and the lock is held for one batch of
+//! entries. An unknown command stops the scheduler with an error, because skipping it would make this state differ from the others.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -65,7 +63,7 @@ impl StateMachine for Machine {
             Err(why) => {
                 tracing::error!(
                     why,
-                    "the log holds what this release cannot apply; this member stops here"
+                    "the log contains an entry that this release cannot apply; this scheduler is stopping"
                 );
                 // Its end repeats it; there is only one.
                 let _ = self.changes.halted.set(why);
@@ -131,7 +129,7 @@ impl StateMachine for Machine {
         let restored = State::from_snapshot(bytes).map_err(|e| e.to_string())?;
         if restored.index() > index {
             return Err(format!(
-                "the snapshot says that it is of index {}, but the log says {index}",
+                "the snapshot has index {}, but the log expects index {index}",
                 restored.index()
             ));
         }
@@ -170,15 +168,14 @@ fn decode(knows: Level, index: u64, bytes: &[u8]) -> Result<Command, String> {
     let needed = Level::new(command.format);
     if needed > knows {
         return Err(format!(
-            "the command at index {index} of the log needs {needed}, and this release knows up to {}: start the release \
-             that this member ran before, or a newer one",
+            "the command at index {index} of the log needs {needed}, but this release supports only up to level {}: start the release \
+             that this scheduler ran before, or a newer one",
             knows.number()
         ));
     }
     if command.kind.is_none() {
         return Err(format!(
-            "the command at index {index} of the log is of a kind that this release does not know: start the release that \
-             wrote it"
+            "the command at index {index} of the log has a type that this release does not know: start the release that wrote it"
         ));
     }
     Ok(command)

@@ -1,4 +1,4 @@
-//! Asks many agents the same, some at a time, and waits for none of them for long.
+//! Sends the same request to many agents, with limited concurrency and a short timeout.
 
 use std::future::Future;
 use std::time::Duration;
@@ -42,10 +42,10 @@ where
         }
         match running.join_next().await {
             Some(Ok((node, answer))) => {
-                let late = |_| Err(Status::deadline_exceeded("no answer within 5 seconds"));
+                let late = |_| Err(Status::deadline_exceeded("no response within 5 seconds"));
                 answers.push((node, answer.unwrap_or_else(late)));
             }
-            Some(Err(error)) => tracing::error!(%error, "asking agents broke down (a bug)"),
+            Some(Err(error)) => tracing::error!(%error, "a request to an agent panicked (a bug)"),
             None => break,
         }
     }

@@ -1,11 +1,10 @@
-//! Back-pressure: every request of a client takes a place before it may take memory or time, and gives it back when the last
-//! byte of its answer has left.
+//! Backpressure: every client request needs a permit before it may use memory or time, and returns the permit when the last byte of its
+//! response is sent.
 //!
-//! Each kind of request has a room of its own, so that a flood of watches leaves creates alone. Who gets a place is for
-//! [`Room`] to say (one client never gets all), whose turn it is for [`FairQueue`], and when a refused caller comes back for
-//! [`RetrySchedule`]; this module only locks, waits and counts. What the cluster does by itself (sessions of agents, their reports,
-//! plans, deletions, peers) passes no room of clients, and the rooms together are far smaller than the queue of the log: so there
-//! is always a way for it. It must never hold a lock across an await.
+//! Each class of request has its own limit, so a flood of watches does not affect creates. The shared crate decides who gets a permit
+//! (one client never gets all), [`FairQueue`] decides whose turn it is, and [`RetrySchedule`] decides when a refused caller retries; this
+//! module only locks, waits and counts. Internal work (agent sessions and reports, plans, deletions, peers) does not use the client
+//! limits, whose sum is far smaller than the log's queue, so it is never locked out. A lock must never be held across an await.
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -35,7 +34,7 @@ const MAX_INSIDE: usize = 2_048;
 
 /// What a request asks of a scheduler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Demand {
+pub enum RequestClass {
     /// A command for the log.
     Write,
     /// A look at one resource.
@@ -54,10 +53,10 @@ pub enum Demand {
 
 /// The rooms of a scheduler.
 #[derive(Debug)]
-pub struct Load(RwLock<(LimitsConfig, Rooms)>);
+pub struct Load(RwLock<(LimitsConfig, Limiters)>);
 
 #[derive(Debug)]
-struct Rooms {
+struct Limiters {
     writes: Arc<Limiter>,
     reads: Arc<Limiter>,
     lists: Arc<Limiter>,
@@ -71,7 +70,7 @@ struct Rooms {
 impl Load {
     /// Empty rooms.
     pub fn new(limits: &LimitsConfig) -> Self {
-        Self(RwLock::new((*limits, Rooms::new(limits))))
+        Self(RwLock::new((*limits, Limiters::new(limits))))
     }
 
     /// Other limits for whoever comes from now on. Says whether they differ.
@@ -79,29 +78,29 @@ impl Load {
         let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
         let differs = known.0 != *limits;
         if differs {
-            *known = (*limits, Rooms::new(limits));
+            *known = (*limits, Limiters::new(limits));
         }
         differs
     }
 
-    /// Takes a place for a request of `who`. Before it is worked on here, it waits for [`Place::turn`].
-    pub fn admit(&self, demand: Demand, who: &str) -> Result<Place, Status> {
+    /// Takes a place for a request of `who`. Before it is worked on here, it waits for [`Permit::turn`].
+    pub fn admit(&self, demand: RequestClass, who: &str) -> Result<Permit, Status> {
         self.room(|rooms| rooms.of(demand)).enter(who)
     }
 
     /// Takes a place for an agent that begins a session, to be kept until it is registered. A new leader so takes as many at a
     /// time as it can serve soon, and tells the others when to come.
-    pub fn arrive(&self, node: &str) -> Result<Place, Status> {
+    pub fn arrive(&self, node: &str) -> Result<Permit, Status> {
         self.room(|rooms| &rooms.arrivals).enter(node)
     }
 
-    fn room(&self, which: impl Fn(&Rooms) -> &Arc<Limiter>) -> Arc<Limiter> {
+    fn room(&self, which: impl Fn(&Limiters) -> &Arc<Limiter>) -> Arc<Limiter> {
         let known = self.0.read().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(which(&known.1))
     }
 }
 
-impl Rooms {
+impl Limiters {
     fn new(limits: &LimitsConfig) -> Self {
         let micros = Duration::from_micros;
         let limiter = |what, room, turns: Option<usize>, pace| {
@@ -133,32 +132,32 @@ impl Rooms {
                 micros(20_000),
             ),
             watches: limiter("watches", limits.watches, None, micros(2_000)),
-            files: limiter("readers of files", limits.files, None, micros(5_000)),
+            files: limiter("file requests", limits.files, None, micros(5_000)),
             inside: limiter(
-                "commands in jobs and connections to them",
+                "commands and connections into jobs",
                 MAX_INSIDE,
                 None,
                 micros(5_000),
             ),
             administration: limiter(
-                "calls about members",
+                "membership requests",
                 MAX_ADMINISTRATION,
                 None,
                 micros(10_000),
             ),
-            arrivals: limiter("arriving agents", MAX_ARRIVALS, None, micros(1_000)),
+            arrivals: limiter("connecting agents", MAX_ARRIVALS, None, micros(1_000)),
         }
     }
 
-    fn of(&self, demand: Demand) -> &Arc<Limiter> {
+    fn of(&self, demand: RequestClass) -> &Arc<Limiter> {
         match demand {
-            Demand::Write => &self.writes,
-            Demand::Read => &self.reads,
-            Demand::List => &self.lists,
-            Demand::Watch => &self.watches,
-            Demand::Files => &self.files,
-            Demand::Inside => &self.inside,
-            Demand::Administration => &self.administration,
+            RequestClass::Write => &self.writes,
+            RequestClass::Read => &self.reads,
+            RequestClass::List => &self.lists,
+            RequestClass::Watch => &self.watches,
+            RequestClass::Files => &self.files,
+            RequestClass::Inside => &self.inside,
+            RequestClass::Administration => &self.administration,
         }
     }
 }
@@ -184,20 +183,20 @@ struct Queue {
 }
 
 impl Limiter {
-    fn enter(self: &Arc<Self>, who: &str) -> Result<Place, Status> {
+    fn enter(self: &Arc<Self>, who: &str) -> Result<Permit, Status> {
         let mut queue = self.lock();
         if !queue.room.enter(who) {
             let delay = queue.retries.next(self.began.elapsed());
             drop(queue);
             let text = format!(
-                "this scheduler has too many {} at the moment, or too many of yours; try again in {} ms",
+                "this scheduler has too many {} at the moment, in total or from you; try again in {} ms",
                 self.what,
                 delay.as_millis()
             );
             return Err(status::overloaded(text, delay));
         }
         drop(queue);
-        Ok(Place {
+        Ok(Permit {
             limiter: Arc::clone(self),
             who: who.to_owned(),
             ticket: None,
@@ -230,14 +229,14 @@ impl Queue {
 
 /// A place in a room. Dropping it gives it back.
 #[derive(Debug)]
-pub struct Place {
+pub struct Permit {
     limiter: Arc<Limiter>,
     who: String,
     /// While it waits for its turn or has it.
     ticket: Option<u64>,
 }
 
-impl Place {
+impl Permit {
     /// Waits until it is this request's turn to be worked on. A request that is passed on to another member needs none here.
     pub async fn turn(&mut self) {
         let turn = {
@@ -266,11 +265,11 @@ impl Place {
         if let Some(ticket) = self.ticket.take() {
             self.limiter.lock().end_turn(&self.who, ticket);
         }
-        Body::new(Answer { body, _place: self })
+        Body::new(PermitBody { body, _place: self })
     }
 }
 
-impl Drop for Place {
+impl Drop for Permit {
     fn drop(&mut self) {
         let mut queue = self.limiter.lock();
         if let Some(ticket) = self.ticket {
@@ -281,12 +280,12 @@ impl Drop for Place {
 }
 
 /// The body of an answer, with the place that it takes.
-struct Answer {
+struct PermitBody {
     body: Body,
-    _place: Place,
+    _place: Permit,
 }
 
-impl HttpBody for Answer {
+impl HttpBody for PermitBody {
     type Data = <Body as HttpBody>::Data;
     type Error = <Body as HttpBody>::Error;
 
@@ -328,7 +327,7 @@ mod tests {
         let load = load();
         let mut held = Vec::new();
         let refused = loop {
-            match load.admit(Demand::Watch, "greedy") {
+            match load.admit(RequestClass::Watch, "greedy") {
                 Ok(place) => held.push(place),
                 Err(status) => break status,
             }
@@ -339,17 +338,17 @@ mod tests {
         assert_eq!(details.error_info().unwrap().reason, reason::OVERLOADED);
         let delay = details.retry_info().unwrap().retry_delay.unwrap();
         assert!(delay >= Duration::from_millis(50), "{delay:?}");
-        load.admit(Demand::Watch, "modest").unwrap();
-        load.admit(Demand::Write, "greedy").unwrap();
+        load.admit(RequestClass::Watch, "modest").unwrap();
+        load.admit(RequestClass::Write, "greedy").unwrap();
         held.pop();
-        load.admit(Demand::Watch, "greedy").unwrap();
+        load.admit(RequestClass::Watch, "greedy").unwrap();
     }
 
     #[tokio::test]
     async fn a_call_that_is_given_up_leaves_its_turn_to_others() {
         let load = load();
         let begin = async |who: &str| {
-            let mut place = load.admit(Demand::Write, who).unwrap();
+            let mut place = load.admit(RequestClass::Write, who).unwrap();
             place.turn().await;
             place
         };

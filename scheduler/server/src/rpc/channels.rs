@@ -1,8 +1,7 @@
-//! Connections that this member opens: to the other members, to forward calls, and to agents, to read files.
+//! Outgoing connections: to other schedulers, to forward requests, and to agents, to read files.
 //!
-//! Every connection is mutual TLS and checks the other side's certificate: a member's, or that of the node that is meant.
-//! Channels connect when they
-//! are first used and again after a loss. The number of cached connections to agents is bounded.
+//! Every connection uses mutual TLS and checks that the peer's certificate is that of a scheduler or of the intended node. Channels
+//! connect on first use and reconnect after a failure. The number of cached agent connections is limited.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -99,10 +98,14 @@ impl Channels {
 
     /// A connection to an agent for one call. Dropping a call does not reset its HTTP/2 stream while the agent takes no more of the
     /// request, as when a command does not read its input; closing the connection does.
-    pub fn exclusive(&self, node: &str, address: &str) -> Result<(Channel, Hangup), Status> {
+    pub fn exclusive(
+        &self,
+        node: &str,
+        address: &str,
+    ) -> Result<(Channel, ConnectionGuard), Status> {
         let latch = Arc::new(Latch::default());
         let channel = self.connect_agent(node, address, Some(Arc::clone(&latch)))?;
-        Ok((channel, Hangup(latch)))
+        Ok((channel, ConnectionGuard(latch)))
     }
 
     /// Refuses agents with these certificates from now on, and closes the connections to them.
@@ -158,9 +161,9 @@ impl Channels {
 
 /// Closes the connection of [`Channels::exclusive`] when it is dropped.
 #[derive(Debug)]
-pub struct Hangup(Arc<Latch>);
+pub struct ConnectionGuard(Arc<Latch>);
 
-impl Drop for Hangup {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         self.0.close();
     }
@@ -175,7 +178,7 @@ pub fn peer(identity: &Live, address: &str) -> Result<Channel, String> {
 /// The connector makes TLS.
 fn endpoint(address: &str) -> Result<Endpoint, String> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
-        .map_err(|e| format!("cannot make a connection to {address}: {e}"))?;
+        .map_err(|e| format!("cannot connect to {address}: {e}"))?;
     Ok(endpoint
         // A host that is gone without a word is noticed within interval + timeout.
         .http2_keep_alive_interval(Duration::from_secs(3))

@@ -1,11 +1,11 @@
-//! The connections that others open to this member: how many there may be, and whose each one is.
+//! Incoming connections: their limits and their owners.
 //!
-//! A connection belongs to nobody until its first request shows a certificate; all of those share the room of one caller
-//! (see [`Room`]), so that neither a flood of silent connections nor one busy client can take the last place from an agent or
-//! another member. Handshakes are much work, so only some are made at a time: after a change of the leader thousands of agents
-//! come, and a handshake that takes turns with thousands of others ends after everybody's deadline. Some more wait in the
-//! kernel's queue, which is short for the same reason: who has waited there for seconds is about to give up, and a handshake with
-//! one that has given up is lost work, of which an overloaded host would soon do nothing else.
+//! A connection is anonymous until its first request presents a certificate. All anonymous connections share the allowance of one caller,
+//! so neither a flood of idle connections nor one busy client can take the last slot from an agent or another scheduler.
+//!
+//! TLS handshakes are expensive, so only a few run at a time. After a leader change thousands of agents connect, and if all handshakes
+//! shared the CPU, all would miss their deadlines. More connections wait in the kernel's backlog, which is short for the same reason: a
+//! client that has waited for seconds is about to give up, and an overloaded host would soon spend all its time on abandoned handshakes.
 
 use std::io;
 use std::net::IpAddr;
@@ -50,9 +50,9 @@ const NOBODY: &str = "";
 /// When a client with too many connections may try again.
 const COME_BACK: Duration = Duration::from_secs(1);
 
-type Places = Arc<Mutex<Room>>;
+type ConnectionSlots = Arc<Mutex<Room>>;
 
-fn lock(places: &Places) -> MutexGuard<'_, Room> {
+fn lock(places: &ConnectionSlots) -> MutexGuard<'_, Room> {
     // Nothing that holds the lock can leave the room half-changed.
     places.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -104,7 +104,7 @@ pub fn accept(
 ) {
     // A second call for a socket that listens already changes the length of its queue.
     if let Err(error) = Backlog::new(MAX_WAITING).and_then(|queue| listen(&listener, queue)) {
-        tracing::warn!(%error, "cannot shorten the queue of connections");
+        tracing::warn!(%error, "cannot shorten the listen backlog");
     }
     let (sender, accepted) = mpsc::channel(1);
     let incoming = http2::incoming(listener);
@@ -123,7 +123,7 @@ async fn accept_all(
     open: &OpenConnections,
     accepted: &mpsc::Sender<io::Result<Connection>>,
 ) {
-    let places: Places = Arc::new(Mutex::new(Room::new(limit)));
+    let places: ConnectionSlots = Arc::new(Mutex::new(Room::new(limit)));
     let handshakes = Arc::new(Semaphore::new(MAX_HANDSHAKES));
     while let Ok(handshake) = Arc::clone(&handshakes).acquire_owned().await {
         let stream = match incoming.next().await {
@@ -140,7 +140,7 @@ async fn accept_all(
         }
         if !lock(&places).enter(NOBODY) {
             // The other side sees a closed connection and goes on with another member.
-            tracing::warn!(limit, "too many connections: one more was closed");
+            tracing::warn!(limit, "too many connections: closed a new connection");
             continue;
         }
         let address = stream.peer_addr().map(|peer| peer.ip().to_canonical());
@@ -156,7 +156,7 @@ async fn accept_all(
             stream: Coalesced::new(stream),
             owner,
             handshake: Mutex::new(Some(handshake)),
-            patience: Some(Patience::new()),
+            patience: Some(AnonymousTimeout::new()),
         };
         if accepted.send(Ok(connection)).await.is_err() {
             return;
@@ -179,7 +179,7 @@ pub struct Caller(pub Arc<Role>);
 /// Whose a connection is. Every request on it carries this in its extensions.
 #[derive(Debug)]
 pub struct Owner {
-    places: Places,
+    places: ConnectionSlots,
     caller: OnceLock<(Caller, String)>,
     address: Option<IpAddr>,
     /// What its certificate says, if it has shown one.
@@ -235,18 +235,18 @@ pub struct Connection {
     owner: Arc<Owner>,
     handshake: Mutex<Option<OwnedSemaphorePermit>>,
     /// Until its first request.
-    patience: Option<Patience>,
+    patience: Option<AnonymousTimeout>,
 }
 
 /// Watches a connection that belongs to nobody yet.
 #[derive(Debug)]
-struct Patience {
+struct AnonymousTimeout {
     timer: Pin<Box<Sleep>>,
     /// Whether the time for a handshake is over, and that for the first request runs.
     slow: bool,
 }
 
-impl Patience {
+impl AnonymousTimeout {
     fn new() -> Self {
         Self {
             timer: Box::pin(tokio::time::sleep(HANDSHAKE_TURN)),

@@ -1,8 +1,8 @@
-//! The table of all methods: who may call each, which role that takes and for which resource, which member answers it, and which limit it
-//! counts against.
+//! The table of all gRPC methods: who may call each method, which role it requires on which resource, which scheduler handles it, and
+//! which limit applies.
 //!
-//! A row that names no role is for administrators. A method that is not in the table is of a newer release, and for administrators as well.
-//! Its service says who may call it; a client's call is passed on to the leader, which may know it.
+//! A row without a role is for administrators. A method that is missing from the table belongs to a newer release and is also for
+//! administrators. Its service determines who may call it, and a client's request is forwarded to the leader, which may know the method.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use trainyard_core::access::Need;
 use trainyard_proto::v1::Role as AccessRole;
 use trainyard_shared::tls::Role;
 
-use crate::rpc::backpressure::Demand;
+use crate::rpc::backpressure::RequestClass;
 
 /// What kind of call a method is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub struct Method {
     /// Which member answers it.
     pub answered_by: AnsweredBy,
     /// The limit that it counts against; `None` for what the group does by itself.
-    pub demand: Option<Demand>,
+    pub demand: Option<RequestClass>,
     /// What a client needs to call it.
     pub need: Need,
     /// Where the request names the resource for which that counts, such as `cluster.name`. Empty: it is about the whole site.
@@ -75,26 +75,26 @@ pub enum AnsweredBy {
 }
 
 /// A command for the log.
-const CHANGE: Method = of_clients(AnsweredBy::Leader, Demand::Write);
+const CHANGE: Method = of_clients(AnsweredBy::Leader, RequestClass::Write);
 /// A look at one resource.
-const READ: Method = of_clients(AnsweredBy::LeaderOrStale, Demand::Read);
+const READ: Method = of_clients(AnsweredBy::LeaderOrStale, RequestClass::Read);
 /// A look at many resources.
-const LIST: Method = of_clients(AnsweredBy::LeaderOrStale, Demand::List);
+const LIST: Method = of_clients(AnsweredBy::LeaderOrStale, RequestClass::List);
 /// A stream of changes.
-const WATCH: Method = of_clients(AnsweredBy::LeaderOrStale, Demand::Watch);
+const WATCH: Method = of_clients(AnsweredBy::LeaderOrStale, RequestClass::Watch);
 /// What nodes alone know, such as bytes of files.
-const FILES: Method = of_clients(AnsweredBy::LeaderOrStale, Demand::Files);
+const FILES: Method = of_clients(AnsweredBy::LeaderOrStale, RequestClass::Files);
 /// A look at the group of schedulers.
-const LIST_MEMBERS: Method = of_clients(AnsweredBy::LeaderOrStale, Demand::Administration);
+const LIST_MEMBERS: Method = of_clients(AnsweredBy::LeaderOrStale, RequestClass::Administration);
 /// A change of the group of schedulers.
-const CHANGE_MEMBERS: Method = of_clients(AnsweredBy::Leader, Demand::Administration);
+const CHANGE_MEMBERS: Method = of_clients(AnsweredBy::Leader, RequestClass::Administration);
 /// The state of the member that was asked.
-const BACKUP: Method = of_clients(AnsweredBy::Asked, Demand::Administration);
+const BACKUP: Method = of_clients(AnsweredBy::Asked, RequestClass::Administration);
 /// How somebody gets his first certificate.
 const JOIN: Method = Method {
     callers: Callers::Strangers,
     answered_by: AnsweredBy::Leader,
-    demand: Some(Demand::Write),
+    demand: Some(RequestClass::Write),
     need: Need::Nothing,
     at: "",
 };
@@ -104,9 +104,9 @@ const RENEW: Method = Method {
     ..JOIN
 };
 /// A way into a job or a node. The first message names it, so that the service asks for the role. A change of the leader does not disturb it.
-const ENTER: Method = of_clients(AnsweredBy::Asked, Demand::Inside);
+const ENTER: Method = of_clients(AnsweredBy::Asked, RequestClass::Inside);
 /// Files on the storage of a workspace, by way of a node.
-const STORAGE: Method = of_clients(AnsweredBy::Asked, Demand::Files);
+const STORAGE: Method = of_clients(AnsweredBy::Asked, RequestClass::Files);
 /// The session of a node.
 const SESSION: Method = Method {
     callers: Callers::Agents,
@@ -297,14 +297,14 @@ const SERVICES: &[(&str, &[(&str, Method)])] = &[
     (
         "grpc.health.v1.Health",
         &[
-            ("Check", of_all(Demand::Read)),
-            ("List", of_all(Demand::List)),
-            ("Watch", of_all(Demand::Watch)),
+            ("Check", of_all(RequestClass::Read)),
+            ("List", of_all(RequestClass::List)),
+            ("Watch", of_all(RequestClass::Watch)),
         ],
     ),
 ];
 
-const fn of_clients(answered_by: AnsweredBy, demand: Demand) -> Method {
+const fn of_clients(answered_by: AnsweredBy, demand: RequestClass) -> Method {
     Method {
         callers: Callers::Clients,
         answered_by,
@@ -314,7 +314,7 @@ const fn of_clients(answered_by: AnsweredBy, demand: Demand) -> Method {
     }
 }
 
-const fn of_all(demand: Demand) -> Method {
+const fn of_all(demand: RequestClass) -> Method {
     Method {
         callers: Callers::All,
         answered_by: AnsweredBy::Asked,
@@ -338,10 +338,10 @@ impl Method {
         let name = name.map_or("UnknownMethod", |(name, _)| name);
         let method = Self::of(path);
         let audited = match method.demand {
-            Some(Demand::Write) => Audited::Command,
-            Some(Demand::Inside) => Audited::AtStart,
+            Some(RequestClass::Write) => Audited::Command,
+            Some(RequestClass::Inside) => Audited::AtStart,
             // Changes of the membership, and backups, which hold everything.
-            Some(Demand::Administration) if method.need == ADMINISTRATOR => Audited::AtStart,
+            Some(RequestClass::Administration) if method.need == ADMINISTRATOR => Audited::AtStart,
             _ if name == "ChangeStorage" => Audited::AtEnd,
             _ => Audited::Denied,
         };
@@ -352,7 +352,7 @@ impl Method {
     pub fn can_last(self) -> bool {
         !matches!(
             self.demand,
-            None | Some(Demand::Write | Demand::Read | Demand::List)
+            None | Some(RequestClass::Write | RequestClass::Read | RequestClass::List)
         )
     }
 
@@ -374,7 +374,7 @@ impl Method {
             }
             _ if ours.is_some() => CHANGE,
             // Reflection, and paths that no service has.
-            _ => of_all(Demand::Read),
+            _ => of_all(RequestClass::Read),
         }
     }
 }
@@ -487,24 +487,27 @@ mod tests {
     #[test]
     fn each_method_counts_against_its_limit() {
         for (path, demand) in [
-            ("/trainyard.v1.JobService/CreateJob", Demand::Write),
-            ("/trainyard.v1.JobService/TerminateJobs", Demand::Write),
-            ("/trainyard.v1.NodeService/RetryNode", Demand::Write),
-            ("/trainyard.v1.JobService/GetJob", Demand::Read),
-            ("/trainyard.v1.JobService/ListJobs", Demand::List),
-            ("/trainyard.v1.JobService/ExplainJob", Demand::List),
-            ("/trainyard.v1.UsageService/ReportUsage", Demand::List),
-            ("/trainyard.v1.JobService/ListJobFiles", Demand::Files),
-            ("/trainyard.v1.JobService/StreamLogs", Demand::Files),
-            ("/trainyard.v1.JobService/WatchJob", Demand::Watch),
-            ("/trainyard.v1.WatchService/Watch", Demand::Watch),
+            ("/trainyard.v1.JobService/CreateJob", RequestClass::Write),
+            (
+                "/trainyard.v1.JobService/TerminateJobs",
+                RequestClass::Write,
+            ),
+            ("/trainyard.v1.NodeService/RetryNode", RequestClass::Write),
+            ("/trainyard.v1.JobService/GetJob", RequestClass::Read),
+            ("/trainyard.v1.JobService/ListJobs", RequestClass::List),
+            ("/trainyard.v1.JobService/ExplainJob", RequestClass::List),
+            ("/trainyard.v1.UsageService/ReportUsage", RequestClass::List),
+            ("/trainyard.v1.JobService/ListJobFiles", RequestClass::Files),
+            ("/trainyard.v1.JobService/StreamLogs", RequestClass::Files),
+            ("/trainyard.v1.JobService/WatchJob", RequestClass::Watch),
+            ("/trainyard.v1.WatchService/Watch", RequestClass::Watch),
             (
                 "/trainyard.v1.MemberService/ListMembers",
-                Demand::Administration,
+                RequestClass::Administration,
             ),
-            ("/grpc.health.v1.Health/Watch", Demand::Watch),
-            ("/grpc.health.v1.Health/Check", Demand::Read),
-            ("/", Demand::Read),
+            ("/grpc.health.v1.Health/Watch", RequestClass::Watch),
+            ("/grpc.health.v1.Health/Check", RequestClass::Read),
+            ("/", RequestClass::Read),
         ] {
             assert_eq!(Method::of(path).demand, Some(demand), "{path}");
         }

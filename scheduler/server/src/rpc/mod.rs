@@ -1,4 +1,7 @@
-//! TODO
+//! The gRPC machinery that all services share.
+//!
+//! A request arrives on one of the [`connections`], and the [`router`] authenticates, limits and routes it according to the table in
+//! [`methods`]. [`channels`] and [`agent_fanout`] are for outgoing requests.
 
 pub mod agent_fanout;
 pub mod backpressure;

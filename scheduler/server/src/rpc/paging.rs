@@ -1,8 +1,8 @@
-//! Pages of lists: bounded sizes and opaque tokens.
+//! Pagination of lists, with limited page sizes and opaque tokens.
 //!
-//! A token holds where the page before ended and a sum over what is listed (collection, parent, filter, order), so that
-//! one that was made up or belongs to another list is refused. It also carries the revision of the first page, which is
-//! what a watch has to start from. A page is bounded in bytes as well, so that it always fits a client's message limit.
+//! A token holds the end of the previous page and a checksum of the query (collection, parent, filter, order), so an invented token or a
+//! token of another list is refused. It also carries the revision of the first page, from which a watch must start. Pages are limited in
+//! bytes too, so they always fit a client's message limit.
 
 use prost::Message;
 use tonic::Status;
@@ -197,8 +197,7 @@ fn decode(sum: u64, token: &str) -> Result<(u64, ListCursor), Status> {
     read(sum, token).ok_or_else(|| {
         status::invalid_field(
             "page_token",
-            "is not a token of this list with this filter and order; send the next_page_token of its last page, or none to \
-             start anew",
+            "is not a token of this list with this filter and order; send the next_page_token of the previous page, or no token to start again",
         )
     })
 }

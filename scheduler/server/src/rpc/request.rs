@@ -1,5 +1,5 @@
-//! Checks a client's request before its service sees it: its size, and that nothing in it is of a newer release, which decoding
-//! would drop without a word. Also until when the caller waits.
+//! Checks a client request before its service sees it: the size, and that it has no fields from a newer release, which decoding would
+//! drop silently. Also reads the caller's deadline.
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ pub async fn checked(request: Request<Body>, at: &str) -> Result<(Request<Body>,
                 );
                 Status::new(Code::ResourceExhausted, text)
             } else {
-                Status::cancelled(format!("the request did not arrive: {error}"))
+                Status::cancelled(format!("the request was not received completely: {error}"))
             }
         })?;
     let bytes = body.to_bytes();
@@ -65,8 +65,8 @@ pub async fn checked(request: Request<Body>, at: &str) -> Result<(Request<Body>,
         return Err(status::invalid_field(
             &newer.message,
             format!(
-                "field {} is of a newer release than that of the schedulers ({VERSION}), which would ignore it: upgrade them, or \
-                 leave out what is new",
+                "field {} is from a newer release than the schedulers run ({VERSION}), and they would ignore it: upgrade the \
+                 schedulers, or omit the new field",
                 newer.number
             ),
         ));

@@ -1,9 +1,9 @@
-//! Authenticates every request, admits it, and routes it to the member that answers.
+//! Authenticates every request, admits it, and routes it to the scheduler that handles it.
 //!
-//! The caller's role comes from the certificate of the connection. Who shows none is the user of the API token in the call. A client's
-//! request that only the leader can answer is passed on to it as it is, body and all; a header stops it from being passed on twice, and another
-//! names the client, which only a member is believed to say. A request takes a place in [`Load`](crate::rpc::backpressure::Load) before
-//! anything is done for it, here and again at the leader. The member that answers a call passes it through [`audit`].
+//! The caller's role comes from the connection's certificate. Without a certificate, the caller is the user of the request's API token. A
+//! client request that only the leader can handle is forwarded unchanged. One header prevents a second forwarding, and another names the
+//! client; that header is trusted only from schedulers. A request needs a permit from [`Load`](crate::rpc::backpressure::Load) before any
+//! work is done for it, both here and on the leader. The scheduler that handles a request passes it through [`audit`].
 
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -19,7 +19,7 @@ use tonic::body::Body;
 use tonic::transport::server::TlsConnectInfo;
 use tower::{Layer, Service, ServiceExt as _};
 use trainyard_proto::store::v1::Caller as Asker;
-use trainyard_replication::Part;
+use trainyard_replication::VotingStatus;
 use trainyard_replication::transport::CallerMember;
 use trainyard_shared::client::{AUTHORITIES, SCHEDULERS, TIME};
 use trainyard_shared::tls::{Certified, Role};
@@ -28,7 +28,7 @@ use crate::auth;
 use crate::auth::audit;
 use crate::context::{CONSISTENCY_METADATA, Context};
 use crate::pki::certificates;
-use crate::rpc::backpressure::Place;
+use crate::rpc::backpressure::Permit;
 use crate::rpc::connections::{Caller, Owner};
 use crate::rpc::methods::{AnsweredBy, Callers, Method};
 use crate::rpc::{request, status};
@@ -42,7 +42,8 @@ const ADDRESS: &str = "trainyard-address";
 /// Header of a request that another member passed on: the role in the certificate of who sent it.
 const CERTIFIED: &str = "trainyard-certified";
 /// Refusal of a call without credentials.
-const NO_CREDENTIALS: &str = "this call shows neither a client's certificate nor an API token (authorization: Bearer ty_...)";
+const NO_CREDENTIALS: &str =
+    "this request has neither a client certificate nor an API token (authorization: Bearer ty_...)";
 /// How long a request waits for a leader to be elected.
 const LEADER_WAIT: Duration = Duration::from_secs(3);
 /// How long an answer may take once the leader that should give it leads no more.
@@ -240,7 +241,7 @@ impl Router {
         &self,
         method: Method,
         request: &mut Request<Body>,
-    ) -> Result<(Option<Place>, Route), Status> {
+    ) -> Result<(Option<Permit>, Route), Status> {
         let (caller, address) = match self.caller(request).await {
             // Whoever joins has no name yet.
             Err(_) if method.callers == Callers::Strangers => (None, address_of(request)),
@@ -258,7 +259,7 @@ impl Router {
         request.headers_mut().remove(AUTHORIZATION);
         if let Some(role) = role.filter(|role| !method.callers.include(role)) {
             let status = Status::permission_denied(format!(
-                "{} is for {}, and the certificate of this connection is for {}",
+                "{} is for {}, but the certificate of this connection is for {}",
                 request.uri().path(),
                 method.callers,
                 describe(role)
@@ -330,7 +331,7 @@ impl Router {
         let addresses = {
             let log = self.context.log.status();
             let log = log.borrow();
-            let voters = log.members.iter().filter(|m| m.part == Part::Voter);
+            let voters = log.members.iter().filter(|m| m.part == VotingStatus::Voter);
             let voters: Vec<&str> = voters.map(|member| member.address.as_str()).collect();
             voters.join(",")
         };
@@ -351,7 +352,7 @@ impl Router {
         let address = address_of(request).map_or_else(String::new, |address| address.to_string());
         let (now, caller) = (self.context.clock.now(), Asker { user, address });
         self.context
-            .notes
+            .audit
             .note(now, &caller, (action, ""), Err(status));
     }
 
@@ -424,12 +425,12 @@ impl Router {
         };
         tokio::select! {
             answer = answer => answer.unwrap_or_else(|error| {
-                tracing::debug!(leader, %error, "the leader did not answer");
-                let text = format!("the leader at {address} does not answer: {error}");
+                tracing::debug!(leader, %error, "the leader did not respond");
+                let text = format!("the leader at {address} does not respond: {error}");
                 status::unavailable("LEADER_UNREACHABLE", text).into_http()
             }),
             () = deposed => {
-                let text = format!("the leader at {address} lost its office before it answered; retry");
+                let text = format!("the scheduler at {address} lost the leadership before it responded; retry");
                 status::unavailable(status::LEADERSHIP_LOST, text).into_http()
             }
         }
@@ -460,7 +461,7 @@ impl Router {
                 .map_err(|e| Status::unauthenticated(e.to_string()))?;
             if shown.cluster_id != self.context.cluster_id {
                 return Err(Status::unauthenticated(format!(
-                    "the certificate is of cluster {}, and this member is of cluster {}",
+                    "the certificate belongs to installation {}, but this scheduler belongs to installation {}",
                     shown.cluster_id, self.context.cluster_id
                 )));
             }

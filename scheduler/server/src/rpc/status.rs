@@ -1,8 +1,8 @@
-//! Makes the gRPC status of each refusal and failure, with typed `google.rpc` details.
+//! Builds the gRPC status of every refusal and failure, with typed `google.rpc` details.
 //!
-//! Every status of this daemon is made here, so that programs can rely on code, reason and details and never have to
-//! read the text. It must never put a secret or a path of this machine into a text, nor more of a request than a person needs to
-//! see: a status travels in headers (see [`trainyard_shared::rpc::status_size`]).
+//! All statuses of this daemon are built here, so programs can rely on the code, reason and details instead of the text. A text must
+//! never contain a secret or a local path, or more of the request than the user needs to see, because a status is sent in headers (see
+//! [`trainyard_shared::rpc::status_size`]).
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -20,7 +20,7 @@ pub use trainyard_shared::rpc::reason::{LEADERSHIP_LOST, NOT_LEADER, QUOTA_EXCEE
 use trainyard_shared::text::shorten;
 use trainyard_shared::validate::FieldViolation;
 
-use crate::replica::changes::TooMany;
+use crate::replica::changes::TooManySubscriptions;
 
 /// Metadata that says where the leader is: `HOST:PORT`.
 pub const LEADER_METADATA: &str = "trainyard-leader";
@@ -99,7 +99,7 @@ pub fn not_found(resource: &str) -> Status {
 
 /// The caller's deadline is over. Whether a change was made is not known.
 pub fn too_late() -> Status {
-    Status::deadline_exceeded("there was no answer before the deadline of the call")
+    Status::deadline_exceeded("the request's deadline passed before a response was ready")
 }
 
 /// A precondition that only the daemon knows of.
@@ -123,8 +123,8 @@ pub fn precondition(
 /// A request for the leader that came to another member; `leader` is the leader's address, if it is known.
 pub fn not_leader(leader: Option<&str>) -> Status {
     let message = match leader {
-        Some(address) => format!("this member does not lead; {address} does"),
-        None => "no member leads at the moment; retry shortly".to_owned(),
+        Some(address) => format!("this scheduler is not the leader; the leader is {address}"),
+        None => "there is no leader at the moment; retry shortly".to_owned(),
     };
     let mut status = unavailable(NOT_LEADER, message);
     if let Some(value) = leader.and_then(|a| MetadataValue::try_from(a).ok()) {
@@ -142,7 +142,10 @@ pub fn unavailable(reason: &str, message: impl Into<String>) -> Status {
 
 /// The daemon is going down.
 pub fn stopping() -> Status {
-    unavailable("STOPPING", "this member is stopping; another one answers")
+    unavailable(
+        "STOPPING",
+        "this scheduler is stopping; use another scheduler",
+    )
 }
 
 /// Too much is going on for one more. Nothing was carried out; the caller may try again after this delay.
@@ -151,7 +154,7 @@ pub fn overloaded(message: impl Into<String>, delay: Duration) -> Status {
 }
 
 /// There are too many subscriptions.
-pub fn too_many(error: &TooMany) -> Status {
+pub fn too_many(error: &TooManySubscriptions) -> Status {
     overloaded(error.to_string(), Duration::from_secs(1))
 }
 

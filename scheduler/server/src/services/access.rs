@@ -29,14 +29,14 @@ use crate::rpc::router::client_name;
 use crate::rpc::status;
 
 /// Most administrators that an answer names.
-const MOST_NAMED: usize = 100;
+const MAX_NAMED: usize = 100;
 /// Most running jobs that the answer to a deletion names: metadata is limited in size.
-const MOST_JOBS: usize = 20;
+const MAX_JOBS: usize = 20;
 const DAY_S: i64 = 24 * 3600;
 /// How long an API token lasts that does not say it.
-const DEFAULT_LIFE_S: i64 = 90 * DAY_S;
+const DEFAULT_LIFETIME_S: i64 = 90 * DAY_S;
 /// Longest life of an API token.
-const LONGEST_LIFE_S: i64 = 3653 * DAY_S;
+const MAX_LIFETIME_S: i64 = 3653 * DAY_S;
 
 /// See the module.
 #[derive(Debug, Clone)]
@@ -127,7 +127,7 @@ impl AccessService for Accesses {
             return Err(status::precondition(
                 "ADMINISTRATORS_CONFIGURED",
                 "",
-                "the schedulers' configuration names administrators, which makes roles count; take the setting out of each scheduler.toml first",
+                "roles are enforced because the schedulers' configuration lists administrators; remove that setting from each scheduler.toml first",
                 [],
             ));
         }
@@ -140,7 +140,7 @@ impl AccessService for Accesses {
             off,
         };
         self.0.propose(Kind::EnforceRoles(command)).await?;
-        let administrators = self.0.state().administrators(MOST_NAMED);
+        let administrators = self.0.state().administrators(MAX_NAMED);
         Ok(Response::new(EnforceRolesResponse { administrators }))
     }
 
@@ -165,7 +165,7 @@ impl AccessService for Accesses {
         metadata.insert(RUNNING_JOBS, running.len().into());
         for job in running
             .iter()
-            .take(MOST_JOBS)
+            .take(MAX_JOBS)
             .filter_map(|job| job.parse().ok())
         {
             metadata.append(RUNNING_JOB, job);
@@ -348,11 +348,11 @@ fn end_of(token: &Token, now: Timestamp) -> Result<Timestamp, Status> {
         nanos: 0,
     };
     match token.expire_time {
-        None => Ok(after(DEFAULT_LIFE_S)),
-        Some(end) if end.seconds <= after(LONGEST_LIFE_S).seconds => Ok(end),
+        None => Ok(after(DEFAULT_LIFETIME_S)),
+        Some(end) if end.seconds <= after(MAX_LIFETIME_S).seconds => Ok(end),
         Some(_) => Err(status::invalid_field(
             "token.expire_time",
-            "lies more than ten years ahead; choose an earlier time",
+            "is more than ten years in the future; choose an earlier time",
         )),
     }
 }

@@ -1,6 +1,6 @@
-//! `BackupService`: captures the state of this member and streams it as a backup file.
+//! `BackupService`: captures this scheduler's state and streams it as a backup file.
 //!
-//! The capture costs nothing; encoding runs on a thread of its own, one backup at a time, as fast as the reader takes it.
+//! Capturing is cheap. Encoding runs on a separate thread, for one backup at a time, at the pace of the reader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,14 +54,14 @@ impl BackupService for Backups {
     ) -> Result<Response<Self::StreamBackupStream>, Status> {
         let turn = Arc::clone(&self.turn).try_acquire_owned().map_err(|_| {
             Status::resource_exhausted(
-                "this scheduler is writing another backup; wait until it is done, or ask another scheduler with --server",
+                "this scheduler is writing another backup; wait until it finishes, or use another scheduler with --server",
             )
         })?;
         if !request.into_inner().stale {
             let caught_up = tokio::time::timeout(CATCH_UP, peers::catch_up(&self.context));
             caught_up.await.map_err(|_| {
                 Status::deadline_exceeded(
-                    "this scheduler is far behind the leader; ask another with --server",
+                    "this scheduler is far behind the leader; use another scheduler with --server",
                 )
             })??;
         }

@@ -1,6 +1,6 @@
-//! `CertificateService`: join tokens, and the certificates that the group issues.
+//! `CertificateService`: join tokens, and the certificates that the installation issues.
 //!
-//! Every member has the key of the authority. The leader signs, and brings into the log whom it gave what.
+//! Every scheduler has the key of the certificate authority. The leader signs certificates and records each one in the log.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,11 +37,11 @@ use crate::rpc::router::{certified_role, client_address, client_name};
 use crate::rpc::status;
 
 /// How long a join token lasts that does not say it.
-const DEFAULT_LIFE_S: i64 = 3_600;
+const DEFAULT_LIFETIME_S: i64 = 3_600;
 /// Longest life of a join token: ten years.
-const LONGEST_LIFE_S: i64 = 3_653 * 24 * 3_600;
+const MAX_LIFETIME_S: i64 = 3_653 * 24 * 3_600;
 /// Most that one join token admits.
-const MOST_USES: u32 = 100_000;
+const MAX_USES: u32 = 100_000;
 /// Tries to find an id for a new member, while others join too.
 const TRIES: usize = 5;
 
@@ -97,12 +97,14 @@ impl CertificateService for Certificates {
             let administrator = Need::Role(AccessRole::Administrator);
             auth::require(&self.0, administrator, "")?;
         }
-        if token.uses > MOST_USES {
-            let text = format!("is {}; at most {MOST_USES} are possible", token.uses);
+        if token.uses > MAX_USES {
+            let text = format!("is {}; the maximum is {MAX_USES}", token.uses);
             return Err(status::invalid_field("join_token.uses", text));
         }
-        let life_s = request.lifetime.map_or(DEFAULT_LIFE_S, |life| life.seconds);
-        if !(1..=LONGEST_LIFE_S).contains(&life_s) {
+        let life_s = request
+            .lifetime
+            .map_or(DEFAULT_LIFETIME_S, |life| life.seconds);
+        if !(1..=MAX_LIFETIME_S).contains(&life_s) {
             let text = "must be between a second and ten years";
             return Err(status::invalid_field("lifetime", text));
         }
@@ -161,7 +163,8 @@ impl CertificateService for Certificates {
         request: Request<RenewCertificateRequest>,
     ) -> Result<Response<RenewCertificateResponse>, Status> {
         let role = certified_role(&request).ok_or_else(|| {
-            let text = "only who shows a certificate can renew it; with an API token, ask an administrator for one";
+            let text = "a certificate can only be renewed by a request that presents it; if you use an API token, ask an administrator for a \
+                certificate";
             status::unauthenticated(text)
         })?;
         let authority = certificates::authority(&self.0)?;
@@ -199,11 +202,11 @@ impl CertificateService for Certificates {
                 .parse::<Role>()
                 .map(|role| role.to_string())
                 .map_err(|_| {
-                    let text = "must be as `trainyard cert list` shows it: node/gpu01, client/alice, member/2, or serial/1a2b";
+                    let text = "must have the form that `trainyard cert list` shows: node/gpu01, client/alice, member/2, or serial/1a2b";
                     status::invalid_field("name", text)
                 })?,
         };
-        tracing::warn!(name, by, "certificates are revoked");
+        tracing::warn!(name, by, "revoking certificates");
         let command = Kind::RevokeCertificate(store::RevokeCertificate { name });
         match self.0.propose(command).await? {
             Reply::Certificate(mut revoked) => {
@@ -256,7 +259,8 @@ impl Certificates {
             .map_err(|error: NoJoinToken| status::invalid_field("token", error.to_string()))?;
         auth::audit::about(&token.name(), "");
         if self.0.config.tls_dir.join(FIRST_TOKENS).exists() {
-            let text = "the group has just begun and does not know its first join tokens yet";
+            let text =
+                "the installation has just started and has not loaded its initial join tokens yet";
             return Err(status::unavailable("STARTING", text));
         }
         // Who guesses writes nothing to the log.

@@ -30,7 +30,7 @@ use crate::rpc::status;
 /// What `UpdateCluster` can change.
 const MUTABLE: [&str; 2] = ["scale_settings", "scheduling_policy"];
 /// Most workspaces of one `ShareCluster`.
-const MOST_WORKSPACES: usize = 1_000;
+const MAX_WORKSPACES: usize = 1_000;
 
 /// See the module.
 #[derive(Debug, Clone)]
@@ -86,7 +86,7 @@ impl ClusterService for Clusters {
         let _: ClusterName = name("name", &request.name)?;
         if request.jobs.len() > MOST_QUEUED_JOBS {
             let message =
-                format!("names more than {MOST_QUEUED_JOBS} jobs; ask for fewer at a time");
+                format!("lists more than {MOST_QUEUED_JOBS} jobs; request fewer at a time");
             return Err(status::invalid_field("jobs", message));
         }
         let leadership = self.0.leadership.borrow().clone();
@@ -201,9 +201,9 @@ impl ClusterService for Clusters {
         } = request.into_inner();
         let parsed: ClusterName = name("name", &cluster)?;
         for (field, workspaces) in [("add", &add), ("remove", &remove)] {
-            if workspaces.len() > MOST_WORKSPACES {
+            if workspaces.len() > MAX_WORKSPACES {
                 let text =
-                    format!("names more than {MOST_WORKSPACES} workspaces; name fewer at a time");
+                    format!("lists more than {MAX_WORKSPACES} workspaces; specify fewer at a time");
                 return Err(status::invalid_field(field, text));
             }
             for workspace in workspaces {

@@ -1,7 +1,7 @@
-//! Creates jobs, and has those start in the same breath that need not wait for anybody: see [`placement::start_with`].
+//! Creates jobs, and proposes their start at the same time if they do not have to wait: see [`placement::start_with`].
 //!
-//! Nobody waits for what becomes of such a start. The placement loop plans what is missing, as if there had been none. One create at a time does
-//! this: when many come at once, one plan for all of them costs less.
+//! No request waits for the result of such a start; the placement loop plans whatever did not start. Only one create does this at a time,
+//! because a single plan is cheaper when many jobs arrive together.
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;

@@ -40,7 +40,7 @@ pub(super) fn check_request_id(request_id: &str) -> Result<(), Status> {
         return Err(status::invalid_field(
             "request_id",
             format!(
-                "has {} bytes; at most {MAX_REQUEST_ID} are taken, a UUID by custom",
+                "has {} bytes; the maximum is {MAX_REQUEST_ID}, and a UUID is recommended",
                 request_id.len()
             ),
         ));
@@ -50,7 +50,7 @@ pub(super) fn check_request_id(request_id: &str) -> Result<(), Status> {
 
 pub(super) fn check_etag(etag: &str) -> Result<(), Status> {
     if etag.len() > MAX_NAME {
-        return Err(status::invalid_field("etag", "is too long to be one"));
+        return Err(status::invalid_field("etag", "is too long to be an etag"));
     }
     Ok(())
 }

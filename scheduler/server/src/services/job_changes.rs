@@ -117,12 +117,12 @@ impl Call<'_> {
         if !request.parent.is_empty() || !request.filter.is_empty() {
             return Err(status::invalid_field(
                 "names",
-                "cannot be combined with parent or filter; leave one out",
+                "cannot be combined with parent or filter; omit one of them",
             ));
         }
         if request.names.len() > MAX_NAMES {
             let message =
-                format!("at most {MAX_NAMES} are accepted; name an array, or use a filter");
+                format!("at most {MAX_NAMES} are accepted; specify an array, or use a filter");
             return Err(status::invalid_field("names", message));
         }
         for text in BTreeSet::from_iter(&request.names) {

@@ -1,4 +1,4 @@
-//! `JobService`: jobs, why they wait, how they go on, and their files.
+//! `JobService`: creates and changes jobs, explains why they wait, and serves their progress and their files.
 
 use std::sync::Arc;
 
@@ -466,7 +466,7 @@ pub(super) fn list_parent(parent: &str) -> Result<(), Status> {
         status::invalid_field(
             "parent",
             format!(
-                "{parent:?} is not workspaces/WORKSPACE/experiments/EXPERIMENT, where `-` stands for any"
+                "{parent:?} does not have the form workspaces/WORKSPACE/experiments/EXPERIMENT, where `-` matches any name"
             ),
         )
     })

@@ -1,6 +1,6 @@
-//! `MemberService`: the schedulers as this one sees them, and changes of who belongs to them.
+//! `MemberService`: the schedulers as this scheduler sees them, and membership changes.
 //!
-//! What may change is decided in the replicated log, by its leader. Here it only gets its words and codes.
+//! The leader of the replicated log decides which changes are allowed. This module only maps the results to messages and status codes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use trainyard_proto::v1::{
     RemoveMemberRequest, ReplaceMemberRequest, TransferLeadershipRequest,
     TransferLeadershipResponse,
 };
-use trainyard_replication::{Change, ChangeError, MemberProgress, Part, TransferError};
+use trainyard_replication::{Change, ChangeError, MemberProgress, TransferError, VotingStatus};
 use trainyard_shared::client::PROBE;
 use trainyard_shared::names::MemberName;
 use trainyard_shared::rpc::reason;
@@ -148,8 +148,8 @@ impl Members {
         let describe = |member: &MemberProgress| {
             let own = member.raft_id == log.raft_id;
             let role = match member.part {
-                Part::Learner => MemberRole::Learner,
-                Part::Voter | Part::Leaving => match log.leader {
+                VotingStatus::Learner => MemberRole::Learner,
+                VotingStatus::Voter | VotingStatus::Leaving => match log.leader {
                     Some(leader) if leader == member.id => MemberRole::Leader,
                     Some(_) => MemberRole::Follower,
                     None => MemberRole::Unspecified,
@@ -208,7 +208,7 @@ impl Members {
             .ok_or_else(|| status::not_found(&format!("members/{id}")))
     }
 
-    /// This member's warnings as `trainyard status` shows them, including those that the leader finds by comparing the members.
+    /// the leader changed while the command was in progress, so the command may have been applied: retry with the same request ID
     pub async fn own_warnings(&self) -> Vec<String> {
         let leads = self.0.leadership.borrow().is_some();
         let members = if leads {
@@ -216,7 +216,9 @@ impl Members {
             self.ask_others(&mut members).await;
             members
         } else {
-            peers::leaders_view(&self.0).await.unwrap_or_default()
+            peers::members_from_leader(&self.0)
+                .await
+                .unwrap_or_default()
         };
         let own = members
             .into_iter()
@@ -291,7 +293,10 @@ impl Members {
     /// Refuses a scheduler that would join at this address while another one does, before anything is done for it.
     pub(super) fn check_turn(&self, address: &str) -> Result<(), Status> {
         let log = self.0.log.status().borrow().clone();
-        let mut joining = log.members.iter().filter(|m| m.part == Part::Learner);
+        let mut joining = log
+            .members
+            .iter()
+            .filter(|m| m.part == VotingStatus::Learner);
         match joining.find(|member| member.address != address) {
             Some(other) => Err(self.change_error(&ChangeError::StillJoining { member: other.id })),
             None => Ok(()),

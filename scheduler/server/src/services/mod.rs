@@ -1,7 +1,7 @@
-//! The services for clients, one file each.
+//! The gRPC services for clients, one module each. `fields`, `reply`, `resource` and `update_mask` hold the code that they share.
 //!
-//! A service checks names and fields, asks the log or the state, and shapes the answer. Decisions belong to `core`; a
-//! service must never decide anything about a job or a node itself.
+//! A service validates names and fields, proposes a command or reads the state, and builds the response. A service must never make a
+//! decision about a job or a node; decisions belong to `trainyard-core`.
 
 mod access;
 pub mod backup;

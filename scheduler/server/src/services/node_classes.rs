@@ -1,4 +1,4 @@
-//! Node classes, the part of `NodeService` that names hardware. `nodes.rs` hands the calls on to here.
+//! Node classes: the part of `NodeService` that names types of hardware. `nodes.rs` delegates these requests here.
 
 use tonic::metadata::MetadataMap;
 use tonic::{Response, Status};

@@ -1,4 +1,4 @@
-//! `ListNodeMetrics`: asks the agents what their nodes and jobs use, and adds what the state knows of them.
+//! `ListNodeMetrics`: queries the agents for the resource usage of their nodes and jobs, and adds information from the state.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use crate::rpc::agent_fanout::ask_all;
 use crate::rpc::status;
 
 /// Most nodes that one call asks.
-const MOST_NODES: usize = 1_000;
+const MAX_NODES: usize = 1_000;
 
 /// Lists them. The state is up to date.
 pub(super) async fn list(
@@ -39,9 +39,9 @@ pub(super) async fn list(
                 of_job(&state, job)?
             }
         };
-        if found.len() > MOST_NODES {
+        if found.len() > MAX_NODES {
             let text = format!(
-                "leaves {} nodes, and at most {MOST_NODES} are asked at a time; filter by a cluster, such as cluster = \
+                "matches {} nodes, but at most {MAX_NODES} can be queried at a time; filter by a cluster, such as cluster = \
                  \"workspaces/w/clusters/c\"",
                 found.len()
             );
@@ -71,7 +71,7 @@ pub(super) async fn list(
 }
 
 fn all(state: &State, query: &NodesQuery) -> Vec<Node> {
-    let page = state.list_nodes(query, &ListCursor::default(), MOST_NODES + 1, usize::MAX);
+    let page = state.list_nodes(query, &ListCursor::default(), MAX_NODES + 1, usize::MAX);
     page.items
 }
 
@@ -108,7 +108,7 @@ fn complete(
     let mut metrics = answer.unwrap_or_else(|status| NodeMetrics {
         error: match status.code() {
             Code::Unimplemented => format!(
-                "its agent, {}, is older and does not tell: upgrade it",
+                "the node's agent ({}) is too old to report metrics: upgrade it",
                 node.agent_version
             ),
             _ => status.message().to_owned(),

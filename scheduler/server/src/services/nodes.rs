@@ -130,7 +130,7 @@ impl NodeService for Nodes {
             let _: WorkspaceName = name("reservation.workspace", &reservation.workspace)?;
         }
         if reservation.reason.len() > MAX_REASON_BYTES {
-            let text = format!("at most {MAX_REASON_BYTES} bytes; write it in a sentence");
+            let text = format!("must be at most {MAX_REASON_BYTES} bytes; use one sentence");
             return Err(status::invalid_field("reservation.reason", text));
         }
         if let Some(after) = request.deadline_after {
@@ -169,7 +169,7 @@ impl NodeService for Nodes {
     ) -> Result<Response<Node>, Status> {
         let by = client_name(&request);
         let name = request.into_inner().name;
-        let _: NodeName = super::name("name", &name)?;
+        let _: NodeName = super::fields::name("name", &name)?;
         let leadership = self.0.leading()?;
         // A leader that others have replaced does not know who answers them.
         self.0.catch_up(&MetadataMap::new()).await?;
@@ -177,13 +177,13 @@ impl NodeService for Nodes {
             .write_off(&self.0.state(), &name)
             .map_err(|heard| {
                 let message = format!(
-                    "{name} is not lost: {heard}, and its tasks may run; stop the host, or wait until `trainyard node list` says that \
-                     its agent does not answer"
+                    "{name} is not lost: {heard}, and its tasks may be running; stop the host, or wait until `trainyard node list` \
+                     shows that its agent does not respond"
                 );
                 status::refusal(&Refusal::precondition(&name, message))
             })?;
         if let Some(lost) = lost {
-            tracing::warn!(node = name, by, "node lost, as somebody says who knows it");
+            tracing::warn!(node = name, by, "node lost: a user marked it as lost");
             let nodes = vec![lost];
             self.0
                 .propose(Kind::MarkNodesLost(store::MarkNodesLost { nodes }))

@@ -44,7 +44,7 @@ pub(super) fn respond<T: FromReply>(reply: Reply) -> Result<Response<T>, Status>
 /// `core` gave another kind of reply than the command asks for.
 pub(super) fn unexpected(reply: &Reply) -> Status {
     status::internal(format!(
-        "the command was answered by another kind of resource: {reply:?}"
+        "the command returned an unexpected type of reply: {reply:?}"
     ))
 }
 

@@ -1,7 +1,7 @@
-//! Common parts of the services: reading one resource, paging through a list, deleting.
+//! Operations that all kinds of resource share: get, list and delete.
 //!
-//! A list takes the state in slices and lets go of it in between, so that neither a long list nor a filter that matches
-//! little ever holds up what is being applied. Nothing here knows a kind of resource by itself.
+//! A list reads the state in slices and releases the lock in between, so neither a long list nor a selective filter delays applying
+//! commands.
 
 use std::str::FromStr;
 use std::time::{Duration, Instant};

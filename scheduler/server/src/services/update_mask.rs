@@ -1,5 +1,5 @@
-//! Update masks: which fields a request changes. `*` is all that can be changed. A path that is unknown or cannot be changed is refused by
-//! name, so that no wish is ever dropped silently.
+//! Update masks: the fields that a request changes. `*` means all mutable fields. An unknown or immutable path is refused by name, so no
+//! change is dropped silently.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
@@ -58,7 +58,7 @@ fn paths(
     let paths = mask.map(|mask| mask.paths.as_slice()).unwrap_or_default();
     let can = mutable.join(", ");
     if paths.is_empty() {
-        let text = format!("names no field; name what to change: {can}");
+        let text = format!("lists no field; specify the fields to change: {can}");
         return Err(status::invalid_field("update_mask", text));
     }
     if matches!(paths, [all] if all == "*") {
@@ -72,19 +72,21 @@ fn paths(
         }
         let whole = path.split('.').next().unwrap_or_default();
         let text = if mutable.contains(&whole) {
-            format!("{path:?}: {whole} is changed as a whole; name {whole:?}")
+            format!("{path:?}: {whole} can only be changed as a whole; specify {whole:?}")
         } else if mutable
             .iter()
             .any(|known| known.split('.').next() == Some(whole))
         {
-            format!("{path:?}: name the fields of {whole} one by one; what can be changed: {can}")
+            format!(
+                "{path:?}: list the fields of {whole} individually; these fields can be changed: {can}"
+            )
         } else if FIELDS
             .get(message)
             .is_some_and(|fields| fields.contains(whole))
         {
-            format!("{path:?} cannot be changed; what can: {can}")
+            format!("{path:?} cannot be changed; these fields can be changed: {can}")
         } else {
-            format!("{path:?} is no field of a {message}; what can be changed: {can}")
+            format!("{path:?} is not a field of {message}; these fields can be changed: {can}")
         };
         return Err(status::invalid_field("update_mask", text));
     }
@@ -107,16 +109,16 @@ mod tests {
         );
         assert_eq!(ask(&["*"]).unwrap(), BTreeSet::from(["scale_settings"]));
         for (given, text) in [
-            (vec![], "names no field"),
+            (vec![], "lists no field"),
             (vec!["vm_size"], "\"vm_size\" cannot be changed"),
             (vec!["etag"], "\"etag\" cannot be changed"),
             (
                 vec!["scale_settings", "colour"],
-                "\"colour\" is no field of a Cluster",
+                "\"colour\" is not a field of Cluster",
             ),
             (
                 vec!["*", "scale_settings"],
-                "\"*\" is no field of a Cluster",
+                "\"*\" is not a field of Cluster",
             ),
             (vec!["scale_settings.manual"], "changed as a whole"),
         ] {

@@ -1,4 +1,4 @@
-//! `UsageService`: limits, what is used of them, and what was used in a period.
+//! `UsageService`: quotas, current usage, and usage reports for a period.
 
 use std::sync::Arc;
 
@@ -96,7 +96,7 @@ impl UsageService for Usages {
         if response.encoded_len() > MAX_BYTES {
             return Err(status::invalid_field(
                 "parent",
-                "there are too many workspaces for one answer; ask for one: workspaces/WORKSPACE",
+                "there are too many workspaces for one response; request a single workspace: workspaces/WORKSPACE",
             ));
         }
         Ok(Response::new(response))
@@ -117,7 +117,7 @@ impl UsageService for Usages {
         });
         match report.await {
             Ok(report) => Ok(Response::new(report)),
-            Err(error) => Err(status::internal(format!("the report broke down: {error}"))),
+            Err(error) => Err(status::internal(format!("the report failed: {error}"))),
         }
     }
 }
@@ -149,7 +149,10 @@ fn check_report(request: &ReportUsageRequest) -> Result<(), Status> {
         ));
     }
     if UsageGrouping::try_from(request.group_by).is_err() {
-        let text = format!("{} is no grouping of this release", request.group_by);
+        let text = format!(
+            "{} is not a grouping that this release supports",
+            request.group_by
+        );
         return Err(status::invalid_field("group_by", text));
     }
     for (field, time) in [
@@ -157,7 +160,7 @@ fn check_report(request: &ReportUsageRequest) -> Result<(), Status> {
         ("end_time", &request.end_time),
     ] {
         if time.is_some_and(|time| !is_time(&time)) {
-            let text = "is no time between the years 1 and 9999";
+            let text = "must be a time between the years 1 and 9999";
             return Err(status::invalid_field(field, text));
         }
     }

@@ -164,7 +164,7 @@ async fn a_scheduler_joins_by_a_token_and_can_admit_others() {
     let (asked, by) = (first.clone(), twice.clone());
     let third = tokio::spawn(async move { join_in_turn(&asked, &by, &place, request, say).await });
     let why = within("a word", heard.recv()).await.unwrap();
-    assert!(why.contains("member 2 is still joining"), "{why}");
+    assert!(why.contains("scheduler 2 is still joining"), "{why}");
     let mut config = Config::load(&dir.join("scheduler.toml"), &Overrides::default()).unwrap();
     config.raft.tick_ms = 20;
     let second = within("the start", Daemon::start(config, Some(listener))).await;
@@ -218,7 +218,7 @@ async fn a_revoked_certificate_ends_its_sessions_at_once_and_a_newer_one_works()
         panic!("a revoked certificate was taken");
     };
     assert_eq!(refused.code(), Code::Unauthenticated);
-    assert!(refused.message().contains("joins again"), "{refused}");
+    assert!(refused.message().contains("join again"), "{refused}");
     let trail = || {
         let mut access = AccessServiceClient::new(admin.clone());
         let request = ListAuditRecordsRequest {

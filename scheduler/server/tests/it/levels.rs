@@ -69,7 +69,7 @@ async fn the_group_rises_with_its_last_member_and_never_goes_back() {
     let refused = group.try_start_member(2).await.unwrap_err().to_string();
     assert!(
         refused.contains(&format!(
-            "the schedulers have risen to feature level {NEWEST}"
+            "the installation has reached feature level {NEWEST}"
         )),
         "{refused}"
     );

@@ -135,7 +135,7 @@ async fn limits_and_usages_are_read_and_mistakes_named() {
             total.clone(),
             vec!["disks"],
             Code::InvalidArgument,
-            "update_mask: \"disks\" is no field of a Quota",
+            "update_mask: \"disks\" is not a field of Quota",
         ),
         (
             Quota {

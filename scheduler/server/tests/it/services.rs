@@ -76,11 +76,11 @@ async fn an_update_changes_what_its_mask_names_and_nothing_else() {
     assert_eq!(updated.tags, given.tags);
     assert!(!updated.allow_root);
     for (paths, text) in [
-        (vec![], "update_mask: names no field"),
+        (vec![], "update_mask: lists no field"),
         (vec!["etag"], "update_mask: \"etag\" cannot be changed"),
         (
             vec!["tags", "colour"],
-            "update_mask: \"colour\" is no field of a Workspace",
+            "update_mask: \"colour\" is not a field of Workspace",
         ),
     ] {
         let refused = update_workspace(&admin, given.clone(), &paths)

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use trainyard_core::Reply;
 use trainyard_replication::engine::Outbox;
-use trainyard_replication::node::{Question, Role, StepError};
+use trainyard_replication::node::{ReadPurpose, Role, StepError};
 use trainyard_replication::store::SnapshotSource;
 use trainyard_replication::{Applied, ProposeError, REMOVED, ReadError, member_of};
 use trainyard_scheduler::replica::state_machine::Decision;
@@ -347,8 +347,8 @@ impl Process {
         }
         for reader in inbox.reads {
             let question = match reader {
-                Reader::Client(_) | Reader::Arrival(_) => Question::State,
-                Reader::Proof(_) => Question::Leadership,
+                Reader::Client(_) | Reader::Arrival(_) => ReadPurpose::State,
+                Reader::Proof(_) => ReadPurpose::Leadership,
             };
             self.engine.read(reader, question);
         }

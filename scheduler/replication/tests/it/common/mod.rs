@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use trainyard_replication::engine::{Engine, Outbox, SnapshotPolicy};
-use trainyard_replication::node::{Changing, Node, NodeConfig, Question, StepError};
-use trainyard_replication::store::{LogStore, MemoryDisk, Owner, Platter, SnapshotSource};
+use trainyard_replication::node::{ChangeInProgress, Node, NodeConfig, ReadPurpose, StepError};
+use trainyard_replication::store::{DurableImage, LogStore, MemoryDisk, Owner, SnapshotSource};
 use trainyard_replication::{
     Applied, AppliedEntry, Change, ChangeError, Encode, EncodeJob, FatalError, InboundError, Job,
-    Limits, Part, ProposeError, ReadError, StateMachine, member_of,
+    Limits, ProposeError, ReadError, StateMachine, VotingStatus, member_of,
 };
 
 /// Remembers every command in order.
@@ -103,7 +103,7 @@ pub(crate) struct Cluster {
     /// Those that the cluster began with.
     founders: Vec<u64>,
     pub(crate) engines: BTreeMap<u64, TestEngine>,
-    pub(crate) platters: BTreeMap<u64, Platter>,
+    pub(crate) platters: BTreeMap<u64, DurableImage>,
     network: VecDeque<(u64, u64, InFlight)>,
     cut: BTreeSet<u64>,
     failing: BTreeSet<u64>,
@@ -157,7 +157,10 @@ impl Cluster {
         let mut cluster = Cluster {
             founders: founders.to_vec(),
             engines: BTreeMap::new(),
-            platters: founders.iter().map(|id| (*id, Platter::new())).collect(),
+            platters: founders
+                .iter()
+                .map(|id| (*id, DurableImage::new()))
+                .collect(),
             network: VecDeque::new(),
             cut: BTreeSet::new(),
             failing: BTreeSet::new(),
@@ -422,10 +425,10 @@ impl Cluster {
     }
 
     pub(crate) fn read(&mut self, id: u64) -> u64 {
-        self.ask(id, Question::State)
+        self.ask(id, ReadPurpose::State)
     }
 
-    pub(crate) fn ask(&mut self, id: u64, question: Question) -> u64 {
+    pub(crate) fn ask(&mut self, id: u64, question: ReadPurpose) -> u64 {
         let token = self.next_token;
         self.next_token += 1;
         let engine = self.engines.get_mut(&id).unwrap();
@@ -478,7 +481,7 @@ impl Cluster {
         panic!("not within 400 ticks: {change:?}");
     }
 
-    fn result_of(&mut self, leader: u64, changing: &Changing) -> Result<(), ChangeError> {
+    fn result_of(&mut self, leader: u64, changing: &ChangeInProgress) -> Result<(), ChangeError> {
         for _ in 0..400 {
             let Some(engine) = self.engines.get(&leader) else {
                 let left = self.removed.contains(&leader);
@@ -501,7 +504,7 @@ impl Cluster {
     }
 
     pub(crate) fn start_joined(&mut self, id: u64) {
-        let platter = Platter::new();
+        let platter = DurableImage::new();
         let roster = self.engine(self.leader().unwrap()).node().roster().clone();
         LogStore::join(platter.open(), &owner(member_of(id)), id, roster).unwrap();
         assert!(
@@ -536,8 +539,12 @@ impl Cluster {
     /// The voters, by raft id; `None` without a leader or while a change is under way.
     pub(crate) fn voters(&self) -> Option<Vec<u64>> {
         let members = self.engine(self.leader()?).node().members();
-        let joint = members.iter().any(|member| member.part == Part::Leaving);
-        let voters = members.iter().filter(|member| member.part == Part::Voter);
+        let joint = members
+            .iter()
+            .any(|member| member.part == VotingStatus::Leaving);
+        let voters = members
+            .iter()
+            .filter(|member| member.part == VotingStatus::Voter);
         (!joint).then(|| voters.map(|member| member.raft_id).collect())
     }
 

@@ -1,11 +1,11 @@
-//! The backup file: a header that says whose state it is, then the state in the form of a snapshot.
+//! The backup file: a header that identifies the state, followed by the state as a snapshot.
 //!
 //! ```text
 //! "TYBACKUP"  length of the header  CRC-32 of the header  header  state
 //!  8 bytes    4 bytes, LE           4 bytes, LE
 //! ```
 //!
-//! A file is used whole or not at all. What is wrong with one is told apart, since each has another way out.
+//! A file is used completely or not at all. Each kind of damage has its own error, because each has a different remedy.
 
 use std::path::{Path, PathBuf};
 
@@ -31,11 +31,11 @@ pub enum BackupError {
         source: std::io::Error,
     },
     /// Something else.
-    #[error("{0} is no backup: name a file that `trainyard backup save` wrote")]
+    #[error("{0} is not a backup: specify a file that `trainyard backup save` wrote")]
     Foreign(PathBuf),
     /// Its end is missing.
     #[error(
-        "{path} is cut off: it has {found} of {}{expected} bytes; copy it again from where it was saved, or use another backup",
+        "{path} is truncated: it has {found} of {}{expected} bytes; copy it again from where it was saved, or use another backup",
         if *is_exact { "" } else { "at least " }
     )]
     Truncated {
@@ -60,7 +60,7 @@ pub enum BackupError {
     },
     /// A later release wrote it.
     #[error(
-        "{path} was written by release {release}, which this one does not understand: restore it with that release"
+        "{path} was written by release {release}, whose format this release cannot read: restore it with that release"
     )]
     Newer {
         /// The file.
@@ -184,7 +184,7 @@ mod tests {
 
         for length in 1..whole.len() {
             let words = refused(&whole[..length]);
-            assert!(words.contains("is cut off"), "{length} bytes: {words}");
+            assert!(words.contains("is truncated"), "{length} bytes: {words}");
             let is_exact = words.contains(&format!("{length} of {} bytes", whole.len()));
             assert!(is_exact || words.contains("of at least"), "{words}");
         }
@@ -194,7 +194,7 @@ mod tests {
             refused(&flipped);
         }
         for foreign in [b"".as_slice(), b"PK\x03\x04 something else"] {
-            assert!(refused(foreign).contains("is no backup"));
+            assert!(refused(foreign).contains("is not a backup"));
         }
         let longer = [whole.as_slice(), b"x"].concat();
         assert!(refused(&longer).contains("is damaged"));

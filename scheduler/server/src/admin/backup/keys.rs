@@ -1,7 +1,7 @@
-//! The encrypted part of a backup: the authority, the other keys and the settings of the scheduler that wrote it.
+//! The encrypted part of a backup: the certificate authority, the other keys and the settings of the scheduler that wrote it.
 //!
-//! It is encrypted with `secrets.pem`, which all schedulers share, and it holds a hash of the state. Without that key, a backup can
-//! neither be used to act as the site nor be changed unnoticed.
+//! This part is encrypted with `secrets.pem`, which all schedulers share, and contains a hash of the state. Without that key, a backup
+//! can neither be used to impersonate the site nor be modified unnoticed.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,7 +14,7 @@ use trainyard_shared::tls::AUTHORITY_KEY_FILE;
 use crate::admin::settings_transfer;
 use crate::context::Context;
 use crate::pki::certificates;
-use crate::pki::secrets::{KEY_FILE, Keyring, Unopened};
+use crate::pki::secrets::{DecryptError, KEY_FILE, Keyring};
 
 const PURPOSE: &str = "backup";
 /// The files of `tls_dir` that a backup holds, if they exist.
@@ -49,11 +49,15 @@ pub fn seal(context: &Context, state: &[u8]) -> Option<Vec<u8>> {
 ///
 /// # Errors
 /// The key is another one, or the backup was changed.
-pub fn open(keyring: &Keyring, sealed: &[u8], state_sha256: &[u8]) -> Result<BackupSite, Unopened> {
+pub fn open(
+    keyring: &Keyring,
+    sealed: &[u8],
+    state_sha256: &[u8],
+) -> Result<BackupSite, DecryptError> {
     let opened = keyring.open_for(PURPOSE, sealed)?;
     let site = BackupSite::decode(opened.as_slice()).ok();
     site.filter(|site| site.state_sha256 == state_sha256)
-        .ok_or(Unopened::Damaged)
+        .ok_or(DecryptError::Damaged)
 }
 
 /// The hash of an encoded state.

@@ -1,4 +1,4 @@
-//! Backups: the file and the keys in it, the service that streams it, and the commands that keep and restore backups.
+//! Backups: the file format, and the commands that save and restore backups. [`crate::services::backup`] streams the file.
 
 pub mod file;
 pub mod keys;

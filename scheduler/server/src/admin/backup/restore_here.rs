@@ -1,12 +1,12 @@
-//! `restore --here`: makes this host the only scheduler of the site in a backup, with the same authority, keys and settings.
+//! `restore --here`: makes this host the only scheduler of the site in a backup, with the same certificate authority, keys and settings.
 //!
 //! The lost schedulers kept working after the backup, so three things must hold:
 //!
 //! - Agents refuse terms and epochs below those that they have seen. The log restarts at a position taken from the clock, far above any
 //!   that the site or an earlier restore has reached. If an earlier restore had a clock that was ahead, the replaced data or
 //!   `--above-term` gives the position.
-//! - A lost scheduler may come back. This one is a new raft node, and tells all earlier ones that they were removed.
-//! - Jobs from the backup may be running anywhere. They do not start until [`waits_for`] has nothing left.
+//! - A lost scheduler may come back. The restored scheduler is a new Raft node, and tells all earlier ones that they were removed.
+//! - Jobs from the backup may be running anywhere. They do not start until the leader's recovery loop has finished.
 
 use std::fs;
 use std::net::{TcpListener, ToSocketAddrs as _};
@@ -18,19 +18,19 @@ use trainyard_core::levels::{self, Level};
 use trainyard_proto::store::v1::command::Kind;
 use trainyard_proto::store::v1::{BackupSite, RaiseFeatureLevel, StartRecovery};
 use trainyard_proto::v1::SiteSettings;
-use trainyard_replication::{Options, StartError, seed_successor};
 use trainyard_replication::store::data_dir;
+use trainyard_replication::{Options, StartError, seed_successor};
 use trainyard_shared::text::time;
 use trainyard_shared::tls::{AUTHORITY_KEY_FILE, Authority, Identity, Live, Role, write_key};
 
 use super::restore_new::{RestoreError, lose_all_nodes};
 use super::{file, keys};
-use crate::admin::init::{InitError, make_private_dir};
+use crate::admin::init::{InitError, create_private_dir};
 use crate::admin::settings_transfer;
-use crate::admin::setup::{Place, make_client};
+use crate::admin::setup::{HostArgs, create_client_files};
 use crate::config::{Config, Overrides, listen_at};
 use crate::context::Clock;
-use crate::pki::secrets::{KEY_FILE, Keyring, Unopened};
+use crate::pki::secrets::{DecryptError, KEY_FILE, Keyring};
 use crate::replica::peers;
 use crate::rpc::channels::Channels;
 
@@ -51,7 +51,7 @@ pub struct RecoverArgs {
     /// The `secrets.pem` of the site. `None`: the one in the scheduler's directory.
     pub secrets_key: Option<PathBuf>,
     /// Where the scheduler is set up.
-    pub place: Place,
+    pub place: HostArgs,
     /// Set aside the files of a stopped scheduler that are there.
     pub replace: bool,
     /// For how long all schedulers have certainly been down, in milliseconds.
@@ -70,7 +70,7 @@ pub async fn recover(args: &RecoverArgs) -> Result<String, RestoreError> {
     let (taken, now) = (header.time.unwrap_or_default(), Clock::default().now());
     if now.seconds < taken.seconds.saturating_sub(CLOCK_SLACK_S) {
         return Err(usage(format!(
-            "this host's clock shows {}, and the backup is from {}: set the clock first",
+            "this host's clock shows {}, but the backup is from {}: set the clock first",
             time::format(&now),
             time::format(&taken)
         )));
@@ -104,7 +104,7 @@ pub async fn recover(args: &RecoverArgs) -> Result<String, RestoreError> {
         .map_err(data_error(site.member_id))?;
     if let Some(authority) = &authority {
         let name = site.settings.as_ref().map_or("", |it| &it.administrator);
-        said.push(make_client(
+        said.push(create_client_files(
             place,
             authority,
             name,
@@ -148,23 +148,23 @@ fn open(args: &RecoverArgs, sealed: &[u8], hash: &[u8]) -> Result<BackupSite, Re
     let file = args.file.display();
     if sealed.is_empty() {
         return Err(usage(format!(
-            "{file} holds no keys, because an older release or a scheduler without {KEY_FILE} wrote it: restore it with --out DIR \
-             --member 1=HOST:PORT instead of --here"
+            "{file} contains no keys, because an older release or a scheduler without {KEY_FILE} wrote it: restore it with `--out DIR \
+             --member 1=HOST:PORT` instead of --here"
         )));
     }
     let local = Some(args.place.dir.join("tls").join(KEY_FILE)).filter(|path| path.exists());
     let Some(key) = args.secrets_key.clone().or(local) else {
         return Err(usage(format!(
-            "the keys in {file} are encrypted: name your copy of the schedulers' {KEY_FILE} with --secrets-key FILE. If it is lost, \
-             restore with --out instead of --here, and issue new certificates to all hosts and users"
+            "the keys in {file} are encrypted: specify your copy of the schedulers' {KEY_FILE} with --secrets-key FILE. If that file \
+             is lost, restore with --out instead of --here, and issue new certificates to all hosts and users"
         )));
     };
     keys::open(&Keyring::read(&key)?, sealed, hash).map_err(|unopened| match unopened {
-        Unopened::OtherKey => usage(format!(
-            "{} does not decrypt {file}: name the {KEY_FILE} that the schedulers had at the time of the backup with --secrets-key",
+        DecryptError::OtherKey => usage(format!(
+            "{} does not decrypt {file}: use --secrets-key to specify the {KEY_FILE} that the schedulers had at the time of the backup",
             key.display()
         )),
-        Unopened::Damaged => RestoreError::File(file::BackupError::Damaged {
+        DecryptError::Damaged => RestoreError::File(file::BackupError::Damaged {
             path: args.file.clone(),
             why: "it was changed after it was written".to_owned(),
         }),
@@ -172,7 +172,7 @@ fn open(args: &RecoverArgs, sealed: &[u8], hash: &[u8]) -> Result<BackupSite, Re
 }
 
 /// Prefers an address that hosts and users already know.
-fn address(place: &Place, known: &[String]) -> Result<String, InitError> {
+fn address(place: &HostArgs, known: &[String]) -> Result<String, InitError> {
     let fallback = place.address()?;
     if place.listen.is_some() {
         return Ok(fallback);
@@ -220,11 +220,11 @@ fn credentials(
 /// Two groups with one authority would both run the site's jobs.
 async fn check_all_down(site: &BackupSite, identity: Identity) -> Result<(), InitError> {
     let channels = Channels::new(Live::new(identity)?);
-    match peers::first_that_answers(&channels, &site.addresses).await {
+    match peers::first_reachable(&channels, &site.addresses).await {
         None => Ok(()),
         Some(address) => Err(InitError::Refused(format!(
-            "the scheduler at {address} still runs: stop all schedulers of the site first (systemctl disable --now \
-             trainyard-scheduler), or, if a majority of them works, add this host with `trainyard-scheduler join`"
+            "the scheduler at {address} is still running: stop all schedulers of the site first (`systemctl disable --now \
+             trainyard-scheduler`), or, if a majority of them works, add this host with `trainyard-scheduler join`"
         ))),
     }
 }
@@ -239,7 +239,7 @@ fn make_room(args: &RecoverArgs, cluster_id: &str) -> Result<(Vec<String>, u64),
     let has_files = dir.join("scheduler.toml").exists() || dir.join("tls/cert.pem").exists();
     if (has_files || has_data) && !args.replace {
         return Err(InitError::Usage(format!(
-            "{} has the files of a scheduler: add --replace to set them aside, or name another directory with --dir",
+            "{} contains the files of a scheduler: add --replace to move them aside, or specify another directory with --dir",
             if has_files { dir } else { &data }.display()
         )));
     }
@@ -257,7 +257,7 @@ fn make_room(args: &RecoverArgs, cluster_id: &str) -> Result<(Vec<String>, u64),
     }
     if has_files {
         let mut asides = (1..=u32::MAX).map(|number| dir.join(format!("set-aside-{number}")));
-        let aside = make_private_dir(&asides.find(|path| !path.exists()).unwrap_or_default())?;
+        let aside = create_private_dir(&asides.find(|path| !path.exists()).unwrap_or_default())?;
         for name in present {
             let path = dir.join(name);
             fs::rename(&path, aside.join(name))
@@ -273,12 +273,12 @@ fn make_room(args: &RecoverArgs, cluster_id: &str) -> Result<(Vec<String>, u64),
 
 /// Writes the keys. Returns the text of the configuration file, and notes on settings that were adapted.
 fn write_files(
-    place: &Place,
+    place: &HostArgs,
     site: &BackupSite,
     address: &str,
     in_force: Option<SiteSettings>,
 ) -> Result<(String, Vec<String>), InitError> {
-    let tls = make_private_dir(&place.dir.join("tls"))?;
+    let tls = create_private_dir(&place.dir.join("tls"))?;
     for name in keys::TLS_FILES {
         if let Some(text) = site.tls_files.get(name) {
             write_key(&tls.join(name), text)?;
@@ -323,7 +323,7 @@ fn settle(
     let start = Kind::StartRecovery(StartRecovery { wait_ms });
     state.apply(position + 2, &levels::command(start, taken));
     let said = format!(
-        "{running}. Queued jobs from the backup start after {} s, when they cannot still be running on a node; new jobs start at once",
+        "{running}. Queued jobs from the backup start after {} s, when they can no longer be running on a node; new jobs start immediately",
         wait_ms.div_ceil(1000)
     );
     (state, said)

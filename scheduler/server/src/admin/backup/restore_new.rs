@@ -1,9 +1,8 @@
-//! `restore --out`: a new group that begins with the state of a backup.
+//! `restore --out`: creates a new installation that starts with the state of a backup.
 //!
-//! The group gets an authority and an identity of its own, as `init` makes them, so that schedulers, agents and clients of the
-//! old one cannot speak to it. What cannot be true any more is settled by the rules that hold anyway: every node is lost until its
-//! agent comes with a new certificate, so that what ran is queued again, or ends if it was being ended. Nothing here may invent a
-//! rule of its own.
+//! As with `init`, the installation gets its own certificate authority and identity, so schedulers, agents and clients of the old
+//! installation cannot connect. The normal rules handle outdated state: every node is lost until its agent connects with a new
+//! certificate, so running jobs are queued again, and terminating jobs finish. This module must not add rules of its own.
 
 use std::path::{Path, PathBuf};
 
@@ -12,8 +11,8 @@ use trainyard_core::{State, levels};
 use trainyard_proto::store::v1::command::Kind;
 use trainyard_proto::store::v1::{LostNode, MarkNodesLost};
 use trainyard_proto::v1::NodeState;
+use trainyard_replication::seed;
 use trainyard_replication::{Member, Options};
-use trainyard_replication::store::seed;
 use trainyard_shared::outln;
 use trainyard_shared::tls::{TlsError, read_key};
 
@@ -73,20 +72,20 @@ pub fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
         Ok(())
     })?;
     outln!(
-        "it begins with the state of {} at revision {}; what ran then is queued again. Stop the old group before you start this one, \
-         and give each node its new certificate first, or wait until its lease is over (lease_ms, 5 minutes by default): until then \
-         nodes of the old group go on with the same jobs",
+        "the new installation starts with the state of {} at revision {}; jobs that were running then are queued again. Stop the old \
+         installation before you start the new one. Also give each node its new certificate first, or wait until its lease expires \
+         (lease_ms, 5 minutes by default): until then, nodes of the old installation keep running the same jobs",
         args.file.display(),
         header.index
     );
     outln!(
-        "it has a new authority and default settings: every user needs the new ca.pem, also with an API token. `restore --here` keeps \
-         the authority and the settings"
+        "the new installation has a new certificate authority and default settings: every user needs the new ca.pem, even with an API \
+         token. `restore --here` keeps the CA and the settings"
     );
     if let Some(first) = lost.first() {
         eprintln!(
-            "warning: {} jobs and clusters have secrets that this group cannot open, {first} first: they fail. To keep them, remove {} \
-             and restore again with --secrets-key",
+            "warning: jobs and clusters whose secrets this installation cannot decrypt will fail ({} in total, including {first}). To \
+             keep them, remove {} and restore again with --secrets-key",
             lost.len(),
             args.group.out.display()
         );

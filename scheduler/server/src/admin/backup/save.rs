@@ -1,7 +1,7 @@
-//! `trainyard-scheduler backup`: saves a backup of the scheduler on this host, and removes the oldest ones. For timers.
+//! `trainyard-scheduler backup`: saves a backup of the scheduler on this host and deletes the oldest backups. Intended for timers.
 //!
-//! It asks the scheduler itself, by the identity that both share, so that nobody has to give a timer a certificate. It must never remove a
-//! file that it did not name, nor an old backup before the new one is complete.
+//! The command connects with the scheduler's own certificate, so a timer needs no separate one. It must never delete a file that it did
+//! not name, or an old backup before the new one is complete.
 
 use std::fs;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -24,10 +24,10 @@ use crate::rpc::channels::Channels;
 const BEGIN: &str = "trainyard-";
 const END: &str = ".backup";
 
-/// Where backups go, and how many stay.
+/// Where backups are stored, and how many are kept.
 #[derive(Debug, Args)]
-pub struct KeepArgs {
-    /// Directory of the backups; made if missing
+pub struct SaveArgs {
+    /// Directory for the backups; created if missing
     #[arg(
         long,
         value_name = "DIR",
@@ -35,7 +35,7 @@ pub struct KeepArgs {
         default_value = "/var/backups/trainyard"
     )]
     dir: PathBuf,
-    /// How many to keep there
+    /// Number of backups to keep in the directory
     #[arg(
         long,
         value_name = "N",
@@ -50,7 +50,7 @@ pub struct KeepArgs {
 ///
 /// # Errors
 /// One sentence with the way out.
-pub async fn keep(config: &Config, args: &KeepArgs) -> Result<(PathBuf, String), String> {
+pub async fn save(config: &Config, args: &SaveArgs) -> Result<(PathBuf, String), String> {
     let identity = load_identity(config).map_err(|error| error.to_string())?;
     let address = address(&config.listen)?;
     let live = Live::new(identity).map_err(|error| error.to_string())?;
@@ -70,13 +70,13 @@ pub async fn keep(config: &Config, args: &KeepArgs) -> Result<(PathBuf, String),
     };
     let (bytes, backup) = read.await.map_err(|status| {
         format!(
-            "the scheduler at {address} gave no backup: {}",
+            "the scheduler at {address} did not send a backup: {}",
             status.message()
         )
     })?;
     let cannot = |error| {
         let dir = args.dir.display();
-        format!("{dir}: cannot keep a backup there: {error}; name another directory with --dir")
+        format!("{dir}: cannot save a backup there: {error}; specify another directory with --dir")
     };
     fs::create_dir_all(&args.dir).map_err(cannot)?;
     let path = args.dir.join(name(backup.time.unwrap_or_default()));
@@ -88,7 +88,7 @@ pub async fn keep(config: &Config, args: &KeepArgs) -> Result<(PathBuf, String),
 fn address(listen: &str) -> Result<SocketAddr, String> {
     let found = listen.to_socket_addrs().ok();
     let first = found.and_then(|mut found| found.next());
-    first.ok_or_else(|| format!("listen: this host does not know {listen}"))
+    first.ok_or_else(|| format!("listen: cannot resolve {listen} on this host"))
 }
 
 /// `trainyard-20261220T183000Z.backup`: names sort by time.

@@ -1,8 +1,8 @@
-//! Gathers calls that never become a command, for the audit trail: refused ones, those about the group of schedulers or a backup, and those that
-//! lead into jobs, nodes and storages.
+//! Buffers audit records for requests that never become a command: refused requests, requests about membership or backups, and access to
+//! jobs, nodes and storage.
 //!
-//! Calls that are alike are counted together, and brought into the log some seconds later by the leader. So a flood of them costs one entry of
-//! the log and some lines of the daemon's own log, whatever it tries. All text is bounded and escaped here, since callers choose it.
+//! Similar requests are counted in one record, which the leader writes to the log a few seconds later. A flood of requests therefore
+//! costs one log entry and a few lines in the daemon's own log. Callers control the text, so it is truncated and escaped here.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -17,32 +17,32 @@ use trainyard_proto::store::v1::Caller;
 use trainyard_proto::v1::AuditRecord;
 
 /// Different refusals that a report tells apart. Further ones are counted in one record.
-const MOST: usize = 100;
+const MAX_REFUSALS: usize = 100;
 /// Successful calls that are reported without waiting for the pause, and most records in one log entry.
 pub(crate) const BATCH: usize = 200;
 /// Different successful calls that are kept while no leader takes them. Refusals do not count, so strangers cannot displace changes.
-const MOST_CHANGES: usize = 10_000;
+const MAX_CHANGES: usize = 10_000;
 
 /// User, address, action and result; for a successful call also its resource and operation.
-type Alike = [String; 6];
+type RecordKey = [String; 6];
 
 /// Records that are not in the log yet, in order of arrival.
 #[derive(Debug, Default)]
 struct Pending {
     records: Vec<AuditRecord>,
-    positions: BTreeMap<Alike, usize>,
+    positions: BTreeMap<RecordKey, usize>,
     changes: usize,
 }
 
 /// What is not in the log yet.
 #[derive(Debug, Default)]
-pub struct Notes {
+pub struct AuditBuffer {
     pending: Mutex<Pending>,
     pub(crate) some: Notify,
     pub(crate) batch: Notify,
 }
 
-impl Notes {
+impl AuditBuffer {
     /// Notes a call and what came of it.
     pub fn note(
         &self,
@@ -93,14 +93,14 @@ impl Notes {
         ];
         let mut pending = self.lock();
         let is_full = match is_change {
-            true => pending.changes >= MOST_CHANGES,
-            false => pending.records.len() - pending.changes >= MOST,
+            true => pending.changes >= MAX_CHANGES,
+            false => pending.records.len() - pending.changes >= MAX_REFUSALS,
         };
         if is_full && !pending.positions.contains_key(&alike) {
-            alike = Alike::default();
+            alike = RecordKey::default();
             record = AuditRecord {
                 time: record.time,
-                message: "further calls, which are not told apart".to_owned(),
+                message: "further requests, which are not recorded individually".to_owned(),
                 count: record.count,
                 ..AuditRecord::default()
             };
@@ -169,7 +169,7 @@ mod tests {
 
     #[test]
     fn a_flood_of_refusals_is_a_few_records() {
-        let notes = Notes::default();
+        let notes = AuditBuffer::default();
         let refusal = Status::unauthenticated("no");
         let call = |user: String, resource: &str| {
             let caller = Caller {
@@ -186,7 +186,7 @@ mod tests {
             call(format!("u{n}"), "j");
         }
         let records = notes.take();
-        assert_eq!(records.len(), MOST + 1);
+        assert_eq!(records.len(), MAX_REFUSALS + 1);
         assert_eq!(records.iter().map(|r| r.count).sum::<u64>(), 2_000);
         let ann = records.iter().find(|record| record.user == "ann").unwrap();
         assert_eq!((ann.count, &*ann.result), (1_000, "Unauthenticated"));
@@ -195,7 +195,7 @@ mod tests {
 
     #[test]
     fn refusals_do_not_displace_changes() {
-        let (notes, now) = (Notes::default(), Timestamp::default());
+        let (notes, now) = (AuditBuffer::default(), Timestamp::default());
         let refusal = Status::unauthenticated("no");
         for n in 0..500 {
             let stranger = Caller {

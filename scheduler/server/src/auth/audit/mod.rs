@@ -1,7 +1,7 @@
-//! Decides, for every call that this member answers, whether the audit trail needs a record of it.
+//! Decides, for every request that this scheduler handles, whether the audit trail needs a record.
 //!
-//! A command is recorded by the log entry that carries it. Everything else is recorded here, so a service cannot forget it: every call
-//! that is denied, every change that fails before it becomes a command, and every change that is not a command.
+//! A command is recorded by the log entry that carries it. Everything else is recorded here, so that a service cannot forget it: every
+//! denied request, every change that fails before it becomes a command, and every change that is not a command.
 
 pub(crate) mod buffer;
 pub(crate) mod report;
@@ -113,11 +113,11 @@ impl Drop for Call {
         }
         let result = record.result.take().unwrap_or_else(|| {
             Err(Status::cancelled(
-                "the call ended before its answer; the change may have been made",
+                "the request ended before its response; the change may have been made",
             ))
         });
         let (now, what) = (self.context.clock.now(), (self.action, &*record.resource));
-        let notes = &self.context.notes;
+        let notes = &self.context.audit;
         match result {
             Ok(()) => notes.succeeded(now, &self.caller, what, record.operation),
             Err(status) => notes.note(now, &self.caller, what, Err(&status)),

@@ -20,30 +20,30 @@ pub async fn run(context: Arc<Context>) {
     let mut has_failed = false;
     loop {
         tokio::select! {
-            () = context.notes.some.notified() => {}
+            () = context.audit.some.notified() => {}
             () = context.stopping.cancelled() => return,
         }
         tokio::select! {
             () = tokio::time::sleep(PAUSE) => {}
-            () = context.notes.batch.notified(), if !has_failed => {}
+            () = context.audit.batch.notified(), if !has_failed => {}
             // What is gathered goes along if there is time.
             () = context.stopping.cancelled() => {}
         }
         if *context.changes.level.borrow() < Level::USERS {
             // The log cannot hold them yet; the daemon's own log has them.
-            context.notes.take();
+            context.audit.take();
             continue;
         }
-        let records = context.notes.take();
+        let records = context.audit.take();
         has_failed = false;
         for batch in records.chunks(BATCH) {
             if !has_failed && let Err(error) = send(&context, batch.to_vec()).await {
-                tracing::debug!(%error, "calls are not in the audit trail yet");
+                tracing::debug!(%error, "some requests are not in the audit trail yet");
                 has_failed = true;
             }
             if has_failed {
                 for record in batch {
-                    context.notes.add(record.clone());
+                    context.audit.add(record.clone());
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! Makes roles count where the configuration names administrators, by bringing them into the log. Where nobody does, says so.
+//! Writes the configured administrators to the log, which enables role enforcement. Logs a warning while roles are not enforced.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use trainyard_core::levels::Level;
 use trainyard_proto::store::v1::{EnforceRoles, command::Kind};
 
-use super::retry::{After, after};
+use super::retry::{NextStep, after};
 use crate::context::Context;
 
 /// Pause after the log was overloaded.
@@ -18,8 +18,8 @@ pub(super) async fn run(context: Arc<Context>) {
     if named.is_empty() {
         if !context.state().roles_are_enforced() {
             tracing::warn!(
-                "whoever has a client's certificate and never had a role is an administrator: give roles with `trainyard user`, then make them \
-                 count with `trainyard user enforce`"
+                "every user who has a client certificate and never had a role is an administrator: grant roles with `trainyard user`, \
+                 then enforce them with `trainyard user enforce`"
             );
         }
         return;
@@ -46,14 +46,14 @@ pub(super) async fn run(context: Arc<Context>) {
             off: false,
         };
         match context.decide(Kind::EnforceRoles(enforce)).await {
-            Ok(Ok(_)) => tracing::info!(administrators = ?named, "roles count from now on"),
+            Ok(Ok(_)) => tracing::info!(administrators = ?named, "roles are now enforced"),
             Ok(Err(refusal)) => {
-                tracing::warn!(%refusal, "the administrators of the configuration are not in the log");
+                tracing::warn!(%refusal, "the administrators in the configuration could not be written to the log");
                 return;
             }
             Err(error) => match after("administrators", &error) {
-                After::Retry => tokio::time::sleep(PAUSE).await,
-                After::End => return,
+                NextStep::Retry => tokio::time::sleep(PAUSE).await,
+                NextStep::End => return,
             },
         }
     }

@@ -1,5 +1,5 @@
-//! Exports the oldest records of the audit trail once there are many, and drops them then. As in [`super::retention`], what cannot be written
-//! stays; but the state keeps so many at most, whoever may have written them.
+//! Exports the oldest audit records when there are many, and then deletes them. As in [`super::retention`], records that cannot be
+//! exported are kept, but only up to the state's hard limit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use trainyard_proto::store::v1::{DropAudit, command::Kind};
 
 use super::retention::write;
-use super::retry::{After, after};
+use super::retry::{NextStep, after};
 use crate::context::Context;
 use crate::leader::export;
 
@@ -44,8 +44,8 @@ pub(super) async fn run(context: Arc<Context>) {
                 tokio::time::sleep(REPAIR).await;
             }
             Err(error) => match after("audit records", &error) {
-                After::Retry => tokio::time::sleep(GATHER).await,
-                After::End => return,
+                NextStep::Retry => tokio::time::sleep(GATHER).await,
+                NextStep::End => return,
             },
         }
     }

@@ -1,5 +1,5 @@
-//! Finds out whether this member may go by its clock, before anything is removed because of its age: it asks the other members, or
-//! looks at the pace of the clock if there are none.
+//! Checks whether this scheduler can trust its clock before data is deleted by age. It compares with the other schedulers, or checks the
+//! clock's rate if there are none.
 
 use trainyard_core::clocks::{Doubt, compare};
 
@@ -26,7 +26,7 @@ async fn look_alone(context: &Context) -> Result<(), Doubt> {
     if let Some(believed_s) = news {
         let written = tokio::task::spawn_blocking(move || note(&data_dir, believed_s)).await;
         if let Ok(Err(error)) = written {
-            tracing::warn!(%error, "cannot note the time beside the data");
+            tracing::warn!(%error, "cannot record the time in the data directory");
         }
     }
     found

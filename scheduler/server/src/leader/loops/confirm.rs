@@ -1,7 +1,7 @@
-//! Makes sure, again and again, that this member still leads.
+//! Repeatedly confirms that this scheduler is still the leader.
 //!
-//! Leases are renewed only on the strength of that. Replication may stand still while the rest of the daemon goes on, as when a write
-//! hangs, and others may lead meanwhile: then no majority answers here, and agents look for the new leader.
+//! Leases are renewed only after such a confirmation. Replication can stall while the rest of the daemon runs, for example when a write
+//! hangs, and another scheduler may take over. No majority then confirms this scheduler, and the agents look for the new leader.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Ends attempts that run longer than `constraints.maxWallClockTime`.
+//! Terminates attempts that run longer than `constraints.maxWallClockTime`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use trainyard_core::deadlines::Deadlines;
 use trainyard_proto::store::v1::command::Kind;
 
-use super::retry::{After, after};
+use super::retry::{NextStep, after};
 use crate::context::Context;
 use crate::leader::term::Leadership;
 
@@ -24,14 +24,14 @@ pub(super) async fn run(context: Arc<Context>, leadership: Arc<Leadership>) {
         for job in overdue {
             tracing::info!(
                 job = job.name,
-                "maxWallClockTime has passed: the job is ended"
+                "maxWallClockTime has passed: terminating the job"
             );
             match context.decide(Kind::TerminateJob(job)).await {
                 Ok(Ok(_)) => {}
-                Ok(Err(refusal)) => tracing::debug!(%refusal, "an overdue job was gone"),
+                Ok(Err(refusal)) => tracing::debug!(%refusal, "an overdue job no longer exists"),
                 Err(error) => match after("overdue job", &error) {
-                    After::Retry => break,
-                    After::End => return,
+                    NextStep::Retry => break,
+                    NextStep::End => return,
                 },
             }
         }

@@ -1,7 +1,7 @@
-//! Carries on deletions that were begun: proposes `Sweep` for as long as the state says that one is due.
+//! Continues deletions that are in progress: proposes `Sweep` commands for as long as the state needs them.
 //!
-//! How far a deletion is stands in the state alone, so a new leader goes on where the old one ended. It must never sweep
-//! again after a sweep that found nothing, before something changed.
+//! A deletion's progress is stored only in the state, so a new leader continues where the old one stopped. After a `Sweep` that found
+//! nothing, the loop must wait for a change.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use trainyard_core::Reply;
 use trainyard_proto::store::v1::{Sweep, command::Kind};
 
-use super::retry::{After, after};
+use super::retry::{NextStep, after};
 use crate::context::Context;
 
 /// Most resources that one command touches: applying it holds up everybody else.
@@ -27,17 +27,19 @@ pub(super) async fn run(context: Arc<Context>) {
             match context.decide(Kind::Sweep(Sweep { limit: LIMIT })).await {
                 Ok(Ok(Reply::Count(0))) => {
                     tracing::error!(
-                        "a sweep that was due found nothing (a bug); it waits for a change"
+                        "a pending deletion step found nothing to delete (a bug); waiting for a change"
                     );
                 }
                 Ok(Ok(_)) => continue,
-                Ok(Err(refusal)) => tracing::error!(%refusal, "a sweep was refused (a bug)"),
+                Ok(Err(refusal)) => {
+                    tracing::error!(%refusal, "a deletion step was refused (a bug)")
+                }
                 Err(error) => match after("sweep", &error) {
-                    After::Retry => {
+                    NextStep::Retry => {
                         tokio::time::sleep(PAUSE).await;
                         continue;
                     }
-                    After::End => return,
+                    NextStep::End => return,
                 },
             }
         }

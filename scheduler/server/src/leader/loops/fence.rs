@@ -10,7 +10,7 @@ use trainyard_core::fence::{FencePolicy, Fencer};
 use trainyard_core::levels::Level;
 use trainyard_proto::store::v1::{MarkNodesLost, command::Kind};
 
-use super::retry::{After, after};
+use super::retry::{NextStep, after};
 use crate::config::FenceConfig;
 use crate::context::Context;
 use crate::leader::power_hooks::{self, Host};
@@ -97,8 +97,8 @@ async fn mark(context: &Context, lost: MarkNodesLost) -> bool {
     };
     while let Err(error) = context.decide(command.clone()).await {
         match after("fenced nodes", &error) {
-            After::Retry => tokio::time::sleep(INTERVAL).await,
-            After::End => return false,
+            NextStep::Retry => tokio::time::sleep(INTERVAL).await,
+            NextStep::End => return false,
         }
     }
     true

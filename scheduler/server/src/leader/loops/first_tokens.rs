@@ -1,7 +1,7 @@
-//! Brings the join tokens that `init` printed into the log, once the group runs.
+//! Writes the join tokens that `init` printed to the log, once the installation is running.
 //!
-//! `init` leaves them beside the certificates, by their hashes. The file goes when they are in the log, so that one that was taken back
-//! stays away.
+//! `init` stores their hashes next to the certificates. The file is deleted when the tokens are in the log, so a token that is deleted
+//! later does not return.
 
 use std::io;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use prost::Message as _;
 use trainyard_core::RefusalKind;
 use trainyard_proto::store::v1::{CreateJoinToken, command::Kind};
 
-use super::retry::{After, after};
+use super::retry::{NextStep, after};
 use crate::context::Context;
 
 /// Name of the file: messages of the log, each behind its length.
@@ -26,7 +26,7 @@ pub(super) async fn run(context: Arc<Context>) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return,
         Err(error) => {
-            tracing::warn!(path = %path.display(), %error, "the first join tokens cannot be read; make others: trainyard node token create");
+            tracing::warn!(path = %path.display(), %error, "the initial join tokens cannot be read; create new ones with `trainyard node token create`");
             return;
         }
     };
@@ -38,8 +38,8 @@ pub(super) async fn run(context: Arc<Context>) {
                 // Known: this member led before and could not remove the file.
                 Ok(_) => break,
                 Err(error) => match after("first join tokens", &error) {
-                    After::Retry => {}
-                    After::End => return,
+                    NextStep::Retry => {}
+                    NextStep::End => return,
                 },
             }
             tokio::time::sleep(PAUSE).await;
@@ -49,6 +49,6 @@ pub(super) async fn run(context: Arc<Context>) {
         }
     }
     if let Err(error) = std::fs::remove_file(&path) {
-        tracing::warn!(path = %path.display(), %error, "remove this file: its join tokens are known by now");
+        tracing::warn!(path = %path.display(), %error, "remove this file: its join tokens are already in the log");
     }
 }

@@ -1,14 +1,14 @@
-//! Watches the leases of nodes and tells the log which nodes are lost.
+//! Watches node leases and marks nodes as lost in the log.
 //!
-//! Wakes when the next lease could run out, not before. It must never call a node lost whose session can still be
-//! acknowledged: [`Leadership::expire_leases`] ends the session in the same step.
+//! The loop sleeps until the next lease can expire. It must never mark a node as lost while its session can still be acknowledged:
+//! [`Leadership::expire_leases`] ends the session in the same step.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use trainyard_proto::store::v1::{LostNode, MarkNodesLost, command::Kind};
 
-use super::retry::{After, after};
+use super::retry::{NextStep, after};
 use crate::context::Context;
 use crate::leader::term::Leadership;
 
@@ -45,7 +45,7 @@ async fn mark(context: &Context, lost: Vec<LostNode>) -> bool {
         tracing::warn!(
             node = node.node,
             epoch = node.session_epoch,
-            "node lost: its lease ran out"
+            "node lost: its lease expired"
         );
     }
     let nodes = lost;
@@ -61,8 +61,8 @@ async fn mark(context: &Context, lost: Vec<LostNode>) -> bool {
                 return true;
             }
             Err(error) => match after("lost nodes", &error) {
-                After::Retry => tokio::time::sleep(PAUSE).await,
-                After::End => return false,
+                NextStep::Retry => tokio::time::sleep(PAUSE).await,
+                NextStep::End => return false,
             },
         }
     }

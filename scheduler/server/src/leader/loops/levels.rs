@@ -1,7 +1,7 @@
-//! Raises the feature level of the group once every member knows the next one.
+//! Raises the installation's feature level once every scheduler supports the next level.
 //!
-//! What the members run is known from their streams. A member that is away may come back as an older release, so the group waits
-//! for it. It must never raise above what this member itself knows: its own release is among those that count.
+//! Each scheduler's release is known from its stream. An offline scheduler may return with an older release, so the loop waits for it.
+//! The level must never exceed what this scheduler itself supports.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,18 +10,18 @@ use tokio::time::Instant;
 use trainyard_core::levels::{self, Level};
 use trainyard_proto::store::v1::{RaiseFeatureLevel, command::Kind};
 
-use super::retry::{After, after};
+use super::retry::{NextStep, after};
 use crate::context::Context;
 
 /// Pause after the log was overloaded or a member went away at the wrong moment.
 const PAUSE: Duration = Duration::from_millis(500);
 /// After so long, and again after as long, the log of this daemon says which member the group waits for.
-const PATIENCE: Duration = Duration::from_secs(300);
+const WARNING_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Runs until the leadership is lost, or the group has all that this release knows.
 pub(super) async fn run(context: Arc<Context>) {
     let mut log = context.log.status();
-    let mut patience = Instant::now() + PATIENCE;
+    let mut patience = Instant::now() + WARNING_INTERVAL;
     loop {
         let group = context.state().feature_level();
         if group >= Level::NEWEST {
@@ -32,10 +32,10 @@ pub(super) async fn run(context: Arc<Context>) {
             let raise = Kind::RaiseFeatureLevel(RaiseFeatureLevel { level });
             match context.decide(raise).await {
                 Ok(Ok(_)) => continue,
-                Ok(Err(refusal)) => tracing::info!(%refusal, "the feature level stays"),
+                Ok(Err(refusal)) => tracing::info!(%refusal, "the feature level was not raised"),
                 Err(error) => match after("feature level", &error) {
-                    After::Retry => {}
-                    After::End => return,
+                    NextStep::Retry => {}
+                    NextStep::End => return,
                 },
             }
             tokio::time::sleep(PAUSE).await;
@@ -44,11 +44,11 @@ pub(super) async fn run(context: Arc<Context>) {
             // An error means that replication has ended, and the term with it.
             changed = log.changed() => if changed.is_err() { return },
             () = tokio::time::sleep_until(patience) => {
-                patience = Instant::now() + PATIENCE;
+                patience = Instant::now() + WARNING_INTERVAL;
                 let level = Level::NEWEST.number();
                 let newest = Kind::RaiseFeatureLevel(RaiseFeatureLevel { level });
                 if let Err(refusal) = context.admit(&context.command(newest)) {
-                    tracing::info!("not everything of this release can be used yet: {refusal}");
+                    tracing::info!("some features of this release cannot be used yet: {refusal}");
                 }
             }
         }

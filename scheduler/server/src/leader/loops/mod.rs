@@ -1,7 +1,7 @@
-//! Loops that only the leader runs: placement, leases, deadlines, deletions, retention, power.
+//! The background loops of the leader: placement, leases, deadlines, deletions, retention, power and others.
 //!
-//! [`supervise`] begins a term when this member leads and its state is complete, runs the loops for as long as it lasts,
-//! and ends it when the leadership is gone. The loops are woken by changes and by time; none of them polls.
+//! [`supervise`] starts a term when this scheduler is the leader and its state is complete, runs the loops, and ends the term when the
+//! leadership is lost. Changes and timers wake the loops; none of them polls.
 
 mod administrators;
 mod audit;
@@ -31,7 +31,7 @@ use crate::context::Context;
 use crate::leader::term::Leadership;
 use crate::monitoring::traces;
 pub use first_tokens::FIRST_TOKENS;
-pub use retry::{After, after};
+pub use retry::{NextStep, after};
 
 /// Follows the replicated log's idea of who leads, until the daemon stops.
 pub async fn supervise(context: Arc<Context>, published: watch::Sender<Option<Arc<Leadership>>>) {
@@ -58,7 +58,7 @@ pub async fn supervise(context: Arc<Context>, published: watch::Sender<Option<Ar
             () = leadership.ended.cancelled() => {}
             () = defect(&mut loops) => {}
         }
-        tracing::info!(term, "leads no more");
+        tracing::info!(term, "no longer the leader");
         published.send_replace(None);
         leadership.ended.cancel();
         loops.shutdown().await;
@@ -101,7 +101,7 @@ fn leads(status: &Status) -> bool {
 async fn defect(loops: &mut JoinSet<()>) {
     while let Some(ended) = loops.join_next().await {
         if let Err(error) = ended {
-            tracing::error!(%error, "a loop of the leader broke down (a bug); it is started again");
+            tracing::error!(%error, "a leader loop panicked (a bug); restarting it");
             return;
         }
     }

@@ -1,9 +1,8 @@
-//! Places jobs: plans on the state as it is, proposes the plan, and looks again, until there is nothing to do. Woken by
-//! changes, and when time alone may change the plan (an idle delay, a period of a limit).
+//! Places jobs: computes a plan from the current state, proposes it, and repeats until there is nothing to do. The loop wakes on changes,
+//! and when time alone can change the plan (an idle delay, a quota period).
 //!
-//! One plan is on its way at a time. `apply` verifies each part of it again, so a plan that is out of date by then does no
-//! harm. It must never propose the same plan twice in a row: what did not change the state the first time will not the
-//! second time.
+//! Only one plan is in flight at a time. `apply` verifies each part again, so an outdated plan is harmless. The same plan must never be
+//! proposed twice in a row: if it did not change the state the first time, it will not the second time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +12,7 @@ use trainyard_core::deadlines::postpone_evictions;
 use trainyard_core::placement::{self, Next, Planner};
 use trainyard_proto::store::v1::{ApplyPlan, command::Kind};
 
-use super::retry::{After, after, until};
+use super::retry::{NextStep, after, until};
 use crate::context::Context;
 use crate::leader::term::Leadership;
 use crate::replica::peers;
@@ -37,7 +36,7 @@ pub(super) async fn run(context: Arc<Context>, leadership: Arc<Leadership>) {
         let (mut plan, mut wait, took) = match plan(&context, &leadership).await {
             Ok(planned) => planned,
             Err(error) => {
-                tracing::error!(%error, "placement broke down (a bug); it looks again at the next change");
+                tracing::error!(%error, "placement panicked (a bug); it runs again at the next change");
                 (ApplyPlan::default(), LONGEST, Duration::ZERO)
             }
         };
@@ -74,11 +73,11 @@ pub(super) async fn run(context: Arc<Context>, leadership: Arc<Leadership>) {
             Ok(Ok(_)) => {}
             Ok(Err(refusal)) => tracing::warn!(%refusal, "a plan was refused"),
             Err(error) => match after("plan", &error) {
-                After::Retry => {
+                NextStep::Retry => {
                     planner.dropped();
                     tokio::time::sleep(PAUSE).await;
                 }
-                After::End => return,
+                NextStep::End => return,
             },
         }
     }

@@ -1,9 +1,9 @@
-//! Switches hosts on and off as `core` orders: first the new state goes into the log, then the hook runs, and a failure
-//! goes into the log as well.
+//! Switches hosts on and off as the core decides. The new power state is written to the log first, then the hook runs, and a failure is
+//! also written to the log.
 //!
-//! The hook runs because of the state, not because of the order: a new leader switches on again what is still `WAKING`.
-//! A node that is `STOPPING` is switched off only while it is connected in this term; otherwise it is on its way already,
-//! or registers again and is on. It must never run more than [`MAX_HOOKS`] at one time, and none outlives the term.
+//! Hooks are driven by the state, so a new leader switches on every node that is still `WAKING`. A `STOPPING` node is switched off only
+//! while it is connected in this term; otherwise it is already shutting down, or it registers again and counts as on. At most
+//! [`MAX_HOOKS`] hooks may run at a time, and none outlives the term.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use trainyard_core::power::{self, PowerAction, PowerOrder, PowerPolicy, PowerTas
 use trainyard_proto::store::v1::{SetPower, command::Kind};
 use trainyard_proto::v1::PowerState;
 
-use super::retry::{After, after, until};
+use super::retry::{NextStep, after, until};
 use crate::config::PowerConfig;
 use crate::context::Context;
 use crate::leader::power_hooks::{Host, stop, wake};
@@ -32,7 +32,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 const LONGEST: Duration = Duration::from_secs(60);
 
 /// A hook that has ended.
-struct Ended {
+struct FinishedHook {
     task: PowerTask,
     result: Result<(), String>,
 }
@@ -46,7 +46,7 @@ pub(super) async fn run(context: Arc<Context>, leadership: Arc<Leadership>, conf
     let config = Arc::new(config);
     // By node: since when it is in the state for which the hook was begun.
     let mut begun: HashMap<String, (PowerAction, Timestamp)> = HashMap::new();
-    let mut hooks: JoinSet<Ended> = JoinSet::new();
+    let mut hooks: JoinSet<FinishedHook> = JoinSet::new();
     loop {
         let now = context.clock.now();
         let orders = power::orders(&context.state(), &policy, &now);
@@ -87,7 +87,7 @@ pub(super) async fn run(context: Arc<Context>, leadership: Arc<Leadership>, conf
         };
         match ended {
             None => {}
-            Some(Err(error)) => tracing::error!(%error, "a power hook broke down (a bug)"),
+            Some(Err(error)) => tracing::error!(%error, "a power hook panicked (a bug)"),
             Some(Ok(ended)) => {
                 let current = begun.get(&ended.task.node) == Some(&key_of(&ended.task));
                 if !report(&context, ended, current).await {
@@ -98,7 +98,7 @@ pub(super) async fn run(context: Arc<Context>, leadership: Arc<Leadership>, conf
     }
 }
 
-async fn hook(config: Arc<PowerConfig>, task: PowerTask) -> Ended {
+async fn hook(config: Arc<PowerConfig>, task: PowerTask) -> FinishedHook {
     let host = Host {
         node: task.node.clone(),
         mac: task.mac.clone(),
@@ -109,7 +109,7 @@ async fn hook(config: Arc<PowerConfig>, task: PowerTask) -> Ended {
         PowerAction::Stop => stop(&config, &host).await,
         PowerAction::GiveUp => Ok(()),
     };
-    Ended { task, result }
+    FinishedHook { task, result }
 }
 
 /// Brings the begin of what was ordered into the log. `None`: the leadership is lost; false: nothing came of it.
@@ -135,32 +135,33 @@ fn given_up(from: PowerState, policy: &PowerPolicy) -> String {
     let seconds = policy.wake_deadline_ms / 1000;
     match from {
         PowerState::Stopping => format!(
-            "it was told to switch off and is still connected after {seconds} s; see to power.stop_command, then \
-             `trainyard node retry`"
+            "the host is still connected {seconds} s after the request to switch it off; check power.stop_command, then run `trainyard node retry`"
         ),
         _ => format!(
-            "it did not connect within {seconds} s after it was switched on; look at the host and its agent, then \
-             `trainyard node retry`"
+            "the host did not connect within {seconds} s after it was switched on; check the host and its agent, then run `trainyard node retry`"
         ),
     }
 }
 
 /// Brings a failure into the log. False: the leadership is lost.
-async fn report(context: &Context, ended: Ended, current: bool) -> bool {
-    let Ended { task, result } = ended;
+async fn report(context: &Context, ended: FinishedHook, current: bool) -> bool {
+    let FinishedHook { task, result } = ended;
     let (what, from) = match task.action {
         PowerAction::Stop => ("off", PowerState::Stopping),
         PowerAction::Wake | PowerAction::GiveUp => ("on", PowerState::Waking),
     };
     let Err(why) = result else {
-        tracing::info!(node = task.node, "the host was told to switch {what}");
+        tracing::info!(
+            node = task.node,
+            "sent the request to switch the host {what}"
+        );
         return true;
     };
     tracing::warn!(node = task.node, why, "the host cannot be switched {what}");
     if !current {
         return true;
     }
-    let reason = format!("it cannot be switched {what}: {why}");
+    let reason = format!("the host cannot be switched {what}: {why}");
     set(context, task.node, from, PowerState::Failed, reason)
         .await
         .is_some()
@@ -184,12 +185,12 @@ async fn set(
         match context.decide(Kind::SetPower(command.clone())).await {
             Ok(Ok(reply)) => return Some(reply != Reply::None),
             Ok(Err(refusal)) => {
-                tracing::debug!(%refusal, "a change of power was refused");
+                tracing::debug!(%refusal, "a power state change was refused");
                 return Some(false);
             }
             Err(error) => match after("power", &error) {
-                After::Retry => tokio::time::sleep(PAUSE).await,
-                After::End => return None,
+                NextStep::Retry => tokio::time::sleep(PAUSE).await,
+                NextStep::End => return None,
             },
         }
     }

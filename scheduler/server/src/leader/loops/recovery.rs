@@ -8,7 +8,7 @@ use std::time::Duration;
 use trainyard_core::State;
 use trainyard_proto::store::v1::{EndRecovery, command::Kind};
 
-use super::retry::{After, after};
+use super::retry::{NextStep, after};
 use crate::context::Context;
 use crate::leader::term::Leadership;
 
@@ -27,7 +27,7 @@ pub(super) async fn run(context: Arc<Context>, leadership: Arc<Leadership>) {
             Ok(Err(refusal)) => {
                 tracing::error!(%refusal, "the end of the recovery was refused (a bug)")
             }
-            Err(error) if after("recovery", &error) == After::End => return,
+            Err(error) if after("recovery", &error) == NextStep::End => return,
             Err(_) => {}
         }
     }

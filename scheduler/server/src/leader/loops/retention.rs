@@ -1,9 +1,8 @@
-//! Removes finished jobs that their workspaces no longer keep, and records of usage that are too old, each after it was
-//! exported.
+//! Exports and then deletes finished jobs that are past their workspace's retention, and old usage records.
 //!
-//! The export is on the disk before the removal is proposed. A leader that dies in between leaves both the file and the
-//! jobs; the next leader exports them again, into its own directory. It must never propose to remove what it could not
-//! write, nor anything while the time is not sure (see [`crate::replica::clock_trust`]).
+//! The export is on disk before the deletion is proposed. If the leader crashes in between, both the file and the jobs remain, and the
+//! next leader exports the jobs again to its own directory. The loop must never propose deleting data that it could not export, or any
+//! data while the clock is not trusted (see [`crate::replica::clock_trust`]).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,7 +13,7 @@ use trainyard_proto::store::v1::{DropUsage, JobReference, RemoveJobs, command::K
 use trainyard_proto::v1::Job;
 
 use super::clocks;
-use super::retry::{After, after, until};
+use super::retry::{NextStep, after, until};
 use crate::context::Context;
 use crate::leader::export::{self, ExportError};
 use crate::monitoring::warnings;
@@ -102,7 +101,7 @@ async fn retire(context: &Arc<Context>, now: Timestamp, retired: Vec<Job>) -> St
     match context.decide(Kind::RemoveJobs(RemoveJobs { jobs })).await {
         Ok(Ok(Reply::Count(0))) => {
             // Without the pause the same jobs would be exported over and over.
-            tracing::error!(count, "retired jobs were not removed (a bug)");
+            tracing::error!(count, "expired jobs were not removed (a bug)");
             Step::Later(REPAIR)
         }
         Ok(Ok(_)) => {
@@ -110,12 +109,12 @@ async fn retire(context: &Arc<Context>, now: Timestamp, retired: Vec<Job>) -> St
             Step::Done
         }
         Ok(Err(refusal)) => {
-            tracing::error!(%refusal, "the removal of retired jobs was refused (a bug)");
+            tracing::error!(%refusal, "the removal of expired jobs was refused (a bug)");
             Step::Later(REPAIR)
         }
-        Err(error) => match after("retired jobs", &error) {
-            After::Retry => Step::Later(PAUSE),
-            After::End => Step::End,
+        Err(error) => match after("expired jobs", &error) {
+            NextStep::Retry => Step::Later(PAUSE),
+            NextStep::End => Step::End,
         },
     }
 }
@@ -174,16 +173,16 @@ async fn drop_usage(context: &Arc<Context>, now: Timestamp, before: Timestamp) -
     };
     match context.decide(Kind::DropUsage(command)).await {
         Ok(Ok(_)) => {
-            tracing::info!(records = exported, "old records of usage were dropped");
+            tracing::info!(records = exported, "old usage records were removed");
             Step::Done
         }
         Ok(Err(refusal)) => {
-            tracing::error!(%refusal, "the drop of old usage was refused (a bug)");
+            tracing::error!(%refusal, "the removal of old usage records was refused (a bug)");
             Step::Later(LONGEST)
         }
         Err(error) => match after("old usage", &error) {
-            After::Retry => Step::Later(PAUSE),
-            After::End => Step::End,
+            NextStep::Retry => Step::Later(PAUSE),
+            NextStep::End => Step::End,
         },
     }
 }
@@ -193,11 +192,11 @@ pub(super) async fn write(work: impl FnOnce() -> Result<(), ExportError> + Send 
     match tokio::task::spawn_blocking(work).await {
         Ok(Ok(())) => true,
         Ok(Err(error)) => {
-            tracing::error!(%error, "an export failed; it is tried again in a minute");
+            tracing::error!(%error, "an export failed; retrying in a minute");
             false
         }
         Err(error) => {
-            tracing::error!(%error, "an export broke down (a bug)");
+            tracing::error!(%error, "an export panicked (a bug)");
             false
         }
     }

@@ -7,7 +7,7 @@ use trainyard_replication::ProposeError;
 
 /// What a loop does after a proposal failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum After {
+pub enum NextStep {
     /// Try again after a moment.
     Retry,
     /// Replication has stopped.
@@ -15,19 +15,19 @@ pub enum After {
 }
 
 /// Decides that for the error of a proposal.
-pub fn after(what: &str, error: &ProposeError) -> After {
+pub fn after(what: &str, error: &ProposeError) -> NextStep {
     match error {
-        ProposeError::Overloaded => After::Retry,
+        ProposeError::Overloaded => NextStep::Retry,
         // A leader that hands over says so as well, and goes on leading if nothing comes of it. If it does lose the leadership,
         // the term's end ends the loop.
-        ProposeError::NotLeader { .. } | ProposeError::Uncertain => After::Retry,
+        ProposeError::NotLeader { .. } | ProposeError::Uncertain => NextStep::Retry,
         ProposeError::TooLarge { .. } => {
-            tracing::error!(%error, what, "a command of the leader itself is too large");
-            After::Retry
+            tracing::error!(%error, what, "an internal command of the leader is too large");
+            NextStep::Retry
         }
         ProposeError::Stopped => {
-            tracing::debug!(%error, what, "the leader's loop ends");
-            After::End
+            tracing::debug!(%error, what, "a leader loop is stopping");
+            NextStep::End
         }
     }
 }
@@ -47,8 +47,8 @@ mod tests {
     fn a_transfer_that_comes_to_nothing_leaves_the_leaders_loops_at_work() {
         // What a leader answers while it hands over.
         let refused = ProposeError::NotLeader { leader: Some(2) };
-        assert_eq!(after("plan", &refused), After::Retry);
-        assert_eq!(after("plan", &ProposeError::Stopped), After::End);
+        assert_eq!(after("plan", &refused), NextStep::Retry);
+        assert_eq!(after("plan", &ProposeError::Stopped), NextStep::End);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use trainyard_core::site_settings::agreed;
 use trainyard_proto::store::v1::{SetSiteSettings, command::Kind};
 use trainyard_proto::v1::SiteSettings;
 
-use super::retry::{After, after};
+use super::retry::{NextStep, after};
 use crate::context::Context;
 use crate::leader::term::Leadership;
 use crate::replica::{peers, site_settings};
@@ -51,7 +51,7 @@ pub(super) async fn run(context: Arc<Context>, leadership: Arc<Leadership>) {
             match context.decide(command).await {
                 Ok(Ok(_)) => continue,
                 Ok(Err(refusal)) => tracing::error!(%refusal, "settings were refused (a bug)"),
-                Err(error) if after("settings", &error) == After::End => return,
+                Err(error) if after("settings", &error) == NextStep::End => return,
                 Err(_) => {}
             }
         }

@@ -1,4 +1,4 @@
-//! Checks the messages of an agent before they go into the log, where they stay for good.
+//! Validates an agent's messages before they are written to the log, where they are permanent.
 
 use prost::Message as _;
 use tonic::Status;
@@ -28,8 +28,8 @@ const MAX_TEXT: usize = 1024;
 pub(super) fn check_hello(certified: &str, hello: &Hello) -> Result<NodeName, Status> {
     if hello.node != certified {
         return Err(Status::permission_denied(format!(
-            "the agent calls itself {:?}, but its certificate is for {certified:?}; set `node` to that, or issue a \
-             certificate for it",
+            "the agent's name is {:?}, but its certificate is for {certified:?}; set `node` to the name in the certificate, or issue a \
+             certificate for the agent's name",
             hello.node
         )));
     }
@@ -83,7 +83,7 @@ pub(super) fn check_hello(certified: &str, hello: &Hello) -> Result<NodeName, St
     {
         return Err(status::invalid_field(
             "hello",
-            format!("has a text of more than {MAX_TEXT} bytes"),
+            format!("has a value of more than {MAX_TEXT} bytes"),
         ));
     }
     if inventory.task_users.len() > MAX_USERS {
@@ -102,7 +102,7 @@ pub(super) fn check_hello(certified: &str, hello: &Hello) -> Result<NodeName, St
     if bytes > MAX_INVENTORY {
         return Err(status::invalid_field(
             "hello.inventory",
-            format!("has {bytes} bytes; at most {MAX_INVENTORY} are taken"),
+            format!("has {bytes} bytes; at most {MAX_INVENTORY} are accepted"),
         ));
     }
     if let Some(observed) = &hello.observed {
@@ -121,7 +121,7 @@ pub(super) fn check_observed(observed: &Observed) -> Result<(), Status> {
         if count > most {
             return Err(status::invalid_field(
                 field,
-                format!("has {count} entries; at most {most} are taken"),
+                format!("has {count} entries; at most {most} are accepted"),
             ));
         }
     }
@@ -129,7 +129,7 @@ pub(super) fn check_observed(observed: &Observed) -> Result<(), Status> {
     if bytes > MAX_OBSERVED {
         return Err(status::invalid_field(
             "observed",
-            format!("has {bytes} bytes; at most {MAX_OBSERVED} are taken"),
+            format!("has {bytes} bytes; at most {MAX_OBSERVED} are accepted"),
         ));
     }
     Ok(())

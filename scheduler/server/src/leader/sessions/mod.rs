@@ -1,16 +1,15 @@
-//! Sessions of agents: Hello, heartbeats, what a node observed, what it shall hold.
+//! Agent sessions: Hello, heartbeats, a node's observed state and its desired state.
 //!
-//! Both directions carry whole views, so a session keeps no history: of several reports that wait, the newest counts; of
-//! several changes of the desired view, one message with the newest goes out. A session belongs to one term of one
-//! leader and ends with it; the agent then connects to the next leader and sends everything again. It must never
-//! acknowledge a heartbeat of a session that was replaced or whose lease has expired.
+//! Both directions carry complete views, so a session keeps no history: only the newest waiting report is used, and several changes of
+//! the desired state are sent as one message. A session belongs to one term of one leader; when the term ends, the agent connects to the
+//! next leader and sends everything again. A heartbeat must never be acknowledged if its session was replaced or its lease has expired.
 //!
-//! A Hello may be old: an agent gives a connection up, and the network delivers what was in it once a newer session has begun. Whoever
-//! believed its view would give away the GPUs of jobs that have started since. So a node is registered only when its agent has
-//! answered Welcome in the same session, and with the view that it has then.
+//! A Hello can be stale: an agent abandons a connection, and the network delivers its contents after a newer session has started.
+//! Trusting that view would give away the GPUs of jobs that have started since. A node is therefore registered only after its agent has
+//! responded to Welcome in the same session, with the view that it has at that time.
 //!
-//! Two hosts may have the same identity. The second one is refused before anything else happens: it must neither get a lease nor
-//! renew the other's.
+//! Two hosts may have the same identity. The second host is refused before anything else happens: it must neither get a lease nor renew
+//! the first host's lease.
 
 mod check;
 
@@ -43,7 +42,7 @@ use crate::context::Context;
 use crate::leader::term::{Heard, Leadership, Superseded};
 use crate::pki::authority;
 use crate::replica::changes::Subscription;
-use crate::rpc::backpressure::Place;
+use crate::rpc::backpressure::Permit;
 use crate::rpc::connections::Caller;
 use crate::rpc::status;
 
@@ -76,10 +75,10 @@ impl AgentService for Sessions {
             Some(role) => match &*role {
                 Role::Node(name) => name.clone(),
                 Role::Member(_) | Role::Client(_) => {
-                    return Err(Status::permission_denied("sessions are for agents"));
+                    return Err(Status::permission_denied("only agents can open sessions"));
                 }
             },
-            None => return Err(Status::unauthenticated("a client certificate is needed")),
+            None => return Err(Status::unauthenticated("a client certificate is required")),
         };
         let leadership = self.0.leading()?;
         let arrival = self.0.load.arrive(&certified)?;
@@ -135,7 +134,7 @@ async fn serve(
     context: &Arc<Context>,
     leadership: &Arc<Leadership>,
     certified: &str,
-    arrival: Place,
+    arrival: Permit,
     mut inbound: Streaming<AgentMessage>,
     outbound: &Outbound,
 ) -> Result<(), Status> {
@@ -182,7 +181,7 @@ async fn serve(
         Reply::Node(node) => node.session_epoch,
         other => {
             return Err(status::internal(format!(
-                "registering a node gave {other:?}"
+                "registering a node returned {other:?}"
             )));
         }
     };
@@ -239,7 +238,7 @@ async fn welcome(
     let patience = ANSWER_WAIT + Duration::from_millis(lease.heartbeat_ms);
     tokio::time::timeout(patience, inbound.message())
         .await
-        .map_err(|_| Status::deadline_exceeded("the agent did not answer Welcome"))?
+        .map_err(|_| Status::deadline_exceeded("the agent did not respond to Welcome"))?
 }
 
 /// How long an acknowledged heartbeat keeps a lease now. Grows once, at the end of an upgrade.
@@ -251,7 +250,7 @@ fn lease_ms(context: &Context, leadership: &Leadership) -> u64 {
 async fn hello(inbound: &mut Streaming<AgentMessage>) -> Result<Hello, Status> {
     let first = tokio::time::timeout(HELLO_WAIT, inbound.message())
         .await
-        .map_err(|_| Status::deadline_exceeded("no Hello came within 10 seconds"))??;
+        .map_err(|_| Status::deadline_exceeded("no Hello was received within 10 seconds"))??;
     match first.and_then(|message| message.kind) {
         Some(agent_message::Kind::Hello(hello)) => Ok(hello),
         Some(agent_message::Kind::Heartbeat(_) | agent_message::Kind::Observed(_)) | None => {
@@ -355,7 +354,7 @@ impl Session<'_> {
                     Heard::Unproven => {
                         tracing::debug!(
                             node,
-                            "a heartbeat is not acknowledged: no majority answers"
+                            "a heartbeat was not acknowledged: no majority of the schedulers responds"
                         );
                     }
                 }
@@ -366,7 +365,7 @@ impl Session<'_> {
             }
             Some(agent_message::Kind::Hello(_)) => {
                 return Err(Status::invalid_argument(
-                    "Hello came a second time in one session",
+                    "Hello was received twice in one session",
                 ));
             }
             // A newer agent may send what this release does not know.
@@ -467,7 +466,7 @@ fn doubted(node: &str, doubt: &Doubt) -> Status {
 
 /// To an agent that knows of the deletion.
 fn deleted(node: &str) -> Status {
-    let message = format!("{node} was deleted: start its agent again to bring it back");
+    let message = format!("{node} was deleted: restart its agent to register it again");
     status::precondition(NODE_DELETED, node, message, [])
 }
 

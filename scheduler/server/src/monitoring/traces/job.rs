@@ -1,4 +1,4 @@
-//! Makes the spans of a job, from the job alone.
+//! Builds the spans of a job from the job resource.
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{

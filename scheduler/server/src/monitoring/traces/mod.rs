@@ -1,8 +1,8 @@
-//! Traces of jobs: the leader tells a collector how long each job waited, why, and what became of its attempts.
+//! Job traces: the leader reports to a collector how long each job waited, why, and how its attempts ended.
 //!
-//! A span is made when the event comes that ends it, from the job as the state has it then, so nothing is kept for it in the log. A new leader
-//! looks some seconds back, in case the last one went without a word: it makes the same spans, and Jaeger and Tempo show each once. Nothing
-//! here delays a command or a plan.
+//! A span is built from the job's current state when the event that ends it arrives, so the log stores nothing for traces. A new leader
+//! replays the last few seconds in case the previous leader crashed; it builds identical spans, which Jaeger and Tempo show only once.
+//! Tracing never delays a command or a plan.
 
 mod job;
 mod submission;
@@ -72,7 +72,7 @@ pub async fn run(context: Arc<Context>, leadership: Arc<Leadership>) {
                 }
             }
             Err(overrun) => {
-                tracing::warn!("some traces of jobs are not complete: {overrun}");
+                tracing::warn!("some job traces are incomplete: {overrun}");
                 (position, _) = events.end();
                 // What became of these may be among what was missed.
                 observer.seen.clear();

@@ -1,4 +1,5 @@
-//! The span of the call that creates a job: in the trace of the job, and in that of the caller if the call names one. Each refers to the other.
+//! The span of the request that creates a job. It appears in the job's trace, and in the caller's trace if the request names one; the two
+//! spans link to each other.
 
 use tonic::metadata::MetadataMap;
 use trainyard_proto::v1::{CreateJobArrayResponse, Job};

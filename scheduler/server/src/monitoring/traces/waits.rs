@@ -1,7 +1,7 @@
-//! Finds out why jobs wait, while they do: afterwards nobody can tell.
+//! Samples why jobs are waiting, because the reason cannot be determined afterwards.
 //!
-//! An explanation costs as much as a small plan. So a job is looked at after a second and then ever more seldom, the jobs of an array by one of
-//! them, and no more than a hundredth of the time goes into it.
+//! An explanation costs as much as a small plan. A job is therefore sampled after one second and then at growing intervals, one job
+//! represents its whole array, and sampling uses at most 1% of the time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

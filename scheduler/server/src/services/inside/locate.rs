@@ -1,4 +1,4 @@
-//! Finds the node on which somebody wants to do something, from the state alone.
+//! Finds the node that a request targets, using only the state.
 
 use tonic::Status;
 use trainyard_core::State;
@@ -11,7 +11,7 @@ use crate::rpc::status;
 
 /// Where it is.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct Target {
     /// Resource name of the node.
     pub(super) node: String,
     /// Address of its agent.
@@ -32,13 +32,13 @@ pub(super) fn of_job(
     name: &str,
     node: &str,
     rank: Option<u32>,
-) -> Result<Place, Status> {
+) -> Result<Target, Status> {
     let parsed: JobName = name.parse().map_err(|error| status::name("job", &error))?;
     let job = state.job(name).ok_or_else(|| status::not_found(name))?;
     let attempt = running(&job, &parsed)?;
     let chosen = choose(&job, attempt, node, rank)?;
     let known = reachable(state, &chosen.node)?;
-    Ok(Place {
+    Ok(Target {
         node: chosen.node.clone(),
         address: known,
         job: name.to_owned(),
@@ -49,15 +49,15 @@ pub(super) fn of_job(
 }
 
 /// The node itself.
-pub(super) fn of_node(state: &State, node: &str) -> Result<Place, Status> {
+pub(super) fn of_node(state: &State, node: &str) -> Result<Target, Status> {
     let node = full(node);
     if node == "nodes/" {
         return Err(status::invalid_field("node", "is missing"));
     }
-    Ok(Place {
+    Ok(Target {
         address: reachable(state, &node)?,
         node,
-        ..Place::default()
+        ..Target::default()
     })
 }
 
@@ -91,7 +91,7 @@ fn running<'a>(job: &'a Job, name: &JobName) -> Result<&'a Attempt, Status> {
     let phase = attempt.map(Attempt::phase);
     if has_ended(job) || phase == Some(AttemptPhase::Stop) {
         let text = format!(
-            "{} has ended: `{}` shows what it wrote, and `{}` its files",
+            "{} has finished: `{}` shows its output, and `{}` shows its files",
             job.name,
             command("logs"),
             command("file list")
@@ -102,7 +102,7 @@ fn running<'a>(job: &'a Job, name: &JobName) -> Result<&'a Attempt, Status> {
         (Some(attempt), Some(AttemptPhase::Run)) => Ok(attempt),
         (_, Some(AttemptPhase::Prepare)) => {
             let text = format!(
-                "{} is being prepared and runs soon; `{}` shows how far it is",
+                "{} is being prepared and will run soon; `{}` shows the progress",
                 job.name,
                 command("logs") + " --follow"
             );
@@ -110,7 +110,7 @@ fn running<'a>(job: &'a Job, name: &JobName) -> Result<&'a Attempt, Status> {
         }
         _ => {
             let text = format!(
-                "{} does not run yet: `{}` says why it waits",
+                "{} is not running yet: `{}` shows why it is waiting",
                 job.name,
                 command("explain")
             );
@@ -135,7 +135,7 @@ fn choose<'a>(
             return node.ok_or_else(|| {
                 let count = ranks.iter().sum::<u32>();
                 let text = match count {
-                    1 => "the job has rank 0 alone".to_owned(),
+                    1 => "the job has only rank 0".to_owned(),
                     count => format!("the job has ranks 0 to {}", count.saturating_sub(1)),
                 };
                 status::invalid_field("rank", text)
@@ -202,7 +202,7 @@ mod tests {
             "{queued}"
         );
         let ended = job(ExecutionState::Succeeded, Some(AttemptPhase::Ended));
-        assert!(refused(&ended).contains("has ended"));
+        assert!(refused(&ended).contains("has finished"));
         let prepared = job(ExecutionState::Queued, Some(AttemptPhase::Prepare));
         assert!(refused(&prepared).contains("is being prepared"));
     }

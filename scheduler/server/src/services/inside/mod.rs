@@ -1,7 +1,7 @@
-//! `InsideService`: ways into running jobs and nodes, relayed to the agent that has them.
+//! `InsideService`: commands and connections into running jobs and nodes, relayed to the node's agent.
 //!
-//! [`place`] decides from the state alone which node is meant. A stream stays with the member that was asked, so that a change of the leader
-//! disturbs nobody's shell. Nothing rests here: a message is taken from one side when the other has room for it.
+//! [`locate`] selects the node using only the state. A stream stays on the scheduler that the client contacted, so a leader change does
+//! not interrupt a shell. Nothing is buffered: a message is read from one side only when the other side can accept it.
 
 mod locate;
 mod rank;
@@ -32,7 +32,7 @@ use crate::auth::open_streams;
 use crate::context::Context;
 use crate::rpc::router::client_name;
 use crate::rpc::status;
-use locate::Place;
+use locate::Target;
 pub use storage::Storages;
 
 /// Messages on their way to a client, and to an agent.
@@ -122,7 +122,7 @@ impl Inside {
         job: &str,
         node: &str,
         rank: Option<u32>,
-    ) -> Result<Place, Status> {
+    ) -> Result<Target, Status> {
         self.0.catch_up(metadata).await?;
         // A command in a job has the job's account and secrets.
         open_streams::require(&self.0, Need::EnterJob, job)?;
@@ -139,7 +139,7 @@ impl Inside {
     async fn exec(
         &self,
         user: String,
-        place: Place,
+        place: Target,
         first: ExecRequest,
         rest: Streaming<ExecRequest>,
     ) -> Result<Response<Relayed<ExecResponse>>, Status> {
@@ -160,7 +160,7 @@ impl Inside {
     /// Calls the agent with the client's messages, and passes its answers on until either side leaves.
     async fn relay<Q, N, A, F>(
         &self,
-        place: Place,
+        place: Target,
         first: N,
         rest: Streaming<Q>,
         wrap: fn(Q) -> N,
@@ -235,7 +235,7 @@ fn no_start() -> Status {
 
 /// An agent's refusal with the name of its node, or why nothing is heard of it. Never a code on which clients repeat a call: a command
 /// must not run twice.
-fn explain(context: &Context, place: &Place, error: Status) -> Status {
+fn explain(context: &Context, place: &Target, error: Status) -> Status {
     let node = &place.node;
     if let Some(delay) = overload::delay(&error) {
         return status::overloaded(format!("{node}: {}", error.message()), delay);
@@ -246,7 +246,7 @@ fn explain(context: &Context, place: &Place, error: Status) -> Status {
         Code::Unimplemented => status::precondition(
             "AGENT_TOO_OLD",
             node,
-            format!("the agent of {node} is older and cannot do this: upgrade it"),
+            format!("the agent of {node} is too old for this operation: upgrade it"),
             [],
         ),
         Code::Unavailable | Code::Unknown | Code::Cancelled | Code::DeadlineExceeded => {
@@ -257,21 +257,21 @@ fn explain(context: &Context, place: &Place, error: Status) -> Status {
     }
 }
 
-fn lost(context: &Context, place: &Place, error: &Status) -> Status {
+fn lost(context: &Context, place: &Target, error: &Status) -> Status {
     context.channels.note_silence(&place.node);
     let node = &place.node;
     if place.may_repeat {
-        let text = format!("{node} does not answer: {}", error.message());
+        let text = format!("{node} does not respond: {}", error.message());
         return status::unavailable(NODE_UNREACHABLE, text);
     }
     let text = format!(
-        "{node} does not answer any more: {}; what was begun there ends by itself, and can be begun again when the node is back",
+        "{node} no longer responds: {}; the operation on the node ends automatically, and you can start it again when the node is back",
         error.message()
     );
     status::precondition(NODE_UNREACHABLE, node, text, [])
 }
 
-impl Place {
+impl Target {
     fn target(&self, user: String) -> InsideTarget {
         InsideTarget {
             user,

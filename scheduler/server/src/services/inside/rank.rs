@@ -1,4 +1,4 @@
-//! Tells how many ranks of a job each of its nodes has, as its agents lay them out. Pure.
+//! Computes how many ranks of a job run on each of its nodes, in the same way as the agents.
 
 use trainyard_proto::v1::{Attempt, JobSpec};
 

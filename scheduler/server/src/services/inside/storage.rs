@@ -1,4 +1,4 @@
-//! `StorageService`: files on the storage of a workspace, by a node that has it.
+//! `StorageService`: access to files on a workspace's storage, through a node that has mounted it.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::names::WorkspaceName;
 
-use super::locate::{Place, full};
+use super::locate::{Target, full};
 use super::{Inside, Relayed, first, no_start};
 use crate::auth;
 use crate::auth::open_streams;
@@ -71,7 +71,7 @@ impl Storages {
         let resource = format!("{workspace}/storages/{storage}/{path}");
         auth::audit::about(&resource, start.operation.as_ref().map_or("", name_of));
         if !start.operation.as_ref().is_some_and(may) {
-            let text = "must be one of this method: ReadStorage lists and reads, ChangeStorage writes and deletes";
+            let text = "does not match the method: ReadStorage lists and reads, ChangeStorage writes and deletes";
             return Err(status::invalid_field("start.operation", text));
         }
         self.0.catch_up(&metadata).await?;
@@ -94,7 +94,7 @@ impl Storages {
 
     /// The first node that has the storage, or the one that was asked for. One that has just been silent comes last: a client whose copy was cut
     /// off calls again, and goes on by way of another.
-    fn find(&self, start: &StorageStart) -> Result<(Place, SharedDirectory), Status> {
+    fn find(&self, start: &StorageStart) -> Result<(Target, SharedDirectory), Status> {
         let workspace: WorkspaceName = start
             .workspace
             .parse()
@@ -117,17 +117,17 @@ impl Storages {
             .find(|place| start.node.is_empty() || place.node == asked);
         let chosen = chosen.ok_or_else(|| {
             let text = format!(
-                "{asked} does not have {}; {} do",
+                "{asked} does not have {}; it is available on {}",
                 start.storage,
                 nodes.join(", ")
             );
             status::invalid_field("start.node", text)
         })?;
-        let place = Place {
+        let place = Target {
             node: chosen.node,
             address: chosen.agent_address,
             may_repeat: true,
-            ..Place::default()
+            ..Target::default()
         };
         Ok((place, chosen.directory))
     }

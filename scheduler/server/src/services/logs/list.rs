@@ -1,4 +1,4 @@
-//! `ListJobFiles`: what the nodes of an attempt have in one directory, taken together.
+//! `ListJobFiles`: merges the listings of one directory from the nodes of an attempt.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,8 +10,8 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::rpc::reason::NODE_UNREACHABLE;
 
-use super::locate::{self, Place};
-use super::request::{Wanted, list_command};
+use super::locate::{self, FileLocation};
+use super::request::{RequestedFile, list_command};
 use crate::context::Context;
 use crate::rpc::agent_fanout::ask_all;
 use crate::rpc::status;
@@ -22,7 +22,7 @@ pub async fn list(
     request: &ListJobFilesRequest,
 ) -> Result<ListJobFilesResponse, Status> {
     // Any name stands for the file, which a list does not have.
-    let wanted = Wanted::check(&request.output_directory_id, &request.directory, "-")?;
+    let wanted = RequestedFile::check(&request.output_directory_id, &request.directory, "-")?;
     let (uid, attempt, nodes, shared) = {
         let state = context.state();
         let job = state
@@ -37,7 +37,7 @@ pub async fn list(
         if nodes.is_empty()
             && let Some((directory, others)) = locate::shared(&job, &wanted, &state)
         {
-            nodes = others.into_iter().take(locate::MOST_OTHERS).collect();
+            nodes = others.into_iter().take(locate::MAX_OTHER_NODES).collect();
             shared = Some(directory);
         }
         (job.uid.clone(), attempt.clone(), nodes, shared)
@@ -76,15 +76,15 @@ pub async fn list(
     merged.map_err(|error| if by_others { lost() } else { error })
 }
 
-type Answer = (String, Result<Vec<FileInfo>, Status>);
+type NodeListing = (String, Result<Vec<FileInfo>, Status>);
 
 /// One list of all answers. On a share every node sees the same file: the entry of the node that writes it counts, else
 /// the newest.
 fn merge(
     name: &str,
     attempt: &Attempt,
-    wanted: &Wanted,
-    answers: Vec<Answer>,
+    wanted: &RequestedFile,
+    answers: Vec<NodeListing>,
 ) -> Result<ListJobFilesResponse, Status> {
     let writes = |file: &FileInfo| {
         attempt.nodes.iter().any(|node| {
@@ -135,7 +135,7 @@ fn merge(
 }
 
 /// Says that no node has the directory. Only the one above can be listed instead.
-fn missing(name: &str, attempt: u32, wanted: &Wanted) -> String {
+fn missing(name: &str, attempt: u32, wanted: &RequestedFile) -> String {
     let id = &wanted.output_directory_id;
     if wanted.directory.is_empty() {
         return format!(
@@ -143,17 +143,17 @@ fn missing(name: &str, attempt: u32, wanted: &Wanted) -> String {
         );
     }
     format!(
-        "attempt {attempt} of {name} has no directory {} in {id}; {} shows what that has",
+        "attempt {attempt} of {name} has no directory {} in {id}; `{}` lists the contents",
         wanted.directory,
         list_command(name, attempt, wanted)
     )
 }
 
-fn refused(name: &str, place: Place) -> Status {
+fn refused(name: &str, place: FileLocation) -> Status {
     match place {
-        Place::NotYet(text) => Status::not_found(text),
-        Place::Never(status) => status,
-        Place::At(_) => status::not_found(name),
+        FileLocation::NotYet(text) => Status::not_found(text),
+        FileLocation::Never(status) => status,
+        FileLocation::At(_) => status::not_found(name),
     }
 }
 
@@ -195,7 +195,7 @@ mod tests {
             ),
             ("nodes/c".to_owned(), Err(Status::unavailable("gone"))),
         ];
-        let wanted = Wanted::check("MODEL", "deep", "-").unwrap();
+        let wanted = RequestedFile::check("MODEL", "deep", "-").unwrap();
         let files = merge("j", &attempt, &wanted, answers).unwrap().files;
         let places: Vec<_> = files
             .iter()
@@ -206,7 +206,7 @@ mod tests {
         let name = "workspaces/w/experiments/e/jobs/j";
         let error = merge(name, &attempt, &wanted, none).unwrap_err();
         assert_eq!(error.code(), Code::NotFound);
-        let way_out = "trainyard job file list -w w -e e -n j --attempt 1 -d MODEL shows";
+        let way_out = "trainyard job file list -w w -e e -n j --attempt 1 -d MODEL` lists";
         assert!(error.message().contains(way_out), "{error}");
     }
 }

@@ -1,4 +1,4 @@
-//! Finds the node that has a file of a job, from the state alone.
+//! Finds the node that has a job's file, using only the state.
 
 use tonic::Status;
 use trainyard_core::State;
@@ -7,26 +7,26 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::job::accessors::has_ended;
 
-use super::request::{STDOUTERR, Wanted};
+use super::request::{RequestedFile, STDOUTERR};
 use crate::rpc::status;
 
 /// Nodes that are asked for a file of others.
-pub(super) const MOST_OTHERS: usize = 3;
+pub(super) const MAX_OTHER_NODES: usize = 3;
 
 /// Where a file is.
 #[derive(Debug)]
-pub(super) enum Place {
+pub(super) enum FileLocation {
     /// Not known yet; a change of the job may tell. The text says what is missing, for a caller who does not wait.
     NotYet(String),
     /// On these nodes, in the order in which to ask them.
-    At(Box<Found>),
+    At(Box<FileCandidates>),
     /// Nowhere, and that will not change.
     Never(Status),
 }
 
 /// The nodes that may have a file.
 #[derive(Debug)]
-pub(super) struct Found {
+pub(super) struct FileCandidates {
     /// UUID of the job.
     pub(super) uid: String,
     /// Number of the attempt.
@@ -46,7 +46,7 @@ pub(super) struct Found {
 }
 
 /// Finds the attempt: `number`, or the latest for 0.
-pub(super) fn attempt(job: &Job, number: u32) -> Result<&Attempt, Place> {
+pub(super) fn attempt(job: &Job, number: u32) -> Result<&Attempt, FileLocation> {
     let found = match number {
         0 => job.attempts.last(),
         n => job.attempts.iter().find(|a| a.number == n),
@@ -57,13 +57,16 @@ pub(super) fn attempt(job: &Job, number: u32) -> Result<&Attempt, Place> {
     let name = &job.name;
     let text = match number {
         0 => format!("{name} has not started yet, so it has no files"),
-        n => format!("{name} has no attempt {n}; it has {}", job.attempts.len()),
+        n => format!(
+            "{name} has no attempt {n}; its number of attempts is {}",
+            job.attempts.len()
+        ),
     };
     let may_come = !has_ended(job) && job.attempts.last().map_or(0, |a| a.number) < number.max(1);
     Err(if may_come {
-        Place::NotYet(text)
+        FileLocation::NotYet(text)
     } else {
-        Place::Never(status::precondition("NO_ATTEMPT", name, text, []))
+        FileLocation::Never(status::precondition("NO_ATTEMPT", name, text, []))
     })
 }
 
@@ -78,9 +81,15 @@ pub(super) fn is_alive(attempt: &Attempt) -> bool {
 }
 
 /// Finds a file of the job `name` with the UUID `uid`.
-pub(super) fn file(state: &State, name: &str, uid: &str, number: u32, wanted: &Wanted) -> Place {
+pub(super) fn file(
+    state: &State,
+    name: &str,
+    uid: &str,
+    number: u32,
+    wanted: &RequestedFile,
+) -> FileLocation {
     let Some(job) = state.job(name).filter(|job| job.uid == uid) else {
-        return Place::Never(status::not_found(name));
+        return FileLocation::Never(status::not_found(name));
     };
     let job = &*job;
     let attempt = match attempt(job, number) {
@@ -101,7 +110,7 @@ pub(super) fn file(state: &State, name: &str, uid: &str, number: u32, wanted: &W
         let number = attempt.number;
         let text = format!("attempt {number} of {name} did not start the task that writes {file}");
         let facts = [("attempt", number.to_string())];
-        return Place::Never(status::precondition("NO_FILE", name, text, facts));
+        return FileLocation::Never(status::precondition("NO_FILE", name, text, facts));
     }
     let written_to = (!writers.is_empty()).then(|| path_on_share(job, wanted, &file));
     // A file that no agent reported, such as one of an output directory, may lie on a share that all nodes mount.
@@ -121,12 +130,12 @@ pub(super) fn file(state: &State, name: &str, uid: &str, number: u32, wanted: &W
         let others = others
             .iter()
             .filter(|other| !nodes.iter().any(|(node, _)| *node == other.0));
-        let others: Vec<_> = others.take(MOST_OTHERS).cloned().collect();
+        let others: Vec<_> = others.take(MAX_OTHER_NODES).cloned().collect();
         nodes.extend(others);
     }
     match lost {
-        Some(lost) if nodes.is_empty() => Place::Never(lost),
-        lost => Place::At(Box::new(Found {
+        Some(lost) if nodes.is_empty() => FileLocation::Never(lost),
+        lost => FileLocation::At(Box::new(FileCandidates {
             uid: job.uid.clone(),
             attempt: attempt.number,
             alive: is_alive(attempt),
@@ -141,7 +150,7 @@ pub(super) fn file(state: &State, name: &str, uid: &str, number: u32, wanted: &W
 
 /// Whether a task's log that no node of an ended attempt has reported can only be another attempt's: all attempts write to one directory
 /// on the share.
-fn is_of_other_attempt(job: &Job, attempt: &Attempt, wanted: &Wanted, file: &str) -> bool {
+fn is_of_other_attempt(job: &Job, attempt: &Attempt, wanted: &RequestedFile, file: &str) -> bool {
     let is_log =
         (file.starts_with("stdout") || file.starts_with("stderr")) && file.ends_with(".txt");
     let has_reported = |node| phase(node) == AttemptNodePhase::Cleaned;
@@ -154,7 +163,7 @@ fn is_of_other_attempt(job: &Job, attempt: &Attempt, wanted: &Wanted, file: &str
 /// Where the directory lies for nodes that the job was not on, and those nodes; `None`: it lies on a volume that only the job had.
 pub(super) fn shared(
     job: &Job,
-    wanted: &Wanted,
+    wanted: &RequestedFile,
     state: &State,
 ) -> Option<(SharedDirectory, Vec<(String, String)>)> {
     let path = state.path_elsewhere(job, &directory_on_share(job, wanted))?;
@@ -184,7 +193,7 @@ pub(super) fn reachable(state: &State, nodes: &[&AttemptNode]) -> Vec<(String, S
 }
 
 /// The name of the file: as given, or the first stdout of the job, which the master writes.
-fn resolve(job: &Job, attempt: &Attempt, wanted: &Wanted) -> Result<String, Place> {
+fn resolve(job: &Job, attempt: &Attempt, wanted: &RequestedFile) -> Result<String, FileLocation> {
     if !wanted.file.is_empty() {
         let unknown = wanted.is_reported()
             && is_alive(attempt)
@@ -194,7 +203,7 @@ fn resolve(job: &Job, attempt: &Attempt, wanted: &Wanted) -> Result<String, Plac
                 .any(|n| files(n).contains(&wanted.file))
             && attempt.nodes.iter().any(|n| !has_launched(n));
         if unknown {
-            return Err(Place::NotYet(format!(
+            return Err(FileLocation::NotYet(format!(
                 "attempt {} of {} has not written {} yet",
                 attempt.number, job.name, wanted.file
             )));
@@ -211,7 +220,7 @@ fn resolve(job: &Job, attempt: &Attempt, wanted: &Wanted) -> Result<String, Plac
     }
     let launching = is_alive(attempt) && master.is_none_or(|node| !has_launched(node));
     if launching {
-        return Err(Place::NotYet(format!(
+        return Err(FileLocation::NotYet(format!(
             "attempt {} of {} has not started its tasks yet",
             attempt.number, job.name
         )));
@@ -237,7 +246,7 @@ fn resolve(job: &Job, attempt: &Attempt, wanted: &Wanted) -> Result<String, Plac
         }
     );
     let attempt = attempt.number.to_string();
-    Err(Place::Never(status::precondition(
+    Err(FileLocation::Never(status::precondition(
         "NO_STDOUT",
         &job.name,
         text,
@@ -283,13 +292,13 @@ fn lost(
     job: &Job,
     attempt: &Attempt,
     nodes: &[&AttemptNode],
-    wanted: &Wanted,
+    wanted: &RequestedFile,
     file: &str,
 ) -> Status {
     let names: Vec<&str> = nodes.iter().map(|n| n.node.as_str()).collect();
     let path = path_on_share(job, wanted, file);
     let text = format!(
-        "attempt {} of {} ran on {}, which is lost; what reached the share is {path}",
+        "attempt {} of {} ran on {}, which is lost; the output that reached the share is in {path}",
         attempt.number,
         job.name,
         names.join(", ")
@@ -303,13 +312,13 @@ fn lost(
 }
 
 /// The path of a file as the job's nodes see it.
-fn path_on_share(job: &Job, wanted: &Wanted, file: &str) -> String {
+fn path_on_share(job: &Job, wanted: &RequestedFile, file: &str) -> String {
     let directory = directory_on_share(job, wanted);
     join([directory.as_str(), &wanted.directory, file])
 }
 
 /// The path of the output directory itself.
-fn directory_on_share(job: &Job, wanted: &Wanted) -> String {
+fn directory_on_share(job: &Job, wanted: &RequestedFile) -> String {
     let spec = job.spec.as_ref();
     let segment = job.job_output_directory_path_segment.as_str();
     if wanted.output_directory_id == STDOUTERR {
@@ -367,8 +376,8 @@ mod tests {
         }
     }
 
-    fn wanted(file: &str) -> Wanted {
-        Wanted::check("", "", file).unwrap()
+    fn wanted(file: &str) -> RequestedFile {
+        RequestedFile::check("", "", file).unwrap()
     }
 
     #[test]
@@ -434,10 +443,10 @@ mod tests {
             execution_state: ExecutionState::Queued.into(),
             ..Job::default()
         };
-        assert!(matches!(attempt(&queued, 0), Err(Place::NotYet(_))));
-        assert!(matches!(attempt(&queued, 1), Err(Place::NotYet(_))));
+        assert!(matches!(attempt(&queued, 0), Err(FileLocation::NotYet(_))));
+        assert!(matches!(attempt(&queued, 1), Err(FileLocation::NotYet(_))));
         let ended = job(ExecutionState::Succeeded, vec![], AttemptPhase::Ended);
-        assert!(matches!(attempt(&ended, 2), Err(Place::Never(_))));
+        assert!(matches!(attempt(&ended, 2), Err(FileLocation::Never(_))));
         assert_eq!(attempt(&ended, 0).unwrap().number, 1);
     }
 

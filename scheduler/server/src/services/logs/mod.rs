@@ -1,8 +1,8 @@
-//! Files of jobs: `StreamLogs` and `ListJobFiles`, relayed from the nodes that have them.
+//! Job files: `StreamLogs` and `ListJobFiles`, relayed from the nodes that have the files.
 //!
-//! The bytes never rest here: a chunk is taken from the agent when the client has room for it. [`locate`] decides from
-//! the state alone which node to ask; [`relay`] and [`list`] ask. They must never send a byte twice or leave one out: a
-//! relay that lost its agent goes on at the offset after the last byte sent.
+//! Nothing is buffered: a chunk is read from the agent only when the client can accept it. [`locate`] selects the node using only the
+//! state; [`relay`] and [`list`] send the requests. A byte must never be repeated or skipped: a relay that loses its agent resumes after
+//! the last byte sent.
 
 mod list;
 mod locate;
@@ -11,4 +11,4 @@ mod request;
 
 pub use list::list;
 pub use relay::{LogStream, stream};
-pub use request::Wanted;
+pub use request::RequestedFile;

@@ -13,8 +13,8 @@ use trainyard_shared::daemon::spawn;
 use trainyard_shared::rpc::overload;
 use trainyard_shared::rpc::reason::NODE_UNREACHABLE;
 
-use super::locate::{self, Found, Place};
-use super::request::{Wanted, list_command};
+use super::locate::{self, FileCandidates, FileLocation};
+use super::request::{RequestedFile, list_command};
 use crate::auth::open_streams;
 use crate::context::Context;
 use crate::replica::changes::Subscription;
@@ -26,13 +26,13 @@ pub type LogStream = ReceiverStream<Result<StreamLogsResponse, Status>>;
 /// Chunks on their way to a client.
 const OUTBOUND: usize = 4;
 /// How long an agent that does not answer is asked again, beside a node that is not lost.
-const PATIENCE: Duration = Duration::from_secs(60);
+const AGENT_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// First and longest pause before an agent is asked again.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
 /// Starts a relay. The job must exist in the state by now.
 pub fn stream(context: Arc<Context>, request: &StreamLogsRequest) -> Result<LogStream, Status> {
-    let wanted = Wanted::check(
+    let wanted = RequestedFile::check(
         &request.output_directory_id,
         &request.directory,
         &request.file,
@@ -77,7 +77,7 @@ struct Relay {
     context: Arc<Context>,
     name: String,
     uid: String,
-    wanted: Wanted,
+    wanted: RequestedFile,
     /// 0 until the attempt is settled: the stream never changes over to another one.
     attempt: u32,
     /// Next byte to send.
@@ -89,7 +89,7 @@ struct Relay {
 }
 
 /// How one try ended.
-enum Try {
+enum RelayOutcome {
     /// The last byte is sent, or the client has left.
     Done,
     /// The node does not have the file (yet).
@@ -111,26 +111,26 @@ impl Relay {
                 &self.wanted,
             );
             let found = match place {
-                Place::Never(status) => return Err(status),
-                Place::NotYet(_) if self.follow => {
+                FileLocation::Never(status) => return Err(status),
+                FileLocation::NotYet(_) if self.follow => {
                     subscription.changed().await;
                     continue;
                 }
-                Place::NotYet(text) => {
+                FileLocation::NotYet(text) => {
                     return Err(status::precondition("NOT_YET", &self.name, text, []));
                 }
-                Place::At(found) => found,
+                FileLocation::At(found) => found,
             };
             self.attempt = found.attempt;
             self.wanted.file.clone_from(&found.file);
-            let mut last = Try::Missing;
+            let mut last = RelayOutcome::Missing;
             for (node, address) in &found.nodes {
                 match self.read(&found, node, address).await {
-                    Try::Done => return Ok(()),
-                    Try::Refused(status) => return Err(status),
+                    RelayOutcome::Done => return Ok(()),
+                    RelayOutcome::Refused(status) => return Err(status),
                     // That others do not have it says nothing of one that does not answer.
-                    Try::Missing => {}
-                    Try::Broken(error) => last = Try::Broken(error),
+                    RelayOutcome::Missing => {}
+                    RelayOutcome::Broken(error) => last = RelayOutcome::Broken(error),
                 }
             }
             // The others need not have it.
@@ -146,39 +146,41 @@ impl Relay {
     }
 
     /// How long to wait before the nodes are asked again; an error when there is no point in it.
-    fn pause(&mut self, found: &Found, last: Try) -> Result<Duration, Status> {
+    fn pause(&mut self, found: &FileCandidates, last: RelayOutcome) -> Result<Duration, Status> {
         let (since, pause) = *self.failing.get_or_insert((Instant::now(), PAUSE.0));
         self.failing = Some((since, (pause * 2).min(PAUSE.1)));
         match last {
             // The agent may not have seen the attempt yet; once the attempt is over nothing more comes.
-            Try::Missing if self.follow && found.alive => Ok(pause),
-            Try::Missing => Err(status::precondition(
+            RelayOutcome::Missing if self.follow && found.alive => Ok(pause),
+            RelayOutcome::Missing => Err(status::precondition(
                 "NO_FILE",
                 &self.name,
                 self.missing(found),
                 [("attempt", found.attempt.to_string())],
             )),
-            Try::Broken(_) if since.elapsed() < PATIENCE && self.follow => Ok(pause),
-            Try::Broken(_) if since.elapsed() < PAUSE.1 => Ok(pause),
-            Try::Broken(error) => {
+            RelayOutcome::Broken(_) if since.elapsed() < AGENT_RETRY_TIMEOUT && self.follow => {
+                Ok(pause)
+            }
+            RelayOutcome::Broken(_) if since.elapsed() < PAUSE.1 => Ok(pause),
+            RelayOutcome::Broken(error) => {
                 let nodes: Vec<&str> = found.nodes.iter().map(|(node, _)| node.as_str()).collect();
                 Err(status::unavailable(
                     NODE_UNREACHABLE,
                     format!(
-                        "{} does not answer: {}; the file can be read when it is back",
+                        "{} does not respond: {}; the file can be read when the node is back",
                         nodes.join(", "),
                         error.message()
                     ),
                 ))
             }
-            Try::Refused(status) => Err(status),
-            Try::Done => Ok(Duration::ZERO),
+            RelayOutcome::Refused(status) => Err(status),
+            RelayOutcome::Done => Ok(Duration::ZERO),
         }
     }
 
     /// Why no node has the file.
-    fn missing(&self, found: &Found) -> String {
-        let Found { attempt, file, .. } = found;
+    fn missing(&self, found: &FileCandidates) -> String {
+        let FileCandidates { attempt, file, .. } = found;
         let name = &self.name;
         match &found.written_to {
             // Nodes keep the newest logs only, and reach a share while it is mounted.
@@ -187,17 +189,17 @@ impl Relay {
                  mounted there"
             ),
             _ => format!(
-                "attempt {attempt} of {name} has no file {file} there; {} shows what it has",
+                "attempt {attempt} of {name} has no file {file} in that directory; `{}` lists its files",
                 list_command(name, *attempt, &self.wanted)
             ),
         }
     }
 
     /// Reads from one node until the end of the file, or until something breaks.
-    async fn read(&mut self, found: &Found, node: &str, address: &str) -> Try {
+    async fn read(&mut self, found: &FileCandidates, node: &str, address: &str) -> RelayOutcome {
         let channel = match self.context.channels.agent(node, address) {
             Ok(channel) => channel,
-            Err(status) => return Try::Refused(status),
+            Err(status) => return RelayOutcome::Refused(status),
         };
         let request = ReadNodeFileRequest {
             uid: found.uid.clone(),
@@ -219,13 +221,13 @@ impl Relay {
         loop {
             let chunk = match chunks.message().await {
                 Ok(Some(chunk)) => chunk,
-                Ok(None) => return Try::Done,
+                Ok(None) => return RelayOutcome::Done,
                 Err(status) => return sort(node, status),
             };
             self.failing = None;
             if chunk.offset != self.offset {
-                return Try::Refused(status::internal(format!(
-                    "{node} sent byte {} of {} where byte {} was due",
+                return RelayOutcome::Refused(status::internal(format!(
+                    "{node} sent byte {} of {}, but byte {} was expected",
                     chunk.offset, found.file, self.offset
                 )));
             }
@@ -237,30 +239,30 @@ impl Relay {
                 file: found.file.clone(),
             };
             if self.sender.send(Ok(response)).await.is_err() {
-                return Try::Done;
+                return RelayOutcome::Done;
             }
             self.offset += u64::try_from(bytes).unwrap_or(u64::MAX);
         }
     }
 }
 
-fn sort(node: &str, error: Status) -> Try {
+fn sort(node: &str, error: Status) -> RelayOutcome {
     if let Some(delay) = overload::delay(&error) {
         let text = format!("{node}: {}", error.message());
-        return Try::Refused(status::overloaded(text, delay));
+        return RelayOutcome::Refused(status::overloaded(text, delay));
     }
     // What the connection itself says has a source, whatever its code is.
     if std::error::Error::source(&error).is_some() {
-        return Try::Broken(error);
+        return RelayOutcome::Broken(error);
     }
     match error.code() {
-        Code::NotFound => Try::Missing,
+        Code::NotFound => RelayOutcome::Missing,
         Code::Unavailable | Code::Unknown | Code::Cancelled | Code::DeadlineExceeded => {
-            Try::Broken(error)
+            RelayOutcome::Broken(error)
         }
         _ => {
             tracing::debug!(node, %error, "an agent refused to read a file");
-            Try::Refused(Status::new(
+            RelayOutcome::Refused(Status::new(
                 error.code(),
                 format!("{node}: {}", error.message()),
             ))

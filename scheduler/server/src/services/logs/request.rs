@@ -14,7 +14,7 @@ const MAX_DIRECTORY: usize = 4096;
 
 /// A file or directory of a job, as a request names it; checked.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wanted {
+pub struct RequestedFile {
     /// `stdouterr` or the id of an output directory.
     pub output_directory_id: String,
     /// Directory below it; empty: itself.
@@ -23,7 +23,7 @@ pub struct Wanted {
     pub file: String,
 }
 
-impl Wanted {
+impl RequestedFile {
     /// Checks the parts of a request. Nothing may lead out of the directory.
     pub fn check(output_directory_id: &str, directory: &str, file: &str) -> Result<Self, Status> {
         let output_directory_id = match output_directory_id {
@@ -52,13 +52,13 @@ impl Wanted {
         if file.len() > MAX_FILE || file.contains(['/', '\0']) || file == "." || file == ".." {
             return Err(status::invalid_field(
                 "file",
-                "must be the name of a file; put the directory into `directory`",
+                "must be a file name; put the directory in `directory`",
             ));
         }
         if file.is_empty() && !(output_directory_id == STDOUTERR && directory.is_empty()) {
             return Err(status::invalid_field(
                 "file",
-                "is needed outside the stdouterr directory",
+                "is required outside the stdouterr directory",
             ));
         }
         Ok(Self {
@@ -75,7 +75,7 @@ impl Wanted {
 }
 
 /// The command that lists the files of an attempt of the job `name`, in the output directory of `wanted`.
-pub(super) fn list_command(name: &str, attempt: u32, wanted: &Wanted) -> String {
+pub(super) fn list_command(name: &str, attempt: u32, wanted: &RequestedFile) -> String {
     let Ok(job) = name.parse::<JobName>() else {
         return "trainyard job file list".to_owned();
     };
@@ -100,7 +100,7 @@ mod tests {
     fn the_command_that_lists_files_is_whole() {
         let name = "workspaces/w/experiments/e/jobs/j";
         for (id, end) in [("", "--attempt 2"), ("MODEL", "--attempt 2 -d MODEL")] {
-            let wanted = Wanted::check(id, "", "a").unwrap();
+            let wanted = RequestedFile::check(id, "", "a").unwrap();
             assert_eq!(
                 list_command(name, 2, &wanted),
                 format!("trainyard job file list -w w -e e -n j {end}")
@@ -121,13 +121,13 @@ mod tests {
             ("", "a\0", "a"),
         ] {
             assert!(
-                Wanted::check(id, directory, file).is_err(),
+                RequestedFile::check(id, directory, file).is_err(),
                 "{id} {directory} {file}"
             );
         }
-        let wanted = Wanted::check("", ".", "").unwrap();
+        let wanted = RequestedFile::check("", ".", "").unwrap();
         assert!(wanted.is_reported());
-        let wanted = Wanted::check("MODEL", "a/b/", "w.bin").unwrap();
+        let wanted = RequestedFile::check("MODEL", "a/b/", "w.bin").unwrap();
         assert_eq!(wanted.directory, "a/b");
     }
 }

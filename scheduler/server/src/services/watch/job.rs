@@ -1,7 +1,7 @@
-//! `WatchJob`: a job now and after each change.
+//! `WatchJob`: sends a job now and after each change.
 //!
-//! A watcher holds a wake-up and reads the newest state when its client is ready for it: a slow client skips states and
-//! costs no memory.
+//! A watcher holds only a wake-up and reads the newest state when its client is ready. A slow client skips states and uses no extra
+//! memory.
 
 use std::sync::Arc;
 

@@ -1,8 +1,7 @@
-//! Watches: of one job ([`job`]), and of every change below some prefixes of names ([`stream`]), which reads from the
-//! [`ring`](crate::replica::events) that applying fills.
+//! Watches of one job ([`job`]), and of all changes under some name prefixes ([`stream`]), which reads the [event
+//! ring](crate::replica::events).
 //!
-//! A watcher holds a position or a wake-up, never a queue: a slow client costs no memory, and applying never waits for
-//! one.
+//! A watcher holds a position or a wake-up, never a queue, so a slow client uses no extra memory and never delays applying commands.
 
 pub mod job;
 pub mod stream;

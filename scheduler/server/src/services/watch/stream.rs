@@ -1,8 +1,8 @@
-//! `WatchService`: the changes below some prefixes of names, from a revision on.
+//! `WatchService`: the changes under some name prefixes, starting from a revision.
 //!
-//! An event is looked for when the client has room for it, and the resource is read in that moment. A watch that is not
-//! stale ends with the term of the leader; the client goes on with another member, from `next_revision` of the last event
-//! it got. It must never leave out an event without saying so.
+//! The next event is looked up, and its resource is read, when the client can accept it. A watch that is not stale ends with the leader's
+//! term; the client then resumes on another scheduler from the `next_revision` of its last event. An event must never be skipped
+//! silently.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,7 +65,7 @@ fn check_prefixes(prefixes: &[String]) -> Result<(), Status> {
         return Err(status::invalid_field(
             "prefixes",
             format!(
-                "has {} entries; at most {MAX_PREFIXES} are taken",
+                "has {} entries; at most {MAX_PREFIXES} are accepted",
                 prefixes.len()
             ),
         ));
@@ -85,7 +85,7 @@ fn check_prefixes(prefixes: &[String]) -> Result<(), Status> {
             return Err(status::invalid_field(
                 &field,
                 format!(
-                    "no name begins with {prefix:?}; write workspaces/W/, workspaces/W/experiments/E/jobs/, nodes/ or the like"
+                    "no resource name starts with {prefix:?}; use a prefix such as workspaces/W/, workspaces/W/experiments/E/jobs/ or nodes/"
                 ),
             ));
         }

@@ -281,7 +281,7 @@ fn dispatch(command: Command) -> Result<(), Failure> {
             if trainyard_replication::failpoint::arm() {
                 tracing::warn!("FAILPOINTS is set: this scheduler will fail on purpose");
             }
-            let ended = run::blocking(config, || given.load()).map_err(|e| {
+            let ended = run::until_stopped(config, || given.load()).map_err(|e| {
                 if e.is_configuration() {
                     Failure::Usage(e.to_string())
                 } else {

@@ -148,7 +148,7 @@ impl Context {
         if !validate_only {
             return self.propose(kind).await;
         }
-        audit::settled();
+        audit::mark_recorded();
         // What was acknowledged before counts.
         self.catch_up(&MetadataMap::new()).await?;
         let command = self.command(kind);
@@ -170,7 +170,7 @@ impl Context {
         let begun = Instant::now();
         let applied = self.log.propose(command.encode_to_vec()).await?;
         self.meters.proposals.observe(begun.elapsed());
-        audit::settled();
+        audit::mark_recorded();
         Ok(applied.outcome)
     }
 

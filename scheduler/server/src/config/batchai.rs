@@ -17,7 +17,7 @@ const HOST: &str = "host";
 
 /// What `[batchai]` says.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[serde(default, deny_unknown_fields, expecting = "a table")]
 pub struct BatchAiConfig {
     /// The address that clients use, where a proxy stands before the port.
     pub public_url: Option<String>,

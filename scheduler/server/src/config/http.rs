@@ -21,7 +21,7 @@ pub struct HttpConfig {
 }
 
 #[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "a table")]
 pub(super) struct FileHttp {
     listen: Spanned<String>,
     plain_listen: Option<Spanned<String>>,

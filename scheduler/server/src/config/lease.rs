@@ -22,7 +22,7 @@ const DAY_MS: u64 = 86_400_000;
 
 /// As in the file.
 #[derive(Debug, Default, Clone, Copy, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[serde(default, deny_unknown_fields, expecting = "a table")]
 pub(super) struct FileLease {
     lease_ms: Option<u64>,
     fence_ms: Option<u64>,

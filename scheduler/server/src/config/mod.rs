@@ -113,7 +113,7 @@ pub struct MemberConfig {
 
 /// Clock and log of the replication.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[serde(default, deny_unknown_fields, expecting = "a table")]
 pub struct RaftConfig {
     /// Milliseconds of a tick.
     pub tick_ms: u64,
@@ -142,7 +142,7 @@ impl Default for RaftConfig {
 /// Requests of clients that a member takes in at a time, from their arrival to the last byte of the answer. One client gets at
 /// most half of each. Above them callers are told to come back later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[serde(default, deny_unknown_fields, expecting = "a table")]
 pub struct LimitsConfig {
     /// Commands: creates, updates, deletes. An eighth of them is worked on at a time, client by client.
     pub writes: usize,
@@ -182,7 +182,7 @@ pub struct Overrides {
 }
 
 #[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "a table")]
 struct File {
     member_id: Option<Spanned<u64>>,
     listen: Option<Spanned<String>>,
@@ -212,7 +212,7 @@ struct File {
 }
 
 #[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "a table")]
 struct FileMember {
     id: Spanned<u64>,
     address: Spanned<String>,

@@ -49,7 +49,7 @@ pub enum Wake {
 
 /// As in the file.
 #[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "a table")]
 pub(super) struct FilePower {
     wake_command: Option<Spanned<Vec<String>>>,
     wake_on_lan: Option<Spanned<bool>>,

@@ -46,7 +46,7 @@ pub enum JoinError {
 }
 
 /// Makes the data directory of a member that joins, once it has been added. Waits for that, and says what it waits for.
-pub async fn enter(config: &Config, identity: &Identity) -> Result<(), JoinError> {
+pub async fn wait_for_admission(config: &Config, identity: &Identity) -> Result<(), JoinError> {
     let mut said = String::new();
     loop {
         let error = match ask(config, identity, false).await {

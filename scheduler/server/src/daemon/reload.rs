@@ -18,7 +18,7 @@ pub fn reload(context: &Context, read: Result<Config, String>) {
     };
     let mut taken = Vec::new();
     let before = context.identity.identity();
-    let writing = certificates::writing();
+    let writing = certificates::lock_identity_files();
     match take_new(&context.identity, &context.config.tls_dir) {
         Ok(()) if context.identity.identity() != before => taken.push("certificate"),
         Ok(()) => {}

@@ -92,7 +92,7 @@ pub fn load_identity(config: &Config) -> Result<Identity, RunError> {
 }
 
 /// Runs the daemon until a signal asks it to end. Returns which; none if it was removed from its group. `read` gives the settings anew.
-pub fn blocking(
+pub fn until_stopped(
     config: Config,
     read: impl Fn() -> Result<Config, String>,
 ) -> Result<Option<Asked>, RunError> {
@@ -178,7 +178,7 @@ impl Daemon {
             }
         })?;
         if !config.join.is_empty() && data_dir::is_unused(&config.data_dir) {
-            join::enter(&config, &identity).await?;
+            join::wait_for_admission(&config, &identity).await?;
         }
         let changes = Arc::new(Changes::default());
         let (machine, state) = Machine::knowing(config.feature_level, Arc::clone(&changes));

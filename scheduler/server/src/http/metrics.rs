@@ -184,7 +184,7 @@ fn certificates(page: &mut Page, context: &Context) {
         "trainyard_certificate_expiry_timestamp_seconds",
         "Unix time at which the certificate of this scheduler or of the certificate authority expires.",
     );
-    let own = warnings::certificate_end(context);
+    let own = warnings::certificate_expiry(context);
     expiry.with(&[("certificate", "scheduler")], own.seconds);
     let authorities = authority::list(context).unwrap_or_default();
     if let Some(end) = authorities.first().and_then(|newest| newest.expire_time) {

@@ -21,7 +21,7 @@ const LOG_MAX: u64 = 512 << 20;
 const CERTIFICATE_DAYS: i64 = 14;
 
 /// Everything that is to be said of this member, a sentence each.
-pub fn of(context: &Context) -> Vec<String> {
+pub fn current(context: &Context) -> Vec<String> {
     // Only a leader removes anything, and only a leader keeps this up to date.
     let leads = context.leadership.borrow().is_some();
     let doubt = context.clocks.doubt().filter(|_| leads);
@@ -29,14 +29,14 @@ pub fn of(context: &Context) -> Vec<String> {
     let config = &context.config;
     let state = context.changes.state_bytes.load(Ordering::Relaxed);
     let disk = free_disk(&config.data_dir).and_then(|free| of_disk(free, state as u64));
-    let certificate = of_certificate(&certificate_end(context), context.clock.now().seconds);
+    let certificate = of_certificate(&certificate_expiry(context), context.clock.now().seconds);
     let all = kept.into_iter().chain(disk).chain(certificate);
     let all = all
         .chain(authority::warning(context))
         .chain(of_metrics(context))
         .chain(site_settings::warnings(context))
         .chain(of_leader(context));
-    all.chain(of_history(context)).collect()
+    all.chain(history_warnings(context)).collect()
 }
 
 /// A recovery in progress, and what keeps silent hosts from being fenced.
@@ -70,7 +70,7 @@ pub fn free_disk(data_dir: &Path) -> Option<u64> {
 }
 
 /// When the certificate ends that this member shows. What lies on the disk may be newer, or damaged.
-pub fn certificate_end(context: &Context) -> Timestamp {
+pub fn certificate_expiry(context: &Context) -> Timestamp {
     Timestamp {
         seconds: context.identity.identity().expires().as_second(),
         nanos: 0,
@@ -102,7 +102,7 @@ fn of_certificate(end: &Timestamp, now_s: i64) -> Option<String> {
 }
 
 /// What is to be said of the size of the history.
-pub fn of_history(context: &Context) -> Vec<String> {
+pub fn history_warnings(context: &Context) -> Vec<String> {
     let state = context.changes.state_bytes.load(Ordering::Relaxed);
     let limit = context.config.raft.max_snapshot_bytes;
     let state = size(u64::try_from(state).unwrap_or(u64::MAX), limit).map(|sizes| {

@@ -74,7 +74,7 @@ async fn apart(write: impl FnOnce() -> Result<(), String> + Send + 'static) -> R
 }
 
 fn adopt(context: &Context) -> Result<(), String> {
-    let _writing = certificates::writing();
+    let _writing = certificates::lock_identity_files();
     let kept = context.state().authorities().to_vec();
     let public: Vec<&proto::Authority> = kept.iter().filter_map(|k| k.authority.as_ref()).collect();
     let (Some(newest), Some(issuing)) = (kept.first(), public.first()) else {
@@ -155,7 +155,7 @@ async fn renew_own(context: &Arc<Context>) -> Result<(), String> {
     }
     let shared = Arc::clone(context);
     let keep = move || {
-        let _writing = certificates::writing();
+        let _writing = certificates::lock_identity_files();
         let kept = renewed.save(&shared.config.tls_dir);
         let kept = kept.and_then(|()| shared.identity.replace(renewed));
         kept.map_err(|error| error.to_string())
@@ -236,7 +236,7 @@ pub async fn remove(
         |token: &proto::JoinToken| token.creation_time.is_none_or(|made| made.seconds < since);
     let tokens = tokens.into_iter().filter(is_older);
     let answer = RemoveAuthorityResponse {
-        locked_out: behind(context),
+        locked_out: outdated_certificates(context),
         join_tokens: tokens.map(|token| token.name).collect(),
     };
     if request.validate_only {
@@ -262,7 +262,7 @@ pub async fn remove(
 }
 
 /// Whose newest certificate is not of the newest authority, as far as the group knows. Empty unless the authority is being replaced.
-pub fn behind(context: &Context) -> Vec<Certificate> {
+pub fn outdated_certificates(context: &Context) -> Vec<Certificate> {
     let state = context.state();
     let [newest, _, ..] = state.authorities() else {
         return Vec::new();
@@ -349,7 +349,7 @@ pub fn warning(context: &Context) -> Option<String> {
             .creation_time
             .as_ref()
             .map_or_else(String::new, time::format);
-        let behind = behind(context);
+        let behind = outdated_certificates(context);
         return Some(match behind.is_empty() {
             true => format!(
                 "the certificate authority was replaced at {since}, and all known certificates have been renewed: run `trainyard cert \

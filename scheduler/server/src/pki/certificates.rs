@@ -43,7 +43,7 @@ pub async fn run(context: Arc<Context>) {
 
 /// Takes a newer certificate from the directory, or makes one when it is time. Waits for the disk.
 fn keep_new(context: &Context) -> Result<(), TlsError> {
-    let _writing = writing();
+    let _writing = lock_identity_files();
     take_new(&context.identity, &context.config.tls_dir)?;
     match renew_own(&context.config, &context.identity.identity())? {
         Some(identity) => context.identity.replace(identity),
@@ -166,6 +166,6 @@ pub fn known(context: &Context) -> BTreeMap<String, Certificate> {
 static WRITING: Mutex<()> = Mutex::new(());
 
 /// To be held while the files of this member's identity are written.
-pub fn writing() -> MutexGuard<'static, ()> {
+pub fn lock_identity_files() -> MutexGuard<'static, ()> {
     WRITING.lock().unwrap_or_else(PoisonError::into_inner)
 }

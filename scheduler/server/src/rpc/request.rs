@@ -60,7 +60,7 @@ pub async fn checked(request: Request<Body>, at: &str) -> Result<(Request<Body>,
     let mut named = [at, "name", "parent"]
         .into_iter()
         .filter_map(|field| text_at(&message, encoded, field));
-    audit::about(named.find(|name| !name.is_empty()).unwrap_or_default(), "");
+    audit::set_resource(named.find(|name| !name.is_empty()).unwrap_or_default(), "");
     if let Some(newer) = newer_field(&message, encoded) {
         return Err(status::invalid_field(
             &newer.message,
@@ -82,7 +82,7 @@ pub async fn checked(request: Request<Body>, at: &str) -> Result<(Request<Body>,
 }
 
 /// How long the call may take, by the caller's own deadline; `None`: it has none.
-pub fn patience(headers: &HeaderMap) -> Option<Duration> {
+pub fn request_timeout(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get("grpc-timeout")?.to_str().ok()?;
     let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     if number.len() > 8 {
@@ -110,7 +110,7 @@ mod tests {
         let of = |text: &str| {
             let mut headers = HeaderMap::new();
             headers.insert("grpc-timeout", text.parse().unwrap());
-            patience(&headers)
+            request_timeout(&headers)
         };
         assert_eq!(of("2S"), Some(Duration::from_millis(1980)));
         assert_eq!(of("100m"), Some(Duration::from_millis(90)));
@@ -123,7 +123,7 @@ mod tests {
             if let Ok(value) = http::HeaderValue::from_bytes(wrong.as_bytes()) {
                 headers.insert("grpc-timeout", value);
             }
-            assert_eq!(patience(&headers), None, "{wrong}");
+            assert_eq!(request_timeout(&headers), None, "{wrong}");
         }
     }
 }

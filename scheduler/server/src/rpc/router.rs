@@ -173,7 +173,7 @@ where
         let fresh = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, fresh);
         let router = Arc::clone(&self.router);
-        let patience = request::patience(request.headers());
+        let patience = request::request_timeout(request.headers());
         let answer = async move {
             let method = Method::of(request.uri().path());
             let (mut place, route) = match router.pass(method, &mut request).await {
@@ -224,7 +224,7 @@ where
                 return answer.await;
             };
             let answer = tokio::time::timeout(patience, answer).await;
-            answer.unwrap_or_else(|_| Ok(status::too_late().into_http()))
+            answer.unwrap_or_else(|_| Ok(status::deadline_exceeded().into_http()))
         })
     }
 }

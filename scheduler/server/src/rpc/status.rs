@@ -98,7 +98,7 @@ pub fn not_found(resource: &str) -> Status {
 }
 
 /// The caller's deadline is over. Whether a change was made is not known.
-pub fn too_late() -> Status {
+pub fn deadline_exceeded() -> Status {
     Status::deadline_exceeded("the request's deadline passed before a response was ready")
 }
 

@@ -257,7 +257,7 @@ impl Certificates {
             .token
             .parse()
             .map_err(|error: NoJoinToken| status::invalid_field("token", error.to_string()))?;
-        auth::audit::about(&token.name(), "");
+        auth::audit::set_resource(&token.name(), "");
         if self.0.config.tls_dir.join(FIRST_TOKENS).exists() {
             let text =
                 "the installation has just started and has not loaded its initial join tokens yet";

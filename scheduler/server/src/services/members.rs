@@ -173,7 +173,7 @@ impl Members {
                 disk_bytes: if own { log.disk_bytes } else { 0 },
                 time: own.then(|| self.0.clock.now()),
                 warnings: if own {
-                    warnings::of(&self.0)
+                    warnings::current(&self.0)
                 } else {
                     Vec::new()
                 },
@@ -182,7 +182,7 @@ impl Members {
                     false => 0,
                 },
                 certificate_expire_time: match own {
-                    true => Some(warnings::certificate_end(&self.0)),
+                    true => Some(warnings::certificate_expiry(&self.0)),
                     false => None,
                 },
                 last_backup_time: match own {
@@ -223,7 +223,7 @@ impl Members {
         let own = members
             .into_iter()
             .find(|m| m.id == self.0.config.member_id);
-        own.map_or_else(|| warnings::of(&self.0), |own| own.warnings)
+        own.map_or_else(|| warnings::current(&self.0), |own| own.warnings)
     }
 
     /// Replaces each member that answers by its own description. Works without a leader.
@@ -270,7 +270,7 @@ impl Members {
         for member in members {
             if member.id == own {
                 if self.0.clocks.doubt() != doubt {
-                    member.warnings = warnings::of(&self.0);
+                    member.warnings = warnings::current(&self.0);
                 }
                 member.warnings.extend(clocks.remove(&own));
             }

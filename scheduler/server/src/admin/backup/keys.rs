@@ -66,7 +66,7 @@ pub fn hash(state: &[u8]) -> Vec<u8> {
 }
 
 fn tls_files(context: &Context) -> io::Result<BTreeMap<String, String>> {
-    let _writing = certificates::writing();
+    let _writing = certificates::lock_identity_files();
     let paths = TLS_FILES.map(|name| (name, context.config.tls_dir.join(name)));
     let present = paths.into_iter().filter(|(_, path)| path.exists());
     present

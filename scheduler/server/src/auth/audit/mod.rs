@@ -25,7 +25,7 @@ tokio::task_local! {
 
 /// Names the resource of the call that this task answers, where the front cannot read it from the request. `operation` is recorded as the
 /// message if the call succeeds.
-pub fn about(resource: &str, operation: &'static str) {
+pub fn set_resource(resource: &str, operation: &'static str) {
     let _ = CALL.try_with(|call| {
         call.update(|record| {
             (record.resource, record.operation) = (resource.to_owned(), operation)
@@ -34,7 +34,7 @@ pub fn about(resource: &str, operation: &'static str) {
 }
 
 /// The call that this task answers needs no record unless it is denied: its command is in the log, or it is a dry run.
-pub fn settled() {
+pub fn mark_recorded() {
     let _ = CALL.try_with(|call| call.is_settled.store(true, Ordering::Relaxed));
 }
 

@@ -16,7 +16,7 @@ use crate::context::Context;
 const PAUSE: Duration = Duration::from_secs(5);
 
 /// Reports to the leader until the daemon ends.
-pub async fn run(context: Arc<Context>) {
+pub(crate) async fn run(context: Arc<Context>) {
     let mut has_failed = false;
     loop {
         tokio::select! {

@@ -54,7 +54,7 @@ pub(super) async fn jobs(context: Arc<Context>) {
         if looked.is_none_or(|at| at.elapsed() >= LONGEST) {
             looked = Some(Instant::now());
             clocks::are_sure(&context).await;
-            let found = warnings::of_history(&context);
+            let found = warnings::history_warnings(&context);
             if found.len() > warned {
                 found.iter().for_each(|warning| tracing::warn!("{warning}"));
             }

@@ -64,7 +64,7 @@ impl InsideService for Inside {
             return Err(no_start());
         };
         let (job, node, rank) = (start.job.clone(), start.node.clone(), start.rank);
-        audit::about(&job, "");
+        audit::set_resource(&job, "");
         let place = self.of_job(&metadata, &job, &node, rank).await?;
         self.exec(user, place, first, messages).await
     }
@@ -79,7 +79,7 @@ impl InsideService for Inside {
         let Some(exec_request::Kind::Start(start)) = &first.kind else {
             return Err(no_start());
         };
-        audit::about(&locate::full(&start.node), "");
+        audit::set_resource(&locate::full(&start.node), "");
         self.0.catch_up(&metadata).await?;
         // The front may have looked at roles that this member did not know to be gone.
         open_streams::require(&self.0, Need::Role(Role::Administrator), "")?;
@@ -98,7 +98,7 @@ impl InsideService for Inside {
             return Err(no_start());
         };
         let (job, node, rank) = (start.job.clone(), start.node.clone(), start.rank);
-        audit::about(&job, "");
+        audit::set_resource(&job, "");
         let place = self.of_job(&metadata, &job, &node, rank).await?;
         let first = NodeForwardRequest {
             target: Some(place.target(user)),

@@ -69,7 +69,7 @@ impl Storages {
             ..
         } = start;
         let resource = format!("{workspace}/storages/{storage}/{path}");
-        auth::audit::about(&resource, start.operation.as_ref().map_or("", name_of));
+        auth::audit::set_resource(&resource, start.operation.as_ref().map_or("", name_of));
         if !start.operation.as_ref().is_some_and(may) {
             let text = "does not match the method: ReadStorage lists and reads, ChangeStorage writes and deletes";
             return Err(status::invalid_field("start.operation", text));

@@ -10,12 +10,12 @@ use trainyard_proto::v1::{
 use trainyard_shared::names::ClusterName;
 use trainyard_shared::validate;
 
-use super::{Applied, Context, Prepared, check_etag, incomplete, parse};
-use crate::levels::POLICY;
-use crate::outcome::{Change, Refusal, Reply};
-use crate::quota::most_nodes;
+use crate::apply::context::{Applied, Context, Prepared, check_etag, incomplete, parse};
+use crate::model::levels::POLICY;
+use crate::model::outcome::{Change, Refusal, Reply};
+use crate::rules::quota::most_nodes;
+use crate::rules::{job_limits, node_class, resolve, scaling};
 use crate::state::State;
-use crate::{class, job_limits, resolve, scale};
 
 /// Jobs that the answer to a forced deletion names.
 const NAMED_JOBS: usize = 100;
@@ -64,7 +64,7 @@ impl State {
         cluster.sequence = context.index;
         cluster.node_class = self
             .declared_class(&cluster.vm_size)
-            .map_or_else(|| cluster.vm_size.clone(), |c| class::id(c).to_owned());
+            .map_or_else(|| cluster.vm_size.clone(), |c| node_class::id(c).to_owned());
         if let Some(setup) = cluster
             .node_setup
             .as_mut()
@@ -72,8 +72,8 @@ impl State {
         {
             setup.std_out_err_path_suffix = format!("{name}/{}", cluster.uid);
         }
-        let initial = scale::auto(&cluster).map_or(0, |auto| auto.initial_node_count);
-        cluster.target_node_count = scale::first_goal(&cluster, initial);
+        let initial = scaling::auto(&cluster).map_or(0, |auto| auto.initial_node_count);
+        cluster.target_node_count = scaling::first_goal(&cluster, initial);
         Ok(Prepared::New(Box::new(cluster)))
     }
 
@@ -113,10 +113,12 @@ impl State {
             .get(name)
             .ok_or_else(|| Refusal::not_found(name))?;
         check_etag(name, &wanted.etag, &current.etag)?;
-        if scale::is_deleting(current) {
+        if scaling::is_deleting(current) {
             return Err(Refusal::precondition(
                 name,
-                format!("{name} is being deleted; wait until it is gone and create it anew"),
+                format!(
+                    "{name} is being deleted; wait until the deletion finishes, then create it again"
+                ),
             ));
         }
         let paths = command.update_mask.as_ref().map(|m| m.paths.as_slice());
@@ -130,7 +132,7 @@ impl State {
                 name,
                 "update_mask",
                 format!(
-                    "{path} of a cluster cannot be changed; scale_settings and scheduling_policy can"
+                    "{path} of a cluster cannot be changed; only scale_settings and scheduling_policy can be changed"
                 ),
             ));
         }
@@ -152,7 +154,7 @@ impl State {
             self.admit_nodes(name, most_nodes(current), most_nodes(&changed))?;
         }
         let held = u32::try_from(self.node_counts(name).0).unwrap_or(u32::MAX);
-        let goal = scale::first_goal(&changed, held);
+        let goal = scaling::first_goal(&changed, held);
         if let Some(cluster) = self.clusters.get_mut(name) {
             if scale {
                 cluster.scale_settings = changed.scale_settings;
@@ -184,13 +186,12 @@ impl State {
         let jobs: Vec<_> = jobs.filter(|job| !self.can_do_without(job, name)).collect();
         if let Some(first) = jobs.first()
             && !command.force
-            && !scale::is_deleting(current)
+            && !scaling::is_deleting(current)
         {
             return Err(Refusal::precondition(
                 name,
                 format!(
-                    "{} jobs on {name} have not ended, {first} among them; terminate them or wait for them first, or force \
-                     the deletion, which ends them",
+                    "{} jobs on {name} have not ended, {first} among them; terminate them, wait for them, or force the deletion to cancel them",
                     jobs.len()
                 ),
             ));
@@ -255,7 +256,7 @@ impl State {
         let Some(cluster) = self.clusters.get(name) else {
             return;
         };
-        if scale::is_deleting(cluster)
+        if scaling::is_deleting(cluster)
             && !self.indexes.cluster_nodes.contains_key(name)
             && !self.indexes.unfinished.contains_key(name)
         {

@@ -4,8 +4,8 @@ use trainyard_proto::store::v1::{CreateExperiment, Delete};
 use trainyard_proto::v1::{Experiment, ProvisioningState};
 use trainyard_shared::names::ExperimentName;
 
-use super::{Applied, Context, Prepared, alive, check_etag, incomplete, parse};
-use crate::outcome::{Change, Refusal, Reply};
+use crate::apply::context::{Applied, Context, Prepared, alive, check_etag, incomplete, parse};
+use crate::model::outcome::{Change, Refusal, Reply};
 use crate::state::State;
 
 impl State {

@@ -4,11 +4,11 @@ use trainyard_proto::store::v1::{CreateFileServer, Delete};
 use trainyard_proto::v1::{FileServer, ProvisioningState, file_server, storage_binding};
 use trainyard_shared::names::{FileServerName, WorkspaceName};
 
-use super::{Applied, Context, Prepared, check_etag, incomplete, parse};
-use crate::exports;
-use crate::outcome::{Change, Refusal, Reply};
-use crate::resolve;
-use crate::state::State;
+use crate::apply::context::{Applied, Context, Prepared, check_etag, incomplete, parse};
+use crate::model::job::workspace_of;
+use crate::model::outcome::{Change, Refusal, Reply};
+use crate::rules::{exports, resolve};
+use crate::state::{State, indexing};
 
 impl State {
     /// The checking half of [`State::create_file_server`]; changes nothing.
@@ -51,7 +51,7 @@ impl State {
                 return Err(Refusal::invalid_field(
                     &name,
                     "external",
-                    "say which kind it is: external (address and export) or managed",
+                    "specify the kind of file server: external (address and export) or managed",
                 ));
             }
         }
@@ -73,7 +73,7 @@ impl State {
             .remember(&command.request_id, &name, &file_server.uid);
         self.file_servers.insert(name.clone(), file_server.clone());
         self.index_export(&name, true);
-        if let Some(managed) = exports::managed(&file_server) {
+        if let Some(managed) = indexing::managed(&file_server) {
             context.changed(Change::Desired(managed.node.clone()));
         }
         context.changed(Change::FileServer(name));
@@ -91,7 +91,7 @@ impl State {
             .get(name)
             .ok_or_else(|| Refusal::not_found(name))?;
         check_etag(name, &command.etag, &current.etag)?;
-        let node = exports::managed(current).map(|managed| managed.node.clone());
+        let node = indexing::managed(current).map(|managed| managed.node.clone());
         let parsed = parse::<FileServerName>(name)?;
         if !command.force
             && let Some(user) = self.user_of_file_server(&parsed.workspace(), name)
@@ -99,7 +99,7 @@ impl State {
             return Err(Refusal::precondition(
                 name,
                 format!(
-                    "{name} is in use by {user}; release it there first, or force it: what mounts it from then on fails"
+                    "{name} is in use by {user}; remove that reference first, or force the deletion, after which mounts of it fail"
                 ),
             ));
         }
@@ -136,14 +136,15 @@ impl State {
                 ));
             }
         }
-        for cluster in self.clusters(&workspace.name, "", usize::MAX) {
+        let clusters = self.clusters.values();
+        for cluster in clusters.filter(|it| workspace_of(&it.name) == workspace.name) {
             if mounts_it(
                 cluster
                     .node_setup
                     .as_ref()
                     .and_then(|s| s.mount_volumes.as_ref()),
             ) {
-                return Some(cluster.name);
+                return Some(cluster.name.clone());
             }
         }
         let prefix = format!("{}/", workspace.name);

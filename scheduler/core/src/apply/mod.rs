@@ -4,113 +4,31 @@
 //! command is trusted to fit: placement's plans are verified part by part, so that a stale plan can never book a
 //! GPU twice. Nothing here may panic: a command that makes no sense is refused on every member alike.
 
-mod access;
-mod alike;
-mod array_dependencies;
-mod arrays;
-mod authorities;
-mod blame;
-mod bulk_changes;
-mod certificates;
-mod check;
+pub(crate) mod access;
 mod clusters;
-mod dependencies;
+mod context;
+mod deletion;
+mod dry_run;
+pub(crate) mod events;
 mod experiments;
 mod file_servers;
-mod health;
-mod job_changes;
-mod job_clusters;
-mod jobs;
-mod node_classes;
-pub(crate) mod node_deletion;
-mod nodes;
+pub(crate) mod jobs;
+pub(crate) mod nodes;
 mod plan;
-mod power;
-mod quarantine;
 mod quotas;
 mod recovery;
-mod reservations;
-mod retention;
-mod revocation;
-mod roles;
-mod running_jobs;
-mod setup;
 mod sharing;
-mod sweep;
 mod workspaces;
 
-use std::collections::BTreeSet;
+use trainyard_proto::store::v1::Command;
+use trainyard_proto::store::v1::command::Kind;
 
-use prost_types::Timestamp;
-use trainyard_proto::store::v1::{Command, command::Kind};
-use trainyard_proto::v1::{BatchAiError, ExecutionState, Job, ProvisioningState};
-use trainyard_shared::names::WorkspaceName;
-
-use crate::levels::Level;
-use crate::outcome::{Change, Outcome, Refusal, RefusalKind, Reply};
+use crate::apply::context::{Applied, Context, incomplete};
+use crate::model::levels::Level;
+use crate::model::outcome::{Outcome, Refusal, RefusalKind, Reply};
 use crate::state::State;
 
-pub use bulk_changes::wrong_state;
-
-/// What every handler gets: where in the log it stands, and what it tells others.
-struct Context {
-    /// Index of this entry.
-    index: u64,
-    /// The leader's clock.
-    now: Timestamp,
-    /// Who asked for it; empty: nobody.
-    user: String,
-    /// Jobs created before this index are from a restored backup and must not start yet; 0: there are none.
-    restored_before: u64,
-    /// What changed so far.
-    changes: BTreeSet<Change>,
-    /// The arrays that dependencies have named so far.
-    arrays: array_dependencies::Summaries,
-}
-
-impl Context {
-    fn new(index: u64, command: &Command) -> Self {
-        Self {
-            index,
-            now: command.time.unwrap_or_default(),
-            user: command
-                .caller
-                .as_ref()
-                .map_or_else(String::new, |caller| caller.user.clone()),
-            restored_before: 0,
-            changes: BTreeSet::new(),
-            arrays: array_dependencies::Summaries::default(),
-        }
-    }
-
-    fn etag(&self) -> String {
-        self.index.to_string()
-    }
-
-    fn changed(&mut self, change: Change) {
-        self.changes.insert(change);
-    }
-}
-
-type Applied = Result<Reply, Refusal>;
-
-/// What the checking half of a create has found; it has changed nothing, so that a dry run can share it.
-enum Prepared<T> {
-    /// A repeat of a create: what it made.
-    Made(Box<Reply>),
-    /// To be written.
-    New(Box<T>),
-}
-
-impl<T> Prepared<T> {
-    /// The answer to a dry run.
-    fn into_reply(self, reply: impl FnOnce(T) -> Reply) -> Reply {
-        match self {
-            Self::Made(made) => *made,
-            Self::New(new) => reply(*new),
-        }
-    }
-}
+pub use jobs::bulk_changes::wrong_state;
 
 impl State {
     /// Applies the entry `index` of the log. Deterministic: the same log gives the same states and outcomes.
@@ -123,7 +41,7 @@ impl State {
         if let Some(caller) = &command.caller {
             self.note(index, command, caller, &reply);
         }
-        self.settle_fleets();
+        self.update_fleets();
         let attempts = self.indexes.runs.take_turns();
         match reply {
             Ok(reply) => {
@@ -227,98 +145,4 @@ impl State {
             }
         }
     }
-
-    /// The resource that a repeated create made before, if the request id is known. `find` looks it up by name and
-    /// gives its UUID and the reply.
-    fn replay(
-        &self,
-        request_id: &str,
-        name: &str,
-        find: impl Fn(&Self, &str) -> Option<(String, Reply)>,
-    ) -> Option<Applied> {
-        let (made, uid) = self.requests.get(request_id)?;
-        if made != name {
-            return Some(Err(Refusal::new(
-                RefusalKind::InvalidArgument,
-                name,
-                format!(
-                    "request_id {request_id} was used to create {made}; use a new id for each create"
-                ),
-            )));
-        }
-        Some(match find(self, name) {
-            Some((current, reply)) if current == uid => Ok(reply),
-            Some(_) | None => Err(Refusal::new(
-                RefusalKind::Aborted,
-                name,
-                format!("{name} was created by this request and has been deleted since"),
-            )),
-        })
-    }
-
-    /// The workspace that is to hold a new resource.
-    fn parent_workspace(&self, name: &WorkspaceName) -> Result<(), Refusal> {
-        let name = name.to_string();
-        let workspace = self
-            .workspaces
-            .get(&name)
-            .ok_or_else(|| Refusal::not_found(&name))?;
-        alive(&name, workspace.provisioning_state())
-    }
-}
-
-/// Refuses a change of, or inside, what is being deleted.
-fn alive(name: &str, state: ProvisioningState) -> Result<(), Refusal> {
-    if state == ProvisioningState::Deleting {
-        return Err(Refusal::precondition(
-            name,
-            format!("{name} is being deleted; wait until it is gone, or use another name"),
-        ));
-    }
-    Ok(())
-}
-
-/// Refuses when the caller's etag is set and is not the current one.
-fn check_etag(resource: &str, given: &str, current: &str) -> Result<(), Refusal> {
-    if given.is_empty() || given == current {
-        Ok(())
-    } else {
-        Err(Refusal::etag(resource, given, current))
-    }
-}
-
-/// Parses a resource name that a command carries.
-fn parse<N>(name: &str) -> Result<N, Refusal>
-where
-    N: std::str::FromStr,
-    N::Err: std::fmt::Display,
-{
-    name.parse()
-        .map_err(|error: N::Err| Refusal::invalid_field(name, "name", error.to_string()))
-}
-
-/// The command lacks a part that every writer sets.
-fn incomplete(what: &str) -> Refusal {
-    Refusal::new(
-        RefusalKind::InvalidArgument,
-        what,
-        format!("the command carries no {what}"),
-    )
-}
-
-/// Ends a job of which nothing runs.
-fn fail_unstarted(job: &mut Job, error: BatchAiError, context: &Context) {
-    let info = job.execution_info.get_or_insert_default();
-    info.start_time = info.start_time.or(Some(context.now));
-    info.end_time = Some(context.now);
-    info.exit_code = None;
-    info.errors = vec![error];
-    set_state(job, ExecutionState::Failed, context);
-}
-
-/// Changes the state of a job, and says when.
-fn set_state(job: &mut Job, state: ExecutionState, context: &Context) {
-    job.set_execution_state(state);
-    job.awaits_recovery = state == ExecutionState::Queued && job.sequence < context.restored_before;
-    job.execution_state_transition_time = Some(context.now);
 }

@@ -13,14 +13,15 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::job::hardware::Requirements;
 
-use super::{Applied, Context, set_state};
-use crate::admission::Admission;
-use crate::attempt::{keep_history, may_take, replaceable, vacancy};
-use crate::facts::{cluster_of, clusters_of, is_startable, queue_key, workspace_of};
-use crate::outcome::Reply;
-use crate::placement::is_shared;
+use crate::apply::context::{Applied, Context, set_state};
+use crate::model::attempt::{self, keep_history, may_take, replaceable, vacancy};
+use crate::model::capacity;
+use crate::model::job::{cluster_of, clusters_of, is_startable, queue_key, workspace_of};
+use crate::model::outcome::Reply;
+use crate::rules::admission::Admission;
+use crate::rules::teams::is_shared;
+use crate::rules::{node_reservations, scaling};
 use crate::state::State;
-use crate::{attempt, capacity, scale, windows};
 
 impl State {
     pub(super) fn apply_plan(&mut self, context: &mut Context, command: &ApplyPlan) -> Applied {
@@ -37,7 +38,7 @@ impl State {
             self.assign_node(context, assignment);
         }
         for preemption in &command.preemptions {
-            self.give_way(context, preemption);
+            self.preempt_for(context, preemption);
         }
         for queue in &command.queue_reservations {
             if queue.reservations.is_empty() && queue.overdue.is_empty() {
@@ -67,7 +68,7 @@ impl State {
         let Some(cluster) = self.clusters.get_mut(&target.cluster) else {
             return;
         };
-        let Some(auto) = scale::auto(cluster).filter(|_| !scale::is_deleting(cluster)) else {
+        let Some(auto) = scaling::auto(cluster).filter(|_| !scaling::is_deleting(cluster)) else {
             return;
         };
         let maximum = auto.maximum_node_count.max(auto.minimum_node_count);
@@ -87,12 +88,12 @@ impl State {
         if node.cluster != release.cluster || node.leaving {
             return;
         }
-        let goal = usize::try_from(scale::goal(cluster)).unwrap_or(usize::MAX);
+        let goal = usize::try_from(scaling::goal(cluster)).unwrap_or(usize::MAX);
         let holds = match release.cause() {
-            ReleaseCause::Preemption => scale::is_low_priority(cluster),
+            ReleaseCause::Preemption => scaling::is_low_priority(cluster),
             ReleaseCause::Pooled => {
-                scale::auto(cluster).is_some()
-                    && !scale::is_deleting(cluster)
+                scaling::auto(cluster).is_some()
+                    && !scaling::is_deleting(cluster)
                     && !self.is_busy(&release.node)
             }
             ReleaseCause::Reclaimed => {
@@ -103,13 +104,13 @@ impl State {
                         || clusters_of(to).any(|it| self.is_shared_with(it, team))
                 };
                 let to = self.jobs.open(&release.to);
-                scale::auto(cluster).is_some()
+                scaling::auto(cluster).is_some()
                     && to.is_some_and(|to| is_startable(to) && is_for_others(to))
             }
             ReleaseCause::Unspecified | ReleaseCause::Shrink | ReleaseCause::Deletion => {
                 self.node_counts(&release.cluster).0 > goal
-                    && (scale::auto(cluster).is_none()
-                        || scale::is_deleting(cluster)
+                    && (scaling::auto(cluster).is_none()
+                        || scaling::is_deleting(cluster)
                         || !self.is_busy(&release.node))
             }
         };
@@ -142,7 +143,7 @@ impl State {
 
     /// Queues a running job again in favour of one that waits, if that one still does and may preempt it; or because it must leave a
     /// node that is reserved for others.
-    fn give_way(&mut self, context: &mut Context, preemption: &Preemption) {
+    fn preempt_for(&mut self, context: &mut Context, preemption: &Preemption) {
         let Some(job) = self.jobs.open(&preemption.job) else {
             return;
         };
@@ -155,17 +156,20 @@ impl State {
             let held = self.indexes.holdings.get(&preemption.node);
             held.is_some_and(|held| held.contains_key(&preemption.job))
                 && self.nodes.get(&preemption.node).is_some_and(|node| {
-                    windows::must_leave(node, workspace_of(&preemption.job), &context.now)
+                    node_reservations::must_leave(node, workspace_of(&preemption.job), &context.now)
                 })
         };
         if !holds || job.uid != preemption.uid || attempt != Some(preemption.attempt) {
             return;
         }
+        let level = self.level;
         let attempt = self
             .jobs
             .get_mut(&preemption.job)
             .and_then(|job| job.attempts.last_mut());
-        if attempt.is_some_and(|attempt| attempt::give_way(attempt, preemption, &context.now)) {
+        if attempt
+            .is_some_and(|attempt| attempt::preempt_for(attempt, preemption, level, &context.now))
+        {
             self.job_changed(context, &preemption.job);
         }
     }
@@ -200,12 +204,12 @@ impl State {
             return;
         };
         let (held, _) = self.node_counts(&assignment.cluster);
-        let goal = usize::try_from(scale::goal(cluster)).unwrap_or(usize::MAX);
+        let goal = usize::try_from(scaling::goal(cluster)).unwrap_or(usize::MAX);
         if held >= goal
             || !node.cluster.is_empty()
             || !capacity::is_ready(node)
             || node.power_state() == PowerState::Stopping
-            || windows::is_useless(self, cluster, node, &context.now)
+            || node_reservations::is_useless(self, cluster, node, &context.now)
             || self.fit(cluster, node).is_err()
         {
             return;
@@ -289,7 +293,7 @@ impl State {
             capacity::is_ready(node)
                 && node.cluster == cluster
                 && Requirements::of(spec).allow(node)
-                && windows::closed(node, workspace_of(&job.name), &context.now).is_none()
+                && node_reservations::closed(node, workspace_of(&job.name), &context.now).is_none()
                 && capacity::fits(spec, node, &free, part)
         })
     }

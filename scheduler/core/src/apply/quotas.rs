@@ -4,10 +4,10 @@ use trainyard_proto::store::v1::UpdateQuota;
 use trainyard_shared::names::QuotaName;
 use trainyard_shared::validate;
 
-use super::{Applied, Context, check_etag, incomplete, parse};
-use crate::outcome::{Change, Refusal, Reply};
+use crate::apply::context::{Applied, Context, check_etag, incomplete, parse};
+use crate::model::outcome::{Change, Refusal, Reply};
+use crate::rules::user_limits;
 use crate::state::State;
-use crate::user_limits;
 
 impl State {
     pub(super) fn update_quota(&mut self, context: &mut Context, command: &UpdateQuota) -> Applied {
@@ -28,7 +28,7 @@ impl State {
             return Err(Refusal::invalid_field(
                 &name,
                 "updateMask",
-                "names no limit; say which to change",
+                "contains no limit; specify the limits to change",
             ));
         }
         for path in paths {
@@ -50,8 +50,7 @@ impl State {
                         &name,
                         "updateMask",
                         format!(
-                            "{other} is no limit; clusters, nodes, gpus, running_jobs, queued_jobs, gpu_hours and \
-                             gpu_hours_period are"
+                            "{other} is not a limit; use clusters, nodes, gpus, running_jobs, queued_jobs, gpu_hours or gpu_hours_period"
                         ),
                     ));
                 }

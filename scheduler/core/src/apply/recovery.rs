@@ -6,11 +6,11 @@
 use trainyard_proto::store::v1::{Recovery, StartRecovery};
 use trainyard_proto::v1::{AttemptNodePhase, AttemptPhase, Job, NodeState, ObservedSetup};
 
-use super::revocation::is_queued;
-use super::{Applied, Context};
-use crate::attempt::{advance, is_vacant, mark_lost, phase_of};
-use crate::levels::Level;
-use crate::outcome::{Change, Reply};
+use crate::apply::access::revocation::is_queued;
+use crate::apply::context::{Applied, Context};
+use crate::model::attempt::{advance, is_vacant, mark_lost, phase_of};
+use crate::model::levels::Level;
+use crate::model::outcome::{Change, Reply};
 use crate::state::State;
 
 impl State {

@@ -1,4 +1,4 @@
-//! Sharing a cluster with other workspaces, and stopping that. What sharing means for jobs is in [`crate::teams`].
+//! Sharing a cluster with other workspaces, and stopping that. What sharing means for jobs is in [`crate::rules::teams`].
 
 use std::collections::BTreeSet;
 
@@ -7,12 +7,12 @@ use trainyard_proto::v1::{AttemptOutcome, Cluster, Job};
 use trainyard_shared::names::last_segment;
 use trainyard_shared::rpc::redact;
 
-use super::{Applied, Context, alive};
-use crate::facts::{cluster_of, clusters_of, workspace_of};
-use crate::levels::Level;
-use crate::outcome::{Change, Refusal, Reply};
+use crate::apply::context::{Applied, Context, alive};
+use crate::model::job::{cluster_of, clusters_of, workspace_of};
+use crate::model::levels::Level;
+use crate::model::outcome::{Change, Refusal, Reply};
+use crate::rules::teams;
 use crate::state::{State, nodes_of};
-use crate::teams;
 
 impl State {
     /// Adds and removes guests. Running jobs of a removed guest continue, and its queued jobs are held.
@@ -49,7 +49,10 @@ impl State {
         alive(name, cluster.provisioning_state())?;
         let wrong = |field, message: String| Err(Refusal::invalid_field(name, field, message));
         if command.add.is_empty() && command.remove.is_empty() {
-            return wrong("add", "names no workspace; name at least one".to_owned());
+            return wrong(
+                "add",
+                "contains no workspace; specify at least one".to_owned(),
+            );
         }
         for (field, guests) in [("add", &command.add), ("remove", &command.remove)] {
             for guest in guests {

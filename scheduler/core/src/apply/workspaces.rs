@@ -4,9 +4,9 @@ use trainyard_proto::store::v1::{CreateWorkspace, Delete, UpdateWorkspace};
 use trainyard_proto::v1::{ProvisioningState, RetentionPolicy, Workspace};
 use trainyard_shared::names::WorkspaceName;
 
-use super::{Applied, Context, Prepared, alive, check_etag, incomplete, parse};
-use crate::outcome::{Change, Refusal, Reply};
-use crate::resolve;
+use crate::apply::context::{Applied, Context, Prepared, alive, check_etag, incomplete, parse};
+use crate::model::outcome::{Change, Refusal, Reply};
+use crate::rules::resolve;
 use crate::state::State;
 
 impl State {
@@ -87,7 +87,7 @@ impl State {
             return Err(Refusal::invalid_field(
                 name,
                 "updateMask",
-                "names no field; say which to change",
+                "contains no field; specify the fields to change",
             ));
         }
         for path in paths {
@@ -108,8 +108,7 @@ impl State {
                         name,
                         "updateMask",
                         format!(
-                            "{other} cannot be changed; tags, storage_bindings, image_bindings, allow_root, retention, weight and \
-                             guaranteed_nodes can"
+                            "{other} cannot be changed; only tags, storage_bindings, image_bindings, allow_root, retention, weight and guaranteed_nodes can be changed"
                         ),
                     ));
                 }

@@ -7,11 +7,11 @@ use trainyard_shared::job::accessors::{clusters, set_clusters};
 use trainyard_shared::names::{JobName, last_segment};
 
 use super::{blocker, limits, summary};
-use crate::admission::Request;
-use crate::capacity::{self, Part};
-use crate::facts::workspace_of;
-use crate::placement::Bounds;
-use crate::scale;
+use crate::model::capacity::{self, Part};
+use crate::model::job::workspace_of;
+use crate::placement::nodes::cluster_size::ClusterSize;
+use crate::rules::admission::Request;
+use crate::rules::scaling;
 use crate::state::State;
 
 impl State {
@@ -96,7 +96,7 @@ impl State {
     }
 
     fn larger_than_node(&self, spec: &JobSpec, cluster: &Cluster) -> Option<Blocker> {
-        let (part, bounds) = (Part::of(spec), Bounds::of(self, cluster));
+        let (part, bounds) = (Part::of(spec), ClusterSize::of(self, cluster));
         if part.is_within(bounds.largest) {
             return None;
         }
@@ -149,7 +149,7 @@ impl State {
             .indexes
             .fleets
             .get(&cluster.name)
-            .map_or(&[][..], |it| it.berths());
+            .map_or(&[][..], |it| it.fleet_nodes());
         let own = own.iter().filter(|node| part.is_within(node.size));
         if own.take(wanted).count() == wanted {
             return None;
@@ -168,9 +168,9 @@ impl State {
 }
 
 fn larger_than_cluster(spec: &JobSpec, cluster: &Cluster) -> Option<Blocker> {
-    let (wanted, target) = (capacity::fewest_nodes(spec), scale::ceiling(cluster));
+    let (wanted, target) = (capacity::fewest_nodes(spec), scaling::ceiling(cluster));
     (wanted > target).then(|| {
-        let limit = scale::auto(cluster).map_or("target", |_| "maximum");
+        let limit = scaling::auto(cluster).map_or("target", |_| "maximum");
         let short = last_segment(&cluster.name);
         blocker(
             Reason::LargerThanCluster(LargerThanCluster { wanted, target }),

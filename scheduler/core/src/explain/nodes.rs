@@ -9,18 +9,19 @@ use trainyard_proto::v1::{
 use trainyard_shared::job::hardware::Requirements;
 
 use super::blocker;
-use crate::capacity::{self, Part};
-use crate::facts::workspace_of;
-use crate::placement::Look;
+use crate::explain::hardware;
+use crate::model::capacity::{self, Part};
+use crate::model::job::workspace_of;
+use crate::placement::queue::position::QueuePosition;
+use crate::rules::{node_reservations, scaling};
 use crate::state::{State, nodes_of};
-use crate::{hardware, scale, windows};
 
 impl State {
     pub(super) fn not_enough(
         &self,
         job: &Job,
         spec: &JobSpec,
-        look: &Look,
+        look: &QueuePosition,
         cluster: &Cluster,
         unresponsive: &BTreeSet<String>,
         now: &Timestamp,
@@ -44,12 +45,12 @@ impl State {
                 unsuitable.push(node);
                 continue;
             }
-            let closed = windows::closed(node, workspace_of(&job.name), now)
-                .or_else(|| windows::closed_to_teams(self, node, now));
+            let closed = node_reservations::closed(node, workspace_of(&job.name), now)
+                .or_else(|| node_reservations::closed_to_teams(self, node, now));
             match (node.state(), closed) {
                 (NodeState::Ready, Some(kept)) => {
                     found.reserved += 1;
-                    found.drained += u32::from(windows::is_drain(kept));
+                    found.drained += u32::from(node_reservations::is_drain(kept));
                     why = &kept.reason;
                 }
                 (NodeState::Ready, None) if unresponsive.contains(&node.name) => {
@@ -74,9 +75,9 @@ impl State {
         found.unsuitable = u32::try_from(unsuitable.len()).unwrap_or(u32::MAX);
         found.unmet = hardware::unmet(spec, &unsuitable).to_string();
         // An auto-scaling cluster asks for the rest in the next plan.
-        let goal = match scale::auto(cluster) {
-            Some(_) => scale::ceiling(cluster).min(scale::goal(cluster).max(wanted)),
-            None => scale::goal(cluster),
+        let goal = match scaling::auto(cluster) {
+            Some(_) => scaling::ceiling(cluster).min(scaling::goal(cluster).max(wanted)),
+            None => scaling::goal(cluster),
         };
         found.missing = goal.saturating_sub(staying);
         let remedy = self.remedy(&found, look, cluster, why);
@@ -84,7 +85,13 @@ impl State {
     }
 
     /// `why`: the reason of a drain or reservation.
-    fn remedy(&self, found: &NotEnoughNodes, look: &Look, cluster: &Cluster, why: &str) -> String {
+    fn remedy(
+        &self,
+        found: &NotEnoughNodes,
+        look: &QueuePosition,
+        cluster: &Cluster,
+        why: &str,
+    ) -> String {
         let why = if why.is_empty() {
             "no reason given"
         } else {
@@ -123,7 +130,7 @@ impl State {
             format!(
                 "connect {} more nodes: start trainyard-agent on hosts of the cluster's class; {}",
                 found.missing,
-                self.what_the_pool_lacks(cluster)
+                self.pool_shortage_reason(cluster)
             )
         }
     }

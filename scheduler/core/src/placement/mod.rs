@@ -30,34 +30,13 @@
 //! `length` says how long jobs are expected to run, `bounds` what a cluster will ever have. A job that asks for more is passed over, since
 //! waiting for it would wait for an administrator. The plan is only a proposal: `apply` verifies each part against the state it meets.
 
-mod ahead;
-mod alternatives;
-mod bounds;
-mod demand;
-mod departures;
-mod early;
-mod fleet;
-mod forecast;
-mod intake;
-mod kept_quota;
-mod length;
-mod line;
-mod look;
-mod order;
+mod immediate_start;
+pub(crate) mod nodes;
 mod policy;
-mod pool;
-mod preempt;
-mod queue;
-mod reclaim;
-mod replace;
-mod reservations;
-mod room;
-mod selection;
-mod shares;
-mod suspects;
-mod team_nodes;
-mod teams;
-mod topology;
+pub(crate) mod pool;
+pub(crate) mod queue;
+mod replacements;
+mod run_time;
 
 use std::collections::BTreeSet;
 
@@ -65,31 +44,18 @@ use prost_types::Timestamp;
 use trainyard_proto::store::v1::{ApplyPlan, Start, StartNode};
 use trainyard_proto::v1::{Cluster, Job};
 
+use crate::model::time;
+use crate::placement::pool::growth::{Growth, grow_clusters, pooled};
+use crate::placement::pool::{releases, targets};
+use crate::placement::queue::cluster_choice::{Alternatives, Turn};
+use crate::placement::queue::preemption::evictions;
+use crate::placement::queue::quota_claims::admission;
+use crate::placement::queue::walk::{Decision, Walk};
+use crate::placement::replacements::replacements;
+use crate::rules::{node_reservations, scaling};
 use crate::state::State;
-use crate::{scale, time, windows};
 
-pub(crate) use alternatives::likeliest_cluster;
-pub(crate) use bounds::Bounds;
-pub use early::start_with;
-pub(crate) use fleet::{Berth, Fleet};
-pub(crate) use forecast::forecast;
-pub(crate) use intake::{Budgets, Intake};
-pub(crate) use kept_quota::admission;
-pub(crate) use length::Run;
-pub(crate) use line::{Line, Shape};
-pub(crate) use look::{Look, look};
-pub(crate) use pool::{Growth, Lacks, grow_clusters};
-pub(crate) use queue::Found;
-pub(crate) use reclaim::are_shares_set;
-pub(crate) use selection::Selection;
-pub(crate) use teams::is_shared;
-pub(crate) use topology::{common, of as label_of};
-
-use alternatives::{Alternatives, Turn};
-use pool::pooled;
-use preempt::evictions;
-use queue::Walk;
-use replace::replacements;
+pub use immediate_start::start_with;
 
 /// Most starts in one plan, and most nodes that they take: bounds the size of a command. The loop plans again until nothing is left.
 const MAX_STARTS: usize = 1024;
@@ -101,7 +67,7 @@ const ASKING: u32 = 16;
 /// What to do now. `unresponsive` nodes (by the leases) get nothing new.
 pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> ApplyPlan {
     let mut admission = admission(state, |node| unresponsive.contains(node), now);
-    let targets = scale::targets(state, now, &admission);
+    let targets = targets::targets(state, now, &admission);
     let Growth {
         assignments,
         lacking,
@@ -116,9 +82,9 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
     let dedicated: Vec<(&Cluster, u32)> = lacking
         .iter()
         .map(|lacks| (lacks.cluster, lacks.nodes))
-        .filter(|(cluster, _)| !scale::is_low_priority(cluster))
+        .filter(|(cluster, _)| !scaling::is_low_priority(cluster))
         .collect();
-    let releases = scale::releases(state, &targets, &dedicated, releases, now);
+    let releases = releases::releases(state, &targets, &dedicated, releases, now);
     let mut plan = ApplyPlan {
         assignments,
         starts: Vec::new(),
@@ -126,7 +92,7 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
         targets,
         replacements: Vec::new(),
         preemptions: evictions(state, now),
-        verdicts: suspects::verdicts(state, now),
+        verdicts: nodes::suspects::verdicts(state, now),
         queue_reservations: Vec::new(),
     };
     let leaving: BTreeSet<String> = plan.releases.iter().map(|r| r.node.clone()).collect();
@@ -146,7 +112,7 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
         };
         let mut walk = Walk::new(state, cluster, now, absent);
         // Jobs for which others may be preempted.
-        let mut asking = if preempt::preempts(state, cluster) {
+        let mut asking = if queue::preemption::preempts(state, cluster) {
             ASKING
         } else {
             0
@@ -154,7 +120,7 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
         if asking == 0 && (walk.is_over() || walk.fits_nobody()) {
             continue;
         }
-        let mut users = kept_quota::Users::new(state, cluster, &walk);
+        let mut users = queue::quota_claims::Users::new(state, cluster, &walk);
         let mut queue = walk.queue(now);
         let preempted = plan.preemptions.len();
         while let Some(waits) = queue.next() {
@@ -170,11 +136,11 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
                 Turn::Stop => break,
             }
             match walk.next(&waits, &mut admission) {
-                Found::Starts(nodes) => {
+                Decision::Starts(nodes) => {
                     parts += nodes.len();
                     plan.starts.push(start(waits.job, nodes));
                 }
-                Found::Waits
+                Decision::Waits
                     if asking > 0 && alternatives.may_preempt(name, waits.job, &admission) =>
                 {
                     asking -= 1;
@@ -185,10 +151,10 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
                         break;
                     }
                 }
-                Found::Limited(_) if users.is_held_back(&waits, &mut admission) => {
+                Decision::Limited(_) if users.is_held_back(&waits, &mut admission) => {
                     queue.skip_user()
                 }
-                Found::Waits | Found::Limited(_) | Found::NeverFits => {}
+                Decision::Waits | Decision::Limited(_) | Decision::NeverFits => {}
             }
         }
         if !walk.started.is_empty() || plan.preemptions.len() > preempted {
@@ -251,11 +217,12 @@ impl Planner {
 /// When time alone will next give the plan something to do; `None`: only a change of the state can.
 pub fn next_change(state: &State, now: &Timestamp) -> Option<Timestamp> {
     let changes = [
-        scale::next_change(state, now),
+        targets::next_change(state, now),
         state.next_quota_period(now),
-        windows::next_change(state, now),
-        suspects::next_change(state, now),
-        preempt::next_change(state, now.seconds).map(|seconds| Timestamp { seconds, nanos: 0 }),
+        node_reservations::next_change(state, now),
+        nodes::suspects::next_change(state, now),
+        queue::preemption::next_change(state, now.seconds)
+            .map(|seconds| Timestamp { seconds, nanos: 0 }),
     ];
     changes.into_iter().flatten().min_by_key(time::key)
 }
@@ -271,6 +238,6 @@ fn start(job: &Job, nodes: Vec<StartNode>) -> Start {
 /// Notes everything anew that plans rest on, as if the state had just been read: it finds the same, and costs as much as there is. For tests
 /// and benchmarks.
 pub fn note_anew(state: &mut State) {
-    state.note_nodes_anew();
-    state.note_jobs_anew();
+    state.rebuild_fleets();
+    state.rebuild_job_indexes();
 }

@@ -1,0 +1,7 @@
+//! TODO
+
+pub(crate) mod authorities;
+pub(crate) mod certificates;
+pub(crate) mod revocation;
+pub(crate) mod roles;
+pub(crate) mod users;

@@ -1,0 +1,126 @@
+//! What happens to a user's jobs and credentials when the user is deleted or loses a role.
+//!
+//! Running attempts are left alone, and no new one starts: a deleted user's jobs are cancelled, and the jobs of a user who is no longer a
+//! contributor are held, because a role can be given back.
+
+use std::cmp::Reverse;
+
+use trainyard_proto::store::v1::TerminateCause;
+use trainyard_proto::store::v1::command::Kind;
+use trainyard_proto::v1::{BatchAiError, ExecutionState, Job, Role};
+use trainyard_shared::job::accessors::detail;
+
+use crate::apply::context::Context;
+use crate::model::job::{clusters_of, workspace_of};
+use crate::model::levels::Level;
+use crate::model::outcome::Refusal;
+use crate::state::State;
+
+impl State {
+    /// Refuses a command that was authorized before its caller was deleted: it could create a job or a credential that outlives the user.
+    /// An administrator by configuration, with a new certificate, can still create the user again.
+    pub(in crate::apply) fn check_caller(&self, user: &str, kind: &Kind) -> Result<(), Refusal> {
+        if !self.access.deleted.contains_key(user) || matches!(kind, Kind::CreateUser(_)) {
+            return Ok(());
+        }
+        let name = format!("users/{user}");
+        if self.access.users.contains_key(&name) {
+            return Ok(());
+        }
+        let text = format!(
+            "{name} was deleted; an administrator can create the user again with trainyard user create -n {user}"
+        );
+        Err(Refusal::precondition(&name, text))
+    }
+
+    /// Revokes the certificates and join tokens of a user who was just deleted, and cancels their queued jobs. Returns how many jobs.
+    pub(in crate::apply) fn revoke_user(&mut self, context: &mut Context, user: &str) -> u64 {
+        self.access.deleted.insert(user.to_owned(), context.index);
+        self.revoke(context, &format!("client/{user}"));
+        self.delete_join_tokens_of(user);
+        let queued = self.queued_jobs(|job| job.user == user);
+        let cancel = |name: &&String| self.cancel_orphan(context, name, user);
+        queued.iter().filter(cancel).count() as u64
+    }
+
+    /// Holds the queued jobs that a user could not create any more.
+    pub(in crate::apply) fn hold_jobs_without_role(&mut self, context: &mut Context, user: &str) {
+        if self.level < Level::REVOCATION {
+            return;
+        }
+        for name in self.queued_jobs(|job| job.user == user && self.lacks_role(job)) {
+            self.hold(context, &name);
+        }
+    }
+
+    /// Holds the queued jobs that could not be created any more because their cluster is no longer shared with their workspace.
+    pub(in crate::apply) fn hold_jobs_of_former_guests(
+        &mut self,
+        context: &mut Context,
+        cluster: &str,
+        guests: &[String],
+    ) {
+        let is_affected = |job: &Job| {
+            clusters_of(job).any(|it| it == cluster)
+                && guests.iter().any(|it| it == workspace_of(&job.name))
+        };
+        for name in self.queued_jobs(|job| is_affected(job) && self.lacks_role(job)) {
+            self.hold(context, &name);
+        }
+    }
+
+    /// Cancels or holds a job that has just gone back to the queue, if its user may not start it any more.
+    pub(in crate::apply) fn check_requeued(&mut self, context: &mut Context, name: &str) {
+        let job = self.jobs.model(name);
+        let Some(job) = job.filter(|job| self.level >= Level::REVOCATION && is_queued(job)) else {
+            return;
+        };
+        if self.is_orphan(job) {
+            let user = job.user.clone();
+            self.cancel_orphan(context, name, &user);
+        } else if self.lacks_role(job) {
+            self.hold(context, name);
+        }
+    }
+
+    /// The newest first, so that a job is cancelled for its own cause and not because a job that it depends on was.
+    fn queued_jobs(&self, wanted: impl Fn(&Job) -> bool) -> Vec<String> {
+        let jobs = self.jobs.all_models();
+        let mut jobs: Vec<_> = jobs
+            .filter(|(_, job)| is_queued(job) && wanted(job))
+            .collect();
+        jobs.sort_by_key(|(_, job)| Reverse(job.sequence));
+        jobs.iter().map(|(name, _)| name.to_string()).collect()
+    }
+
+    /// Users that the log does not know have lost nothing.
+    fn lacks_role(&self, job: &Job) -> bool {
+        let rights = self.rights(&job.user, false);
+        let workspace = workspace_of(&job.name);
+        self.user(&format!("users/{}", job.user)).is_some()
+            && !(rights.include(Role::Contributor, workspace)
+                && clusters_of(job).all(|cluster| self.may_use(&job.user, workspace, cluster)))
+    }
+
+    fn hold(&mut self, context: &mut Context, name: &str) {
+        if let Some(job) = self.jobs.get_mut(name).filter(|job| !job.held) {
+            job.held = true;
+            self.job_changed(context, name);
+        }
+    }
+
+    fn cancel_orphan(&mut self, context: &mut Context, name: &str, user: &str) -> bool {
+        let error = BatchAiError {
+            code: "UserDeleted".to_owned(),
+            message: format!(
+                "The job was cancelled because its user {user} was deleted; create it again as another user."
+            ),
+            details: vec![detail("user", user)],
+        };
+        self.end_job_with(context, name, TerminateCause::Requested, error)
+    }
+}
+
+pub(in crate::apply) fn is_queued(job: &Job) -> bool {
+    job.execution_state() == ExecutionState::Queued
+}

@@ -1,0 +1,170 @@
+//! What all command handlers share: the context of a log entry, and common checks.
+
+use std::collections::BTreeSet;
+
+use prost_types::Timestamp;
+use trainyard_proto::store::v1::Command;
+use trainyard_proto::v1::{BatchAiError, ExecutionState, Job, ProvisioningState};
+use trainyard_shared::names::WorkspaceName;
+
+use crate::apply::jobs::array_dependencies;
+use crate::model::outcome::{Change, Refusal, RefusalKind, Reply};
+use crate::state::State;
+
+/// What every handler gets: where in the log it stands, and what it tells others.
+pub(super) struct Context {
+    /// Index of this entry.
+    pub(super) index: u64,
+    /// The leader's clock.
+    pub(super) now: Timestamp,
+    /// Who asked for it; empty: nobody.
+    pub(super) user: String,
+    /// Jobs created before this index are from a restored backup and must not start yet; 0: there are none.
+    pub(super) restored_before: u64,
+    /// What changed so far.
+    pub(super) changes: BTreeSet<Change>,
+    /// The arrays that dependencies have named so far.
+    pub(super) arrays: array_dependencies::Summaries,
+}
+
+impl Context {
+    pub(super) fn new(index: u64, command: &Command) -> Self {
+        Self {
+            index,
+            now: command.time.unwrap_or_default(),
+            user: command
+                .caller
+                .as_ref()
+                .map_or_else(String::new, |caller| caller.user.clone()),
+            restored_before: 0,
+            changes: BTreeSet::new(),
+            arrays: array_dependencies::Summaries::default(),
+        }
+    }
+
+    pub(super) fn etag(&self) -> String {
+        self.index.to_string()
+    }
+
+    pub(super) fn changed(&mut self, change: Change) {
+        self.changes.insert(change);
+    }
+}
+
+pub(super) type Applied = Result<Reply, Refusal>;
+
+/// What the checking half of a create has found; it has changed nothing, so that a dry run can share it.
+pub(super) enum Prepared<T> {
+    /// A repeat of a create: what it made.
+    Made(Box<Reply>),
+    /// To be written.
+    New(Box<T>),
+}
+
+impl<T> Prepared<T> {
+    /// The answer to a dry run.
+    pub(super) fn into_reply(self, reply: impl FnOnce(T) -> Reply) -> Reply {
+        match self {
+            Self::Made(made) => *made,
+            Self::New(new) => reply(*new),
+        }
+    }
+}
+
+impl State {
+    /// The resource that a repeated create made before, if the request id is known. `find` looks it up by name and
+    /// gives its UUID and the reply.
+    pub(super) fn replay(
+        &self,
+        request_id: &str,
+        name: &str,
+        find: impl Fn(&Self, &str) -> Option<(String, Reply)>,
+    ) -> Option<Applied> {
+        let (made, uid) = self.requests.get(request_id)?;
+        if made != name {
+            return Some(Err(Refusal::new(
+                RefusalKind::InvalidArgument,
+                name,
+                format!(
+                    "request_id {request_id} was used to create {made}; use a new id for each create"
+                ),
+            )));
+        }
+        Some(match find(self, name) {
+            Some((current, reply)) if current == uid => Ok(reply),
+            Some(_) | None => Err(Refusal::new(
+                RefusalKind::Aborted,
+                name,
+                format!("{name} was created by this request and has been deleted since"),
+            )),
+        })
+    }
+
+    /// The workspace that is to hold a new resource.
+    pub(super) fn parent_workspace(&self, name: &WorkspaceName) -> Result<(), Refusal> {
+        let name = name.to_string();
+        let workspace = self
+            .workspaces
+            .get(&name)
+            .ok_or_else(|| Refusal::not_found(&name))?;
+        alive(&name, workspace.provisioning_state())
+    }
+}
+
+/// Refuses a change of, or inside, what is being deleted.
+pub(super) fn alive(name: &str, state: ProvisioningState) -> Result<(), Refusal> {
+    if state == ProvisioningState::Deleting {
+        return Err(Refusal::precondition(
+            name,
+            format!(
+                "{name} is being deleted; wait until the deletion finishes, or use another name"
+            ),
+        ));
+    }
+    Ok(())
+}
+
+/// Refuses when the caller's etag is set and is not the current one.
+pub(super) fn check_etag(resource: &str, given: &str, current: &str) -> Result<(), Refusal> {
+    if given.is_empty() || given == current {
+        Ok(())
+    } else {
+        Err(Refusal::etag(resource, given, current))
+    }
+}
+
+/// Parses a resource name that a command carries.
+pub(super) fn parse<N>(name: &str) -> Result<N, Refusal>
+where
+    N: std::str::FromStr,
+    N::Err: std::fmt::Display,
+{
+    name.parse()
+        .map_err(|error: N::Err| Refusal::invalid_field(name, "name", error.to_string()))
+}
+
+/// The command lacks a part that every writer sets.
+pub(super) fn incomplete(what: &str) -> Refusal {
+    Refusal::new(
+        RefusalKind::InvalidArgument,
+        what,
+        format!("the command carries no {what}"),
+    )
+}
+
+/// Ends a job of which nothing runs.
+pub(super) fn fail_unstarted(job: &mut Job, error: BatchAiError, context: &Context) {
+    let info = job.execution_info.get_or_insert_default();
+    info.start_time = info.start_time.or(Some(context.now));
+    info.end_time = Some(context.now);
+    info.exit_code = None;
+    info.errors = vec![error];
+    set_state(job, ExecutionState::Failed, context);
+}
+
+/// Changes the state of a job, and says when.
+pub(super) fn set_state(job: &mut Job, state: ExecutionState, context: &Context) {
+    job.set_execution_state(state);
+    job.awaits_recovery = state == ExecutionState::Queued && job.sequence < context.restored_before;
+    job.execution_state_transition_time = Some(context.now);
+}

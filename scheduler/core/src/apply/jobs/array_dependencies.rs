@@ -1,0 +1,212 @@
+//! Dependencies on a whole array, whose cost does not depend on its size.
+//!
+//! A dependent has one entry in `waiting_for` for the array: `NAME-*` until a member fails, and `NAME-*:end` once only the end of the
+//! remaining members matters. So a dependent changes at most twice, and results count even if members are deleted afterwards.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use trainyard_proto::v1::{DependencyCondition, ExecutionState, Job};
+use trainyard_shared::job::accessors::{array_name, is_final};
+use trainyard_shared::names::JobName;
+
+use crate::apply::context::{Context, fail_unstarted};
+use crate::apply::jobs::dependencies::{Waits, unmet};
+use crate::state::State;
+use crate::state::jobs::{Scan, Slot};
+
+/// The state of an array's members.
+#[derive(Debug, Clone, Copy, Default)]
+pub(in crate::apply) struct Summary {
+    members: u32,
+    /// Members at its creation.
+    size: u32,
+    any_unfinished: bool,
+    any_failed: bool,
+}
+
+/// Summaries by array, cached during one command: thousands of jobs may depend on the same array.
+#[derive(Debug, Default)]
+pub(in crate::apply) struct Summaries(RefCell<BTreeMap<String, Summary>>);
+
+impl Summaries {
+    /// Drops the summary that a changed job may be part of.
+    pub(in crate::apply) fn forget(&mut self, job: &str) {
+        if let Some(array) = array_name(job) {
+            self.0.get_mut().remove(array);
+        }
+    }
+}
+
+impl Summary {
+    pub(in crate::apply) fn exists(self) -> bool {
+        self.members > 0
+    }
+
+    /// False if the result depends on deleted members.
+    pub(in crate::apply) fn has_known_result(self) -> bool {
+        self.any_failed || self.exists() && self.members >= self.size
+    }
+
+    /// What a job waits for that depends on this array.
+    pub(in crate::apply) fn waits(self, array: &str, condition: DependencyCondition) -> Waits {
+        use DependencyCondition::{End, Failure, Success, Unspecified};
+        let entry = match (condition, self.any_failed) {
+            (Success | Unspecified, true) => {
+                return Waits::InVain(unmet(array, ExecutionState::Failed));
+            }
+            (Failure, false) if !self.any_unfinished => {
+                return Waits::InVain(unmet(array, ExecutionState::Succeeded));
+            }
+            (End, _) | (Failure, true) => end_entry(array),
+            (Success | Unspecified | Failure, false) => result_entry(array),
+        };
+        Waits::For(Vec::from_iter(self.any_unfinished.then_some(entry)))
+    }
+}
+
+impl State {
+    pub(in crate::apply) fn array_summary(&self, context: &Context, array: &str) -> Summary {
+        let mut cache = context.arrays.0.borrow_mut();
+        *cache.entry(array.to_owned()).or_insert_with(|| {
+            let mut summary = Summary::default();
+            for (state, size) in self.array_members(array, false) {
+                summary.members += 1;
+                summary.size = summary.size.max(size);
+                summary.any_unfinished |= !is_final(state);
+                summary.any_failed |= state == ExecutionState::Failed;
+            }
+            summary
+        })
+    }
+
+    /// Why the new job cannot depend on this array, which exists.
+    pub(in crate::apply) fn check_array_dependency(
+        &self,
+        context: &Context,
+        job: &JobName,
+        array: &str,
+        condition: DependencyCondition,
+    ) -> Result<(), String> {
+        if array_name(job.as_str()) == Some(array) {
+            return Err(format!(
+                "the job is named like a member of the array {array}; choose another name"
+            ));
+        }
+        if condition != DependencyCondition::End
+            && !self.array_summary(context, array).has_known_result()
+        {
+            return Err(format!(
+                "jobs of the array {array} were deleted, so its result is unknown; depend on its end instead"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Tells the dependents of an array that one of its members has ended. Returns those that changed.
+    pub(in crate::apply) fn release_array_dependents(
+        &mut self,
+        context: &Context,
+        member: &str,
+        state: ExecutionState,
+    ) -> BTreeSet<String> {
+        let mut changed = BTreeSet::new();
+        let Some(array) = array_name(member).filter(|_| !self.indexes.dependents.is_empty()) else {
+            return changed;
+        };
+        let entries = [result_entry(array), end_entry(array)];
+        if !entries
+            .iter()
+            .any(|entry| self.indexes.dependents.contains_key(entry))
+        {
+            return changed;
+        }
+        let summary = Summary {
+            any_unfinished: self
+                .array_members(array, true)
+                .any(|(state, _)| !is_final(state)),
+            any_failed: state == ExecutionState::Failed,
+            ..Summary::default()
+        };
+        let [for_result, for_end] = entries;
+        if summary.any_failed || !summary.any_unfinished {
+            changed = self.replace_entry(context, &for_result, |job| {
+                let mut dependencies = job.spec.iter().flat_map(|spec| &spec.depends_on);
+                let named =
+                    dependencies.find(|it| it.job.as_ref().is_some_and(|job| job.id == array));
+                summary.waits(array, named.map(|it| it.condition()).unwrap_or_default())
+            });
+        }
+        if !summary.any_unfinished {
+            changed.extend(self.replace_entry(context, &for_end, |_| Waits::For(Vec::new())));
+        }
+        changed
+    }
+
+    /// Replaces an entry of `waiting_for` in all jobs that have it, and returns them.
+    fn replace_entry(
+        &mut self,
+        context: &Context,
+        entry: &str,
+        next: impl Fn(&Job) -> Waits,
+    ) -> BTreeSet<String> {
+        let dependents = self.indexes.dependents.remove(entry).unwrap_or_default();
+        for name in &dependents {
+            let Some(job) = self.jobs.get_mut(name) else {
+                continue;
+            };
+            job.waiting_for.retain(|other| other != entry);
+            match next(job) {
+                Waits::For(entries) => {
+                    job.waiting_for.extend(entries.iter().cloned());
+                    // Now, because the array's last member may end later in the same cascade of failures.
+                    for entry in entries {
+                        self.indexes
+                            .dependents
+                            .entry(entry)
+                            .or_default()
+                            .insert(name.clone());
+                    }
+                }
+                Waits::InVain(error) => {
+                    fail_unstarted(job, error, context);
+                    self.stop_waiting(name);
+                }
+            }
+        }
+        dependents
+    }
+
+    /// The state of each member of an array, with the array's size. `only_open` leaves out the jobs that are over.
+    pub(crate) fn array_members<'a>(
+        &'a self,
+        array: &'a str,
+        only_open: bool,
+    ) -> impl Iterator<Item = (ExecutionState, u32)> {
+        let (from, to) = (format!("{array}-0"), format!("{array}-:"));
+        let scan = Scan {
+            only_open,
+            ..Scan::default()
+        };
+        let jobs = self
+            .jobs
+            .by_name(Bound::Included(&from), Bound::Excluded(&to), scan);
+        let named = jobs.filter(move |(name, _)| array_name(name) == Some(array));
+        named.filter_map(|(name, slot)| {
+            let size = match slot {
+                Slot::Open(job, _) => job.model().array.as_ref()?.size,
+                Slot::Sealed(..) => slot.job(name)?.array.as_ref()?.size,
+            };
+            Some((slot.state(), size))
+        })
+    }
+}
+
+fn result_entry(array: &str) -> String {
+    format!("{array}-*")
+}
+
+fn end_entry(array: &str) -> String {
+    format!("{array}-*:end")
+}

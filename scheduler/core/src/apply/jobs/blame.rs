@@ -1,0 +1,293 @@
+//! Decides whether a failed attempt is held against its job, and collects the evidence against nodes.
+//!
+//! | failure | the job | the node |
+//! |---|---|---|
+//! | the node reports its own fault | is queued again and avoids the node | gets a fault |
+//! | a GPU failed | the same, unless GPUs fail it quickly on three nodes | gets a fault if that was quick and the job then succeeds elsewhere |
+//! | storage did not answer | is queued again | is compared with others, see `similar` |
+//! | the program did not start | tries three nodes, then it has failed | is compared with others, and gets a fault once the job runs elsewhere |
+//! | a node, a volume or Trainyard failed the running program | is queued again, a bounded number of times in a row | is compared with others |
+//! | the program failed quickly | has failed | is compared with others, and gets a fault if a retry succeeds elsewhere |
+//! | one of the last four, on a suspected node | is queued again and avoids the node | is quarantined |
+//!
+//! A job that is queued again here keeps its retries. Three faults in a row quarantine a node: see `quarantine`.
+
+use prost_types::Timestamp;
+use trainyard_proto::v1::{
+    Attempt, AttemptNodePhase, AttemptOutcome, AttemptPhase, AvoidedNode, BatchAiError,
+    FailureCause, Job,
+};
+
+use crate::apply::context::Context;
+use crate::apply::nodes::health::{MOST_FAULTS, MOST_TRIED, avoid, leaves_gpu, reports_error};
+use crate::apply::nodes::quarantine::{Evidence, blame};
+use crate::model::attempt::{is_vacant, phase_of};
+use crate::model::cause::{
+    Failure, MOUNT_ERROR, NODE_ERROR, QUICK_S, blamed_node, failure, hidden_cause, run_time_s,
+};
+use crate::model::job::cluster_of;
+use crate::model::levels::Level;
+use crate::model::time;
+use crate::state::State;
+use crate::state::similar_failures::{did_work, key_of};
+
+/// Times that a job is queued again because its program failed on a suspected node.
+const MOST_EXCUSES: usize = 3;
+/// Times in a row that a node may fail a running job. A neighbour that fills disks can follow a job from node to node.
+const MOST_NODE_ERRORS: usize = 10;
+
+impl State {
+    /// To be called after any change of a job, before the indexes follow. Returns whether its attempt has just failed and is not held
+    /// against it.
+    pub(in crate::apply) fn assign_blame(&mut self, context: &mut Context, name: &str) -> bool {
+        if self.level < Level::QUARANTINE || !self.indexes.runs.contains(name) {
+            return false;
+        }
+        let Some(attempt) = self.jobs.open(name).and_then(|job| job.attempts.last()) else {
+            return false;
+        };
+        let (has_ended, outcome) = (attempt.phase() == AttemptPhase::Ended, attempt.outcome());
+        if attempt.launch_time.is_none() && is_running(attempt) {
+            self.edit_attempt(name, |attempt| attempt.launch_time = Some(context.now));
+            self.blame_failed_starts(context, name);
+        }
+        match outcome {
+            AttemptOutcome::Succeeded if has_ended => {
+                self.blame_failed_starts(context, name);
+                self.note_success(context, name);
+                false
+            }
+            AttemptOutcome::Failed if has_ended => {
+                self.edit_attempt(name, |attempt| {
+                    if let Some(cause) = hidden_cause(attempt) {
+                        attempt.errors.insert(0, cause);
+                    }
+                });
+                self.note_failure(context, name)
+            }
+            _ => false,
+        }
+    }
+
+    fn note_failure(&mut self, context: &mut Context, name: &str) -> bool {
+        let Some(job) = self.jobs.open(name).cloned() else {
+            return false;
+        };
+        let Some((kind, error, node)) = job.attempts.last().and_then(failure) else {
+            return false;
+        };
+        let evidence = Evidence::of(&job, node, reason(kind, error, &job), kind == Failure::Node);
+        let avoided = |counted: bool| AvoidedNode {
+            node: node.to_owned(),
+            reason: error.message.clone(),
+            counted,
+            time: Some(context.now),
+        };
+        let (counted, uncounted) = (avoided(true), avoided(false));
+        match kind {
+            Failure::Job => return false,
+            Failure::Gpu => {
+                self.edit_attempt(name, |attempt| attempt.set_cause(FailureCause::Gpu));
+                return self.jobs.get_mut(name).is_some_and(leaves_gpu);
+            }
+            Failure::Node => {
+                self.jobs.edit(name, |job| avoid(job, counted));
+                let now = context.now;
+                self.add_fault(context, &evidence, &now);
+                return true;
+            }
+            Failure::StorageTimeout
+            | Failure::Interrupted
+            | Failure::Start
+            | Failure::QuickExit => {}
+        }
+        let now = context.now.seconds;
+        let nodes = self.node_counts(cluster_of(&job)).0;
+        let places = job.attempts.last().map_or(0, |attempt| attempt.nodes.len());
+        let excuses = job.attempts.iter().filter_map(blamed_node).count();
+        let is_excused =
+            self.is_suspected(&evidence, now) && nodes > places && excuses < MOST_EXCUSES;
+        if is_excused && let Some(tally) = self.similar.tally_mut(evidence.key, node) {
+            tally.suspect_since.get_or_insert(now);
+        }
+        self.similar.add_failure(&job, node, &evidence.reason, now);
+        if is_excused {
+            self.edit_attempt(name, |attempt| blame(attempt, node, false));
+            if kind != Failure::StorageTimeout {
+                self.jobs.edit(name, |job| avoid(job, counted));
+            }
+            self.quarantine(context, &evidence);
+            return true;
+        }
+        let earlier = job.attempts.iter().rev().skip(1).map_while(blamed_node);
+        for blamed in earlier.filter(|blamed| *blamed != node) {
+            self.acquit(context, blamed, evidence.key);
+        }
+        match kind {
+            Failure::Start => {
+                let earlier = job.avoided_nodes.iter().filter(|it| !it.counted).count();
+                if nodes > 1 {
+                    self.jobs.edit(name, |job| avoid(job, uncounted));
+                }
+                earlier + 1 < MOST_TRIED.min(nodes)
+            }
+            Failure::Interrupted => {
+                let attempts = job.attempts.iter().rev().map_while(failure);
+                let in_a_row = attempts.take_while(|(other, ..)| *other == kind).count();
+                let most = match error.code.as_str() {
+                    NODE_ERROR => MOST_NODE_ERRORS,
+                    // A volume that has broken is of no more use on the same node.
+                    code if code.ends_with(MOUNT_ERROR) => MOST_TRIED.min(nodes),
+                    _ => MOST_TRIED,
+                };
+                in_a_row < most
+            }
+            _ => kind == Failure::StorageTimeout,
+        }
+    }
+
+    /// Whether a quick failure on this node is more likely the node's fault than the job's.
+    fn is_suspected(&self, evidence: &Evidence, now: i64) -> bool {
+        let tally = self.similar.tally(evidence.key, &evidence.node, now);
+        let node = self.nodes.get(&evidence.node);
+        let quarantine = node.and_then(|node| node.quarantine.as_ref());
+        tally.is_some_and(|tally| tally.suspect_since.is_some())
+            || quarantine.is_some_and(|quarantine| !quarantine.reported_by_node)
+    }
+
+    /// The job runs, so the other nodes on which it could not start were at fault.
+    fn blame_failed_starts(&mut self, context: &mut Context, name: &str) {
+        let open = |job: &&Job| job.avoided_nodes.iter().any(|avoided| !avoided.counted);
+        let Some(job) = self.jobs.open(name).filter(open).cloned() else {
+            return;
+        };
+        let uncounted = job.avoided_nodes.iter().filter(|avoided| !avoided.counted);
+        for avoided in uncounted.filter(|avoided| !runs_on(&job, &avoided.node)) {
+            let evidence = Evidence::of(&job, &avoided.node, avoided.reason.clone(), false);
+            self.add_fault(context, &evidence, &avoided.time.unwrap_or_default());
+        }
+        self.jobs.edit(name, |edited| {
+            for avoided in &mut edited.avoided_nodes {
+                avoided.counted = true;
+            }
+            for attempt in &mut edited.attempts {
+                if attempt.cause() == FailureCause::User
+                    && let Some((Failure::Start, _, node)) = failure(attempt)
+                    && !runs_on(&job, node)
+                {
+                    attempt.set_cause(FailureCause::Node);
+                }
+            }
+        });
+    }
+
+    fn note_success(&mut self, context: &mut Context, name: &str) {
+        let Some(job) = self.jobs.open(name) else {
+            return;
+        };
+        let now = context.now.seconds;
+        let mut attempts = job.attempts.iter().rev();
+        let (Some(attempt), previous) = (attempts.next(), attempts.next()) else {
+            return;
+        };
+        let fault = previous.and_then(|previous| self.fault_before_success(job, previous, now));
+        let parts = attempt.nodes.iter();
+        let on_probation: Vec<String> = parts
+            .filter(|part| did_work(part) && self.passes_probation(&part.node, job, attempt))
+            .map(|part| part.node.clone())
+            .collect();
+        self.similar.add_success(job, now);
+        for blamed in job.attempts.iter().filter_map(blamed_node) {
+            let tally = self.similar.tally_mut(key_of(job), blamed);
+            if let Some(tally) = tally.filter(|tally| tally.failures > 0) {
+                tally.is_proven = true;
+            }
+        }
+        for node in on_probation {
+            self.end_quarantine(context, &node);
+        }
+        if let Some((evidence, time)) = fault {
+            self.add_fault(context, &evidence, &time);
+        }
+    }
+
+    /// The fault of the node on which a job failed quickly just before it succeeded elsewhere, and its time.
+    fn fault_before_success(
+        &self,
+        job: &Job,
+        previous: &Attempt,
+        now: i64,
+    ) -> Option<(Evidence, Timestamp)> {
+        let (kind, error, node) = failure(previous)?;
+        let is_quick = match kind {
+            Failure::QuickExit => blamed_node(previous).is_none(),
+            Failure::Gpu | Failure::Interrupted => {
+                run_time_s(previous) < QUICK_S && blamed_node(previous).is_none()
+            }
+            _ => false,
+        };
+        // Jobs that also fail where this one succeeded are flaky.
+        let is_flaky = self.similar.get(key_of(job), now).is_some_and(|set| {
+            let mut tallies = set.nodes.iter();
+            tallies.any(|it| it.mixed || it.failures > 0 && runs_on(job, &it.node))
+        });
+        let evidence = Evidence::of(job, node, reason(kind, error, job), false);
+        let time = previous.end_time?;
+        (is_quick && !is_flaky && !runs_on(job, node)).then_some((evidence, time))
+    }
+
+    /// Counts a failure at that time against a node.
+    fn add_fault(&mut self, context: &mut Context, evidence: &Evidence, at: &Timestamp) {
+        let Some(node) = self.nodes.get_mut(&evidence.node) else {
+            return;
+        };
+        let is_settled =
+            |since: &Timestamp| time::passed(since, &context.now) && !time::passed(since, at);
+        if reports_error(node) || node.faults_since.as_ref().is_some_and(is_settled) {
+            return;
+        }
+        node.faults = node.faults.saturating_add(1);
+        if node.faults >= MOST_FAULTS || node.quarantine.is_some() {
+            self.quarantine(context, evidence);
+        }
+    }
+
+    fn edit_attempt(&mut self, name: &str, change: impl FnOnce(&mut Attempt)) {
+        let job = self.jobs.get_mut(name);
+        if let Some(attempt) = job.and_then(|job| job.attempts.last_mut()) {
+            change(attempt);
+        }
+    }
+}
+
+/// A failure as the node's condition shows it. Every user can read that, so it has nothing that a program printed.
+fn reason(kind: Failure, error: &BatchAiError, job: &Job) -> String {
+    let mut attempts = job.attempts.iter().rev();
+    let failed = attempts.find(|attempt| attempt.outcome() == AttemptOutcome::Failed);
+    match (kind, failed.and_then(|attempt| attempt.exit_code)) {
+        (Failure::Gpu, _) => "the kernel reported a fault of a GPU".to_owned(),
+        (Failure::QuickExit, Some(code)) => {
+            format!("{} exited with status {code}", job.name)
+        }
+        (Failure::QuickExit, None) => "the program failed".to_owned(),
+        (Failure::Interrupted, _) => format!("a running job failed with {}", error.code),
+        _ => error.message.clone(),
+    }
+}
+
+/// Whether the tasks have started on all nodes, and some still run.
+fn is_running(attempt: &Attempt) -> bool {
+    let phases = || {
+        let taken = attempt.nodes.iter().filter(|node| !is_vacant(node));
+        taken.map(phase_of)
+    };
+    attempt.phase() == AttemptPhase::Run
+        && phases().any(|phase| phase == AttemptNodePhase::Running)
+        && phases().all(|it| matches!(it, AttemptNodePhase::Running | AttemptNodePhase::Exited))
+}
+
+/// Whether the job's latest attempt has a part on this node.
+fn runs_on(job: &Job, node: &str) -> bool {
+    let attempt = job.attempts.last();
+    attempt.is_some_and(|attempt| attempt.nodes.iter().any(|part| part.node == node))
+}

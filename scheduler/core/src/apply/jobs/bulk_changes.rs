@@ -1,0 +1,135 @@
+//! Applies one change to several jobs of an experiment. Each job gets the checks of the command for a single job.
+
+use prost_types::FieldMask;
+use trainyard_proto::store::v1::{ChangeJobs, JobReference, TerminateCause, UpdateJob};
+use trainyard_proto::v1::{ExecutionState, Job, JobAction, JobChange, JobSpec, ProvisioningState};
+use trainyard_shared::job::accessors::{applies_to, spec_with_clusters};
+use trainyard_shared::validate;
+
+use crate::apply::context::{Applied, Context, incomplete};
+use crate::apply::jobs::changes::{CLUSTER, CLUSTERS, CONSTRAINTS, HELD, PRIORITY, does};
+use crate::apply::jobs::running::only_limits;
+use crate::model::outcome::{Refusal, Reply};
+use crate::state::State;
+
+impl State {
+    pub(in crate::apply) fn change_jobs(
+        &mut self,
+        context: &mut Context,
+        command: &ChangeJobs,
+    ) -> Applied {
+        let change = command
+            .change
+            .as_ref()
+            .ok_or_else(|| incomplete("change"))?;
+        let mut skipped = Vec::new();
+        for id in &command.job_ids {
+            let name = format!("{}/jobs/{id}", command.experiment);
+            match self.change_job(context, &name, command.revision, change) {
+                Ok(()) => {}
+                Err(refusal) if command.job_ids.len() == 1 => return Err(refusal),
+                Err(refusal) => skipped.push((name, refusal)),
+            }
+        }
+        Ok(Reply::Skipped(skipped))
+    }
+
+    fn change_job(
+        &mut self,
+        context: &mut Context,
+        name: &str,
+        revision: u64,
+        change: &JobChange,
+    ) -> Result<(), Refusal> {
+        let job = self.jobs.lean(name).filter(|job| job.sequence <= revision);
+        let job = job.ok_or_else(|| Refusal::not_found(name))?;
+        let action = change.action();
+        // Terminating a job that has ended has no effect and is no error.
+        if action != JobAction::Terminate && !applies_to(change, job.execution_state()) {
+            return Err(wrong_state(name, change, job.execution_state()));
+        }
+        let is_deleting = job.provisioning_state() == ProvisioningState::Deleting;
+        let before = job
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.constraints.as_deref());
+        let spec = JobSpec {
+            constraints: validate::changed_constraints(change, before),
+            scheduling_priority: change.scheduling_priority,
+            ..spec_with_clusters(&change.cluster)
+        };
+        drop(job);
+        // For example, the new limit must be longer than the job's warning time.
+        let violations = validate::job_changes(&spec);
+        if !violations.is_empty() {
+            let mut refusal = Refusal::invalid(name, violations);
+            refusal.message = format!("{name}: {}", refusal.message);
+            return Err(refusal);
+        }
+        match action {
+            JobAction::Hold | JobAction::Release | JobAction::Update => {
+                self.apply_update(context, &update(name, action, spec))?;
+            }
+            JobAction::Retry => {
+                let job = JobReference {
+                    name: name.to_owned(),
+                    uid: String::new(),
+                };
+                self.apply_retry(context, &job, spec.constraints)?;
+            }
+            JobAction::Requeue => self.requeue_on_request(context, name)?,
+            JobAction::Signal => self.signal_job(context, name, &change.signal)?,
+            JobAction::Terminate => {
+                self.end_job(context, name, TerminateCause::Requested);
+            }
+            JobAction::Delete if !is_deleting => self.begin_deleting_job(context, name),
+            JobAction::Delete | JobAction::Unspecified => {}
+        }
+        Ok(())
+    }
+}
+
+/// The update of one job to the fields that `spec` has.
+fn update(name: &str, action: JobAction, spec: JobSpec) -> UpdateJob {
+    let paths = [
+        (HELD, action != JobAction::Update),
+        (CLUSTER, spec.cluster.is_some()),
+        (CLUSTERS, !spec.clusters.is_empty()),
+        (PRIORITY, spec.scheduling_priority != 0),
+        (CONSTRAINTS, spec.constraints.is_some()),
+    ];
+    let paths = paths.into_iter().filter(|(_, is_set)| *is_set);
+    UpdateJob {
+        job: Some(Job {
+            name: name.to_owned(),
+            held: action == JobAction::Hold,
+            spec: Some(spec),
+            ..Job::default()
+        }),
+        update_mask: Some(FieldMask {
+            paths: paths.map(|(path, _)| path.to_owned()).collect(),
+        }),
+    }
+}
+
+/// Why a change does not apply to a job in this state.
+pub fn wrong_state(name: &str, change: &JobChange, state: ExecutionState) -> Refusal {
+    let rule = match (change.action(), state) {
+        (JobAction::Update, ExecutionState::Running) => {
+            return Refusal::precondition(name, only_limits(name));
+        }
+        (JobAction::Update, ExecutionState::Failed) => {
+            "trainyard job retry queues it again, and takes a new --max-wall-clock-time"
+        }
+        (JobAction::Update, _) => "only a queued or running job can be changed",
+        (JobAction::Hold | JobAction::Release, _) => "only a queued job can be held or released",
+        (JobAction::Retry, _) => "only a failed job can be retried",
+        (JobAction::Requeue, ExecutionState::Failed) => "trainyard job retry queues it again",
+        (JobAction::Requeue, _) => "only a running job can be requeued",
+        (JobAction::Signal, _) => "only a running job can receive a signal",
+        (JobAction::Terminate | JobAction::Delete | JobAction::Unspecified, _) => {
+            "there is nothing to do"
+        }
+    };
+    Refusal::precondition(name, format!("{name} {}; {rule}", does(state)))
+}

@@ -1,0 +1,245 @@
+//! Changes jobs that wait, and queues jobs again that have failed.
+//!
+//! Of a running job only the time limit and the retries can change: see `running_jobs`. A job that is queued again keeps its name, its parameters and
+//! the history of its attempts; its automatic retries begin anew.
+
+use trainyard_proto::store::v1::{JobReference, RetryJob, UpdateJob};
+use trainyard_proto::v1::{ExecutionState, Job, JobConstraints, JobSpec};
+use trainyard_shared::job::accessors::set_clusters;
+use trainyard_shared::names::JobName;
+
+use crate::apply::context::{Applied, Context, alive, check_etag, incomplete, parse, set_state};
+use crate::apply::jobs::dependencies::{CONDITION, Waits};
+use crate::apply::jobs::running::check_update;
+use crate::model::job::is_over;
+use crate::model::levels::Level;
+use crate::model::outcome::{Refusal, Reply};
+use crate::state::State;
+
+/// What [`UpdateJob`] can change.
+pub(in crate::apply) const HELD: &str = "held";
+pub(in crate::apply) const CLUSTER: &str = "spec.cluster";
+pub(in crate::apply) const PRIORITY: &str = "spec.scheduling_priority";
+pub(in crate::apply) const CONSTRAINTS: &str = "spec.constraints";
+pub(in crate::apply) const CLUSTERS: &str = "spec.clusters";
+
+impl State {
+    /// Changes what a waiting job asks for, or holds it back.
+    pub(in crate::apply) fn update_job(
+        &mut self,
+        context: &mut Context,
+        command: &UpdateJob,
+    ) -> Applied {
+        self.apply_update(context, command)?;
+        Ok(self.reply_with(command.job.as_ref().map_or("", |job| &job.name)))
+    }
+
+    /// [`State::update_job`] without the reply.
+    pub(in crate::apply) fn apply_update(
+        &mut self,
+        context: &mut Context,
+        command: &UpdateJob,
+    ) -> Result<(), Refusal> {
+        let wanted = command.job.as_ref().ok_or_else(|| incomplete("job"))?;
+        let name = wanted.name.as_str();
+        let parsed = parse::<JobName>(name)?;
+        let job = self.jobs.lean(name);
+        let job = job.ok_or_else(|| Refusal::not_found(name))?;
+        alive(name, job.provisioning_state())?;
+        check_etag(name, &wanted.etag, &job.etag)?;
+        if job.execution_state() == ExecutionState::Running && self.level >= Level::BULK_CHANGES {
+            check_update(&job, command)?;
+        } else if job.execution_state() != ExecutionState::Queued {
+            return Err(Refusal::precondition(
+                name,
+                format!(
+                    "{name} {}; only a queued job can be changed",
+                    does(job.execution_state())
+                ),
+            ));
+        }
+        let mask = command.update_mask.as_ref();
+        let paths = mask.map_or(&[][..], |mask| mask.paths.as_slice());
+        let known = [HELD, CLUSTER, CLUSTERS, PRIORITY, CONSTRAINTS];
+        if let Some(path) = paths.iter().find(|path| !known.contains(&path.as_str())) {
+            let message = format!("{path} of a job cannot be changed");
+            return Err(Refusal::invalid_field(name, "update_mask", message));
+        }
+        let has = |path: &str| paths.iter().any(|given| given == path);
+        let mut given = wanted.spec.clone().unwrap_or_default();
+        if !has(CLUSTERS) {
+            given.clusters.clear();
+        }
+        let clusters = match has(CLUSTER) || has(CLUSTERS) {
+            // What an attempt holds is counted by its cluster.
+            true if self.indexes.runs.contains(name) => {
+                return Err(Refusal::precondition(
+                    name,
+                    format!(
+                        "the last attempt of {name} is still stopping on its nodes; change its cluster after it has stopped"
+                    ),
+                ));
+            }
+            true => Some(
+                self.usable_clusters(&parsed, &given)
+                    .map_err(|violation| Refusal::invalid(name, vec![violation]))?,
+            ),
+            false => None,
+        };
+        if has(HELD) && job.held && !wanted.held && clusters.is_none() {
+            self.check_release(context, &job)?;
+        }
+        let before = job.spec.clone().unwrap_or_default();
+        drop(job);
+        let mut spec = before.clone();
+        if let Some(clusters) = clusters {
+            set_clusters(&mut spec, clusters);
+        }
+        if has(PRIORITY) {
+            spec.scheduling_priority = given.scheduling_priority;
+        }
+        if has(CONSTRAINTS) {
+            spec.constraints = given.constraints;
+        }
+        self.reapply_job_limits(&before, &mut spec)
+            .map_err(|violation| Refusal::invalid(name, vec![violation]))?;
+        self.check_extension(context, name, &spec)?;
+        self.leave_queue(name);
+        if let Some(job) = self.jobs.get_mut(name) {
+            if has(HELD) {
+                job.held = wanted.held;
+            }
+            let stored = job.spec.get_or_insert_default();
+            stored.cluster = spec.cluster;
+            stored.scheduling_priority = spec.scheduling_priority;
+            stored.constraints = spec.constraints;
+            stored.resources_per_node = spec.resources_per_node;
+            stored.clusters = spec.clusters;
+        }
+        self.job_changed(context, name);
+        Ok(())
+    }
+
+    /// Queues a job again that has failed.
+    pub(in crate::apply) fn retry_job(
+        &mut self,
+        context: &mut Context,
+        command: &RetryJob,
+    ) -> Applied {
+        let meant = command.job.as_ref().ok_or_else(|| incomplete("job"))?;
+        self.apply_retry(context, meant, None)?;
+        Ok(self.reply_with(&meant.name))
+    }
+
+    /// [`State::retry_job`] without the reply. `constraints` replace those of the job.
+    pub(in crate::apply) fn apply_retry(
+        &mut self,
+        context: &mut Context,
+        meant: &JobReference,
+        constraints: Option<Box<JobConstraints>>,
+    ) -> Result<(), Refusal> {
+        let name = meant.name.as_str();
+        let parsed = parse::<JobName>(name)?;
+        let job = self.jobs.lean(name);
+        let same = |job: &Job| meant.uid.is_empty() || meant.uid == job.uid;
+        let job = job.filter(|job| same(job));
+        let job = job.ok_or_else(|| Refusal::not_found(name))?;
+        let refuse = |message: String| Err(Refusal::precondition(name, message));
+        alive(name, job.provisioning_state())?;
+        self.parent_experiment(&parsed.experiment())?;
+        if job.execution_state() != ExecutionState::Failed {
+            return refuse(format!(
+                "{name} {}; only a failed job can be retried",
+                does(job.execution_state())
+            ));
+        }
+        if !is_over(&job) {
+            return refuse(format!(
+                "{name} is still stopping on its nodes; retry it after it has stopped"
+            ));
+        }
+        if self.is_orphan(&job) {
+            return refuse(format!(
+                "{name} belongs to the deleted user {}; create it again as another user",
+                job.user
+            ));
+        }
+        let mut spec = job.spec.clone().unwrap_or_default();
+        spec.constraints = constraints.or(spec.constraints);
+        if has_secrets(&spec) {
+            return refuse(format!(
+                "the secrets of {name} were deleted when it finished; create the job again with its secrets"
+            ));
+        }
+        // A shared cluster may have taken the name of a deleted one.
+        let clusters = self
+            .remaining_clusters(&parsed, &spec)
+            .map_err(|violation| Refusal::invalid(name, vec![violation]))?;
+        set_clusters(&mut spec, clusters);
+        self.apply_job_limits(&mut spec)
+            .map_err(|violation| Refusal::invalid(name, vec![violation]))?;
+        if let Some(on) = self.missing_dependency(context, &job) {
+            return refuse(format!(
+                "{name} depends on {on}, which no longer exists, so its result is unknown; create that job again first, or \
+                 create this one again without the dependency"
+            ));
+        }
+        let waiting_for = match self.wait_for(context, &spec.depends_on) {
+            Waits::For(jobs) => jobs,
+            Waits::InVain(error) => {
+                let on = error
+                    .details
+                    .first()
+                    .map_or("a job", |it| it.value.as_str());
+                if error.details.iter().any(|detail| detail.name == CONDITION) {
+                    return refuse(format!(
+                        "{name} runs only after a failure of {on}, which has succeeded; create it again without the dependency"
+                    ));
+                }
+                return refuse(format!(
+                    "{name} depends on {on}, which did not succeed; retry that job first"
+                ));
+            }
+        };
+        self.admit_jobs(name, 1)?;
+        drop(job);
+        self.reopen_job(name);
+        if let Some(job) = self.jobs.get_mut(name) {
+            if self.level >= Level::QUARANTINE {
+                job.avoided_nodes.clear();
+            }
+            job.spec = Some(spec);
+            job.execution_info = None;
+            job.retry_count = 0;
+            job.held = false;
+            job.ended_by.clear();
+            job.waiting_for = waiting_for;
+            set_state(job, ExecutionState::Queued, context);
+        }
+        self.job_changed(context, name);
+        Ok(())
+    }
+
+    fn reply_with(&self, name: &str) -> Reply {
+        let job = self.jobs.get(name);
+        job.map_or(Reply::None, |job| Reply::Job(Box::new(job.into_owned())))
+    }
+}
+
+/// What a job does that does not do what was expected.
+pub(in crate::apply) fn does(state: ExecutionState) -> &'static str {
+    match state {
+        ExecutionState::Queued | ExecutionState::Unspecified => "waits",
+        ExecutionState::Running => "runs",
+        ExecutionState::Terminating => "is being ended",
+        ExecutionState::Succeeded => "has succeeded",
+        ExecutionState::Failed => "has failed",
+    }
+}
+
+/// Whether the job had secrets, which are blank by now.
+fn has_secrets(spec: &JobSpec) -> bool {
+    let container = spec.container_settings.as_ref();
+    let registry = container.and_then(|container| container.image_source_registry.as_ref());
+    !spec.secrets.is_empty() || registry.is_some_and(|registry| registry.credentials.is_some())
+}

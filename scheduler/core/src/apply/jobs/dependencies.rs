@@ -1,0 +1,210 @@
+//! Job chains: what a job waits for, and what the end of that means for it.
+//!
+//! A job counts by how it ended, also when it is deleted or removed afterwards: whoever waited has been told by then.
+//! A name in `waiting_for` is therefore always that of a job that has not ended, never of a later one of the same name.
+
+use std::collections::BTreeSet;
+
+use trainyard_proto::v1::{
+    BatchAiError, DependencyCondition, ExecutionState, Job, JobDependency, ResourceId,
+};
+use trainyard_shared::job::accessors::{detail, has_ended};
+use trainyard_shared::names::JobName;
+use trainyard_shared::validate::FieldViolation;
+
+use crate::apply::context::{Context, fail_unstarted};
+use crate::model::attempt;
+use crate::model::levels::Level;
+use crate::state::State;
+
+/// Detail of `DependencyFailed` that is present if the job depended on a failure.
+pub(in crate::apply) const CONDITION: &str = "condition";
+
+/// What a new job waits for.
+pub(in crate::apply) enum Waits {
+    /// These jobs; none: it can start.
+    For(Vec<String>),
+    /// One of them has already ended with the wrong result.
+    InVain(BatchAiError),
+}
+
+impl State {
+    /// Fills in full names and checks that the jobs exist.
+    pub(in crate::apply) fn resolve_dependencies(
+        &self,
+        context: &Context,
+        job: &JobName,
+        dependencies: &mut [JobDependency],
+    ) -> Vec<FieldViolation> {
+        let mut violations = Vec::new();
+        let mut seen = BTreeSet::new();
+        for (i, dependency) in dependencies.iter_mut().enumerate() {
+            let id = dependency.job.as_ref().map_or("", |r| r.id.as_str());
+            let checked = dependency_name(job, id).and_then(|name| {
+                let is_array = self.level >= Level::DEPENDENCY_KINDS
+                    && (dependency.array || !self.jobs.contains(&name))
+                    && self.array_summary(context, &name).exists();
+                if is_array {
+                    self.check_array_dependency(context, job, &name, dependency.condition())?;
+                }
+                if !is_array && (dependency.array || !self.jobs.contains(&name)) {
+                    Err(format!(
+                        "{name} does not exist; create it first, or check the name with `trainyard job list`"
+                    ))
+                } else if !seen.insert(name.clone()) {
+                    Err(format!("{name} is listed twice; list it only once"))
+                } else {
+                    Ok((name, is_array))
+                }
+            });
+            match checked {
+                Ok((id, is_array)) => {
+                    dependency.job = Some(ResourceId { id });
+                    dependency.array = is_array;
+                }
+                Err(message) => violations.push(FieldViolation {
+                    field: format!("dependsOn[{i}].job.id"),
+                    message,
+                }),
+            }
+        }
+        violations
+    }
+
+    /// What is left to wait for of dependencies with full names.
+    pub(in crate::apply) fn wait_for(
+        &self,
+        context: &Context,
+        dependencies: &[JobDependency],
+    ) -> Waits {
+        let mut waiting = Vec::new();
+        for dependency in dependencies {
+            let name = dependency.job.as_ref().map_or("", |r| r.id.as_str());
+            if dependency.array {
+                match self
+                    .array_summary(context, name)
+                    .waits(name, dependency.condition())
+                {
+                    Waits::For(entry) => waiting.extend(entry),
+                    in_vain @ Waits::InVain(_) => return in_vain,
+                }
+                continue;
+            }
+            let Some(job) = self.jobs.lean(name) else {
+                continue;
+            };
+            if !has_ended(&job) {
+                waiting.push(name.to_owned());
+            } else if fails(dependency, job.execution_state()) {
+                return Waits::InVain(unmet(name, job.execution_state()));
+            }
+        }
+        Waits::For(waiting)
+    }
+
+    /// A job or an array whose result `job` needs, and whose result is unknown because it was deleted or removed by retention. A job that has
+    /// started before is known to have had its dependencies satisfied.
+    pub(in crate::apply) fn missing_dependency<'a>(
+        &self,
+        context: &Context,
+        job: &'a Job,
+    ) -> Option<&'a str> {
+        if self.level < Level::MISSING_DEPENDENCIES || !job.attempts.is_empty() {
+            return None;
+        }
+        let dependencies = job.spec.as_ref()?.depends_on.iter();
+        dependencies
+            .filter(|dependency| dependency.condition() != DependencyCondition::End)
+            .find_map(|dependency| {
+                let name = dependency.job.as_ref()?.id.as_str();
+                let is_known = match dependency.array {
+                    true => self.array_summary(context, name).has_known_result(),
+                    false => self.jobs.contains(name),
+                };
+                (!is_known).then_some(name)
+            })
+    }
+
+    /// Tells the jobs that wait for `name` that it has ended. Returns those that changed.
+    pub(in crate::apply) fn release_dependents(
+        &mut self,
+        context: &Context,
+        name: &str,
+        state: ExecutionState,
+    ) -> BTreeSet<String> {
+        let waiting = self.indexes.dependents.remove(name).unwrap_or_default();
+        for dependent in &waiting {
+            let Some(job) = self.jobs.get_mut(dependent) else {
+                continue;
+            };
+            job.waiting_for.retain(|other| other != name);
+            let in_vain = job.spec.as_ref().is_some_and(|spec| {
+                spec.depends_on
+                    .iter()
+                    .any(|d| d.job.as_ref().is_some_and(|r| r.id == name) && fails(d, state))
+            });
+            if in_vain {
+                fail_unstarted(job, unmet(name, state), context);
+                self.stop_waiting(dependent);
+            }
+        }
+        waiting
+    }
+
+    /// A job that has ended waits for nothing any more.
+    pub(in crate::apply) fn stop_waiting(&mut self, name: &str) {
+        let Some(job) = self.jobs.get_mut(name) else {
+            return;
+        };
+        for dependency in std::mem::take(&mut job.waiting_for) {
+            if let Some(waiting) = self.indexes.dependents.get_mut(&dependency) {
+                waiting.remove(name);
+                if waiting.is_empty() {
+                    self.indexes.dependents.remove(&dependency);
+                }
+            }
+        }
+    }
+}
+
+/// Whether a dependency that ended like this fails the job.
+fn fails(dependency: &JobDependency, state: ExecutionState) -> bool {
+    match dependency.condition() {
+        DependencyCondition::Unspecified | DependencyCondition::Success => {
+            state != ExecutionState::Succeeded
+        }
+        DependencyCondition::Failure => state == ExecutionState::Succeeded,
+        DependencyCondition::End => false,
+    }
+}
+
+/// The error of a job that needed another result of the job or array `name` than `state`.
+pub(in crate::apply) fn unmet(name: &str, state: ExecutionState) -> BatchAiError {
+    let mut error = attempt::dependency_failed(name);
+    if state == ExecutionState::Succeeded {
+        error.message = format!(
+            "{name} succeeded, so this job, which runs only after its failure, was never started."
+        );
+        error.details.push(detail(CONDITION, "failure"));
+    }
+    error
+}
+
+/// Full name of a job that `job` names: of its own experiment, or of another of its workspace.
+fn dependency_name(job: &JobName, id: &str) -> Result<String, String> {
+    if id.contains('/') {
+        let name: JobName = id
+            .parse()
+            .map_err(|error: <JobName as std::str::FromStr>::Err| error.to_string())?;
+        if name.workspace() != job.workspace() {
+            return Err(format!(
+                "{name} is in another workspace; a job can depend only on jobs in the same workspace"
+            ));
+        }
+        Ok(name.to_string())
+    } else {
+        JobName::new(&job.experiment(), id)
+            .map(|name| name.to_string())
+            .map_err(|error| error.to_string())
+    }
+}

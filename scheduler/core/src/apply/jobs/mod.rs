@@ -1,0 +1,13 @@
+//! TODO
+
+pub(crate) mod array_dependencies;
+pub(crate) mod array_members;
+pub(crate) mod arrays;
+pub(crate) mod blame;
+pub(crate) mod bulk_changes;
+pub(crate) mod changes;
+pub(crate) mod clusters;
+pub(crate) mod dependencies;
+pub(crate) mod lifecycle;
+pub(crate) mod retention;
+pub(crate) mod running;

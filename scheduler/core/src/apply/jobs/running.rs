@@ -1,0 +1,178 @@
+//! Changes running jobs: another time limit, a requeue, a signal.
+//!
+//! Limits and signals reach the nodes as part of their desired state, so they survive restarts and reconnects on both sides.
+
+use trainyard_proto::store::v1::UpdateJob;
+use trainyard_proto::v1::{
+    Attempt, AttemptNodePhase, AttemptPhase, AttemptSignal, ExecutionState, Job, JobConstraints,
+    JobSpec,
+};
+use trainyard_shared::health::effective_start;
+
+use crate::apply::context::Context;
+use crate::apply::jobs::changes::CONSTRAINTS;
+use crate::model::attempt::{self, phase_of};
+use crate::model::job::{DEFAULT_WALL_CLOCK_S, workspace_of};
+use crate::model::outcome::Refusal;
+use crate::rules::node_reservations;
+use crate::state::State;
+
+/// Signals that an attempt remembers for nodes that are out of reach.
+const KEPT_SIGNALS: usize = 16;
+
+impl State {
+    /// Stops the attempt of a running job and queues the job again.
+    pub(in crate::apply) fn requeue_on_request(
+        &mut self,
+        context: &mut Context,
+        name: &str,
+    ) -> Result<(), Refusal> {
+        let job = self.jobs.open(name);
+        live_attempt(job.ok_or_else(|| Refusal::not_found(name))?)?;
+        if let Some(attempt) = self.last_attempt_mut(name) {
+            attempt::requeue(attempt, &context.user, &context.now);
+        }
+        self.job_changed(context, name);
+        Ok(())
+    }
+
+    /// Records a signal for the tasks of a running job.
+    pub(in crate::apply) fn signal_job(
+        &mut self,
+        context: &mut Context,
+        name: &str,
+        signal: &str,
+    ) -> Result<(), Refusal> {
+        use AttemptNodePhase::{Prepared, Preparing, Unspecified};
+        let job = self.jobs.open(name);
+        let attempt = live_attempt(job.ok_or_else(|| Refusal::not_found(name))?)?;
+        check_agents(name, attempt)?;
+        // A node that is joining an elastic attempt does not hold up the others.
+        let mut original = attempt.nodes.iter().filter(|node| node.epoch == 0);
+        if original.any(|node| matches!(phase_of(node), Unspecified | Preparing | Prepared)) {
+            let message = format!("{name} is still starting; send the signal when its tasks run");
+            return Err(Refusal::precondition(name, message));
+        }
+        if let Some(attempt) = self.last_attempt_mut(name) {
+            let last = attempt.signals.last().map_or(0, |last| last.number);
+            if attempt.signals.len() >= KEPT_SIGNALS {
+                attempt.signals.remove(0);
+            }
+            attempt.signals.push(AttemptSignal {
+                number: last.saturating_add(1),
+                signal: signal.to_owned(),
+            });
+        }
+        self.job_changed(context, name);
+        Ok(())
+    }
+
+    /// Refuses a longer time limit that would let a running job reach into a reservation of one of its nodes.
+    pub(in crate::apply) fn check_extension(
+        &self,
+        context: &Context,
+        name: &str,
+        wanted: &JobSpec,
+    ) -> Result<(), Refusal> {
+        let job = self
+            .jobs
+            .model(name)
+            .filter(|job| job.execution_state() == ExecutionState::Running);
+        let Some((spec, attempt)) = job.and_then(|job| job.spec.as_ref().zip(job.attempts.last()))
+        else {
+            return Ok(());
+        };
+        let end = |spec: &JobSpec| {
+            let limit = spec
+                .constraints
+                .as_ref()
+                .and_then(|it| it.max_wall_clock_time);
+            let start = attempt.start_time.unwrap_or_default().seconds;
+            start.saturating_add(limit.map_or(DEFAULT_WALL_CLOCK_S, |it| it.seconds))
+        };
+        let (before, after) = (end(spec), end(wanted));
+        for node in attempt
+            .nodes
+            .iter()
+            .filter_map(|part| self.nodes.get(&part.node))
+        {
+            let mut reserved = node_reservations::foreign(node, workspace_of(name), &context.now);
+            if reserved.any(|it| (before..after).contains(&effective_start(it).seconds)) {
+                let message = format!(
+                    "with this limit {name} would run into a reservation of {0}; choose a limit that ends before it (see trainyard node show -n {0})",
+                    node.name
+                );
+                return Err(Refusal::precondition(name, message));
+            }
+        }
+        Ok(())
+    }
+
+    fn last_attempt_mut(&mut self, name: &str) -> Option<&mut Attempt> {
+        self.jobs.get_mut(name)?.attempts.last_mut()
+    }
+}
+
+/// Refuses an update of a running job that changes more than its time limit and its retries, or that its nodes cannot follow.
+pub(in crate::apply) fn check_update(job: &Job, command: &UpdateJob) -> Result<(), Refusal> {
+    let name = job.name.as_str();
+    let constraints = |job: Option<&Job>| -> JobConstraints {
+        let constraints = job.and_then(|job| job.spec.as_ref()?.constraints.as_deref());
+        constraints.cloned().unwrap_or_default()
+    };
+    let (before, wanted) = (constraints(Some(job)), constraints(command.job.as_ref()));
+    let changes_limit = wanted.max_wall_clock_time != before.max_wall_clock_time;
+    let allowed = JobConstraints {
+        max_wall_clock_time: wanted.max_wall_clock_time,
+        max_retry_count: wanted.max_retry_count,
+        retry_on: wanted.retry_on.clone(),
+        retry_exit_codes: wanted.retry_exit_codes.clone(),
+        ..before
+    };
+    let mut paths = command.update_mask.iter().flat_map(|mask| &mask.paths);
+    if paths.any(|path| path != CONSTRAINTS) || wanted != allowed {
+        return Err(Refusal::precondition(name, only_limits(name)));
+    }
+    match changes_limit {
+        true => check_agents(name, live_attempt(job)?),
+        false => Ok(()),
+    }
+}
+
+/// Why a running job cannot be updated as requested.
+pub(in crate::apply) fn only_limits(name: &str) -> String {
+    format!(
+        "{name} runs; only a queued job can be changed, apart from its time limit and its retries"
+    )
+}
+
+/// The attempt of a running job, unless it is being stopped.
+fn live_attempt(job: &Job) -> Result<&Attempt, Refusal> {
+    let attempt = job.attempts.last();
+    let live = attempt.filter(|it| matches!(it.phase(), AttemptPhase::Prepare | AttemptPhase::Run));
+    live.ok_or_else(|| {
+        let message = format!(
+            "{} is already stopping; trainyard job wait shows its result",
+            job.name
+        );
+        Refusal::precondition(&job.name, message)
+    })
+}
+
+/// Refuses if a node would ignore a new limit or a signal. A node that has not reported yet is assumed to follow.
+fn check_agents(name: &str, attempt: &Attempt) -> Result<(), Refusal> {
+    let too_old = attempt.nodes.iter().find(|node| {
+        let status = node.status.as_ref();
+        status.is_some_and(|it| {
+            it.phase() != AttemptNodePhase::Lost && it.time_limit_seconds.is_none()
+        })
+    });
+    too_old.map_or(Ok(()), |node| {
+        let message = format!(
+            "{name} was started on {} by an agent that is too old to change or signal a running job; upgrade the agent, then run \
+             trainyard job requeue",
+            node.node
+        );
+        Err(Refusal::precondition(name, message))
+    })
+}

@@ -1,0 +1,10 @@
+//! TODO
+
+pub(crate) mod classes;
+pub(crate) mod deletion;
+pub(crate) mod health;
+pub(crate) mod power;
+pub(crate) mod quarantine;
+pub(crate) mod reports;
+pub(crate) mod reservations;
+pub(crate) mod setup;

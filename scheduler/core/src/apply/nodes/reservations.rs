@@ -1,0 +1,158 @@
+//! Reservations of nodes by people: drains, maintenance, and nodes for one workspace. What they mean for jobs is in [`crate::rules::node_reservations`].
+
+use trainyard_proto::store::v1::{ReserveNode, UnreserveNode};
+use trainyard_proto::v1::{Node, NodeReservation};
+
+use crate::apply::context::{Applied, Context, incomplete};
+use crate::model::levels::Level;
+use crate::model::outcome::{Change, Refusal, Reply};
+use crate::model::time;
+use crate::rules::node_reservations::{self, is_drain};
+use crate::state::State;
+
+/// Most reservations of a node.
+const MOST: usize = 100;
+
+impl State {
+    /// Adds a reservation; one without a begin begins now.
+    pub(in crate::apply) fn reserve_node(
+        &mut self,
+        context: &mut Context,
+        command: &ReserveNode,
+    ) -> Applied {
+        let name = &command.node;
+        let node = self
+            .nodes
+            .get(name)
+            .ok_or_else(|| Refusal::not_found(name))?;
+        let wanted = command
+            .reservation
+            .as_ref()
+            .ok_or_else(|| incomplete("reservation"))?;
+        let start = wanted.start_time.unwrap_or(context.now);
+        let kept = NodeReservation {
+            start_time: Some(start),
+            immediate: wanted.start_time.is_none() && self.level >= Level::IMMEDIATE_RESERVATIONS,
+            ..wanted.clone()
+        };
+        let wrong =
+            |field: &str, message: String| Err(Refusal::invalid_field(name, field, message));
+        if !kept.workspace.is_empty() && !self.workspaces.contains_key(&kept.workspace) {
+            return wrong(
+                "reservation.workspace",
+                format!(
+                    "{} does not exist; check the name with `trainyard workspace list`",
+                    kept.workspace
+                ),
+            );
+        }
+        let past = |at: &prost_types::Timestamp| time::passed(at, &context.now);
+        if wanted
+            .start_time
+            .as_ref()
+            .is_some_and(|start| start.seconds < context.now.seconds)
+        {
+            return wrong(
+                "reservation.start_time",
+                "is in the past; omit it to start immediately".to_owned(),
+            );
+        }
+        if kept
+            .end_time
+            .as_ref()
+            .is_some_and(|end| past(end) || time::passed(end, &start))
+        {
+            return wrong(
+                "reservation.end_time",
+                "must be after the start time; choose a later time, or omit it to reserve the node until it is released".to_owned(),
+            );
+        }
+        let mut all: Vec<NodeReservation> = node.reservations.clone();
+        // What is over is forgotten with the next change.
+        all.retain(|other| other.end_time.as_ref().is_none_or(|end| !past(end)));
+        let apart = self.level >= Level::DRAINS_APART;
+        if apart && is_drain(&kept) && wanted.start_time.is_none() {
+            // The newest drain has the reason and the deadline that count.
+            all.retain(|other| {
+                !(is_drain(other) && node_reservations::has_begun(other, &context.now))
+            });
+        }
+        let in_the_way = |other: &&NodeReservation| {
+            let beside = apart && (is_drain(other) || is_drain(&kept));
+            !beside && node_reservations::overlap(other, &kept)
+        };
+        if let Some(other) = all.iter().find(in_the_way) {
+            let whose = match other.workspace.as_str() {
+                "" => "nobody's jobs",
+                workspace => workspace,
+            };
+            return Err(Refusal::precondition(
+                name,
+                format!(
+                    "{name} is already reserved for {whose} at that time ({}); release it first",
+                    other.reason
+                ),
+            ));
+        }
+        if all.len() >= MOST {
+            return Err(Refusal::precondition(
+                name,
+                format!("{name} has {MOST} reservations, which is the maximum; release some first"),
+            ));
+        }
+        all.push(kept);
+        all.sort_by_key(|kept| kept.start_time.as_ref().map(time::key));
+        Ok(self.set_reservations(context, name, all))
+    }
+
+    /// Takes the reservation away that begins at a time, or all.
+    pub(in crate::apply) fn unreserve_node(
+        &mut self,
+        context: &mut Context,
+        command: &UnreserveNode,
+    ) -> Applied {
+        let name = &command.node;
+        let node = self
+            .nodes
+            .get(name)
+            .ok_or_else(|| Refusal::not_found(name))?;
+        let goes = |kept: &NodeReservation| {
+            command.start_time.is_none() || command.start_time == kept.start_time
+        };
+        let left: Vec<NodeReservation> = node
+            .reservations
+            .iter()
+            .filter(|kept| !goes(kept))
+            .cloned()
+            .collect();
+        if left.len() == node.reservations.len() {
+            return Err(Refusal::precondition(
+                name,
+                format!(
+                    "{name} has no such reservation; run `trainyard node show` to list its reservations"
+                ),
+            ));
+        }
+        Ok(self.set_reservations(context, name, left))
+    }
+
+    fn set_reservations(
+        &mut self,
+        context: &mut Context,
+        name: &str,
+        reservations: Vec<NodeReservation>,
+    ) -> Reply {
+        if let Some(node) = self.nodes.get_mut(name) {
+            // Whoever takes the drain of a deletion away keeps the node.
+            if !reservations.iter().any(is_drain) {
+                node.deletion_time = None;
+            }
+            node.reservations = reservations;
+        }
+        context.changed(Change::Node(name.to_owned()));
+        context.changed(Change::Desired(name.to_owned()));
+        context.changed(Change::Placement);
+        self.node(name)
+            .map_or(Reply::None, |node: Node| Reply::Node(Box::new(node)))
+    }
+}

@@ -1,0 +1,238 @@
+//! Tells users which hardware requirement of a job a cluster does not meet, and what the cluster has instead: at submission and in
+//! explanations.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use trainyard_proto::v1::{
+    Blocker, Cluster, JobSpec, NoSuitableNodes, Node, NodeSelector, ParameterSweep, blocker::Reason,
+};
+use trainyard_shared::job::accessors::clusters;
+use trainyard_shared::job::hardware::{self, NodePattern, Requirement, Requirements};
+use trainyard_shared::job::sweep;
+use trainyard_shared::names::{WorkspaceName, last_segment};
+use trainyard_shared::validate::FieldViolation;
+
+use crate::model::capacity::{self, Part};
+use crate::model::job::workspace_of;
+use crate::model::levels::Level;
+use crate::placement::nodes::selection::Selection;
+use crate::state::State;
+
+/// Kinds of nodes, and other clusters, that a message lists.
+const LISTED: usize = 4;
+/// Different requirements of one array that are checked at submission. `job explain` reports on the others.
+const MOST_CHECKED: usize = 64;
+
+const REMEDY: &str =
+    "change the requirements or the cluster, or ask an administrator for such nodes";
+
+impl State {
+    /// Why a new job, or a job of a new array, could never start on its clusters with its hardware requirements. The leader asks before it
+    /// proposes the job; clusters that do not exist are refused when it is applied.
+    pub fn unmet_hardware(
+        &self,
+        workspace: &WorkspaceName,
+        spec: &JobSpec,
+        sweep: Option<&ParameterSweep>,
+    ) -> Option<FieldViolation> {
+        if !hardware::is_selective(spec) || self.level < Level::HARDWARE_CHOICE {
+            return None;
+        }
+        let find = |id: &str| {
+            let name = self.cluster_meant(workspace, id).ok()?;
+            self.clusters.get(name.as_str())
+        };
+        let named = clusters(spec).iter().map(|cluster| find(&cluster.id));
+        let named: Vec<&Cluster> = named.collect::<Option<_>>()?;
+        let mut member = spec.clone();
+        selectors(spec, sweep).into_iter().find_map(|selector| {
+            member.node_selector = selector;
+            self.unknown_node(&member)
+                .or_else(|| self.unmet_in_all(workspace, &named, &member))
+        })
+    }
+
+    /// A misspelled name would exclude nothing.
+    fn unknown_node(&self, spec: &JobSpec) -> Option<FieldViolation> {
+        let mut excluded = spec
+            .node_selector
+            .as_ref()?
+            .exclude_nodes
+            .iter()
+            .enumerate();
+        let (index, text) = excluded.find(|(_, text)| {
+            NodePattern::parse(text)
+                .is_some_and(|it| !self.nodes.keys().any(|node| it.matches(node)))
+        })?;
+        Some(FieldViolation {
+            field: format!("nodeSelector.excludeNodes[{index}]"),
+            message: format!("no node is called {text}; trainyard node list shows the names"),
+        })
+    }
+
+    fn unmet_in_all(
+        &self,
+        workspace: &WorkspaceName,
+        named: &[&Cluster],
+        spec: &JobSpec,
+    ) -> Option<FieldViolation> {
+        let is_unfit = |cluster: &&Cluster| Selection::new(self, cluster).excludes(Some(spec));
+        if named.is_empty() || !named.iter().all(is_unfit) {
+            return None;
+        }
+        let (field, message) = self.shortage(named, spec);
+        let others = self.clusters.values();
+        let others = others.filter(|it| {
+            (workspace_of(&it.name) == workspace.as_str()
+                || self.is_shared_with(&it.name, workspace.as_str()))
+                && !is_unfit(it)
+        });
+        let others: Vec<&str> = others
+            .map(|it| last_segment(&it.name))
+            .take(LISTED)
+            .collect();
+        let remedy = match others.as_slice() {
+            [] => REMEDY.to_owned(),
+            others => format!("use cluster {}", others.join(" or ")),
+        };
+        Some(FieldViolation {
+            field: field.to_owned(),
+            message: format!("{message}; {remedy}"),
+        })
+    }
+
+    /// The blocker of a job for which the cluster will never have enough suitable nodes.
+    pub(crate) fn no_suitable_nodes(&self, cluster: &Cluster, spec: &JobSpec) -> Option<Blocker> {
+        let selection = Selection::new(self, cluster);
+        if !selection.excludes(Some(spec)) {
+            return None;
+        }
+        let (field, message) = self.shortage(&[cluster], spec);
+        let reason = NoSuitableNodes {
+            wanted: capacity::fewest_nodes(spec),
+            suitable: selection.most_nodes(spec),
+            field: field.to_owned(),
+            message,
+        };
+        Some(Blocker {
+            reason: Some(Reason::NoSuitableNodes(reason)),
+            remedy: REMEDY.to_owned(),
+        })
+    }
+
+    /// The key of the requirement that rules out the most nodes, and what the job needs and the clusters have.
+    fn shortage(&self, clusters: &[&Cluster], spec: &JobSpec) -> (&'static str, String) {
+        let mut all = Vec::new();
+        let mut offers = Vec::new();
+        for cluster in clusters {
+            let selection = Selection::new(self, cluster);
+            let nodes = self.staying(&cluster.name).chain(selection.obtainable());
+            let nodes: Vec<&Node> = nodes.collect();
+            let name = last_segment(&cluster.name);
+            offers.push(match (nodes.is_empty(), selection.most_nodes(spec)) {
+                (true, _) => format!("cluster {name} has no nodes"),
+                (false, 0) => format!("cluster {name} has none (its nodes: {})", kinds(&nodes)),
+                (false, most) => {
+                    format!("cluster {name} has {most} (its nodes: {})", kinds(&nodes))
+                }
+            });
+            all.extend(nodes);
+        }
+        let mut needed = unmet(spec, &all);
+        if needed.0.is_empty() {
+            needed = Requirements::of(spec);
+        }
+        let field = needed.0.first().map_or("nodeSelector", Requirement::field);
+        let mut needs: Vec<String> = needed.0.iter().map(ToString::to_string).collect();
+        let part = Part::of(spec);
+        if all.iter().any(|node| !part.is_within(capacity::size(node))) {
+            let amounts = [
+                (part.gpus, "GPUs"),
+                (part.cpus, "CPUs"),
+                (part.memory_gb, "GB of memory"),
+            ];
+            let amounts = amounts.iter().filter(|(amount, _)| *amount > 0);
+            needs.extend(amounts.map(|(amount, unit)| format!("{amount} {unit}")));
+        }
+        let nodes = match capacity::fewest_nodes(spec) {
+            1 => "a node".to_owned(),
+            nodes => format!("{nodes} nodes"),
+        };
+        let with = if needs.is_empty() { "" } else { " with " };
+        let (needs, offers) = (needs.join(" and "), offers.join(", and "));
+        (
+            field,
+            format!("the job needs {nodes}{with}{needs}, but {offers}"),
+        )
+    }
+}
+
+/// The requirements of a job that some of the nodes do not meet. The one that rules out the most comes first.
+pub(crate) fn unmet<'a>(spec: &'a JobSpec, nodes: &[&Node]) -> Requirements<'a> {
+    let failing = |it: &Requirement<'_>| nodes.iter().filter(|node| !it.is_met_by(node)).count();
+    let mut requirements = Requirements::of(spec);
+    requirements.0.retain(|it| failing(it) > 0);
+    (requirements.0).sort_by_cached_key(|it| std::cmp::Reverse(failing(it)));
+    requirements
+}
+
+/// The different node selectors of the jobs that a create makes.
+fn selectors(spec: &JobSpec, sweep: Option<&ParameterSweep>) -> Vec<Option<Box<NodeSelector>>> {
+    let Some(sweep) = sweep.filter(|_| spec.node_selector.is_some()) else {
+        return vec![spec.node_selector.clone()];
+    };
+    let template = sweep::Template::new(&JobSpec {
+        node_selector: spec.node_selector.clone(),
+        ..JobSpec::default()
+    });
+    let rows = sweep::expand(sweep).unwrap_or_default();
+    let mut found = Vec::new();
+    for member in rows.iter().map_while(|values| template.fill(values).ok()) {
+        if found.len() == MOST_CHECKED {
+            break;
+        }
+        if !found.contains(&member.node_selector) {
+            found.push(member.node_selector);
+        }
+    }
+    found
+}
+
+/// The hardware of nodes in a few words: `2 with 4 × Tesla T4 of 16 GB; labels: ib`.
+fn kinds(nodes: &[&Node]) -> String {
+    let mut kinds: BTreeMap<String, usize> = BTreeMap::new();
+    let mut labels = BTreeSet::new();
+    for inventory in nodes.iter().filter_map(|node| node.inventory.as_ref()) {
+        labels.extend(inventory.labels.iter().map(String::as_str));
+        let gpus = inventory.gpus.len();
+        let kind = match inventory.gpus.iter().min_by_key(|gpu| gpu.memory_bytes) {
+            None => "no GPU".to_owned(),
+            Some(gpu) => match hardware::memory_gb(gpu) {
+                0 => format!("{gpus} × {} of unknown memory", gpu.model),
+                memory => format!("{gpus} × {} of {memory} GB", gpu.model),
+            },
+        };
+        *kinds.entry(kind).or_default() += 1;
+    }
+    let kinds = kinds
+        .iter()
+        .map(|(kind, nodes)| format!("{nodes} with {kind}"));
+    let labels = match labels.is_empty() {
+        true => "no labels".to_owned(),
+        false => format!(
+            "labels: {}",
+            first(labels.into_iter().map(str::to_owned), 4 * LISTED)
+        ),
+    };
+    format!("{}; {labels}", first(kinds, LISTED))
+}
+
+/// The first entries of a list, with commas between them.
+fn first(entries: impl ExactSizeIterator<Item = String>, most: usize) -> String {
+    let more = (entries.len() > most).then(|| "...".to_owned());
+    entries
+        .take(most)
+        .chain(more)
+        .collect::<Vec<_>>()
+        .join(", ")
+}

@@ -1,0 +1,388 @@
+//! Why a job waits: every blocker with its counts, the dominant one first, and what would unblock it. Typed, so
+//! that a command line, a page and a program can each say it in their own way.
+
+pub mod census;
+pub(crate) mod hardware;
+mod impossible;
+mod limits;
+pub(crate) mod location;
+mod nodes;
+pub mod problems;
+pub(crate) mod queues;
+
+use std::collections::BTreeSet;
+
+use prost_types::Timestamp;
+use trainyard_proto::v1::{
+    AttemptOutcome, AttemptPhase, BatchAiError, BehindOthers, Blocker, Cluster, ClusterDeleting,
+    EndingPreviousAttempt, EstimateBasis, ExecutionState, Job, JobExplanation, JobHeld, RoomKept,
+    SchedulingPriority, SharedNodes, StartEstimate, WaitingForJobs, blocker::Reason,
+};
+use trainyard_shared::names::last_segment;
+
+use crate::model::attempt::phase_of;
+use crate::model::capacity;
+use crate::model::job::{
+    clusters_of, has_several_clusters, node_is_involved, queue_key, workspace_of,
+};
+use crate::placement::pool::growth::grow_clusters;
+use crate::placement::pool::reclaim::are_shares_set;
+use crate::placement::queue::cluster_choice::likeliest_cluster;
+use crate::placement::queue::position::{QueuePosition, queue_position};
+use crate::placement::queue::quota_claims::admission;
+use crate::placement::queue::walk::Decision;
+use crate::rules::scaling;
+use crate::state::State;
+
+impl State {
+    /// Explains `job` (a resource name). `unresponsive` nodes count as unusable. `None`: no such job.
+    pub fn explain(
+        &self,
+        job: &str,
+        unresponsive: &BTreeSet<String>,
+        now: &Timestamp,
+    ) -> Option<JobExplanation> {
+        let job = &*self.jobs.lean(job)?;
+        let mut explanation = JobExplanation {
+            job: job.name.clone(),
+            execution_state: job.execution_state,
+            ..JobExplanation::default()
+        };
+        if job.execution_state() != ExecutionState::Queued {
+            explanation.location = location::of(self, job);
+            explanation.summary = state_summary(job, &explanation.location);
+            return Some(explanation);
+        }
+        explanation.preemption = preemption(job);
+        let absent = |node: &str| unresponsive.contains(node);
+        let cluster = likeliest_cluster(self, job, absent, now);
+        let queue_position =
+            cluster.and_then(|cluster| queue_position(self, cluster, &job.name, absent, now));
+        explanation.blockers =
+            self.blockers(job, cluster, unresponsive, queue_position.as_ref(), now);
+        explanation.summary = explanation
+            .blockers
+            .first()
+            .map_or_else(|| "it will start at once".to_owned(), summary);
+        if let Some(cluster) =
+            cluster.filter(|_| queue_position.is_some() && has_several_clusters(job))
+        {
+            let name = last_segment(&cluster.name);
+            (explanation.summary).insert_str(0, &format!("in cluster {name}, its best chance: "));
+        }
+        if let Some(queue_position) = queue_position {
+            explanation.queue_position = queue_position.place;
+            explanation.queue_length = queue_position.length;
+            if let Some(estimate) = &queue_position.estimate {
+                explanation.summary.push_str(&expectation(estimate, now));
+            }
+            explanation.estimated_start = queue_position.estimate;
+            explanation.starts_now_with = queue_position.options;
+        }
+        Some(explanation)
+    }
+
+    fn blockers(
+        &self,
+        job: &Job,
+        cluster: Option<&Cluster>,
+        unresponsive: &BTreeSet<String>,
+        queue_position: Option<&QueuePosition>,
+        now: &Timestamp,
+    ) -> Vec<Blocker> {
+        let mut blockers = Vec::new();
+        if !job.waiting_for.is_empty() {
+            blockers.push(blocker(
+                Reason::WaitingForJobs(WaitingForJobs {
+                    jobs: job.waiting_for.clone(),
+                }),
+                "it is queued when they have ended as dependsOn asks, and fails if one cannot any more",
+            ));
+            return blockers;
+        }
+        if job.held {
+            let workspace = workspace_of(&job.name);
+            let is_closed = |cluster: &str| {
+                workspace_of(cluster) != workspace
+                    && !job.user.is_empty()
+                    && !self.may_use(&job.user, workspace, cluster)
+            };
+            let remedy = match clusters_of(job).find(|it| is_closed(it)) {
+                Some(cluster) => format!(
+                    "{cluster} is not shared with its workspace; move the job with trainyard job update -c CLUSTER, then release it"
+                ),
+                None => "trainyard job release lets it start".to_owned(),
+            };
+            blockers.push(blocker(Reason::Held(JobHeld {}), remedy));
+            return blockers;
+        }
+        if job.awaits_recovery {
+            blockers.push(blocker(
+                Reason::Held(JobHeld {}),
+                "nothing to do: it was restored from a backup and is released automatically once it cannot still be running on a node; \
+                 trainyard status says when",
+            ));
+            return blockers;
+        }
+        if let Some(ending) = ending_attempt(job) {
+            blockers.push(blocker(
+                Reason::EndingPreviousAttempt(ending),
+                "nothing to do: it is queued again when those nodes have ended their tasks",
+            ));
+        }
+        let (Some(spec), Some(held)) = (job.spec.as_ref(), cluster) else {
+            return blockers;
+        };
+        if scaling::is_deleting(held) {
+            blockers.push(blocker(
+                Reason::ClusterDeleting(ClusterDeleting {
+                    cluster: held.name.clone(),
+                }),
+                "create the job again on another cluster",
+            ));
+            return blockers;
+        }
+        let fewest = capacity::fewest_nodes(spec);
+        let starts = queue_position
+            .is_some_and(|queue_position| matches!(queue_position.found, Decision::Starts(_)));
+        let impossible = self.impossible(job, spec, held);
+        if !starts && !impossible.is_empty() {
+            blockers.extend(impossible);
+            return blockers;
+        }
+        let Some(queue_position) = queue_position else {
+            return blockers;
+        };
+        match &queue_position.found {
+            Decision::Starts(_) => return blockers,
+            Decision::Limited(reason) => {
+                let remedy = limit_remedy(reason);
+                blockers.push(blocker(reason.clone(), remedy));
+            }
+            Decision::NeverFits | Decision::Waits => {}
+        }
+        if queue_position.free < fewest {
+            blockers.extend(self.shared_nodes(held, fewest, unresponsive, now));
+            blockers.push(self.not_enough(job, spec, queue_position, held, unresponsive, now));
+        }
+        let has_room = queue_position.found == Decision::Waits && queue_position.free >= fewest;
+        let is_reserved =
+            has_room && (queue_position.first.is_none() || !queue_position.starts_alone);
+        if let Some(seconds) = queue_position.kept_from.filter(|_| is_reserved) {
+            let remedy = match queue_position.first {
+                None => "it starts now with a maxWallClockTime that is over by then",
+                Some(_) => {
+                    "it starts after the reservation, or earlier with a maxWallClockTime that is over by then"
+                }
+            };
+            blockers.push(blocker(
+                Reason::RoomKept(RoomKept {
+                    from: Some(Timestamp { seconds, nanos: 0 }),
+                }),
+                remedy,
+            ));
+        }
+        if let Some(first) = queue_position
+            .first
+            .as_ref()
+            .filter(|_| queue_position.found == Decision::Waits)
+        {
+            let high = SchedulingPriority::High;
+            let is_high = |first: &Job| queue_key(first).0.0 > 0;
+            let can_pass = !self.jobs.model(first).is_some_and(is_high)
+                && self.check_priority(&job.name, &job.user, high).is_ok();
+            let advice = if can_pass {
+                "; a higher schedulingPriority passes it"
+            } else {
+                ""
+            };
+            blockers.push(blocker(
+                Reason::BehindOthers(BehindOthers {
+                    jobs: queue_position.before,
+                    first: first.clone(),
+                }),
+                format!("it moves up when {first} starts{advice}"),
+            ));
+        }
+        blockers
+    }
+
+    /// How the workspace stands whose cluster lacks nodes that it shares with others, as plans find it.
+    fn shared_nodes(
+        &self,
+        cluster: &Cluster,
+        fewest: u32,
+        unresponsive: &BTreeSet<String>,
+        now: &Timestamp,
+    ) -> Option<Blocker> {
+        scaling::auto(cluster)?;
+        let admission = admission(self, |node| unresponsive.contains(node), now);
+        let growth = grow_clusters(self, unresponsive, &admission, now);
+        let mut lacking = growth.lacking.iter();
+        let found = lacking.find(|lacks| lacks.cluster.name == cluster.name)?;
+        let sharing = found.sharing?;
+        let remedy = if sharing.returning > 0 {
+            "it starts when they are there"
+        } else if sharing.others_borrow
+            && sharing.nodes.saturating_add(fewest) <= sharing.share
+            && !are_shares_set(self)
+        {
+            "others give nodes back while jobs run only once a workspace has a weight or a guarantee: see trainyard workspace update"
+        } else if sharing.others_borrow && sharing.nodes.saturating_add(fewest) <= sharing.share {
+            "others give nodes back once their jobs have run for the minimum run time of their cluster"
+        } else {
+            "it starts when others leave nodes, or with a greater weight or guarantee of the workspace"
+        };
+        let reason = Reason::SharedNodes(SharedNodes {
+            workspace: workspace_of(&cluster.name).to_owned(),
+            nodes: sharing.nodes,
+            share: sharing.share,
+            returning: sharing.returning,
+        });
+        Some(blocker(reason, remedy))
+    }
+}
+
+/// Why the last attempt of a job that waits was ended, if it had to give way.
+fn preemption(job: &Job) -> Option<BatchAiError> {
+    let last = job.attempts.last()?;
+    let gave_way = last.outcome() == AttemptOutcome::Preempted;
+    last.errors.first().filter(|_| gave_way).cloned()
+}
+
+/// When the job is expected to start, as the end of a sentence.
+fn expectation(estimate: &StartEstimate, now: &Timestamp) -> String {
+    let at = estimate.time.unwrap_or_default().seconds;
+    let left = at.saturating_sub(now.seconds).max(0);
+    let span = match left {
+        0..120 => format!("{left} s"),
+        120..7_200 => format!("{} min", left / 60),
+        7_200..172_800 => format!("{} h", left / 3_600),
+        _ => format!("{} days", left / 86_400),
+    };
+    match estimate.basis() {
+        EstimateBasis::Limit => format!("; it starts within {span}"),
+        EstimateBasis::Learned => {
+            format!("; it should start in about {span}, as earlier jobs went")
+        }
+        EstimateBasis::Guess | EstimateBasis::Unspecified => {
+            format!("; it may start in {span}, but nothing is known of the jobs before it")
+        }
+    }
+}
+
+fn ending_attempt(job: &Job) -> Option<EndingPreviousAttempt> {
+    let attempt = job
+        .attempts
+        .last()
+        .filter(|a| a.phase() != AttemptPhase::Ended)?;
+    let nodes = attempt
+        .nodes
+        .iter()
+        .filter(|n| node_is_involved(attempt, phase_of(n)))
+        .map(|n| n.node.clone())
+        .collect();
+    Some(EndingPreviousAttempt {
+        attempt: attempt.number,
+        nodes,
+    })
+}
+
+fn blocker(reason: Reason, remedy: impl Into<String>) -> Blocker {
+    Blocker {
+        reason: Some(reason),
+        remedy: remedy.into(),
+    }
+}
+
+fn summary(blocker: &Blocker) -> String {
+    let what = match blocker.reason.as_ref() {
+        Some(Reason::LargerThanCluster(r)) => {
+            format!(
+                "it wants {} nodes and the cluster's target is {}",
+                r.wanted, r.target
+            )
+        }
+        Some(Reason::LargerThanNode(r)) => {
+            let name = match r.resource.as_str() {
+                "" => "GPUs",
+                "cpus" => "CPUs",
+                "memoryGB" => "GB of memory",
+                resource => resource,
+            };
+            format!(
+                "it wants {} {name} of each node and the largest node has {}",
+                r.wanted, r.largest
+            )
+        }
+        Some(Reason::NotEnoughNodes(r)) => nodes::summary(r),
+        Some(Reason::BehindOthers(r)) => {
+            format!("{} jobs wait before it, {} first", r.jobs, r.first)
+        }
+        Some(Reason::EndingPreviousAttempt(r)) => {
+            format!(
+                "attempt {} is still being ended on {}",
+                r.attempt,
+                r.nodes.join(", ")
+            )
+        }
+        Some(Reason::WaitingForJobs(r)) => {
+            let named: Vec<&str> = r.jobs.iter().take(3).map(String::as_str).collect();
+            let more = r.jobs.len().saturating_sub(named.len());
+            let named = named.join(", ");
+            if more > 0 {
+                format!("it waits for {named} and {more} more jobs")
+            } else {
+                format!("it waits for {named}")
+            }
+        }
+        Some(Reason::OverQuota(r)) => limits::summary(r),
+        Some(Reason::ArrayLimit(r)) => format!(
+            "{} jobs of its array run and {} may",
+            r.running, r.max_running_jobs
+        ),
+        Some(Reason::RoomKept(_)) => {
+            "its nodes are reserved from some time on, and it may run for longer".to_owned()
+        }
+        Some(Reason::SharedNodes(r)) if r.returning > 0 => format!(
+            "nodes that others borrowed come back to {}: {}",
+            r.workspace, r.returning
+        ),
+        Some(Reason::SharedNodes(r)) => format!(
+            "{} has {} shared nodes, its share is {}, and others have the rest",
+            r.workspace, r.nodes, r.share
+        ),
+        Some(Reason::ClusterDeleting(r)) => format!("{} is being deleted", r.cluster),
+        Some(Reason::WaitingForStorage(r)) => {
+            format!("it waits for storage: {}", r.message.trim_end_matches('.'))
+        }
+        Some(Reason::NoSuitableNodes(r)) => r.message.clone(),
+        Some(Reason::Held(_)) => "it is held".to_owned(),
+        None => "unknown".to_owned(),
+    };
+    format!("{what}; {}", blocker.remedy)
+}
+
+/// What helps against a limit.
+fn limit_remedy(reason: &Reason) -> String {
+    match reason {
+        Reason::WaitingForStorage(_) => {
+            "it is tried again within 30 s, until the storage answers or the job is cancelled"
+                .to_owned()
+        }
+        Reason::ArrayLimit(_) => "it starts when another job of its array ends".to_owned(),
+        Reason::OverQuota(over) => limits::remedy(over),
+        _ => String::new(),
+    }
+}
+
+fn state_summary(job: &Job, location: &str) -> String {
+    match job.execution_state() {
+        ExecutionState::Running if !location.is_empty() => format!("it runs on {location}"),
+        ExecutionState::Running => "it runs".to_owned(),
+        ExecutionState::Terminating => "it is being ended".to_owned(),
+        ExecutionState::Succeeded => "it has succeeded".to_owned(),
+        ExecutionState::Failed => "it has failed; trainyard job show says why".to_owned(),
+        ExecutionState::Queued | ExecutionState::Unspecified => "it waits".to_owned(),
+    }
+}

@@ -1,0 +1,115 @@
+//! Decides which attempts have reached their time limit (`constraints.maxWallClockTime`).
+//!
+//! The nodes measure the time, each with its monotonic clock. An attempt is overdue once every node that is still working on it has
+//! reported the limit. So no wall clock matters, and a node that is out of reach is waited for: its tasks may have exited in time.
+//!
+//! Agents of older releases do not measure. For their attempts the leader takes the remaining time from the log once, when it first sees
+//! the attempt, and counts it down with its own monotonic clock. It must never grant an attempt more than its whole limit.
+
+use std::collections::BTreeMap;
+
+use prost_types::Timestamp;
+use trainyard_proto::store::v1::{ApplyPlan, TerminateCause, TerminateJob};
+use trainyard_proto::v1::{Attempt, AttemptPhase, Job};
+
+use crate::model::job::limit_s;
+use crate::model::levels::Level;
+use crate::model::time;
+use crate::rules::job_limits::reached_limit;
+use crate::state::State;
+
+/// Which attempt: UUID of the job and number, and its limit in milliseconds, which can change.
+type Key = (String, u32, u64);
+
+/// See the module. Made anew by each leader.
+#[derive(Debug, Default)]
+pub struct Deadlines {
+    /// When each attempt that its nodes do not measure has used up its limit, in milliseconds of the leader's clock.
+    ends: BTreeMap<Key, u64>,
+}
+
+impl Deadlines {
+    /// Jobs whose attempt has run for too long, and when the next one will have. `now` is the time of the log, `now_ms` that of a
+    /// clock that never jumps.
+    pub fn look(
+        &mut self,
+        state: &State,
+        now: &Timestamp,
+        now_ms: u64,
+    ) -> (Vec<TerminateJob>, Option<u64>) {
+        let mut ends = BTreeMap::new();
+        let mut overdue = Vec::new();
+        for running in state.limited() {
+            let measured = reached_limit(running.attempt, running.limit_ms);
+            let measured = measured.filter(|_| state.feature_level() >= Level::NODE_CLOCKS);
+            let is_overdue = measured.unwrap_or_else(|| {
+                let key = (
+                    running.job.uid.clone(),
+                    running.attempt.number,
+                    running.limit_ms,
+                );
+                let end = self.ends.get(&key).copied().unwrap_or_else(|| {
+                    let left = running
+                        .limit_ms
+                        .saturating_sub(ms_between(&running.start, now));
+                    now_ms.saturating_add(left)
+                });
+                ends.insert(key, end);
+                end <= now_ms
+            });
+            if is_overdue {
+                overdue.push(TerminateJob {
+                    name: running.job.name.clone(),
+                    cause: TerminateCause::WallClock.into(),
+                    uid: running.job.uid.clone(),
+                });
+            }
+        }
+        let next = ends.values().copied().filter(|end| *end > now_ms).min();
+        self.ends = ends;
+        (overdue, next)
+    }
+}
+
+impl State {
+    /// Attempts that run, or are about to, with their limits.
+    pub(crate) fn limited(&self) -> impl Iterator<Item = Limited<'_>> {
+        self.indexes.runs.names().filter_map(|name| {
+            let job = self.jobs.open(name)?;
+            let attempt = job.attempts.last()?;
+            if !matches!(attempt.phase(), AttemptPhase::Prepare | AttemptPhase::Run) {
+                return None;
+            }
+            Some(Limited {
+                job,
+                attempt,
+                start: attempt.start_time?,
+                limit_ms: limit_s(job).saturating_mul(1_000),
+            })
+        })
+    }
+}
+
+/// Removes from a plan the evictions whose drain deadline has not passed at `now`, the time of the majority of the schedulers.
+pub fn postpone_evictions(state: &State, plan: &mut ApplyPlan, now: &Timestamp) {
+    plan.preemptions.retain(|preemption| {
+        state.nodes.get(&preemption.node).is_none_or(|node| {
+            let mut deadlines = node.reservations.iter().filter_map(|it| it.deadline);
+            deadlines.any(|deadline| time::passed(&deadline, now))
+        })
+    });
+}
+
+/// Milliseconds from one time to another; 0 if the other was before it.
+fn ms_between(from: &Timestamp, to: &Timestamp) -> u64 {
+    let ms = |t: &Timestamp| i128::from(t.seconds) * 1_000 + i128::from(t.nanos / 1_000_000);
+    u64::try_from(ms(to) - ms(from)).unwrap_or(0)
+}
+
+/// An attempt that may run for so long.
+pub(crate) struct Limited<'a> {
+    pub(crate) job: &'a Job,
+    pub(crate) attempt: &'a Attempt,
+    pub(crate) start: Timestamp,
+    pub(crate) limit_ms: u64,
+}

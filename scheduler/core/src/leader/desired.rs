@@ -1,0 +1,213 @@
+//! Computes the desired state of a node: everything that its agent shall hold, from the state alone (level-triggered).
+
+use trainyard_proto::v1::{
+    Assignment, Attempt, AttemptNode, AttemptNodePhase, AttemptPhase, Desired, Endpoint, Job,
+    MountVolumes, Node, NodeSetupOrder, Volume, volume,
+};
+use trainyard_shared::names::JobName;
+
+use crate::model::attempt::{epoch_of, phase_for, phase_of};
+use crate::model::job::{cluster_of, node_is_involved, workspace_of};
+use crate::rules::{node_class, resolve};
+use crate::state::nodes::is_live;
+use crate::state::{State, nodes_of};
+
+impl State {
+    /// Everything that `node` (a resource name) shall hold now, but for the time that tasks have to stop: see
+    /// [`crate::leader::sessions::Session::next_message`].
+    pub fn desired(&self, node: &str) -> Desired {
+        let assignments = self
+            .indexes
+            .holdings
+            .get(node)
+            .into_iter()
+            .flat_map(|held| held.keys())
+            .filter_map(|job| self.assignment(node, self.jobs.open(job)?))
+            .collect();
+        Desired {
+            revision: self.index,
+            assignments,
+            setup: self.setup_order(node),
+            exports: self.exports_of(node),
+            dismissed: self
+                .nodes
+                .get(node)
+                .is_some_and(|node| self.is_dismissed(node)),
+            lost: self.nodes.get(node).is_some_and(|node| !is_live(node)),
+            // Only the session knows what the node keeps.
+            deleted_jobs: Vec::new(),
+        }
+    }
+
+    /// The connected nodes of a job's cluster, and as whom they may read what it wrote to storage that they share: whether as root, else by
+    /// which name.
+    pub fn readers_of(&self, job: &Job) -> (Vec<&Node>, bool, String) {
+        let cluster = cluster_of(job);
+        let nodes = nodes_of(self, cluster).filter(|node| is_live(node));
+        let workspace = self.workspaces.get(workspace_of(&job.name));
+        let user = self.clusters.get(cluster).map(node_class::user_of);
+        (
+            nodes.collect(),
+            workspace.is_some_and(|workspace| self.runs_as_root(workspace, job)),
+            user.unwrap_or_default().to_owned(),
+        )
+    }
+
+    /// A path of a job as nodes know it that the job was not on: below the job's own volumes those are the directories behind them. `None`:
+    /// they do not have them.
+    pub fn path_elsewhere(&self, job: &Job, path: &str) -> Option<String> {
+        let root = ["$AZ_BATCHAI_JOB_MOUNT_ROOT", "${AZ_BATCHAI_JOB_MOUNT_ROOT}"];
+        let Some(below) = root.iter().find_map(|root| path.strip_prefix(root)) else {
+            return (!path.contains("AZ_BATCHAI_JOB")).then(|| path.to_owned());
+        };
+        let below = below.trim_start_matches('/');
+        let workspace = self.workspaces.get(workspace_of(&job.name))?;
+        let mounts = job.spec.as_ref()?.mount_volumes.as_ref()?;
+        let volumes = self.volumes_or_gaps(workspace, mounts, "mountVolumes");
+        let found = volumes.into_iter().find_map(|volume| {
+            let rest = below.strip_prefix(volume.relative_mount_path.trim_matches('/'))?;
+            let is_below = rest.is_empty() || rest.starts_with('/');
+            match volume.source.filter(|_| is_below)? {
+                volume::Source::HostPath(path) => Some(format!("{path}{rest}")),
+                volume::Source::Nfs(_) | volume::Source::MountCommand(_) => None,
+            }
+        });
+        found.filter(|path| !path.contains('$'))
+    }
+
+    /// What the node is to be set up for. One that leaves keeps its mounts until its last attempt is gone.
+    fn setup_order(&self, name: &str) -> Option<NodeSetupOrder> {
+        let node = self.nodes.get(name)?;
+        let status = node.setup.as_ref()?;
+        if node.leaving && !self.is_busy(name) {
+            return None;
+        }
+        let cluster = self.clusters.get(&node.cluster)?;
+        let setup = cluster.node_setup.as_ref()?;
+        let (parent, _) = cluster.name.split_once("/clusters/")?;
+        let volumes = setup
+            .mount_volumes
+            .as_ref()
+            .zip(self.workspaces.get(parent))
+            .map(|(mounts, owner)| self.volumes_or_gaps(owner, mounts, resolve::CLUSTER_MOUNTS))
+            .unwrap_or_default();
+        Some(NodeSetupOrder {
+            cluster: cluster.name.clone(),
+            cluster_uid: cluster.uid.clone(),
+            epoch: status.epoch,
+            volumes,
+            setup_task: setup.setup_task.clone(),
+            path_segment: format!("{}/{}", cluster.name, cluster.uid),
+            shortcoming: String::new(),
+        })
+    }
+
+    fn assignment(&self, node: &str, job: &Job) -> Option<Assignment> {
+        let attempt = job.attempts.last()?;
+        let position = attempt.nodes.iter().position(|n| n.node == node)?;
+        let mine = &attempt.nodes[position];
+        if !node_is_involved(attempt, phase_of(mine)) {
+            return None;
+        }
+        let spec = self.jobs.spec(&job.name)?;
+        let job_name: JobName = job.name.parse().ok()?;
+        let workspace = self.workspaces.get(&job_name.workspace().to_string())?;
+        let cluster = self.clusters.get(cluster_of(job));
+        let cluster_mounts = cluster
+            .and_then(|c| c.node_setup.as_ref())
+            .and_then(|s| s.mount_volumes.as_ref());
+        let cluster_workspace = cluster.and_then(|c| {
+            let (parent, _) = c.name.split_once("/clusters/")?;
+            self.workspaces.get(parent)
+        });
+        let cluster_volumes = cluster_mounts
+            .zip(cluster_workspace)
+            .map(|(mounts, owner)| self.volumes_or_gaps(owner, mounts, resolve::CLUSTER_MOUNTS))
+            .unwrap_or_default();
+        let job_volumes = spec
+            .mount_volumes
+            .as_ref()
+            .map(|mounts| self.volumes_or_gaps(workspace, mounts, "mountVolumes"))
+            .unwrap_or_default();
+        Some(Assignment {
+            job: job.name.clone(),
+            uid: job.uid.clone(),
+            attempt: attempt.number,
+            epoch: epoch_of(attempt, mine),
+            phase: phase_for(attempt, mine).into(),
+            nodes: attempt.nodes.iter().map(without_status).collect(),
+            node_index: u32::try_from(position).ok()?,
+            path_segment: job.job_output_directory_path_segment.clone(),
+            cluster_volumes,
+            job_volumes,
+            run_as_root: self.runs_as_root(workspace, job),
+            rendezvous_port: port(attempt, attempt.nodes.first()),
+            cluster: cluster_of(job).to_owned(),
+            // The session knows the usual time, which is a setting of the leader.
+            stop_grace_ms: 0,
+            task_user: cluster.map_or_else(String::new, |c| node_class::user_of(c).to_owned()),
+            image: resolve::image(workspace, &spec).unwrap_or_default(),
+            interconnect: cluster.and_then(|c| c.interconnect.clone()),
+            endpoints: self.endpoints(attempt),
+            master_ended: attempt
+                .nodes
+                .first()
+                .is_some_and(|master| phase_of(master) == AttemptNodePhase::Exited),
+            spec: Some(spec),
+            shortcoming: String::new(),
+            user: job.user.clone(),
+            signals: attempt.signals.clone(),
+        })
+    }
+
+    /// Where the nodes of an attempt reach each other. One node needs nobody.
+    fn endpoints(&self, attempt: &Attempt) -> Vec<Endpoint> {
+        if attempt.nodes.len() < 2 {
+            return Vec::new();
+        }
+        let endpoint = |node: &AttemptNode| Endpoint {
+            agent_address: self
+                .nodes
+                .get(&node.node)
+                .map(|known| known.agent_address.clone())
+                .unwrap_or_default(),
+            port: port(attempt, Some(node)),
+        };
+        attempt.nodes.iter().map(endpoint).collect()
+    }
+
+    /// Bindings were complete when the job was created. Should one have gone since, the node gets a volume without a
+    /// source, and fails the attempt with the name of the mount instead of running without its data.
+    fn volumes_or_gaps(
+        &self,
+        workspace: &trainyard_proto::v1::Workspace,
+        mounts: &MountVolumes,
+        prefix: &str,
+    ) -> Vec<Volume> {
+        resolve::volumes(self, workspace, mounts, prefix).unwrap_or_else(|violations| {
+            violations
+                .into_iter()
+                .map(|v| Volume {
+                    relative_mount_path: v.field,
+                    source: None,
+                })
+                .collect()
+        })
+    }
+}
+
+/// The port that a node has found, once every node is past the barrier.
+fn port(attempt: &Attempt, node: Option<&AttemptNode>) -> u32 {
+    if attempt.phase() != AttemptPhase::Run {
+        return 0;
+    }
+    node.and_then(|n| n.status.as_ref())
+        .map_or(0, |s| s.rendezvous_port)
+}
+
+fn without_status(node: &AttemptNode) -> AttemptNode {
+    AttemptNode {
+        status: None,
+        ..node.clone()
+    }
+}

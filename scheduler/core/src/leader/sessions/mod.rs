@@ -1,0 +1,480 @@
+//! Sessions of agents as the leader keeps them in memory for one term: which one of a node counts, what is to be said
+//! in it next, and which of what was heard the log must learn.
+//!
+//! A heartbeat must never be acknowledged once the lease of its node has expired: the agent would count on a lease that the log is
+//! about to take away. So sessions and leases are one table, and an expired lease ends the session in the same step.
+//!
+//! Nor may a heartbeat be acknowledged by a leader that others have replaced and that does not know it yet, as while its disk hangs:
+//! the new leader counts every lease from its own begin. So leases are renewed only for a while after the leader last made sure that it
+//! leads ([`SessionTable::prove`]).
+//!
+//! An agent is welcomed only if it is certain that no other one answers for its node ([`SessionTable::admit`]); see
+//! [`crate::leader::identity`].
+//!
+//! Both directions carry whole views, so a session keeps no history: of several reports that wait the newest counts, and
+//! of several changes of the desired view one message goes out. Times are milliseconds of a clock that never goes back.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use trainyard_proto::store::v1::{LostNode, ReportAttempts};
+use trainyard_proto::v1::{
+    Assignment, HeartbeatAck, Hello, KeptResults, Observed, SchedulerMessage, scheduler_message,
+};
+use trainyard_shared::validate::stop_grace_ms;
+
+use crate::leader::identity::{self, Doubt, Twin};
+use crate::model::levels::Level;
+use crate::rules::lease::{LeaseTable, LeaseTimes, Silence};
+use crate::state::State;
+use crate::state::nodes::is_live;
+
+/// The session is not, or no longer, the one of its node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("another session of this node has begun, or its lease has run out: connect again")]
+pub struct Superseded;
+
+/// What came of a heartbeat.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Heard {
+    /// It renewed the lease and is to be acknowledged.
+    Renewed {
+        /// The node was silent before: placement should look at it again.
+        was_silent: bool,
+    },
+    /// Nothing: it is not certain that this member still leads. The agent looks for another one if that goes on.
+    Unproven,
+}
+
+/// The node's agent was heard a moment ago, so that its tasks may well run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("its agent was heard {} s ago", .0 / 1000)]
+pub struct StillHeard(pub u64);
+
+/// What this leader has noticed of a node and the log does not know.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Remark {
+    /// Its agent does not answer.
+    Silent(Silence),
+    /// Another host has its identity, and is refused.
+    Copied(Twin),
+}
+
+/// How long a refused host is spoken of after its last attempt, in milliseconds.
+const REFUSED_MS: u64 = 120_000;
+
+/// The sessions and leases of one term. `T` is the caller's handle of a session; it comes back when the session must end.
+#[derive(Debug)]
+pub struct SessionTable<T> {
+    times: LeaseTimes,
+    /// When this member led for certain.
+    proven_ms: Option<u64>,
+    leases: LeaseTable,
+    live: BTreeMap<String, Live<T>>,
+    /// Hosts that were refused, by the node whose identity they have, and when they last came.
+    refused: BTreeMap<String, (Twin, u64)>,
+}
+
+#[derive(Debug)]
+struct Live<T> {
+    epoch: u64,
+    /// Which start of the agent it is.
+    speaker: String,
+    /// When the lease was renewed.
+    heard_ms: u64,
+    /// When the agent said anything.
+    spoke_ms: u64,
+    /// Another agent that came for this node, and when it came first.
+    rival: Option<(String, u64)>,
+    handle: T,
+}
+
+impl<T> SessionTable<T> {
+    /// Begins a term at `now_ms`.
+    pub fn new(times: LeaseTimes, now_ms: u64) -> Self {
+        Self {
+            times,
+            proven_ms: None,
+            leases: LeaseTable::new(times, now_ms),
+            live: BTreeMap::new(),
+            refused: BTreeMap::new(),
+        }
+    }
+
+    /// See [`LeaseTable::honour`].
+    pub fn honour(&mut self, earlier_ms: u64) {
+        self.leases.honour(earlier_ms);
+    }
+
+    /// The leases of this term.
+    pub fn leases(&self) -> &LeaseTable {
+        &self.leases
+    }
+
+    /// Whether a majority has confirmed the leadership recently enough to renew leases.
+    pub fn is_proven(&self, now_ms: u64) -> bool {
+        let proven = |at: u64| now_ms < at.saturating_add(self.times.trust_ms());
+        self.proven_ms.is_some_and(proven)
+    }
+
+    /// A majority has confirmed the leadership in answer to a question that was asked at `asked_ms`.
+    pub fn prove(&mut self, asked_ms: u64) {
+        self.proven_ms = self.proven_ms.max(Some(asked_ms));
+    }
+
+    /// Milliseconds between two questions to the majority.
+    pub fn proof_interval_ms(&self) -> u64 {
+        (self.times.trust_ms() / 4).max(1)
+    }
+
+    /// Whether this agent may speak for its node. To be asked before [`SessionTable::hello_received`]: whoever is refused must change nothing.
+    pub fn admit(&mut self, state: &State, hello: &Hello, now_ms: u64) -> Result<(), Doubt> {
+        #[cfg(feature = "planted")]
+        if trainyard_planted::is_planted(trainyard_planted::Fault::BelieveCopies) {
+            return Ok(());
+        }
+        let name = format!("nodes/{}", hello.node);
+        let node = state.nodes.get(&name);
+        let verdict = match (self.rivalry(&name, identity::speaker(hello), now_ms), node) {
+            (OtherAgent::None, Some(node)) if !identity::is_believed(node, hello) => Err(
+                Doubt::Unproven(Twin::new(node, hello), self.leases.outlook(node, now_ms)),
+            ),
+            (OtherAgent::None, _) => Ok(()),
+            (OtherAgent::Alive, Some(node)) => Err(Doubt::Served(Twin::new(node, hello))),
+            (OtherAgent::Undecided | OtherAgent::Alive, _) => {
+                Err(Doubt::Undecided(2 * self.times.heartbeat_ms))
+            }
+        };
+        if let Err(Doubt::Served(twin) | Doubt::Unproven(twin, _)) = &verdict {
+            self.refused.insert(name, (twin.clone(), now_ms));
+        }
+        verdict
+    }
+
+    /// Whether another agent than `newcomer` answers for the node. It is not asked: it sends heartbeats anyway.
+    fn rivalry(&mut self, node: &str, newcomer: &str, now_ms: u64) -> OtherAgent {
+        let beat_ms = self.times.heartbeat_ms;
+        let Some(live) = self.live.get_mut(node) else {
+            return OtherAgent::None;
+        };
+        // An agent gives up a session in which it hears nothing for this long; so does the leader.
+        let quiet_ms = 3 * beat_ms + 500;
+        if live.speaker == newcomer || now_ms >= live.spoke_ms.saturating_add(quiet_ms) {
+            return OtherAgent::None;
+        }
+        let since_ms = match &live.rival {
+            Some((rival, since_ms)) if rival == newcomer => *since_ms,
+            _ => {
+                live.rival = Some((newcomer.to_owned(), now_ms));
+                now_ms
+            }
+        };
+        // What came at the same time as the newcomer may have been on its way when its sender died.
+        if live.spoke_ms > since_ms.saturating_add(beat_ms / 2) {
+            OtherAgent::Alive
+        } else {
+            OtherAgent::Undecided
+        }
+    }
+
+    /// An agent said Hello and is about to be registered. To be called before the log learns of it: from then on the node
+    /// counts as alive, and its lease must not expire before its session begins.
+    pub fn hello_received(&mut self, node: &str, now_ms: u64) {
+        self.leases.hello_received(node, now_ms);
+    }
+
+    /// Begins the session `epoch` of a node, whose agent is `speaker` ([`identity::speaker`]); gives the handle of the older one,
+    /// which must end.
+    pub fn open(
+        &mut self,
+        node: &str,
+        speaker: &str,
+        epoch: u64,
+        handle: T,
+        now_ms: u64,
+    ) -> Result<Option<T>, Superseded> {
+        if self.live.get(node).is_some_and(|live| live.epoch >= epoch) {
+            return Err(Superseded);
+        }
+        let live = Live {
+            epoch,
+            speaker: speaker.to_owned(),
+            heard_ms: now_ms,
+            spoke_ms: now_ms,
+            rival: None,
+            handle,
+        };
+        self.leases.renew(node, epoch, now_ms);
+        // It may be the one that was refused before. If not, that one comes again.
+        self.refused.remove(node);
+        let older = self.live.insert(node.to_owned(), live);
+        Ok(older.map(|older| older.handle))
+    }
+
+    /// A heartbeat: renews the lease, if this member leads for certain.
+    pub fn renew(&mut self, node: &str, epoch: u64, now_ms: u64) -> Result<Heard, Superseded> {
+        let is_proven = self.is_proven(now_ms);
+        let live = self
+            .live
+            .get_mut(node)
+            .filter(|live| live.epoch == epoch)
+            .ok_or(Superseded)?;
+        live.spoke_ms = now_ms;
+        if !is_proven {
+            return Ok(Heard::Unproven);
+        }
+        let was_silent = now_ms.saturating_sub(live.heard_ms) >= self.times.silent_ms();
+        live.heard_ms = now_ms;
+        self.leases.renew(node, epoch, now_ms);
+        Ok(Heard::Renewed { was_silent })
+    }
+
+    /// The session has ended. Without effect if a newer one has begun.
+    pub fn close(&mut self, node: &str, epoch: u64) {
+        if self.live.get(node).is_some_and(|live| live.epoch == epoch) {
+            self.live.remove(node);
+        }
+        self.leases.forget(node, epoch);
+    }
+
+    /// How many nodes have a session.
+    pub fn count(&self) -> usize {
+        self.live.len()
+    }
+
+    /// Whether the node has a session of this term.
+    pub fn is_connected(&self, node: &str) -> bool {
+        self.live.contains_key(node)
+    }
+
+    /// Nodes whose tasks are dead by now, and the handles of their sessions, which must end: no heartbeat of theirs is
+    /// acknowledged any more.
+    pub fn expire_leases(&mut self, state: &State, now_ms: u64) -> (Vec<LostNode>, Vec<T>) {
+        let lost = self.leases.lost(state, now_ms);
+        let mut ended = Vec::new();
+        #[cfg(feature = "planted")]
+        if trainyard_planted::is_planted(trainyard_planted::Fault::AcknowledgeCondemned) {
+            return (lost, ended);
+        }
+        for node in &lost {
+            let is_older = |live: &Live<T>| live.epoch <= node.session_epoch;
+            if self.live.get(&node.node).is_some_and(is_older)
+                && let Some(live) = self.live.remove(&node.node)
+            {
+                ended.push(live.handle);
+            }
+        }
+        (lost, ended)
+    }
+
+    /// Somebody knows that the tasks of a node are dead: its lease does not matter any more. Gives what the log must learn, if it
+    /// does not know it yet, and the handle of a session that must end.
+    pub fn write_off(
+        &mut self,
+        state: &State,
+        node: &str,
+        now_ms: u64,
+    ) -> Result<(Option<LostNode>, Option<T>), StillHeard> {
+        let Some(node) = state.nodes.get(node).filter(|node| is_live(node)) else {
+            return Ok((None, None));
+        };
+        // A heartbeat counts here even if it renewed no lease.
+        let spoke = self.live.get(&node.name).map(|live| live.spoke_ms);
+        let silence = self.leases.outlook(node, now_ms);
+        let for_ms = spoke.map_or(silence.for_ms, |at| {
+            silence.for_ms.min(now_ms.saturating_sub(at))
+        });
+        if for_ms < self.times.silent_ms() {
+            return Err(StillHeard(for_ms));
+        }
+        let lost = LostNode {
+            node: node.name.clone(),
+            session_epoch: node.session_epoch,
+        };
+        let session = self.live.remove(&node.name);
+        Ok((Some(lost), session.map(|live| live.handle)))
+    }
+
+    /// What is to be said of a node beyond what the log knows.
+    pub fn remark(&self, state: &State, node: &str, now_ms: u64) -> Option<Remark> {
+        if let Some(silence) = self.leases.silence(state, node, now_ms) {
+            return Some(Remark::Silent(silence));
+        }
+        let is_taken = state.nodes.get(node).is_some_and(is_live);
+        let (twin, at_ms) = self.refused.get(node).filter(|_| is_taken)?;
+        let lately = now_ms < at_ms.saturating_add(REFUSED_MS);
+        lately.then(|| Remark::Copied(twin.clone()))
+    }
+
+    /// Nodes that get no new work.
+    pub fn unresponsive(&self, state: &State, now_ms: u64) -> BTreeSet<String> {
+        self.leases.unresponsive(state, now_ms)
+    }
+
+    /// When [`SessionTable::expire_leases`] may next find something; `None` without nodes.
+    pub fn next_check(&self, state: &State, now_ms: u64) -> Option<u64> {
+        self.leases.next_check(state, now_ms)
+    }
+}
+
+/// Whether another agent answers for a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum OtherAgent {
+    None,
+    Alive,
+    Undecided,
+}
+
+/// One session, without its connection.
+#[derive(Debug)]
+pub struct Session {
+    node: String,
+    epoch: u64,
+    /// Sequence of the newest view after Hello.
+    sequence: u64,
+    /// Heartbeat to acknowledge; a newer one acknowledges the older ones too.
+    ack: Option<u64>,
+    /// Whether the desired view changed since it was last sent.
+    push: bool,
+    /// The newest view that was not compared with the state yet.
+    observed: Option<Observed>,
+    /// UUIDs of the deleted jobs whose working directories the node keeps.
+    deleted_jobs: Vec<String>,
+}
+
+impl Session {
+    /// A session that was just accepted: the desired view is due.
+    pub fn new(node: &str, epoch: u64) -> Self {
+        Self {
+            node: node.to_owned(),
+            epoch,
+            sequence: 0,
+            ack: None,
+            push: true,
+            observed: None,
+            deleted_jobs: Vec::new(),
+        }
+    }
+
+    /// Resource name of the node.
+    pub fn node(&self) -> &str {
+        &self.node
+    }
+
+    /// Epoch of the session: the index of the log that registered the node for it.
+    pub fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    /// The lease was renewed by this heartbeat.
+    pub fn renewed(&mut self, sequence: u64) {
+        self.ack = Some(sequence);
+    }
+
+    /// The agent said what it has.
+    pub fn observed(&mut self, observed: Observed) {
+        // Messages of a session come in order; this guards against an agent that sends an old view again.
+        if observed.sequence >= self.sequence {
+            self.sequence = observed.sequence;
+            self.observed = Some(observed);
+        }
+    }
+
+    /// What the node shall hold has changed.
+    pub fn desired_changed(&mut self) {
+        self.push = true;
+    }
+
+    /// Whether there is something to say.
+    pub fn has_message(&self) -> bool {
+        self.push || self.ack.is_some()
+    }
+
+    /// The acknowledgement that is due. It goes out first, since a lease hangs on it, and without a look at the state, which may be
+    /// busy with a long command.
+    pub fn next_ack(&mut self) -> Option<SchedulerMessage> {
+        let sequence = self.ack.take()?;
+        let kind = scheduler_message::Kind::HeartbeatAck(HeartbeatAck {
+            sequence,
+            time: None,
+        });
+        Some(SchedulerMessage { kind: Some(kind) })
+    }
+
+    /// What goes out next. `usual_grace_ms` goes into each assignment whose job names no time of its own.
+    pub fn next_message(&mut self, state: &State, usual_grace_ms: u64) -> SchedulerMessage {
+        if let Some(ack) = self.next_ack() {
+            return ack;
+        }
+        self.push = false;
+        let mut desired = state.desired(&self.node);
+        desired.deleted_jobs.clone_from(&self.deleted_jobs);
+        for assignment in &mut desired.assignments {
+            assignment.stop_grace_ms = own_grace_ms(assignment).unwrap_or(usual_grace_ms);
+        }
+        let kind = scheduler_message::Kind::Desired(desired);
+        SchedulerMessage { kind: Some(kind) }
+    }
+
+    /// Whether there is a view that the state has not been compared with.
+    pub fn has_view(&self) -> bool {
+        self.observed.is_some()
+    }
+
+    /// The newest view, if the state does not know it yet. To be asked only when no report is on its way: the state lacks
+    /// what that one will say.
+    pub fn next_report(&mut self, state: &State) -> Option<ReportAttempts> {
+        let mut observed = self.observed.take()?;
+        leave_out_news(&mut observed, state.feature_level());
+        self.note_deleted_jobs(state, &observed.kept);
+        state
+            .report_differs(&self.node, self.epoch, &observed)
+            .then(|| ReportAttempts {
+                node: self.node.clone(),
+                session_epoch: self.epoch,
+                attempts: observed.attempts,
+                setup: observed.setup,
+                exports: observed.exports,
+                conditions: observed.conditions,
+                dismissed: observed.dismissed,
+                shut_down: observed.shut_down,
+            })
+    }
+
+    fn note_deleted_jobs(&mut self, state: &State, kept: &[KeptResults]) {
+        let deleted = kept.iter().filter(|kept| {
+            let job = state.jobs.lean(&kept.job);
+            job.is_none_or(|job| job.uid != kept.uid)
+        });
+        let deleted: Vec<String> = deleted.map(|kept| kept.uid.clone()).collect();
+        self.push |= !deleted.is_empty() && deleted != self.deleted_jobs;
+        self.deleted_jobs = deleted;
+    }
+}
+
+/// Takes out of a view what members of older releases would not keep. To be done to each view before the log learns of it.
+pub fn leave_out_news(observed: &mut Observed, group: Level) {
+    observed.shut_down &= group >= Level::SHUTDOWN;
+    let statuses = observed.attempts.iter_mut();
+    for status in statuses.filter_map(|attempt| attempt.status.as_mut()) {
+        if group < Level::NODE_CLOCKS {
+            (status.run_time, status.time_limit_reached) = (None, None);
+        }
+        if group < Level::BULK_CHANGES {
+            status.time_limit_seconds = None;
+        }
+        if group < Level::PRINTED_METRICS {
+            status.metrics.clear();
+        }
+        if group < Level::PEAK_MEMORY {
+            status.peak_memory_bytes = 0;
+        }
+    }
+}
+
+fn own_grace_ms(assignment: &Assignment) -> Option<u64> {
+    let constraints = assignment.spec.as_ref()?.constraints.as_ref()?;
+    stop_grace_ms(constraints.stop_grace_time.as_ref()?)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,565 @@
+//! The life of one attempt, as a pure machine: what its nodes reported ⇒ what they are told next.
+//!
+//! ```text
+//! PREPARE ──all PREPARED──► RUN ──all EXITED(0)──► STOP(succeeded) ──all CLEANED or LOST──► ENDED
+//!    │                       │
+//!    └──── any FAILED, non-zero exit, LOST, or a request to terminate ────► STOP(why)
+//! ```
+//!
+//! An attempt that goes on without some of its nodes (`min_nodes`, torchrun's elastic range) does without lost ones as long as the first
+//! and enough others are left, and may begin with places that no node has taken yet; placement fills them all.
+//!
+//! The outcome is decided when the attempt enters STOP. Until the attempt has ended it changes in two cases only: a
+//! failure turns out to be the loss of a node, and a request to terminate overrides a failure, a loss, a preemption or
+//! the end by wall clock (so that the job is not queued again). The record of an attempt belongs
+//! to the scheduler; a node's `status` belongs to that node's agent, and only LOST is written by the scheduler.
+
+use prost_types::Timestamp;
+use trainyard_proto::store::v1::{NodeRelease, Preemption, ReleaseCause, TerminateCause};
+use trainyard_proto::v1::{
+    Attempt, AttemptNode, AttemptNodePhase, AttemptNodeStatus, AttemptOutcome, AttemptPhase,
+    BatchAiError,
+};
+use trainyard_shared::job::accessors::detail;
+
+use crate::model::job::workspace_of;
+use crate::model::levels::Level;
+use crate::model::{time, wording};
+
+/// Code of the error of a node that was lost; agents report it as well.
+const NODE_LOST: &str = "NodeLost";
+/// Code of the error of a job that ran too long.
+pub(crate) const WALL_CLOCK: &str = "JobWallClockTimeExceeded";
+/// Code of an attempt that a user requeued.
+const REQUEUED: &str = "JobRequeued";
+/// Code of a task that ended with another status than 0.
+pub(crate) const JOB_FAILED: &str = "JobFailed";
+/// Code of tasks that were killed because they did not end in time when they were asked to.
+const TASKS_KILLED: &str = "TasksKilled";
+/// Nodes of an attempt whose killed tasks are named with the job.
+const KILLED_MAX: usize = 4;
+/// Exit status of the tasks of a lost node that the attempt does without: that of SIGKILL.
+const DONE_WITHOUT: i32 = 137;
+/// Attempts kept of a job: the first, and the last of the others.
+const KEPT_ATTEMPTS: usize = 32;
+/// The leader's time stamp of an end is kept if the nodes' measurement is this close to it: messages and cleanup take a moment.
+const REPORT_MS: u64 = 1_000;
+/// A reported run time of more than twenty years is ignored.
+const LONGEST_RUN_MS: u64 = 20 * 365 * 86_400_000;
+
+/// Phase that the node reported last.
+pub(crate) fn phase_of(node: &AttemptNode) -> AttemptNodePhase {
+    node.status
+        .as_ref()
+        .map_or(AttemptNodePhase::Unspecified, |s| s.phase())
+}
+
+/// Takes over what a node's agent reported. Returns whether anything changed. A node that is CLEANED or LOST has
+/// nothing more to say.
+pub(crate) fn merge_status(node: &mut AttemptNode, reported: &AttemptNodeStatus) -> bool {
+    if matches!(
+        phase_of(node),
+        AttemptNodePhase::Cleaned | AttemptNodePhase::Lost
+    ) {
+        return false;
+    }
+    if reported.phase() == AttemptNodePhase::Lost {
+        return false;
+    }
+    if node.status.as_ref() == Some(reported) {
+        return false;
+    }
+    node.status = Some(reported.clone());
+    true
+}
+
+/// Writes a node off: its tasks are dead by the lease or by a reboot.
+pub(crate) fn mark_lost(node: &mut AttemptNode) {
+    let mut status = node.status.take().unwrap_or_default();
+    status.set_phase(AttemptNodePhase::Lost);
+    node.status = Some(status);
+}
+
+/// Moves the attempt on as far as its nodes' reports allow.
+pub(crate) fn advance(attempt: &mut Attempt, now: &Timestamp) {
+    match attempt.phase() {
+        AttemptPhase::Prepare | AttemptPhase::Run => {
+            let goes_on = goes_on(attempt);
+            if goes_on {
+                write_off_lost(attempt);
+            }
+            let elastic = attempt.min_nodes > 0;
+            if let Some(node) = attempt
+                .nodes
+                .iter()
+                .find(|n| phase_of(n) == AttemptNodePhase::Lost && !(elastic && has_exit_code(n)))
+            {
+                let error = node_lost(&node.node);
+                stop(attempt, AttemptOutcome::NodeLost, None, vec![error]);
+            } else if let Some((exit_code, errors)) = first_failure(attempt, goes_on) {
+                stop(attempt, AttemptOutcome::Failed, exit_code, errors);
+                blame_lost_node(attempt);
+            } else if attempt.phase() == AttemptPhase::Prepare {
+                let ready = |n| is_vacant(n) || is_past_barrier(phase_of(n));
+                if attempt.nodes.iter().all(ready) {
+                    attempt.set_phase(AttemptPhase::Run);
+                }
+            } else if attempt.nodes.iter().all(|n| {
+                matches!(
+                    phase_of(n),
+                    AttemptNodePhase::Exited | AttemptNodePhase::Lost
+                )
+            }) {
+                stop(attempt, AttemptOutcome::Succeeded, Some(0), Vec::new());
+            }
+        }
+        AttemptPhase::Stop => blame_lost_node(attempt),
+        AttemptPhase::Unspecified | AttemptPhase::Ended => {}
+    }
+    let done = attempt.nodes.iter().all(|n| {
+        matches!(
+            phase_of(n),
+            AttemptNodePhase::Cleaned | AttemptNodePhase::Lost
+        )
+    });
+    if attempt.phase() == AttemptPhase::Stop && done {
+        attempt.set_phase(AttemptPhase::Ended);
+        let measured = measured_end(attempt).filter(|end| !time::are_near(end, now, REPORT_MS));
+        attempt.end_time = Some(measured.unwrap_or(*now));
+        attempt.release_time = measured.and(Some(*now));
+    }
+}
+
+/// The start plus the longest run time of any node. Unlike the leader's clock at the last report, it includes neither an outage nor the
+/// difference between the clocks of two leaders. `None` if a node was lost or did not measure.
+fn measured_end(attempt: &Attempt) -> Option<Timestamp> {
+    let mut longest_ms = 0;
+    for node in attempt.nodes.iter().filter(|node| !is_vacant(node)) {
+        let status = node.status.as_ref();
+        let cleaned = status.filter(|status| status.phase() == AttemptNodePhase::Cleaned)?;
+        let run_time = std::time::Duration::try_from(cleaned.run_time?).ok()?;
+        longest_ms = longest_ms.max(run_time.as_millis());
+    }
+    let longest_ms = u64::try_from(longest_ms)
+        .ok()
+        .filter(|ms| *ms <= LONGEST_RUN_MS)?;
+    Some(time::after_ms(&attempt.start_time?, longest_ms))
+}
+
+/// A place of an attempt that no node has taken yet.
+pub(crate) fn vacancy() -> AttemptNode {
+    let mut vacancy = AttemptNode::default();
+    mark_lost(&mut vacancy);
+    vacancy.status.get_or_insert_default().exit_code = Some(DONE_WITHOUT);
+    vacancy
+}
+
+/// Epoch of a node's part: one that comes back after it was lost begins anew.
+pub(crate) fn epoch_of(attempt: &Attempt, node: &AttemptNode) -> u64 {
+    match node.epoch {
+        0 => attempt.epoch,
+        epoch => epoch,
+    }
+}
+
+/// Whether no node has taken this place yet.
+pub(crate) fn is_vacant(place: &AttemptNode) -> bool {
+    place.node.is_empty()
+}
+
+/// Whether an elastic attempt can do without the nodes that it has lost.
+fn goes_on(attempt: &Attempt) -> bool {
+    let left = attempt.nodes.iter().filter(|node| !is_gone(node)).count();
+    attempt.min_nodes > 0
+        && attempt.phase() == AttemptPhase::Run
+        && attempt.nodes.first().is_some_and(|master| !is_gone(master))
+        && u32::try_from(left).is_ok_and(|left| left >= attempt.min_nodes)
+}
+
+/// Whether the node was written off, or says itself that its tasks ended because it was cut off or started again.
+fn is_gone(node: &AttemptNode) -> bool {
+    match phase_of(node) {
+        AttemptNodePhase::Lost => true,
+        AttemptNodePhase::Failed | AttemptNodePhase::Cleaned => says_lost(node),
+        _ => false,
+    }
+}
+
+fn says_lost(node: &AttemptNode) -> bool {
+    let status = node.status.as_ref();
+    status
+        .and_then(|status| status.errors.first())
+        .is_some_and(|error| error.code == NODE_LOST)
+}
+
+/// What the node is told to do. One that an attempt goes on without cleans up at once, so that another can take its place.
+pub(crate) fn phase_for(attempt: &Attempt, node: &AttemptNode) -> AttemptPhase {
+    match attempt.phase() {
+        AttemptPhase::Unspecified => AttemptPhase::Prepare,
+        AttemptPhase::Run if is_gone(node) && goes_on(attempt) => AttemptPhase::Stop,
+        phase => phase,
+    }
+}
+
+/// Marks the lost nodes that an elastic attempt goes on without, so that they are blamed for nothing later.
+fn write_off_lost(attempt: &mut Attempt) {
+    for node in &mut attempt.nodes {
+        let over = matches!(
+            phase_of(node),
+            AttemptNodePhase::Lost | AttemptNodePhase::Cleaned
+        );
+        if over && is_gone(node) {
+            mark_lost(node);
+            let status = node.status.get_or_insert_default();
+            status.exit_code.get_or_insert(DONE_WITHOUT);
+            status.errors.clear();
+        }
+    }
+}
+
+/// How many nodes an elastic attempt lacks.
+pub(crate) fn missing_nodes(attempt: &Attempt) -> u32 {
+    let elastic = attempt.min_nodes > 0;
+    let live = matches!(attempt.phase(), AttemptPhase::Prepare | AttemptPhase::Run);
+    if !elastic || !live {
+        return 0;
+    }
+    let lost = |node: &&AttemptNode| phase_of(node) == AttemptNodePhase::Lost;
+    u32::try_from(attempt.nodes.iter().filter(lost).count()).unwrap_or(u32::MAX)
+}
+
+fn has_exit_code(node: &AttemptNode) -> bool {
+    node.status.as_ref().is_some_and(|s| s.exit_code.is_some())
+}
+
+/// The places that nodes can still take: the attempt runs on without those that were there, and no other node is done yet.
+pub(crate) fn replaceable(attempt: &Attempt) -> impl Iterator<Item = &AttemptNode> {
+    let running = attempt.min_nodes > 0 && attempt.phase() == AttemptPhase::Run;
+    let done = |node: &AttemptNode| phase_of(node) == AttemptNodePhase::Exited;
+    let open = running && !attempt.nodes.iter().any(done);
+    let nodes = attempt.nodes.iter();
+    nodes.filter(move |node| open && phase_of(node) == AttemptNodePhase::Lost)
+}
+
+/// Whether a node may take this place: it has no other one, but may come back to its own.
+pub(crate) fn may_take(attempt: &Attempt, place: &str, node: &str) -> bool {
+    node == place || attempt.nodes.iter().all(|other| other.node != node)
+}
+
+/// The tasks of a gang fail within moments when one of their nodes dies, long before its lease is over. So a failure
+/// turns out to be the loss of a node when, before the attempt has ended, a node is lost that had not ended by itself.
+fn blame_lost_node(attempt: &mut Attempt) {
+    if attempt.outcome() != AttemptOutcome::Failed {
+        return;
+    }
+    let Some(node) = attempt.nodes.iter().find(|n| is_taken_away(n)) else {
+        return;
+    };
+    let mut errors = vec![node_lost(&node.node)];
+    errors.append(&mut attempt.errors);
+    errors.dedup_by(|a, b| a.code == b.code && a.details == b.details);
+    stop(attempt, AttemptOutcome::NodeLost, None, errors);
+}
+
+/// Whether the node was lost before its part ended, by the lease or by its agent's own word (a reboot, or a lease that
+/// ran out and was renewed in time).
+fn is_taken_away(node: &AttemptNode) -> bool {
+    let Some(status) = node.status.as_ref() else {
+        return false;
+    };
+    says_lost(node)
+        || (status.phase() == AttemptNodePhase::Lost
+            && status.exit_code.is_none()
+            && status.errors.is_empty())
+}
+
+/// Ends the attempt on request. Without effect once it succeeded; one that failed or ran too long, but whose nodes have
+/// not all ended yet, counts as terminated, so that it can never be queued again.
+pub(crate) fn terminate(
+    attempt: &mut Attempt,
+    cause: TerminateCause,
+    error: BatchAiError,
+    now: &Timestamp,
+) -> bool {
+    let undecided = match attempt.outcome() {
+        AttemptOutcome::Unspecified
+        | AttemptOutcome::NodeLost
+        | AttemptOutcome::Preempted
+        | AttemptOutcome::Failed => true,
+        AttemptOutcome::Terminated => ran_too_long(attempt) && cause != TerminateCause::WallClock,
+        AttemptOutcome::Succeeded => false,
+    };
+    if !undecided || attempt.phase() == AttemptPhase::Ended {
+        return false;
+    }
+    let mut errors = vec![error];
+    errors.append(&mut attempt.errors);
+    stop(attempt, AttemptOutcome::Terminated, None, errors);
+    advance(attempt, now);
+    true
+}
+
+/// The error of a job that was ended on request.
+pub(crate) fn terminated(cause: TerminateCause) -> BatchAiError {
+    let (code, message) = match cause {
+        TerminateCause::Unspecified | TerminateCause::Requested => {
+            ("JobTerminated", "The job was terminated on request.")
+        }
+        TerminateCause::WallClock => (
+            WALL_CLOCK,
+            "The job ran longer than constraints.maxWallClockTime and was ended; raise the limit to let it run on.",
+        ),
+        TerminateCause::ClusterDeleted => (
+            "ClusterDeleted",
+            "The job's cluster was deleted, so the job was ended; create it again on another cluster.",
+        ),
+        TerminateCause::ClusterShrunk => (
+            "ClusterShrunk",
+            "The job's cluster shrank with nodeDeallocationOption terminate, so the job was ended; create it again, or \
+             shrink with requeue or waitforjobcompletion.",
+        ),
+        TerminateCause::Dependency => (
+            "DependencyFailed",
+            "A job that this one depends on did not succeed, so it was never started.",
+        ),
+    };
+    BatchAiError {
+        code: code.to_owned(),
+        message: message.to_owned(),
+        details: Vec::new(),
+    }
+}
+
+/// The error of a job that was never started because `dependency` did not succeed.
+pub(crate) fn dependency_failed(dependency: &str) -> BatchAiError {
+    BatchAiError {
+        message: format!(
+            "{dependency} did not succeed, so this job, which depends on it, was never started; see what became of that \
+             job, or depend on its `end`."
+        ),
+        details: vec![detail("job", dependency)],
+        ..terminated(TerminateCause::Dependency)
+    }
+}
+
+/// Takes the attempt's nodes away because one of them leaves its cluster: the job is queued again. Without effect once the
+/// attempt is being ended for another cause.
+pub(crate) fn preempt(attempt: &mut Attempt, release: &NodeRelease, now: &Timestamp) -> bool {
+    if !matches!(attempt.phase(), AttemptPhase::Prepare | AttemptPhase::Run) {
+        return false;
+    }
+    let node = release.node.as_str();
+    let mut details = vec![detail("node", node)];
+    let (code, why) = match release.cause() {
+        ReleaseCause::Preemption => (
+            "ClusterPreempted",
+            "was taken from its low-priority cluster for a dedicated one".to_owned(),
+        ),
+        ReleaseCause::Reclaimed => {
+            let to = release.to.as_str();
+            details.push(detail("job", to));
+            let why = format!(
+                "was borrowed and went back to {} for {to}",
+                workspace_of(to)
+            );
+            ("NodeReclaimed", why)
+        }
+        ReleaseCause::Unspecified
+        | ReleaseCause::Shrink
+        | ReleaseCause::Deletion
+        | ReleaseCause::Pooled => ("NodeRemoved", "left its cluster".to_owned()),
+    };
+    let error = BatchAiError {
+        code: code.to_owned(),
+        message: format!("{node} {why} while the job ran; the job is queued again."),
+        details,
+    };
+    stop(attempt, AttemptOutcome::Preempted, None, vec![error]);
+    advance(attempt, now);
+    true
+}
+
+/// Ends the attempt in favour of another job, whose priority is higher, or of a reservation: its own is queued again. Without effect once it
+/// is being ended.
+pub(crate) fn preempt_for(
+    attempt: &mut Attempt,
+    preemption: &Preemption,
+    level: Level,
+    now: &Timestamp,
+) -> bool {
+    if !matches!(attempt.phase(), AttemptPhase::Prepare | AttemptPhase::Run) {
+        return false;
+    }
+    let (code, message, detail) = match preemption.node.as_str() {
+        "" if preemption.for_guarantee => {
+            let to = crate::model::job::workspace_of(&preemption.to);
+            let message = format!(
+                "It was preempted because it used GPUs that are guaranteed to {to}; the job is queued again."
+            );
+            ("JobPreempted", message, detail("workspace", to))
+        }
+        "" => {
+            let to = preemption.to.as_str();
+            let message = format!(
+                "The job was preempted by {to}, whose priority is higher; the job is queued again."
+            );
+            ("JobPreempted", message, detail("job", to))
+        }
+        node => {
+            let message = format!(
+                "{node} is reserved for others, and the deadline is over; the job is queued again."
+            );
+            ("NodeReserved", message, detail("node", node))
+        }
+    };
+    let error = BatchAiError {
+        code: code.to_owned(),
+        message: wording::stored(message, level),
+        details: vec![detail],
+    };
+    stop(attempt, AttemptOutcome::Preempted, None, vec![error]);
+    advance(attempt, now);
+    true
+}
+
+/// Stops a running attempt at the request of `user`, so that its job is queued again.
+pub(crate) fn requeue(attempt: &mut Attempt, user: &str, now: &Timestamp) {
+    let error = BatchAiError {
+        code: REQUEUED.to_owned(),
+        message: "The attempt was stopped on request; the job is queued again.".to_owned(),
+        details: Vec::from_iter((!user.is_empty()).then(|| detail("user", user))),
+    };
+    stop(attempt, AttemptOutcome::Preempted, None, vec![error]);
+    advance(attempt, now);
+}
+
+/// Whether a user requeued the attempt. Its outcome is that of a preemption, but no other job took its nodes.
+pub(crate) fn was_requeued(attempt: &Attempt) -> bool {
+    attempt
+        .errors
+        .first()
+        .is_some_and(|error| error.code == REQUEUED)
+}
+
+/// The failure that counts once all nodes have spoken: one of them may have failed first and said so last.
+pub(crate) fn blame_first(attempt: &mut Attempt) {
+    let is_failure = |error: &BatchAiError| error.code == JOB_FAILED;
+    if attempt.outcome() != AttemptOutcome::Failed
+        || !attempt.errors.first().is_some_and(is_failure)
+    {
+        return;
+    }
+    let failures = attempt.nodes.iter().filter_map(|node| {
+        let status = node.status.as_ref()?;
+        let time = status.failure_time.as_ref()?;
+        let first = status.errors.first().filter(|error| is_failure(error))?;
+        Some(((time.seconds, time.nanos), status.exit_code, first.clone()))
+    });
+    if let Some((_, exit_code, error)) = failures.min_by_key(|(time, _, _)| *time)
+        && attempt.errors.first() != Some(&error)
+    {
+        attempt.exit_code = exit_code;
+        attempt.errors = vec![error];
+    }
+}
+
+/// What the nodes say of tasks that did not end in time.
+pub(crate) fn killed(attempt: &Attempt) -> impl Iterator<Item = &BatchAiError> {
+    let statuses = attempt.nodes.iter().filter_map(|node| node.status.as_ref());
+    let errors = statuses.flat_map(|status| &status.errors);
+    let killed =
+        errors.filter(|error| error.code == TASKS_KILLED && !attempt.errors.contains(error));
+    killed.take(KILLED_MAX)
+}
+
+/// Whether the attempt is being ended, or was, because it ran too long.
+pub(crate) fn ran_too_long(attempt: &Attempt) -> bool {
+    attempt.outcome() == AttemptOutcome::Terminated
+        && attempt.errors.first().is_some_and(|e| e.code == WALL_CLOCK)
+}
+
+/// Bounds a job's history: the first attempt says how it began, the last ones how it goes.
+pub(crate) fn keep_history(attempts: &mut Vec<Attempt>) {
+    while attempts.len() > KEPT_ATTEMPTS {
+        attempts.remove(1);
+    }
+}
+
+fn stop(
+    attempt: &mut Attempt,
+    outcome: AttemptOutcome,
+    exit_code: Option<i32>,
+    errors: Vec<BatchAiError>,
+) {
+    attempt.set_phase(AttemptPhase::Stop);
+    attempt.set_outcome(outcome);
+    attempt.exit_code = exit_code;
+    attempt.errors = errors;
+}
+
+fn is_past_barrier(phase: AttemptNodePhase) -> bool {
+    matches!(
+        phase,
+        AttemptNodePhase::Prepared | AttemptNodePhase::Running | AttemptNodePhase::Exited
+    )
+}
+
+/// The failure that happened first by the nodes' clocks, if any: exit code and errors. An attempt that `goes_on` blames no lost node.
+fn first_failure(attempt: &Attempt, goes_on: bool) -> Option<(Option<i32>, Vec<BatchAiError>)> {
+    attempt
+        .nodes
+        .iter()
+        .enumerate()
+        .filter(|(_, node)| !(goes_on && is_gone(node)))
+        .filter_map(|(position, node)| {
+            let status = node.status.as_ref()?;
+            let failed = match status.phase() {
+                AttemptNodePhase::Failed => true,
+                AttemptNodePhase::Exited => status.exit_code.unwrap_or(0) != 0,
+                // An agent that cleaned up without being told to has given the attempt up.
+                AttemptNodePhase::Cleaned => true,
+                AttemptNodePhase::Unspecified
+                | AttemptNodePhase::Preparing
+                | AttemptNodePhase::Prepared
+                | AttemptNodePhase::Running
+                | AttemptNodePhase::Lost => false,
+            };
+            let at = status
+                .failure_time
+                .as_ref()
+                .map_or((i64::MAX, 0), |t| (t.seconds, t.nanos));
+            failed.then_some((at, position, node, status))
+        })
+        .min_by_key(|(at, position, _, _)| (*at, *position))
+        .map(|(_, _, node, status)| {
+            let mut errors = status.errors.clone();
+            if errors.is_empty() {
+                errors.push(job_failed(&node.node, status.exit_code));
+            }
+            (status.exit_code, errors)
+        })
+}
+
+fn job_failed(node: &str, exit_code: Option<i32>) -> BatchAiError {
+    let message = match exit_code {
+        Some(code) => {
+            format!("The job exited with status {code} on {node}; its stderr files say more.")
+        }
+        None => {
+            format!("The job ended on {node} without an exit status; its execution log says more.")
+        }
+    };
+    BatchAiError {
+        code: JOB_FAILED.to_owned(),
+        message,
+        details: vec![detail("node", node)],
+    }
+}
+
+fn node_lost(node: &str) -> BatchAiError {
+    BatchAiError {
+        code: NODE_LOST.to_owned(),
+        message: format!("{node} was lost while the job ran; the job is queued again."),
+        details: vec![detail("node", node)],
+    }
+}

@@ -1,0 +1,342 @@
+//! What a node has left. Used by placement to look, and by apply to verify: the one definition of "fits".
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use trainyard_proto::store::v1::StartNode;
+use trainyard_proto::v1::{Attempt, AttemptNode, AttemptNodePhase, JobSpec, Node, NodeState};
+
+use crate::model::gpu_choice;
+use crate::model::job::node_is_involved;
+use crate::model::run_time::Run;
+
+/// What one attempt holds of one node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Holding {
+    /// Number of the attempt.
+    pub(crate) attempt: u32,
+    /// Indexes of GPUs.
+    pub(crate) gpus: Vec<u32>,
+    /// As the job asked for it.
+    pub(crate) part: Part,
+    /// Until when.
+    pub(crate) run: Run,
+}
+
+impl Holding {
+    /// What `attempt` of a job holds of this node; `None` once the node is done with it.
+    pub(crate) fn of(
+        spec: &JobSpec,
+        attempt: &Attempt,
+        node: &AttemptNode,
+        run: &Run,
+    ) -> Option<Self> {
+        let phase = node
+            .status
+            .as_ref()
+            .map_or(AttemptNodePhase::Unspecified, |s| s.phase());
+        let part = Part::of(spec);
+        node_is_involved(attempt, phase).then(|| Self {
+            attempt: attempt.number,
+            gpus: node.gpus.clone(),
+            part: Part {
+                whole_node: node.whole_node,
+                gpus: u32::try_from(node.gpus.len()).unwrap_or(u32::MAX),
+                ..part
+            },
+            run: run.clone(),
+        })
+    }
+}
+
+/// What is left of a node under its holdings.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Free {
+    /// Nobody holds any part.
+    pub(crate) whole_node: bool,
+    /// GPUs that nobody holds.
+    pub(crate) gpus: Vec<u32>,
+    /// Processors. Only jobs that ask for some, or take no GPU, are counted.
+    pub(crate) cpus: u32,
+    /// Gigabytes of memory. Only jobs that ask for some are counted.
+    pub(crate) memory_gb: u32,
+}
+
+/// What is left of `node`.
+pub(crate) fn free(node: &Node, holdings: Option<&BTreeMap<String, Holding>>) -> Free {
+    let all = size(node);
+    let mut free = Free {
+        whole_node: true,
+        gpus: gpu_indexes(node),
+        cpus: all.cpus,
+        memory_gb: all.memory_gb,
+    };
+    for held in holdings.into_iter().flat_map(|holdings| holdings.values()) {
+        free.gpus.retain(|gpu| !held.gpus.contains(gpu));
+        free.lessen(held.part);
+    }
+    free
+}
+
+impl Free {
+    /// In numbers.
+    pub(crate) fn left(&self) -> Part {
+        Part {
+            whole_node: self.whole_node,
+            gpus: u32::try_from(self.gpus.len()).unwrap_or(u32::MAX),
+            cpus: self.cpus,
+            memory_gb: self.memory_gb,
+            ..Part::default()
+        }
+    }
+
+    /// Takes all but the GPUs of a part away.
+    fn lessen(&mut self, part: Part) {
+        self.whole_node = false;
+        if part.whole_node {
+            self.gpus.clear();
+            (self.cpus, self.memory_gb) = (0, 0);
+        } else {
+            self.cpus = self.cpus.saturating_sub(part.cpus);
+            self.memory_gb = self.memory_gb.saturating_sub(part.memory_gb);
+        }
+    }
+}
+
+/// All that a node has.
+pub(crate) fn size(node: &Node) -> Part {
+    let inventory = node.inventory.as_ref();
+    Part {
+        whole_node: false,
+        gpus: gpu_count(node),
+        cpus: inventory.map_or(1, |inventory| inventory.cpus.max(1)),
+        memory_gb: inventory.map_or(0, |inventory| {
+            u32::try_from(inventory.memory_bytes / 1_000_000_000).unwrap_or(u32::MAX)
+        }),
+        ..Part::default()
+    }
+}
+
+/// Whether there is such a part in what is free.
+pub(crate) fn has(part: Part, free: &Free) -> bool {
+    part.is_in(free.left())
+}
+
+/// Takes such a part, which there must be, out of what is free of the node.
+pub(crate) fn take(part: Part, node: &Node, free: &mut Free) -> StartNode {
+    let gpus = if part.whole_node {
+        std::mem::take(&mut free.gpus)
+    } else {
+        let all = node.inventory.as_ref().map_or(&[][..], |i| &i.gpus);
+        let wanted = usize::try_from(part.gpus).unwrap_or(usize::MAX);
+        let chosen = gpu_choice::choose(all, &free.gpus, wanted);
+        free.gpus.retain(|gpu| !chosen.contains(gpu));
+        chosen
+    };
+    free.lessen(part);
+    StartNode {
+        node: node.name.clone(),
+        gpus,
+        whole_node: part.whole_node,
+    }
+}
+
+/// Whether exactly this part of the node is free and is what the job asked for.
+pub(crate) fn fits(spec: &JobSpec, node: &Node, free: &Free, part: &StartNode) -> bool {
+    let wanted = Part::of(spec);
+    if wanted.whole_node {
+        return part.whole_node && free.whole_node && part.gpus == gpu_indexes(node);
+    }
+    let distinct: BTreeSet<u32> = part.gpus.iter().copied().collect();
+    !part.whole_node
+        && has(wanted, free)
+        && distinct.len() == part.gpus.len()
+        && u32::try_from(part.gpus.len()).is_ok_and(|n| n == wanted.gpus)
+        && part.gpus.iter().all(|g| free.gpus.contains(g))
+}
+
+/// What a job asks of each node.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Part {
+    /// All of it, for itself.
+    pub(crate) whole_node: bool,
+    /// GPUs.
+    pub(crate) gpus: u32,
+    /// Processors; one at least for a job without a GPU, since nothing else bounds how many of them a node takes.
+    pub(crate) cpus: u32,
+    /// Gigabytes of memory.
+    pub(crate) memory_gb: u32,
+    /// CPUs that it leaves for each free GPU of the node. This field and the next are narrow so that a part stays 16 bytes.
+    pub(crate) leaves_cpus: u8,
+    /// Gigabytes of memory that it leaves for each free GPU.
+    pub(crate) leaves_memory_gb: u16,
+}
+
+impl Part {
+    /// All of a node.
+    pub(crate) fn whole() -> Self {
+        Self {
+            whole_node: true,
+            ..Self::default()
+        }
+    }
+
+    /// Of this job.
+    pub(crate) fn of(spec: &JobSpec) -> Self {
+        let part = spec.resources_per_node.unwrap_or_default();
+        match part.gpus {
+            None => Self::whole(),
+            Some(gpus) => Self {
+                whole_node: false,
+                gpus,
+                cpus: part.cpus.max(u32::from(gpus == 0)),
+                memory_gb: part.memory_gb,
+                leaves_cpus: u8::try_from(part.cpus_left_per_gpu).unwrap_or(u8::MAX),
+                leaves_memory_gb: u16::try_from(part.memory_gb_left_per_gpu).unwrap_or(u16::MAX),
+            },
+        }
+    }
+
+    /// What this part may use of `room`: everything except the CPUs and memory that it leaves for free GPUs.
+    pub(crate) fn usable(self, room: Self) -> Self {
+        let free = room.gpus.saturating_sub(self.gpus);
+        let without = |all: u32, each: u32| all.saturating_sub(free.saturating_mul(each));
+        Self {
+            cpus: without(room.cpus, self.leaves_cpus.into()),
+            memory_gb: without(room.memory_gb, self.leaves_memory_gb.into()),
+            ..room
+        }
+    }
+
+    /// Whether there is as much of everything.
+    pub(crate) fn is_within(self, room: Self) -> bool {
+        let room = self.usable(room);
+        self.gpus <= room.gpus && self.cpus <= room.cpus && self.memory_gb <= room.memory_gb
+    }
+
+    /// Whether there is such a part in what is left of a node.
+    pub(crate) fn is_in(self, left: Self) -> bool {
+        match self.whole_node {
+            true => left.whole_node,
+            false => self.is_within(left),
+        }
+    }
+
+    /// The most of either.
+    pub(crate) fn greatest(self, other: Self) -> Self {
+        Self {
+            whole_node: false,
+            gpus: self.gpus.max(other.gpus),
+            cpus: self.cpus.max(other.cpus),
+            memory_gb: self.memory_gb.max(other.memory_gb),
+            ..Self::default()
+        }
+    }
+
+    /// Both together, leaving for free GPUs what the first one leaves.
+    pub(crate) fn and(self, other: Self) -> Self {
+        Self {
+            whole_node: self.whole_node || other.whole_node,
+            gpus: self.gpus.saturating_add(other.gpus),
+            cpus: self.cpus.saturating_add(other.cpus),
+            memory_gb: self.memory_gb.saturating_add(other.memory_gb),
+            ..self
+        }
+    }
+
+    /// How many such parts there are in a node.
+    pub(crate) fn count_in(self, node: Self) -> u32 {
+        let node = self.usable(node);
+        let each = [
+            (self.gpus, node.gpus),
+            (self.cpus, node.cpus),
+            (self.memory_gb, node.memory_gb),
+        ];
+        each.iter()
+            .filter_map(|(part, all)| all.checked_div(*part))
+            .min()
+            .unwrap_or(1)
+    }
+}
+
+/// Fewest nodes with which the job can begin.
+pub(crate) fn fewest_nodes(spec: &JobSpec) -> u32 {
+    let torchrun = spec.torchrun_settings.as_ref();
+    match torchrun.map_or(0, |settings| settings.min_nodes) {
+        0 => spec.node_count,
+        fewest => fewest.min(spec.node_count),
+    }
+}
+
+/// GPUs that the job holds in all on nodes of this size.
+pub(crate) fn gpus_of(spec: &JobSpec, gpus_of_a_node: u32) -> u32 {
+    let each = match Part::of(spec) {
+        part if part.whole_node => gpus_of_a_node,
+        part => part.gpus,
+    };
+    each.saturating_mul(spec.node_count)
+}
+
+/// Whether the node takes work.
+pub(crate) fn is_ready(node: &Node) -> bool {
+    node.state() == NodeState::Ready && !node.leaving
+}
+
+/// Number of GPUs.
+pub(crate) fn gpu_count(node: &Node) -> u32 {
+    u32::try_from(gpu_indexes(node).len()).unwrap_or(u32::MAX)
+}
+
+fn gpu_indexes(node: &Node) -> Vec<u32> {
+    node.inventory
+        .as_ref()
+        .map(|i| i.gpus.iter().map(|g| g.index).collect())
+        .unwrap_or_default()
+}
+
+/// What a job asks for at once.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Shape {
+    /// Of each node.
+    pub(crate) part: Part,
+    /// All of its nodes.
+    pub(crate) nodes: u32,
+    /// Nodes with which it can begin.
+    pub(crate) fewest: u32,
+}
+
+impl Shape {
+    /// Of this job.
+    pub(crate) fn of(spec: &JobSpec) -> Self {
+        Self {
+            part: Part::of(spec),
+            nodes: spec.node_count,
+            fewest: fewest_nodes(spec),
+        }
+    }
+
+    /// A gang that begins with all of its nodes.
+    pub(crate) fn new(part: Part, nodes: u32) -> Self {
+        Self {
+            part,
+            nodes,
+            fewest: nodes,
+        }
+    }
+
+    /// GPUs in all on nodes of this size.
+    pub(crate) fn gpus(self, gpus_of_a_node: u32) -> u32 {
+        let each = match self.part {
+            part if part.whole_node => gpus_of_a_node,
+            part => part.gpus,
+        };
+        each.saturating_mul(self.nodes)
+    }
+}
+
+pub(crate) fn count(n: usize) -> u32 {
+    u32::try_from(n).unwrap_or(u32::MAX)
+}
+
+pub(crate) fn place(n: u32) -> usize {
+    usize::try_from(n).unwrap_or(usize::MAX)
+}

@@ -1,0 +1,194 @@
+//! Whose fault the end of an attempt was, as one typed cause for programs and people.
+
+use trainyard_proto::v1::{Attempt, AttemptOutcome, BatchAiError, FailureCause};
+
+use crate::model::attempt::{JOB_FAILED, ran_too_long, was_requeued};
+use crate::model::levels::Level;
+
+/// Code of an error for which the node is to blame, by its agent's own word.
+pub(crate) const NODE_ERROR: &str = "NodeError";
+/// Code of an output directory that could not be made.
+pub(crate) const DIRECTORY_ERROR: &str = "OutputDirectoryError";
+/// Code of a job whose user its host does not know.
+pub(crate) const USER_ERROR: &str = "JobUserError";
+/// Every code of a volume that could not be mounted ends so.
+pub(crate) const MOUNT_ERROR: &str = "MountError";
+/// Code of a job preparation that ended with another status than 0.
+pub(crate) const PREPARATION_FAILED: &str = "JobPreparationFailed";
+/// Code of a task that could not be started.
+const LAUNCH_ERROR: &str = "LaunchError";
+/// Code of a task that ended without leaving an exit status.
+const TASK_LOST: &str = "TaskLost";
+
+/// Code of the error that is added to an attempt when its node is blamed for the failure.
+pub(crate) const NODE_QUARANTINED: &str = "NodeQuarantined";
+
+/// A program that fails within so many seconds may have failed because of its node.
+pub(crate) const QUICK_S: i64 = 300;
+
+/// Value of the detail `cause` when storage did not answer.
+const STORAGE_TIMEOUT: &str = "StorageTimeout";
+/// Value of the detail `cause` when no node could run the job as it is defined.
+const JOB_DEFINITION: &str = "JobDefinition";
+/// Value of the detail `cause` in an error by which an agent says that a GPU failed, as its kernel has it.
+const GPU_FAULT: &str = "GpuFault";
+
+/// What is known of a failure from the attempt alone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Failure {
+    /// The node reports that it is at fault.
+    Node,
+    /// The kernel reported a fault of a GPU.
+    Gpu,
+    /// Storage did not answer.
+    StorageTimeout,
+    /// The program had started, and then its node, a volume or Trainyard failed it.
+    Interrupted,
+    /// The program could not be started. Every code that this release does not know belongs here.
+    Start,
+    /// The user's program exited with an error soon after its start.
+    QuickExit,
+    /// The job is at fault on any node, or its program ran for long.
+    Job,
+}
+
+/// How a failed attempt failed, with the first error and its node.
+pub(crate) fn failure(attempt: &Attempt) -> Option<(Failure, &BatchAiError, &str)> {
+    if attempt.outcome() != AttemptOutcome::Failed {
+        return None;
+    }
+    let gpu = gpu_fault(attempt);
+    let error = gpu.or(attempt.errors.first())?;
+    let named = node_in(error).filter(|node| attempt.nodes.iter().any(|part| part.node == *node));
+    let node = named.or(attempt.nodes.first().map(|part| part.node.as_str()))?;
+    let failure = match error.code.as_str() {
+        _ if gpu.is_some() => Failure::Gpu,
+        _ if has_cause(error, STORAGE_TIMEOUT) => Failure::StorageTimeout,
+        _ if has_cause(error, JOB_DEFINITION) => Failure::Job,
+        JOB_FAILED | PREPARATION_FAILED if run_time_s(attempt) < QUICK_S => Failure::QuickExit,
+        JOB_FAILED | PREPARATION_FAILED => Failure::Job,
+        TASK_LOST => Failure::Interrupted,
+        _ if attempt.launch_time.is_some() || attempt.exit_code.is_some() => Failure::Interrupted,
+        NODE_ERROR => Failure::Node,
+        _ => Failure::Start,
+    };
+    Some((failure, error, node))
+}
+
+/// The error of a node that could not do its part of a gang, if the attempt is attributed to a program that only missed that node.
+pub(crate) fn hidden_cause(attempt: &Attempt) -> Option<BatchAiError> {
+    let first = attempt.errors.first()?;
+    let statuses = attempt.nodes.iter().filter_map(|node| node.status.as_ref());
+    let failed = statuses.filter(|status| status.failure_time.is_some());
+    let mut errors = failed.filter_map(|status| status.errors.first());
+    let is_cause = |error: &&BatchAiError| {
+        matches!(&*error.code, NODE_ERROR | TASK_LOST | LAUNCH_ERROR)
+            || error.code.ends_with(MOUNT_ERROR)
+    };
+    errors
+        .find(is_cause)
+        .filter(|_| first.code == JOB_FAILED)
+        .cloned()
+}
+
+/// Seconds for which the tasks of an ended attempt ran.
+pub(crate) fn run_time_s(attempt: &Attempt) -> i64 {
+    let start = attempt.launch_time.or(attempt.start_time);
+    let end = attempt.end_time.unwrap_or_default().seconds;
+    end.saturating_sub(start.unwrap_or_default().seconds).max(0)
+}
+
+/// The node that an error names.
+pub(crate) fn node_in(error: &BatchAiError) -> Option<&str> {
+    let mut details = error.details.iter();
+    let node = details.find(|detail| detail.name == "node")?;
+    Some(node.value.as_str())
+}
+
+/// The quarantined node that is blamed for the failure of an attempt.
+pub(crate) fn blamed_node(attempt: &Attempt) -> Option<&str> {
+    let mut errors = attempt.errors.iter();
+    node_in(errors.find(|error| error.code == NODE_QUARANTINED)?)
+}
+
+fn has_cause(error: &BatchAiError, cause: &str) -> bool {
+    let mut details = error.details.iter();
+    details.any(|detail| detail.name == "cause" && detail.value == cause)
+}
+
+/// What a node says of a GPU that failed the attempt. Another one may have said first that it failed, for lack of this one.
+pub(crate) fn gpu_fault(attempt: &Attempt) -> Option<&BatchAiError> {
+    let says = |error: &&BatchAiError| has_cause(error, GPU_FAULT);
+    let of_nodes = attempt.nodes.iter().filter_map(|node| node.status.as_ref());
+    let of_nodes = of_nodes.flat_map(|status| &status.errors);
+    let mut errors = attempt.errors.iter().chain(of_nodes);
+    let first = attempt.errors.first().map_or("", |e| e.code.as_str());
+    let is_of_a_program = matches!(first, JOB_FAILED | PREPARATION_FAILED);
+    errors.find(says).filter(|_| is_of_a_program)
+}
+
+/// The cause; unspecified while the attempt runs, and when it succeeded. `level`: of the group.
+pub(crate) fn of(attempt: &Attempt, level: Level) -> FailureCause {
+    let code = attempt.errors.first().map_or("", |e| e.code.as_str());
+    match attempt.outcome() {
+        AttemptOutcome::Unspecified | AttemptOutcome::Succeeded => FailureCause::Unspecified,
+        AttemptOutcome::NodeLost => FailureCause::Node,
+        AttemptOutcome::Preempted if was_requeued(attempt) => FailureCause::User,
+        AttemptOutcome::Preempted => FailureCause::Preemption,
+        AttemptOutcome::Terminated if ran_too_long(attempt) => FailureCause::TimeLimit,
+        AttemptOutcome::Terminated => FailureCause::User,
+        AttemptOutcome::Failed if level >= Level::GPU_FAULTS && gpu_fault(attempt).is_some() => {
+            FailureCause::Gpu
+        }
+        AttemptOutcome::Failed => match code {
+            NODE_ERROR => FailureCause::Node,
+            DIRECTORY_ERROR => FailureCause::Storage,
+            TASK_LOST => FailureCause::Platform,
+            code if code.ends_with(MOUNT_ERROR) => FailureCause::Storage,
+            _ if level < Level::QUARANTINE => FailureCause::User,
+            _ if matches!(failure(attempt), Some((Failure::StorageTimeout, ..))) => {
+                FailureCause::Storage
+            }
+            _ if blamed_node(attempt).is_some() => FailureCause::Node,
+            _ => FailureCause::User,
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_end_has_one_cause() {
+        let cause = |outcome: AttemptOutcome, code: &str| {
+            let attempt = Attempt {
+                outcome: outcome.into(),
+                errors: vec![BatchAiError {
+                    code: code.into(),
+                    ..BatchAiError::default()
+                }],
+                ..Attempt::default()
+            };
+            of(&attempt, Level::NEWEST)
+        };
+        use AttemptOutcome::{Failed, NodeLost, Preempted, Succeeded, Terminated};
+        for (outcome, code, expected) in [
+            (Succeeded, "", FailureCause::Unspecified),
+            (Failed, "JobFailed", FailureCause::User),
+            (Failed, "NodeError", FailureCause::Node),
+            (Failed, "FileServerMountError", FailureCause::Storage),
+            (Failed, "TaskLost", FailureCause::Platform),
+            (NodeLost, "NodeLost", FailureCause::Node),
+            (Preempted, "JobPreempted", FailureCause::Preemption),
+            (
+                Terminated,
+                "JobWallClockTimeExceeded",
+                FailureCause::TimeLimit,
+            ),
+            (Terminated, "JobTerminated", FailureCause::User),
+        ] {
+            assert_eq!(cause(outcome, code), expected, "{code}");
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! Facts about single messages, apart from the state: where a job belongs, how it is ordered, whether anything of it is left, the period of a quota.
+
+use std::cmp::Reverse;
+
+use prost_types::Duration;
+use trainyard_proto::v1::{
+    Attempt, AttemptNodePhase, AttemptPhase, ExecutionState, Job, Quota, SchedulingPriority,
+};
+use trainyard_shared::job::accessors::has_ended;
+use trainyard_shared::job::hardware;
+
+/// Place of a job in the queue of its cluster: higher priority first, then older first, then by its place in its array.
+pub(crate) type QueueKey = (Reverse<i32>, u64, u32);
+
+/// Place of a finished job among those of its workspace: seconds and nanoseconds of its end, then order of creation.
+pub(crate) type EndKey = (i64, i32, u64, u32);
+
+/// Order of creation: index of the log, then place in the array (members of an array share the index).
+pub(crate) type OrderKey = (u64, u32);
+
+/// Default of a quota's `gpu_hours_period`, in seconds.
+pub(crate) const PERIOD_S: i64 = 30 * 24 * 3600;
+
+/// Resource name of the cluster that a job runs on, or of one of those that it waits in; empty only for a malformed job.
+pub(crate) fn cluster_of(job: &Job) -> &str {
+    job.spec
+        .as_ref()
+        .and_then(|s| s.cluster.as_ref())
+        .map_or("", |c| c.id.as_str())
+}
+
+/// Resource names of the clusters in which a job may start, in order of preference.
+pub(crate) fn clusters_of(job: &Job) -> impl Iterator<Item = &str> {
+    let several = job.spec.as_ref().map_or(&[][..], |spec| &spec.clusters);
+    let only = several.is_empty().then(|| cluster_of(job));
+    only.into_iter()
+        .chain(several.iter().map(|cluster| cluster.id.as_str()))
+}
+
+/// Whether a job may start in more than one cluster.
+pub(crate) fn has_several_clusters(job: &Job) -> bool {
+    let spec = job.spec.as_ref();
+    spec.is_some_and(|spec| !spec.clusters.is_empty())
+}
+
+/// Whether a job has hardware requirements.
+pub(crate) fn is_selective(job: &Job) -> bool {
+    job.spec.as_ref().is_some_and(hardware::is_selective)
+}
+
+/// Whether the job waits for nodes alone: for no other job, nobody holds it back, and nothing of an earlier attempt is left.
+pub(crate) fn is_startable(job: &Job) -> bool {
+    job.execution_state() == ExecutionState::Queued
+        && !job.held
+        && !job.awaits_recovery
+        && job.waiting_for.is_empty()
+        && job
+            .attempts
+            .last()
+            .is_none_or(|a| a.phase() == AttemptPhase::Ended)
+}
+
+/// Place of the job in the queue.
+pub(crate) fn queue_key(job: &Job) -> QueueKey {
+    let priority = job
+        .spec
+        .as_ref()
+        .map_or(SchedulingPriority::Normal, |s| s.scheduling_priority());
+    let rank = match priority {
+        SchedulingPriority::High => 1,
+        SchedulingPriority::Normal | SchedulingPriority::Unspecified => 0,
+        SchedulingPriority::Low => -1,
+    };
+    let (sequence, index) = order_key(job);
+    (Reverse(rank), sequence, index)
+}
+
+/// Resource name of the workspace that a resource belongs to; the whole name if it belongs to none.
+pub(crate) fn workspace_of(name: &str) -> &str {
+    name.match_indices('/')
+        .nth(1)
+        .map_or(name, |(end, _)| &name[..end])
+}
+
+/// Place of a finished job among those of its workspace.
+pub(crate) fn end_key(job: &Job) -> EndKey {
+    let end = job
+        .execution_info
+        .as_ref()
+        .and_then(|info| info.end_time)
+        .unwrap_or_default();
+    let (sequence, index) = order_key(job);
+    (end.seconds, end.nanos, sequence, index)
+}
+
+/// Whether the node still has, or may have, anything of the attempt.
+pub(crate) fn node_is_involved(attempt: &Attempt, phase: AttemptNodePhase) -> bool {
+    attempt.phase() != AttemptPhase::Ended
+        && !matches!(phase, AttemptNodePhase::Cleaned | AttemptNodePhase::Lost)
+}
+
+/// Whether nothing will happen to the job any more.
+pub(crate) fn is_over(job: &Job) -> bool {
+    has_ended(job)
+        && job
+            .attempts
+            .last()
+            .is_none_or(|a| a.phase() == AttemptPhase::Ended)
+}
+
+/// Place of the job in the order of creation.
+pub(crate) fn order_key(job: &Job) -> OrderKey {
+    (job.sequence, job.array.as_ref().map_or(0, |a| a.index))
+}
+
+/// The segment of the output directory that all jobs get.
+pub(crate) fn derived_segment(job: &Job) -> String {
+    [&job.name, "/", &job.uid].concat()
+}
+
+/// Whether the job has that one.
+pub(crate) fn is_derived(job: &Job) -> bool {
+    is_segment_of(&job.job_output_directory_path_segment, &job.name, &job.uid)
+}
+
+/// The same by the job's name and UUID.
+pub(crate) fn is_segment_of(segment: &str, name: &str, uid: &str) -> bool {
+    let rest = segment.strip_prefix(name);
+    rest.and_then(|rest| rest.strip_prefix('/')) == Some(uid)
+}
+
+/// Length of a quota's period in seconds. Whole seconds: `validate::quota` refuses anything else.
+pub(crate) fn period(quota: &Quota) -> i64 {
+    let Duration { seconds, .. } = quota.gpu_hours_period.unwrap_or(Duration {
+        seconds: PERIOD_S,
+        nanos: 0,
+    });
+    seconds.max(1)
+}
+
+/// Begin of the period of this length, in seconds, that a time is in.
+pub(crate) fn start_of(length: i64, seconds: i64) -> i64 {
+    seconds.div_euclid(length).saturating_mul(length)
+}
+
+/// UUID of a job of an array (version 8): from the array's UUID by FNV-1a and one round of SplitMix64's mixer for each half.
+/// Distinct for each index of an array; as unlikely as the array's own to meet another.
+pub(crate) fn member_uid(array: &str, index: u32) -> String {
+    let mut hash: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
+    for byte in array.bytes() {
+        hash = (hash ^ u128::from(byte)).wrapping_mul(0x0000_0000_0100_0000_0000_0000_0000_013b);
+    }
+    let (high, low) = halves(hash);
+    let first = mix(high.wrapping_add(u64::from(index)));
+    let second = mix(low ^ first);
+    let uid = (u128::from(first) << 64) | u128::from(second);
+    // Version and variant.
+    let uid = (uid & !(0xf << 76) & !(0x3 << 62)) | (0x8 << 76) | (0x2 << 62);
+    let text = format!("{uid:032x}");
+    let part = |from: usize, to: usize| text.get(from..to).unwrap_or_default();
+    format!(
+        "{}-{}-{}-{}-{}",
+        part(0, 8),
+        part(8, 12),
+        part(12, 16),
+        part(16, 20),
+        part(20, 32)
+    )
+}
+
+fn halves(hash: u128) -> (u64, u64) {
+    let low = u128::from(u64::MAX);
+    (
+        u64::try_from(hash >> 64).unwrap_or_default(),
+        u64::try_from(hash & low).unwrap_or_default(),
+    )
+}
+
+fn mix(z: u64) -> u64 {
+    let z = z.wrapping_add(0x9E37_79B9_7F4A_7C15);
+    let z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
+    let z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
+    z ^ (z >> 31)
+}
+
+/// `maxWallClockTime` where the job names none: Batch AI's seven days.
+pub(crate) const DEFAULT_WALL_CLOCK_S: i64 = 7 * 24 * 3600;
+
+/// Seconds that an attempt of the job may run.
+pub(crate) fn limit_s(job: &Job) -> u64 {
+    let constraints = job.spec.as_ref().and_then(|spec| spec.constraints.as_ref());
+    let limit = constraints.and_then(|constraints| constraints.max_wall_clock_time);
+    u64::try_from(limit.map_or(DEFAULT_WALL_CLOCK_S, |limit| limit.seconds)).unwrap_or(0)
+}
+
+/// GPUs that the live attempt of a job holds.
+pub(crate) fn gpus_held(job: &trainyard_proto::v1::Job) -> u64 {
+    job.attempts
+        .last()
+        .map_or(0, |a| a.nodes.iter().map(|n| n.gpus.len() as u64).sum())
+}

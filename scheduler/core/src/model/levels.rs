@@ -1,0 +1,592 @@
+//! Feature levels: which release understands which command.
+//!
+//! A group is upgraded one member at a time, so members of two releases apply one log. They must never differ: a command is
+//! written only when every member understands it. Each release knows the levels up to [`Level::NEWEST`]; the level of the group is
+//! part of the state, rises by a command of its own once every member knows the next one, and never falls. Commands and
+//! snapshots carry the level that their reader must know as `format`, which the releases before levels check as well.
+//!
+//! To add a command kind, a field that changes what a command does, or a new behaviour of an old command: raise [`Level::NEWEST`]
+//! (once per release), and give the new thing that level in [`level_of`]. What a level means must never change.
+
+use std::fmt;
+
+use prost_types::{FieldMask, Timestamp};
+use trainyard_proto::store::v1::command::Kind;
+use trainyard_proto::store::v1::{ApplyPlan, Caller, Command, ReleaseCause};
+use trainyard_proto::v1::{Cluster, DependencyCondition, Hello, Job, JobSpec};
+use trainyard_shared::job::hardware::is_selective;
+
+use crate::model::outcome::{Refusal, RefusalKind};
+
+/// A feature level. The default is the lowest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Level(u32);
+
+impl Level {
+    /// What every release knows, also one that says nothing of levels.
+    pub const LOWEST: Self = Self(1);
+    /// The newest that this release knows.
+    pub const NEWEST: Self = Self(12);
+    /// From here on members find each other by the log, so that they may join, leave and be replaced.
+    pub const MEMBERSHIP: Self = Self(2);
+    /// From here on a job or a cluster may say what older releases would forget: see [`of_job`].
+    pub const JOB_FIELDS: Self = Self(3);
+    /// From here on a job has a grace time of its own, and its errors say when that was not enough.
+    pub const STOP_GRACE: Self = Self(4);
+    /// From here on a job may take no GPU of its nodes, where older releases gave it all of them, and may ask for processors and memory.
+    pub const PARTS_OF_NODES: Self = Self(4);
+    /// From here on a cluster may say in which order its waiting jobs start.
+    pub const SCHEDULING_POLICY: Self = Self(4);
+    /// From here on clusters give idle nodes back with which another one completes a gang.
+    pub const POOLED_GANGS: Self = Self(4);
+    /// From here on running jobs may give way to others of a higher priority.
+    pub const PREEMPTION: Self = Self(4);
+    /// From here on nodes can be reserved and drained.
+    pub const NODE_RESERVATIONS: Self = Self(4);
+    /// From here on nodes have conditions, and a job leaves a node that cannot run it for another.
+    pub const NODE_CONDITIONS: Self = Self(5);
+    /// From here on a lease lasts for minutes unless it is set. Older releases take the nodes of such leases for lost too early.
+    pub const PATIENT_LEASES: Self = Self(4);
+    /// From here on a job whose GPU failed is queued again.
+    pub const GPU_FAULTS: Self = Self(6);
+    /// From here on checks that may be wrong keep no more than half of a cluster's nodes away.
+    pub const DOUBTFUL_CHECKS: Self = Self(6);
+    /// From here on workspaces have a weight and a guarantee, and give borrowed nodes back to each other.
+    pub const SHARED_POOL: Self = Self(5);
+    /// From here on a node can be drained whatever it is reserved for.
+    pub const DRAINS_APART: Self = Self(6);
+    /// From here on a job whose user is missing on one node goes to another.
+    pub const JOB_USERS: Self = Self(6);
+    /// From here on the state knows how much memory jobs had.
+    pub const PEAK_MEMORY: Self = Self(6);
+    /// From here on nodes whose agents are connected can be deleted.
+    pub const NODE_DELETION: Self = Self(6);
+    /// From here on a snapshot holds once what the jobs of an array share.
+    pub const JOB_GROUPS: Self = Self(6);
+    /// From here on nodes measure run times and time limits.
+    pub const NODE_CLOCKS: Self = Self(11);
+    /// From here on a reservation that was made without a start time holds whatever the clock says.
+    pub const IMMEDIATE_RESERVATIONS: Self = Self(11);
+    /// From here on the group knows users, their roles and API tokens, and who asked for which change.
+    pub const USERS: Self = Self(7);
+    /// From here on the group admits hosts by join tokens, and knows the certificates that it has issued.
+    pub const JOINING: Self = Self(7);
+    /// From here on jobs that wait can be changed and held, and jobs that have failed can be queued again.
+    pub const JOB_CHANGES: Self = Self(7);
+    /// From here on one command changes many jobs, and running jobs can be requeued, signalled and given another time limit.
+    pub const BULK_CHANGES: Self = Self(11);
+    /// From here on a job can depend on a failure, and on an array by its name.
+    pub const DEPENDENCY_KINDS: Self = Self(11);
+    /// From here on a job may choose where its commands begin, and which signals they get.
+    pub const RUN_SETTINGS: Self = Self(7);
+    /// From here on the state knows the metrics that jobs print.
+    pub const PRINTED_METRICS: Self = Self(7);
+    /// From here on the authority of all certificates can be replaced.
+    pub const AUTHORITIES: Self = Self(7);
+    /// From here on a snapshot holds jobs of an array that wait as what they have of their own.
+    pub const ALIKE_JOBS: Self = Self(7);
+    /// From here on programs can keep notes with a cluster or file server.
+    pub const ANNOTATIONS: Self = Self(7);
+    /// From here on a first role takes nothing from whoever may do everything because roles are not enforced.
+    pub const ROLES_ADD: Self = Self(8);
+    /// From here on the state remembers that a user had roles only while he has none.
+    pub const ROLES_REGAINED: Self = Self(8);
+    /// From here on a member's log may have a journal beside it.
+    pub const JOURNAL: Self = Self(8);
+    /// From here on the jobs of a large snapshot are compressed.
+    pub const JOB_BLOCKS: Self = Self(9);
+    /// From here on a cluster may say how far its large jobs are set back.
+    pub const MAX_SET_BACK: Self = Self(9);
+    /// From here on a node that was told to end an attempt and comes back without it has cleaned up, and was not lost.
+    pub const CLEANED_UNSEEN: Self = Self(9);
+    /// From here on deleting a user, revoking a role and revoking a certificate also stop the jobs, tokens and exports that depend on them.
+    pub const REVOCATION: Self = Self(10);
+    /// From here on the state remembers which nodes are reserved for waiting jobs, and jobs are preempted for guarantees.
+    pub const QUEUE_RESERVATIONS: Self = Self(11);
+    /// From here on a node whose agent reports the shutdown of its host is lost at once.
+    pub const SHUTDOWN: Self = Self(11);
+    /// From here on the refusal to retry an unusable node names the error that its agent reports.
+    pub const RETRY_NAMES_ERROR: Self = Self(11);
+    /// From here on a job that succeeds before its node has reported it running also blames the nodes that could not run it.
+    pub const SHORT_JOBS_BLAME: Self = Self(10);
+    /// From here on jobs that fail on a node are not counted against it while its agent reports an error itself.
+    pub const KNOWN_FAULTS: Self = Self(10);
+    /// From here on leases and retention are set in the state, and not by each leader's file.
+    pub const SITE_SETTINGS: Self = Self(11);
+    /// From here on a node can be lost because the fence command switched its host off.
+    pub const FENCING: Self = Self(11);
+    /// From here on a backup can be restored for the same nodes.
+    pub const RECOVERY: Self = Self(11);
+    /// From here on a job that never started is not retried if a job whose success it needs no longer exists.
+    pub const MISSING_DEPENDENCIES: Self = Self(11);
+    /// From here on quotas have limits for users, and clusters have defaults and limits for jobs.
+    pub const LIMITS: Self = Self(11);
+    /// From here on failures are blamed by evidence from other nodes, and a quarantine ends automatically.
+    pub const QUARANTINE: Self = Self(11);
+    /// From here on a cluster can be shared with other workspaces.
+    pub const SHARED_CLUSTERS: Self = Self(11);
+    /// From here on nodes have labels, and a job can choose its hardware and wait in several clusters.
+    pub const HARDWARE_CHOICE: Self = Self(11);
+    /// From here on messages are stored in today's wording: see `wording`.
+    pub const PLAIN_MESSAGES: Self = Self(12);
+
+    /// The level of this number; 0, which is what an older release says, is the lowest.
+    pub fn new(number: u32) -> Self {
+        Self(number).max(Self::LOWEST)
+    }
+
+    /// Its number.
+    pub fn number(self) -> u32 {
+        self.0
+    }
+}
+
+impl Default for Level {
+    fn default() -> Self {
+        Self::LOWEST
+    }
+}
+
+impl fmt::Display for Level {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "feature level {}", self.0)
+    }
+}
+
+/// Paths of the job limits in an update of a cluster.
+pub const JOB_LIMIT_PATHS: [&str; 4] = [
+    "job_limits.default_time",
+    "job_limits.max_time",
+    "job_limits.cpus_per_gpu",
+    "job_limits.memory_gb_per_gpu",
+];
+
+/// Paths of the limits for users in an update of a quota.
+pub const USER_LIMIT_PATHS: [&str; 6] = [
+    "each_user.gpus",
+    "each_user.running_jobs",
+    "each_user.max_priority",
+    "users.gpus",
+    "users.running_jobs",
+    "users.max_priority",
+];
+
+/// Path of a cluster's scheduling policy in an update.
+pub(crate) const POLICY: &str = "scheduling_policy";
+
+/// Paths of what a workspace has of shared nodes, in an update.
+pub(crate) const SHARING: [&str; 2] = ["weight", "guaranteed_nodes"];
+
+/// The level that a member must know to apply this command: that of its kind, or of the newest field in it that changes what it does.
+pub fn level_of(kind: &Kind) -> Level {
+    match kind {
+        Kind::RegisterNode(register) if register.hello.as_ref().is_some_and(has_labels) => {
+            Level::HARDWARE_CHOICE
+        }
+        Kind::UpdateJob(update) if chooses_hardware(update.job.as_ref()) => Level::HARDWARE_CHOICE,
+        Kind::ReportAttempts(report) if report.shut_down => Level::SHUTDOWN,
+        Kind::ReportAttempts(report) if report.dismissed => Level::NODE_DELETION,
+        Kind::UpdateQuota(update) if names_any(&update.update_mask, &USER_LIMIT_PATHS) => {
+            Level::LIMITS
+        }
+        Kind::UpdateCluster(update) if names_any(&update.update_mask, &JOB_LIMIT_PATHS) => {
+            Level::LIMITS
+        }
+        Kind::DeleteWorkspace(_)
+        | Kind::DeleteCluster(_)
+        | Kind::DeleteFileServer(_)
+        | Kind::CreateExperiment(_)
+        | Kind::DeleteExperiment(_)
+        | Kind::TerminateJob(_)
+        | Kind::TerminateJobs(_)
+        | Kind::DeleteJob(_)
+        | Kind::RemoveJobs(_)
+        | Kind::Sweep(_)
+        | Kind::RegisterNode(_)
+        | Kind::ReportAttempts(_)
+        | Kind::MarkNodesLost(_)
+        | Kind::DeleteNode(_)
+        | Kind::UpdateQuota(_)
+        | Kind::DropUsage(_)
+        | Kind::CreateNodeClass(_)
+        | Kind::DeleteNodeClass(_)
+        | Kind::RetryNode(_)
+        | Kind::SetPower(_) => Level(1),
+        Kind::CreateFileServer(create) => match &create.file_server {
+            Some(server) if !server.annotations.is_empty() => Level::ANNOTATIONS,
+            _ => Level(1),
+        },
+        Kind::CreateWorkspace(create) => match &create.workspace {
+            Some(workspace) if workspace.weight.is_some() || workspace.guaranteed_nodes > 0 => {
+                Level::SHARED_POOL
+            }
+            _ => Level(1),
+        },
+        Kind::UpdateWorkspace(update) => match &update.update_mask {
+            Some(mask)
+                if mask
+                    .paths
+                    .iter()
+                    .any(|path| SHARING.contains(&path.as_str())) =>
+            {
+                Level::SHARED_POOL
+            }
+            _ => Level(1),
+        },
+        Kind::CreateCluster(create) => match &create.cluster {
+            Some(cluster) if cluster.job_limits.is_some() => Level::LIMITS,
+            Some(cluster) if has_set_back(cluster) => Level::MAX_SET_BACK,
+            Some(cluster) if !cluster.annotations.is_empty() => Level::ANNOTATIONS,
+            Some(cluster) if cluster.scheduling_policy.is_some() => Level::SCHEDULING_POLICY,
+            Some(cluster) if cluster.interconnect.is_some() => Level::JOB_FIELDS,
+            _ if !create.secrets.is_empty() => Level::JOB_FIELDS,
+            _ => Level(1),
+        },
+        Kind::UpdateCluster(update) => match &update.update_mask {
+            _ if update.cluster.as_ref().is_some_and(has_set_back) => Level::MAX_SET_BACK,
+            Some(mask) if mask.paths.iter().any(|path| path == POLICY) => Level::SCHEDULING_POLICY,
+            _ => Level(1),
+        },
+        Kind::ApplyPlan(plan) if !plan.verdicts.is_empty() => Level::QUARANTINE,
+        Kind::ApplyPlan(plan)
+            if !plan.queue_reservations.is_empty()
+                || plan.preemptions.iter().any(|it| it.for_guarantee) =>
+        {
+            Level::QUEUE_RESERVATIONS
+        }
+        Kind::ApplyPlan(plan) if has(plan, ReleaseCause::Reclaimed) => Level::SHARED_POOL,
+        Kind::ApplyPlan(plan) if !plan.preemptions.is_empty() => Level::PREEMPTION,
+        Kind::ApplyPlan(plan) if has(plan, ReleaseCause::Pooled) => Level::POOLED_GANGS,
+        Kind::ApplyPlan(plan) if plan.replacements.is_empty() => Level(1),
+        Kind::ApplyPlan(_) => Level::JOB_FIELDS,
+        Kind::CreateJob(create) => with_secrets(of_job(create.job.as_ref()), &create.secrets),
+        Kind::CreateJobArray(create) => with_secrets(of_job(create.job.as_ref()), &create.secrets),
+        Kind::ReserveNode(_) | Kind::UnreserveNode(_) => Level::NODE_RESERVATIONS,
+        Kind::CreateUser(_)
+        | Kind::UpdateUser(_)
+        | Kind::DeleteUser(_)
+        | Kind::CreateToken(_)
+        | Kind::DeleteToken(_)
+        | Kind::ChangeRole(_)
+        | Kind::EnforceRoles(_)
+        | Kind::TakeAudit(_)
+        | Kind::DropAudit(_) => Level::USERS,
+        Kind::CreateJoinToken(_)
+        | Kind::DeleteJoinToken(_)
+        | Kind::IssueCertificate(_)
+        | Kind::RevokeCertificate(_) => Level::JOINING,
+        Kind::ReplaceAuthority(_) | Kind::RemoveAuthority(_) => Level::AUTHORITIES,
+        Kind::SetSiteSettings(_) => Level::SITE_SETTINGS,
+        Kind::ShareCluster(_) => Level::SHARED_CLUSTERS,
+        Kind::MarkNodesFenced(_) => Level::FENCING,
+        Kind::StartRecovery(_) | Kind::EndRecovery(_) => Level::RECOVERY,
+        Kind::UpdateJob(_) | Kind::RetryJob(_) => Level::JOB_CHANGES,
+        Kind::ChangeJobs(_) => Level::BULK_CHANGES,
+        // Whoever applies it must know what may follow.
+        Kind::RaiseFeatureLevel(raise) => Level(2).max(Level(raise.level)),
+    }
+}
+
+fn names_any(mask: &Option<FieldMask>, paths: &[&str]) -> bool {
+    let mut named = mask.iter().flat_map(|mask| &mask.paths);
+    named.any(|path| paths.contains(&path.as_str()))
+}
+
+fn has_set_back(cluster: &Cluster) -> bool {
+    let policy = cluster.scheduling_policy;
+    policy.is_some_and(|policy| policy.max_set_back.is_some())
+}
+
+/// Whether an agent reports labels.
+pub fn has_labels(hello: &Hello) -> bool {
+    let inventory = hello.inventory.as_ref();
+    inventory.is_some_and(|inventory| !inventory.labels.is_empty())
+}
+
+fn chooses_hardware(job: Option<&Job>) -> bool {
+    let spec = job.and_then(|job| job.spec.as_ref());
+    spec.is_some_and(|spec| is_selective(spec) || !spec.clusters.is_empty())
+}
+
+/// Whether a node leaves its cluster for this cause.
+fn has(plan: &ApplyPlan, cause: ReleaseCause) -> bool {
+    plan.releases.iter().any(|release| release.cause() == cause)
+}
+
+fn with_secrets<S>(level: Level, secrets: &[S]) -> Level {
+    match secrets {
+        [] => level,
+        _ => level.max(Level::JOB_FIELDS),
+    }
+}
+
+/// The level of the newest field that the job makes use of.
+fn of_job(job: Option<&Job>) -> Level {
+    if chooses_hardware(job) {
+        return Level::HARDWARE_CHOICE;
+    }
+    let spec = job.and_then(|job| job.spec.as_ref());
+    let mut dependencies = spec.iter().flat_map(|spec| &spec.depends_on);
+    if dependencies.any(|it| it.array || it.condition() == DependencyCondition::Failure) {
+        return Level::DEPENDENCY_KINDS;
+    }
+    let part = spec
+        .and_then(|spec| spec.resources_per_node)
+        .unwrap_or_default();
+    if part.cpus_left_per_gpu > 0 || part.memory_gb_left_per_gpu > 0 {
+        return Level::LIMITS;
+    }
+    if spec.is_some_and(has_run_settings) {
+        return Level::RUN_SETTINGS;
+    }
+    if part.gpus == Some(0) || part.cpus > 0 || part.memory_gb > 0 {
+        return Level::PARTS_OF_NODES;
+    }
+    let servers = spec.and_then(|spec| spec.tensor_flow_settings.as_ref());
+    let newer = servers.is_some_and(|settings| {
+        settings.parameter_server_count == Some(0)
+            || settings.separate_parameter_servers
+            || settings.evaluator
+    });
+    let newer = newer
+        || spec
+            .and_then(|spec| spec.torchrun_settings.as_ref())
+            .is_some_and(|settings| {
+                !settings.rendezvous_backend.is_empty() || settings.min_nodes > 0
+            });
+    let constraints = spec.and_then(|spec| spec.constraints.as_ref());
+    if constraints.is_some_and(|constraints| constraints.stop_grace_time.is_some()) {
+        Level::STOP_GRACE
+    } else if newer {
+        Level::JOB_FIELDS
+    } else {
+        Level(1)
+    }
+}
+
+/// Whether the job says where its commands begin, or which signals they get.
+fn has_run_settings(spec: &JobSpec) -> bool {
+    let signals = spec.constraints.as_ref().is_some_and(|constraints| {
+        !constraints.stop_signal.is_empty()
+            || !constraints.warning_signal.is_empty()
+            || constraints.warning_time.is_some()
+    });
+    signals || !spec.working_directory.is_empty()
+}
+
+/// A command as it is written to the log.
+pub fn command(kind: Kind, time: Timestamp) -> Command {
+    Command {
+        format: level_of(&kind).number(),
+        time: Some(time),
+        caller: None,
+        kind: Some(kind),
+    }
+}
+
+/// The same for somebody who asked for it. Only to be written once the group has [`Level::USERS`].
+pub fn asked_by(caller: Caller, mut command: Command) -> Command {
+    command.format = command.format.max(Level::USERS.number());
+    command.caller = Some(caller);
+    command
+}
+
+/// What the leader knows of the release of one member.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MemberRelease {
+    /// Its resource name, such as `members/3`.
+    pub member: String,
+    /// What it runs, such as `0.1.0`; empty for a release that does not say.
+    pub version: String,
+    /// The newest level that it knows; `None` while it is away.
+    pub knows: Option<Level>,
+}
+
+/// The level that the group may rise to now; `None`: it stays where it is.
+pub fn next(group: Level, members: &[MemberRelease]) -> Option<Level> {
+    let known: Option<Vec<Level>> = members.iter().map(|member| member.knows).collect();
+    known?.into_iter().min().filter(|lowest| *lowest > group)
+}
+
+/// The first member that is there and does not know this level. What must work while a member is away for good, such as taking
+/// another in its place, cannot wait for the level of the group: that waits for the one that is away.
+pub fn older_member(level: Level, members: &[MemberRelease]) -> Option<&MemberRelease> {
+    members
+        .iter()
+        .find(|member| member.knows.is_some_and(|knows| knows < level))
+}
+
+/// Refuses a command that the group does not have yet, and names the member that holds it back.
+pub fn admit(command: &Command, group: Level, members: &[MemberRelease]) -> Result<(), Refusal> {
+    let needed = Level::new(command.format);
+    let raises = matches!(command.kind, Some(Kind::RaiseFeatureLevel(_)));
+    if needed <= group || raises && next(group, members).is_some_and(|next| needed <= next) {
+        return Ok(());
+    }
+    let behind = members
+        .iter()
+        .find(|member| member.knows.is_none_or(|level| level < needed));
+    let (resource, why) = match behind {
+        None => (
+            "members",
+            "every member knows it by now, and the group is about to rise: try again in a moment"
+                .to_owned(),
+        ),
+        Some(MemberRelease {
+            member,
+            knows: None,
+            ..
+        }) => (
+            member.as_str(),
+            format!(
+                "{member} is away, and what it runs is not known: start it with this release, or remove it from the group"
+            ),
+        ),
+        Some(MemberRelease {
+            member,
+            version,
+            knows: Some(level),
+        }) => {
+            let release = match version.as_str() {
+                "" => "an older release",
+                version => version,
+            };
+            let why = format!(
+                "{member} runs {release}, which knows up to {}: upgrade it",
+                level.0
+            );
+            (member.as_str(), why)
+        }
+    };
+    let mut refusal = Refusal::new(
+        RefusalKind::FeatureLevel,
+        resource,
+        format!(
+            "this needs {needed}, and the schedulers are at {}; {why}",
+            group.0
+        ),
+    );
+    refusal.facts = vec![
+        ("neededLevel", needed.0.to_string()),
+        ("groupLevel", group.0.to_string()),
+    ];
+    Err(refusal)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use trainyard_proto::store::v1::{RaiseFeatureLevel, Sweep};
+
+    use crate::state::State;
+
+    fn member(id: u32, version: &str, knows: Option<u32>) -> MemberRelease {
+        MemberRelease {
+            member: format!("members/{id}"),
+            version: version.to_owned(),
+            knows: knows.map(Level::new),
+        }
+    }
+
+    fn raise(level: u32) -> Command {
+        let kind = Kind::RaiseFeatureLevel(RaiseFeatureLevel { level });
+        command(kind, Timestamp::default())
+    }
+
+    #[test]
+    fn the_group_rises_to_what_its_oldest_member_knows() {
+        let mut members = vec![
+            member(1, "0.3.0", Some(3)),
+            member(2, "", Some(0)),
+            member(3, "0.2.0", Some(2)),
+        ];
+        assert_eq!(next(Level(1), &members), None);
+        members[1] = member(2, "0.3.0", Some(3));
+        assert_eq!(next(Level(1), &members), Some(Level(2)));
+        assert_eq!(next(Level(2), &members), None);
+        members[2].knows = None;
+        assert_eq!(
+            next(Level(1), &members),
+            None,
+            "one that is away may be old"
+        );
+        assert_eq!(next(Level(1), &[]), None);
+        assert_eq!(older_member(Level(2), &members), None);
+        assert_eq!(
+            older_member(Level(3), &[member(1, "", Some(2))])
+                .unwrap()
+                .member,
+            "members/1"
+        );
+    }
+
+    #[test]
+    fn what_the_group_does_not_have_is_refused_with_the_member_that_holds_it_back() {
+        let old = [member(1, "0.2.0", Some(2)), member(2, "", Some(1))];
+        let away = [member(1, "0.2.0", Some(2)), member(3, "0.2.0", None)];
+        for (members, words) in [
+            (
+                &old,
+                "members/2 runs an older release, which knows up to 1: upgrade it",
+            ),
+            (&away, "members/3 is away"),
+        ] {
+            let refusal = admit(&raise(2), Level(1), members).unwrap_err();
+            assert_eq!(refusal.kind, RefusalKind::FeatureLevel);
+            assert!(refusal.message.contains(words), "{refusal}");
+        }
+        let new = [member(1, "0.2.0", Some(2))];
+        assert_eq!(admit(&raise(2), Level(1), &new), Ok(()));
+        assert!(admit(&raise(3), Level(1), &new).is_err());
+        let sweep = command(Kind::Sweep(Sweep { limit: 1 }), Timestamp::default());
+        assert_eq!(admit(&sweep, Level(1), &old), Ok(()));
+        let other = Command { format: 2, ..sweep };
+        assert!(
+            admit(&other, Level(1), &new).is_err(),
+            "not before the group has risen"
+        );
+        assert_eq!(admit(&other, Level(2), &old), Ok(()));
+    }
+
+    #[test]
+    fn a_grace_time_of_the_jobs_own_needs_its_level() {
+        let constraints = trainyard_proto::v1::JobConstraints {
+            stop_grace_time: Some(prost_types::Duration::default()),
+            ..Default::default()
+        };
+        let job = |constraints| Job {
+            spec: Some(trainyard_proto::v1::JobSpec {
+                constraints,
+                ..Default::default()
+            }),
+            ..Job::default()
+        };
+        assert_eq!(
+            of_job(Some(&job(Some(Box::new(constraints))))),
+            Level::STOP_GRACE
+        );
+        assert_eq!(of_job(Some(&job(None))), Level::LOWEST);
+        let constraints = trainyard_proto::v1::JobConstraints {
+            stop_signal: "SIGINT".into(),
+            ..Default::default()
+        };
+        let constraints = Some(Box::new(constraints));
+        assert_eq!(of_job(Some(&job(constraints))), Level::RUN_SETTINGS);
+    }
+
+    #[test]
+    fn the_level_never_falls_and_is_in_the_snapshot() {
+        let mut state = State::default();
+        let lowest = state.to_snapshot();
+        assert_eq!(state.feature_level(), Level::LOWEST);
+        assert!(state.apply(1, &raise(2)).reply.is_ok());
+        assert!(state.apply(2, &raise(1)).reply.is_ok());
+        assert_eq!(state.feature_level(), Level(2));
+        let restored = State::from_snapshot(&state.to_snapshot()).unwrap();
+        assert_eq!(restored.feature_level(), Level(2));
+        assert_eq!(
+            State::from_snapshot(&lowest).unwrap().feature_level(),
+            Level(1)
+        );
+    }
+}

@@ -1,0 +1,158 @@
+//! Which nodes of a cluster meet the hardware requirements of its jobs, and how many such nodes the cluster can ever have.
+//!
+//! Requirements are hard: a job never uses another node, however long it waits. A job for which there are too few suitable nodes blocks no
+//! one. Each set of requirements is evaluated once, however many jobs have it.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use trainyard_proto::v1::{Cluster, JobSpec, Node, NodeSelector};
+use trainyard_shared::job::hardware::{Requirements, is_selective, least_gpu_memory_gb};
+
+use crate::model::capacity::{self, Part, count};
+use crate::rules::scaling;
+use crate::state::State;
+use crate::state::index::fleet::{Fleet, FleetNode};
+
+/// See the module.
+#[derive(Debug, Clone)]
+pub(crate) struct Selection<'a> {
+    state: &'a State,
+    cluster: &'a Cluster,
+    fleet_nodes: &'a [FleetNode],
+    known: RefCell<Known>,
+}
+
+#[derive(Debug, Clone, Default)]
+struct Known {
+    /// By least GPU memory and selector.
+    supplies: BTreeMap<u32, HashMap<NodeSelector, Arc<Supply>>>,
+    count: usize,
+}
+
+/// The nodes for one set of requirements.
+#[derive(Debug, Default)]
+pub(crate) struct Supply {
+    /// From 1; the same for jobs with the same requirements.
+    pub(crate) id: usize,
+    /// Places in the fleet of the nodes that do not meet them.
+    unsuitable: Vec<usize>,
+    /// Suitable nodes of the cluster, by size.
+    held: BTreeMap<Part, u32>,
+    /// Suitable nodes that it could get, by size.
+    obtainable: BTreeMap<Part, u32>,
+    vacancies: u32,
+    ceiling: u32,
+}
+
+impl Supply {
+    /// The most nodes with room for such a part that the cluster can have at one time.
+    pub(crate) fn most(&self, part: Part) -> u32 {
+        let large_enough = |sizes: &BTreeMap<Part, u32>| -> u32 {
+            let fitting = sizes.iter().filter(|(size, _)| part.is_within(**size));
+            fitting.map(|(_, nodes)| nodes).sum()
+        };
+        let more = large_enough(&self.obtainable).min(self.vacancies);
+        (large_enough(&self.held) + more).min(self.ceiling)
+    }
+}
+
+impl<'a> Selection<'a> {
+    pub(crate) fn new(state: &'a State, cluster: &'a Cluster) -> Self {
+        let fleet = state.indexes.fleets.get(&cluster.name);
+        Self {
+            state,
+            cluster,
+            fleet_nodes: fleet.map_or(&[][..], Fleet::fleet_nodes),
+            known: RefCell::default(),
+        }
+    }
+
+    /// Whether the cluster will never have enough nodes that meet the job's requirements. False for a job without any.
+    pub(crate) fn excludes(&self, spec: Option<&JobSpec>) -> bool {
+        spec.zip(self.supply(spec))
+            .is_some_and(|(spec, it)| it.most(Part::of(spec)) < capacity::fewest_nodes(spec))
+    }
+
+    /// The most nodes for a job with requirements that the cluster can have at one time.
+    pub(crate) fn most_nodes(&self, spec: &JobSpec) -> u32 {
+        self.supply(Some(spec))
+            .map_or(0, |it| it.most(Part::of(spec)))
+    }
+
+    /// The nodes of the cluster that do not meet the job's requirements, in order of name.
+    pub(crate) fn unsuitable(&self, spec: Option<&JobSpec>) -> Vec<&'a str> {
+        let supply = self.supply(spec);
+        let places = supply.iter().flat_map(|it| &it.unsuitable);
+        let nodes = places.filter_map(|place| self.fleet_nodes.get(*place));
+        nodes.map(|node| &*node.name).collect()
+    }
+
+    /// A number that jobs with the same requirements share (0 without any), and how many nodes are unsuitable for them.
+    pub(crate) fn group(&self, spec: Option<&JobSpec>) -> (usize, usize) {
+        let supply = self.supply(spec);
+        supply.map_or((0, 0), |it| (it.id, it.unsuitable.len()))
+    }
+
+    /// `None` for a job without requirements.
+    pub(crate) fn supply(&self, spec: Option<&JobSpec>) -> Option<Arc<Supply>> {
+        let spec = spec.filter(|spec| is_selective(spec))?;
+        let none = NodeSelector::default();
+        let selector = spec.node_selector.as_deref().unwrap_or(&none);
+        let known = &mut *self.known.borrow_mut();
+        let supplies = known.supplies.entry(least_gpu_memory_gb(spec)).or_default();
+        if let Some(supply) = supplies.get(selector) {
+            return Some(Arc::clone(supply));
+        }
+        known.count += 1;
+        let supply = Arc::new(self.evaluate(&Requirements::of(spec), known.count));
+        supplies.insert(selector.clone(), Arc::clone(&supply));
+        Some(supply)
+    }
+
+    fn evaluate(&self, requirements: &Requirements<'_>, id: usize) -> Supply {
+        let mut supply = Supply {
+            id,
+            vacancies: self.vacancies(),
+            ceiling: scaling::ceiling(self.cluster),
+            ..Supply::default()
+        };
+        for (place, fleet_node) in self.fleet_nodes.iter().enumerate() {
+            let node = self.state.nodes.get(&*fleet_node.name);
+            match node.filter(|node| requirements.allow(node)) {
+                None => supply.unsuitable.push(place),
+                Some(node) if node.leaving => {}
+                Some(_) => *supply.held.entry(fleet_node.size).or_default() += 1,
+            }
+        }
+        for node in self.obtainable().filter(|node| requirements.allow(node)) {
+            *supply.obtainable.entry(capacity::size(node)).or_default() += 1;
+        }
+        supply
+    }
+
+    /// How many more nodes the cluster can take. An auto-scaling cluster can also exchange those that it has.
+    fn vacancies(&self) -> u32 {
+        let ceiling = scaling::ceiling(self.cluster);
+        match scaling::auto(self.cluster) {
+            Some(_) => ceiling,
+            None => ceiling.saturating_sub(count(self.state.node_counts(&self.cluster.name).0)),
+        }
+    }
+
+    /// Nodes that the cluster could get without an administrator: from the pool, or from clusters that give nodes back.
+    pub(crate) fn obtainable(&self) -> impl Iterator<Item = &'a Node> {
+        let (state, cluster) = (self.state, self.cluster);
+        let gives_back = move |holder: &Cluster| {
+            holder.name != cluster.name
+                && (scaling::auto(holder).is_some() || scaling::is_low_priority(holder))
+        };
+        let nodes = (self.vacancies() > 0).then(|| state.nodes.values());
+        nodes.into_iter().flatten().filter(move |node| {
+            (node.leaving || state.clusters.get(&node.cluster).is_none_or(gives_back))
+                && node.deletion_time.is_none()
+                && state.fit(cluster, node).is_ok()
+        })
+    }
+}

@@ -1,0 +1,334 @@
+//! Weighs the failures of similar jobs against their runs on other nodes: which nodes a job avoids, and which nodes are suspected.
+//!
+//! A bad node fails a job in a moment and is free for the next, long before a good node has finished anything. So after two failures in a
+//! row a node gets no similar job while such jobs are starting elsewhere. If those fail too, the jobs are at fault and nothing happens. If
+//! they succeed, or outlast the failures by far, the node is suspected, and the next similar job tests it: see `apply::blame`.
+
+use std::cell::OnceCell;
+use std::collections::BTreeSet;
+
+use prost_types::Timestamp;
+use trainyard_proto::store::v1::{NodeTally, NodeVerdict, SimilarJobs, Verdict};
+use trainyard_proto::v1::{Attempt, AttemptPhase, Job, NodeQuarantine, WaitingForStorage};
+
+use crate::model::capacity::Shape;
+use crate::model::cause::{Failure, failure};
+use crate::model::time;
+use crate::state::index::fleet::Fleet;
+use crate::state::similar_failures::{is_expired, is_same_batch, key_in, key_of, start_of};
+use crate::state::{State, another_user_waits};
+
+/// Failures in a row that make a node a suspect, if similar jobs do well on all other nodes.
+const FEW: u32 = 2;
+/// The same if similar jobs also fail on nodes that work.
+const MANY: u32 = 8;
+/// A run counts as good once it has lasted this many seconds more than twice the longest failure.
+const MARGIN_S: i64 = 20;
+/// Seconds beyond that for which a node waits for jobs that are still starting elsewhere.
+const STARTING_S: i64 = 60;
+/// Seconds, for each failure, that jobs wait for a busy cluster to try one of them on another node.
+const UNTRIED_S: i64 = 30;
+/// Seconds that a suspected node waits for a similar job to test it, before it is quarantined without a test.
+const TEST_S: i64 = 10;
+/// Seconds for which a retry waits for another node.
+const RETRY_S: i64 = 30;
+/// The same while similar jobs run on other nodes, and the longest of all such waits.
+const LONGEST_WAIT_S: i64 = 600;
+/// Seconds of the first pause after storage did not answer. Further pauses double, up to [`RETRY_S`].
+const STORAGE_PAUSE_S: i64 = 4;
+/// Most running jobs of an experiment that are examined.
+const EXAMINED: usize = 256;
+
+/// What follows from a node's failures.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Finding {
+    Nothing,
+    /// Similar jobs start there only if no other node has room.
+    LastChoice,
+    /// They wait until it is known how the jobs on other nodes do.
+    Wait,
+    /// No other node has tried such a job yet. Those that were submitted with the failed ones wait for one, for a while.
+    Untried,
+    Verdict(Verdict),
+}
+
+/// A set of similar jobs with failures.
+#[derive(Debug, Clone)]
+struct Trial<'a> {
+    state: &'a State,
+    set: &'a SimilarJobs,
+    now: i64,
+    /// The running attempts of the set, by node.
+    running: OnceCell<Vec<(&'a str, &'a Attempt)>>,
+    /// For each tally of the set.
+    findings: OnceCell<Vec<Finding>>,
+}
+
+impl<'a> Trial<'a> {
+    fn all(state: &'a State, now: i64) -> impl Iterator<Item = Self> {
+        state.similar.recent(now).map(move |set| Self {
+            state,
+            set,
+            now,
+            running: OnceCell::new(),
+            findings: OnceCell::new(),
+        })
+    }
+
+    fn running(&self) -> &[(&'a str, &'a Attempt)] {
+        self.running.get_or_init(|| {
+            let (state, set) = (self.state, self.set);
+            let fleet = state.indexes.fleets.get(&set.cluster);
+            let nodes = fleet.map_or(&[][..], Fleet::fleet_nodes).iter();
+            let held = nodes.flat_map(|node| node.held.iter().map(|it| (&*node.name, &it.run.job)));
+            let held = held.filter(|(_, name)| name.starts_with(&set.experiment));
+            let similar = held.take(EXAMINED).filter_map(|(node, name)| {
+                let job = state.jobs.open(name)?;
+                let attempt = job.attempts.last()?;
+                let runs = matches!(attempt.phase(), AttemptPhase::Prepare | AttemptPhase::Run);
+                let is_similar = runs && is_same_batch(job, set) && key_of(job) == set.key;
+                is_similar.then_some((node, attempt))
+            });
+            similar.collect()
+        })
+    }
+
+    fn has_failures(&self, node: &str) -> bool {
+        let mut tallies = self.set.nodes.iter();
+        tallies.any(|tally| tally.node == node && tally.failures > 0)
+    }
+
+    /// Whether similar jobs run on a node where none has failed.
+    fn runs_elsewhere(&self) -> bool {
+        let mut running = self.running().iter();
+        running.any(|(node, _)| !self.has_failures(node))
+    }
+
+    fn findings(&self) -> impl Iterator<Item = (&'a str, Finding)> {
+        let tallies = || self.set.nodes.iter();
+        let all = || tallies().map(|tally| self.find(tally)).collect();
+        let findings = self.findings.get_or_init(all).iter().copied();
+        tallies().map(|tally| tally.node.as_str()).zip(findings)
+    }
+
+    fn find(&self, tally: &NodeTally) -> Finding {
+        if tally.failures < FEW || self.set.widespread || !self.state.has_node(&tally.node) {
+            return Finding::Nothing;
+        }
+        if let Some(since) = tally.suspect_since {
+            let is_tested = || {
+                let mut running = self.running().iter();
+                running.any(|(node, run)| *node == tally.node && start_of(run) >= tally.first_start)
+            };
+            let is_due = tally.quarantines == 0 && tally.failures > FEW;
+            return match is_due && self.now.saturating_sub(since) >= TEST_S && !is_tested() {
+                true => Finding::Verdict(Verdict::Quarantine),
+                false => Finding::Nothing,
+            };
+        }
+        let good_s = MARGIN_S + tally.longest_s.saturating_mul(2);
+        let is_good = |run: &Attempt| {
+            let launch = run.launch_time;
+            launch.is_some_and(|launch| self.now.saturating_sub(launch.seconds) >= good_s)
+        };
+        let good_runs = || self.running().iter().filter(|(_, run)| is_good(run));
+        let tallies = || self.set.nodes.iter();
+        let succeeded = tallies().filter(|it| it.failures == 0);
+        let witnesses = succeeded.map(|it| it.node.as_str());
+        let witnesses = witnesses.chain(good_runs().map(|(node, _)| *node));
+        let witnesses: BTreeSet<&str> = witnesses.filter(|it| !self.has_failures(it)).collect();
+        if witnesses.is_empty() {
+            let waited = self.now.saturating_sub(tally.last_failure);
+            let untried_s = (UNTRIED_S * i64::from(tally.failures)).min(LONGEST_WAIT_S);
+            return if waited < good_s + STARTING_S && self.runs_elsewhere() {
+                Finding::Wait
+            } else if self.set.nodes.len() == 1 && waited < untried_s {
+                Finding::Untried
+            } else {
+                Finding::LastChoice
+            };
+        }
+        let failing = || tallies().filter(|it| it.failures > 0);
+        let runs_well = |it: &NodeTally| {
+            good_runs().any(|(node, run)| *node == it.node && start_of(run) >= it.first_start)
+        };
+        let is_mixed =
+            tallies().any(|it| it.mixed) || failing().any(|it| it.failures < FEW || runs_well(it));
+        let needed = if is_mixed { MANY } else { FEW };
+        let in_a_row = failing().filter(|it| it.failures >= needed).count();
+        if tally.failures < needed {
+            Finding::Nothing
+        } else if witnesses.len() >= in_a_row || !tally.has_started {
+            // A program that fails on most nodes is more likely at fault. One that does not start is safe to try again.
+            Finding::Verdict(Verdict::Suspect)
+        } else {
+            Finding::LastChoice
+        }
+    }
+}
+
+/// The nodes of one cluster on which jobs have failed lately.
+#[derive(Debug, Clone)]
+pub(crate) struct Suspects<'a> {
+    cluster: &'a str,
+    trials: Vec<Trial<'a>>,
+    quarantined: Vec<(&'a str, &'a NodeQuarantine)>,
+    now: i64,
+}
+
+impl<'a> Suspects<'a> {
+    pub(crate) fn new(state: &'a State, cluster: &'a str, now: i64) -> Self {
+        let trials = Trial::all(state, now).filter(|trial| trial.set.cluster == cluster);
+        Self {
+            cluster,
+            trials: trials.collect(),
+            quarantined: quarantined(state).collect(),
+            now,
+        }
+    }
+
+    fn trial_of(&self, job: &Job) -> Option<&Trial<'a>> {
+        let key = OnceCell::new();
+        self.trials.iter().find(|trial| {
+            trial.set.user == job.user
+                && trial.set.key == *key.get_or_init(|| key_in(job, self.cluster))
+        })
+    }
+
+    /// The nodes that are quarantined for this job only.
+    pub(crate) fn closed(&self, job: &Job) -> impl Iterator<Item = &'a str> {
+        let closed = self.quarantined.iter().filter(move |(_, it)| {
+            let is_owners = it.reported_by_node && it.user == job.user;
+            it.partial
+                && !it.on_probation
+                && (is_owners || it.similar_jobs.contains(&key_in(job, self.cluster)))
+        });
+        closed.map(|(node, _)| *node)
+    }
+
+    /// The nodes on which a job should not start, even if it has to wait for others.
+    pub(crate) fn avoided(&self, job: &'a Job) -> Vec<&'a str> {
+        let mut avoided: Vec<&str> = job.avoided_nodes.iter().map(|it| &*it.node).collect();
+        let Some(trial) = self.trial_of(job) else {
+            return avoided;
+        };
+        // Two failures of separate jobs may be a user who is debugging.
+        let is_sweep = job.array.is_some() || trial.set.nodes.iter().any(|it| it.failures > FEW);
+        let waiting = trial.findings().filter(|(_, finding)| match finding {
+            Finding::Wait | Finding::Verdict(Verdict::Quarantine) => true,
+            Finding::Untried => is_sweep && is_same_batch(job, trial.set),
+            _ => false,
+        });
+        avoided.extend(waiting.map(|(node, _)| node));
+        if let Some(attempt) = job.attempts.last()
+            && let Some((kind, _, node)) = failure(attempt)
+            && matches!(
+                kind,
+                Failure::QuickExit | Failure::Interrupted | Failure::StorageTimeout
+            )
+        {
+            let waited = since_release(attempt, self.now);
+            if waited < RETRY_S || waited < LONGEST_WAIT_S && trial.runs_elsewhere() {
+                avoided.push(node);
+            }
+        }
+        avoided
+    }
+
+    /// The nodes on which a job starts only if no others have room.
+    pub(crate) fn last_choices(&self, job: &'a Job, shape: &Shape) -> Vec<&'a str> {
+        let previous = job.attempts.last().and_then(failure);
+        let mut nodes: Vec<&str> = previous.map(|(.., node)| node).into_iter().collect();
+        if let Some(trial) = self.trial_of(job) {
+            let last = trial
+                .findings()
+                .filter(|(_, it)| matches!(it, Finding::LastChoice | Finding::Untried));
+            nodes.extend(last.map(|(node, _)| node));
+            if previous.is_some() {
+                // A job that has failed may be on its last retry.
+                let failing = trial.set.nodes.iter().filter(|it| it.failures > 0);
+                nodes.extend(failing.map(|it| it.node.as_str()));
+            }
+        }
+        // A job of several nodes is an expensive test.
+        if shape.nodes > 1 {
+            nodes.extend(self.quarantined.iter().map(|(node, _)| *node));
+        }
+        nodes
+    }
+}
+
+/// Why a job pauses after storage did not answer. Other jobs can use its nodes meanwhile.
+pub(crate) fn storage_pause(job: &Job, now: i64) -> Option<WaitingForStorage> {
+    let timeout = |attempt| failure(attempt).filter(|(kind, ..)| *kind == Failure::StorageTimeout);
+    let last = job.attempts.last()?;
+    let (_, error, _) = timeout(last)?;
+    let in_a_row = job.attempts.iter().rev().map_while(timeout).take(4).count();
+    let pause = (STORAGE_PAUSE_S << (in_a_row - 1)).min(RETRY_S);
+    let waited = since_release(last, now);
+    (waited < pause).then(|| WaitingForStorage {
+        message: error.message.clone(),
+    })
+}
+
+/// The decisions about nodes that are due.
+pub(crate) fn verdicts(state: &State, now: &Timestamp) -> Vec<NodeVerdict> {
+    let verdict = |node: &str, verdict: Verdict, similar_jobs: u64| NodeVerdict {
+        node: node.to_owned(),
+        verdict: verdict.into(),
+        similar_jobs,
+    };
+    let expired = quarantined(state).filter(|(_, it)| is_expired(it, now));
+    let mut all: Vec<NodeVerdict> = expired
+        .map(|(node, _)| verdict(node, Verdict::Expired, 0))
+        .collect();
+    for (name, quarantine) in quarantined(state) {
+        let is_whole = !quarantine.partial && !quarantine.on_probation;
+        let cluster = state.nodes.get(name).map_or("", |node| &node.cluster);
+        if is_whole
+            && !quarantine.user.is_empty()
+            && another_user_waits(state, cluster, &quarantine.user)
+        {
+            all.push(verdict(name, Verdict::Narrow, 0));
+        }
+    }
+    for trial in Trial::all(state, now.seconds) {
+        for (node, finding) in trial.findings() {
+            if let Finding::Verdict(found) = finding {
+                all.push(verdict(node, found, trial.set.key));
+            }
+        }
+    }
+    all
+}
+
+/// When time alone may next change a verdict, or the nodes that a job avoids.
+pub(crate) fn next_change(state: &State, now: &Timestamp) -> Option<Timestamp> {
+    let is_open = |trial: Trial<'_>| {
+        let is_fresh = now.seconds.abs_diff(trial.set.last_failure) <= RETRY_S.unsigned_abs();
+        let awaits_test = |tally: &NodeTally| {
+            let since = tally.suspect_since.filter(|_| tally.quarantines == 0);
+            since.is_some_and(|since| now.seconds.abs_diff(since) <= TEST_S.unsigned_abs())
+        };
+        let is_untried = trial.findings().any(|(_, it)| it == Finding::Untried);
+        (is_fresh || is_untried) && state.indexes.queues.contains_key(&trial.set.cluster)
+            || trial.set.nodes.iter().any(awaits_test)
+            || trial.findings().any(|(_, it)| it == Finding::Wait)
+    };
+    let soon = Trial::all(state, now.seconds).any(is_open);
+    let ends = quarantined(state).filter_map(|(_, it)| it.end_time);
+    ends.chain(soon.then(|| time::after_ms(now, 1_000)))
+        .min_by_key(time::key)
+}
+
+fn quarantined(state: &State) -> impl Iterator<Item = (&str, &NodeQuarantine)> {
+    let names = state.indexes.quarantined.iter();
+    names.filter_map(|name| Some((name.as_str(), state.nodes.get(name)?.quarantine.as_ref()?)))
+}
+
+/// Seconds since the nodes of an ended attempt were released.
+fn since_release(attempt: &Attempt, now: i64) -> i64 {
+    let release = attempt.release_time.or(attempt.end_time);
+    let seconds = now.saturating_sub(release.unwrap_or_default().seconds);
+    seconds.saturating_abs()
+}

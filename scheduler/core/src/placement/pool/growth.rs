@@ -1,0 +1,362 @@
+//! Stage 1, from the pool to clusters: which nodes a cluster takes that has fewer than its goal.
+//!
+//! A cluster that scales by itself takes nodes for a gang all together or not at all, so that no two clusters ever wait for each other's half.
+//! What it cannot use yet stays in the pool for others; once its first job has waited for an hour, it is kept. Nodes that two such clusters
+//! were left with after other jobs go together where they complete a gang ([`pooled`]). Of many nodes a cluster takes those that are close to
+//! each other and to its idle ones.
+//!
+//! Where several workspaces have such clusters, each first takes what its share leaves it, the one furthest below first, and gets back what
+//! others have borrowed of it (`reclaim`). What is left then is lent to whoever has use for it.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use prost_types::Timestamp;
+use trainyard_proto::store::v1::{NodeAssignment, NodeRelease, ReleaseCause};
+use trainyard_proto::v1::{Cluster, Job, Node, NodeDeallocationOption, PowerState};
+
+use crate::model::capacity::{self, count, place};
+use crate::model::levels::Level;
+use crate::placement::nodes::cluster_size::ClusterSize;
+use crate::placement::nodes::selection::Selection;
+use crate::placement::pool::reclaim::LentNodes;
+use crate::placement::pool::shares::{Shares, are_shared};
+use crate::placement::pool::short_cluster::{KEPT_AFTER_S, ShortCluster};
+use crate::placement::pool::suitable_nodes::SuitableNodes;
+use crate::placement::pool::targets;
+use crate::rules::admission::Admission;
+use crate::rules::{node_reservations, scaling};
+use crate::state::index::topology;
+use crate::state::jobs::shared_job::SharedJob;
+use crate::state::{State, nodes_of};
+
+/// A cluster that has fewer nodes than its goal, after what the pool has for it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Shortfall<'a> {
+    pub(crate) cluster: &'a Cluster,
+    /// Beyond the nodes of the pool that fit, whether it takes them yet or not, and beyond those that others give back.
+    pub(crate) nodes: u32,
+    /// Whether its first job has waited for long.
+    pub(crate) waits_long: bool,
+    /// How its workspace stands, where it shares nodes with others.
+    pub(crate) sharing: Option<Sharing>,
+}
+
+/// How a workspace stands that lacks nodes which it shares with others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Sharing {
+    /// Nodes that its clusters hold.
+    pub(crate) nodes: u32,
+    /// Nodes that it gets back when its jobs wait.
+    pub(crate) share: u32,
+    /// Nodes that are on their way to the cluster.
+    pub(crate) returning: u32,
+    /// Whether others have more than their shares, and will give some back.
+    pub(crate) others_borrow: bool,
+}
+
+/// What stage 1 comes to.
+#[derive(Debug, Default)]
+pub(crate) struct Growth<'a> {
+    /// Nodes that clusters take from the pool.
+    pub(crate) assignments: Vec<NodeAssignment>,
+    /// What clusters still lack then.
+    pub(crate) lacking: Vec<Shortfall<'a>>,
+    /// Nodes that workspaces give back which borrowed them.
+    pub(crate) reclaimed: Vec<NodeRelease>,
+}
+
+/// The pool while clusters take from it.
+struct Pool<'a, 'w> {
+    state: &'a State,
+    admission: &'w Admission,
+    now: &'w Timestamp,
+    nodes: Vec<&'a Node>,
+    /// Whether somebody said where they are in the network.
+    is_mapped: bool,
+    growth: Growth<'a>,
+}
+
+/// Nodes that clusters take from the pool, what each still lacks then, and what others give back. Dedicated clusters go first; among them
+/// those whose workspace has the least for its weight, then those whose first job has waited for long.
+pub(crate) fn grow_clusters<'a>(
+    state: &'a State,
+    unresponsive: &BTreeSet<String>,
+    admission: &Admission,
+    now: &Timestamp,
+) -> Growth<'a> {
+    let mut short = short_clusters(state, now);
+    let nodes = state.indexes.pool.iter();
+    let nodes = nodes
+        .filter(|name| !unresponsive.contains(*name))
+        .filter_map(|name| state.nodes.get(name))
+        .filter(|node| capacity::is_ready(node) && node.power_state() != PowerState::Stopping);
+    let nodes: Vec<&Node> = nodes.collect();
+    let mut pool = Pool {
+        state,
+        admission,
+        now,
+        is_mapped: nodes
+            .iter()
+            .any(|node| !topology::label_of(node).is_empty()),
+        nodes,
+        growth: Growth::default(),
+    };
+    let mut shares = Shares::default();
+    if short
+        .iter()
+        .any(|short| scaling::auto(short.cluster).is_some())
+        && are_shared(state)
+    {
+        // Whoever takes no part in sharing has his nodes by right.
+        for short in &mut short {
+            let missing = short.missing;
+            let fixed = scaling::auto(short.cluster).is_none();
+            if fixed && !scaling::is_low_priority(short.cluster) {
+                let found = pool.fitting(short, missing);
+                pool.give(short, &found, false);
+            }
+        }
+        shares = Shares::of(state, pool.nodes.iter().copied());
+        // Stable: as before among equals.
+        short.sort_by_key(|short| {
+            let party = shares.party(&short.cluster.name);
+            let rank = party.map_or(0, |party| party.rank());
+            (scaling::is_low_priority(short.cluster), rank)
+        });
+        let mut lent = LentNodes::new(state, unresponsive, now);
+        for short in &mut short {
+            let Some(party) = shares.party(&short.cluster.name) else {
+                continue;
+            };
+            let room = party.share.saturating_sub(party.held);
+            let found = pool.fitting(short, room);
+            let back = lent.claim(&mut shares, short, &found, room, admission);
+            short.returning = back.nodes;
+            short.reclaimed = count(back.releases.len());
+            let taken = pool.give(short, &found, back.nodes > 0);
+            pool.growth.reclaimed.extend(back.releases);
+            if let Some(party) = shares.party(&short.cluster.name) {
+                party.held += taken;
+            }
+        }
+    }
+    for mut short in short {
+        let missing = short.missing;
+        let found = pool.fitting(&mut short, missing);
+        let lacks = short.missing - count(found.len());
+        // Only here: if each kept what its share allows, no gang might ever get all of its nodes.
+        let kept = short.returning > 0 || short.waits_long();
+        let taken = pool.give(&mut short, &found, kept);
+        let others = shares.others_hold(&short.cluster.name);
+        let party = shares.party(&short.cluster.name);
+        let sharing = party.map(|party| {
+            party.held += taken;
+            Sharing {
+                nodes: party.held,
+                share: party.share,
+                returning: short.returning,
+                others_borrow: others == Some(true),
+            }
+        });
+        if lacks > 0 {
+            pool.growth.lacking.push(Shortfall {
+                cluster: short.cluster,
+                nodes: lacks.saturating_sub(short.reclaimed),
+                waits_long: short.waits_long(),
+                sharing: sharing.filter(|_| others.is_some()),
+            });
+        }
+    }
+    pool.growth
+}
+
+impl<'a> Pool<'a, '_> {
+    /// At most so many nodes that the cluster could take, all of one class.
+    fn fitting(&self, short: &mut ShortCluster<'a>, most: u32) -> Vec<&'a Node> {
+        let most = most.min(short.missing);
+        let mut fitting = std::mem::take(&mut short.kept);
+        let enough = match self.is_mapped && most > 0 {
+            true => usize::MAX,
+            false => place(most),
+        };
+        for node in &self.nodes {
+            if fitting.len() >= enough {
+                break;
+            }
+            let cluster = short.cluster;
+            let same = short.class.is_empty() || self.state.is_of_class(node, &short.class);
+            let open = !node_reservations::is_useless(self.state, cluster, node, self.now);
+            if same && open && short.intake.accepts(node) {
+                if short.class.is_empty() {
+                    short.class.clone_from(&node.node_class);
+                }
+                fitting.push(*node);
+            }
+        }
+        self.nearest(short, fitting, most)
+    }
+
+    /// So many of these nodes, close to each other and to those of the cluster that are idle.
+    fn nearest(&self, short: &ShortCluster<'a>, nodes: Vec<&'a Node>, most: u32) -> Vec<&'a Node> {
+        if !self.is_mapped || nodes.len() <= place(most) {
+            return nodes;
+        }
+        let idle = self.state.staying(&short.cluster.name);
+        let idle = idle.filter(|node| !self.state.is_busy(&node.name) && capacity::is_ready(node));
+        topology::nearest(&idle.collect::<Vec<_>>(), &nodes, place(most))
+    }
+
+    /// Gives the cluster what it has use for of these nodes. The others stay in the pool, but `kept` ones are not there for others.
+    fn give(&mut self, short: &mut ShortCluster<'a>, found: &[&'a Node], kept: bool) -> u32 {
+        if found.is_empty() {
+            return 0;
+        }
+        let mut taken = count(found.len());
+        if taken < short.missing {
+            let most = short.held.saturating_add(taken);
+            let useful = targets::useful(self.state, short.cluster, most, self.admission);
+            taken = useful.saturating_sub(short.held).min(taken);
+        }
+        let chosen = self.nearest(short, found.to_vec(), taken);
+        let chosen: Vec<&Node> = chosen.into_iter().take(place(taken)).collect();
+        let assignments = chosen.iter().map(|node| NodeAssignment {
+            node: node.name.clone(),
+            cluster: short.cluster.name.clone(),
+        });
+        self.growth.assignments.extend(assignments);
+        short.held += taken;
+        short.missing -= taken;
+        let mut gone: BTreeSet<&str> = chosen.iter().map(|node| node.name.as_str()).collect();
+        if kept {
+            let left = found.iter().copied();
+            short.kept = left
+                .filter(|node| !gone.contains(node.name.as_str()))
+                .collect();
+            gone.extend(short.kept.iter().map(|node| node.name.as_str()));
+        }
+        self.nodes.retain(|node| !gone.contains(node.name.as_str()));
+        taken
+    }
+}
+
+/// Clusters below their goal, in the order in which they take nodes.
+fn short_clusters<'a>(state: &'a State, now: &Timestamp) -> Vec<ShortCluster<'a>> {
+    let clusters = state.clusters.values();
+    let short = clusters.filter_map(|cluster| {
+        let held = count(state.node_counts(&cluster.name).0);
+        let missing = scaling::goal(cluster).saturating_sub(held);
+        (missing > 0).then(|| ShortCluster {
+            cluster,
+            held,
+            missing,
+            first: first_waiting(state, cluster, now),
+            intake: SuitableNodes::of(state, cluster, now),
+            class: cluster.node_class.clone(),
+            kept: Vec::new(),
+            returning: 0,
+            reclaimed: 0,
+        })
+    });
+    let mut short: Vec<ShortCluster<'a>> = short.collect();
+    // Stable: by name among equals.
+    short.sort_by_key(|short| {
+        let waited = short.first.map(|(_, waited)| waited);
+        let long = waited.filter(|waited| *waited >= KEPT_AFTER_S);
+        (scaling::is_low_priority(short.cluster), Reverse(long))
+    });
+    short
+}
+
+/// The first job of a cluster's queue that can run some time, and the seconds that it has waited; only asked of clusters that scale by
+/// themselves.
+fn first_waiting<'a>(
+    state: &'a State,
+    cluster: &Cluster,
+    now: &Timestamp,
+) -> Option<(&'a Job, i64)> {
+    scaling::auto(cluster)?;
+    let bounds = ClusterSize::of(state, cluster);
+    let queue = state.indexes.queues.get(&cluster.name)?;
+    let selection = Selection::new(state, cluster);
+    let jobs = queue.values().map(SharedJob::model);
+    let mut jobs = jobs.filter(|job| !selection.excludes(job.spec.as_ref()));
+    let first =
+        jobs.find(|job: &&Job| job.spec.as_ref().is_some_and(|spec| !bounds.exclude(spec)))?;
+    let since = first.execution_state_transition_time;
+    let waited = since.map_or(0, |since| now.seconds.saturating_sub(since.seconds));
+    Some((first, waited))
+}
+
+/// Idle nodes that serve nobody in a cluster which lacks others itself, and with which another one can run a job: they go back to the pool,
+/// where that one takes them. A cluster whose first job has waited for long gives nothing to those behind it.
+pub(crate) fn pooled(
+    state: &State,
+    lacking: &[Shortfall<'_>],
+    admission: &Admission,
+    now: &Timestamp,
+) -> Vec<NodeRelease> {
+    if lacking.len() < 2 || state.feature_level() < Level::POOLED_GANGS {
+        return Vec::new();
+    }
+    let spare: Vec<Vec<&Node>> = lacking
+        .iter()
+        .map(|giving| spare(state, giving.cluster, admission))
+        .collect();
+    if spare.iter().all(Vec::is_empty) {
+        return Vec::new();
+    }
+    // Nodes that are on their way to the pool already are not asked for twice.
+    let leaving = state.indexes.leaving.keys();
+    let leaving = leaving.flat_map(|cluster| nodes_of(state, cluster));
+    let leaving: Vec<&Node> = leaving.filter(|node| node.leaving).collect();
+    for (index, wanting) in lacking.iter().enumerate() {
+        let intake = SuitableNodes::of(state, wanting.cluster, now);
+        let fits = |node: &&&Node| intake.accepts(node);
+        let givers = lacking.iter().zip(&spare).enumerate().rev();
+        let givers = givers
+            .filter(|(other, (giving, _))| *other > index || *other < index && !giving.waits_long);
+        let nodes = givers.flat_map(|(_, (_, nodes))| nodes);
+        let mut releases: Vec<NodeRelease> = nodes
+            .filter(fits)
+            .map(|node| NodeRelease {
+                node: node.name.clone(),
+                cluster: node.cluster.clone(),
+                option: NodeDeallocationOption::Waitforjobcompletion.into(),
+                cause: ReleaseCause::Pooled.into(),
+                to: String::new(),
+            })
+            .collect();
+        if releases.is_empty() {
+            continue;
+        }
+        // What it has, can take from the pool, and will soon be able to take.
+        let goal = scaling::goal(wanting.cluster);
+        let coming = count(leaving.iter().filter(fits).count());
+        let has = (goal - wanting.nodes).saturating_add(coming);
+        let could = has.saturating_add(count(releases.len())).min(goal);
+        let serve = targets::useful(state, wanting.cluster, could, admission);
+        let more = serve.saturating_sub(has);
+        if more > 0 {
+            releases.truncate(place(more));
+            return releases;
+        }
+    }
+    Vec::new()
+}
+
+/// Idle nodes of a cluster that scales by itself with which it can do nothing.
+fn spare<'a>(state: &'a State, cluster: &Cluster, admission: &Admission) -> Vec<&'a Node> {
+    if scaling::auto(cluster).is_none() || scaling::is_deleting(cluster) {
+        return Vec::new();
+    }
+    let idle = state.staying(&cluster.name);
+    let idle = idle.filter(|node| !state.is_busy(&node.name) && capacity::is_ready(node));
+    let mut idle: Vec<&Node> = idle.collect();
+    if !idle.is_empty() {
+        let held = count(state.node_counts(&cluster.name).0);
+        let useful = targets::useful(state, cluster, held, admission);
+        idle.truncate(place(held.saturating_sub(useful)));
+    }
+    idle
+}

@@ -1,0 +1,9 @@
+//! TODO
+
+pub(crate) mod growth;
+pub(crate) mod reclaim;
+pub(crate) mod releases;
+pub(crate) mod shares;
+pub(crate) mod short_cluster;
+pub(crate) mod suitable_nodes;
+pub(crate) mod targets;

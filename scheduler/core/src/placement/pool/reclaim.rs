@@ -1,0 +1,260 @@
+//! Stage 1, nodes that come back: a workspace whose jobs wait gets back what others have borrowed of its share.
+//!
+//! Idle nodes go first, then those whose jobs started last. A running job is left alone for the minimum run time of its cluster, and each
+//! time that it had to give way for twice as long, so that it gets done at last. Then it has its grace time, and is queued again in its old
+//! place. What is on its way to the pool already is not asked for twice. Until an administrator has given a workspace a weight or a guarantee,
+//! running jobs are left alone: a site that never asked for shares loses no work to them.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use prost_types::Timestamp;
+use trainyard_proto::store::v1::{NodeRelease, ReleaseCause};
+use trainyard_proto::v1::{
+    AttemptOutcome, AttemptPhase, Cluster, Job, Node, NodeDeallocationOption, PowerState,
+};
+
+use crate::model::capacity::{count, place};
+use crate::model::job::workspace_of;
+use crate::model::levels::Level;
+use crate::placement::policy::Policy;
+use crate::placement::pool::shares::Shares;
+use crate::placement::pool::short_cluster::ShortCluster;
+use crate::placement::pool::targets;
+use crate::rules::admission::Admission;
+use crate::rules::{node_reservations, scaling};
+use crate::state::{State, nodes_of};
+
+/// Seconds for which jobs wait for hosts that are switched on, before others give way to them.
+const HOSTS_START_S: i64 = 600;
+/// A job is left alone for so many times its minimum run time at most: 2 to this power.
+const MOST_DOUBLED: usize = 10;
+
+/// Nodes that a cluster may soon have of others. See the module.
+pub(crate) struct LentNodes<'a, 'w> {
+    state: &'a State,
+    unresponsive: &'w BTreeSet<String>,
+    now: &'w Timestamp,
+    /// Nodes on their way to the pool, or that dedicated clusters may take at any time, which nobody counts on yet.
+    coming: Vec<&'a Node>,
+    /// Nodes that come back by this plan.
+    released: BTreeSet<&'a str>,
+}
+
+/// What comes back to a cluster.
+#[derive(Debug, Default)]
+pub(crate) struct Returned {
+    /// Nodes on their way, with those that are to be released.
+    pub(crate) nodes: u32,
+    pub(crate) releases: Vec<NodeRelease>,
+}
+
+/// Who goes first: idle nodes, then those whose jobs end already, then the youngest jobs, all nodes of a gang together.
+type Place<'a> = (u8, Reverse<i64>, &'a str);
+/// Of a node on which a job runs that nobody has told to end.
+const RUNS: u8 = 2;
+
+impl<'a, 'w> LentNodes<'a, 'w> {
+    pub(crate) fn new(
+        state: &'a State,
+        unresponsive: &'w BTreeSet<String>,
+        now: &'w Timestamp,
+    ) -> Self {
+        let mut coming: Vec<&Node> = Vec::new();
+        for cluster in state.clusters.values() {
+            let nodes = nodes_of(state, &cluster.name).filter(|node| scaling::is_usable(node));
+            if scaling::is_low_priority(cluster) {
+                coming.extend(nodes);
+            } else if scaling::auto(cluster).is_some()
+                && state.indexes.leaving.contains_key(&cluster.name)
+            {
+                coming.extend(nodes.filter(|node| node.leaving && leaves_soon(state, node)));
+            }
+        }
+        Self {
+            state,
+            unresponsive,
+            now,
+            coming,
+            released: BTreeSet::new(),
+        }
+    }
+
+    /// What a cluster gets back that would take `found` from the pool, if its workspace may have `room` more nodes in all.
+    pub(crate) fn claim(
+        &mut self,
+        shares: &mut Shares<'a>,
+        short: &ShortCluster<'a>,
+        found: &[&'a Node],
+        room: u32,
+        admission: &Admission,
+    ) -> Returned {
+        let found = count(found.len());
+        let missing = room.min(short.missing).saturating_sub(found);
+        let Some((job, waited)) = short.first.filter(|_| missing > 0) else {
+            return Returned::default();
+        };
+        let cluster = short.cluster;
+        let state = self.state;
+        let fits = |node: &&Node| short.intake.accepts(node);
+        let coming = count(self.coming.iter().copied().filter(fits).count());
+        let starting = match waited {
+            ..HOSTS_START_S => self.starting(short),
+            _ => 0,
+        };
+        let borrowed = self.borrowed(shares, short);
+        let ready = coming.saturating_add(starting);
+        let could = ready.saturating_add(count(borrowed.len())).min(missing);
+        if could == 0 {
+            return Returned::default();
+        }
+        let has = short.held.saturating_add(found);
+        let runnable = targets::runnable(state, cluster, has.saturating_add(could), admission);
+        let nodes = runnable.saturating_sub(has);
+        // Whoever comes next must not count on them.
+        let mut spoken_for = nodes.min(coming);
+        self.coming.retain(|node| {
+            let counts = spoken_for > 0 && fits(node);
+            spoken_for -= u32::from(counts);
+            !counts
+        });
+        let wanted = place(nodes.saturating_sub(ready));
+        let mut releases = Vec::new();
+        for (node, is_busy) in borrowed.into_iter().take(wanted) {
+            if let Some(party) = shares.party(&node.cluster) {
+                party.held = party.held.saturating_sub(1);
+            }
+            self.released.insert(&node.name);
+            let option = match is_busy {
+                true => NodeDeallocationOption::Requeue,
+                false => NodeDeallocationOption::Waitforjobcompletion,
+            };
+            releases.push(NodeRelease {
+                node: node.name.clone(),
+                cluster: node.cluster.clone(),
+                option: option.into(),
+                cause: ReleaseCause::Reclaimed.into(),
+                to: job.name.clone(),
+            });
+        }
+        Returned { nodes, releases }
+    }
+
+    /// Hosts of the pool that are off or being switched on and would serve the cluster.
+    fn starting(&self, short: &ShortCluster<'a>) -> u32 {
+        let pool = self.state.indexes.pool.iter();
+        let off = pool
+            .filter_map(|name| self.state.nodes.get(name))
+            .filter(|node| matches!(node.power_state(), PowerState::Off | PowerState::Waking))
+            .filter(|node| short.intake.accepts(node));
+        count(off.count())
+    }
+
+    /// Nodes that other workspaces hold beyond their shares and that may go now, the first to go first, and whether jobs run on them.
+    fn borrowed(&self, shares: &mut Shares<'a>, short: &ShortCluster<'a>) -> Vec<(&'a Node, bool)> {
+        let cluster = short.cluster;
+        if self.state.feature_level() < Level::SHARED_POOL {
+            return Vec::new();
+        }
+        let mut found: Vec<(Place<'a>, &'a Node)> = Vec::new();
+        let others: Vec<&Cluster> = shares
+            .others(&cluster.name)
+            .filter_map(|name| self.state.clusters.get(name))
+            .collect();
+        let beyond = |shares: &mut Shares<'a>, other: &str| {
+            let party = shares.party(other);
+            party.map_or(0, |party| party.held.saturating_sub(party.share))
+        };
+        for other in others {
+            if beyond(shares, &other.name) == 0 {
+                continue;
+            }
+            let left_alone = Policy::of(other).minimum_run_time;
+            let nodes = self.state.staying(&other.name).filter(|node| {
+                scaling::is_usable(node)
+                    && !self.unresponsive.contains(&node.name)
+                    && !self.released.contains(node.name.as_str())
+                    && !node_reservations::is_useless(self.state, cluster, node, self.now)
+                    && short.intake.accepts(node)
+            });
+            found.extend(nodes.filter_map(|node| Some((self.place(node, left_alone)?, node))));
+        }
+        if !are_shares_set(self.state) {
+            found.retain(|((kind, ..), _)| *kind < RUNS);
+        }
+        found.sort_unstable_by(|(one, node), (other, next)| {
+            (one, &node.name).cmp(&(other, &next.name))
+        });
+        // No workspace gives more than it has borrowed.
+        let mut given: Vec<(&str, u32)> = Vec::new();
+        found.retain(|(_, node)| {
+            let owner = workspace_of(&node.cluster);
+            let most = beyond(shares, &node.cluster);
+            match given.iter_mut().find(|(known, _)| *known == owner) {
+                Some((_, nodes)) => {
+                    *nodes += 1;
+                    *nodes <= most
+                }
+                None => {
+                    given.push((owner, 1));
+                    true
+                }
+            }
+        });
+        found
+            .into_iter()
+            .map(|((kind, ..), node)| (node, kind > 0))
+            .collect()
+    }
+
+    /// When the node goes among others; `None`: not now, since one of its jobs has not run for long enough.
+    fn place(&self, node: &Node, left_alone: i64) -> Option<Place<'a>> {
+        let mut place: Place<'a> = (0, Reverse(0), "");
+        let held = self.state.indexes.holdings.get(&node.name);
+        for job in held.into_iter().flat_map(|held| held.keys()) {
+            let job = self.state.jobs.open(job)?;
+            let attempt = job.attempts.last()?;
+            if attempt.phase() == AttemptPhase::Stop {
+                place.0 = place.0.max(1);
+                continue;
+            }
+            let started = attempt.start_time?.seconds;
+            if self.now.seconds.saturating_sub(started) < left_alone_for(job, left_alone) {
+                return None;
+            }
+            let youngest = (RUNS, Reverse(started), job.name.as_str());
+            if place.0 < RUNS || youngest.1 < place.1 {
+                place = youngest;
+            }
+        }
+        Some(place)
+    }
+}
+
+/// Whether somebody has said how workspaces share nodes.
+pub(crate) fn are_shares_set(state: &State) -> bool {
+    let mut workspaces = state.workspaces.values();
+    workspaces.any(|workspace| workspace.weight.is_some() || workspace.guaranteed_nodes > 0)
+}
+
+/// Whether the node is there soon, and not only when its jobs have ended by themselves.
+fn leaves_soon(state: &State, node: &Node) -> bool {
+    match node.deallocation() {
+        NodeDeallocationOption::Waitforjobcompletion => !state.is_busy(&node.name),
+        NodeDeallocationOption::Unspecified
+        | NodeDeallocationOption::Requeue
+        | NodeDeallocationOption::Terminate => true,
+    }
+}
+
+/// Seconds for which a job is left alone that had to give way before.
+pub(crate) fn left_alone_for(job: &Job, minimum: i64) -> i64 {
+    let gave_way = |outcome: AttemptOutcome| outcome == AttemptOutcome::Preempted;
+    let attempts = job
+        .attempts
+        .iter()
+        .filter(|it| !crate::model::attempt::was_requeued(it));
+    let attempts = attempts.map(|attempt| attempt.outcome());
+    let times = attempts.filter(|outcome| gave_way(*outcome)).count();
+    minimum.saturating_mul(1 << times.min(MOST_DOUBLED))
+}

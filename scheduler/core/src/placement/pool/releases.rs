@@ -1,0 +1,133 @@
+//! Chooses the nodes that clusters return to the pool.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use prost_types::Timestamp;
+use trainyard_proto::store::v1::{ClusterTarget, NodeRelease, ReleaseCause};
+use trainyard_proto::v1::{Cluster, Node, NodeDeallocationOption};
+
+use crate::model::time;
+use crate::placement::pool::suitable_nodes::SuitableNodes;
+use crate::rules::scaling::{
+    auto, deallocation, goal, is_deleting, is_low_priority, is_usable, release,
+};
+use crate::state::State;
+
+/// Nodes that are to leave: those beyond the goals, and those that dedicated clusters need. `targets` are goals that the
+/// same plan sets, `missing` what dedicated clusters lack after taking from the pool. `releases` go first.
+pub(crate) fn releases(
+    state: &State,
+    targets: &[ClusterTarget],
+    missing: &[(&Cluster, u32)],
+    mut releases: Vec<NodeRelease>,
+    now: &Timestamp,
+) -> Vec<NodeRelease> {
+    let mut chosen: BTreeSet<String> = releases
+        .iter()
+        .map(|release| release.node.clone())
+        .collect();
+    for cluster in state.clusters.values() {
+        let goal = targets
+            .iter()
+            .find(|t| t.cluster == cluster.name)
+            .map_or_else(|| goal(cluster), |t| t.target);
+        let going = releases
+            .iter()
+            .filter(|going| going.cluster == cluster.name)
+            .count();
+        let held = state.node_counts(&cluster.name).0.saturating_sub(going);
+        let excess = held.saturating_sub(usize::try_from(goal).unwrap_or(usize::MAX));
+        if excess == 0 {
+            if going == 0 {
+                let exchanged = SuitableNodes::of(state, cluster, now).exchanges(goal, now);
+                chosen.extend(exchanged.iter().map(|release| release.node.clone()));
+                releases.extend(exchanged);
+            }
+            continue;
+        }
+        let option = deallocation(cluster);
+        let only_idle = auto(cluster).is_some() && !is_deleting(cluster);
+        let cause = if is_deleting(cluster) {
+            ReleaseCause::Deletion
+        } else {
+            ReleaseCause::Shrink
+        };
+        let leaving = in_order_of_leaving(state, &cluster.name)
+            .into_iter()
+            .filter(|node| !only_idle || !state.is_busy(&node.name))
+            .filter(|node| !chosen.contains(&node.name))
+            .take(excess);
+        let leaving: Vec<&Node> = leaving.collect();
+        for node in leaving {
+            chosen.insert(node.name.clone());
+            releases.push(release(node, cluster, option, cause));
+        }
+    }
+    for (dedicated, lacks) in missing {
+        let intake = SuitableNodes::of(state, dedicated, now);
+        releases.extend(preempt(state, &intake, *lacks, &mut chosen));
+    }
+    releases
+}
+
+/// Nodes of low-priority clusters for a dedicated one that lacks `lacks` nodes.
+fn preempt(
+    state: &State,
+    dedicated: &SuitableNodes<'_>,
+    lacks: u32,
+    chosen: &mut BTreeSet<String>,
+) -> Vec<NodeRelease> {
+    // Nodes that are on their way to the pool already are not asked for twice.
+    let coming = state
+        .nodes
+        .values()
+        .filter(|n| n.leaving && is_usable(n) && dedicated.accepts(n))
+        .count();
+    let lacks = usize::try_from(lacks).unwrap_or(usize::MAX);
+    let mut wanted = lacks.saturating_sub(coming);
+    let mut releases = Vec::new();
+    for donor in state.clusters.values() {
+        if !is_low_priority(donor) || is_deleting(donor) {
+            continue;
+        }
+        for node in in_order_of_leaving(state, &donor.name) {
+            if wanted == 0 {
+                return releases;
+            }
+            let fits = is_usable(node) && dedicated.accepts(node);
+            if fits && chosen.insert(node.name.clone()) {
+                wanted -= 1;
+                releases.push(release(
+                    node,
+                    donor,
+                    NodeDeallocationOption::Requeue,
+                    ReleaseCause::Preemption,
+                ));
+            }
+        }
+    }
+    releases
+}
+
+/// Nodes that stay so far, the first to leave first: unusable ones, then idle ones by how long they have been, then the
+/// one whose job started last.
+fn in_order_of_leaving<'a>(state: &'a State, cluster: &str) -> Vec<&'a Node> {
+    let mut nodes: Vec<&Node> = state.staying(cluster).collect();
+    nodes.sort_by_key(|node| {
+        let started = latest_start(state, node);
+        let idle = node.idle_since.as_ref().map(time::key);
+        (is_usable(node), started.is_some(), Reverse(started), idle)
+    });
+    nodes
+}
+
+/// When the youngest attempt on the node started.
+fn latest_start(state: &State, node: &Node) -> Option<(i64, i32)> {
+    let held = state.indexes.holdings.get(&node.name)?;
+    held.keys()
+        .filter_map(|job| state.jobs.open(job)?.attempts.last()?.start_time)
+        .map(|t| time::key(&t))
+        .max()
+        .or(Some((0, 0)))
+}

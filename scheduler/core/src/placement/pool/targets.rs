@@ -1,0 +1,221 @@
+//! Computes how many nodes each auto-scaling cluster needs for its jobs.
+
+use prost_types::{Duration, Timestamp};
+use trainyard_proto::store::v1::ClusterTarget;
+use trainyard_proto::v1::{Cluster, Node};
+
+use crate::model::attempt::missing_nodes;
+use crate::model::capacity::{self, Part};
+use crate::model::job::cluster_of;
+use crate::model::time;
+use crate::placement::pool::suitable_nodes::Budgets;
+use crate::rules::admission::Admission;
+use crate::rules::node_reservations;
+use crate::rules::scaling::{auto, is_deleting, is_usable};
+use crate::state::State;
+
+/// How long a node is idle before auto-scale lets it go, where the cluster does not say.
+const DEFAULT_IDLE: Duration = Duration {
+    seconds: 120,
+    nanos: 0,
+};
+
+/// New goals of the clusters that scale by themselves. `admission`: what runs now.
+pub(crate) fn targets(state: &State, now: &Timestamp, admission: &Admission) -> Vec<ClusterTarget> {
+    state
+        .clusters
+        .values()
+        .filter_map(|cluster| {
+            let target = wanted(state, cluster, now, admission)?;
+            let begins = !cluster.follows_jobs;
+            (begins || target != cluster.target_node_count).then(|| ClusterTarget {
+                cluster: cluster.name.clone(),
+                target,
+            })
+        })
+        .collect()
+}
+
+/// The goal of a cluster that scales by itself; `None` for any other, and before its first job.
+pub(crate) fn wanted(
+    state: &State,
+    cluster: &Cluster,
+    now: &Timestamp,
+    admission: &Admission,
+) -> Option<u32> {
+    let auto = auto(cluster).filter(|_| !is_deleting(cluster))?;
+    if !cluster.follows_jobs && !state.indexes.unfinished.contains_key(&cluster.name) {
+        return None;
+    }
+    let maximum = auto.maximum_node_count.max(auto.minimum_node_count);
+    let (runnable, least) = needed(state, cluster, maximum, admission);
+    let needed = runnable.max(least).clamp(auto.minimum_node_count, maximum);
+    let mut held = 0_u32;
+    let mut rested = 0_u32;
+    let mut broken = 0_u32;
+    for node in state.staying(&cluster.name) {
+        let idle = !state.is_busy(&node.name);
+        let closed = idle && node_reservations::is_useless(state, cluster, node, now);
+        if closed || idle && !is_usable(node) {
+            broken += 1;
+            continue;
+        }
+        held += 1;
+        let over = rests_until(cluster, node).is_none_or(|until| time::passed(&until, now));
+        rested += u32::from(idle && over);
+    }
+    // What cannot be used is replaced as long as its place is needed, and is the first to go when it is not.
+    let replaced = if needed > held { broken } else { 0 };
+    let kept = (held - rested).min(maximum);
+    Some(needed.saturating_add(replaced).min(maximum).max(kept))
+}
+
+/// When an idle node has been idle long enough; `None`: it is not known since when it is.
+fn rests_until(cluster: &Cluster, node: &Node) -> Option<Timestamp> {
+    let delay = auto(cluster)
+        .and_then(|a| a.node_idle_time_before_scale_down)
+        .unwrap_or(DEFAULT_IDLE);
+    Some(time::after(&node.idle_since?, &delay))
+}
+
+/// How many nodes serve a cluster that scales by itself, if it can have no more than `most`: gangs count with all of their nodes or not at
+/// all. Any other cluster has use for whatever it gets.
+pub(crate) fn useful(state: &State, cluster: &Cluster, most: u32, admission: &Admission) -> u32 {
+    match auto(cluster) {
+        Some(auto) if cluster.follows_jobs && !is_deleting(cluster) => {
+            let (runnable, _) = needed(state, cluster, most, admission);
+            runnable.max(auto.minimum_node_count).min(most)
+        }
+        Some(_) | None => most,
+    }
+}
+
+/// Nodes with which running and queued jobs can run, a gang with all of its nodes or none, parts of nodes packed; and those of the largest
+/// gang.
+pub(crate) fn needed(
+    state: &State,
+    cluster: &Cluster,
+    maximum: u32,
+    admission: &Admission,
+) -> (u32, u32) {
+    let mut total = 0_u32;
+    let mut free_gpus = 0_u32;
+    let mut free_cpus = 0_u32;
+    let mut of_a_node = Part::default();
+    for node in state.staying(&cluster.name) {
+        of_a_node = of_a_node.greatest(capacity::size(node));
+        let held = state.indexes.holdings.get(&node.name);
+        if held.is_some() {
+            total += 1;
+            let free = capacity::free(node, held);
+            let gpus = u32::try_from(free.gpus.len()).unwrap_or(u32::MAX);
+            free_gpus = free_gpus.saturating_add(gpus);
+            free_cpus = free_cpus.saturating_add(free.cpus);
+        }
+    }
+    for name in &state.indexes.short {
+        let job = state.jobs.open(name);
+        if let Some(job) = job.filter(|job| cluster_of(job) == cluster.name) {
+            total = total.saturating_add(job.attempts.last().map_or(0, missing_nodes));
+        }
+    }
+    // Without a node to look at, one of the class in the pool says how large they are.
+    if of_a_node.gpus == 0 {
+        let fitting = state
+            .nodes
+            .values()
+            .filter(|node| state.fit(cluster, node).is_ok());
+        of_a_node = fitting.map(capacity::size).fold(of_a_node, Part::greatest);
+    }
+    let mut least = 0_u32;
+    // However small the parts of a gang are, each has a node of its own.
+    let mut widest = 0_u32;
+    let mut admission = admission.clone();
+    let mut budgets = Budgets::new(state, cluster);
+    let queue = state.indexes.queues.get(&cluster.name);
+    let queued = queue.into_iter().flat_map(|queue| queue.values());
+    for job in queued.take(LOOK_AHEAD) {
+        let Some(spec) = job.model().spec.as_ref() else {
+            continue;
+        };
+        let gpus = capacity::gpus_of(spec, of_a_node.gpus);
+        if capacity::fewest_nodes(spec) > maximum
+            || budgets.selection.excludes(Some(spec))
+            || admission
+                .admits_queued(state, &cluster.name, job, gpus)
+                .is_err()
+        {
+            continue;
+        }
+        admission.take_queued(job, gpus);
+        let mut budget = budgets.of(spec);
+        let (most, free_gpus, free_cpus) = match &mut budget {
+            Some(own) => (
+                own.most.min(maximum),
+                &mut own.free_gpus,
+                &mut own.free_cpus,
+            ),
+            None => (maximum, &mut free_gpus, &mut free_cpus),
+        };
+        let count = spec.node_count.min(most);
+        least = least.max(count);
+        let part = Part::of(spec);
+        // What is scarce decides how much of a node one part takes.
+        let of_all = |all: u32| all.div_ceil(part.count_in(of_a_node).max(1));
+        let more = if part.whole_node {
+            count
+        } else if part.gpus > 0 {
+            let gpus = part.gpus.max(of_all(of_a_node.gpus));
+            nodes_wanted(gpus, count, of_a_node.gpus, free_gpus)
+        } else {
+            let cpus = part.cpus.max(of_all(of_a_node.cpus));
+            nodes_wanted(cpus, count, of_a_node.cpus, free_cpus)
+        };
+        let more = budget.map_or(more, |own| own.take(more, count));
+        if total.saturating_add(more) <= maximum {
+            total += more;
+            widest = widest.max(count);
+        }
+        if total >= maximum {
+            break;
+        }
+    }
+    (total.max(widest), least)
+}
+
+/// Nodes that a job of `count` parts wants beyond what is free of those in use: of GPUs, or of processors for jobs without one.
+fn nodes_wanted(part: u32, count: u32, of_a_node: u32, free: &mut u32) -> u32 {
+    if of_a_node == 0 {
+        return count;
+    }
+    let wanted = part.saturating_mul(count);
+    let taken = wanted.min(*free);
+    *free -= taken;
+    let nodes = (wanted - taken).div_ceil(of_a_node);
+    // What is left of the new nodes is there for the next job.
+    *free = free.saturating_add(nodes * of_a_node - (wanted - taken));
+    nodes
+}
+
+/// When idle time alone will next let a node go.
+pub(crate) fn next_change(state: &State, now: &Timestamp) -> Option<Timestamp> {
+    let clusters = state.clusters.values();
+    clusters
+        .filter(|c| auto(c).is_some() && c.follows_jobs && !is_deleting(c))
+        .flat_map(|cluster| {
+            state
+                .staying(&cluster.name)
+                .filter(|node| !state.is_busy(&node.name))
+                .filter_map(move |node| rests_until(cluster, node))
+        })
+        .filter(|until| !time::passed(until, now))
+        .min_by_key(time::key)
+}
+
+/// How many nodes its running and queued jobs can use, if the cluster can have no more than `most`.
+pub(crate) fn runnable(state: &State, cluster: &Cluster, most: u32, admission: &Admission) -> u32 {
+    needed(state, cluster, most, admission).0.min(most)
+}
+
+/// Queued jobs that auto-scale looks at: what lies behind them will be looked at when they have started.
+pub(crate) const LOOK_AHEAD: usize = 10_000;

@@ -1,0 +1,94 @@
+//! When the jobs of a queue are expected to start: one walk for all of them, as each sees it by itself in `queue_position`.
+//!
+//! The first ones get reservations one after the other. What lies behind them is taken to fill the cluster job by job, so that a long queue
+//! costs little more than a short one.
+
+use prost_types::Timestamp;
+use trainyard_proto::v1::{Cluster, EstimateBasis, QueuedJob, StartEstimate};
+
+use super::position::reported_estimate;
+use super::walk::{Decision, Walk};
+use crate::placement::policy::Policy;
+use crate::state::State;
+use crate::state::index::queue::QueueIndex;
+
+/// Jobs that get a reservation each.
+const ONE_BY_ONE: usize = 256;
+
+/// Jobs of a cluster's queue with their places, as long as `wanted` says so: whether to tell of the job, and whether to go on.
+pub(crate) fn forecast<'a>(
+    state: &'a State,
+    cluster: &'a Cluster,
+    absent: impl Fn(&str) -> bool,
+    now: &Timestamp,
+    mut wanted: impl FnMut(&str) -> (bool, bool),
+) -> (Vec<QueuedJob>, u64) {
+    let mut admission = crate::placement::queue::quota_claims::admission(state, &absent, now);
+    let mut walk = Walk::new(state, cluster, now, &absent);
+    let length = state
+        .indexes
+        .lines
+        .get(&cluster.name)
+        .map_or(0, QueueIndex::len);
+    let mut room = walk.room.clone();
+    let in_turn = Policy::of(cluster).depth == 0;
+    let (mut kept, mut latest, mut beyond) = (0, now.seconds, 0_i64);
+    let mut found = Vec::new();
+    for (index, waits) in walk.queue(now).enumerate() {
+        let (told_of, goes_on) = wanted(waits.job.name());
+        let estimate = match walk.next(&waits, &mut admission) {
+            Decision::Starts(_) => Some(StartEstimate {
+                time: Some(*now),
+                basis: EstimateBasis::Limit.into(),
+                ..StartEstimate::default()
+            }),
+            Decision::Limited(_) | Decision::NeverFits => None,
+            Decision::Waits if kept < ONE_BY_ONE => {
+                if kept == 0 {
+                    room.look_ahead(now.seconds);
+                }
+                kept += 1;
+                let avoided = walk.avoided(&waits);
+                let earliest = room.reserve(
+                    &waits,
+                    now.seconds,
+                    &avoided,
+                    walk.reserved_nodes(&waits),
+                    false,
+                );
+                earliest.map(|mut reservation| {
+                    room.keep(
+                        waits.job.name(),
+                        &reservation,
+                        walk.hold_of(&waits, &reservation),
+                    );
+                    if in_turn {
+                        reservation.from = reservation.from.max(latest);
+                    }
+                    latest = latest.max(reservation.from);
+                    reported_estimate(reservation)
+                })
+            }
+            Decision::Waits => {
+                let seconds = latest.saturating_add(beyond / i64::from(room.size().max(1)));
+                beyond = beyond.saturating_add(waits.takes());
+                Some(StartEstimate {
+                    time: Some(Timestamp { seconds, nanos: 0 }),
+                    basis: EstimateBasis::Guess.into(),
+                    ..StartEstimate::default()
+                })
+            }
+        };
+        if told_of {
+            found.push(QueuedJob {
+                job: waits.job.name().to_owned(),
+                position: index as u64 + 1,
+                estimated_start: estimate,
+            });
+        }
+        if !goes_on {
+            break;
+        }
+    }
+    (found, length as u64)
+}

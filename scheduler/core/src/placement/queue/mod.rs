@@ -1,0 +1,12 @@
+//! TODO
+
+pub(crate) mod cluster_choice;
+pub(crate) mod forecast;
+pub(crate) mod order;
+pub(crate) mod position;
+pub(crate) mod preemption;
+pub(crate) mod quota_claim;
+pub(crate) mod quota_claims;
+pub(crate) mod reservations;
+pub(crate) mod team_usage;
+pub(crate) mod walk;

@@ -1,0 +1,301 @@
+//! Stage 6, preemption: which running jobs are stopped so that a waiting job can start.
+//!
+//! A job is preempted for one of a higher priority if the cluster's policy says so, or for the guarantee of another workspace in a shared
+//! cluster. It must have run for the minimum run time, and those of the lowest priority that lose the least are chosen. None is preempted unless the
+//! waiting job then fits, and none that it could do without. A preempted job has its grace time and is queued again.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use prost_types::Timestamp;
+use trainyard_proto::store::v1::Preemption;
+use trainyard_proto::v1::{AttemptPhase, Cluster, Job, SchedulingPriority};
+
+use crate::model::capacity::Part;
+use crate::model::job::{queue_key, workspace_of};
+use crate::model::levels::Level;
+use crate::placement::policy::Policy;
+use crate::placement::pool::reclaim::left_alone_for;
+use crate::placement::queue::order::Waiting;
+use crate::placement::queue::team_usage::Teams;
+use crate::placement::queue::walk::Walk;
+use crate::rules::node_reservations;
+use crate::rules::teams::is_shared;
+use crate::state::State;
+use crate::state::index::fleet::{Fleet, FleetNode};
+
+/// What each step of priority adds to the cost of a job: more GPU-seconds than any job loses.
+const PRIORITY_COST: i64 = 1 << 44;
+
+/// A running job that may be preempted.
+#[derive(Debug, Clone, Copy)]
+struct Victim<'a> {
+    job: &'a Job,
+    /// GPU-seconds that it loses, and the cost of its priority; 0 if it is stopping already.
+    cost: i64,
+    for_guarantee: bool,
+}
+
+type Victims<'a> = BTreeMap<&'a str, Victim<'a>>;
+
+/// Whether running jobs of this cluster can be preempted.
+pub(crate) fn preempts(state: &State, cluster: &Cluster) -> bool {
+    let level = state.feature_level();
+    let has_guarantees = || state.workspaces.values().any(|it| it.guaranteed_nodes > 0);
+    Policy::of(cluster).preempts_by_priority && level >= Level::PREEMPTION
+        || is_shared(cluster) && level >= Level::QUEUE_RESERVATIONS && has_guarantees()
+}
+
+impl<'a> Walk<'a> {
+    /// The jobs to preempt for the waiting job that the walk has just reached; none if that would not let it start. Claims their nodes.
+    pub(crate) fn preempt_for(&mut self, waits: &Waiting<'a>) -> Vec<Preemption> {
+        let victims = match self.claimed_by(waits).is_some() {
+            true => Victims::new(),
+            false => self.victims(waits),
+        };
+        if victims.values().all(|victim| victim.cost == 0) {
+            return Vec::new();
+        }
+        // The job must not delay those before it.
+        let before = self
+            .blocked
+            .iter()
+            .position(|it| std::ptr::eq(it.job, waits.job));
+        self.keep(self.policy.depth.max(1).min(before.unwrap_or(usize::MAX)));
+        let mut avoided = self.avoided(waits);
+        avoided.extend(self.rival_claims(waits));
+        let nodes = self
+            .room
+            .unreserved(waits.shape.part, self.now, waits.length);
+        let nodes: Vec<(usize, &FleetNode)> = nodes
+            .filter(|(_, node)| !avoided.contains(&&*node.name))
+            .collect();
+        let count = usize::try_from(waits.shape.fewest).unwrap_or(usize::MAX);
+        let Some((spots, chosen)) = choose(&nodes, waits.shape.part, count, &victims) else {
+            return Vec::new();
+        };
+        let preemptions: Vec<Preemption> = chosen
+            .into_iter()
+            .filter_map(|name| victims.get(name))
+            .filter_map(|victim| {
+                Some(Preemption {
+                    to: waits.job.name().to_owned(),
+                    for_guarantee: victim.for_guarantee,
+                    ..ended(victim.job)?
+                })
+            })
+            .collect();
+        if !preemptions.is_empty() {
+            self.claim(waits, spots);
+        }
+        preemptions
+    }
+
+    /// The running jobs that may be preempted for this one, and those that are stopping.
+    fn victims(&self, waits: &Waiting<'a>) -> Victims<'a> {
+        let own = workspace_of(waits.job.name());
+        let teams = is_shared(self.cluster).then(|| Teams::of(self.state, self.cluster));
+        let needs = i64::from(waits.gpus.max(waits.shape.nodes));
+        let team = teams.as_ref().map(|teams| teams.get(own));
+        let is_guaranteed =
+            team.is_some_and(|team| team.held + self.taken_by(own) + needs <= team.guaranteed);
+        let by_priority = self.policy.preempts_by_priority && !is_lowest(waits.job.model());
+        if !is_guaranteed && !by_priority {
+            return Victims::new();
+        }
+        let mut gpus: BTreeMap<&str, i64> = BTreeMap::new();
+        for held in self.room.nodes().flat_map(|(node, _)| &node.held) {
+            *gpus.entry(&held.run.job).or_default() += i64::from(held.part.gpus.max(1));
+        }
+        let minimum = self.policy.minimum_run_time;
+        let mut found: Vec<(Victim<'a>, i64)> = gpus
+            .into_iter()
+            .filter_map(|(name, gpus)| {
+                let job = self.state.jobs.open(name)?;
+                let attempt = job.attempts.last()?;
+                let elapsed = self.now.saturating_sub(attempt.start_time?.seconds);
+                let is_lower = by_priority && queue_key(job).0 > waits.job.queue_key().0;
+                // Stopping a job of a higher priority would only make it preempt a lower one in turn.
+                let priority = i64::from(queue_key(job).0.0 + 1) * PRIORITY_COST;
+                let cost = elapsed.max(1).saturating_mul(gpus).saturating_add(priority);
+                let cost = match attempt.phase() {
+                    AttemptPhase::Stop => 0,
+                    _ if is_lower && elapsed >= minimum => cost,
+                    _ if is_guaranteed
+                        && workspace_of(name) != own
+                        && elapsed >= left_alone_for(job, minimum) =>
+                    {
+                        cost
+                    }
+                    _ => return None,
+                };
+                let for_guarantee = !is_lower;
+                Some((
+                    Victim {
+                        job,
+                        cost,
+                        for_guarantee,
+                    },
+                    gpus,
+                ))
+            })
+            .collect();
+        if let Some(teams) = teams {
+            // Another workspace loses jobs only while it holds more than its guarantee: those of the lowest priority first.
+            found.sort_by_key(|(it, _)| (it.cost > 0, Reverse(queue_key(it.job).0), it.cost));
+            let mut borrowed: BTreeMap<&str, i64> = BTreeMap::new();
+            found.retain(|(victim, gpus)| {
+                let workspace = workspace_of(&victim.job.name);
+                let left = borrowed.entry(workspace).or_insert_with(|| {
+                    let team = teams.get(workspace);
+                    team.held - team.guaranteed
+                });
+                let has_borrowed = *left > 0;
+                *left -= gpus;
+                has_borrowed || victim.cost == 0 || workspace == own
+            });
+        }
+        found
+            .into_iter()
+            .map(|(it, _)| (it.job.name.as_str(), it))
+            .collect()
+    }
+}
+
+fn is_lowest(job: &Job) -> bool {
+    job.spec
+        .as_ref()
+        .is_some_and(|spec| spec.scheduling_priority() == SchedulingPriority::Low)
+}
+
+/// `count` of the nodes on which such a part is cheapest to free, and the jobs that must stop for it.
+fn choose<'a>(
+    nodes: &[(usize, &'a FleetNode)],
+    part: Part,
+    count: usize,
+    victims: &Victims<'a>,
+) -> Option<(Vec<usize>, BTreeSet<&'a str>)> {
+    let cost = |name: &str| victims.get(name).map(|victim| victim.cost);
+    let mut prices: Vec<(i64, Vec<&str>)> = nodes
+        .iter()
+        .filter_map(|(_, node)| {
+            let names = node.held.iter().map(|held| &*held.run.job);
+            let mut names: Vec<&str> = names.filter(|name| cost(name).is_some()).collect();
+            names.sort_by_key(|name| cost(name));
+            let enough = (0..=names.len()).find(|first| {
+                fits_without(node, part, |name| {
+                    names.iter().take(*first).any(|it| *it == name)
+                })
+            })?;
+            names.truncate(enough);
+            let costs = names.iter().filter_map(|name| cost(name));
+            Some((costs.fold(0, i64::saturating_add), names))
+        })
+        .collect();
+    prices.sort();
+    let cheapest = prices.get(..count)?.iter();
+    let mut chosen: BTreeSet<&str> = cheapest
+        .flat_map(|(_, names)| names.iter().copied())
+        .collect();
+    // A large job, or one of several nodes, may free enough without the smaller ones that were chosen before it.
+    let fits = |node: &FleetNode, chosen: &BTreeSet<&str>| {
+        fits_without(node, part, |name| {
+            chosen.contains(name) || cost(name) == Some(0)
+        })
+    };
+    let mut free: BTreeSet<usize> = BTreeSet::new();
+    let mut nodes_of: BTreeMap<&str, Vec<(usize, &FleetNode)>> = BTreeMap::new();
+    for (spot, node) in nodes.iter().filter(|(_, node)| fits(node, &chosen)) {
+        free.insert(*spot);
+        for held in &node.held {
+            nodes_of
+                .entry(&held.run.job)
+                .or_default()
+                .push((*spot, node));
+        }
+    }
+    let mut dearest: Vec<&str> = chosen.iter().copied().collect();
+    dearest.sort_by_key(|name| Reverse(cost(name)));
+    for name in dearest {
+        chosen.remove(name);
+        let on = nodes_of.get(name).into_iter().flatten();
+        let lost = on.filter(|(spot, node)| free.contains(spot) && !fits(node, &chosen));
+        let lost: Vec<usize> = lost.map(|(spot, _)| *spot).collect();
+        if free.len() - lost.len() >= count {
+            for spot in &lost {
+                free.remove(spot);
+            }
+        } else {
+            chosen.insert(name);
+        }
+    }
+    Some((free.into_iter().take(count).collect(), chosen))
+}
+
+/// Whether the node has room for such a part once some jobs have left it.
+pub(crate) fn fits_without(node: &FleetNode, part: Part, leaves: impl Fn(&str) -> bool) -> bool {
+    let mut staying = node.held.iter().filter(|held| !leaves(&held.run.job));
+    if part.whole_node {
+        return staying.next().is_none();
+    }
+    let sum = staying.map(|held| held.part).fold(part, Part::and);
+    !sum.whole_node && sum.is_within(node.size)
+}
+
+/// When a running job next reaches its minimum run time in a cluster where jobs wait and may preempt it; in seconds.
+pub(crate) fn next_change(state: &State, now: i64) -> Option<i64> {
+    let clusters = state
+        .indexes
+        .queues
+        .keys()
+        .filter_map(|name| state.clusters.get(name));
+    let times = clusters
+        .filter(|cluster| preempts(state, cluster))
+        .flat_map(|cluster| {
+            let minimum = Policy::of(cluster).minimum_run_time;
+            let nodes = state
+                .indexes
+                .fleets
+                .get(&cluster.name)
+                .into_iter()
+                .flat_map(Fleet::fleet_nodes);
+            nodes
+                .flat_map(|node| &node.held)
+                .map(move |held| held.run.ends().0.saturating_add(minimum))
+        });
+    times.filter(|at| *at > now).min()
+}
+
+/// The jobs that must leave nodes which are reserved for others, because the deadline of the reservation is over.
+pub(crate) fn evictions(state: &State, now: &Timestamp) -> Vec<Preemption> {
+    let names = state.indexes.reserved.iter();
+    let reserved = names.filter_map(|name| state.nodes.get(name));
+    let mut found = Vec::new();
+    for node in reserved {
+        let held = state.indexes.holdings.get(&node.name);
+        for job in held.into_iter().flat_map(|held| held.keys()) {
+            if node_reservations::must_leave(node, workspace_of(job), now)
+                && let Some(job) = state.jobs.open(job)
+                && let Some(eviction) = ended(job)
+            {
+                found.push(Preemption {
+                    node: node.name.clone(),
+                    ..eviction
+                });
+            }
+        }
+    }
+    found
+}
+
+/// The end of a job's attempt; `None`: it has been told to end already.
+fn ended(job: &Job) -> Option<Preemption> {
+    let attempt = job.attempts.last()?;
+    let runs = matches!(attempt.phase(), AttemptPhase::Prepare | AttemptPhase::Run);
+    runs.then(|| Preemption {
+        job: job.name.clone(),
+        uid: job.uid.clone(),
+        attempt: attempt.number,
+        ..Preemption::default()
+    })
+}

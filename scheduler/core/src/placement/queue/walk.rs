@@ -1,0 +1,348 @@
+//! Stage 5, the walk through a cluster's queue: who starts now, and who waits while others pass.
+//!
+//! A job that does not fit now holds a reservation: nodes that are kept for it from the time at which they are expected to be free. A job
+//! behind it starts before it only if it is gone by then, or needs none of them. So many jobs hold one as the policy says; with 0 nobody
+//! passes. Plans and explanations come from this same walk. `reservations` has the rules in detail.
+
+use std::collections::BTreeMap;
+
+use prost_types::Timestamp;
+use trainyard_proto::store::v1::StartNode;
+use trainyard_proto::v1::blocker::Reason;
+use trainyard_proto::v1::{Cluster, NodeState};
+
+use crate::model::capacity::{Part, Shape};
+use crate::placement::nodes::cluster_size::ClusterSize;
+use crate::placement::nodes::fit::{FreeCapacity, Reservation};
+use crate::placement::nodes::selection::Selection;
+use crate::placement::nodes::suspects::{Suspects, storage_pause};
+use crate::placement::nodes::team_nodes::TeamNodes;
+use crate::placement::policy::Policy;
+use crate::placement::queue::order::{Hardware, QueueIter, Waiting};
+use crate::placement::queue::quota_claim::claim;
+use crate::placement::queue::reservations::NewReservation;
+use crate::placement::run_time::ExpectedRunTime;
+use crate::rules::admission::Admission;
+use crate::state::State;
+use crate::state::index::queue::QueueIndex;
+
+/// Jobs before the one in question whose reservations an estimate counts in one by one.
+const LOOKED_AT: usize = 256;
+/// Jobs in a row that do not start before the walk looks whether any other could.
+const PATIENCE: u32 = 8;
+
+/// See the module.
+#[derive(Debug, Clone)]
+pub(crate) struct Walk<'a> {
+    pub(crate) state: &'a State,
+    pub(crate) cluster: &'a Cluster,
+    pub(crate) now: i64,
+    pub(crate) policy: Policy,
+    bounds: ClusterSize,
+    pub(crate) room: FreeCapacity<'a>,
+    suspects: Suspects<'a>,
+    pub(crate) reserved: TeamNodes<'a>,
+    pub(crate) selection: Selection<'a>,
+    /// The first jobs that do not fit: they hold, or are to get, a reservation.
+    pub(crate) blocked: Vec<Waiting<'a>>,
+    /// GPU-seconds that the others will take.
+    beyond: i64,
+    /// Of them, those whose room is kept already. It is only computed when somebody could pass.
+    pub(crate) kept: usize,
+    /// The jobs that start.
+    pub(crate) started: Vec<Waiting<'a>>,
+    /// The reservations so far.
+    pub(crate) made: Vec<NewReservation<'a>>,
+    /// The latest time from which room is kept.
+    pub(crate) latest: i64,
+    /// What did not fit: longest run time and limit, by part, number of nodes and hardware requirements. What is as long or longer will not either.
+    failed: BTreeMap<(Part, u32, usize), (i64, i64)>,
+    /// What jobs of the queue ask for that could still start, with how long the shortest of them takes. `None`: nobody has looked.
+    hopeful: Option<Vec<(Shape, ExpectedRunTime)>>,
+    /// Jobs since the last that started.
+    in_vain: u32,
+}
+
+/// What the walk found for a job.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum Decision {
+    /// It starts.
+    Starts(Vec<StartNode>),
+    /// It waits for a limit, and holds no reservation.
+    Limited(Reason),
+    /// The cluster will never have what it asks for; it blocks nobody.
+    NeverFits,
+    /// It waits for nodes, or for the jobs before it.
+    Waits,
+}
+
+impl<'a> Walk<'a> {
+    /// Begins with the nodes of the cluster as they are; see [`FreeCapacity::new`].
+    pub(crate) fn new(
+        state: &'a State,
+        cluster: &'a Cluster,
+        now: &Timestamp,
+        absent: impl Fn(&str) -> bool,
+    ) -> Self {
+        Self {
+            state,
+            cluster,
+            now: now.seconds,
+            policy: Policy::of(cluster),
+            bounds: ClusterSize::of(state, cluster),
+            room: FreeCapacity::new(state, &cluster.name, now, absent),
+            suspects: Suspects::new(state, &cluster.name, now.seconds),
+            reserved: TeamNodes::new(state, &cluster.name, now),
+            selection: Selection::new(state, cluster),
+            blocked: Vec::new(),
+            beyond: 0,
+            kept: 0,
+            started: Vec::new(),
+            made: Vec::new(),
+            latest: 0,
+            failed: BTreeMap::new(),
+            hopeful: None,
+            in_vain: 0,
+        }
+    }
+
+    /// The jobs that wait, the first to start first.
+    pub(crate) fn queue(&self, now: &Timestamp) -> QueueIter<'a> {
+        let hardware = Hardware {
+            gpus_of_a_node: self.room.gpus_of_a_node(),
+            size: self.room.size(),
+            bounds: self.bounds,
+        };
+        QueueIter::new(self.state, self.cluster, hardware, self.promoted(), now)
+    }
+
+    /// Whether no further job can start.
+    pub(crate) fn is_over(&self) -> bool {
+        self.room.is_full() || self.policy.depth == 0 && !self.blocked.is_empty()
+    }
+
+    /// Whether there is no room for any job of the queue, whatever is kept for others. Much cheaper than to put them in order.
+    pub(crate) fn fits_nobody(&self) -> bool {
+        let line = self.state.indexes.lines.get(&self.cluster.name);
+        let mut shapes = line.into_iter().flat_map(QueueIndex::shapes);
+        !shapes.any(|(shape, _)| self.room.has(shape))
+    }
+
+    /// Whether none of the jobs that have not come up yet can start. It looks only after several have not, and then ever more seldom.
+    pub(crate) fn is_hopeless(&mut self, admission: &Admission) -> bool {
+        if self.in_vain < PATIENCE || !self.in_vain.is_power_of_two() {
+            return false;
+        }
+        // Room shrinks as a plan grows: what could not start will not either.
+        let gpus_of_a_node = self.room.gpus_of_a_node();
+        let has_room = |shape: &Shape| {
+            let gpus = shape.gpus(gpus_of_a_node);
+            let has_left = |team| admission.has_left(self.state, team, gpus).is_ok();
+            self.room.has(shape) && self.state.workspaces_on(&self.cluster.name).any(has_left)
+        };
+        let mut hopeful = match self.hopeful.take() {
+            Some(mut hopeful) => {
+                hopeful.retain(|(shape, _)| has_room(shape));
+                hopeful
+            }
+            None => {
+                let line = self.state.indexes.lines.get(&self.cluster.name);
+                let shapes = line.into_iter().flat_map(QueueIndex::shapes);
+                shapes
+                    .filter(|(shape, _)| !self.bounds.excludes(shape) && has_room(shape))
+                    .map(|(shape, lengths)| (*shape, self.shortest(shape, lengths.least_limit())))
+                    .collect()
+            }
+        };
+        if !hopeful.is_empty() {
+            self.keep(self.policy.depth);
+            hopeful.retain(|(shape, length)| self.could_start(shape, *length, &[]));
+        }
+        let is_hopeless = hopeful.is_empty();
+        self.hopeful = Some(hopeful);
+        is_hopeless
+    }
+
+    /// No job of this shape takes less.
+    fn shortest(&self, shape: &Shape, least_limit: Option<i64>) -> ExpectedRunTime {
+        let gpus = shape.gpus(self.room.gpus_of_a_node());
+        let line = self.state.indexes.lines.get(&self.cluster.name);
+        let users = line.into_iter().flat_map(QueueIndex::by_user);
+        let learned = users
+            .filter(|it| it.streams.contains_key(shape))
+            .filter_map(|it| {
+                let history = self
+                    .state
+                    .indexes
+                    .user_histories
+                    .history(it.workspace, it.user)?;
+                history.run_times(gpus)
+            });
+        ExpectedRunTime::after(learned.min_by_key(|it| it.longest), least_limit)
+    }
+
+    /// Whether the job waits only for other jobs to free nodes.
+    pub(crate) fn could_run(&self, waits: &Waiting<'a>, admission: &Admission) -> bool {
+        !self.bounds.excludes(&waits.shape)
+            && admission
+                .admits(self.state, waits.job.model(), waits.gpus)
+                .is_ok()
+            && self.has_others(&waits.shape, &self.avoided(waits))
+    }
+
+    /// Looks at the next job of the queue.
+    pub(crate) fn next(&mut self, waits: &Waiting<'a>, admission: &mut Admission) -> Decision {
+        let found = self.find(waits, admission);
+        if matches!(found, Decision::Limited(_) | Decision::Waits) {
+            claim(self.state, &self.cluster.name, waits, admission);
+        }
+        self.in_vain = match found {
+            Decision::Starts(_) => 0,
+            Decision::Limited(_) | Decision::NeverFits | Decision::Waits => {
+                self.in_vain.saturating_add(1)
+            }
+        };
+        found
+    }
+
+    fn find(&mut self, waits: &Waiting<'a>, admission: &mut Admission) -> Decision {
+        let spec = waits.job.model().spec.as_ref();
+        if self.bounds.excludes(&waits.shape) || self.selection.excludes(spec) {
+            return Decision::NeverFits;
+        }
+        if let Err(reason) =
+            admission.admits_queued(self.state, &self.cluster.name, waits.job, waits.gpus)
+        {
+            return Decision::Limited(reason);
+        }
+        if let Some(pause) = storage_pause(waits.job.model(), self.now) {
+            return Decision::Limited(Reason::WaitingForStorage(pause));
+        }
+        match self.place(waits) {
+            Some(nodes) => {
+                admission.take_queued(waits.job, waits.gpus);
+                self.started.push(*waits);
+                Decision::Starts(nodes)
+            }
+            None => {
+                self.renew_claim(waits);
+                if self.blocked.len() < self.policy.depth.max(LOOKED_AT) {
+                    self.blocked.push(*waits);
+                } else {
+                    self.beyond = self.beyond.saturating_add(waits.takes());
+                }
+                Decision::Waits
+            }
+        }
+    }
+
+    fn place(&mut self, waits: &Waiting<'a>) -> Option<Vec<StartNode>> {
+        if self.is_over() {
+            return None;
+        }
+        let (group, unsuitable) = self.selection.group(waits.job.model().spec.as_ref());
+        let shape = (waits.shape.part, waits.shape.fewest, group);
+        let (longest, limit) = (waits.length.longest, waits.length.at_most());
+        let failed = self.failed.get(&shape);
+        if failed.is_some_and(|(least, lowest)| longest >= *least && limit >= *lowest) {
+            return None;
+        }
+        // Nothing needs to be kept for others before somebody could take it.
+        if self.room.has(&waits.shape) {
+            self.keep(self.policy.depth);
+            let name = waits.job.name();
+            let mut avoided = self.avoided(waits);
+            avoided.extend(self.rival_claims(waits));
+            let required = avoided.len();
+            avoided.extend(self.suspects.last_choices(waits.job.model(), &waits.shape));
+            let mut place = |avoided: &[&str]| {
+                let allowed = |node: &str| !avoided.contains(&node);
+                (self.room).place(name, &waits.shape, self.now, waits.length, allowed)
+            };
+            let mut placed = place(&avoided);
+            if placed.is_none() && avoided.len() > required {
+                avoided.truncate(required);
+                placed = place(&avoided);
+            }
+            if placed.is_some() || avoided.len() > unsuitable {
+                return placed;
+            }
+        }
+        self.failed.insert(shape, (longest, limit));
+        None
+    }
+
+    /// Nodes on which the job does not start, even if it has to wait for others. If too few others could take it, only its hardware
+    /// requirements, quarantines and reservations count.
+    pub(crate) fn avoided(&self, waits: &Waiting<'a>) -> Vec<&'a str> {
+        let mut avoided = self.selection.unsuitable(waits.job.model().spec.as_ref());
+        avoided.extend(self.suspects.closed(waits.job.model()));
+        let reserved = self.reserved.against(waits.job.name(), waits.length.limit);
+        avoided.extend(reserved.map(|(node, _)| node));
+        let closed = avoided.len();
+        avoided.extend(self.suspects.avoided(waits.job.model()));
+        if avoided.len() > closed && !self.has_others(&waits.shape, &avoided) {
+            avoided.truncate(closed);
+        }
+        avoided
+    }
+
+    /// Whether enough nodes other than the `avoided` ones could take such a job once their running jobs have ended.
+    fn has_others(&self, shape: &Shape, avoided: &[&str]) -> bool {
+        // A node that is silent, or is being set up or cleaned, usually accepts jobs again soon.
+        let returns_soon = |name: &str| {
+            self.state.nodes.get(name).is_some_and(|node| {
+                !node.leaving && matches!(node.state(), NodeState::Preparing | NodeState::Cleaning)
+            })
+        };
+        let others = self.room.open_nodes().filter(|node| {
+            (node.serves || returns_soon(&node.name))
+                && shape.part.is_within(node.size)
+                && !avoided.contains(&&*node.name)
+        });
+        let fewest = usize::try_from(shape.fewest).unwrap_or(usize::MAX);
+        others.take(fewest).count() >= fewest
+    }
+
+    /// Keeps room for those before a job that waits, which the walk has just come to: what it would have to respect now.
+    pub(crate) fn keep_before(&mut self, waits: &Waiting<'a>) {
+        match self.blocked.last() {
+            Some(last) if std::ptr::eq(last.job, waits.job) => {
+                self.blocked.pop();
+            }
+            _ => self.beyond -= waits.takes(),
+        }
+        self.keep(self.policy.depth);
+    }
+
+    /// Whether a job like this could start now beside all that is kept for others.
+    pub(crate) fn could_start(
+        &self,
+        shape: &Shape,
+        length: ExpectedRunTime,
+        avoided: &[&str],
+    ) -> bool {
+        let allowed = |node: &str| !avoided.contains(&node);
+        let choose = || self.room.choose(shape, self.now, length, allowed);
+        !self.is_over() && choose().is_some()
+    }
+
+    /// When a job that waits is expected to start, if those before it start as soon as they can; `None`: the cluster has too few nodes. To
+    /// be called after [`Walk::keep_before`].
+    pub(crate) fn estimate(mut self, waits: &Waiting<'a>) -> Option<Reservation<'a>> {
+        if let Some(claim) = self.claimed_by(waits) {
+            return Some(claim);
+        }
+        self.keep(LOOKED_AT);
+        let avoided = self.avoided(waits);
+        let nodes = self.reserved_nodes(waits);
+        let mut found = self.room.reserve(waits, self.now, &avoided, nodes, false)?;
+        if self.policy.depth == 0 {
+            found.from = found.from.max(self.latest);
+        }
+        // The many jobs between are taken to fill the cluster one after the other.
+        let between = self.beyond / i64::from(self.room.size().max(1));
+        found.from = found.from.saturating_add(between);
+        Some(found)
+    }
+}

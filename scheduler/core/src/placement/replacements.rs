@@ -1,0 +1,103 @@
+//! Nodes for the places that running jobs do without: an elastic job goes on when it loses one, and takes another.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use prost_types::Timestamp;
+use trainyard_proto::store::v1::Replacement;
+use trainyard_shared::job::hardware::Requirements;
+
+use crate::model::attempt::{is_vacant, may_take, replaceable};
+use crate::model::capacity::{Part, Shape};
+use crate::model::job::cluster_of;
+use crate::placement::nodes::cluster_size::ClusterSize;
+use crate::placement::nodes::fit::FreeCapacity;
+use crate::placement::nodes::selection::Selection;
+use crate::placement::nodes::team_nodes::TeamNodes;
+use crate::placement::queue::reservations::claimed;
+use crate::placement::run_time::ExpectedRunTime;
+use crate::state::State;
+use crate::state::index::queue::QueueIndex;
+
+/// A free node for each place that a running job does without, one for a job at a time. The place of a lost node goes before jobs that
+/// wait, one that was never taken comes after them.
+pub(super) fn replacements(
+    state: &State,
+    unresponsive: &BTreeSet<String>,
+    leaving: &BTreeSet<String>,
+    now: &Timestamp,
+) -> Vec<Replacement> {
+    let absent = |node: &str| unresponsive.contains(node) || leaving.contains(node);
+    let mut rooms: BTreeMap<&str, FreeCapacity<'_>> = BTreeMap::new();
+    let mut taken: BTreeSet<String> = BTreeSet::new();
+    let mut found = Vec::new();
+    for job in state
+        .indexes
+        .short
+        .iter()
+        .filter_map(|name| state.jobs.open(name))
+    {
+        let (Some(spec), Some(attempt)) = (job.spec.as_ref(), job.attempts.last()) else {
+            continue;
+        };
+        let one = Shape::new(Part::of(spec), 1);
+        let cluster = cluster_of(job);
+        let room = rooms
+            .entry(cluster)
+            .or_insert_with(|| FreeCapacity::new(state, cluster, now, absent));
+        let length = ExpectedRunTime::of(state, job, 0);
+        let reserved = TeamNodes::new(state, cluster, now);
+        let claimed = claimed(state, cluster);
+        let places = replaceable(attempt);
+        let requirements = Requirements::of(spec);
+        let suits = |node: &str| {
+            state
+                .nodes
+                .get(node)
+                .is_some_and(|it| requirements.allow(it))
+        };
+        let found_one = places
+            .filter(|lost| !(is_vacant(lost) && someone_waits(state, cluster)))
+            .find_map(|lost| {
+                let allowed = |node: &str| {
+                    may_take(attempt, &lost.node, node)
+                        && !taken.contains(node)
+                        && reserved.allows(&job.name, length.limit, node)
+                        && suits(node)
+                        && !claimed.contains(node)
+                };
+                let node = room
+                    .place(&job.name, &one, now.seconds, length, allowed)?
+                    .into_iter()
+                    .next()?;
+                Some((lost, node))
+            });
+        if let Some((lost, node)) = found_one {
+            taken.insert(node.node.clone());
+            found.push(Replacement {
+                job: job.name.clone(),
+                uid: job.uid.clone(),
+                attempt: attempt.number,
+                lost: lost.node.clone(),
+                node: Some(node),
+            });
+        }
+    }
+    found
+}
+
+/// Whether a job of the cluster's queue could run some time.
+fn someone_waits(state: &State, cluster: &str) -> bool {
+    let Some(held) = state.clusters.get(cluster) else {
+        return false;
+    };
+    let bounds = ClusterSize::of(state, held);
+    if state.indexes.selective.contains_key(cluster) {
+        let selection = Selection::new(state, held);
+        let queue = state.indexes.queues.get(cluster).into_iter().flatten();
+        let mut specs = queue.filter_map(|(_, job)| job.model().spec.as_ref());
+        return specs.any(|spec| !bounds.exclude(spec) && !selection.excludes(Some(spec)));
+    }
+    let line = state.indexes.lines.get(cluster);
+    let mut shapes = line.into_iter().flat_map(QueueIndex::shapes);
+    shapes.any(|(shape, _)| !bounds.excludes(shape))
+}

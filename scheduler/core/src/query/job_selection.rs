@@ -1,0 +1,82 @@
+//! Selects the jobs of a bulk change: by name, as members of an array, or by a filter.
+
+use trainyard_proto::v1::{ExecutionState, Job};
+use trainyard_shared::job::accessors::array_name;
+
+use crate::model::job::{OrderKey, order_key};
+use crate::query::filter::Filter;
+use crate::query::lists::{JobScope, name_bounds, successor};
+use crate::state::State;
+use crate::state::jobs::Scan;
+
+/// Several jobs.
+#[derive(Debug, Clone, Copy)]
+pub enum Selection<'a> {
+    /// The members of the array with this resource name.
+    Array(&'a str),
+    /// The jobs of an experiment that match a filter; `-` stands for any workspace or experiment.
+    Matching(&'a str, &'a Filter),
+}
+
+/// What the leader needs to know of a job before it proposes a change.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SelectedJob {
+    /// First, so that jobs sort by creation.
+    order: OrderKey,
+    /// Resource name.
+    pub name: String,
+    /// Its state when it was selected.
+    pub state: ExecutionState,
+}
+
+impl SelectedJob {
+    fn of(job: &Job) -> Self {
+        Self {
+            order: order_key(job),
+            name: job.name.clone(),
+            state: job.execution_state(),
+        }
+    }
+}
+
+impl State {
+    /// The job with this resource name.
+    pub fn select_job(&self, name: &str) -> Option<SelectedJob> {
+        self.jobs.lean(name).map(|job| SelectedJob::of(&job))
+    }
+
+    /// The selected jobs among the next `budget` jobs after the name `after`, and the name to continue from if there may be more.
+    pub fn select_jobs(
+        &self,
+        selection: Selection<'_>,
+        after: &str,
+        budget: usize,
+    ) -> (Vec<SelectedJob>, Option<String>) {
+        let scope = match selection {
+            Selection::Array(array) => JobScope::starting_with(format!("{array}-")),
+            Selection::Matching(parent, _) => JobScope::of(parent),
+        };
+        let upper = successor(&scope.prefix);
+        let (from, to) = name_bounds(&scope.prefix, &upper, after, false);
+        let scanned: Vec<_> = self
+            .jobs
+            .by_name(from, to, Scan::default())
+            .take(budget)
+            .collect();
+        let in_scope = scanned.iter().filter(|(name, _)| scope.holds(name));
+        let found = in_scope.filter_map(|(name, slot)| {
+            let job = match selection {
+                Selection::Array(array) => slot
+                    .job(name)
+                    .filter(|job| job.array.is_some() && array_name(name) == Some(array)),
+                Selection::Matching(_, filter) => filter
+                    .admits(slot.state())
+                    .then(|| slot.job(name))?
+                    .filter(|job| filter.matches_job(job)),
+            };
+            job.map(|job| SelectedJob::of(&job))
+        });
+        let last = scanned.last().filter(|_| scanned.len() == budget);
+        (found.collect(), last.map(|(name, _)| name.to_string()))
+    }
+}

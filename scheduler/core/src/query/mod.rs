@@ -1,0 +1,149 @@
+//! Reads: single resources and pages, with computed fields filled in. Nothing here changes the state.
+
+pub mod filter;
+pub(crate) mod job_selection;
+pub(crate) mod lists;
+pub(crate) mod storage;
+pub(crate) mod usage;
+
+use std::ops::Bound;
+
+use imbl::OrdMap;
+use trainyard_proto::v1::{
+    Cluster, Experiment, FileServer, Job, Node, NodeState, Observed, Workspace,
+};
+
+use crate::apply::nodes::deletion::AgentResources;
+use crate::query::lists::{JobsQuery, ListCursor};
+use crate::state::State;
+
+impl State {
+    /// At most `limit` workspaces after the resource name `after` (exclusive; empty: from the start).
+    pub fn workspaces(&self, after: &str, limit: usize) -> Vec<Workspace> {
+        page(&self.workspaces, "", after, limit)
+            .map(|(_, w)| w.clone())
+            .collect()
+    }
+
+    /// A page of the clusters of `workspaces/{w}`, or of all with `workspaces/-`.
+    pub fn clusters(&self, parent: &str, after: &str, limit: usize) -> Vec<Cluster> {
+        page(&self.clusters, &children(parent, "clusters"), after, limit)
+            .map(|(_, c)| self.with_counts(c))
+            .collect()
+    }
+
+    /// A page of the file servers of a workspace.
+    pub fn file_servers(&self, parent: &str, after: &str, limit: usize) -> Vec<FileServer> {
+        page(
+            &self.file_servers,
+            &children(parent, "fileServers"),
+            after,
+            limit,
+        )
+        .map(|(_, f)| f.clone())
+        .collect()
+    }
+
+    /// A page of the experiments of a workspace.
+    pub fn experiments(&self, parent: &str, after: &str, limit: usize) -> Vec<Experiment> {
+        page(
+            &self.experiments,
+            &children(parent, "experiments"),
+            after,
+            limit,
+        )
+        .map(|(_, e)| e.clone())
+        .collect()
+    }
+
+    /// A page of the jobs of `workspaces/{w}/experiments/{e}`; `-` stands for any.
+    pub fn jobs(&self, parent: &str, after: &str, limit: usize) -> Vec<Job> {
+        let query = JobsQuery {
+            parent: parent.to_owned(),
+            ..JobsQuery::default()
+        };
+        let after = ListCursor {
+            name: after.to_owned(),
+            ..ListCursor::default()
+        };
+        self.list_jobs(&query, &after, limit, usize::MAX).items
+    }
+
+    /// Whether there is a node of this name.
+    pub fn has_node(&self, name: &str) -> bool {
+        self.nodes.get(name).is_some()
+    }
+
+    /// How many nodes have ever registered and were not deleted.
+    pub fn node_count(&self) -> usize {
+        self.nodes.len()
+    }
+
+    /// A page of all nodes.
+    pub fn nodes(&self, after: &str, limit: usize) -> Vec<Node> {
+        page(&self.nodes, "", after, limit)
+            .map(|(_, n)| self.with_attempts(n))
+            .collect()
+    }
+
+    /// Whether a report of these attempts is worth an entry of the log: it would change the state, or be refused since the node has
+    /// registered again, of which its session must learn. Otherwise it would go on, and all it says would be lost.
+    pub fn report_differs(&self, node: &str, session_epoch: u64, observed: &Observed) -> bool {
+        let attempts = observed.attempts.as_slice();
+        let Some(known) = self.nodes.get(node) else {
+            return false;
+        };
+        if known.session_epoch != session_epoch {
+            return true;
+        }
+        if observed.shut_down {
+            return crate::state::nodes::is_lost_by_shutdown(known);
+        }
+        if known.state() == NodeState::Cleaning && self.is_clean(node, attempts) {
+            return true;
+        }
+        if self.merged_setup(node, observed.setup.as_ref()).is_some()
+            || self.exports_differ(node, &observed.exports)
+            || self.conditions_differ(node, &observed.conditions)
+            || observed.dismissed && self.may_go(node, AgentResources::of(observed))
+        {
+            return true;
+        }
+        attempts.iter().any(|observed| {
+            let Some((_, mine)) = self.observed_attempt(node, observed) else {
+                return false;
+            };
+            let mut copy = mine.clone();
+            observed
+                .status
+                .as_ref()
+                .is_some_and(|status| crate::model::attempt::merge_status(&mut copy, status))
+        })
+    }
+}
+
+/// Prefix of the names of a parent's children; a parent `…/-` is any.
+fn children(parent: &str, collection: &str) -> String {
+    if parent.ends_with("/-") {
+        String::new()
+    } else {
+        format!("{parent}/{collection}/")
+    }
+}
+
+fn page<'a, T>(
+    map: &'a OrdMap<String, T>,
+    prefix: &str,
+    after: &str,
+    limit: usize,
+) -> impl Iterator<Item = (&'a String, &'a T)> {
+    let prefix = prefix.to_owned();
+    let start = if after > prefix.as_str() {
+        Bound::Excluded(after.to_owned())
+    } else {
+        Bound::Included(prefix.clone())
+    };
+    map.range((start, Bound::Unbounded))
+        .take_while(move |(name, _)| name.starts_with(&prefix))
+        .take(limit)
+}

@@ -1,0 +1,232 @@
+//! Finds the nodes by which the storage of a workspace can be reached without a job: a directory of each host, the node that exports a file
+//! server, or nodes of a cluster that has it mounted.
+
+use std::collections::BTreeSet;
+
+use prost_types::Timestamp;
+use trainyard_proto::v1::{
+    Cluster, FileServer, NfsVolume, Node, NodeSetupPhase, SharedDirectory, StorageBinding,
+    Workspace, storage_binding, volume,
+};
+
+use crate::model::job::workspace_of;
+use crate::model::outcome::Refusal;
+use crate::rules::{node_class, node_reservations, resolve, teams};
+use crate::state::indexing::managed;
+use crate::state::nodes::is_live;
+use crate::state::{State, nodes_of};
+
+/// A node that has a storage.
+#[derive(Debug, Clone, PartialEq)]
+pub struct StoragePlace {
+    /// Resource name of the node.
+    pub node: String,
+    /// Address of its agent.
+    pub agent_address: String,
+    /// Where it lies there, and as whom to go there. Without the client.
+    pub directory: SharedDirectory,
+}
+
+impl State {
+    /// The nodes that have a storage of a workspace, in the order in which to ask them. `storage`: a share that the workspace binds, or a
+    /// file server of it. `everywhere`: a directory of the hosts may be reached on every one.
+    ///
+    /// # Errors
+    /// There is no such storage, or no node has it now.
+    pub fn storage_places(
+        &self,
+        workspace: &str,
+        storage: &str,
+        everywhere: bool,
+        now: &Timestamp,
+    ) -> Result<Vec<StoragePlace>, Refusal> {
+        let owner = self
+            .workspaces
+            .get(workspace)
+            .ok_or_else(|| Refusal::not_found(workspace))?;
+        let usable = self
+            .clusters
+            .values()
+            .filter(|cluster| teams::is_team(cluster, workspace));
+        let (clusters, shared): (Vec<&Cluster>, Vec<&Cluster>) =
+            usable.partition(|cluster| workspace_of(&cluster.name) == workspace);
+        let source = self.source(owner, storage)?;
+        let places = match &source {
+            volume::Source::HostPath(path) => {
+                self.on_hosts(owner, &[clusters, shared].concat(), path, everywhere, now)
+            }
+            volume::Source::Nfs(nfs) => self.of_server(owner, &clusters, nfs),
+            volume::Source::MountCommand(_) => Vec::new(),
+        };
+        if places.is_empty() {
+            let text = match source {
+                volume::Source::Nfs(nfs) => format!(
+                    "no node has {} mounted now: jobs mount it for themselves, but files need a cluster that keeps it mounted; create one \
+                     with it in nodeSetup.mountVolumes",
+                    nfs.file_server
+                ),
+                volume::Source::HostPath(_) if !everywhere => {
+                    "it is a directory of the hosts, and the clusters of the workspace have no node that is connected, nor could they \
+                     take one; `trainyard cluster list` shows them"
+                        .to_owned()
+                }
+                _ => "no node is connected that could reach it; `trainyard node list` says why"
+                    .to_owned(),
+            };
+            return Err(Refusal::precondition(
+                workspace,
+                format!("{storage}: {text}"),
+            ));
+        }
+        Ok(places)
+    }
+
+    /// What a name stands for.
+    fn source(&self, owner: &Workspace, storage: &str) -> Result<volume::Source, Refusal> {
+        let mut bindings = owner.storage_bindings.iter();
+        let bound = bindings.find(|binding| binding.share == storage).cloned();
+        let of_server = || StorageBinding {
+            share: storage.to_owned(),
+            target: Some(storage_binding::Target::FileServer(
+                trainyard_proto::v1::FileServerDirectory {
+                    file_server: storage.to_owned(),
+                    directory: String::new(),
+                },
+            )),
+        };
+        let is_bound = bound.is_some();
+        let binding = bound.unwrap_or_else(of_server);
+        resolve::binding_target(self, owner, &binding).map_err(|message| {
+            if is_bound {
+                return Refusal::precondition(&owner.name, message);
+            }
+            let shares = owner.storage_bindings.iter().map(|binding| binding.share.clone());
+            let prefix = format!("{}/fileServers/", owner.name);
+            let servers = self.file_servers.values();
+            let servers = servers.filter_map(|server: &FileServer| {
+                server.name.strip_prefix(&prefix).map(str::to_owned)
+            });
+            let known: Vec<String> = shares.chain(servers).collect();
+            let known = match known.is_empty() {
+                true => "it has none: bind one by `trainyard workspace update --bind-storage NAME=hostPath:/DIRECTORY`, or create a file server".to_owned(),
+                false => format!("it has {}", known.join(", ")),
+            };
+            Refusal::precondition(&owner.name, format!("{} has no storage {storage}; {known}", owner.name))
+        })
+    }
+
+    /// Every host has the directory; nodes of the workspace's clusters go first. On nodes of others it may hold what is theirs. One that is
+    /// free does as well, if jobs of the workspace could get there: data must come before the first job.
+    fn on_hosts(
+        &self,
+        owner: &Workspace,
+        clusters: &[&Cluster],
+        path: &str,
+        everywhere: bool,
+        now: &Timestamp,
+    ) -> Vec<StoragePlace> {
+        let taker = |node: &Node| {
+            let is_free = node.cluster.is_empty()
+                && node_reservations::closed(node, &owner.name, now).is_none();
+            let mut clusters = clusters.iter().copied();
+            clusters.find(|cluster| is_free && self.fit(cluster, node).is_ok())
+        };
+        let in_reach = |node: &&Node| everywhere || taker(node).is_some();
+        let own = clusters
+            .iter()
+            .flat_map(|cluster| nodes_of(self, &cluster.name).map(|node| (node, Some(*cluster))));
+        let others = self.nodes.values().filter(in_reach);
+        let others = others.map(|node| (node, None));
+        let (mut places, mut known) = (Vec::new(), BTreeSet::new());
+        for (node, cluster) in own.chain(others).filter(|(node, _)| is_live(node)) {
+            if known.insert(&node.name) {
+                let mut place = place(owner, node, cluster, path.to_owned());
+                if owner.allow_root
+                    && let Some(cluster) = cluster.or_else(|| taker(node))
+                {
+                    place.directory.run_as_root = self.both_allow_root(owner, &cluster.name);
+                }
+                places.push(place);
+            }
+        }
+        places
+    }
+
+    /// A managed file server on its own node. What other nodes report about it does not count.
+    fn on_exporter(&self, owner: &Workspace, wanted: &NfsVolume) -> Option<StoragePlace> {
+        let server = self.file_servers.get(&wanted.file_server)?;
+        let node = self.nodes.get(&managed(server)?.node);
+        let node = node.filter(|node| is_live(node))?;
+        let mut exports = node.exports.iter();
+        let export =
+            exports.find(|it| it.ready && it.file_server == server.name && it.uid == server.uid)?;
+        let rest = below(&wanted.path, &export.export)?;
+        Some(place(
+            owner,
+            node,
+            None,
+            format!("{}{rest}", export.directory),
+        ))
+    }
+
+    /// The node that exports it, and nodes of clusters that keep it mounted.
+    fn of_server(
+        &self,
+        owner: &Workspace,
+        clusters: &[&Cluster],
+        wanted: &NfsVolume,
+    ) -> Vec<StoragePlace> {
+        let mut places = Vec::new();
+        places.extend(self.on_exporter(owner, wanted));
+        for cluster in clusters {
+            let mounts = cluster
+                .node_setup
+                .as_ref()
+                .and_then(|setup| setup.mount_volumes.as_ref());
+            let volumes =
+                mounts.map(|mounts| resolve::volumes(self, owner, mounts, "mountVolumes"));
+            let Some(Ok(volumes)) = volumes else { continue };
+            let path = volumes.iter().find_map(|volume| match &volume.source {
+                Some(volume::Source::Nfs(nfs)) if nfs.file_server == wanted.file_server => {
+                    let rest = below(&wanted.path, &nfs.path)?;
+                    let mount = volume.relative_mount_path.trim_matches('/');
+                    Some(format!("$AZ_BATCHAI_MOUNT_ROOT/{mount}{rest}"))
+                }
+                _ => None,
+            });
+            let Some(path) = path else { continue };
+            let ready = |node: &&Node| {
+                let setup = node.setup.as_ref();
+                is_live(node) && setup.is_some_and(|setup| setup.phase() == NodeSetupPhase::Ready)
+            };
+            for node in nodes_of(self, &cluster.name).filter(ready) {
+                places.push(place(owner, node, Some(cluster), path.clone()));
+            }
+        }
+        places
+    }
+}
+
+/// What is left of a path below another one: nothing, or `/` and more.
+fn below<'a>(path: &'a str, above: &str) -> Option<&'a str> {
+    let rest = path.strip_prefix(above.trim_end_matches('/'))?;
+    (rest.is_empty() || rest.starts_with('/')).then_some(rest.trim_end_matches('/'))
+}
+
+fn place(owner: &Workspace, node: &Node, cluster: Option<&Cluster>, path: String) -> StoragePlace {
+    StoragePlace {
+        node: node.name.clone(),
+        agent_address: node.agent_address.clone(),
+        directory: SharedDirectory {
+            cluster: cluster
+                .map(|cluster| cluster.name.clone())
+                .unwrap_or_default(),
+            path,
+            run_as_root: owner.allow_root,
+            task_user: cluster.map_or_else(String::new, |cluster| {
+                node_class::user_of(cluster).to_owned()
+            }),
+            user: String::new(),
+        },
+    }
+}

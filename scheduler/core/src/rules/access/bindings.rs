@@ -1,0 +1,79 @@
+//! Which changes of a workspace's bindings reach beyond the workspace, and so need an operator.
+
+use trainyard_proto::v1::{Workspace, image_binding, storage_binding};
+use trainyard_shared::job::image::Reference;
+
+use crate::model::job::workspace_of;
+use crate::rules::resolve;
+use crate::state::State;
+
+impl State {
+    /// Why only an operator may change the bindings of `current` to those of `wanted`; `None` if an owner may.
+    pub fn binding_for_operators(&self, current: &Workspace, wanted: &Workspace) -> Option<String> {
+        if let Some(path) = added(host_paths, current, wanted) {
+            return Some(format!(
+                "{path} is a directory of the hosts, which an operator binds; use a file server, or ask one"
+            ));
+        }
+        if let Some(source) = added(image_sources, current, wanted) {
+            return Some(format!(
+                "{source} is not an image in a registry, and only an operator binds files and other sources; push the image to a \
+                 registry, or ask an operator"
+            ));
+        }
+        let cluster = self.redirected_setup(current, wanted)?;
+        Some(format!(
+            "{cluster} mounts this share for its setup task, which runs as root; bind another name, or ask an operator"
+        ))
+    }
+
+    /// A cluster whose setup task would find other storage under its mounts.
+    fn redirected_setup(&self, current: &Workspace, wanted: &Workspace) -> Option<&str> {
+        let clusters = self.clusters.values();
+        let mut own = clusters.filter(|cluster| workspace_of(&cluster.name) == current.name);
+        let found = own.find(|cluster| {
+            let setup = cluster.node_setup.as_ref();
+            let setup = setup.filter(|setup| setup.setup_task.is_some());
+            let Some(mounts) = setup.and_then(|setup| setup.mount_volumes.as_ref()) else {
+                return false;
+            };
+            let volumes = |workspace| resolve::volumes(self, workspace, mounts, "").ok();
+            // With a missing binding the setup fails before its task starts.
+            volumes(wanted).is_some_and(|new| Some(new) != volumes(current))
+        });
+        found.map(|cluster| cluster.name.as_str())
+    }
+}
+
+/// The first of `targets` that `wanted` has and `current` does not.
+fn added<'a>(
+    targets: fn(&Workspace) -> Vec<&str>,
+    current: &Workspace,
+    wanted: &'a Workspace,
+) -> Option<&'a str> {
+    let known = targets(current);
+    let mut targets = targets(wanted).into_iter();
+    targets.find(|target| !known.contains(target))
+}
+
+fn host_paths(workspace: &Workspace) -> Vec<&str> {
+    let bindings = workspace.storage_bindings.iter();
+    bindings
+        .filter_map(|binding| match binding.target.as_ref()? {
+            storage_binding::Target::HostPath(path) => Some(path.as_str()),
+            storage_binding::Target::FileServer(_) => None,
+        })
+        .collect()
+}
+
+/// Bound images that root reads from somewhere other than a registry.
+fn image_sources(workspace: &Workspace) -> Vec<&str> {
+    let bindings = workspace.image_bindings.iter();
+    bindings
+        .filter_map(|binding| match binding.target.as_ref()? {
+            image_binding::Target::OtherImage(image) => Some(image.as_str()),
+            image_binding::Target::Host(_) => None,
+        })
+        .filter(|image| Reference::parse(image.strip_prefix("docker://").unwrap_or(image)).is_err())
+        .collect()
+}

@@ -1,0 +1,264 @@
+//! Roles: who may do what to which resource.
+//!
+//! A role includes all that the ones before it may, so that one comparison decides. What a call needs stands in a table of the daemon. Who
+//! has no role may do nothing, once roles are enforced.
+
+use std::fmt;
+
+use trainyard_proto::v1::{Role, RoleGrant, User};
+use trainyard_shared::names::last_segment;
+
+use crate::model::job::workspace_of;
+use crate::state::State;
+
+/// What a call needs of its caller.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Need {
+    /// Nothing: it is about the caller, or says what everybody may know.
+    Nothing,
+    /// Any role: the answer holds what the caller may read.
+    AnyRole,
+    /// At least this role for the resource.
+    Role(Role),
+    /// To look at a cluster or a node: readers may, and readers of the workspaces that the cluster is shared with.
+    See,
+    /// To read what lies below the resource. Where that is in any workspace, the answer holds what the caller may read.
+    List,
+    /// To end a job: its own user may, as long as he may read it, and whoever owns its workspace.
+    EndJob,
+    /// To delete a job: its own user may, as a contributor, and owners of its workspace.
+    DeleteJob,
+    /// To act as a job's user by entering, changing or retrying the job: its own user may, as a contributor, and operators.
+    EnterJob,
+    /// To give away roles in the workspace that the resource is; without one, roles of the whole site.
+    GiveRole,
+    /// To be the user whom the resource is or belongs to, or an administrator.
+    BeUser,
+}
+
+/// What somebody may do.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Rights<'a> {
+    /// Everything.
+    All,
+    /// What these roles allow.
+    Roles(&'a [RoleGrant]),
+}
+
+impl Rights<'_> {
+    /// Whether he has at least this role for what belongs to the workspace; an empty one is the site.
+    pub fn include(self, role: Role, workspace: &str) -> bool {
+        match self {
+            Self::All => true,
+            Self::Roles(grants) => grants.iter().any(|grant| {
+                let counts = grant.workspace.is_empty() || grant.workspace == workspace;
+                counts && grant.role() >= role
+            }),
+        }
+    }
+
+    /// Whether he may read everything.
+    pub fn read_all(self) -> bool {
+        self.include(Role::Reader, "")
+    }
+
+    fn is_any(self) -> bool {
+        self != Self::Roles(&[])
+    }
+}
+
+/// Somebody lacks a role.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Denied {
+    /// The user.
+    pub user: String,
+    /// What would be enough.
+    pub role: Role,
+    /// Resource name of the workspace for which it would be; empty: the site.
+    pub workspace: String,
+    /// Whose job or token it is, if that would be enough as well.
+    pub owner: Option<String>,
+}
+
+impl std::error::Error for Denied {}
+
+impl fmt::Display for Denied {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let user = &self.user;
+        if let Some(owner) = &self.owner {
+            write!(f, "this belongs to {owner}, and ")?;
+        }
+        let role = name_of(self.role);
+        write!(f, "{user} lacks the role {role}")?;
+        if self.workspace.is_empty() {
+            return write!(
+                f,
+                "; an administrator gives it: trainyard user update -n {user} --grant {role}"
+            );
+        }
+        write!(
+            f,
+            " in {}; an owner of the workspace or an administrator gives it: trainyard user update -n {user} --grant {role}:{}",
+            self.workspace,
+            last_segment(&self.workspace)
+        )
+    }
+}
+
+/// A role as people write it.
+pub fn name_of(role: Role) -> &'static str {
+    match role {
+        Role::Unspecified => "none",
+        Role::Reader => "reader",
+        Role::Contributor => "contributor",
+        Role::Owner => "owner",
+        Role::Operator => "operator",
+        Role::Administrator => "administrator",
+    }
+}
+
+impl State {
+    /// What this user may do. `enforced`: roles count, whatever the log says.
+    pub fn rights(&self, user: &str, enforced: bool) -> Rights<'_> {
+        let name = format!("users/{user}");
+        let access = &self.access;
+        let known = access.users.get(&name);
+        let grants = known.map_or(&[][..], |user| &user.grants);
+        // As before there were roles, for whoever never had one or got his first one since.
+        let is_unlimited = match grants {
+            [] => !access.limited.contains(&name),
+            _ => access.unlimited.contains(&name),
+        };
+        match !enforced && !access.enforced && is_unlimited {
+            true => Rights::All,
+            false => Rights::Roles(grants),
+        }
+    }
+
+    /// Whether the log says that this user is an administrator.
+    pub fn is_administrator(&self, user: &str) -> bool {
+        self.rights(user, true).include(Role::Administrator, "")
+    }
+
+    /// Resource names of the first administrators that the log has.
+    pub fn administrators(&self, limit: usize) -> Vec<String> {
+        let users = self.access.users.values();
+        let administers = |user: &&User| {
+            let mut grants = user.grants.iter();
+            grants.any(|grant| grant.role() == Role::Administrator)
+        };
+        let names = users.filter(administers).map(|user| user.name.clone());
+        names.take(limit).collect()
+    }
+
+    /// Whether whoever has no role may do nothing.
+    pub fn roles_are_enforced(&self) -> bool {
+        self.access.enforced
+    }
+
+    /// The workspace whose roles count for a resource; empty: none but the site's. A node is read by those who read its cluster.
+    pub fn workspace_for<'a>(&'a self, resource: &'a str) -> &'a str {
+        if resource.starts_with("workspaces/") {
+            return workspace_of(resource);
+        }
+        let node = self.nodes.get(resource);
+        match node.map_or("", |node| node.cluster.as_str()) {
+            "" => "",
+            cluster => workspace_of(cluster),
+        }
+    }
+
+    /// Whether somebody with these rights may see the resource in a list or a watch.
+    pub fn shows(&self, rights: Rights<'_>, user: &str, resource: &str) -> bool {
+        rights.read_all()
+            || match resource.strip_prefix("users/") {
+                Some(named) => named.split('/').next() == Some(user),
+                None => match self.workspace_for(resource) {
+                    // Classes name hardware, which is nobody's secret.
+                    "" => resource.starts_with("nodeClasses/") && rights.is_any(),
+                    workspace => rights.include(Role::Reader, workspace),
+                },
+            }
+    }
+
+    /// Decides whether `user`, who has these rights, may make a call that needs this for the resource.
+    ///
+    /// # Errors
+    /// What is missing, and who can give it.
+    pub fn authorize(
+        &self,
+        user: &str,
+        rights: Rights<'_>,
+        need: Need,
+        resource: &str,
+    ) -> Result<(), Denied> {
+        let denied = |role, workspace: &str, owner: Option<&str>| {
+            Err(Denied {
+                user: user.to_owned(),
+                role,
+                workspace: workspace.to_owned(),
+                owner: owner.map(str::to_owned),
+            })
+        };
+        let role = |role, workspace: &str| match rights.include(role, workspace) {
+            true => Ok(()),
+            false => denied(role, workspace, None),
+        };
+        let any = || match rights.is_any() {
+            true => Ok(()),
+            false => denied(Role::Reader, "", None),
+        };
+        match need {
+            Need::Nothing => Ok(()),
+            Need::AnyRole => any(),
+            Need::Role(needed) => {
+                // Roles of workspaces end where the site begins.
+                let workspace = match needed {
+                    Role::Operator | Role::Administrator => "",
+                    _ => self.workspace_for(resource),
+                };
+                role(needed, workspace)
+            }
+            Need::See if self.is_shared_with_reader(rights, resource) => Ok(()),
+            Need::See => role(Role::Reader, self.workspace_for(resource)),
+            Need::List => match self.workspace_for(resource) {
+                "" | "workspaces/-" => any(),
+                workspace => role(Role::Reader, workspace),
+            },
+            Need::EndJob | Need::DeleteJob | Need::EnterJob => {
+                let workspace = self.workspace_for(resource);
+                let (for_any_job, scope) = match need {
+                    Need::EnterJob => (Role::Operator, ""),
+                    _ => (Role::Owner, workspace),
+                };
+                if rights.include(for_any_job, scope) {
+                    return Ok(());
+                }
+                role(Role::Reader, workspace)?;
+                match self.jobs.lean(resource) {
+                    // The answer says that there is none.
+                    None => role(Role::Contributor, workspace),
+                    Some(job) if self.is_orphan(&job) => {
+                        let owner = format!("the deleted user {}", job.user);
+                        denied(for_any_job, scope, Some(&owner))
+                    }
+                    Some(job) if job.user != user => denied(for_any_job, scope, Some(&job.user)),
+                    // Users who have become readers can still stop their jobs.
+                    Some(_) if need == Need::EndJob => Ok(()),
+                    Some(_) => role(Role::Contributor, workspace),
+                }
+            }
+            Need::GiveRole => match resource {
+                "" => role(Role::Administrator, ""),
+                workspace => role(Role::Owner, workspace),
+            },
+            Need::BeUser => {
+                let owner = resource.split('/').nth(1).unwrap_or_default();
+                if owner == user || rights.include(Role::Administrator, "") {
+                    return Ok(());
+                }
+                denied(Role::Administrator, "", Some(owner))
+            }
+        }
+    }
+}

@@ -1,0 +1,17 @@
+//! TODO
+
+pub mod access;
+pub(crate) mod admission;
+pub(crate) mod exports;
+pub mod job_limits;
+pub mod lease;
+pub(crate) mod node_class;
+pub(crate) mod node_reservations;
+pub(crate) mod power;
+pub(crate) mod quota;
+pub(crate) mod resolve;
+pub(crate) mod scaling;
+pub mod site_settings;
+pub(crate) mod status;
+pub(crate) mod teams;
+pub mod user_limits;

@@ -1,0 +1,109 @@
+//! How many nodes each cluster wants, and which ones it gives up.
+//!
+//! Pure, from the state and the time alone. A cluster's goal is the target of its settings, or, when it scales by
+//! itself, what its jobs need between minimum and maximum: it rises at once, and falls only as nodes have been idle for
+//! the delay. A node that leaves takes no new job; a leaving node no longer counts towards the goal. Nothing here moves a
+//! node: `apply` verifies every release again.
+
+use trainyard_proto::store::v1::{NodeRelease, ReleaseCause};
+use trainyard_proto::v1::{
+    AutoScaleSettings, Cluster, Node, NodeDeallocationOption, NodeState, ProvisioningState,
+    VmPriority,
+};
+
+use crate::state::{State, nodes_of};
+
+/// Nodes that the cluster wants now.
+pub(crate) fn goal(cluster: &Cluster) -> u32 {
+    if is_deleting(cluster) {
+        return 0;
+    }
+    let settings = cluster.scale_settings.as_ref();
+    match settings.and_then(|s| s.manual.as_ref()) {
+        Some(manual) => manual.target_node_count,
+        None if auto(cluster).is_some() => cluster.target_node_count,
+        None => 0,
+    }
+}
+
+/// Nodes that the cluster can want: what "larger than the cluster" is measured against.
+pub(crate) fn ceiling(cluster: &Cluster) -> u32 {
+    match auto(cluster) {
+        Some(auto) if !is_deleting(cluster) => auto.maximum_node_count,
+        Some(_) | None => goal(cluster),
+    }
+}
+
+/// Settings of a cluster that scales by itself.
+pub(crate) fn auto(cluster: &Cluster) -> Option<&AutoScaleSettings> {
+    cluster.scale_settings.as_ref()?.auto_scale.as_ref()
+}
+
+/// Goal of a new cluster, or of one whose settings were changed.
+pub(crate) fn first_goal(cluster: &Cluster, now: u32) -> u32 {
+    match auto(cluster) {
+        Some(auto) => now.clamp(
+            auto.minimum_node_count,
+            auto.maximum_node_count.max(auto.minimum_node_count),
+        ),
+        None => goal(cluster),
+    }
+}
+
+/// Whether the cluster is being deleted.
+pub(crate) fn is_deleting(cluster: &Cluster) -> bool {
+    cluster.provisioning_state() == ProvisioningState::Deleting
+}
+
+/// Whether its nodes may be taken for dedicated clusters.
+pub(crate) fn is_low_priority(cluster: &Cluster) -> bool {
+    cluster.vm_priority() == VmPriority::Lowpriority
+}
+
+/// What happens to the jobs of nodes that leave because the cluster shrinks.
+pub(crate) fn deallocation(cluster: &Cluster) -> NodeDeallocationOption {
+    let settings = cluster.scale_settings.as_ref();
+    match settings.and_then(|s| s.manual.as_ref()) {
+        Some(manual) => match manual.node_deallocation_option() {
+            NodeDeallocationOption::Unspecified => NodeDeallocationOption::Requeue,
+            option => option,
+        },
+        None => NodeDeallocationOption::Waitforjobcompletion,
+    }
+}
+
+impl State {
+    /// Nodes that the cluster holds and keeps.
+    pub(crate) fn staying<'a>(&'a self, cluster: &str) -> impl Iterator<Item = &'a Node> {
+        nodes_of(self, cluster).filter(|node| !node.leaving)
+    }
+
+    /// Whether an attempt holds any part of the node.
+    pub(crate) fn is_busy(&self, node: &str) -> bool {
+        self.indexes.holdings.contains_key(node)
+    }
+}
+
+/// Whether the node can take jobs, or will soon.
+pub(crate) fn is_usable(node: &Node) -> bool {
+    !matches!(
+        node.state(),
+        NodeState::Lost | NodeState::Unusable | NodeState::Unspecified
+    )
+}
+
+/// The release of one node of a cluster.
+pub(crate) fn release(
+    node: &Node,
+    cluster: &Cluster,
+    option: NodeDeallocationOption,
+    cause: ReleaseCause,
+) -> NodeRelease {
+    NodeRelease {
+        node: node.name.clone(),
+        cluster: cluster.name.clone(),
+        option: option.into(),
+        cause: cause.into(),
+        to: String::new(),
+    }
+}

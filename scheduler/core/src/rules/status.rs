@@ -1,0 +1,195 @@
+//! Computed fields of a cluster: counts of its nodes by state, whether it is steady, and why it has fewer nodes than its goal.
+//! Computed when it is read; only the allocation state is kept, for the time of its last transition.
+
+use std::collections::BTreeMap;
+
+use trainyard_proto::v1::{
+    AllocationState, BatchAiError, Cluster, Node, NodeState, NodeStateCounts,
+};
+use trainyard_shared::health;
+use trainyard_shared::job::accessors::detail;
+
+use crate::model::capacity;
+use crate::rules::node_class::{self, Mismatch};
+use crate::rules::scaling;
+use crate::state::{State, nodes_of};
+
+impl State {
+    /// The cluster with everything that its nodes say of it.
+    pub(crate) fn with_counts(&self, cluster: &Cluster) -> Cluster {
+        let mut cluster = cluster.clone();
+        let mut counts = NodeStateCounts::default();
+        let mut nodes = Vec::new();
+        let mut errors = Vec::new();
+        for node in nodes_of(self, &cluster.name) {
+            *self.count_of(node, &mut counts) += 1;
+            if is_unusable(node) {
+                errors.push(node_error(node));
+            }
+            nodes.push(node.name.clone());
+        }
+        cluster.current_node_count = u32::try_from(nodes.len()).unwrap_or(u32::MAX);
+        cluster.nodes = nodes;
+        cluster.node_state_counts = Some(counts);
+        cluster.errors.extend(errors);
+        cluster.target_node_count = scaling::goal(&cluster);
+        cluster.set_allocation_state(self.allocation_state(&cluster));
+        cluster.allocation_reason = self.allocation_reason(&cluster);
+        cluster
+    }
+
+    /// The count that the node belongs to.
+    fn count_of<'a>(&self, node: &Node, counts: &'a mut NodeStateCounts) -> &'a mut u32 {
+        if is_unusable(node) {
+            return &mut counts.unusable_node_count;
+        }
+        if node.leaving {
+            return &mut counts.leaving_node_count;
+        }
+        match node.state() {
+            NodeState::Ready if self.is_busy(&node.name) => &mut counts.running_node_count,
+            NodeState::Ready => &mut counts.idle_node_count,
+            NodeState::Cleaning | NodeState::Preparing => &mut counts.preparing_node_count,
+            NodeState::Lost | NodeState::Unusable | NodeState::Unspecified => {
+                &mut counts.unusable_node_count
+            }
+        }
+    }
+
+    /// Steady: it holds as many nodes as it wants, and none is leaving.
+    pub(crate) fn allocation_state(&self, cluster: &Cluster) -> AllocationState {
+        let (staying, leaving) = self.node_counts(&cluster.name);
+        let is_met = u32::try_from(staying).is_ok_and(|held| held == scaling::goal(cluster));
+        if leaving == 0 && is_met && !scaling::is_deleting(cluster) {
+            AllocationState::Steady
+        } else {
+            AllocationState::Resizing
+        }
+    }
+
+    /// Why the cluster has not the nodes that it wants: one sentence; empty when it is steady.
+    fn allocation_reason(&self, cluster: &Cluster) -> String {
+        if scaling::is_deleting(cluster) {
+            return "it is being deleted: its nodes go back to the pool when nothing runs on them"
+                .to_owned();
+        }
+        let goal = scaling::goal(cluster);
+        let (staying, leaving) = self.node_counts(&cluster.name);
+        let staying = u32::try_from(staying).unwrap_or(u32::MAX);
+        if staying >= goal {
+            return match leaving {
+                0 => String::new(),
+                1 => "1 node is leaving".to_owned(),
+                n => format!("{n} nodes are leaving"),
+            };
+        }
+        format!(
+            "{} of {goal} nodes; {}",
+            staying,
+            self.pool_shortage_reason(cluster)
+        )
+    }
+
+    /// What keeps the nodes of the pool out of the cluster, with counts, and what would help.
+    pub(crate) fn pool_shortage_reason(&self, cluster: &Cluster) -> String {
+        let mut pool = 0_usize;
+        let mut misfits: BTreeMap<Mismatch, usize> = BTreeMap::new();
+        let mut unready = 0_usize;
+        for node in self.indexes.pool.iter().filter_map(|n| self.nodes.get(n)) {
+            pool += 1;
+            match self.fit(cluster, node) {
+                Ok(()) if node.state() == NodeState::Ready => {}
+                Ok(()) => unready += 1,
+                Err(misfit) => *misfits.entry(misfit).or_default() += 1,
+            }
+        }
+        if pool == 0 {
+            return "the pool is empty: connect more hosts, or shrink another cluster".to_owned();
+        }
+        let mut facts = Vec::new();
+        for (misfit, count) in misfits {
+            facts.push(match misfit {
+                Mismatch::Class => {
+                    format!(
+                        "{count} are not of class {}",
+                        node_class::wanted_class(cluster)
+                    )
+                }
+                Mismatch::Image => format!(
+                    "{count} have not the image {}",
+                    node_class::image_of(cluster)
+                        .map(node_class::image_text)
+                        .unwrap_or_default()
+                ),
+                Mismatch::User => {
+                    format!(
+                        "{count} do not allow the user {}",
+                        node_class::user_of(cluster)
+                    )
+                }
+            });
+        }
+        if unready > 0 {
+            facts.push(format!("{unready} are not ready"));
+        }
+        if facts.is_empty() {
+            return "it is taking nodes from the pool".to_owned();
+        }
+        format!("of {pool} nodes in the pool {}", facts.join(", "))
+    }
+
+    /// One cluster, with its counts.
+    pub fn cluster(&self, name: &str) -> Option<Cluster> {
+        self.clusters.get(name).map(|c| self.with_counts(c))
+    }
+
+    /// One node, with the attempts that hold a part of it.
+    pub fn node(&self, name: &str) -> Option<Node> {
+        self.nodes.get(name).map(|n| self.with_attempts(n))
+    }
+
+    pub(crate) fn with_attempts(&self, node: &Node) -> Node {
+        let mut node = node.clone();
+        let held = self.indexes.holdings.get(&node.name);
+        node.attempts = held
+            .into_iter()
+            .flatten()
+            .map(|(job, holding)| format!("{job}#{}", holding.attempt))
+            .collect();
+        let free = capacity::free(&node, held).gpus.len();
+        node.free_gpus = Some(u32::try_from(free).unwrap_or(u32::MAX));
+        if node.state_reason.is_empty() {
+            // It takes work, but not all is well.
+            let worst = health::of_conditions(&node.conditions).into_iter().next();
+            node.state_reason = worst.map_or_else(String::new, |problem| problem.message);
+        }
+        node
+    }
+}
+
+/// Whether the node can take nothing and does not get there by itself.
+fn is_unusable(node: &Node) -> bool {
+    matches!(
+        node.state(),
+        NodeState::Lost | NodeState::Unusable | NodeState::Unspecified
+    )
+}
+
+/// What is wrong with an unusable node, as an error of its cluster.
+fn node_error(node: &Node) -> BatchAiError {
+    let setup = node.setup.as_ref().and_then(|s| s.errors.first());
+    let mut error = match (node.state(), setup) {
+        (NodeState::Unusable, Some(error)) => error.clone(),
+        (NodeState::Lost, _) => BatchAiError {
+            code: "NodeLost".to_owned(),
+            ..BatchAiError::default()
+        },
+        _ => BatchAiError {
+            code: "NodeUnusable".to_owned(),
+            ..BatchAiError::default()
+        },
+    };
+    error.message = format!("{}: {}", node.name, node.state_reason);
+    error.details.push(detail("node", &node.name));
+    error
+}

@@ -1,0 +1,108 @@
+//! Many jobs at once, when an array is created and when a snapshot is read: trees are made of what is in order, which takes much less than
+//! one job after the other.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use crate::model::iterators::merge;
+use crate::model::job::{EndKey, clusters_of, is_startable, workspace_of};
+use crate::state::State;
+use crate::state::jobs::sealed::Finished;
+use crate::state::jobs::shared_job::SharedJob;
+use crate::state::jobs::variables::Variables;
+
+/// Jobs that are in the table, and not in all indexes yet: see [`State::settle`].
+#[derive(Default)]
+pub(crate) struct PendingInserts {
+    /// Those that are over.
+    finished: Vec<(EndKey, Arc<str>)>,
+    /// Those that wait for nodes and have not run yet: most of many.
+    fresh: Vec<(Arc<str>, SharedJob)>,
+}
+
+/// Whose jobs they are: workspace and cluster.
+type Place<'a> = (&'a str, &'a str);
+
+impl State {
+    /// Adds a job that is new, as [`State::add_job`] does, but for what [`State::settle`] does with all of them.
+    pub(crate) fn arrive(
+        &mut self,
+        job: SharedJob,
+        variables: Variables,
+        arrivals: &mut PendingInserts,
+    ) {
+        let model = job.model();
+        if is_startable(model) && model.attempts.is_empty() {
+            let name = self.jobs.insert_unordered(job.clone(), variables);
+            arrivals.fresh.push((name, job));
+        } else {
+            self.add_job(job, variables);
+        }
+    }
+
+    /// The same for a job of a snapshot that is over.
+    pub(crate) fn arrive_finished(
+        &mut self,
+        finished: Finished,
+        variables: Variables,
+        arrivals: &mut PendingInserts,
+    ) {
+        let Finished { name, end, job } = finished;
+        self.jobs.insert_sealed(Arc::clone(&name), job, variables);
+        arrivals.finished.push((end, name));
+    }
+
+    /// Brings the indexes up to date with jobs that have arrived, apart from what placement reads: see [`State::line_up`] and
+    /// [`State::line_up_anew`].
+    pub(crate) fn settle(&mut self, arrivals: PendingInserts) -> Vec<(Arc<str>, SharedJob)> {
+        let PendingInserts { finished, fresh } = arrivals;
+        let open = fresh
+            .iter()
+            .map(|(name, job)| (job.order_key(), Arc::clone(name)));
+        let sealed = finished
+            .iter()
+            .map(|((.., sequence, index), name)| ((*sequence, *index), Arc::clone(name)));
+        self.jobs.put_in_order(open.collect(), sealed.collect());
+        for jobs in
+            finished.chunk_by(|(_, one), (_, other)| workspace_of(one) == workspace_of(other))
+        {
+            let workspace = jobs.first().map_or("", |(_, name)| workspace_of(name));
+            let ends = self.indexes.finished.entry(workspace.to_owned());
+            merge(ends.or_default(), jobs.iter().cloned().collect());
+        }
+        let mut places: HashMap<Place<'_>, Vec<&(Arc<str>, SharedJob)>> = HashMap::new();
+        // Jobs of an array follow each other.
+        for jobs in fresh.chunk_by(|(_, one), (_, other)| std::ptr::eq(one.model(), other.model()))
+        {
+            let Some((name, job)) = jobs.first() else {
+                continue;
+            };
+            for cluster in clusters_of(job.model()) {
+                let place = (workspace_of(name), cluster);
+                places.entry(place).or_default().extend(jobs);
+            }
+        }
+        for ((workspace, cluster), jobs) in places {
+            let names: BTreeSet<Arc<str>> = jobs.iter().map(|(name, _)| Arc::clone(name)).collect();
+            let waiting = self.indexes.waiting.entry(workspace.to_owned());
+            merge_names(waiting.or_default(), names.clone());
+            let unfinished = self.indexes.unfinished.entry(cluster.to_owned());
+            merge_names(unfinished.or_default(), names);
+            for (_, job) in &jobs {
+                self.indexes.note_selective(cluster, job);
+            }
+            let jobs = jobs.iter().map(|(_, job)| (job.queue_key(), job.clone()));
+            let queue = self.indexes.queues.entry(cluster.to_owned());
+            merge(queue.or_default(), jobs.collect());
+        }
+        fresh
+    }
+}
+
+fn merge_names(into: &mut BTreeSet<Arc<str>>, mut more: BTreeSet<Arc<str>>) {
+    if into.len() / 8 > more.len() {
+        into.extend(more);
+    } else {
+        into.append(&mut more);
+    }
+}

@@ -1,0 +1,190 @@
+//! TODO
+
+pub(crate) mod demand;
+pub(crate) mod end_times;
+pub(crate) mod failed_checks;
+pub(crate) mod fleet;
+pub(crate) mod queue;
+pub(crate) mod running;
+pub(crate) mod topology;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::model::capacity::Holding;
+use crate::model::job::{EndKey, QueueKey, is_selective};
+use crate::state::index::failed_checks::FailedChecks;
+use crate::state::index::fleet::Fleet;
+use crate::state::index::queue::QueueIndex;
+use crate::state::index::running::RunningJobs;
+use crate::state::jobs::shared_job::SharedJob;
+use crate::state::ledger::{PeriodTotals, UserHistories};
+
+/// Derived from the resources; see [`State::rebuild_indexes`].
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct Indexes {
+    /// Jobs that could start now, by cluster. A job that names several clusters is in the queue of each.
+    pub(crate) queues: BTreeMap<String, BTreeMap<QueueKey, SharedJob>>,
+    /// The same jobs as placement reads them.
+    pub(crate) lines: BTreeMap<String, QueueIndex>,
+    /// The queued jobs that have hardware requirements.
+    pub(crate) selective: BTreeMap<String, BTreeSet<QueueKey>>,
+    /// What attempts hold of each node, by node and job. No entry: the node is free.
+    pub(crate) holdings: BTreeMap<String, BTreeMap<String, Holding>>,
+    /// Nodes of each cluster.
+    pub(crate) cluster_nodes: BTreeMap<String, BTreeSet<String>>,
+    /// The same nodes as placement reads them. Brought up to date at the end of each command.
+    pub(crate) fleets: BTreeMap<String, Fleet>,
+    /// How many of them are leaving, if any are.
+    pub(crate) leaving: BTreeMap<String, usize>,
+    /// Nodes on which checks fail.
+    pub(crate) failed_checks: FailedChecks,
+    /// Nodes that are kept for some for a time. As up to date as `fleets`.
+    pub(crate) reserved: BTreeSet<String>,
+    /// Nodes that are quarantined or on probation. As up to date as `fleets`.
+    pub(crate) quarantined: BTreeSet<String>,
+    /// Nodes that no cluster holds.
+    pub(crate) pool: BTreeSet<String>,
+    /// Jobs whose latest attempt has not ended, and what they hold.
+    pub(crate) runs: RunningJobs,
+    /// Jobs that run without some of the nodes that they asked for, and would take others.
+    pub(crate) short: BTreeSet<String>,
+    /// Jobs of each cluster that have not ended. A queued job belongs to all of its clusters.
+    pub(crate) unfinished: BTreeMap<String, BTreeSet<Arc<str>>>,
+    /// Managed file servers of each node.
+    pub(crate) exports: BTreeMap<String, BTreeSet<String>>,
+    /// Jobs of each workspace that are queued, whatever they wait for.
+    pub(crate) waiting: BTreeMap<String, BTreeSet<Arc<str>>>,
+    /// Jobs of each workspace of which nothing runs any more, by their end. Names are shared with the table of jobs.
+    pub(crate) finished: BTreeMap<String, BTreeMap<EndKey, Arc<str>>>,
+    /// Workspaces and experiments that are being deleted.
+    pub(crate) deleting: BTreeSet<String>,
+    /// Jobs that wait for each job.
+    pub(crate) dependents: BTreeMap<String, BTreeSet<String>>,
+    /// GPU-hours that ended attempts used in the present periods of the limits.
+    pub(crate) spent: PeriodTotals,
+    /// What users had lately and how long their jobs took.
+    pub(crate) user_histories: UserHistories,
+}
+
+impl Indexes {
+    pub(super) fn add_to_queue(&mut self, cluster: &str, key: QueueKey, job: &SharedJob) {
+        self.note_selective(cluster, job);
+        let old = match self.queues.get_mut(cluster) {
+            Some(jobs) => jobs.insert(key, job.clone()),
+            None => self
+                .queues
+                .entry(cluster.to_owned())
+                .or_default()
+                .insert(key, job.clone()),
+        };
+        let line = match self.lines.get_mut(cluster) {
+            Some(line) => line,
+            None => self.lines.entry(cluster.to_owned()).or_default(),
+        };
+        if let Some(old) = old {
+            line.remove(&old);
+        }
+        line.insert(job);
+    }
+
+    /// Notes a job of the cluster's queue if it has hardware requirements.
+    pub(crate) fn note_selective(&mut self, cluster: &str, job: &SharedJob) {
+        if is_selective(job.model()) {
+            let jobs = self.selective.entry(cluster.to_owned()).or_default();
+            jobs.insert(job.queue_key());
+        }
+    }
+
+    /// Takes a job out of what waits for nodes, if it is there.
+    pub(crate) fn remove_from_queue(&mut self, cluster: &str, key: &QueueKey) {
+        let Some(queue) = self.queues.get_mut(cluster) else {
+            return;
+        };
+        let Some(job) = queue.remove(key) else {
+            return;
+        };
+        if queue.is_empty() {
+            self.queues.remove(cluster);
+        }
+        if let Some(jobs) = self.selective.get_mut(cluster) {
+            jobs.remove(key);
+            if jobs.is_empty() {
+                self.selective.remove(cluster);
+            }
+        }
+        if let Some(line) = self.lines.get_mut(cluster) {
+            line.remove(&job);
+            if line.is_empty() {
+                self.lines.remove(cluster);
+            }
+        }
+    }
+
+    pub(super) fn count_leaving(&mut self, cluster: &str, more: bool) {
+        let count = self.leaving.entry(cluster.to_owned()).or_default();
+        if more {
+            *count += 1;
+        } else {
+            *count -= 1;
+        }
+        if *count == 0 {
+            self.leaving.remove(cluster);
+        }
+    }
+}
+
+pub(crate) fn set_member(
+    map: &mut BTreeMap<String, BTreeSet<String>>,
+    key: &str,
+    value: &str,
+    present: bool,
+) {
+    if present {
+        map.entry(key.to_owned())
+            .or_default()
+            .insert(value.to_owned());
+    } else if let Some(set) = map.get_mut(key) {
+        set.remove(value);
+        if set.is_empty() {
+            map.remove(key);
+        }
+    }
+}
+
+/// As [`set_member`], for names that are shared with the table of jobs.
+pub(crate) fn set_name(
+    map: &mut BTreeMap<String, BTreeSet<Arc<str>>>,
+    key: &str,
+    name: &Arc<str>,
+    present: bool,
+) {
+    match map.get_mut(key) {
+        Some(names) if present => {
+            names.insert(Arc::clone(name));
+        }
+        Some(names) => {
+            names.remove(name);
+            if names.is_empty() {
+                map.remove(key);
+            }
+        }
+        None if present => {
+            map.insert(key.to_owned(), BTreeSet::from([Arc::clone(name)]));
+        }
+        None => {}
+    }
+}
+
+pub(crate) fn remove_holding(
+    holdings: &mut BTreeMap<String, BTreeMap<String, Holding>>,
+    node: &str,
+    job: &str,
+) {
+    if let Some(held) = holdings.get_mut(node) {
+        held.remove(job);
+        if held.is_empty() {
+            holdings.remove(node);
+        }
+    }
+}

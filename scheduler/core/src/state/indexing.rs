@@ -1,0 +1,334 @@
+//! Keeps the indexes of the state up to date when jobs, nodes, file servers and usage records change.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use trainyard_proto::v1::{
+    ExecutionState, FileServer, Job, ManagedFileServer, ProvisioningState, file_server,
+};
+use trainyard_shared::job::accessors::has_ended;
+
+use crate::model::attempt::missing_nodes;
+use crate::model::capacity::Holding;
+use crate::model::job::{
+    cluster_of, clusters_of, end_key, is_over, is_startable, queue_key, workspace_of,
+};
+use crate::model::run_time::Run;
+use crate::state::State;
+use crate::state::index::fleet::Fleet;
+use crate::state::index::queue::QueueIndex;
+use crate::state::index::running::RunningJobs;
+use crate::state::index::{Indexes, remove_holding, set_member, set_name};
+use crate::state::jobs::shared_job::SharedJob;
+use crate::state::jobs::variables::Variables;
+
+impl State {
+    /// Computes all indexes from the resources except for jobs, each of which [`State::add_job`] adds. Used while a snapshot is
+    /// read.
+    pub(crate) fn rebuild_indexes(&mut self) {
+        self.indexes = Indexes::default();
+        for (name, node) in self.nodes.iter() {
+            self.indexes.failed_checks.insert(node);
+            if node.leaving {
+                *self
+                    .indexes
+                    .leaving
+                    .entry(node.cluster.clone())
+                    .or_default() += 1;
+            }
+            if node.cluster.is_empty() {
+                self.indexes.pool.insert(name.clone());
+            } else {
+                self.indexes
+                    .cluster_nodes
+                    .entry(node.cluster.clone())
+                    .or_default()
+                    .insert(name.clone());
+            }
+        }
+        let going = |state: ProvisioningState| state == ProvisioningState::Deleting;
+        for (name, workspace) in &self.workspaces {
+            if going(workspace.provisioning_state()) {
+                self.indexes.deleting.insert(name.clone());
+            }
+        }
+        for (name, experiment) in &self.experiments {
+            if going(experiment.provisioning_state()) {
+                self.indexes.deleting.insert(name.clone());
+            }
+        }
+        let servers: Vec<String> = self.file_servers.keys().cloned().collect();
+        for name in servers {
+            self.index_export(&name, true);
+        }
+    }
+
+    /// Brings the indexes up to date with one job, after any change of it, and seals it if it is over.
+    pub(crate) fn index_job(&mut self, name: &str) {
+        if let Some((name, job)) = self.jobs.entry(name) {
+            self.note_job(&name, job);
+        }
+    }
+
+    /// Adds a job to the table and to the indexes, as [`State::index_job`] does.
+    pub(crate) fn add_job(&mut self, job: SharedJob, variables: Variables) {
+        let name = self.jobs.insert(job.clone(), variables);
+        self.note_job(&name, job);
+    }
+
+    fn note_job(&mut self, name: &Arc<str>, kept: SharedJob) {
+        let job = kept.model();
+        let waits = job.execution_state() == ExecutionState::Queued;
+        set_name(&mut self.indexes.waiting, workspace_of(name), name, waits);
+        let was_live = self.indexes.runs.update(name, job);
+        let over = is_over(job);
+        if over {
+            self.indexes
+                .finished
+                .entry(workspace_of(name).to_owned())
+                .or_default()
+                .insert(end_key(job), Arc::clone(name));
+        }
+        for dependency in &job.waiting_for {
+            set_member(&mut self.indexes.dependents, dependency, name, true);
+        }
+        let key = kept.queue_key();
+        for cluster in clusters_of(job) {
+            let belongs = waits || !has_ended(job) && cluster == cluster_of(job);
+            set_name(&mut self.indexes.unfinished, cluster, name, belongs);
+            if is_startable(job) {
+                self.indexes.add_to_queue(cluster, key, &kept);
+            } else {
+                self.indexes.remove_from_queue(cluster, &key);
+            }
+        }
+        if let Some(attempt) = job.attempts.last() {
+            if missing_nodes(attempt) > 0 {
+                self.indexes.short.insert(name.to_string());
+            } else {
+                self.indexes.short.remove(&**name);
+            }
+            let run = Run::of(name, job, || self.indexes.runs.user(job));
+            for part in &attempt.nodes {
+                let spec = job.spec.as_ref();
+                match spec.and_then(|spec| Holding::of(spec, attempt, part, &run)) {
+                    Some(holding) => {
+                        let held = self.indexes.holdings.entry(part.node.clone());
+                        held.or_default().insert(name.to_string(), holding);
+                    }
+                    None => remove_holding(&mut self.indexes.holdings, &part.node, name),
+                }
+                self.nodes.touch(&part.node);
+            }
+        }
+        if was_live {
+            self.record_usage(name);
+        }
+        if over {
+            // Whoever holds it would make a copy necessary.
+            drop(kept);
+            self.jobs.seal(name);
+            // Nobody needs them any more.
+            self.secrets.remove(&**name);
+        }
+    }
+
+    /// Takes a job that waits out of what is ordered by its cluster and priority, which are about to change. [`State::index_job`] puts it
+    /// back.
+    pub(crate) fn leave_queue(&mut self, name: &str) {
+        if let Some((name, job)) = self.jobs.entry(name) {
+            for cluster in clusters_of(job.model()) {
+                self.indexes.remove_from_queue(cluster, &job.queue_key());
+                set_name(&mut self.indexes.unfinished, cluster, &name, false);
+            }
+        }
+    }
+
+    /// Takes a job that is over back among those that may change. [`State::index_job`] must follow.
+    pub(crate) fn reopen_job(&mut self, name: &str) {
+        if let Some((_, job)) = self.jobs.entry(name) {
+            self.forget_end(name, &job);
+        }
+        self.jobs.unseal(name);
+    }
+
+    fn forget_end(&mut self, name: &str, job: &Job) {
+        let workspace = workspace_of(name);
+        if let Some(ends) = self.indexes.finished.get_mut(workspace) {
+            ends.remove(&end_key(job));
+            if ends.is_empty() {
+                self.indexes.finished.remove(workspace);
+            }
+        }
+    }
+
+    /// Takes a job out of the state and all indexes.
+    pub(crate) fn remove_job(&mut self, name: &str) {
+        self.indexes.short.remove(name);
+        if self.indexes.runs.contains(name) {
+            self.record_usage(name);
+        }
+        self.secrets.remove(name);
+        let Some(job) = self.jobs.remove(name) else {
+            return;
+        };
+        for dependency in &job.waiting_for {
+            set_member(&mut self.indexes.dependents, dependency, name, false);
+        }
+        let key = Arc::from(name);
+        for cluster in clusters_of(&job) {
+            self.indexes.remove_from_queue(cluster, &queue_key(&job));
+            set_name(&mut self.indexes.unfinished, cluster, &key, false);
+        }
+        set_name(&mut self.indexes.waiting, workspace_of(name), &key, false);
+        self.indexes.runs.remove(&key, &job);
+        self.forget_end(name, &job);
+        if let Some(attempt) = job.attempts.last() {
+            for node in &attempt.nodes {
+                remove_holding(&mut self.indexes.holdings, &node.node, name);
+                self.nodes.touch(&node.node);
+            }
+        }
+    }
+
+    /// Marks a node that leaves its cluster, or takes the mark away.
+    pub(crate) fn set_leaving(&mut self, node_name: &str, leaving: bool) {
+        let Some(node) = self.nodes.get_mut(node_name) else {
+            return;
+        };
+        if node.leaving != leaving {
+            node.leaving = leaving;
+            self.indexes.count_leaving(&node.cluster, leaving);
+        }
+    }
+
+    /// Moves a node between clusters; an empty name is the pool.
+    pub(crate) fn move_node(&mut self, node_name: &str, cluster: &str) {
+        let Some(node) = self.nodes.get_mut(node_name) else {
+            return;
+        };
+        self.indexes.failed_checks.remove(node);
+        let from = std::mem::replace(&mut node.cluster, cluster.to_owned());
+        self.indexes.failed_checks.insert(node);
+        if node.leaving {
+            self.indexes.count_leaving(&from, false);
+            self.indexes.count_leaving(cluster, true);
+        }
+        self.leave_fleet(&from, node_name);
+        if from.is_empty() {
+            self.indexes.pool.remove(node_name);
+        } else {
+            set_member(&mut self.indexes.cluster_nodes, &from, node_name, false);
+        }
+        if cluster.is_empty() {
+            self.indexes.pool.insert(node_name.to_owned());
+        } else {
+            set_member(&mut self.indexes.cluster_nodes, cluster, node_name, true);
+        }
+    }
+
+    /// Takes note of the nodes that have changed: to be called once a command has been applied.
+    pub(crate) fn update_fleets(&mut self) {
+        for name in self.nodes.take_touched() {
+            let node = self.nodes.get(&name);
+            if node.is_some_and(|node| !node.reservations.is_empty()) {
+                self.indexes.reserved.insert(name.clone());
+            } else {
+                self.indexes.reserved.remove(&name);
+            }
+            if node.is_some_and(|node| node.quarantine.is_some()) {
+                self.indexes.quarantined.insert(name.clone());
+            } else {
+                self.indexes.quarantined.remove(&name);
+            }
+            let Some(node) = node.filter(|node| !node.cluster.is_empty()) else {
+                continue;
+            };
+            if !self.indexes.fleets.contains_key(&node.cluster) {
+                let fleet = Fleet::default();
+                self.indexes.fleets.insert(node.cluster.clone(), fleet);
+            }
+            if let Some(fleet) = self.indexes.fleets.get_mut(&node.cluster) {
+                fleet.put(node, self.indexes.holdings.get(&name));
+            }
+        }
+    }
+
+    /// Forgets all fleets and notes them anew.
+    pub(crate) fn rebuild_fleets(&mut self) {
+        self.indexes.fleets.clear();
+        self.indexes.reserved.clear();
+        self.indexes.quarantined.clear();
+        let names: Vec<String> = self.nodes.keys().cloned().collect();
+        for name in names {
+            self.nodes.touch(&name);
+        }
+        self.update_fleets();
+    }
+
+    /// Takes a node out of the fleet of the cluster that it leaves.
+    pub(crate) fn leave_fleet(&mut self, cluster: &str, node: &str) {
+        if let Some(fleet) = self.indexes.fleets.get_mut(cluster) {
+            fleet.remove(node);
+            if fleet.fleet_nodes().is_empty() {
+                self.indexes.fleets.remove(cluster);
+            }
+        }
+    }
+
+    /// Forgets the queues and what runs, and notes them anew.
+    pub(crate) fn rebuild_job_indexes(&mut self) {
+        self.rebuild_queues();
+        self.indexes.runs = RunningJobs::of(self.jobs.all_models());
+    }
+
+    /// Notes all queues anew.
+    pub(crate) fn rebuild_queues(&mut self) {
+        self.indexes.lines.clear();
+        let queues = self.indexes.queues.iter();
+        let lines = queues.map(|(cluster, queue)| (cluster.clone(), QueueIndex::of(queue)));
+        self.indexes.lines = lines.collect();
+    }
+
+    /// Takes note of jobs that have just been queued.
+    pub(crate) fn enqueue(&mut self, jobs: &[(Arc<str>, SharedJob)]) {
+        for jobs in jobs.chunk_by(|(_, one), (_, other)| std::ptr::eq(one.model(), other.model())) {
+            let first = jobs.iter().take(1);
+            for cluster in first.flat_map(|(_, job)| clusters_of(job.model())) {
+                let line = self.indexes.lines.entry(cluster.to_owned()).or_default();
+                for (_, job) in jobs {
+                    line.insert(job);
+                }
+            }
+        }
+    }
+
+    /// Enters a file server into the index of exports, or takes it out.
+    pub(crate) fn index_export(&mut self, name: &str, present: bool) {
+        let Some(node) = self
+            .file_servers
+            .get(name)
+            .and_then(managed)
+            .map(|managed| managed.node.clone())
+        else {
+            return;
+        };
+        let exports: &mut BTreeMap<String, BTreeSet<String>> = &mut self.indexes.exports;
+        if present {
+            exports.entry(node).or_default().insert(name.to_owned());
+        } else if let Some(names) = exports.get_mut(&node) {
+            names.remove(name);
+            if names.is_empty() {
+                exports.remove(&node);
+            }
+        }
+    }
+}
+
+/// The managed file server's own settings; `None` for an external one.
+pub(crate) fn managed(server: &FileServer) -> Option<&ManagedFileServer> {
+    match server.kind.as_ref()? {
+        file_server::Kind::Managed(managed) => Some(managed),
+        file_server::Kind::External(_) => None,
+    }
+}

@@ -1,0 +1,246 @@
+//! A job that is over, as few bytes: encoded without what its name and UUID give back, and compressed against a job beside it, since jobs of
+//! an experiment mostly say the same.
+//!
+//! It must never lose a field. How it is compressed depends on who was beside it, so that neither comparisons nor snapshots may show that.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use lz4_flex::block::{compress_prepend_size_with_dict, decompress_size_prepended_with_dict};
+use prost::Message;
+use prost_types::Timestamp;
+use trainyard_proto::v1::{AttemptPhase, ExecutionState, Job, JobArrayMember};
+use trainyard_shared::job::accessors::is_final;
+
+use crate::model::job::{EndKey, derived_segment, is_derived, is_segment_of};
+use crate::model::wire_fields::{append, field, text, without};
+
+/// Fields of `Job`.
+const NAME: u32 = 1;
+const UID: u32 = 3;
+pub(crate) const SEGMENT: u32 = 9;
+const ARRAY: u32 = 17;
+/// Field of `JobArrayMember`.
+const ARRAY_UID: u32 = 1;
+
+/// See the module.
+#[derive(Debug, Clone)]
+pub(crate) struct Sealed {
+    /// The bytes of this job, or of the one that it is compressed against.
+    dictionary: Arc<[u8]>,
+    compressed: Option<Arc<[u8]>>,
+    state: ExecutionState,
+    /// The output directory's segment is made of name and UUID, and is not in the bytes.
+    is_derived: bool,
+    is_of_array: bool,
+}
+
+impl Sealed {
+    /// `beside`: a job that is likely to be similar.
+    pub(crate) fn new(mut job: Job, beside: Option<&Self>) -> Self {
+        let is_derived = is_derived(&job);
+        if is_derived {
+            job.job_output_directory_path_segment = String::new();
+        }
+        job.name = String::new();
+        let bytes = job.encode_to_vec();
+        Self::of_bytes(&bytes, job.execution_state(), is_derived, beside)
+    }
+
+    fn of_bytes(
+        bytes: &[u8],
+        state: ExecutionState,
+        is_derived: bool,
+        beside: Option<&Self>,
+    ) -> Self {
+        // A dictionary outlives its own job: a small job must not keep a large one in memory.
+        let beside = beside.filter(|other| other.dictionary.len() <= 2 * bytes.len());
+        let shared = beside.and_then(|other| {
+            let compressed = compress_prepend_size_with_dict(bytes, &other.dictionary);
+            let pays = compressed.len() <= bytes.len() * 3 / 5;
+            pays.then(|| (Arc::clone(&other.dictionary), Some(compressed.into())))
+        });
+        let (dictionary, compressed) = shared.unwrap_or_else(|| (bytes.into(), None));
+        Self {
+            dictionary,
+            compressed,
+            state,
+            is_derived,
+            is_of_array: field(bytes, ARRAY).is_some(),
+        }
+    }
+
+    /// They were compressed here, so that they come back.
+    fn bytes(&self) -> Cow<'_, [u8]> {
+        match &self.compressed {
+            Some(compressed) => decompress_size_prepended_with_dict(compressed, &self.dictionary)
+                .unwrap_or_default()
+                .into(),
+            None => Cow::Borrowed(&self.dictionary),
+        }
+    }
+
+    /// How it ended. Costs nothing.
+    pub(crate) fn state(&self) -> ExecutionState {
+        self.state
+    }
+
+    /// The job as it was.
+    pub(crate) fn job(&self, name: &str) -> Option<Job> {
+        let mut job = Job::decode(&*self.bytes()).ok()?;
+        job.name = name.to_owned();
+        if self.is_derived {
+            job.job_output_directory_path_segment = derived_segment(&job);
+        }
+        Some(job)
+    }
+
+    /// Appends the whole job, with the fields last that its bytes lack.
+    pub(crate) fn encode(&self, name: &str, into: &mut Vec<u8>) {
+        let bytes = self.bytes();
+        into.extend_from_slice(&bytes);
+        append(NAME, name.as_bytes(), into);
+        if self.is_derived {
+            let segment = [name, "/", text(&bytes, UID)].concat();
+            append(SEGMENT, segment.as_bytes(), into);
+        }
+    }
+
+    /// Appends a job of an array as it stands in a group, and gives the UUID of the array. `None`: it stands alone.
+    pub(crate) fn encode_for_group(&self, name: &str, into: &mut Vec<u8>) -> Option<String> {
+        let bytes = (self.is_of_array && self.is_derived).then(|| self.bytes())?;
+        let array = field(&bytes, ARRAY)?;
+        into.extend_from_slice(&bytes);
+        append(NAME, name.as_bytes(), into);
+        Some(text(array, ARRAY_UID).to_owned())
+    }
+}
+
+impl PartialEq for Sealed {
+    fn eq(&self, other: &Self) -> bool {
+        self.is_derived == other.is_derived && self.bytes() == other.bytes()
+    }
+}
+
+/// A job of a snapshot that is over, with all that indexes note of it.
+pub(crate) struct Finished {
+    pub(crate) name: Arc<str>,
+    pub(crate) end: EndKey,
+    pub(crate) job: Sealed,
+}
+
+impl Finished {
+    /// Seals an encoded job without making its message, which would be most of a restart. `None`: there is more to note of it.
+    pub(crate) fn read(encoded: &[u8], in_group: bool, beside: Option<&Sealed>) -> Option<Self> {
+        let job = Outline::decode(encoded).ok()?;
+        let state = job.execution_state();
+        let last = job.attempts.last();
+        let is_over = is_final(state) && last.is_none_or(|a| a.phase() == AttemptPhase::Ended);
+        // Outside of a group a job of an array has its variables in it.
+        let is_plain =
+            in_group || job.array.is_none() && is_segment_of(&job.segment, &job.name, &job.uid);
+        if !is_over || !is_plain || !job.waiting_for.is_empty() {
+            return None;
+        }
+        let end = job.execution_info.and_then(|info| info.end_time);
+        let end = end.unwrap_or_default();
+        let index = job.array.map_or(0, |array| array.index);
+        Some(Self {
+            name: job.name.into(),
+            end: (end.seconds, end.nanos, job.sequence, index),
+            job: Sealed::of_bytes(&without(encoded, &[NAME, SEGMENT]), state, true, beside),
+        })
+    }
+}
+
+/// Some fields of `Job`.
+#[derive(Message)]
+struct Outline {
+    #[prost(string, tag = "1")]
+    name: String,
+    #[prost(string, tag = "3")]
+    uid: String,
+    #[prost(enumeration = "ExecutionState", tag = "6")]
+    execution_state: i32,
+    #[prost(message, optional, tag = "8")]
+    execution_info: Option<ExecutionOutline>,
+    #[prost(string, tag = "9")]
+    segment: String,
+    #[prost(message, repeated, tag = "11")]
+    attempts: Vec<AttemptOutline>,
+    #[prost(uint64, tag = "13")]
+    sequence: u64,
+    #[prost(string, repeated, tag = "15")]
+    waiting_for: Vec<String>,
+    #[prost(message, optional, tag = "17")]
+    array: Option<JobArrayMember>,
+}
+
+/// Of `ExecutionInfo`.
+#[derive(Message)]
+struct ExecutionOutline {
+    #[prost(message, optional, tag = "2")]
+    end_time: Option<Timestamp>,
+}
+
+/// Of `Attempt`.
+#[derive(Message)]
+struct AttemptOutline {
+    #[prost(enumeration = "AttemptPhase", tag = "6")]
+    phase: i32,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::job::end_key;
+    use trainyard_proto::v1::{Attempt, ExecutionInfo};
+
+    /// It says so many random letters, the same for a seed.
+    fn job(sequence: u64, seed: u64, letters: usize) -> Job {
+        let mut random = fastrand::Rng::with_seed(seed);
+        Job {
+            name: "j".to_owned(),
+            uid: "u".to_owned(),
+            job_output_directory_path_segment: "j/u".to_owned(),
+            execution_state: ExecutionState::Failed.into(),
+            execution_info: Some(ExecutionInfo {
+                end_time: Some(Timestamp {
+                    seconds: 5,
+                    nanos: 6,
+                }),
+                ..ExecutionInfo::default()
+            }),
+            user: (0..letters).map(|_| random.alphanumeric()).collect(),
+            sequence,
+            ..Job::default()
+        }
+    }
+
+    #[test]
+    fn a_job_is_the_same_whoever_was_beside_it() {
+        for letters in [500, 200_000] {
+            let alone = Sealed::new(job(2, 1, letters), None);
+            for (seed, others) in [(1, letters), (2, letters), (1, 3 * letters), (1, 0)] {
+                let other = Sealed::new(job(1, seed, others), None);
+                let sealed = Sealed::new(job(2, 1, letters), Some(&other));
+                assert_eq!(sealed.compressed.is_some(), (seed, others) == (1, 500));
+                assert!(sealed == alone && sealed != other);
+                assert_eq!(sealed.job("j"), Some(job(2, 1, letters)));
+            }
+        }
+    }
+
+    #[test]
+    fn an_encoded_job_is_sealed_as_its_message_would_be() {
+        let mut job = job(2, 1, 10);
+        let read = Finished::read(&job.encode_to_vec(), false, None).unwrap();
+        assert_eq!((&*read.name, read.end), ("j", end_key(&job)));
+        assert_eq!(read.job, Sealed::new(job.clone(), None));
+        job.attempts.push(Attempt {
+            phase: AttemptPhase::Stop.into(),
+            ..Attempt::default()
+        });
+        assert!(Finished::read(&job.encode_to_vec(), false, None).is_none());
+    }
+}

@@ -1,0 +1,186 @@
+//! The ledger of what ended attempts used: one record for each, in order of their end.
+//!
+//! Records outlive their jobs, and go when they are too old. It must never forget a record silently: `complete_since` says from
+//! when on it knows everything.
+
+mod period_totals;
+mod user_history;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use imbl::Vector;
+use prost_types::Timestamp;
+use trainyard_proto::store::v1::UsageRecord;
+
+pub(crate) use period_totals::PeriodTotals;
+pub(crate) use user_history::{RunTimes, UserHistories, UserHistory};
+
+/// Seconds and nanoseconds since 1970.
+pub(crate) type Moment = (i64, i32);
+
+/// The records, in order of their end.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct Ledger {
+    records: Vector<Record>,
+    complete_since: Option<Timestamp>,
+    /// Each user once.
+    users: BTreeSet<Arc<str>>,
+}
+
+/// What one attempt held, and how long. Names are shared with the table of jobs and among records.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Record {
+    pub(crate) job: Arc<str>,
+    pub(crate) user: Arc<str>,
+    pub(crate) start: Moment,
+    pub(crate) end: Moment,
+    pub(crate) gpus: u32,
+    pub(crate) milli_nodes: u32,
+}
+
+/// GPU × ns and thousandths of nodes × ns.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Sum {
+    pub(crate) gpu_ns: u128,
+    pub(crate) milli_node_ns: u128,
+    pub(crate) attempts: u64,
+}
+
+impl Ledger {
+    /// For the snapshot.
+    pub(crate) fn records(&self) -> Vec<UsageRecord> {
+        self.records.iter().map(Record::to_message).collect()
+    }
+
+    /// Records that ended before were dropped; `None`: none were.
+    pub(crate) fn complete_since(&self) -> Option<Timestamp> {
+        self.complete_since
+    }
+
+    /// What [`Ledger::records`] gave. `share` gives the name of a job as it is kept already, if it is.
+    pub(crate) fn from_records(
+        records: Vec<UsageRecord>,
+        complete_since: Option<Timestamp>,
+        share: impl Fn(&str) -> Option<Arc<str>>,
+    ) -> Self {
+        let mut ledger = Self {
+            complete_since,
+            ..Self::default()
+        };
+        for record in records {
+            let job = share(&record.job).unwrap_or_else(|| record.job.as_str().into());
+            let user = ledger.user(&record.user);
+            ledger.records.push_back(Record {
+                job,
+                user,
+                start: moment(record.start_time.as_ref()),
+                end: moment(record.end_time.as_ref()),
+                gpus: record.gpus,
+                milli_nodes: record.milli_nodes,
+            });
+        }
+        ledger
+    }
+
+    /// Drops the records that ended earlier. Returns whether there were any.
+    pub(crate) fn drop_before(&mut self, before: Moment) -> bool {
+        let end = self.ended_before(before);
+        if end == 0 {
+            return false;
+        }
+        self.records = self.records.skip(end);
+        let known = self.complete_since.as_ref().map(|t| moment(Some(t)));
+        self.complete_since = Some(timestamp(known.map_or(before, |k| k.max(before))));
+        self.users = self.records.iter().map(|r| r.user.clone()).collect();
+        true
+    }
+
+    /// The name of a user as the ledger keeps it.
+    pub(crate) fn user(&mut self, name: &str) -> Arc<str> {
+        match self.users.get(name) {
+            Some(known) => Arc::clone(known),
+            None => {
+                let user: Arc<str> = name.into();
+                self.users.insert(Arc::clone(&user));
+                user
+            }
+        }
+    }
+
+    /// Adds a record. A leader's clock may be behind its predecessor's, so that it may belong before the last.
+    pub(crate) fn push(&mut self, record: Record) {
+        let place = self.place(|r| r.end <= record.end);
+        self.records.insert(place, record);
+    }
+
+    /// Number of records that ended earlier.
+    pub(crate) fn ended_before(&self, before: Moment) -> usize {
+        self.place(|r| r.end < before)
+    }
+
+    /// Number of records at the front that all are `before` something.
+    fn place(&self, before: impl Fn(&Record) -> bool) -> usize {
+        let (Ok(place) | Err(place)) = self.records.binary_search_by(|r| match before(r) {
+            true => std::cmp::Ordering::Less,
+            false => std::cmp::Ordering::Greater,
+        });
+        place
+    }
+
+    /// When the latest record ended; 1970 without one.
+    fn last_end(&self) -> Moment {
+        self.records.last().map_or((0, 0), |record| record.end)
+    }
+
+    /// Records from this place on.
+    pub(crate) fn from(&self, place: usize) -> impl Iterator<Item = &Record> {
+        self.records.focus().narrow(place..).into_iter()
+    }
+}
+
+impl Record {
+    pub(crate) fn to_message(&self) -> UsageRecord {
+        UsageRecord {
+            job: self.job.to_string(),
+            user: self.user.to_string(),
+            start_time: Some(timestamp(self.start)),
+            end_time: Some(timestamp(self.end)),
+            gpus: self.gpus,
+            milli_nodes: self.milli_nodes,
+        }
+    }
+
+    /// Whether it ran within the period at all.
+    pub(crate) fn touches(&self, from: Moment, to: Moment) -> bool {
+        self.start < to && (self.end > from || (self.end == self.start && self.start >= from))
+    }
+
+    /// Adds what it used within the period.
+    pub(crate) fn add_to(&self, sum: &mut Sum, from: Moment, to: Moment) {
+        let length = nanoseconds(self.start.max(from), self.end.min(to));
+        sum.gpu_ns += length * u128::from(self.gpus);
+        sum.milli_node_ns += length * u128::from(self.milli_nodes);
+        sum.attempts += 1;
+    }
+}
+
+/// Hours of a time in nanoseconds.
+pub(crate) fn hours(ns: u128) -> f64 {
+    ns as f64 / 3.6e12
+}
+
+fn nanoseconds(from: Moment, to: Moment) -> u128 {
+    let at = |m: Moment| i128::from(m.0) * 1_000_000_000 + i128::from(m.1);
+    u128::try_from(at(to) - at(from)).unwrap_or(0)
+}
+
+/// For comparisons; 1970 without a time.
+pub(crate) fn moment(time: Option<&Timestamp>) -> Moment {
+    time.map_or((0, 0), |t| (t.seconds, t.nanos))
+}
+
+/// The time as messages have it.
+pub(crate) fn timestamp((seconds, nanos): Moment) -> Timestamp {
+    Timestamp { seconds, nanos }
+}

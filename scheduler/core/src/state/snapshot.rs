@@ -1,0 +1,428 @@
+//! The state as bytes and back. Equal states give equal bytes; indexes are not part of them.
+//!
+//! Jobs are written one by one, and read some at a time: there may be so many that all of them as messages would not fit into memory.
+
+use std::sync::Arc;
+use std::thread;
+
+use prost::Message;
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use trainyard_proto::store::v1::{DeletedUser, SealedSecrets, Snapshot};
+use trainyard_proto::v1::{EnvironmentVariable, Job};
+
+use crate::model::levels::Level;
+use crate::state::State;
+use crate::state::audit::Audit;
+use crate::state::bulk_insert::PendingInserts;
+use crate::state::certificates::Certificates;
+use crate::state::jobs::blocks::{BLOCKS, Blocks, expand};
+use crate::state::jobs::groups;
+use crate::state::jobs::sealed::Finished;
+use crate::state::jobs::shared_job::{SharedJob, leads};
+use crate::state::jobs::variables::Variables;
+use crate::state::ledger::Ledger;
+use crate::state::users::Access;
+
+/// Field of `Snapshot` that holds the jobs.
+const JOBS: u32 = 7;
+/// Field of `Snapshot` that holds groups of jobs, and the fields of one.
+const GROUPS: u32 = 15;
+const GROUP_VARIABLES: u32 = 1;
+const GROUP_JOBS: u32 = 2;
+/// Fields of a job of a group.
+const GROUPED_JOB: u32 = 1;
+const GROUPED_LEADS: u32 = 26;
+/// Jobs that a thread decodes. Where there are no more, there is no further thread.
+const PART: usize = 1_024;
+/// Parts that are decoded side by side, while those before them are taken in.
+const PARTS: usize = 4;
+
+/// A snapshot that cannot be used.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SnapshotError {
+    /// Not a snapshot.
+    #[error("the snapshot is damaged: {0}")]
+    Damaged(String),
+    /// Written by a group that has risen above what this release knows.
+    #[error(
+        "the schedulers are at {found}, and this release knows up to {}: start the release that this member ran before, or a \
+         newer one",
+        .known.number()
+    )]
+    Newer {
+        /// Level of the group.
+        found: Level,
+        /// The newest that is known here.
+        known: Level,
+    },
+}
+
+impl State {
+    /// The whole state.
+    pub fn to_snapshot(&self) -> Vec<u8> {
+        let mut bytes = Snapshot {
+            format: self.level.number(),
+            index: self.index,
+            workspaces: self.workspaces.values().cloned().collect(),
+            clusters: self.clusters.values().cloned().collect(),
+            file_servers: self.file_servers.values().cloned().collect(),
+            experiments: self.experiments.values().cloned().collect(),
+            jobs: Vec::new(),
+            job_groups: Vec::new(),
+            job_blocks: Vec::new(),
+            nodes: self.nodes.values().cloned().collect(),
+            requests: self.requests.records(),
+            quotas: self.quotas.values().cloned().collect(),
+            node_classes: self.node_classes.values().cloned().collect(),
+            usage: self.usage.records(),
+            usage_complete_since: self.usage.complete_since(),
+            secrets: self
+                .secrets
+                .iter()
+                .map(|(resource, sealed)| SealedSecrets {
+                    resource: resource.clone(),
+                    sealed: sealed.to_vec(),
+                })
+                .collect(),
+            similar_jobs: self.similar.all().cloned().collect(),
+            users: self.access.users.values().cloned().collect(),
+            tokens: self.access.tokens().cloned().collect(),
+            roles_enforced: self.access.enforced,
+            audit: self.access.audit.records(),
+            join_tokens: self.certificates.tokens.values().cloned().collect(),
+            certificates: self.certificates.issued.values().cloned().collect(),
+            revoked: self.certificates.revoked.values().cloned().collect(),
+            authorities: self.certificates.authorities.clone(),
+            site_settings: self.site_settings,
+            earlier_lease_ms: self.earlier_lease_ms,
+            recovery: self.recovery,
+            queue_reservations: self.queue_reservations.values().cloned().collect(),
+            limited_users: self.access.limited.iter().cloned().collect(),
+            unlimited_users: self.access.unlimited.iter().cloned().collect(),
+            deleted_users: (self.access.deleted.iter())
+                .map(|(user, index)| DeletedUser {
+                    user: user.clone(),
+                    index: *index,
+                })
+                .collect(),
+        }
+        .encode_to_vec();
+        let mut blocks = Blocks::new(&mut bytes, self.level >= Level::JOB_BLOCKS);
+        if self.level >= Level::JOB_GROUPS {
+            let alike = self.level >= Level::ALIKE_JOBS;
+            self.jobs.encode_grouped(JOBS, GROUPS, alike, &mut blocks);
+        } else {
+            self.jobs.encode_all(JOBS, &mut blocks);
+        }
+        bytes
+    }
+
+    /// The state that [`State::to_snapshot`] wrote.
+    pub fn from_snapshot(bytes: &[u8]) -> Result<Self, SnapshotError> {
+        let Split { head, blocks, jobs } = split(bytes)?;
+        let snapshot =
+            Snapshot::decode(head.as_slice()).map_err(|e| SnapshotError::Damaged(e.to_string()))?;
+        if snapshot.format == 0 {
+            return Err(SnapshotError::Damaged("it carries no format".to_owned()));
+        }
+        let level = Level::new(snapshot.format);
+        if level > Level::NEWEST {
+            return Err(SnapshotError::Newer {
+                found: level,
+                known: Level::NEWEST,
+            });
+        }
+        let mut state = Self {
+            index: snapshot.index,
+            level,
+            site_settings: snapshot.site_settings,
+            earlier_lease_ms: snapshot.earlier_lease_ms,
+            recovery: snapshot.recovery,
+            ..Self::default()
+        };
+        state.workspaces = snapshot
+            .workspaces
+            .into_iter()
+            .map(|w| (w.name.clone(), w))
+            .collect();
+        state.clusters = snapshot
+            .clusters
+            .into_iter()
+            .map(|c| (c.name.clone(), c))
+            .collect();
+        state.file_servers = snapshot
+            .file_servers
+            .into_iter()
+            .map(|f| (f.name.clone(), f))
+            .collect();
+        state.experiments = snapshot
+            .experiments
+            .into_iter()
+            .map(|e| (e.name.clone(), e))
+            .collect();
+        state.nodes = snapshot.nodes.into_iter().collect();
+        state.quotas = snapshot
+            .quotas
+            .into_iter()
+            .map(|q| (q.name.clone(), q))
+            .collect();
+        state.node_classes = snapshot
+            .node_classes
+            .into_iter()
+            .map(|c| (c.name.clone(), c))
+            .collect();
+        state.secrets = snapshot
+            .secrets
+            .into_iter()
+            .map(|s| (s.resource, Arc::<[u8]>::from(s.sealed)))
+            .collect();
+        let queues = snapshot.queue_reservations.into_iter();
+        state.queue_reservations = queues.map(|it| (it.cluster.clone(), it)).collect();
+        state.similar = snapshot.similar_jobs.into_iter().collect();
+        state.access = Access::new(snapshot.users, snapshot.tokens, snapshot.roles_enforced);
+        state.access.audit = Audit::new(snapshot.audit);
+        state.access.limited = snapshot.limited_users.into_iter().collect();
+        state.access.unlimited = snapshot.unlimited_users.into_iter().collect();
+        let deleted = snapshot.deleted_users.into_iter();
+        state.access.deleted = deleted.map(|it| (it.user, it.index)).collect();
+        state.certificates = Certificates::new(
+            snapshot.join_tokens,
+            snapshot.certificates,
+            snapshot.revoked,
+        );
+        state.certificates.authorities = snapshot.authorities;
+        for record in &snapshot.requests {
+            state
+                .requests
+                .remember(&record.request_id, &record.name, &record.uid);
+        }
+        state.rebuild_indexes();
+        let blocks = blocks.into_iter().map(Part::Block);
+        let parts: Vec<Part<'_>> = blocks.chain(jobs.chunks(PART).map(Part::Jobs)).collect();
+        state.take_jobs(&parts)?;
+        // What runs has begun before.
+        state.indexes.runs.take_turns();
+        state.usage = Ledger::from_records(snapshot.usage, snapshot.usage_complete_since, |name| {
+            state.jobs.key(name)
+        });
+        state.sum_usage();
+        state.update_fleets();
+        Ok(state)
+    }
+
+    /// A scheduler that starts again serves nobody before this is done, and decoding takes most of it.
+    fn take_jobs<'a>(&mut self, encoded: &'a [Part<'a>]) -> Result<(), SnapshotError> {
+        let mut arrivals = PendingInserts::default();
+        self.take_parts(encoded, &mut arrivals)?;
+        self.settle(arrivals);
+        self.rebuild_queues();
+        Ok(())
+    }
+
+    fn take_parts<'a>(
+        &mut self,
+        encoded: &'a [Part<'a>],
+        arrivals: &mut PendingInserts,
+    ) -> Result<(), SnapshotError> {
+        if let [part] = encoded {
+            self.take_part(part.decode()?, arrivals);
+            return Ok(());
+        }
+        thread::scope(|scope| {
+            let begin = |parts: &'a [Part<'a>]| {
+                let threads = parts.iter().map(|part| scope.spawn(move || part.decode()));
+                threads.collect::<Vec<_>>()
+            };
+            let mut later = encoded.chunks(PARTS);
+            let mut now = later.next().map(begin);
+            while let Some(parts) = now {
+                now = later.next().map(begin);
+                for part in parts {
+                    let ended = |_| SnapshotError::Damaged("its jobs cannot be read".to_owned());
+                    self.take_part(part.join().map_err(ended)??, arrivals);
+                }
+            }
+            Ok(())
+        })
+    }
+
+    fn take_part(&mut self, jobs: Decoded, arrivals: &mut PendingInserts) {
+        for (job, variables) in jobs.finished {
+            self.arrive_finished(job, variables, arrivals);
+        }
+        for (job, variables) in jobs.others {
+            self.arrive(job, variables, arrivals);
+        }
+    }
+}
+
+/// What one thread decodes.
+enum Part<'a> {
+    Block(&'a [u8]),
+    Jobs(&'a [Encoded<'a>]),
+}
+
+impl Part<'_> {
+    fn decode(&self) -> Result<Decoded, SnapshotError> {
+        match self {
+            Self::Block(block) => {
+                let broken = || SnapshotError::Damaged("a block of jobs cannot be read".to_owned());
+                decode(&split(&expand(block).ok_or_else(broken)?)?.jobs)
+            }
+            Self::Jobs(jobs) => decode(jobs),
+        }
+    }
+}
+
+/// Jobs without their variables, and those.
+#[derive(Default)]
+struct Decoded {
+    finished: Vec<(Finished, Variables)>,
+    others: Vec<(SharedJob, Variables)>,
+}
+
+/// A job that is not decoded yet.
+struct Encoded<'a> {
+    bytes: &'a [u8],
+    /// Variables of the first job of its group, if it is in one.
+    group: Option<Arc<[EnvironmentVariable]>>,
+    /// The job that it is told by, or this one itself where others are told by it.
+    leader: Option<Arc<Job>>,
+}
+
+fn decode(jobs: &[Encoded<'_>]) -> Result<Decoded, SnapshotError> {
+    let decode = |job: &Encoded<'_>| match &job.group {
+        Some(first) => groups::decode(job.bytes, first, job.leader.as_ref()),
+        None => {
+            let mut job = Job::decode(job.bytes)?;
+            let variables = Variables::take(&mut job);
+            Ok((job.into(), variables))
+        }
+    };
+    let mut decoded = Decoded::default();
+    for job in jobs {
+        let beside = decoded.finished.last().map(|(last, _)| &last.job);
+        let finished = match &job.group {
+            Some(first) => groups::read_finished(job.bytes, first, beside),
+            None => Finished::read(job.bytes, false, beside).map(|job| (job, Variables::default())),
+        };
+        match finished {
+            Some(finished) => decoded.finished.push(finished),
+            None => decoded.others.push(decode(job).map_err(damaged)?),
+        }
+    }
+    Ok(decoded)
+}
+
+fn damaged(error: prost::DecodeError) -> SnapshotError {
+    SnapshotError::Damaged(error.to_string())
+}
+
+/// A snapshot taken apart.
+struct Split<'a> {
+    /// Everything but the jobs.
+    head: Vec<u8>,
+    blocks: Vec<&'a [u8]>,
+    /// Those that are in no block.
+    jobs: Vec<Encoded<'a>>,
+}
+
+fn split(bytes: &[u8]) -> Result<Split<'_>, SnapshotError> {
+    let (mut head, mut blocks, mut jobs) = (Vec::new(), Vec::new(), Vec::new());
+    let mut rest = bytes;
+    while !rest.is_empty() {
+        let start = rest;
+        let (tag, wire) = decode_key(&mut rest).map_err(damaged)?;
+        if matches!(tag, JOBS | GROUPS | BLOCKS) && wire == WireType::LengthDelimited {
+            let value = take_value(&mut rest)?;
+            if tag == BLOCKS {
+                blocks.push(value);
+            } else if tag == GROUPS {
+                split_group(value, &mut jobs)?;
+            } else {
+                jobs.push(Encoded {
+                    bytes: value,
+                    group: None,
+                    leader: None,
+                });
+            }
+        } else {
+            skip_field(wire, tag, &mut rest, DecodeContext::default()).map_err(damaged)?;
+            head.extend_from_slice(&start[..start.len() - rest.len()]);
+        }
+    }
+    Ok(Split { head, blocks, jobs })
+}
+
+/// The jobs of a group, behind the variables of the first.
+fn split_group<'a>(mut rest: &'a [u8], jobs: &mut Vec<Encoded<'a>>) -> Result<(), SnapshotError> {
+    let mut variables = Vec::new();
+    let mut group = None;
+    // Place of the last one that leads. It is decoded when the first job is told by it.
+    let mut last = None;
+    while !rest.is_empty() {
+        let (tag, wire) = decode_key(&mut rest).map_err(damaged)?;
+        match tag {
+            GROUP_VARIABLES if wire == WireType::LengthDelimited => {
+                let variable = EnvironmentVariable::decode(take_value(&mut rest)?);
+                variables.push(variable.map_err(damaged)?);
+            }
+            GROUP_JOBS if wire == WireType::LengthDelimited => {
+                let group = group.get_or_insert_with(|| std::mem::take(&mut variables).into());
+                let bytes = take_value(&mut rest)?;
+                let (is_whole, leads) = kind(bytes)?;
+                if leads {
+                    last = Some(jobs.len());
+                }
+                let leader = match last {
+                    Some(last) if !is_whole => Some(leader(jobs.get_mut(last))?),
+                    Some(_) | None => None,
+                };
+                jobs.push(Encoded {
+                    bytes,
+                    group: Some(Arc::clone(group)),
+                    leader,
+                });
+            }
+            _ => skip_field(wire, tag, &mut rest, DecodeContext::default()).map_err(damaged)?,
+        }
+    }
+    Ok(())
+}
+
+/// Whether a job of a group is there as a whole, and whether others are told by it.
+fn kind(mut job: &[u8]) -> Result<(bool, bool), SnapshotError> {
+    let (mut is_whole, mut leads) = (false, false);
+    while !job.is_empty() {
+        let (tag, wire) = decode_key(&mut job).map_err(damaged)?;
+        is_whole |= tag == GROUPED_JOB;
+        leads |= tag == GROUPED_LEADS;
+        skip_field(wire, tag, &mut job, DecodeContext::default()).map_err(damaged)?;
+    }
+    Ok((is_whole, leads))
+}
+
+/// The job that others are told by.
+fn leader(encoded: Option<&mut Encoded<'_>>) -> Result<Arc<Job>, SnapshotError> {
+    let unfit = || SnapshotError::Damaged("a job is like none that could lead".to_owned());
+    let encoded = encoded.ok_or_else(unfit)?;
+    if let Some(known) = &encoded.leader {
+        return Ok(Arc::clone(known));
+    }
+    let job = groups::decode_leader(encoded.bytes).map_err(damaged)?;
+    if !leads(&job) {
+        return Err(unfit());
+    }
+    Ok(Arc::clone(encoded.leader.insert(job.into())))
+}
+
+/// What a field holds, behind its length.
+fn take_value<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], SnapshotError> {
+    let length = decode_varint(rest).map_err(damaged)?;
+    let (value, after) = usize::try_from(length)
+        .ok()
+        .and_then(|length| rest.split_at_checked(length))
+        .ok_or_else(|| SnapshotError::Damaged("a job is cut off".to_owned()))?;
+    *rest = after;
+    Ok(value)
+}

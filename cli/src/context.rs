@@ -11,7 +11,7 @@ use trainyard_shared::client::{
 
 use crate::api::Api;
 use crate::error::Error;
-use crate::flags::{GlobalArgs, Shape};
+use crate::args::{GlobalArgs, Shape};
 use crate::output::Output;
 
 /// Characters of a line where the terminal does not say.
@@ -82,7 +82,7 @@ impl Context {
             timeout: DEFAULT_TIMEOUT,
         };
         let client = Client::new(config).map_err(|error| Error::failure(error.to_string()))?;
-        crate::clock::follow(&client);
+        crate::api::clock::follow(&client);
         let _ = self.client.set((client.clone(), tls_dir));
         Ok(Api::new(client))
     }

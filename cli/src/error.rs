@@ -6,8 +6,8 @@ use std::io::{self, Write};
 use tonic::Status;
 use trainyard_shared::validate::FieldViolation;
 
-use crate::status;
-use crate::text::harmless;
+use crate::api::errors;
+use crate::output::text::harmless;
 
 /// Exit status of a failure.
 pub(crate) const FAILURE: u8 = 1;
@@ -31,7 +31,7 @@ pub(crate) enum Error {
     #[error("{0}")]
     File(String),
     /// A scheduler refused, or none answered.
-    #[error("{}", status::describe(.0))]
+    #[error("{}", errors::describe(.0))]
     Remote(Box<Status>),
     /// The output could not be written.
     #[error("cannot write the output: {0}")]

@@ -11,61 +11,25 @@
 //! `run`, `job wait` and `job create --follow` return the job's own exit code (see `job`), `status` says by 3 and 4 how the site is (see `overview`).
 
 mod api;
-mod args;
-mod audit;
-mod backup;
-mod bindings;
-mod cert;
-mod clock;
-mod cluster;
-mod completion;
-mod config;
-mod console;
 mod context;
 mod context_dir;
-mod defaults;
-mod deletion;
-mod dev;
 mod error;
-mod events;
-mod experiment;
-mod file;
-mod file_server;
-mod flags;
-mod inside;
-mod job;
-mod job_file;
-mod job_name;
-mod join_token;
-mod member;
-mod node;
-mod node_class;
 mod output;
-mod overview;
-mod placeholders;
-mod reservation;
-mod schedulers;
-mod scope;
-mod status;
-mod support;
-mod table;
 #[cfg(test)]
 mod testing;
-mod text;
-mod text_file;
-mod token;
-mod top;
-mod usage;
-mod user;
 mod wait;
-mod workspace;
+mod commands;
+mod args;
+pub mod input;
+mod remote_exec;
+pub mod storage;
 
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser};
 use trainyard_shared::daemon::man_pages::COMMANDS;
 
-use args::{Arguments, Noun};
+use commands::{Arguments, Noun};
 use context::Context;
 use error::Error;
 
@@ -97,43 +61,43 @@ pub fn main() -> ExitCode {
 }
 
 async fn run(arguments: Arguments) -> Result<u8, Error> {
-    defaults::begin(&arguments.global);
+    args::defaults::begin(&arguments.global);
     let context = Context::new(arguments.global);
     // Somebody who has pressed Tab does not wait for a certificate.
     let completes = matches!(arguments.noun, Noun::CompleteNames(_));
     let result = dispatch(&context, arguments.noun).await;
     if !completes {
-        cert::renew_in_time(&context).await;
-        schedulers::learn(&context);
+        commands::cert::renew_in_time(&context).await;
+        commands::scheduler_addresses::learn(&context);
     }
     result
 }
 
 async fn dispatch(context: &Context, noun: Noun) -> Result<u8, Error> {
     match noun {
-        Noun::Run(args) => job::run::run(context, &args).await,
-        Noun::Config(command) => config::run(context, command),
-        Noun::Workspace(command) => workspace::run(context, command).await,
-        Noun::Cluster(command) => cluster::run(context, command).await,
-        Noun::File(command) => file::run(context, command).await,
-        Noun::FileServer(command) => file_server::run(context, command).await,
-        Noun::Experiment(command) => experiment::run(context, command).await,
-        Noun::Job(command) => job::run(context, command).await,
-        Noun::Events(args) => events::run(context, &args).await,
-        Noun::Status(args) => overview::run(context, &args).await,
-        Noun::SupportBundle(args) => support::run(context, &args).await,
-        Noun::Node(command) => node::run(context, command).await,
-        Noun::NodeClass(command) => node_class::run(context, command).await,
-        Noun::Usage(command) => usage::run(context, command).await,
-        Noun::User(command) => user::run(context, command).await,
-        Noun::Token(command) => token::run(context, command).await,
-        Noun::Audit(args) => audit::run(context, args).await,
-        Noun::Member(command) => member::run(context, command).await,
-        Noun::Cert(command) => cert::run(context, command).await,
-        Noun::Backup(command) => backup::run(context, command).await,
-        Noun::Completion(command) => completion::run(&command, &mut Arguments::command()),
-        Noun::CompleteNames(command) => completion::names::run(context, &command).await,
-        Noun::Dev(command) => dev::run(command).await,
+        Noun::Run(args) => commands::run::run(context, &args).await,
+        Noun::Config(command) => commands::config::run(context, command),
+        Noun::Workspace(command) => commands::workspace::run(context, command).await,
+        Noun::Cluster(command) => commands::cluster::run(context, command).await,
+        Noun::File(command) => commands::file::run(context, command).await,
+        Noun::FileServer(command) => commands::file_server::run(context, command).await,
+        Noun::Experiment(command) => commands::experiment::run(context, command).await,
+        Noun::Job(command) => commands::run(context, command).await,
+        Noun::Events(args) => commands::events::run(context, &args).await,
+        Noun::Status(args) => commands::status::run(context, &args).await,
+        Noun::SupportBundle(args) => commands::support_bundle::run(context, &args).await,
+        Noun::Node(command) => commands::node::run(context, command).await,
+        Noun::NodeClass(command) => commands::node_class::run(context, command).await,
+        Noun::Usage(command) => commands::usage::run(context, command).await,
+        Noun::User(command) => commands::user::run(context, command).await,
+        Noun::Token(command) => commands::token::run(context, command).await,
+        Noun::Audit(args) => commands::audit::run(context, args).await,
+        Noun::Member(command) => commands::member::run(context, command).await,
+        Noun::Cert(command) => commands::cert::run(context, command).await,
+        Noun::Backup(command) => commands::backup::run(context, command).await,
+        Noun::Completion(command) => commands::completion::run(&command, &mut Arguments::command()),
+        Noun::CompleteNames(command) => commands::completion::names::run(context, &command).await,
+        Noun::Dev(command) => commands::dev::run(command).await,
         Noun::Manual(manual) => manual
             .write(&Arguments::command(), COMMANDS)
             .map_err(Error::failure)

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use ring::digest::{Context as Digest, SHA256};
 
-use super::ignore::Found;
+use super::walk::Found;
 use crate::error::Error;
 
 /// Of headers, and what all parts are filled up to.
@@ -183,7 +183,7 @@ mod tests {
         std::fs::set_permissions(from.join("run.sh"), std::fs::Permissions::from_mode(0o700))
             .unwrap();
         std::os::unix::fs::symlink("run.sh", from.join("link")).unwrap();
-        let files = super::super::ignore::walk(&from).unwrap();
+        let files = super::super::walk::walk(&from).unwrap();
         let first = make(&from, &files).unwrap();
         let status = std::process::Command::new("tar")
             .args(["-xf", "-", "-C"])
@@ -195,10 +195,10 @@ mod tests {
         let mode = to.join("link").metadata().unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o755);
 
-        let copied = super::super::ignore::walk(&to).unwrap();
+        let copied = super::super::walk::walk(&to).unwrap();
         assert_eq!(make(&to, &copied).unwrap().digest, first.digest);
         std::fs::write(to.join("run.sh"), "#!/bin/sh\n\n").unwrap();
-        let changed = super::super::ignore::walk(&to).unwrap();
+        let changed = super::super::walk::walk(&to).unwrap();
         assert_ne!(make(&to, &changed).unwrap().digest, first.digest);
     }
 }

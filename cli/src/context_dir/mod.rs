@@ -4,7 +4,7 @@
 //! jobs use it. On each node the job's preparation copies it, verifies the copy and unpacks it. The job file says all of it in ordinary keys: schedulers and agents need no word for it.
 
 mod archive;
-mod ignore;
+mod walk;
 
 use std::path::{Path, PathBuf};
 
@@ -17,9 +17,9 @@ use trainyard_shared::names::{WorkspaceName, check_user_id};
 
 use crate::api::Api;
 use crate::error::Error;
-use crate::file::progress::Progress;
-use crate::file::storage::Storage;
-use crate::text::{bytes, last_segment};
+use crate::storage::progress::Progress;
+use crate::storage::client::Storage;
+use crate::output::text::{bytes, last_segment};
 
 /// Bytes of the files of a context.
 const MOST_BYTES: u64 = 1 << 30;
@@ -117,12 +117,12 @@ fn unpack(path: &str, digest: &str, size: u64) -> String {
 }
 
 /// What belongs to the context, in order; refuses one that is too large.
-fn files_of(directory: &Path) -> Result<Vec<ignore::Found>, Error> {
+fn files_of(directory: &Path) -> Result<Vec<walk::Found>, Error> {
     if !directory.is_dir() {
         let text = format!("--context: {} is not a directory", directory.display());
         return Err(Error::usage(text));
     }
-    let files = ignore::walk(directory)?;
+    let files = walk::walk(directory)?;
     let size: u64 = files.iter().map(|file| file.size).sum();
     if size <= MOST_BYTES {
         return Ok(files);

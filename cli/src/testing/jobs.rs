@@ -7,8 +7,8 @@ use trainyard_proto::v1::job_service_server::JobService;
 use trainyard_proto::v1::*;
 
 use super::{FakeScheduler, Messages};
-use crate::job::state::{has_ended, state};
-use crate::text::last_segment;
+use crate::commands::job::state::{has_ended, state};
+use crate::output::text::last_segment;
 
 /// Jobs of a page, so that lists have several.
 const PAGE: usize = 2;

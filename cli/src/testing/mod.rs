@@ -25,7 +25,7 @@ use trainyard_shared::client::{Client, ClientConfig};
 use trainyard_shared::tls::{Authority, Role};
 
 use crate::api::Api;
-use crate::job::state::state;
+use crate::commands::job::state::state;
 pub(crate) use output::CapturedOutput;
 use watch::Events;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use crate::console::Console;
+use crate::output::console::Console;
 
 /// What was written so far.
 #[derive(Clone, Default)]

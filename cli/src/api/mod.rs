@@ -1,0 +1,291 @@
+//! Calls the schedulers: one typed method per RPC, over the shared client that finds a scheduler and retries. Must never interpret
+//! answers: a failed call is its `Status`.
+
+mod jobs;
+mod pages;
+pub(crate) mod errors;
+pub(crate) mod clock;
+
+use trainyard_proto::v1::access_service_client::AccessServiceClient;
+use trainyard_proto::v1::certificate_service_client::CertificateServiceClient;
+use trainyard_proto::v1::cluster_service_client::ClusterServiceClient;
+use trainyard_proto::v1::experiment_service_client::ExperimentServiceClient;
+use trainyard_proto::v1::file_server_service_client::FileServerServiceClient;
+use trainyard_proto::v1::job_service_client::JobServiceClient;
+use trainyard_proto::v1::member_service_client::MemberServiceClient;
+use trainyard_proto::v1::node_service_client::NodeServiceClient;
+use trainyard_proto::v1::usage_service_client::UsageServiceClient;
+use trainyard_proto::v1::workspace_service_client::WorkspaceServiceClient;
+use trainyard_proto::v1::*;
+use trainyard_shared::client::{Client, MAX_MESSAGE_BYTES};
+
+use tonic::Status;
+use tonic::metadata::MetadataMap;
+
+pub(crate) use jobs::Query;
+
+/// See the head of this file. Clones share connections.
+#[derive(Clone)]
+pub(crate) struct Api {
+    client: Client,
+}
+
+macro_rules! unary {
+    ($($client:ident { $($method:ident($request:ty) -> $reply:ty;)* })*) => {
+        $($(
+            #[doc = concat!("Calls `", stringify!($method), "`.")]
+            pub(crate) async fn $method(&self, request: $request) -> Result<$reply, Status> {
+                self.client
+                    .unary(|channel| {
+                        let request = request.clone();
+                        let mut stub = $client::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
+                        async move { stub.$method(request).await }
+                    })
+                    .await
+            }
+        )*)*
+    };
+}
+
+/// Updates: one that may have been carried out is not repeated.
+macro_rules! updates {
+    ($($client:ident: $method:ident($request:ty) -> $reply:ty;)*) => {
+        $(
+            #[doc = concat!("Calls `", stringify!($method), "`.")]
+            pub(crate) async fn $method(&self, request: $request) -> Result<$reply, Status> {
+                self.client
+                    .update(|channel| {
+                        let request = request.clone();
+                        let mut stub = $client::new(channel);
+                        async move { stub.$method(request).await }
+                    })
+                    .await
+            }
+        )*
+    };
+}
+
+/// Deletes: the repeat of one whose answer was lost finds nothing, which is success.
+macro_rules! deletes {
+    ($($client:ident: $method:ident($request:ty);)*) => {
+        $(
+            #[doc = concat!("Calls `", stringify!($method), "`.")]
+            pub(crate) async fn $method(&self, request: $request) -> Result<(), Status> {
+                self.client
+                    .delete(|channel| {
+                        let request = request.clone();
+                        let mut stub = $client::new(channel);
+                        async move { stub.$method(request).await }
+                    })
+                    .await
+            }
+        )*
+    };
+}
+
+/// Whole lists of what hangs off a parent, which must be there.
+macro_rules! children {
+    ($($name:ident($request:ident) -> $item:ty;)*) => {
+        $(
+            #[doc = concat!("All that `", stringify!($request), "` lists below a parent.")]
+            pub(crate) async fn $name(&self, parent: &str) -> Result<Vec<$item>, Status> {
+                let items = self.list($request { parent: parent.to_owned(), ..$request::default() }).await?;
+                if items.is_empty() {
+                    self.known_parent(parent).await?;
+                }
+                Ok(items)
+            }
+        )*
+    };
+}
+
+impl Api {
+    /// Over this client.
+    pub(crate) fn new(client: Client) -> Self {
+        Self { client }
+    }
+
+    /// The client itself, for streams.
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
+    }
+
+    unary! {
+        WorkspaceServiceClient {
+            create_workspace(CreateWorkspaceRequest) -> Workspace;
+            get_workspace(GetWorkspaceRequest) -> Workspace;
+            list_workspaces(ListWorkspacesRequest) -> ListWorkspacesResponse;
+        }
+        CertificateServiceClient {
+            create_join_token(CreateJoinTokenRequest) -> CreateJoinTokenResponse;
+            list_join_tokens(ListJoinTokensRequest) -> ListJoinTokensResponse;
+            list_certificates(ListCertificatesRequest) -> ListCertificatesResponse;
+            revoke_certificate(RevokeCertificateRequest) -> Certificate;
+            list_authorities(ListAuthoritiesRequest) -> ListAuthoritiesResponse;
+        }
+        ClusterServiceClient {
+            create_cluster(CreateClusterRequest) -> Cluster;
+            get_cluster(GetClusterRequest) -> Cluster;
+            get_cluster_queue(GetClusterQueueRequest) -> ClusterQueue;
+            list_clusters(ListClustersRequest) -> ListClustersResponse;
+        }
+        FileServerServiceClient {
+            create_file_server(CreateFileServerRequest) -> FileServer;
+            get_file_server(GetFileServerRequest) -> FileServer;
+            list_file_servers(ListFileServersRequest) -> ListFileServersResponse;
+        }
+        ExperimentServiceClient {
+            create_experiment(CreateExperimentRequest) -> Experiment;
+            get_experiment(GetExperimentRequest) -> Experiment;
+            list_experiments(ListExperimentsRequest) -> ListExperimentsResponse;
+        }
+        JobServiceClient {
+            create_job(CreateJobRequest) -> Job;
+            create_job_array(CreateJobArrayRequest) -> CreateJobArrayResponse;
+            get_job(GetJobRequest) -> Job;
+            list_jobs(ListJobsRequest) -> ListJobsResponse;
+            terminate_job(TerminateJobRequest) -> Job;
+            terminate_jobs(TerminateJobsRequest) -> TerminateJobsResponse;
+            explain_job(ExplainJobRequest) -> JobExplanation;
+            list_job_files(ListJobFilesRequest) -> ListJobFilesResponse;
+        }
+        NodeServiceClient {
+            get_node(GetNodeRequest) -> Node;
+            list_nodes(ListNodesRequest) -> ListNodesResponse;
+            list_node_metrics(ListNodeMetricsRequest) -> ListNodeMetricsResponse;
+            retry_node(RetryNodeRequest) -> Node;
+            mark_node_lost(MarkNodeLostRequest) -> Node;
+            reserve_node(ReserveNodeRequest) -> Node;
+            unreserve_node(UnreserveNodeRequest) -> Node;
+            get_node_class(GetNodeClassRequest) -> NodeClass;
+            list_node_classes(ListNodeClassesRequest) -> ListNodeClassesResponse;
+            create_node_class(CreateNodeClassRequest) -> NodeClass;
+        }
+        UsageServiceClient {
+            get_quota(GetQuotaRequest) -> Quota;
+            list_usages(ListUsagesRequest) -> ListUsagesResponse;
+            report_usage(ReportUsageRequest) -> ReportUsageResponse;
+        }
+        AccessServiceClient {
+            create_user(CreateUserRequest) -> User;
+            get_user(GetUserRequest) -> User;
+            list_users(ListUsersRequest) -> ListUsersResponse;
+            grant_role(GrantRoleRequest) -> User;
+            revoke_role(RevokeRoleRequest) -> User;
+            enforce_roles(EnforceRolesRequest) -> EnforceRolesResponse;
+            create_token(CreateTokenRequest) -> CreateTokenResponse;
+            list_tokens(ListTokensRequest) -> ListTokensResponse;
+            list_audit_records(ListAuditRecordsRequest) -> ListAuditRecordsResponse;
+            who_am_i(WhoAmIRequest) -> WhoAmIResponse;
+        }
+        MemberServiceClient {
+            list_members(ListMembersRequest) -> ListMembersResponse;
+        }
+    }
+
+    updates! {
+        WorkspaceServiceClient: update_workspace(UpdateWorkspaceRequest) -> Workspace;
+        ClusterServiceClient: update_cluster(UpdateClusterRequest) -> Cluster;
+        ClusterServiceClient: share_cluster(ShareClusterRequest) -> Cluster;
+        JobServiceClient: update_job(UpdateJobRequest) -> Job;
+        JobServiceClient: retry_job(RetryJobRequest) -> Job;
+        JobServiceClient: change_jobs(ChangeJobsRequest) -> ChangeJobsResponse;
+        UsageServiceClient: update_quota(UpdateQuotaRequest) -> Quota;
+        AccessServiceClient: update_user(UpdateUserRequest) -> User;
+        CertificateServiceClient: replace_authority(ReplaceAuthorityRequest) -> Authority;
+        CertificateServiceClient: remove_authority(RemoveAuthorityRequest) -> RemoveAuthorityResponse;
+        MemberServiceClient: add_member(AddMemberRequest) -> Member;
+        MemberServiceClient: replace_member(ReplaceMemberRequest) -> Member;
+        MemberServiceClient: transfer_leadership(TransferLeadershipRequest) -> TransferLeadershipResponse;
+    }
+
+    deletes! {
+        CertificateServiceClient: delete_join_token(DeleteJoinTokenRequest);
+        WorkspaceServiceClient: delete_workspace(DeleteWorkspaceRequest);
+        FileServerServiceClient: delete_file_server(DeleteFileServerRequest);
+        ExperimentServiceClient: delete_experiment(DeleteExperimentRequest);
+        JobServiceClient: delete_job(DeleteJobRequest);
+        NodeServiceClient: delete_node(DeleteNodeRequest);
+        NodeServiceClient: delete_node_class(DeleteNodeClassRequest);
+        AccessServiceClient: delete_token(DeleteTokenRequest);
+        MemberServiceClient: remove_member(RemoveMemberRequest);
+    }
+
+    children! {
+        all_file_servers(ListFileServersRequest) -> FileServer;
+        all_experiments(ListExperimentsRequest) -> Experiment;
+    }
+
+    /// The clusters of a workspace, and those that are shared with it.
+    pub(crate) async fn all_clusters(&self, parent: &str) -> Result<Vec<Cluster>, Status> {
+        let request = ListClustersRequest {
+            parent: parent.to_owned(),
+            include_shared: true,
+            ..ListClustersRequest::default()
+        };
+        let clusters = self.list(request).await?;
+        if clusters.is_empty() {
+            self.known_parent(parent).await?;
+        }
+        Ok(clusters)
+    }
+
+    /// Fails when the workspace or experiment of a list is not there: the schedulers' answer is an empty list then. `-` stands for
+    /// any, which always is.
+    pub(crate) async fn known_parent(&self, parent: &str) -> Result<(), Status> {
+        let parts: Vec<&str> = parent.split('/').collect();
+        match parts[..] {
+            [_, workspace, _, experiment] if workspace != "-" && experiment != "-" => {
+                let name = parent.to_owned();
+                self.get_experiment(GetExperimentRequest { name }).await?;
+            }
+            [_, workspace, ..] if workspace != "-" => {
+                let name = format!("workspaces/{workspace}");
+                self.get_workspace(GetWorkspaceRequest { name }).await?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Calls `delete_cluster`; no answer when it was lost and the repeat found nothing.
+    pub(crate) async fn delete_cluster(
+        &self,
+        request: DeleteClusterRequest,
+    ) -> Result<Option<DeleteClusterResponse>, Status> {
+        self.client
+            .delete_with_answer(|channel| {
+                let request = request.clone();
+                let mut stub = ClusterServiceClient::new(channel);
+                async move { stub.delete_cluster(request).await }
+            })
+            .await
+    }
+
+    /// Calls `delete_user` and gives the metadata of the answer; none when that was lost and the repeat found nothing.
+    pub(crate) async fn delete_user(
+        &self,
+        request: DeleteUserRequest,
+    ) -> Result<Option<MetadataMap>, Status> {
+        self.client
+            .delete_with_answer(|channel| {
+                let request = request.clone();
+                let mut stub = AccessServiceClient::new(channel);
+                async move {
+                    let answer = stub.delete_user(request).await?;
+                    let metadata = answer.metadata().clone();
+                    Ok(answer.map(|()| metadata))
+                }
+            })
+            .await
+    }
+
+    /// All nodes that match a filter.
+    pub(crate) async fn all_nodes(&self, filter: &str) -> Result<Vec<Node>, Status> {
+        self.list(ListNodesRequest {
+            filter: filter.to_owned(),
+            ..ListNodesRequest::default()
+        })
+        .await
+    }
+}

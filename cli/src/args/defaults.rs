@@ -1,0 +1,137 @@
+//! Knows what commands need not be told each time: the workspace, experiment and cluster that `trainyard config set` has named.
+//!
+//! They stand in `defaults.toml` beside the client's configuration, which `trainyard-scheduler init` writes and other clients read. Flags
+//! and `TRAINYARD_*` go before them. The file is read when a command lacks something, so that a damaged one harms no other.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use clap::ValueEnum;
+use toml::{Table, Value};
+use trainyard_shared::client::ConfigFile;
+
+use crate::error::Error;
+use crate::args::GlobalArgs;
+
+/// Name of the file.
+const FILE: &str = "defaults.toml";
+
+/// Where it is, once the flags are known. Tests of single functions have none.
+static PATH: OnceLock<PathBuf> = OnceLock::new();
+
+/// What can have a default.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Key {
+    // Of all commands. (Not doc comments: clap would print a line for each value.)
+    Workspace,
+    // Of all commands, in the workspace above.
+    Experiment,
+    // Of new jobs.
+    Cluster,
+    // Directory of the nodes below which the logs of `trainyard run` go.
+    Logs,
+}
+
+/// All of them, in the order in which they are shown.
+pub(crate) const KEYS: [Key; 4] = [Key::Workspace, Key::Experiment, Key::Cluster, Key::Logs];
+
+impl Key {
+    /// As it stands in the file.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Workspace => "workspace",
+            Self::Experiment => "experiment",
+            Self::Cluster => "cluster",
+            Self::Logs => "logs",
+        }
+    }
+
+    /// The variable that goes before the file.
+    pub(crate) fn variable(self) -> String {
+        format!("TRAINYARD_{}", self.name().to_ascii_uppercase())
+    }
+
+    /// What the variable says.
+    pub(crate) fn of_environment(self) -> Option<String> {
+        let value = std::env::var(self.variable()).ok();
+        value.filter(|value| !value.is_empty())
+    }
+}
+
+/// To be called once, with the flags of this run.
+pub(crate) fn begin(global: &GlobalArgs) {
+    let configuration = global.config.clone().or_else(ConfigFile::default_path);
+    if let Some(path) = configuration {
+        let _ = PATH.set(path.with_file_name(FILE));
+    }
+}
+
+/// The file, for messages and to write it.
+pub(crate) fn path() -> Option<&'static Path> {
+    PATH.get().map(PathBuf::as_path)
+}
+
+/// What the file says.
+pub(crate) fn table() -> Result<Table, Error> {
+    path().map_or_else(|| Ok(Table::new()), read)
+}
+
+fn read(path: &Path) -> Result<Table, Error> {
+    let failed = |what: String| Error::failure(format!("{}: {what}", path.display()));
+    match std::fs::read_to_string(path) {
+        Ok(text) => text
+            .parse()
+            .map_err(|error: toml::de::Error| failed(error.to_string().trim_end().to_owned())),
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            Ok(Table::new())
+        }
+        Err(error) => Err(failed(error.to_string())),
+    }
+}
+
+/// The default of a key: that of its variable, else of the file.
+pub(crate) fn get(key: Key) -> Result<Option<String>, Error> {
+    match key.of_environment() {
+        Some(value) => Ok(Some(value)),
+        None => Ok(text(&table()?, key)),
+    }
+}
+
+/// The default experiment for a command that names this workspace, or none. That of another workspace says nothing about it.
+pub(crate) fn experiment(workspace: Option<&str>) -> Result<Option<String>, Error> {
+    let table = table()?;
+    let fits = match (workspace, text(&table, Key::Workspace)) {
+        (Some(named), Some(usual)) => named == usual,
+        _ => true,
+    };
+    Ok(text(&table, Key::Experiment).filter(|_| fits))
+}
+
+/// What a file says of a key.
+pub(crate) fn text(table: &Table, key: Key) -> Option<String> {
+    let value = table.get(key.name()).and_then(Value::as_str);
+    value.filter(|value| !value.is_empty()).map(str::to_owned)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_is_not_there_says_nothing_and_a_damaged_one_is_named() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join(FILE);
+        assert_eq!(read(&path).unwrap(), Table::new());
+        std::fs::write(&path, "workspace = 'w'\ncluster = ''\n").unwrap();
+        let table = read(&path).unwrap();
+        assert_eq!(text(&table, Key::Workspace).as_deref(), Some("w"));
+        assert_eq!(text(&table, Key::Cluster), None);
+        std::fs::write(&path, "workspace = ").unwrap();
+        let error = read(&path).unwrap_err().to_string();
+        assert!(
+            error.contains("defaults.toml: ") && error.contains("line 1"),
+            "{error}"
+        );
+    }
+}

@@ -1,0 +1,167 @@
+//! Names one job on the command line: the flags that a command takes, and the flags that a hint prints.
+//!
+//! Where neither a flag nor a default names the experiment, as after `trainyard run` without any, the only job that is called so is meant.
+
+use std::collections::BTreeSet;
+
+use clap::Args;
+use tonic::Status;
+use trainyard_proto::v1::{Job, ListJobsRequest};
+use trainyard_shared::job::accessors::array_name;
+use trainyard_shared::names::JobName;
+
+use crate::api::{Api, Query};
+use crate::context::Context;
+use crate::error::Error;
+use crate::args::ExperimentArg;
+use crate::args::scope::{any_experiment, is_any, job_name};
+use crate::output::text::{ids, last_segment};
+
+/// Jobs of one name that a question lists.
+const MOST_NAMES: usize = 8;
+
+/// A job.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct NameArg {
+    #[command(flatten)]
+    pub(crate) experiment: ExperimentArg,
+    /// Job
+    #[arg(short, long, short_alias = 'j', alias = "job", value_name = "JOB")]
+    pub(crate) name: String,
+}
+
+impl NameArg {
+    /// The resource name of one that need not exist yet.
+    pub(crate) fn resolve(&self) -> Result<JobName, Error> {
+        job_name(&self.experiment, &self.name)
+    }
+
+    /// The resource name of one that exists.
+    pub(crate) async fn find(&self, context: &Context) -> Result<JobName, Error> {
+        find(context, &self.experiment, &self.name).await
+    }
+}
+
+/// The resource name of a job that exists. Asks the schedulers only where the experiment is not known.
+pub(crate) async fn find(
+    context: &Context,
+    within: &ExperimentArg,
+    name: &str,
+) -> Result<JobName, Error> {
+    let parent = any_experiment(within)?;
+    if name.contains('/') || !is_any(&parent) {
+        return job_name(within, name);
+    }
+    called(&context.api()?, parent, name).await
+}
+
+/// The only job, or else the only array, of that name in any of the experiments.
+async fn called(api: &Api, parent: String, name: &str) -> Result<JobName, Error> {
+    // Only what can be a name may stand in the filter.
+    let wanted = job_name(&ExperimentArg::default(), &format!("w/e/{name}"))?;
+    let id = wanted.id();
+    let request = ListJobsRequest {
+        parent,
+        filter: format!("name = \"{id}\""),
+        order_by: "creation_time desc".to_owned(),
+        page_size: 100,
+        ..ListJobsRequest::default()
+    };
+    let jobs = api.list_jobs(request.clone()).await?.jobs;
+    let mut found: Vec<String> = jobs.into_iter().map(|job| job.name).collect();
+    if found.is_empty() {
+        found = arrays_called(api, request.parent, id).await?;
+    }
+    match &found[..] {
+        [only] => only
+            .parse()
+            .map_err(|_| Error::failure(format!("{only} is no name of a job"))),
+        [] => Err(Error::failure(format!(
+            "there is no job {id}; `trainyard job list` shows those that there are"
+        ))),
+        several => {
+            let names = several.iter().take(MOST_NAMES).map(|name| ids(name));
+            let names: Vec<String> = names.collect();
+            Err(Error::usage(format!(
+                "which {id}? There are {}; write one of them as it stands here, or pass `-e EXPERIMENT`",
+                names.join(", ")
+            )))
+        }
+    }
+}
+
+/// Resource names of the arrays that are called `id`. Only if their first jobs were deleted are all jobs read.
+async fn arrays_called(api: &Api, parent: String, id: &str) -> Result<Vec<String>, Status> {
+    let mut arrays = BTreeSet::new();
+    for filter in [format!("name = \"{id}-0\""), format!("name : \"{id}-\"")] {
+        if arrays.is_empty() {
+            let members = members_matching(api, parent.clone(), filter, id).await?;
+            arrays.extend(
+                members
+                    .iter()
+                    .filter_map(|job| array_name(&job.name).map(str::to_owned)),
+            );
+        }
+    }
+    Ok(Vec::from_iter(arrays))
+}
+
+/// The jobs of the array with this name, in order of index. Empty if there is no such array.
+pub(crate) async fn array_members(api: &Api, array: &JobName) -> Result<Vec<Job>, Status> {
+    let filter = format!("name : \"{}-\"", array.id());
+    members_matching(api, array.experiment().to_string(), filter, array.id()).await
+}
+
+async fn members_matching(
+    api: &Api,
+    parent: String,
+    filter: String,
+    id: &str,
+) -> Result<Vec<Job>, Status> {
+    let query = Query {
+        parent,
+        filter,
+        ..Query::default()
+    };
+    let mut jobs = api.query_jobs(&query).await?.jobs;
+    jobs.retain(|job| job.array.is_some() && array_name(last_segment(&job.name)) == Some(id));
+    jobs.sort_by_key(|job| job.array.as_ref().map(|array| array.index));
+    Ok(jobs)
+}
+
+/// What the command line has to name this job again.
+pub(crate) fn flags(name: &JobName) -> String {
+    let experiment = name.experiment();
+    format!(
+        "-w {} -e {} -n {}",
+        name.workspace().id(),
+        experiment.id(),
+        name.id()
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use trainyard_proto::v1::ExecutionState;
+
+    use super::*;
+    use crate::testing::{FakeScheduler, name_of};
+
+    #[tokio::test]
+    async fn the_only_job_of_a_name_is_found_without_its_experiment() {
+        let (scheduler, api) = FakeScheduler::start().await;
+        scheduler.put("a", ExecutionState::Running);
+        let find = |name: &'static str| called(&api, "workspaces/-/experiments/-".into(), name);
+        assert_eq!(find("a").await.unwrap().to_string(), name_of("a"));
+        assert_eq!(find("a#2").await.unwrap().to_string(), name_of("a"));
+        let error = find("b").await.unwrap_err().to_string();
+        assert!(error.contains("no job b"), "{error}");
+        assert_eq!(find("a\" OR \"").await.unwrap_err().exit_status(), 2);
+    }
+
+    #[test]
+    fn a_job_is_named_as_it_is_shown() {
+        let name: JobName = "workspaces/w/experiments/e/jobs/j".parse().unwrap();
+        assert_eq!(flags(&name), "-w w -e e -n j");
+    }
+}

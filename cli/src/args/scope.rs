@@ -1,0 +1,262 @@
+//! Turns `-w`, `-e` and `-n` into typed resource names. Each also takes a name as this command prints it: the full resource name
+//! (`workspaces/w/experiments/e/jobs/j`) or its ids alone (`w/e/j`); then the other two are not needed. What no flag names may have a
+//! default ([`crate::args::defaults`]).
+
+use std::str::FromStr;
+
+use trainyard_proto::v1::ResourceId;
+use trainyard_shared::names::{
+    ClusterName, ExperimentName, FileServerName, JobName, NameError, NodeName, WorkspaceName,
+};
+use trainyard_shared::text::short_names::{CLUSTER, EXPERIMENT, FILE_SERVER, JOB, spelled_out};
+
+use crate::args::defaults::{self, Key};
+use crate::error::Error;
+use crate::args::{ExperimentArg, WorkspaceArg};
+
+/// Stands for any workspace or experiment in the parent of a list.
+const ANY: &str = "-";
+
+fn bad_name(error: &NameError) -> Error {
+    Error::usage(error.to_string())
+}
+
+/// `given` is a full name, the ids of one, or the last segment for `make`.
+fn full_or<N>(
+    given: &str,
+    collections: &[&str],
+    make: impl FnOnce() -> Result<N, Error>,
+) -> Result<N, Error>
+where
+    N: FromStr<Err = NameError>,
+{
+    if given.contains('/') {
+        spelled_out(given, collections)
+            .parse()
+            .map_err(|error| bad_name(&error))
+    } else {
+        make()
+    }
+}
+
+/// A job that another one refers to. One without `/` is the scheduler's to find beside that.
+pub(crate) fn reference_to_job(given: &str) -> String {
+    spelled_out(given, JOB)
+}
+
+/// A cluster that a job refers to: beside it, unless the name says more.
+pub(crate) fn reference_to_cluster(job: &JobName, given: &str) -> Result<ClusterName, Error> {
+    ClusterName::resolve(&job.workspace(), &spelled_out(given, CLUSTER))
+        .map_err(|error| bad_name(&error))
+}
+
+/// The clusters of a list such as `a,b`, each as [`reference_to_cluster`] reads it.
+pub(crate) fn references_to_clusters(job: &JobName, list: &str) -> Result<Vec<ResourceId>, Error> {
+    let id = |given| Ok(reference_to_cluster(job, given)?.to_string());
+    list.split(',')
+        .map(|given| id(given).map(|id| ResourceId { id }))
+        .collect()
+}
+
+/// The workspace of that name.
+pub(crate) fn workspace_name(name: &str) -> Result<WorkspaceName, Error> {
+    full_or(name, &[], || {
+        WorkspaceName::new(name).map_err(|error| bad_name(&error))
+    })
+}
+
+/// The workspace that `-w` names, or the default one.
+pub(crate) fn usual_workspace(arg: &WorkspaceArg) -> Result<Option<String>, Error> {
+    match &arg.workspace {
+        Some(name) => Ok(Some(name.clone())),
+        None => defaults::get(Key::Workspace),
+    }
+}
+
+/// The experiment that `-e` names, or the default one of the workspace.
+fn usual_experiment(arg: &ExperimentArg) -> Result<Option<String>, Error> {
+    match &arg.experiment {
+        Some(name) => Ok(Some(name.clone())),
+        None => defaults::experiment(arg.workspace.workspace.as_deref()),
+    }
+}
+
+/// The workspace that `-w` names; required.
+pub(crate) fn workspace(arg: &WorkspaceArg) -> Result<WorkspaceName, Error> {
+    let Some(name) = usual_workspace(arg)? else {
+        return Err(Error::usage(
+            "which workspace? Pass `-w WORKSPACE` (or set TRAINYARD_WORKSPACE), or the full resource name as `-n`; \
+             `trainyard config set workspace NAME` names one for all commands",
+        ));
+    };
+    workspace_name(&name)
+}
+
+/// The experiment that `-w -e` name; required.
+pub(crate) fn experiment(arg: &ExperimentArg) -> Result<ExperimentName, Error> {
+    let Some(name) = usual_experiment(arg)? else {
+        return Err(Error::usage(
+            "which experiment? Pass `-e EXPERIMENT` (or set TRAINYARD_EXPERIMENT), or the full resource name as `-n`; \
+             `trainyard config set experiment NAME` names one for all commands",
+        ));
+    };
+    experiment_name(&arg.workspace, &name)
+}
+
+/// The experiment of that name.
+pub(crate) fn experiment_name(arg: &WorkspaceArg, name: &str) -> Result<ExperimentName, Error> {
+    full_or(name, EXPERIMENT, || {
+        ExperimentName::new(&workspace(arg)?, name).map_err(|error| bad_name(&error))
+    })
+}
+
+/// The cluster of that name.
+pub(crate) fn cluster_name(arg: &WorkspaceArg, name: &str) -> Result<ClusterName, Error> {
+    full_or(name, CLUSTER, || {
+        ClusterName::new(&workspace(arg)?, name).map_err(|error| bad_name(&error))
+    })
+}
+
+/// The file server of that name.
+pub(crate) fn file_server_name(arg: &WorkspaceArg, name: &str) -> Result<FileServerName, Error> {
+    full_or(name, FILE_SERVER, || {
+        FileServerName::new(&workspace(arg)?, name).map_err(|error| bad_name(&error))
+    })
+}
+
+/// The job of that name, which may name an attempt as nodes do: `JOB#2`.
+pub(crate) fn job_name(arg: &ExperimentArg, name: &str) -> Result<JobName, Error> {
+    let name = match name.rsplit_once('#') {
+        Some((job, attempt)) if attempt.parse::<u32>().is_ok() => job,
+        _ => name,
+    };
+    full_or(name, JOB, || {
+        JobName::new(&experiment(arg)?, name).map_err(|error| bad_name(&error))
+    })
+}
+
+/// The node of that name.
+pub(crate) fn node_name(name: &str) -> Result<NodeName, Error> {
+    full_or(name, &[], || {
+        NodeName::new(name).map_err(|error| bad_name(&error))
+    })
+}
+
+/// The parent of a list: the workspace of `-w`, or any.
+pub(crate) fn any_workspace(arg: &WorkspaceArg) -> Result<String, Error> {
+    match usual_workspace(arg)?.as_deref() {
+        None | Some(ANY) => Ok(format!("workspaces/{ANY}")),
+        Some(name) => Ok(workspace_name(name)?.to_string()),
+    }
+}
+
+/// The parent of a list of jobs: the experiment of `-w -e`, or any of them.
+pub(crate) fn any_experiment(arg: &ExperimentArg) -> Result<String, Error> {
+    match usual_experiment(arg)?.as_deref() {
+        None | Some(ANY) => Ok(format!(
+            "{}/experiments/{ANY}",
+            any_workspace(&arg.workspace)?
+        )),
+        Some(name) => Ok(experiment_name(&arg.workspace, name)?.to_string()),
+    }
+}
+
+/// Whether a parent stands for several.
+pub(crate) fn is_any(parent: &str) -> bool {
+    parent.split('/').any(|segment| segment == ANY)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn arg(workspace: Option<&str>, experiment: Option<&str>) -> ExperimentArg {
+        ExperimentArg {
+            workspace: WorkspaceArg {
+                workspace: workspace.map(Into::into),
+            },
+            experiment: experiment.map(Into::into),
+        }
+    }
+
+    #[test]
+    fn ids_and_full_names_mean_the_same() {
+        let full = "workspaces/w/experiments/e/jobs/j";
+        assert_eq!(
+            job_name(&arg(Some("w"), Some("e")), "j")
+                .unwrap()
+                .to_string(),
+            full
+        );
+        assert_eq!(job_name(&arg(None, None), full).unwrap().to_string(), full);
+        let with_full_experiment = arg(None, Some("workspaces/w/experiments/e"));
+        assert_eq!(
+            job_name(&with_full_experiment, "j").unwrap().to_string(),
+            full
+        );
+    }
+
+    #[test]
+    fn names_are_taken_as_tables_show_them() {
+        let none = arg(None, None);
+        let shown = |name: &str| crate::output::text::ids(name);
+        let job = "workspaces/w/experiments/e/jobs/j";
+        for name in [shown(job), format!("{job}#2")] {
+            assert_eq!(job_name(&none, &name).unwrap().to_string(), job, "{name}");
+        }
+        assert_eq!(reference_to_job(&shown(job)), job);
+        let cluster = "workspaces/w/clusters/c";
+        let named = cluster_name(&none.workspace, &shown(cluster)).unwrap();
+        assert_eq!(named.to_string(), cluster);
+        let experiment = "workspaces/w/experiments/e";
+        let listed = arg(None, Some(&shown(experiment)));
+        assert_eq!(any_experiment(&listed).unwrap(), experiment);
+        let server = "workspaces/w/fileServers/f";
+        let named = file_server_name(&none.workspace, &shown(server)).unwrap();
+        assert_eq!(named.to_string(), server);
+        let other: JobName = job.parse().unwrap();
+        for given in ["c", "w/c", cluster] {
+            let found = reference_to_cluster(&other, given).unwrap();
+            assert_eq!(found.to_string(), cluster, "{given}");
+        }
+        // Neither a beginning nor too much is a name.
+        for given in ["workspaces/w", "w/e", "w/e/j/k"] {
+            assert!(job_name(&none, given).is_err(), "{given}");
+        }
+    }
+
+    #[test]
+    fn what_is_missing_is_named() {
+        let error = job_name(&arg(Some("w"), None), "j").unwrap_err();
+        assert!(error.to_string().contains("`-e EXPERIMENT`"), "{error}");
+        assert_eq!(error.exit_status(), 2);
+        assert!(
+            job_name(&arg(None, Some("e")), "j")
+                .unwrap_err()
+                .to_string()
+                .contains("`-w WORKSPACE`")
+        );
+    }
+
+    #[test]
+    fn lists_reach_over_all_when_nothing_is_named() {
+        assert_eq!(
+            any_experiment(&arg(None, None)).unwrap(),
+            "workspaces/-/experiments/-"
+        );
+        assert_eq!(
+            any_experiment(&arg(Some("w"), None)).unwrap(),
+            "workspaces/w/experiments/-"
+        );
+        assert_eq!(
+            any_experiment(&arg(Some("w"), Some("e"))).unwrap(),
+            "workspaces/w/experiments/e"
+        );
+        assert!(any_experiment(&arg(None, Some("e"))).is_err());
+    }
+
+    #[test]
+    fn a_bad_id_is_wrong_usage() {
+        assert_eq!(workspace_name("a b").unwrap_err().exit_status(), 2);
+    }
+}

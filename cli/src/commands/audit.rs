@@ -1,0 +1,108 @@
+//! `trainyard audit`: prints the audit trail, the oldest record first.
+
+use clap::Args;
+use trainyard_proto::v1::{AuditRecord, ListAuditRecordsRequest};
+
+use crate::context::Context;
+use crate::error::Error;
+use crate::args::Format;
+use crate::output::{json_line, write};
+use crate::output::table::one_line;
+use crate::output::text::time;
+
+/// See the head of this file.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Each line says time, user, address, what was called, the resource, and the result. Reads are not recorded, refused \
+                  ones are. Calls that were refused alike stand in one line, some seconds later. Older records lie in \
+                  audit-DATE.jsonl below the export_dir of whichever scheduler led."
+)]
+pub(crate) struct AuditArgs {
+    /// Only what this user asked for
+    #[arg(short, long, value_name = "USER")]
+    user: Option<String>,
+    /// Only resources whose name begins so, as workspaces/W/ or users/
+    #[arg(short, long, value_name = "PREFIX")]
+    prefix: Option<String>,
+    /// Only what was refused
+    #[arg(long)]
+    refused: bool,
+}
+
+/// Does what the command says.
+pub(crate) async fn run(context: &Context, args: AuditArgs) -> Result<u8, Error> {
+    let api = context.api()?;
+    let format = context.output().format();
+    let mut pages = api.pages(ListAuditRecordsRequest {
+        user: args.user.unwrap_or_default(),
+        prefix: args.prefix.unwrap_or_default(),
+        refused: args.refused,
+        ..ListAuditRecordsRequest::default()
+    });
+    while let Some(page) = pages.next().await? {
+        for record in &page.records {
+            write(&shape(record, format)?)?;
+        }
+    }
+    Ok(0)
+}
+
+fn shape(record: &AuditRecord, format: Format) -> Result<String, Error> {
+    Ok(match format {
+        Format::Table => line(record),
+        Format::Name => format!("{}\n", record.resource),
+        Format::Json => json_line(&trainyard_shared::text::json::to_json(record)),
+        Format::Yaml => {
+            let text = serde_yaml_ng::to_string(&trainyard_shared::text::json::to_json(record))
+                .map_err(|error| Error::failure(format!("cannot print YAML: {error}")))?;
+            format!("---\n{text}")
+        }
+    })
+}
+
+fn line(record: &AuditRecord) -> String {
+    let or = |text: &str, other: &str| match text {
+        "" => other.to_owned(),
+        text => text.to_owned(),
+    };
+    let mut line = format!(
+        "{}  {}  {}  {}  {}  {}",
+        time(record.time.as_ref()),
+        or(&record.user, "-"),
+        or(&record.address, "http"),
+        or(&record.action, "-"),
+        or(&record.resource, "-"),
+        or(&record.result, "-"),
+    );
+    if record.count > 1 {
+        line.push_str(&format!("  {} times", record.count));
+    }
+    if !record.message.is_empty() {
+        line.push_str(&format!("  {}", record.message));
+    }
+    format!("{}\n", one_line(&line))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_says_who_did_what_and_how_it_went() {
+        let record = AuditRecord {
+            user: "ann".into(),
+            address: "10.0.0.4".into(),
+            action: "DeleteJob".into(),
+            resource: "workspaces/w/experiments/e/jobs/j".into(),
+            result: "ROLE_MISSING".into(),
+            message: "no\u{1b}".into(),
+            count: 3,
+            time: Some(prost_types::Timestamp::default()),
+            ..AuditRecord::default()
+        };
+        assert_eq!(
+            line(&record),
+            "1970-01-01T00:00:00Z  ann  10.0.0.4  DeleteJob  workspaces/w/experiments/e/jobs/j  ROLE_MISSING  3 times  no \n"
+        );
+    }
+}

@@ -1,0 +1,164 @@
+//! `trainyard cluster`: create, show, list, resize, auto-scale, policy, share, unshare, node, delete.
+
+mod create;
+mod limits;
+mod name;
+mod policy;
+mod queue;
+mod scale;
+mod share;
+mod show;
+
+use clap::{Args, Subcommand};
+use trainyard_proto::v1::{
+    Cluster, ClusterQueue, DeleteClusterRequest, DeleteClusterResponse, GetClusterQueueRequest,
+};
+
+use crate::output::console::{Console, confirm_delete, note};
+use crate::context::Context;
+use crate::wait::deletion;
+use crate::error::Error;
+use crate::args::{Format, WaitArg, WorkspaceArg, YesArg};
+use crate::commands::node;
+use crate::args::scope::{any_workspace, cluster_name, is_any};
+use crate::output::text::{count, now};
+use name::NameArg;
+
+/// See the head of this file.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Make a cluster; it takes nodes from the pool
+    Create(Box<create::CreateArgs>),
+    /// Show one cluster
+    Show(NameArg),
+    /// List the clusters that a workspace has or that are shared with it, or all clusters
+    List(WorkspaceArg),
+    /// Give a cluster a fixed number of nodes
+    Resize(scale::ResizeArgs),
+    /// Let the number of nodes follow the jobs
+    AutoScale(scale::AutoScaleArgs),
+    /// Set the order of the queue, and defaults and limits for jobs; without options the order is reset and the limits stay
+    Policy(policy::PolicyArgs),
+    /// Let other workspaces run jobs on a cluster
+    Share(share::ShareArgs),
+    /// Stop sharing a cluster with workspaces; their running jobs continue, and their queued jobs are held
+    Unshare(share::ShareArgs),
+    /// The nodes of a cluster
+    #[command(subcommand)]
+    Node(NodeCommand),
+    /// Delete a cluster; its nodes go back to the pool
+    Delete(DeleteArgs),
+}
+
+/// Verbs of the nodes of a cluster.
+#[derive(Debug, Subcommand)]
+pub(crate) enum NodeCommand {
+    /// List them with their states and reasons
+    List(ClusterArg),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ClusterArg {
+    #[command(flatten)]
+    workspace: WorkspaceArg,
+    /// Cluster
+    #[arg(short, long, alias = "name", short_alias = 'n', value_name = "CLUSTER")]
+    cluster: String,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DeleteArgs {
+    #[command(flatten)]
+    name: NameArg,
+    /// Delete it though jobs have not ended: queued ones fail, running ones are ended
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    yes: YesArg,
+    #[command(flatten)]
+    wait: WaitArg,
+}
+
+/// Does what the command says.
+pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error> {
+    match command {
+        Command::Create(args) => create::run(context, *args).await?,
+        Command::Resize(args) => scale::resize(context, &args).await?,
+        Command::AutoScale(args) => scale::auto_scale(context, &args).await?,
+        Command::Policy(args) => policy::run(context, &args).await?,
+        Command::Share(args) => share::share(context, &args).await?,
+        Command::Unshare(args) => share::unshare(context, &args).await?,
+        Command::Node(NodeCommand::List(args)) => {
+            let name = cluster_name(&args.workspace, &args.cluster)?;
+            let api = context.api()?;
+            let cluster = share::find(&api, &name).await?.name;
+            let nodes = api.all_nodes(&format!("cluster = \"{cluster}\"")).await?;
+            context.output().list(&nodes, node::table)?;
+        }
+        Command::Show(args) => {
+            let name = cluster_name(&args.workspace, &args.name)?;
+            let api = context.api()?;
+            let cluster = share::find(&api, &name).await?;
+            let mut queue = ClusterQueue::default();
+            if context.output().format() == Format::Table {
+                let request = GetClusterQueueRequest {
+                    name: cluster.name.clone(),
+                    ..GetClusterQueueRequest::default()
+                };
+                // Schedulers of an older release do not tell.
+                queue = api.get_cluster_queue(request).await.unwrap_or_default();
+            }
+            context.output().one(&cluster, |cluster| {
+                show::details(cluster) + &queue::text(&queue, &now())
+            })?;
+        }
+        Command::List(args) => {
+            let parent = any_workspace(&args)?;
+            let clusters = context.api()?.all_clusters(&parent).await?;
+            let is_shared = |it: &Cluster| it.shared_with.contains(&parent);
+            let several_workspaces = is_any(&parent) || clusters.iter().any(is_shared);
+            context.output().list(&clusters, |items| {
+                show::table(items, several_workspaces, &now())
+            })?;
+        }
+        Command::Delete(args) => {
+            let name = cluster_name(&args.name.workspace, &args.name.name)?;
+            let api = context.api()?;
+            confirm_delete(args.yes.yes, name.as_str())?;
+            let request = DeleteClusterRequest {
+                name: name.to_string(),
+                force: args.force,
+                ..DeleteClusterRequest::default()
+            };
+            if let Some(answer) = api.delete_cluster(request).await? {
+                tell(&answer);
+            }
+            if args.wait.no_wait {
+                return Ok(0);
+            }
+            deletion::wait(&api, &name, &mut Console::standard()).await?;
+            context.output().deleted(name.as_str())?;
+        }
+    }
+    Ok(0)
+}
+
+/// Says what became of the jobs.
+fn tell(answer: &DeleteClusterResponse) {
+    let DeleteClusterResponse {
+        failed_queued_jobs,
+        terminated_running_jobs,
+        jobs,
+    } = answer;
+    if failed_queued_jobs + terminated_running_jobs == 0 {
+        return;
+    }
+    note(&format!(
+        "{} failed, {} being ended:",
+        count(*failed_queued_jobs, "queued job"),
+        count(*terminated_running_jobs, "running job")
+    ));
+    for job in jobs {
+        note(&format!("  {job}"));
+    }
+}

@@ -1,0 +1,94 @@
+//! `trainyard cluster policy`: in which order the waiting jobs of a cluster start.
+
+use clap::{Args, ValueEnum};
+use prost_types::{Duration, FieldMask};
+use trainyard_proto::v1::{
+    Cluster, PreemptionSettings, QueueOrder, SchedulingPolicy, UpdateClusterRequest,
+};
+
+use super::limits::LimitArgs;
+use super::name::NameArg;
+use crate::context::Context;
+use crate::error::Error;
+use crate::args::duration;
+use crate::args::scope::cluster_name;
+
+#[derive(Debug, Args)]
+pub(crate) struct PolicyArgs {
+    #[command(flatten)]
+    name: NameArg,
+    /// Which job goes first among those of one priority [default: fairshare]
+    #[arg(long, value_enum)]
+    order: Option<Order>,
+    /// How many jobs that do not fit hold a reservation; 0: no job passes one that waits for nodes [default: 4]
+    #[arg(long, value_name = "COUNT")]
+    backfill_depth: Option<u32>,
+    /// After this time GPU-time that a user had counts half, such as P7D [default: 7 days]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    half_life: Option<Duration>,
+    /// How much later a shorter job may be submitted and still go first, such as P14D [default: 90 days]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    max_set_back: Option<Duration>,
+    /// Let running jobs give way to those of a higher priority
+    #[arg(long)]
+    preempt: bool,
+    /// For so long after its start a job is left alone, whoever wants its nodes [default: 10 minutes]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    minimum_run_time: Option<Duration>,
+    #[command(flatten)]
+    limits: LimitArgs,
+}
+
+/// See [`PolicyArgs`].
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub(crate) enum Order {
+    // Short jobs and light users.
+    Fairshare,
+    // The oldest.
+    Fifo,
+    // The least GPU-time.
+    Leastattained,
+    // As Slurm weighs it.
+    Multifactor,
+}
+
+/// Sets the whole policy; what is not given is as the schedulers find best. Options for limits alone leave the policy as it is.
+pub(super) async fn run(context: &Context, args: &PolicyArgs) -> Result<(), Error> {
+    let order = args
+        .order
+        .map_or(QueueOrder::Unspecified, |order| match order {
+            Order::Fairshare => QueueOrder::Fairshare,
+            Order::Fifo => QueueOrder::Fifo,
+            Order::Leastattained => QueueOrder::Leastattained,
+            Order::Multifactor => QueueOrder::Multifactor,
+        });
+    let policy = SchedulingPolicy {
+        order: order.into(),
+        backfill_depth: args.backfill_depth,
+        half_life: args.half_life,
+        max_set_back: args.max_set_back,
+        preemption: (args.preempt || args.minimum_run_time.is_some()).then_some(
+            PreemptionSettings {
+                by_priority: args.preempt,
+                minimum_run_time: args.minimum_run_time,
+            },
+        ),
+    };
+    let name = cluster_name(&args.name.workspace, &args.name.name)?;
+    let (limits, mut paths) = args.limits.wanted();
+    let job_limits = (!paths.is_empty()).then_some(limits);
+    if paths.is_empty() || policy != SchedulingPolicy::default() {
+        paths.push("scheduling_policy".to_owned());
+    }
+    let request = UpdateClusterRequest {
+        cluster: Some(Cluster {
+            name: name.to_string(),
+            scheduling_policy: (policy != SchedulingPolicy::default()).then_some(policy),
+            job_limits,
+            ..Cluster::default()
+        }),
+        update_mask: Some(FieldMask { paths }),
+    };
+    let updated = context.api()?.update_cluster(request).await?;
+    context.output().done("updated", &updated)
+}

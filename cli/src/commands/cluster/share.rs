@@ -1,0 +1,96 @@
+//! `trainyard cluster share` and `unshare`, and finding a shared cluster by its short name.
+
+use clap::Args;
+use tonic::Code;
+use trainyard_proto::v1::{Cluster, GetClusterRequest, ShareClusterRequest};
+use trainyard_shared::names::ClusterName;
+
+use super::name::NameArg;
+use crate::api::Api;
+use crate::output::console::note;
+use crate::context::Context;
+use crate::error::Error;
+use crate::args::scope::{cluster_name, workspace_name};
+use crate::output::text::{ids, last_segment};
+
+#[derive(Debug, Args)]
+pub(crate) struct ShareArgs {
+    #[command(flatten)]
+    name: NameArg,
+    /// Workspaces, separated by commas
+    #[arg(
+        long,
+        alias = "from",
+        value_name = "WORKSPACES",
+        value_delimiter = ',',
+        required = true
+    )]
+    with: Vec<String>,
+}
+
+impl ShareArgs {
+    fn request(&self) -> Result<ShareClusterRequest, Error> {
+        let name = cluster_name(&self.name.workspace, &self.name.name)?;
+        let workspaces = self
+            .with
+            .iter()
+            .map(|it| Ok(workspace_name(it)?.to_string()));
+        Ok(ShareClusterRequest {
+            name: name.to_string(),
+            add: workspaces.collect::<Result<_, Error>>()?,
+            remove: Vec::new(),
+        })
+    }
+}
+
+/// Adds workspaces to those that the cluster is shared with.
+pub(super) async fn share(context: &Context, args: &ShareArgs) -> Result<(), Error> {
+    let cluster = context.api()?.share_cluster(args.request()?).await?;
+    context.output().done("shared", &cluster)
+}
+
+/// Removes workspaces from those that the cluster is shared with.
+pub(super) async fn unshare(context: &Context, args: &ShareArgs) -> Result<(), Error> {
+    let mut request = args.request()?;
+    request.remove = std::mem::take(&mut request.add);
+    let cluster = context.api()?.share_cluster(request).await?;
+    if !cluster.unshared_from.is_empty() {
+        let workspaces = names(&cluster.unshared_from);
+        note(&format!(
+            "running jobs of {workspaces} continue until they end"
+        ));
+    }
+    context.output().done("unshared", &cluster)
+}
+
+/// Workspaces as `--with` takes them.
+pub(super) fn names(workspaces: &[String]) -> String {
+    let ids: Vec<&str> = workspaces.iter().map(|it| last_segment(it)).collect();
+    ids.join(",")
+}
+
+/// The cluster with this name or, if its workspace has none, the shared cluster with the same short name.
+pub(super) async fn find(api: &Api, name: &ClusterName) -> Result<Cluster, Error> {
+    let request = GetClusterRequest {
+        name: name.to_string(),
+    };
+    let missing = match api.get_cluster(request).await {
+        Err(status) if status.code() == Code::NotFound => status,
+        found => return Ok(found?),
+    };
+    let listed = api.all_clusters(name.workspace().as_str()).await;
+    let mut shared = listed
+        .into_iter()
+        .flatten()
+        .filter(|it| last_segment(&it.name) == name.id());
+    match (shared.next(), shared.next()) {
+        (Some(only), None) => Ok(only),
+        (Some(one), Some(other)) => Err(Error::usage(format!(
+            "which cluster? Both {} and {} are shared with {}; pass one of these names",
+            ids(&one.name),
+            ids(&other.name),
+            name.workspace().id()
+        ))),
+        (None, _) => Err(missing.into()),
+    }
+}

@@ -1,0 +1,110 @@
+//! `trainyard completion`: prints a completion script for a shell. `lib.rs` hands in the grammar, which holds this command itself. The
+//! script asks [`names`] for what only schedulers know.
+
+pub(crate) mod names;
+
+use clap::{Args, ValueEnum};
+use clap_complete::{Shell as Generator, generate};
+
+use crate::error::Error;
+use crate::output;
+
+/// See the head of this file.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "bash: source <(trainyard completion bash)\nzsh:  source <(trainyard completion zsh), after compinit\nfish: trainyard completion fish | source"
+)]
+pub(crate) struct Command {
+    /// Shell
+    #[arg(value_enum)]
+    shell: Shell,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Shell {
+    Bash,
+    Zsh,
+    Fish,
+}
+
+/// Values that name a resource, as `--help` shows them.
+const NAMED: [&str; 7] = [
+    "WORKSPACE",
+    "CLUSTER",
+    "EXPERIMENT",
+    "JOB",
+    "NODE",
+    "CLASS",
+    "FILESERVER",
+];
+
+/// Prints the script for this command line.
+pub(crate) fn run(command: &Command, grammar: &mut clap::Command) -> Result<u8, Error> {
+    output::write(&script(command.shell, grammar))?;
+    Ok(0)
+}
+
+fn script(shell: Shell, grammar: &mut clap::Command) -> String {
+    let generator = match shell {
+        Shell::Bash => Generator::Bash,
+        Shell::Zsh => Generator::Zsh,
+        Shell::Fish => Generator::Fish,
+    };
+    // Into memory first: the generator panics when its writer fails.
+    let mut text = Vec::new();
+    generate(generator, grammar, "trainyard", &mut text);
+    with_names(shell, &String::from_utf8_lossy(&text))
+}
+
+/// The script with what offers names of resources.
+fn with_names(shell: Shell, script: &str) -> String {
+    match shell {
+        Shell::Bash => format!("{script}{}", include_str!("names.bash")),
+        Shell::Fish => {
+            // A value that may be anything: fish offers files for it unless it is told more.
+            let mut named = String::new();
+            for line in script.lines() {
+                named.push_str(line);
+                if line.starts_with("complete ") && line.ends_with(" -r") {
+                    named.push_str(" -f -a '(__trainyard_names)'");
+                }
+                named.push('\n');
+            }
+            format!("{named}{}", include_str!("names.fish"))
+        }
+        Shell::Zsh => {
+            let mut script = script.to_owned();
+            for value in NAMED {
+                // As it stands behind each flag with such a value.
+                let files = format!(":{value}:_default");
+                script = script.replace(&files, &format!(":{value}:_trainyard_names"));
+            }
+            // The last lines of the script may call it already.
+            let (head, rest) = script.split_once('\n').unwrap_or((&script, ""));
+            format!("{head}\n{}{rest}", include_str!("names.zsh"))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::*;
+    use crate::commands::Arguments;
+
+    #[test]
+    fn scripts_know_the_nouns() {
+        for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
+            let text = script(shell, &mut Arguments::command());
+            assert!(text.contains("file-server"), "{shell:?}");
+            assert!(text.contains("trainyard complete-names"), "{shell:?}");
+        }
+        let zsh = script(Shell::Zsh, &mut Arguments::command());
+        assert!(zsh.starts_with("#compdef trainyard\n"), "{zsh}");
+        assert!(zsh.contains(":JOB:_trainyard_names"), "{zsh}");
+        let fish = script(Shell::Fish, &mut Arguments::command());
+        let named = "-s n -l name -d 'Job' -r -f -a '(__trainyard_names)'";
+        assert!(fish.contains(named), "{fish}");
+    }
+}

@@ -1,0 +1,215 @@
+//! The HTTP port of `trainyard dev`: its addresses, and what the first scheduler is told about it.
+//!
+//! The configuration that `trainyard-scheduler init` wrote stays as it is: one beside it, with the port in it, is made anew at each start.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use prost_types::Timestamp;
+use toml::{Table, Value};
+use trainyard_proto::v1::{CreateTokenRequest, Token};
+use trainyard_shared::client::new_request_id;
+use trainyard_shared::tls::write_key;
+
+use super::layout::{CLIENT, Layout};
+use super::ports;
+use crate::api::Api;
+use crate::error::Error;
+use crate::output::text::now;
+
+/// Name of the configuration with the port.
+const CONFIG: &str = "scheduler-http.toml";
+/// Life of the API token: nearly the longest that there is.
+const TOKEN_DAYS: i64 = 3_600;
+
+/// See the head of this file.
+#[derive(Debug, Args)]
+pub(super) struct HttpArgs {
+    /// Answer browsers and programs of Azure Batch AI at https://127.0.0.1:PORT, and at http://127.0.0.1:PORT+1
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..65535))]
+    http: Option<u16>,
+    /// Directory for a file share or container that programs of Batch AI mount; made if it is missing. May be repeated
+    #[arg(long = "share", value_name = "NAME=DIR", value_parser = parse_share, requires = "http")]
+    shares: Vec<(String, PathBuf)>,
+    /// Image to run instead of one that programs of Batch AI name, or `host` for none. May be repeated
+    #[arg(long = "image", value_name = "NAME=IMAGE", value_parser = parse_image, requires = "http")]
+    images: Vec<(String, String)>,
+}
+
+fn parse_image(text: &str) -> Result<(String, String), String> {
+    match text.split_once('=') {
+        Some((name, image)) if !name.is_empty() && !image.is_empty() => {
+            Ok((name.to_owned(), image.to_owned()))
+        }
+        _ => Err("write NAME=IMAGE, such as tensorflow/tensorflow=host".to_owned()),
+    }
+}
+
+fn parse_share(text: &str) -> Result<(String, PathBuf), String> {
+    match text.split_once('=') {
+        Some((name, dir)) if !name.is_empty() && !dir.is_empty() => {
+            let dir = std::path::absolute(dir).map_err(|error| error.to_string())?;
+            Ok((name.to_owned(), dir))
+        }
+        _ => Err("write NAME=DIR, such as data=/srv/data".to_owned()),
+    }
+}
+
+/// The port of this run.
+#[derive(Debug)]
+pub(super) struct Http {
+    port: u16,
+    /// Configuration of the first scheduler.
+    pub(super) config: PathBuf,
+    client: PathBuf,
+}
+
+impl Http {
+    /// Makes what the port needs. `None`: there shall be none.
+    pub(super) fn prepare(layout: &Layout, args: &HttpArgs) -> Result<Option<Self>, Error> {
+        let Some(port) = args.http else {
+            return Ok(None);
+        };
+        let addresses = [port, port + 1].map(|port| (1, format!("127.0.0.1:{port}")));
+        ports::check(&addresses, &layout.data)?;
+        for (_, dir) in &args.shares {
+            make_share(dir)?;
+        }
+        let original = layout.scheduler_config(1);
+        let text =
+            fs::read_to_string(&original).map_err(|error| wrong("read", &original, error))?;
+        let [(_, listen), (_, plain)] = addresses;
+        let text = with_port(&text, &listen, &plain, args)
+            .map_err(|error| wrong("use", &original, error))?;
+        let config = original.with_file_name(CONFIG);
+        fs::write(&config, text).map_err(|error| wrong("write", &config, error))?;
+        Ok(Some(Self {
+            port,
+            config,
+            client: layout.data.join("clients").join(CLIENT),
+        }))
+    }
+
+    /// Makes an API token of the administrator, unless an earlier run has, and says how to use all this.
+    pub(super) async fn introduce(&self, api: &Api) -> Result<String, Error> {
+        let file = self.client.join("token");
+        let token = match fs::read_to_string(&file) {
+            Ok(token) => token.trim().to_owned(),
+            Err(_) => {
+                let request = CreateTokenRequest {
+                    parent: format!("users/{CLIENT}"),
+                    token: Some(Token {
+                        description: "trainyard dev".to_owned(),
+                        expire_time: Some(Timestamp {
+                            seconds: now().seconds + TOKEN_DAYS * 86_400,
+                            nanos: 0,
+                        }),
+                        ..Token::default()
+                    }),
+                    request_id: new_request_id(),
+                    lifetime: None,
+                };
+                api.create_token(request).await?.value
+            }
+        };
+        let principal = self.client.join("principal");
+        let keep = |path: &Path, text: String| {
+            write_key(path, &text).map_err(|error| Error::failure(error.to_string()))
+        };
+        keep(&principal, format!("{CLIENT} {token}\n"))?;
+        keep(&file, format!("{token}\n"))?;
+        let (port, plain) = (self.port, self.port + 1);
+        let client = self.client.display();
+        Ok(format!(
+            "programs of Azure Batch AI, and browsers: https://127.0.0.1:{port}, and http://127.0.0.1:{plain} without TLS\n\
+             \x20 the API token is in {client}/token, a service principal (CLIENT SECRET) in {client}/principal\n\
+             \x20 export REQUESTS_CA_BUNDLE={client}/tls/ca.pem\n\
+             \x20 az cloud register -n trainyard --endpoint-resource-manager https://127.0.0.1:{port} --suffix-storage-endpoint core.windows.net\n\
+             \x20 az cloud set -n trainyard\n\
+             \x20 az login --service-principal -u {CLIENT} -p \"$(cat {client}/token)\" --tenant adfs\n"
+        ))
+    }
+}
+
+fn wrong(what: &str, path: &Path, error: impl std::fmt::Display) -> Error {
+    Error::failure(format!("cannot {what} {}: {error}", path.display()))
+}
+
+/// Jobs write there as another user than this one.
+fn make_share(dir: &Path) -> Result<(), Error> {
+    if dir.is_dir() {
+        return Ok(());
+    }
+    fs::create_dir_all(dir)
+        .and_then(|()| fs::set_permissions(dir, fs::Permissions::from_mode(0o1777)))
+        .map_err(|error| wrong("make", dir, error))
+}
+
+/// The configuration with the port, and with the shares as bindings of the site. Any size of a machine is any node.
+fn with_port(
+    text: &str,
+    listen: &str,
+    plain: &str,
+    args: &HttpArgs,
+) -> Result<String, toml::de::Error> {
+    let mut config: Table = text.parse()?;
+    let http = Table::from_iter([
+        ("listen".to_owned(), listen.into()),
+        ("plain_listen".to_owned(), plain.into()),
+        // With a certificate that the scheduler makes.
+        ("tls".to_owned(), true.into()),
+    ]);
+    let shares = args
+        .shares
+        .iter()
+        .map(|(name, dir)| (name.clone(), Value::from(dir.display().to_string())));
+    // The bare system that examples name is this machine, which may reach no registry.
+    let mut images = Table::from_iter([("ubuntu".to_owned(), "host".into())]);
+    let chosen = args.images.iter();
+    images.extend(chosen.map(|(name, image)| (name.clone(), Value::from(image.as_str()))));
+    let batchai = Table::from_iter([
+        ("shares".to_owned(), Value::Table(shares.collect())),
+        ("images".to_owned(), Value::Table(images)),
+        (
+            "sizes".to_owned(),
+            Value::Table(Table::from_iter([("*".to_owned(), "".into())])),
+        ),
+    ]);
+    config.insert("http".to_owned(), http.into());
+    config.insert("batchai".to_owned(), batchai.into());
+    Ok(config.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_port_and_the_shares_are_added_to_what_there_is() {
+        let args = HttpArgs {
+            http: Some(8),
+            shares: vec![("data".to_owned(), PathBuf::from("/srv/data"))],
+            images: vec![parse_image("pytorch/pytorch:0.4=host").unwrap()],
+        };
+        let text = "member_id = 1\n[[members]]\nid = 1\naddress = \"127.0.0.1:7401\"\n";
+        let text = with_port(text, "127.0.0.1:8", "127.0.0.1:9", &args);
+        let config: Table = text.unwrap().parse().unwrap();
+        assert_eq!(config["member_id"].as_integer(), Some(1));
+        assert_eq!(config["members"].as_array().map(Vec::len), Some(1));
+        assert_eq!(config["http"]["tls"].as_bool(), Some(true));
+        let data = &config["batchai"]["shares"]["data"];
+        assert_eq!(data.as_str(), Some("/srv/data"));
+        let images = &config["batchai"]["images"];
+        assert_eq!(images["pytorch/pytorch:0.4"].as_str(), Some("host"));
+        assert_eq!(images["ubuntu"].as_str(), Some("host"));
+    }
+
+    #[test]
+    fn a_share_has_a_name_and_a_directory() {
+        let (name, dir) = parse_share("data=/srv/data").unwrap();
+        assert_eq!((name.as_str(), dir), ("data", PathBuf::from("/srv/data")));
+        assert!(parse_share("data").is_err() && parse_share("=x").is_err());
+    }
+}

@@ -1,0 +1,307 @@
+//! `trainyard experiment`: create, show, list, terminate, wait, delete.
+
+use clap::{Args, Subcommand};
+use prost_types::Timestamp;
+use trainyard_proto::v1::{
+    CreateExperimentRequest, DeleteExperimentRequest, ExecutionState, Experiment,
+    GetExperimentRequest, Job, TerminateJobsRequest,
+};
+use trainyard_shared::client::new_request_id;
+
+use crate::api::{Api, Query};
+use crate::output::console::{Console, confirm_delete};
+use crate::context::Context;
+use crate::wait::deletion;
+use crate::error::Error;
+use crate::args::{Format, WaitArg, WorkspaceArg, YesArg};
+use crate::commands::job::wait::many::until_ended;
+use crate::commands::job::metrics::Goal;
+use crate::commands::job::selection::unfinished;
+use crate::output::write;
+use crate::args::scope::{experiment_name, workspace};
+use crate::output::table::{Details, Table};
+use crate::output::text::{age, count, last_segment, now, time};
+use crate::wait::interruptible;
+
+/// See the head of this file.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Make an experiment; one that exists already is left as it is
+    Create(NameArg),
+    /// Show one experiment, or its best jobs
+    Show(ShowArgs),
+    /// List the experiments of a workspace
+    List(WorkspaceArg),
+    /// End the jobs of an experiment that have not ended
+    Terminate(TerminateArgs),
+    /// Wait until every job of an experiment has ended; succeeds when all have succeeded
+    Wait(NameArg),
+    /// Delete an experiment with its jobs; running ones are ended first
+    Delete(DeleteArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct NameArg {
+    #[command(flatten)]
+    workspace: WorkspaceArg,
+    /// Experiment
+    #[arg(
+        short,
+        long,
+        short_alias = 'e',
+        alias = "experiment",
+        value_name = "EXPERIMENT"
+    )]
+    name: String,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ShowArgs {
+    #[command(flatten)]
+    name: NameArg,
+    /// List its jobs by what they have printed as `accuracy=0.9` or as lines of JSON, the best first. Of losses and errors less is better,
+    /// else more; `:min` and `:max` say otherwise
+    #[arg(long, value_name = "METRIC[:min|:max]", value_parser = Goal::parse)]
+    best: Option<Goal>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct TerminateArgs {
+    #[command(flatten)]
+    name: NameArg,
+    /// Which jobs, such as `state = queued` or `array = "UUID"` [default: all]
+    #[arg(
+        long,
+        value_name = "FILTER",
+        default_value = "",
+        hide_default_value = true
+    )]
+    filter: String,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DeleteArgs {
+    #[command(flatten)]
+    name: NameArg,
+    #[command(flatten)]
+    yes: YesArg,
+    #[command(flatten)]
+    wait: WaitArg,
+}
+
+/// Does what the command says.
+pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error> {
+    match command {
+        Command::Create(args) => {
+            let name = experiment_name(&args.workspace, &args.name)?;
+            let request = CreateExperimentRequest {
+                parent: name.parent().to_string(),
+                experiment_id: name.id().to_owned(),
+                experiment: Some(Experiment::default()),
+                request_id: new_request_id(),
+            };
+            let created = context.api()?.create_experiment(request).await?;
+            context.output().done("created", &created)?;
+        }
+        Command::Show(ShowArgs {
+            name: args,
+            best: Some(goal),
+        }) => {
+            let parent = experiment_name(&args.workspace, &args.name)?.to_string();
+            show_best(context, parent, &goal).await?;
+        }
+        Command::Show(ShowArgs { name: args, .. }) => {
+            let name = experiment_name(&args.workspace, &args.name)?.to_string();
+            let experiment = context
+                .api()?
+                .get_experiment(GetExperimentRequest { name })
+                .await?;
+            context.output().one(&experiment, details)?;
+        }
+        Command::List(args) => {
+            let parent = workspace(&args)?;
+            let experiments = context.api()?.all_experiments(parent.as_str()).await?;
+            context
+                .output()
+                .list(&experiments, |items| table(items, &now()))?;
+        }
+        Command::Terminate(args) => {
+            let name = experiment_name(&args.name.workspace, &args.name.name)?.to_string();
+            let request = TerminateJobsRequest {
+                parent: name,
+                filter: args.filter,
+            };
+            let answer = context.api()?.terminate_jobs(request).await?;
+            match context.output().format() {
+                Format::Table | Format::Name => {
+                    write(&format!("terminated {}\n", count(answer.terminated, "job")))?
+                }
+                Format::Json | Format::Yaml => context
+                    .output()
+                    .value(&trainyard_shared::text::json::to_json(&answer))?,
+            }
+        }
+        Command::Wait(args) => {
+            let name = experiment_name(&args.workspace, &args.name)?.to_string();
+            let api = context.api()?;
+            let tally = interruptible(wait(&api, &name, &mut Console::standard())).await?;
+            write(&format!(
+                "{} succeeded, {} failed\n",
+                count(tally.succeeded, "job"),
+                tally.failed
+            ))?;
+            return Ok(u8::from(tally.failed > 0));
+        }
+        Command::Delete(args) => {
+            let name = experiment_name(&args.name.workspace, &args.name.name)?;
+            let api = context.api()?;
+            confirm_delete(args.yes.yes, name.as_str())?;
+            api.delete_experiment(DeleteExperimentRequest {
+                name: name.to_string(),
+                etag: String::new(),
+            })
+            .await?;
+            if args.wait.no_wait {
+                return Ok(0);
+            }
+            deletion::wait(&api, &name, &mut Console::standard()).await?;
+            context.output().deleted(name.as_str())?;
+        }
+    }
+    Ok(0)
+}
+
+/// Jobs that `--best` shows to people.
+const BEST: usize = 10;
+
+async fn show_best(context: &Context, parent: String, goal: &Goal) -> Result<(), Error> {
+    let query = Query {
+        parent: parent.clone(),
+        ..Query::default()
+    };
+    let jobs = context.api()?.jobs_of_known(&query).await?.jobs;
+    let missing = goal.missing(&parent, &jobs);
+    let best = goal.order(jobs);
+    if best.is_empty() {
+        return Err(Error::failure(missing));
+    }
+    let width = context.width().unwrap_or(usize::MAX);
+    context.output().list(&best, |best| {
+        goal.table(&best[..best.len().min(BEST)], width)
+    })
+}
+
+/// How many jobs of an experiment are in which state.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Tally {
+    unfinished: u64,
+    succeeded: u64,
+    failed: u64,
+}
+
+impl Tally {
+    fn of(jobs: &[Job]) -> Self {
+        let mut tally = Self::default();
+        for job in jobs {
+            match job.execution_state() {
+                ExecutionState::Succeeded => tally.succeeded += 1,
+                ExecutionState::Failed => tally.failed += 1,
+                ExecutionState::Unspecified
+                | ExecutionState::Queued
+                | ExecutionState::Running
+                | ExecutionState::Terminating => tally.unfinished += 1,
+            }
+        }
+        tally
+    }
+}
+
+/// Waits for the end of every job that the experiment has, also of those that are created meanwhile. Fails when there is no such
+/// experiment, or none any more.
+async fn wait(api: &Api, name: &str, console: &mut Console) -> Result<Tally, Error> {
+    let to_go = |left: usize| format!("{} of {name} to go", count(left as u64, "job"));
+    loop {
+        // Jobs that have ended are asked for once, in the end.
+        let open = unfinished(api, name, "state != succeeded AND state != failed").await?;
+        if open.is_empty() {
+            break;
+        }
+        console.waiting_on_terminal(&to_go(open.len()));
+        until_ended(api, &open, true, |_, _, left| {
+            console.waiting_on_terminal(&to_go(left));
+        })
+        .await?;
+    }
+    console.done_waiting();
+    let query = Query {
+        parent: name.to_owned(),
+        ..Query::default()
+    };
+    Ok(Tally::of(&api.jobs_of_known(&query).await?.jobs))
+}
+
+fn table(experiments: &[Experiment], now: &Timestamp) -> String {
+    let mut table = Table::new(&["NAME", "AGE"]);
+    for experiment in experiments {
+        table.row([
+            last_segment(&experiment.name).to_owned(),
+            age(experiment.creation_time.as_ref(), now),
+        ]);
+    }
+    table.render()
+}
+
+fn details(experiment: &Experiment) -> String {
+    let mut details = Details::default();
+    details
+        .add("Name", &experiment.name)
+        .add("Created", time(experiment.creation_time.as_ref()));
+    details.render()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{CapturedOutput, EXPERIMENT, FakeScheduler};
+
+    #[tokio::test]
+    async fn waiting_for_an_experiment_that_is_not_there_fails() {
+        let (scheduler, api) = FakeScheduler::start().await;
+        let (_, mut console) = CapturedOutput::console();
+        let empty = wait(&api, EXPERIMENT, &mut console).await.unwrap();
+        assert_eq!(empty, Tally::default());
+        let misspelt = format!("{EXPERIMENT}x");
+        let error = wait(&api, &misspelt, &mut console).await.unwrap_err();
+        assert!(error.to_string().contains(&misspelt), "{error}");
+        assert_eq!(error.exit_status(), 1);
+
+        scheduler.put("a", ExecutionState::Running);
+        let waiting = tokio::spawn({
+            let api = api.clone();
+            async move { wait(&api, EXPERIMENT, &mut console).await }
+        });
+        scheduler.is_watched().await;
+        scheduler.delete_all();
+        assert!(waiting.await.unwrap().is_err(), "it was deleted meanwhile");
+    }
+
+    #[test]
+    fn jobs_are_counted_by_how_they_stand() {
+        let job = |state: ExecutionState| Job {
+            execution_state: state.into(),
+            ..Job::default()
+        };
+        let tally = Tally::of(&[
+            job(ExecutionState::Running),
+            job(ExecutionState::Queued),
+            job(ExecutionState::Succeeded),
+            job(ExecutionState::Failed),
+        ]);
+        let expected = Tally {
+            unfinished: 2,
+            succeeded: 1,
+            failed: 1,
+        };
+        assert_eq!(tally, expected);
+    }
+}

@@ -1,0 +1,254 @@
+//! `trainyard job update`, `hold`, `release`, `retry`, `requeue` and `signal`.
+
+use clap::{Args, ValueEnum};
+use prost_types::Duration;
+use trainyard_proto::v1::{JobAction, JobChange, SchedulingPriority};
+use trainyard_shared::text::short_names::{CLUSTER, spelled_out};
+use trainyard_shared::text::signals;
+
+use super::bulk::{self, action};
+use super::selection::{SelectionArgs, Target};
+use crate::context::Context;
+use crate::error::Error;
+use crate::args::{ExperimentArg, duration};
+use crate::args::job_name::find;
+use crate::args::scope::{any_experiment, experiment, node_name};
+
+#[derive(Debug, Args)]
+pub(crate) struct UpdateArgs {
+    #[command(flatten)]
+    jobs: SelectionArgs,
+    #[command(flatten)]
+    changes: ChangeArgs,
+}
+
+/// At least one of these.
+#[derive(Debug, Args)]
+#[group(required = true, multiple = true)]
+pub(crate) struct ChangeArgs {
+    /// Order in the queue of the cluster
+    #[arg(long, value_enum)]
+    priority: Option<Priority>,
+    /// Wait for nodes of this cluster instead, or of several: a,b
+    #[arg(short, long, value_name = "CLUSTER")]
+    cluster: Option<String>,
+    /// Longest time from start to end of a run, such as PT1H30M; also for a running job
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    max_wall_clock_time: Option<Duration>,
+    /// Runs after a failure, beyond the first; also for a running job
+    #[arg(long, value_name = "COUNT")]
+    max_retries: Option<u32>,
+    /// How long its tasks may still run when they are ended, such as PT2M
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    stop_grace_time: Option<Duration>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Priority {
+    // After the others. (Not doc comments: clap would print a line for each value.)
+    Low,
+    // The default.
+    Normal,
+    // Before the others.
+    High,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct JobsArgs {
+    #[command(flatten)]
+    jobs: SelectionArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RetryArgs {
+    #[command(flatten)]
+    experiment: ExperimentArg,
+    /// Jobs that have failed, or arrays with such jobs: one or more names
+    #[arg(
+        short,
+        long = "name",
+        short_alias = 'j',
+        alias = "job",
+        value_name = "JOB",
+        num_args = 1..,
+        required_unless_present_any = ["filter", "all", "blamed_node"]
+    )]
+    names: Vec<String>,
+    /// Instead of names: all jobs of the experiment that have failed and match, as `exit_code = 137` or `array = "UUID"`
+    #[arg(long, value_name = "FILTER", conflicts_with = "names")]
+    filter: Option<String>,
+    /// Instead of names: all jobs of the experiment that have failed
+    #[arg(long, conflicts_with_all = ["names", "filter"])]
+    all: bool,
+    /// Instead of names: the jobs whose failure is blamed on this quarantined node, in all experiments unless one is set
+    #[arg(long, value_name = "NODE", conflicts_with_all = ["names", "filter", "all"])]
+    blamed_node: Option<String>,
+    /// A new time limit, such as PT1H30M [default: the same as before]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    max_wall_clock_time: Option<Duration>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SignalArgs {
+    #[command(flatten)]
+    jobs: SelectionArgs,
+    /// USR1, USR2, HUP, INT, QUIT or TERM. Processes that catch it receive it; if none does, all processes do, except for USR1 and USR2
+    #[arg(short, long, value_name = "SIGNAL", value_parser = signal_name)]
+    signal: String,
+}
+
+/// Accepts `SIGUSR1`, `usr1` and `10`.
+fn signal_name(text: &str) -> Result<String, String> {
+    let upper = text.to_ascii_uppercase();
+    let name = format!("SIG{}", upper.strip_prefix("SIG").unwrap_or(&upper));
+    let names = signals::names();
+    let is_meant = |known: &&str| *known == name || signals::number(known) == text.parse().ok();
+    let found = names.split(", ").find(is_meant);
+    found
+        .map(str::to_owned)
+        .ok_or_else(|| format!("write one of {names}; `trainyard job terminate` stops a job"))
+}
+
+/// `job update`.
+pub(super) async fn update(context: &Context, args: &UpdateArgs) -> Result<u8, Error> {
+    let target = args.jobs.target(context).await?;
+    bulk::run(context, &target, &args.changes.change(), "updated").await
+}
+
+/// `job hold`, `job release` and `job requeue`. `verb` is what was done to the jobs.
+pub(super) async fn simple(
+    context: &Context,
+    args: &JobsArgs,
+    what: JobAction,
+    verb: &str,
+) -> Result<u8, Error> {
+    bulk::run(
+        context,
+        &args.jobs.target(context).await?,
+        &action(what),
+        verb,
+    )
+    .await
+}
+
+/// `job signal`.
+pub(super) async fn signal(context: &Context, args: &SignalArgs) -> Result<u8, Error> {
+    let change = JobChange {
+        signal: args.signal.clone(),
+        ..action(JobAction::Signal)
+    };
+    let verb = format!("sent {} to", args.signal);
+    bulk::run(context, &args.jobs.target(context).await?, &change, &verb).await
+}
+
+/// `job retry`.
+pub(super) async fn retry(context: &Context, args: &RetryArgs) -> Result<u8, Error> {
+    let mut names = Vec::new();
+    for name in &args.names {
+        names.push(find(context, &args.experiment, name).await?);
+    }
+    let target = if let Some(node) = &args.blamed_node {
+        let filter = format!("blamed_node = \"{}\"", node_name(node)?);
+        Target::Matching(any_experiment(&args.experiment)?, filter)
+    } else if names.is_empty() {
+        let filter = args.filter.as_deref().unwrap_or("state = failed");
+        Target::Matching(experiment(&args.experiment)?.to_string(), filter.to_owned())
+    } else {
+        Target::Named(names)
+    };
+    let change = JobChange {
+        max_wall_clock_time: args.max_wall_clock_time,
+        ..action(JobAction::Retry)
+    };
+    bulk::run(context, &target, &change, "queued again").await
+}
+
+impl ChangeArgs {
+    fn change(&self) -> JobChange {
+        let priority = match self.priority {
+            None => SchedulingPriority::Unspecified,
+            Some(Priority::Low) => SchedulingPriority::Low,
+            Some(Priority::Normal) => SchedulingPriority::Normal,
+            Some(Priority::High) => SchedulingPriority::High,
+        };
+        JobChange {
+            scheduling_priority: priority.into(),
+            cluster: self
+                .cluster
+                .as_deref()
+                .map(|list| {
+                    list.split(',')
+                        .map(|it| spelled_out(it, CLUSTER))
+                        .collect::<Vec<_>>()
+                        .join(",")
+                })
+                .unwrap_or_default(),
+            max_wall_clock_time: self.max_wall_clock_time,
+            max_retry_count: self.max_retries,
+            stop_grace_time: self.stop_grace_time,
+            ..action(JobAction::Update)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+    use trainyard_proto::v1::{Job, JobConstraints, JobSpec};
+
+    use super::*;
+    use crate::commands::{Arguments, Noun};
+    use crate::testing::name_of;
+
+    #[test]
+    fn a_change_names_what_it_changes_and_keeps_other_limits() {
+        let line =
+            "trainyard job update -n w/e/j --priority high -c w/other --max-wall-clock-time PT1H";
+        let parsed = Arguments::try_parse_from(line.split(' ')).unwrap().noun;
+        let Noun::Job(super::super::Command::Update(args)) = parsed else {
+            panic!();
+        };
+        let constraints = JobConstraints {
+            max_retry_count: 3,
+            ..JobConstraints::default()
+        };
+        let job = Job {
+            name: name_of("j"),
+            etag: "7".into(),
+            spec: Some(JobSpec {
+                constraints: Some(Box::new(constraints)),
+                ..JobSpec::default()
+            }),
+            ..Job::default()
+        };
+        let request = bulk::update(job, &args.changes.change());
+        let paths = request.update_mask.unwrap().paths;
+        assert_eq!(
+            paths,
+            [
+                "spec.scheduling_priority",
+                "spec.cluster",
+                "spec.constraints"
+            ]
+        );
+        let job = request.job.unwrap();
+        assert_eq!(job.etag, "7");
+        let spec = job.spec.unwrap();
+        assert_eq!(spec.cluster.unwrap().id, "workspaces/w/clusters/other");
+        let limits = spec.constraints.unwrap();
+        assert_eq!(limits.max_retry_count, 3);
+        assert_eq!(limits.max_wall_clock_time.unwrap().seconds, 3600);
+        let nothing = Arguments::try_parse_from(["trainyard", "job", "update", "-n", "w/e/j"]);
+        assert!(nothing.unwrap_err().to_string().contains("--priority"));
+    }
+
+    #[test]
+    fn a_signal_is_named_as_for_kill() {
+        for text in ["SIGUSR1", "usr1", "10"] {
+            assert_eq!(signal_name(text).unwrap(), "SIGUSR1");
+        }
+        for text in ["KILL", "9", "", "SIG"] {
+            assert!(signal_name(text).unwrap_err().contains("job terminate"));
+        }
+    }
+}

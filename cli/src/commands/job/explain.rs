@@ -1,0 +1,486 @@
+//! `trainyard job explain`: says why a job waits, or why it failed. The texts are made here from the typed explanation, so that what people read
+//! and what programs read cannot differ.
+
+use prost_types::Timestamp;
+use trainyard_proto::v1::blocker::Reason;
+use trainyard_proto::v1::start_option::Change;
+use trainyard_proto::v1::{
+    Blocker, EstimateBasis, ExecutionState, ExplainJobRequest, GetJobRequest, JobExplanation,
+    NodeProblem, NotEnoughNodes, OverQuota, SilentNode, StartEstimate,
+};
+use trainyard_shared::text::duration;
+
+use super::outcome::reasons;
+use super::state::{is_end, state};
+use crate::context::Context;
+use crate::error::Error;
+use crate::args::Format;
+use crate::args::job_name::NameArg;
+use crate::output;
+use crate::output::table::one_line;
+use crate::output::text::{age, count, ids, last_segment, now, some_of, time};
+
+/// Explains one job.
+pub(super) async fn run(context: &Context, args: &NameArg) -> Result<u8, Error> {
+    let name = args.find(context).await?.to_string();
+    let api = context.api()?;
+    let explanation = api
+        .explain_job(ExplainJobRequest { name: name.clone() })
+        .await?;
+    match context.output().format() {
+        Format::Table if is_end(explanation.execution_state()) => {
+            let job = api.get_job(GetJobRequest { name }).await?;
+            let lines = reasons(&job).into_iter().map(|line| line + "\n");
+            output::write(&lines.collect::<String>())?;
+        }
+        Format::Table => output::write(&text(&explanation, &now()))?,
+        Format::Name => output::write(&format!("{}\n", explanation.job))?,
+        Format::Json | Format::Yaml => {
+            context
+                .output()
+                .value(&trainyard_shared::text::json::to_json(&explanation))?;
+        }
+    }
+    Ok(0)
+}
+
+fn text(explanation: &JobExplanation, now: &Timestamp) -> String {
+    let mut text = format!(
+        "{} is {}",
+        explanation.job,
+        state(explanation.execution_state())
+    );
+    if explanation.queue_position > 0 {
+        text.push_str(&format!(
+            ", place {} of {} in the queue of its cluster",
+            explanation.queue_position, explanation.queue_length
+        ));
+    }
+    if !explanation.location.is_empty() {
+        text.push_str(&format!(" on {}", explanation.location));
+    }
+    text.push('\n');
+    for silent in &explanation.silent_nodes {
+        text.push_str(&silent_text(silent, now));
+    }
+    let problems: String = explanation.node_problems.iter().map(problem_text).collect();
+    if explanation.execution_state() != ExecutionState::Queued {
+        return text + &problems;
+    }
+    if let Some(preemption) = &explanation.preemption {
+        text.push_str(&format!("- its last attempt: {}\n", preemption.message));
+    }
+    if explanation.blockers.is_empty() {
+        text.push_str("nothing is in its way: it starts at once\n");
+        return text;
+    }
+    for blocker in &explanation.blockers {
+        text.push_str(&format!("- {}\n", blocker_text(blocker)));
+        if !blocker.remedy.is_empty() {
+            text.push_str(&format!("  {}\n", blocker.remedy));
+        }
+    }
+    text.push_str(&problems);
+    if let Some(estimate) = &explanation.estimated_start {
+        text.push_str(&estimate_text(estimate));
+    }
+    for option in &explanation.starts_now_with {
+        if let Some(change) = &option.change {
+            text.push_str(&format!(
+                "it would start now with {}\n",
+                change_text(change)
+            ));
+        }
+    }
+    text
+}
+
+fn problem_text(problem: &NodeProblem) -> String {
+    let (node, message) = (last_segment(&problem.node), one_line(&problem.message));
+    match problem.remedy.as_str() {
+        "" => format!("- node {node}: {message}\n"),
+        remedy => format!("- node {node}: {message}\n  {remedy}\n"),
+    }
+}
+
+/// When it is expected to start, and what that rests on.
+fn estimate_text(estimate: &StartEstimate) -> String {
+    let basis = match estimate.basis() {
+        EstimateBasis::Limit => "by the time limits of",
+        EstimateBasis::Learned => "as earlier jobs of their users went, after",
+        EstimateBasis::Guess | EstimateBasis::Unspecified => "a guess, since nothing is known of",
+    };
+    let after = match estimate.after.first() {
+        None => String::new(),
+        Some(first) if estimate.after_count == 1 => format!(" ({basis} {})", ids(first)),
+        Some(first) => {
+            let more = count(u64::from(estimate.after_count) - 1, "more job");
+            format!(" ({basis} {} and {more})", ids(first))
+        }
+    };
+    format!(
+        "expected to start at {}{after}\n",
+        time(estimate.time.as_ref())
+    )
+}
+
+fn change_text(change: &Change) -> String {
+    match change {
+        Change::NodeCount(nodes) => count((*nodes).into(), "node"),
+        Change::GpusPerNode(gpus) => format!("{} of each node", count((*gpus).into(), "GPU")),
+        Change::MaxWallClockTime(limit) => {
+            format!("maxWallClockTime {} or less", duration::format(limit))
+        }
+        Change::Cluster(cluster) => format!("cluster {}", ids(cluster)),
+    }
+}
+
+fn silent_text(silent: &SilentNode, now: &Timestamp) -> String {
+    let node = last_segment(&silent.node);
+    format!(
+        "- {node} has not answered for {}\n  nothing of the job starts elsewhere before the host boots again, or \
+         `trainyard node lost -n {node}` says that it is off, or {} at the latest\n",
+        age(silent.silent_since.as_ref(), now),
+        time(silent.lost_time.as_ref())
+    )
+}
+
+/// One line for the stderr of a command that follows a job which waits.
+pub(super) fn waiting_text(explanation: &JobExplanation) -> Option<String> {
+    if explanation.execution_state() != ExecutionState::Queued {
+        return None;
+    }
+    let Some(first) = explanation.blockers.first() else {
+        return Some("queued: it starts at once".to_owned());
+    };
+    let summary = if explanation.summary.is_empty() {
+        blocker_text(first)
+    } else {
+        explanation.summary.clone()
+    };
+    let place = if explanation.queue_length > 1 {
+        format!(
+            " (place {} of {})",
+            explanation.queue_position, explanation.queue_length
+        )
+    } else {
+        String::new()
+    };
+    Some(format!("queued{place}: {summary}"))
+}
+
+fn blocker_text(blocker: &Blocker) -> String {
+    match &blocker.reason {
+        Some(Reason::LargerThanCluster(it)) => {
+            format!(
+                "it wants {}; the target of the cluster is {}",
+                count(it.wanted.into(), "node"),
+                it.target
+            )
+        }
+        Some(Reason::NotEnoughNodes(it)) => not_enough(it),
+        Some(Reason::BehindOthers(it)) => {
+            let first = if it.first.is_empty() {
+                String::new()
+            } else {
+                format!(", first {}", ids(&it.first))
+            };
+            format!("{} before it in the queue{first}", count(it.jobs, "job"))
+        }
+        Some(Reason::LargerThanNode(it)) => {
+            format!(
+                "it wants {} of each node; the largest node has {}",
+                match it.resource.as_str() {
+                    "" => count(it.wanted.into(), "GPU"),
+                    "cpus" => count(it.wanted.into(), "CPU"),
+                    "memoryGB" => format!("{} GB of memory", it.wanted),
+                    resource => format!("{} {resource}", it.wanted),
+                },
+                it.largest
+            )
+        }
+        Some(Reason::EndingPreviousAttempt(it)) => {
+            let nodes: Vec<&str> = it.nodes.iter().map(|node| last_segment(node)).collect();
+            format!(
+                "attempt {} is still being ended on {}",
+                it.attempt,
+                nodes.join(", ")
+            )
+        }
+        Some(Reason::WaitingForJobs(it)) => {
+            format!("it waits for {}", some_of(&it.jobs, "job"))
+        }
+        Some(Reason::OverQuota(it)) => over_quota(it),
+        Some(Reason::ArrayLimit(it)) => format!(
+            "{} of its array {}; at most {} may",
+            count(it.running.into(), "job"),
+            if it.running == 1 { "runs" } else { "run" },
+            it.max_running_jobs
+        ),
+        Some(Reason::RoomKept(it)) => format!(
+            "its nodes are reserved from {} on, and it may run for longer",
+            time(it.from.as_ref())
+        ),
+        Some(Reason::SharedNodes(it)) => {
+            let workspace = last_segment(&it.workspace);
+            match it.returning {
+                0 => format!(
+                    "workspace {workspace} has {}, its share is {}, and others have the rest",
+                    count(it.nodes.into(), "shared node"),
+                    it.share
+                ),
+                nodes => format!(
+                    "{} that others borrowed of workspace {workspace} on the way back",
+                    count(nodes.into(), "node")
+                ),
+            }
+        }
+        Some(Reason::ClusterDeleting(it)) => {
+            format!("cluster {} is being deleted", ids(&it.cluster))
+        }
+        Some(Reason::WaitingForStorage(it)) => format!("it waits for storage: {}", it.message),
+        Some(Reason::NoSuitableNodes(it)) => it.message.clone(),
+        Some(Reason::Held(_)) => "it is held".to_owned(),
+        None => "a reason that this command does not know: upgrade it".to_owned(),
+    }
+}
+
+fn not_enough(it: &NotEnoughNodes) -> String {
+    let mut parts = vec![
+        format!("{} free", it.free),
+        format!(
+            "{} busy",
+            it.busy
+                .saturating_sub(it.too_few_cpus)
+                .saturating_sub(it.too_little_memory)
+        ),
+        format!("{} not usable", it.unusable),
+        format!("{} missing from the pool", it.missing),
+    ];
+    let unsuitable = format!("without {}", it.unmet);
+    let passing = [
+        (it.unsuitable, unsuitable.as_str()),
+        (it.too_few_cpus, "with too few free CPUs"),
+        (it.too_little_memory, "with too little free memory"),
+        (it.too_small, "too small"),
+        (it.preparing, "being set up or switched on"),
+        (it.avoided, "avoided"),
+        (it.leaving, "leaving"),
+        (it.drained, "drained"),
+        (
+            it.reserved.saturating_sub(it.drained),
+            "reserved for others",
+        ),
+    ];
+    parts.extend(
+        passing
+            .iter()
+            .filter(|(number, _)| *number > 0)
+            .map(|(number, what)| format!("{number} {what}")),
+    );
+    format!(
+        "it wants {}: {}",
+        count(it.wanted.into(), "node"),
+        parts.join(", ")
+    )
+}
+
+fn over_quota(it: &OverQuota) -> String {
+    let whose = match it.quota.split('/').collect::<Vec<_>>()[..] {
+        ["workspaces", workspace, ..] => format!("workspace {workspace}"),
+        _ => "the whole group".to_owned(),
+    };
+    let whose = match it.user.as_str() {
+        "" => whose,
+        user => format!("user {user} in {whose}"),
+    };
+    if it.wanted > it.limit {
+        let (wanted, limit) = (number(it.wanted), number(it.limit));
+        return format!(
+            "limit {} of {whose}: {wanted} wanted, only {limit} allowed",
+            it.limit_name
+        );
+    }
+    let mut text = format!(
+        "limit {} of {whose}: {} used, {} more wanted, {} allowed",
+        it.limit_name,
+        number(it.used),
+        number(it.wanted),
+        number(it.limit)
+    );
+    if it.kept > 0.0 {
+        let job = match it.kept_for.as_str() {
+            "" => "a job of another workspace".to_owned(),
+            job => ids(job),
+        };
+        text.push_str(&format!("; {} kept for {job}", number(it.kept)));
+    }
+    if let Some(next) = &it.next_period {
+        text.push_str(&format!("; the next period begins {}", time(Some(next))));
+    }
+    text
+}
+
+/// Whole numbers without a point, others with two digits after it.
+fn number(value: f64) -> String {
+    if value.fract() == 0.0 {
+        format!("{value:.0}")
+    } else {
+        format!("{value:.2}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost_types::Timestamp;
+    use trainyard_proto::v1::{ArrayLimit, ClusterDeleting, WaitingForJobs};
+
+    use super::*;
+
+    fn explanation() -> JobExplanation {
+        JobExplanation {
+            job: "workspaces/w/experiments/e/jobs/j".into(),
+            execution_state: ExecutionState::Queued.into(),
+            queue_position: 2,
+            queue_length: 3,
+            blockers: vec![Blocker {
+                remedy: "it starts when 1 more node is free".into(),
+                reason: Some(Reason::NotEnoughNodes(NotEnoughNodes {
+                    wanted: 2,
+                    free: 1,
+                    busy: 1,
+                    unusable: 0,
+                    missing: 0,
+                    ..NotEnoughNodes::default()
+                })),
+            }],
+            summary: "waits for 2 nodes; 1 is free".into(),
+            ..JobExplanation::default()
+        }
+    }
+
+    #[test]
+    fn a_blocked_job() {
+        assert_eq!(
+            text(&explanation(), &Timestamp::default()),
+            "workspaces/w/experiments/e/jobs/j is queued, place 2 of 3 in the queue of its cluster\n\
+             - it wants 2 nodes: 1 free, 1 busy, 0 not usable, 0 missing from the pool\n  \
+               it starts when 1 more node is free\n"
+        );
+        assert_eq!(
+            waiting_text(&explanation()).unwrap(),
+            "queued (place 2 of 3): waits for 2 nodes; 1 is free"
+        );
+    }
+
+    #[test]
+    fn a_running_job_has_nothing_to_explain() {
+        let mut explanation = explanation();
+        explanation.set_execution_state(ExecutionState::Running);
+        assert_eq!(waiting_text(&explanation), None);
+        assert!(text(&explanation, &Timestamp::default()).contains("is running"));
+        explanation.queue_position = 0;
+        explanation.location = "2 nodes of row1/rack3".into();
+        let said = text(&explanation, &Timestamp::default());
+        assert!(
+            said.contains("is running on 2 nodes of row1/rack3"),
+            "{said}"
+        );
+    }
+
+    fn said(reason: Reason) -> String {
+        blocker_text(&Blocker {
+            reason: Some(reason),
+            ..Blocker::default()
+        })
+    }
+
+    #[test]
+    fn every_reason_has_its_numbers() {
+        let jobs = (0..7)
+            .map(|number| format!("workspaces/w/experiments/e/jobs/j{number}"))
+            .collect();
+        let cases = [
+            (
+                Reason::WaitingForJobs(WaitingForJobs { jobs }),
+                "it waits for 7 jobs: w/e/j0, w/e/j1, w/e/j2, w/e/j3, w/e/j4, and 2 more",
+            ),
+            (
+                Reason::OverQuota(OverQuota {
+                    quota: "workspaces/w/quota".into(),
+                    limit_name: "gpus".into(),
+                    wanted: 4.0,
+                    used: 6.0,
+                    limit: 8.0,
+                    ..OverQuota::default()
+                }),
+                "limit gpus of workspace w: 6 used, 4 more wanted, 8 allowed",
+            ),
+            (
+                Reason::OverQuota(OverQuota {
+                    quota: "quota".into(),
+                    limit_name: "gpuHours".into(),
+                    wanted: 0.0,
+                    used: 10.125,
+                    limit: 10.0,
+                    next_period: Some(Timestamp {
+                        seconds: 86_400,
+                        nanos: 0,
+                    }),
+                    ..OverQuota::default()
+                }),
+                "limit gpuHours of the whole group: 10.12 used, 0 more wanted, 10 allowed; the next period begins \
+                 1970-01-02T00:00:00Z",
+            ),
+            (
+                Reason::OverQuota(OverQuota {
+                    quota: "workspaces/w/quota".into(),
+                    limit_name: "gpus".into(),
+                    wanted: 1.0,
+                    used: 2.0,
+                    limit: 4.0,
+                    user: "ann".into(),
+                    kept: 4.0,
+                    kept_for: "workspaces/w/experiments/e/jobs/big".into(),
+                    next_period: None,
+                }),
+                "limit gpus of user ann in workspace w: 2 used, 1 more wanted, 4 allowed; 4 kept for w/e/big",
+            ),
+            (
+                Reason::NotEnoughNodes(NotEnoughNodes {
+                    wanted: 1,
+                    busy: 2,
+                    too_few_cpus: 2,
+                    reserved: 1,
+                    drained: 1,
+                    ..NotEnoughNodes::default()
+                }),
+                "it wants 1 node: 0 free, 0 busy, 0 not usable, 0 missing from the pool, 2 with too few free CPUs, 1 drained",
+            ),
+            (
+                Reason::ArrayLimit(ArrayLimit {
+                    max_running_jobs: 2,
+                    running: 2,
+                }),
+                "2 jobs of its array run; at most 2 may",
+            ),
+            (
+                Reason::ClusterDeleting(ClusterDeleting {
+                    cluster: "workspaces/w/clusters/c".into(),
+                }),
+                "cluster w/c is being deleted",
+            ),
+            (
+                Reason::NotEnoughNodes(NotEnoughNodes {
+                    wanted: 1,
+                    preparing: 2,
+                    ..NotEnoughNodes::default()
+                }),
+                "it wants 1 node: 0 free, 0 busy, 0 not usable, 0 missing from the pool, 2 being set up or switched on",
+            ),
+        ];
+        for (reason, text) in cases {
+            assert_eq!(said(reason), text);
+        }
+    }
+}

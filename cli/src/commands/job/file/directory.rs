@@ -1,0 +1,45 @@
+//! Which directory of which job a command of `trainyard job file` means.
+
+use clap::Args;
+use trainyard_shared::names::JobName;
+
+use crate::context::Context;
+use crate::error::Error;
+use crate::args::job_name::NameArg;
+
+#[derive(Debug, Args)]
+pub(crate) struct PlaceArgs {
+    #[command(flatten)]
+    name: NameArg,
+    /// `stdouterr`, or the id of an output directory
+    #[arg(
+        short = 'd',
+        long = "output-directory-id",
+        value_name = "ID",
+        default_value = "stdouterr"
+    )]
+    pub(crate) directory_id: String,
+    /// Directory below it
+    #[arg(short, long, value_name = "DIR", default_value = ".")]
+    pub(crate) path: String,
+    /// Run of the job, from 1 [default: the latest]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) attempt: Option<u32>,
+}
+
+impl PlaceArgs {
+    /// Resource name of the job.
+    pub(crate) async fn name(&self, context: &Context) -> Result<JobName, Error> {
+        self.name.find(context).await
+    }
+}
+
+/// `.` is the directory itself.
+pub(crate) fn below(path: &str) -> String {
+    let path = path.trim_matches('/');
+    if path == "." {
+        String::new()
+    } else {
+        path.strip_prefix("./").unwrap_or(path).to_owned()
+    }
+}

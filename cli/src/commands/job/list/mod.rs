@@ -1,0 +1,390 @@
+//! `trainyard job list`: shows jobs that match a filter, in order, and with `--watch` what becomes of them. Filters and orders are
+//! the schedulers': they must never be interpreted here beyond where a changed job stands.
+
+mod screen;
+mod table;
+mod estimates;
+
+use std::collections::BTreeMap;
+use std::io::IsTerminal;
+use std::time::Duration;
+
+use clap::Args;
+use tokio::time::{Instant, interval, sleep_until};
+use tonic::{Code, Status};
+use trainyard_proto::v1::{Job, WatchEvent, WatchEventType, WatchRequest, watch_event};
+
+use crate::api::{Api, Query};
+use crate::output::console::Console;
+use crate::context::Context;
+use crate::error::Error;
+use crate::args::{ExperimentArg, Format};
+use crate::args::scope::any_experiment;
+use crate::output::text::now;
+use crate::wait::interruptible;
+use screen::{InPlace, Lines, Screen};
+use estimates::{Starts, starts};
+use table::{View, viewed};
+
+/// Between two pictures of a list that changes.
+const SHOW_EVERY: Duration = Duration::from_millis(300);
+/// Between two pictures of one that does not: ages grow.
+const AGE_EVERY: Duration = Duration::from_secs(1);
+
+/// See the head of this file.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "FILTER: comparisons (= != < <= > >=, and : for contains) joined by AND, of name, state, cluster, tool_type, \
+                  user, node_count, priority, creation_time, exit_code, array and blamed_node, as in\n  --filter 'state = running AND \
+                  cluster = gpu AND creation_time > \"2031-05-17T08:30:00Z\"'\n\nOn a terminal jobs of an array share a row, and columns that do not fit are left out; `-o wide` shows \
+                  everything.\n\nWith --watch a terminal shows the list as it \
+                  changes. Elsewhere the list comes first and then a line for each change (with -o json a job per line; \
+                  {\"name\": ..., \"listed\": false} for one that is gone or does not match any more), until Ctrl-C, which \
+                  returns 130."
+)]
+pub(crate) struct ListArgs {
+    #[command(flatten)]
+    experiment: ExperimentArg,
+    /// Only jobs that match; see below
+    #[arg(
+        long,
+        value_name = "FILTER",
+        default_value = "",
+        hide_default_value = true
+    )]
+    filter: String,
+    /// name or creation_time, either with desc after it [default: name; on a terminal the newest first]
+    #[arg(
+        long,
+        value_name = "ORDER",
+        default_value = "",
+        hide_default_value = true
+    )]
+    order_by: String,
+    /// Show what scripts print as `loss=0.12` or as lines of JSON, a column for each name
+    #[arg(long, conflicts_with = "watch")]
+    metrics: bool,
+    /// Go on showing what changes, until Ctrl-C
+    #[arg(long)]
+    watch: bool,
+}
+
+/// Does what the command says.
+pub(super) async fn run(context: &Context, args: &ListArgs) -> Result<u8, Error> {
+    // Who asks for an array by its UUID wants its jobs.
+    let width = context.width().filter(|_| !args.filter.contains("array"));
+    let order_by = match args.order_by.as_str() {
+        "" if width.is_some() && !args.watch => "creation_time desc",
+        order => order,
+    };
+    let query = Query {
+        parent: any_experiment(&args.experiment)?,
+        filter: args.filter.clone(),
+        order_by: order_by.to_owned(),
+    };
+    let api = context.api()?;
+    let output = context.output();
+    if !args.watch {
+        let listing = api.jobs_of_known(&query).await?;
+        let starts = match output.format() {
+            Format::Table => starts(&api, &listing.jobs).await,
+            Format::Name | Format::Json | Format::Yaml => Starts::new(),
+        };
+        output.list(&listing.jobs, |jobs| {
+            let view = View {
+                width,
+                metrics: args.metrics,
+            };
+            viewed(jobs, &query.parent, &starts, &now(), view)
+        })?;
+        return Ok(0);
+    }
+    let format = output.format();
+    let mut screen: Box<dyn Screen> = if format == Format::Table && std::io::stdout().is_terminal()
+    {
+        Box::new(InPlace::new(&query.parent))
+    } else {
+        Box::new(Lines::new(&query.parent, format, Console::standard()))
+    };
+    interruptible(watch(&api, &query, screen.as_mut()))
+        .await
+        .map(|()| 0)
+}
+
+/// Shows the jobs of a query and what becomes of them, for ever.
+async fn watch(api: &Api, query: &Query, screen: &mut dyn Screen) -> Result<(), Error> {
+    loop {
+        let mut rows = Rows::new(query);
+        let revision = rows.list(api).await?;
+        screen.show(&rows.in_order(), &now())?;
+        let mut events = api.client().watch(WatchRequest {
+            prefixes: vec![prefix(&query.parent)],
+            start_revision: revision.saturating_add(1),
+            until_now: false,
+        });
+        let end = follow(api, &mut rows, screen, &mut events).await;
+        match end {
+            // What was missed cannot be had as changes: the list is taken anew.
+            Err(Error::Remote(status)) if status.code() == Code::OutOfRange => {}
+            end => return end,
+        }
+    }
+}
+
+async fn follow(
+    api: &Api,
+    rows: &mut Rows<'_>,
+    screen: &mut dyn Screen,
+    events: &mut trainyard_shared::client::Resumed<WatchEvent>,
+) -> Result<(), Error> {
+    let mut ages = interval(AGE_EVERY);
+    let mut is_stale = false;
+    let mut shown_at = Instant::now();
+    loop {
+        tokio::select! {
+            event = events.message() => match event? {
+                Some(event) => is_stale |= rows.take(event),
+                None => return Err(Status::unavailable("the scheduler ended the stream of changes").into()),
+            },
+            () = sleep_until(shown_at + SHOW_EVERY), if is_stale => {
+                if rows.is_filtered() {
+                    // Whether a changed job matches is the schedulers' to say.
+                    rows.list(api).await?;
+                }
+                screen.show(&rows.in_order(), &now())?;
+                is_stale = false;
+                shown_at = Instant::now();
+            }
+            _ = ages.tick(), if screen.shows_ages() => screen.show(&rows.in_order(), &now())?,
+        }
+    }
+}
+
+/// What all names of jobs below a parent begin with; `-` stands for any.
+fn prefix(parent: &str) -> String {
+    let known: Vec<&str> = parent.split('/').take_while(|part| *part != "-").collect();
+    if known.len() == 4 {
+        format!("{parent}/jobs/")
+    } else {
+        format!("{}/", known.join("/"))
+    }
+}
+
+/// Place of a row: by creation (index of the log, place in the array), then by name.
+type Key = (u64, u32, String);
+
+/// The jobs of a query in their order.
+struct Rows<'a> {
+    query: &'a Query,
+    by_creation: bool,
+    descending: bool,
+    jobs: BTreeMap<Key, Job>,
+    /// Places by name: what is deleted is known by its name alone.
+    keys: BTreeMap<String, Key>,
+}
+
+impl<'a> Rows<'a> {
+    fn new(query: &'a Query) -> Self {
+        let mut words = query.order_by.split_whitespace();
+        Self {
+            query,
+            by_creation: words.next() == Some("creation_time"),
+            descending: words.next() == Some("desc"),
+            jobs: BTreeMap::new(),
+            keys: BTreeMap::new(),
+        }
+    }
+
+    fn is_filtered(&self) -> bool {
+        !self.query.filter.trim().is_empty()
+    }
+
+    /// Takes the list anew; gives its revision.
+    async fn list(&mut self, api: &Api) -> Result<u64, Error> {
+        let listing = api.jobs_of_known(self.query).await?;
+        self.jobs.clear();
+        self.keys.clear();
+        for job in listing.jobs {
+            self.put(job);
+        }
+        Ok(listing.revision)
+    }
+
+    /// A change; says whether it may matter.
+    fn take(&mut self, event: WatchEvent) -> bool {
+        if !self.holds(&event.name) {
+            return false;
+        }
+        if self.is_filtered() {
+            return true;
+        }
+        let is_deleted = event.r#type() == WatchEventType::Deleted;
+        match event.resource {
+            Some(watch_event::Resource::Job(job)) => self.put(job),
+            None if is_deleted => self.remove(&event.name),
+            // It is gone since: the event of that comes.
+            _ => return false,
+        }
+        true
+    }
+
+    /// Whether the name is one of a job below the parent.
+    fn holds(&self, name: &str) -> bool {
+        let mut parts = name.split('/');
+        let is_below = self.query.parent.split('/').all(|wanted| {
+            parts
+                .next()
+                .is_some_and(|part| wanted == "-" || wanted == part)
+        });
+        is_below && parts.next() == Some("jobs")
+    }
+
+    fn put(&mut self, job: Job) {
+        self.remove(&job.name);
+        let key = if self.by_creation {
+            let index = job.array.as_ref().map_or(0, |array| array.index);
+            (job.sequence, index, job.name.clone())
+        } else {
+            (0, 0, job.name.clone())
+        };
+        self.keys.insert(job.name.clone(), key.clone());
+        self.jobs.insert(key, job);
+    }
+
+    fn remove(&mut self, name: &str) {
+        if let Some(key) = self.keys.remove(name) {
+            self.jobs.remove(&key);
+        }
+    }
+
+    fn in_order(&self) -> Vec<&Job> {
+        if self.descending {
+            self.jobs.values().rev().collect()
+        } else {
+            self.jobs.values().collect()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trainyard_proto::v1::ExecutionState;
+
+    use super::*;
+    use crate::testing::{CapturedOutput, EXPERIMENT, FakeScheduler, name_of};
+
+    fn query(filter: &str, order_by: &str) -> Query {
+        Query {
+            parent: EXPERIMENT.to_owned(),
+            filter: filter.to_owned(),
+            order_by: order_by.to_owned(),
+        }
+    }
+
+    fn watching(
+        api: Api,
+        query: Query,
+    ) -> (CapturedOutput, tokio::task::JoinHandle<Result<(), Error>>) {
+        let (output, console) = CapturedOutput::console();
+        let watching = tokio::spawn(async move {
+            let mut lines = Lines::new(EXPERIMENT, Format::Table, console);
+            watch(&api, &query, &mut lines).await
+        });
+        (output, watching)
+    }
+
+    #[tokio::test]
+    async fn the_list_comes_first_and_then_what_changes() {
+        let (scheduler, api) = FakeScheduler::start().await;
+        for id in ["a", "b", "c"] {
+            scheduler.put(id, ExecutionState::Queued);
+        }
+        let (output, watching) = watching(api, query("", ""));
+        output.shows("\nc ").await;
+        scheduler.is_watched().await;
+        scheduler.break_watches();
+        scheduler.put("b", ExecutionState::Running);
+        output.shows("  b  running\n").await;
+        scheduler.put("d", ExecutionState::Queued);
+        output.shows("  d  queued\n").await;
+        scheduler.delete("a");
+        output.shows("  a  no longer listed\n").await;
+        watching.abort();
+    }
+
+    #[tokio::test]
+    async fn with_a_filter_the_schedulers_say_what_matches() {
+        let (scheduler, api) = FakeScheduler::start().await;
+        scheduler.put("a", ExecutionState::Running);
+        scheduler.put("b", ExecutionState::Queued);
+        let (output, watching) = watching(api, query("state = running", ""));
+        output.shows("\na ").await;
+        assert!(!output.text().contains("\nb "));
+        scheduler.put("b", ExecutionState::Running);
+        output.shows("  b  running\n").await;
+        scheduler.put("a", ExecutionState::Succeeded);
+        output.shows("  a  no longer listed\n").await;
+        watching.abort();
+    }
+
+    #[tokio::test]
+    async fn changes_that_are_not_known_any_more_are_found_by_listing_again() {
+        let (scheduler, api) = FakeScheduler::start().await;
+        scheduler.put("a", ExecutionState::Queued);
+        let (output, watching) = watching(api, query("", ""));
+        output.shows("\na ").await;
+        scheduler.is_watched().await;
+        scheduler.put_unseen("a", ExecutionState::Running);
+        output.shows("  a  running\n").await;
+        watching.abort();
+    }
+
+    #[test]
+    fn rows_keep_the_order_that_was_asked_for() {
+        let job = |id: &str, sequence: u64| Job {
+            name: name_of(id),
+            sequence,
+            ..Job::default()
+        };
+        let order = |order_by: &str| {
+            let query = query("", order_by);
+            let mut rows = Rows::new(&query);
+            for (id, sequence) in [("b", 1), ("c", 2), ("a", 3), ("b", 1)] {
+                rows.put(job(id, sequence));
+            }
+            let names = rows.in_order();
+            names
+                .iter()
+                .map(|job| crate::output::text::last_segment(&job.name))
+                .collect::<String>()
+        };
+        assert_eq!(order(""), "abc");
+        assert_eq!(order("name desc"), "cba");
+        assert_eq!(order("creation_time"), "bca");
+        assert_eq!(order("creation_time desc"), "acb");
+    }
+
+    #[test]
+    fn what_is_watched_is_what_is_listed() {
+        let cases = [
+            ("workspaces/-/experiments/-", "workspaces/", true),
+            (
+                "workspaces/w/experiments/-",
+                "workspaces/w/experiments/",
+                true,
+            ),
+            (EXPERIMENT, "workspaces/w/experiments/e/jobs/", true),
+            ("workspaces/-/experiments/other", "workspaces/", false),
+        ];
+        for (parent, begins, holds) in cases {
+            assert_eq!(prefix(parent), begins);
+            let query = Query {
+                parent: parent.to_owned(),
+                ..Query::default()
+            };
+            let rows = Rows::new(&query);
+            assert_eq!(rows.holds(&name_of("a")), holds, "{parent}");
+            assert!(!rows.holds("workspaces/w/experiments/e"));
+        }
+    }
+}

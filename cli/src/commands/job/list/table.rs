@@ -1,0 +1,349 @@
+//! Renders the table of `trainyard job list`. Columns are only ever added behind the others: people cut them by number. Pure.
+
+use std::collections::BTreeMap;
+
+use prost_types::Timestamp;
+use trainyard_proto::v1::{Attempt, ExecutionState, Job};
+
+use super::estimates::Starts;
+use crate::commands::job::metrics;
+use crate::commands::job::parameters::parameters;
+use crate::commands::job::show::{cluster, exit_code, nodes};
+use crate::commands::job::state::{has_ended, state};
+use crate::args::scope::is_any;
+use crate::output::table::Table;
+use crate::output::text::{age, ids, last_segment, length, seconds_between, starts_in};
+
+/// Nodes that are named.
+const MOST_NODES: usize = 3;
+
+/// Columns that a narrow terminal can do without, the first ones first.
+const LEAST: [&str; 8] = [
+    "TOOL", "CLUSTER", "EXIT", "AGE", "NODES", "ON", "USER", "GPUS",
+];
+/// Jobs of an array from which on they share a row.
+const FOLDED: usize = 3;
+
+/// How a list is shown.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct View {
+    /// Characters of a line of the terminal, on which arrays are folded as well; `None`: everything is shown.
+    pub(super) width: Option<usize>,
+    /// Whether metrics that jobs print become columns.
+    pub(super) metrics: bool,
+}
+
+/// The jobs of `parent`, which may stand for several experiments.
+pub(super) fn table<'a>(
+    jobs: impl IntoIterator<Item = &'a Job>,
+    parent: &str,
+    starts: &Starts,
+    now: &Timestamp,
+) -> String {
+    viewed(jobs, parent, starts, now, View::default())
+}
+
+/// The same as somebody wants to see it.
+pub(super) fn viewed<'a>(
+    jobs: impl IntoIterator<Item = &'a Job>,
+    parent: &str,
+    starts: &Starts,
+    now: &Timestamp,
+    view: View,
+) -> String {
+    let jobs: Vec<&Job> = jobs.into_iter().collect();
+    let mut columns = [
+        "NAME", "CLUSTER", "TOOL", ">NODES", "STATE", ">EXIT", "AGE", ">TIME", "USER", ">GPUS",
+        "ON",
+    ]
+    .map(str::to_owned)
+    .to_vec();
+    let rows = rows(&jobs, view.width.is_some() && !view.metrics);
+    let has_parameters = rows
+        .iter()
+        .any(|row| matches!(row[..], [job] if !parameters(job).is_empty()));
+    if has_parameters {
+        columns.push("PARAMETERS".to_owned());
+    }
+    if !starts.is_empty() {
+        columns.push(">STARTS IN".to_owned());
+    }
+    let names = if view.metrics {
+        metrics::names(&jobs)
+    } else {
+        Vec::new()
+    };
+    columns.extend(names.iter().map(|name| format!(">{}", name.to_uppercase())));
+    let mut table = Table::new(&columns);
+    for row in rows {
+        let [job, ..] = row[..] else { continue };
+        let name = if is_any(parent) {
+            ids(&job.name)
+        } else {
+            last_segment(&job.name).to_owned()
+        };
+        let starts_in = |job: &Job| starts_in(starts.get(&job.name), now);
+        let cells = if row.len() > 1 {
+            of_array(&name, &row, now)
+        } else {
+            of_job(name, job, now)
+        };
+        // One value of many would mislead.
+        let single = row.len() == 1;
+        let own = |text: String| if single { text } else { String::new() };
+        table.row(
+            cells
+                .into_iter()
+                .chain(has_parameters.then(|| own(parameters(job))))
+                .chain((!starts.is_empty()).then(|| own(starts_in(job))))
+                .chain(names.iter().map(|name| metrics::last(job, name))),
+        );
+    }
+    match view.width {
+        Some(width) => table.fit(width, &LEAST).render(),
+        None => table.render(),
+    }
+}
+
+/// The jobs of each row.
+fn rows<'a>(jobs: &[&'a Job], is_folded: bool) -> Vec<Vec<&'a Job>> {
+    let mut arrays: BTreeMap<&str, usize> = BTreeMap::new();
+    for array in jobs.iter().filter_map(|job| job.array.as_ref()) {
+        *arrays.entry(&array.uid).or_default() += 1;
+    }
+    let mut rows: Vec<Vec<&Job>> = Vec::new();
+    let mut places: BTreeMap<&str, usize> = BTreeMap::new();
+    for job in jobs {
+        let array = job.array.as_ref().map_or("", |array| array.uid.as_str());
+        if !is_folded || arrays.get(array).is_none_or(|count| *count < FOLDED) {
+            rows.push(vec![job]);
+        } else if let Some(row) = places.get(array).and_then(|place| rows.get_mut(*place)) {
+            row.push(job);
+        } else {
+            places.insert(array, rows.len());
+            rows.push(vec![job]);
+        }
+    }
+    rows
+}
+
+fn of_job(name: String, job: &Job, now: &Timestamp) -> [String; 11] {
+    let latest = job.attempts.last();
+    [
+        name,
+        cluster(job),
+        job.tool_type.clone(),
+        nodes(job).to_string(),
+        state_of(job),
+        exit_code(job),
+        age(job.creation_time.as_ref(), now),
+        run_time(job, now),
+        job.user.clone(),
+        latest.map_or_else(String::new, gpus),
+        latest.map_or_else(String::new, on),
+    ]
+}
+
+/// What jobs of an array do together: `lr-0..11`, `3 running, 8 queued`.
+fn of_array(name: &str, jobs: &[&Job], now: &Timestamp) -> [String; 11] {
+    let [first, ..] = jobs else {
+        return Default::default();
+    };
+    let stem = name.rsplit_once('-').map_or(name, |(stem, _)| stem);
+    let indexes = jobs
+        .iter()
+        .filter_map(|job| Some(job.array.as_ref()?.index));
+    let (least, most) = indexes.fold((u32::MAX, 0), |(least, most), index| {
+        (least.min(index), most.max(index))
+    });
+    let mut states: Vec<(String, usize)> = Vec::new();
+    for state in jobs.iter().map(|job| state_of(job)) {
+        match states.iter_mut().find(|(known, _)| *known == state) {
+            Some((_, count)) => *count += 1,
+            None => states.push((state, 1)),
+        }
+    }
+    let states = states
+        .iter()
+        .map(|(state, count)| format!("{count} {state}"));
+    let running = jobs.iter().filter(|job| {
+        let state = job.execution_state();
+        matches!(state, ExecutionState::Running | ExecutionState::Terminating)
+    });
+    let held: usize = running
+        .filter_map(|job| job.attempts.last())
+        .map(held)
+        .sum();
+    [
+        format!("{stem}-{least}..{most}"),
+        cluster(first),
+        first.tool_type.clone(),
+        nodes(first).to_string(),
+        states.collect::<Vec<_>>().join(", "),
+        String::new(),
+        age(first.creation_time.as_ref(), now),
+        String::new(),
+        first.user.clone(),
+        held.to_string(),
+        String::new(),
+    ]
+}
+
+/// State of a job in one word.
+fn state_of(job: &Job) -> String {
+    if job.held && job.execution_state() == ExecutionState::Queued {
+        "held".to_owned()
+    } else {
+        state(job.execution_state())
+    }
+}
+
+/// How long the latest run has taken.
+fn run_time(job: &Job, now: &Timestamp) -> String {
+    let Some(attempt) = job.attempts.last() else {
+        return String::new();
+    };
+    let info = job.execution_info.as_ref().filter(|_| has_ended(job));
+    let end = attempt.end_time.as_ref();
+    let end = info.and_then(|info| info.end_time.as_ref()).or(end);
+    attempt
+        .start_time
+        .as_ref()
+        .map_or_else(String::new, |start| {
+            length(seconds_between(start, end.unwrap_or(now)))
+        })
+}
+
+/// GPUs that the run holds, or held.
+fn gpus(attempt: &Attempt) -> String {
+    held(attempt).to_string()
+}
+
+fn held(attempt: &Attempt) -> usize {
+    attempt.nodes.iter().map(|node| node.gpus.len()).sum()
+}
+
+/// Nodes of the run: `n1,n2,n3,+5`.
+fn on(attempt: &Attempt) -> String {
+    let nodes = attempt.nodes.iter().map(|node| last_segment(&node.node));
+    let nodes: Vec<&str> = nodes.filter(|node| !node.is_empty()).collect();
+    let mut text = nodes[..nodes.len().min(MOST_NODES)].join(",");
+    if nodes.len() > MOST_NODES {
+        text.push_str(&format!(",+{}", nodes.len() - MOST_NODES));
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use trainyard_proto::v1::{AttemptNode, EnvironmentVariable, JobArrayMember, JobSpec};
+
+    use super::*;
+    use crate::commands::job::metrics::tests::printing;
+    use crate::commands::job::show::tests::failed_job;
+
+    fn at(seconds: i64) -> Timestamp {
+        Timestamp { seconds, nanos: 0 }
+    }
+
+    #[test]
+    fn a_list_says_who_where_and_how_long() {
+        assert_eq!(
+            table(
+                &[failed_job()],
+                "workspaces/w/experiments/e",
+                &Starts::new(),
+                &at(1192)
+            ),
+            "NAME   CLUSTER  TOOL     NODES  STATE   EXIT  AGE    TIME  USER  GPUS  ON\n\
+             train  c        pytorch      2  failed     3  3m12s   10s  ada      2  node-2\n"
+        );
+        let any = table(
+            &[failed_job()],
+            "workspaces/w/experiments/-",
+            &Starts::new(),
+            &at(1192),
+        );
+        assert!(any.contains("\nw/e/train "), "{any}");
+    }
+
+    #[test]
+    fn a_terminal_shows_an_array_as_one_row() {
+        let member = |index: u32| {
+            let mut job = Job {
+                name: format!("workspaces/w/experiments/e/jobs/lr-{index}"),
+                array: Some(JobArrayMember {
+                    uid: "u".into(),
+                    index,
+                    size: 5,
+                    ..JobArrayMember::default()
+                }),
+                ..failed_job()
+            };
+            if index > 2 {
+                job.set_execution_state(ExecutionState::Queued);
+                job.held = index == 4;
+            }
+            job
+        };
+        let jobs: Vec<Job> = (0..5).map(member).chain([failed_job()]).collect();
+        let view = View {
+            width: Some(60),
+            metrics: false,
+        };
+        let text = viewed(&jobs, "e", &Starts::new(), &at(1192), view);
+        assert_eq!(
+            text,
+            "NAME     STATE                       TIME  USER  GPUS\n\
+             lr-0..4  3 failed, 1 queued, 1 held     -  ada      0\n\
+             train    failed                       10s  ada      2\n"
+        );
+        let all = table(&jobs, "e", &Starts::new(), &at(1192));
+        assert_eq!(all.lines().count(), 7, "programs get every job");
+    }
+
+    #[test]
+    fn metrics_become_columns() {
+        let jobs = [printing("a", 0.5, 0.75), failed_job()];
+        let view = View {
+            width: None,
+            metrics: true,
+        };
+        let text = viewed(&jobs, "e", &Starts::new(), &at(0), view);
+        let ends = text
+            .lines()
+            .map(|line| line.split_whitespace().last().unwrap());
+        assert_eq!(ends.collect::<Vec<_>>(), ["LOSS", "0.75", "-"]);
+    }
+
+    #[test]
+    fn a_sweep_shows_its_values_and_a_large_job_some_of_its_nodes() {
+        let variable = |name: &str, value: &str| EnvironmentVariable {
+            name: name.into(),
+            value: value.into(),
+        };
+        let job = Job {
+            spec: Some(JobSpec {
+                environment_variables: vec![
+                    variable("A", "x"),
+                    variable("PARAM_LR", "0.1"),
+                    variable("PARAM_NOTE", "\\$5"),
+                ],
+                ..JobSpec::default()
+            }),
+            attempts: vec![Attempt {
+                nodes: (0..8)
+                    .map(|number| AttemptNode {
+                        node: format!("nodes/n{number}"),
+                        ..AttemptNode::default()
+                    })
+                    .collect(),
+                ..Attempt::default()
+            }],
+            ..Job::default()
+        };
+        let text = table(&[job, failed_job()], "e", &Starts::new(), &at(0));
+        assert!(text.contains("  n0,n1,n2,+5  LR=0.1 NOTE=$5\n"), "{text}");
+        assert!(text.ends_with("  node-2       -\n"), "{text}");
+    }
+}

@@ -1,0 +1,321 @@
+//! `trainyard job logs`: prints what a job wrote to stdout and stderr; of all its ranks, or one file.
+
+pub(crate) mod since;
+pub(crate) mod start;
+pub(crate) mod tail;
+pub(crate) mod path;
+
+use std::collections::BTreeSet;
+
+use clap::Args;
+use trainyard_proto::v1::{
+    Attempt, AttemptOutcome, ExecutionState, GetJobRequest, Job, ListJobFilesRequest,
+    ListJobFilesResponse, StreamLogsRequest,
+};
+use trainyard_shared::names::JobName;
+
+use super::follow::{Attempts, Follow, Label, Lines, Options, prefixes, reported_files};
+use super::outcome::reasons;
+use super::logs::start::Start;
+use super::state::{has_ended, state};
+use super::file;
+use super::logs::since;
+use crate::api::Api;
+use crate::output::console::Console;
+use crate::context::Context;
+use crate::error::Error;
+use crate::args::job_name::{NameArg, flags};
+use crate::api::errors::is_no_file;
+
+#[derive(Debug, Args)]
+pub(crate) struct LogsArgs {
+    #[command(flatten)]
+    name: NameArg,
+    /// This file of the stdouterr directory alone, such as stdout-1.txt or execution.log
+    #[arg(long, value_name = "NAME")]
+    file: Option<String>,
+    /// Go on until the job has ended
+    #[arg(short, long)]
+    follow: bool,
+    /// Begin with the last lines of each file that is there
+    #[arg(long, value_name = "LINES")]
+    tail: Option<usize>,
+    /// Begin with what was written after this time: so long ago (10m, 2h), or a moment (2026-11-01T12:00:00Z). Exact to ten seconds
+    #[arg(long, value_name = "TIME", value_parser = since::parse, conflicts_with = "tail")]
+    since: Option<since::Since>,
+    /// Only lines that hold this text, in small or capital letters
+    #[arg(long, value_name = "TEXT")]
+    grep: Option<String>,
+    /// Run of the job, from 1 [default: the latest]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    attempt: Option<u32>,
+}
+
+impl LogsArgs {
+    fn start(&self) -> Start {
+        match (self.tail, self.since) {
+            (Some(lines), _) => Start::Lines(lines),
+            (None, Some(time)) => Start::Time(time),
+            (None, None) => Start::Whole,
+        }
+    }
+}
+
+/// Does what the command says.
+pub(super) async fn run(context: &Context, args: &LogsArgs) -> Result<u8, Error> {
+    let name = args.name.find(context).await?;
+    let api = context.api()?;
+    let mut console = Console::standard();
+    if let Some(file) = &args.file {
+        let mut request = StreamLogsRequest {
+            name: name.to_string(),
+            file: file.clone(),
+            follow: args.follow,
+            attempt: args.attempt.unwrap_or(0),
+            ..StreamLogsRequest::default()
+        };
+        request.offset = args.start().offset(&api, &request).await?;
+        match &args.grep {
+            Some(text) => print_matching(&api, request, text, &mut console).await?,
+            None => file::stream(&api, request, &mut console).await?,
+        }
+        return Ok(0);
+    }
+    if args.follow {
+        let attempts = args.attempt.map_or(Attempts::Latest, Attempts::Only);
+        return Follow::new(api, name, console, Options::of_logs(attempts, args.start()))
+            .only(args.grep.as_deref())
+            .run()
+            .await;
+    }
+    print_present(&api, &name, args, &mut console).await?;
+    Ok(0)
+}
+
+/// Prints the lines of one file that hold a text.
+async fn print_matching(
+    api: &Api,
+    request: StreamLogsRequest,
+    text: &str,
+    console: &mut Console,
+) -> Result<(), Error> {
+    let mut lines = Lines::new(String::new()).only(Some(text));
+    let mut chunks = api.client().stream_logs(request);
+    while let Some(chunk) = chunks.message().await? {
+        console.out(&lines.push(&chunk.data))?;
+    }
+    console.out(&lines.finish())
+}
+
+/// Prints what is there now, file after file; of a job that has failed also why.
+async fn print_present(
+    api: &Api,
+    name: &JobName,
+    args: &LogsArgs,
+    console: &mut Console,
+) -> Result<(), Error> {
+    let job = api
+        .get_job(GetJobRequest {
+            name: name.to_string(),
+        })
+        .await?;
+    let attempt = pick(&job, args.attempt, name)?;
+    let files = known_files(api, &job, attempt).await?;
+    let prefixed = prefixes(&job, files.iter().map(String::as_str));
+    let mut labels: Vec<(Label, String)> = files
+        .into_iter()
+        .filter_map(|file| Label::of(&file).map(|label| (label, file)))
+        .collect();
+    labels.sort();
+    for (label, file) in labels {
+        let mut lines = Lines::new(label.prefix(prefixed)).only(args.grep.as_deref());
+        let mut request = StreamLogsRequest {
+            name: name.to_string(),
+            file,
+            attempt: attempt.number,
+            ..StreamLogsRequest::default()
+        };
+        request.offset = args.start().offset(api, &request).await?;
+        let mut chunks = api.client().stream_logs(request);
+        loop {
+            match chunks.message().await {
+                Ok(Some(chunk)) => label.write(console, &lines.push(&chunk.data))?,
+                Ok(None) => break,
+                // Announced before the launch, which then failed.
+                Err(status) if is_no_file(&status) && may_lack_files(attempt) => break,
+                Err(status) => return Err(status.into()),
+            }
+        }
+        label.write(console, &lines.finish())?;
+    }
+    let is_latest = job.attempts.last() == Some(attempt);
+    if is_latest && job.execution_state() == ExecutionState::Failed {
+        for line in reasons(&job) {
+            console.line(&format!("trainyard: {line}"));
+        }
+    }
+    Ok(())
+}
+
+/// Whether files that the attempt announced may not be there: it has not launched its tasks, or could not.
+fn may_lack_files(attempt: &Attempt) -> bool {
+    let outcome = match attempt.outcome() {
+        AttemptOutcome::Unspecified | AttemptOutcome::Failed | AttemptOutcome::Terminated => true,
+        AttemptOutcome::Succeeded | AttemptOutcome::NodeLost | AttemptOutcome::Preempted => false,
+    };
+    outcome && attempt.exit_code.is_none()
+}
+
+fn pick<'a>(job: &'a Job, number: Option<u32>, name: &JobName) -> Result<&'a Attempt, Error> {
+    let found = match number {
+        Some(number) => job.attempts.iter().find(|attempt| attempt.number == number),
+        None => job.attempts.last(),
+    };
+    found.ok_or_else(|| {
+        let state = state(job.execution_state());
+        Error::failure(match number {
+            Some(number) if !job.attempts.is_empty() => {
+                format!("{name} has no attempt {number}; it has {}", job.attempts.len())
+            }
+            _ if has_ended(job) => {
+                format!("{name} never started, so it wrote nothing: {}", reasons(job).join("\n"))
+            }
+            _ => format!(
+                "{name} has not started, so it has written nothing; it is {state}. `--follow` waits for it, and \
+                 `trainyard job explain {}` says why it waits",
+                flags(name)
+            ),
+        })
+    })
+}
+
+/// Files of the stdouterr directory: those that the nodes reported; without any of a task also those that are there.
+async fn known_files(api: &Api, job: &Job, attempt: &Attempt) -> Result<BTreeSet<String>, Error> {
+    let mut files = reported_files(attempt);
+    let is_of_task = |file: &String| Label::of(file).is_some_and(|label| label.is_of_task());
+    if !files.iter().any(is_of_task) {
+        let request = ListJobFilesRequest {
+            name: job.name.clone(),
+            attempt: attempt.number,
+            ..ListJobFilesRequest::default()
+        };
+        let listed = match api.list_job_files(request).await {
+            Err(_) if may_lack_files(attempt) => ListJobFilesResponse::default(),
+            listed => listed?,
+        };
+        files.extend(
+            listed
+                .files
+                .into_iter()
+                .filter(|file| !file.is_directory)
+                .map(|file| file.name),
+        );
+    }
+    Ok(files)
+}
+
+#[cfg(test)]
+mod tests {
+    use trainyard_proto::v1::{AttemptNode, AttemptNodeStatus, BatchAiError, ExecutionInfo};
+
+    use super::*;
+    use crate::args::ExperimentArg;
+    use crate::testing::{CapturedOutput, FakeScheduler};
+
+    fn name() -> JobName {
+        "workspaces/w/experiments/e/jobs/j".parse().unwrap()
+    }
+
+    async fn printed(api: &Api, tail: Option<usize>) -> Result<String, Error> {
+        let args = LogsArgs {
+            name: NameArg {
+                experiment: ExperimentArg::default(),
+                name: String::new(),
+            },
+            file: None,
+            follow: false,
+            tail,
+            since: None,
+            grep: None,
+            attempt: None,
+        };
+        let (output, mut console) = CapturedOutput::console();
+        print_present(api, &name(), &args, &mut console).await?;
+        Ok(output.text())
+    }
+
+    #[tokio::test]
+    async fn a_job_that_could_not_be_launched_says_why() {
+        let (scheduler, api) = FakeScheduler::start().await;
+        let error = BatchAiError {
+            code: "LaunchError".into(),
+            message: "there is no train.py".into(),
+            details: vec![],
+        };
+        let status = AttemptNodeStatus {
+            files: vec!["stdout.txt".into(), "stderr.txt".into()],
+            ..AttemptNodeStatus::default()
+        };
+        let mut attempt = Attempt {
+            number: 1,
+            outcome: AttemptOutcome::Failed.into(),
+            nodes: vec![AttemptNode {
+                status: Some(status),
+                ..AttemptNode::default()
+            }],
+            ..Attempt::default()
+        };
+        let failed = |attempt: &Attempt| Job {
+            name: name().to_string(),
+            execution_state: ExecutionState::Failed.into(),
+            execution_info: Some(ExecutionInfo {
+                errors: vec![error.clone()],
+                ..ExecutionInfo::default()
+            }),
+            attempts: vec![attempt.clone()],
+            ..Job::default()
+        };
+        scheduler.put_job(failed(&attempt));
+        let text = printed(&api, None).await.unwrap();
+        assert_eq!(
+            text,
+            "trainyard: j failed: LaunchError: there is no train.py\n"
+        );
+        // What was there and is gone is another thing.
+        attempt.exit_code = Some(3);
+        scheduler.put_job(failed(&attempt));
+        assert!(printed(&api, None).await.is_err());
+        scheduler.logs.write(1, "stdout.txt", "a\nb\nc\n");
+        scheduler.logs.write(1, "stderr.txt", "d\n");
+        let text = printed(&api, Some(2)).await.unwrap();
+        assert!(text.starts_with("b\nc\nd\ntrainyard: j failed"), "{text}");
+    }
+
+    #[test]
+    fn a_job_that_has_not_started_says_what_to_do() {
+        let text = pick(&Job::default(), None, &name())
+            .unwrap_err()
+            .to_string();
+        assert!(text.contains("job explain -w w -e e -n j"), "{text}");
+    }
+
+    #[test]
+    fn the_latest_attempt_is_the_default() {
+        let attempt = |number| Attempt {
+            number,
+            ..Attempt::default()
+        };
+        let job = Job {
+            attempts: vec![attempt(1), attempt(2)],
+            ..Job::default()
+        };
+        assert_eq!(pick(&job, None, &name()).unwrap().number, 2);
+        assert_eq!(pick(&job, Some(1), &name()).unwrap().number, 1);
+        assert!(
+            pick(&job, Some(3), &name())
+                .unwrap_err()
+                .to_string()
+                .ends_with("it has 2")
+        );
+    }
+}

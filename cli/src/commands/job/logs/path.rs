@@ -1,0 +1,149 @@
+//! Finds the logs of a job for somebody outside of it: the path that its file says, with the storage in place of the mount. Pure.
+
+use trainyard_proto::v1::{Job, MountVolumes, Workspace, storage_binding};
+use trainyard_shared::job::bindings;
+
+/// Where a variable at the beginning of a path leads to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Root {
+    /// The volumes of the job.
+    Job,
+    /// The volumes of its cluster.
+    Cluster,
+}
+
+/// The variable of each root.
+const ROOTS: [(Root, &str); 2] = [
+    (Root::Job, "AZ_BATCHAI_JOB_MOUNT_ROOT"),
+    (Root::Cluster, "AZ_BATCHAI_MOUNT_ROOT"),
+];
+
+/// The directory of the job's logs, as its file says it.
+pub(crate) fn logs(job: &Job) -> String {
+    let prefix = job
+        .spec
+        .as_ref()
+        .map_or("", |spec| spec.std_out_err_path_prefix.as_str());
+    let segment = &job.job_output_directory_path_segment;
+    if prefix.is_empty() || segment.is_empty() {
+        return String::new();
+    }
+    format!("{}/{segment}/stdouterr", prefix.trim_end_matches('/'))
+}
+
+/// Whose volumes the path lies on, and the path below their root.
+pub(crate) fn rooted(path: &str) -> Option<(Root, &str)> {
+    ROOTS.iter().find_map(|(root, name)| {
+        let plain = path.strip_prefix('$').and_then(|p| p.strip_prefix(name));
+        let braced = || {
+            path.strip_prefix("${")?
+                .strip_prefix(name)?
+                .strip_prefix('}')
+        };
+        let below = plain.or_else(braced)?.strip_prefix('/')?;
+        Some((*root, below))
+    })
+}
+
+/// The path on the storage that `below` lies on: a directory of the hosts, or `FILE_SERVER:/DIRECTORY`. `None`: it cannot be told.
+pub(crate) fn on_storage(
+    below: &str,
+    volumes: &MountVolumes,
+    workspace: &Workspace,
+) -> Option<String> {
+    let shares = volumes.azure_file_shares.iter().filter_map(|share| {
+        let (account, name) = bindings::of_file_share(share)?;
+        Some((&share.relative_mount_path, bound(workspace, account, name)?))
+    });
+    let containers = volumes.azure_blob_file_systems.iter().filter_map(|it| {
+        let (account, name) = bindings::of_container(it);
+        Some((&it.relative_mount_path, bound(workspace, account, name)?))
+    });
+    let servers = volumes.file_servers.iter().filter_map(|it| {
+        let server = it.file_server.as_ref()?.id.as_str();
+        Some((
+            &it.relative_mount_path,
+            on_server(server, &it.source_directory),
+        ))
+    });
+    let mut mounts = shares.chain(containers).chain(servers);
+    mounts.find_map(|(mount, storage)| {
+        let rest = below.strip_prefix(mount.trim_matches('/'))?;
+        let is_inside = rest.is_empty() || rest.starts_with('/');
+        is_inside.then(|| format!("{}{rest}", storage.trim_end_matches('/')))
+    })
+}
+
+fn bound(workspace: &Workspace, account: &str, share: &str) -> Option<String> {
+    Some(
+        match bindings::bind(workspace, account, share)?.target.as_ref()? {
+            storage_binding::Target::HostPath(path) => path.clone(),
+            storage_binding::Target::FileServer(it) => on_server(&it.file_server, &it.directory),
+        },
+    )
+}
+
+fn on_server(server: &str, directory: &str) -> String {
+    let server = server.rsplit('/').next().unwrap_or(server);
+    format!("{server}:/{}", directory.trim_matches('/'))
+}
+
+#[cfg(test)]
+mod tests {
+    use trainyard_proto::v1::{
+        AzureFileShareReference, FileServerReference, JobSpec, ResourceId, StorageBinding,
+    };
+
+    use super::*;
+
+    #[test]
+    fn logs_are_where_the_share_is_bound_to() {
+        let job = Job {
+            spec: Some(JobSpec {
+                std_out_err_path_prefix: "${AZ_BATCHAI_JOB_MOUNT_ROOT}/logs/".into(),
+                ..JobSpec::default()
+            }),
+            job_output_directory_path_segment: "jobs/j/u".into(),
+            ..Job::default()
+        };
+        let path = logs(&job);
+        let (root, below) = rooted(&path).unwrap();
+        assert_eq!((root, below), (Root::Job, "logs/jobs/j/u/stdouterr"));
+        let volumes = MountVolumes {
+            azure_file_shares: vec![AzureFileShareReference {
+                azure_file_url: "https://a.file.core.windows.net/share".into(),
+                relative_mount_path: "logs".into(),
+                ..AzureFileShareReference::default()
+            }],
+            file_servers: vec![FileServerReference {
+                file_server: Some(ResourceId { id: "nfs1".into() }),
+                relative_mount_path: "data/of/all".into(),
+                ..FileServerReference::default()
+            }],
+            ..MountVolumes::default()
+        };
+        let workspace = Workspace {
+            storage_bindings: vec![StorageBinding {
+                share: "share".into(),
+                target: Some(storage_binding::Target::HostPath("/srv/logs/".into())),
+            }],
+            ..Workspace::default()
+        };
+        let find = |below: &str| on_storage(below, &volumes, &workspace);
+        assert_eq!(find(below).unwrap(), "/srv/logs/jobs/j/u/stdouterr");
+        assert_eq!(find("data/of/all/x").unwrap(), "nfs1:/x");
+        assert_eq!(find("logs2/x"), None);
+        assert_eq!(on_storage(below, &volumes, &Workspace::default()), None);
+    }
+
+    #[test]
+    fn only_mounts_have_a_root() {
+        assert_eq!(
+            rooted("$AZ_BATCHAI_MOUNT_ROOT/a"),
+            Some((Root::Cluster, "a"))
+        );
+        for path in ["/tmp/x", "$AZ_BATCHAI_JOB_TEMP/x", "$HOME", ""] {
+            assert_eq!(rooted(path), None, "{path}");
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! Finds where a log was at some time, by the notes that its node keeps of how long it was when.
+
+use prost_types::Timestamp;
+use tonic::Status;
+use trainyard_proto::v1::{Attempt, GetJobRequest, Job, StreamLogsRequest};
+
+use crate::api::Api;
+use crate::args::duration;
+use crate::api::errors::is_no_file;
+use crate::output::text::{last_segment, now};
+
+/// A moment in the past.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Since {
+    /// Seconds before now, by the schedulers' clock.
+    Ago(i64),
+    /// Seconds since 1970.
+    At(i64),
+}
+
+/// Reads how long ago, or a moment.
+pub(crate) fn parse(text: &str) -> Result<Since, String> {
+    if text.contains('T') && !text.starts_with('P') {
+        let time: Result<Timestamp, _> = text.parse();
+        return time.map(|time| Since::At(time.seconds)).map_err(|_| {
+            "write how long ago (30m, 2h), or a moment (2026-11-01T12:00:00Z)".to_owned()
+        });
+    }
+    Ok(Since::Ago(duration(text)?.seconds))
+}
+
+/// Offset in the file at which it was at that time; 0 when nobody knows.
+pub(crate) async fn begin(
+    api: &Api,
+    request: &StreamLogsRequest,
+    since: Since,
+) -> Result<u64, Status> {
+    let name = request.name.clone();
+    let job = api.get_job(GetJobRequest { name }).await?;
+    // Only after an answer is the schedulers' time known.
+    let since = match since {
+        Since::Ago(seconds) => now().seconds.saturating_sub(seconds),
+        Since::At(time) => time,
+    };
+    let Some(file) = notes(&job, request) else {
+        return Ok(0);
+    };
+    let mut chunks = api.client().stream_logs(StreamLogsRequest {
+        file,
+        offset: 0,
+        follow: false,
+        ..request.clone()
+    });
+    let mut text = Vec::new();
+    loop {
+        match chunks.message().await {
+            Ok(Some(chunk)) => text.extend_from_slice(&chunk.data),
+            Ok(None) => break,
+            // A job that has just begun, or a node of an older release.
+            Err(status) if is_no_file(&status) => break,
+            Err(status) => return Err(status),
+        }
+    }
+    Ok(offset(
+        &String::from_utf8_lossy(&text),
+        &request.file,
+        since,
+    ))
+}
+
+/// The notes of the node that writes the file.
+fn notes(job: &Job, request: &StreamLogsRequest) -> Option<String> {
+    let is_meant = |attempt: &&Attempt| attempt.number == request.attempt;
+    let attempt = job.attempts.iter().find(is_meant).or(job.attempts.last())?;
+    let [_, _, ..] = attempt.nodes[..] else {
+        return Some("times.txt".to_owned());
+    };
+    let node = attempt.nodes.iter().find(|node| {
+        let files = node.status.as_ref().map(|status| &status.files);
+        files.is_some_and(|files| files.contains(&request.file))
+    })?;
+    Some(format!("times-{}.txt", last_segment(&node.node)))
+}
+
+/// The last length that was noted before that time.
+fn offset(notes: &str, file: &str, since: i64) -> u64 {
+    let mut found = 0;
+    for line in notes.lines() {
+        if let [time, bytes, name] = line.split(' ').collect::<Vec<_>>()[..]
+            && name == file
+            && time.parse().is_ok_and(|time: i64| time <= since)
+        {
+            found = bytes.parse().unwrap_or(found);
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_is_a_place_in_the_file() {
+        let notes = "10 3 stdout.txt\n20 1 stderr.txt\n30 9 stdout.txt\n";
+        for (since, place) in [(5, 0), (10, 3), (29, 3), (99, 9)] {
+            assert_eq!(offset(notes, "stdout.txt", since), place, "{since}");
+        }
+        assert_eq!(offset("damaged", "stdout.txt", 9), 0);
+    }
+
+    #[test]
+    fn times_are_spans_or_moments() {
+        assert_eq!(parse("1h"), Ok(Since::Ago(3600)));
+        assert_eq!(parse("2026-11-01T12:00:00Z"), Ok(Since::At(1_793_534_400)));
+        assert!(parse("PT10M").is_ok());
+        assert!(parse("yesterday").is_err());
+        assert!(parse("2026-13-01T00:00:00Z").unwrap_err().contains("30m"));
+    }
+}

@@ -1,0 +1,33 @@
+//! Says where in its files somebody begins to read a log.
+
+use tonic::Status;
+use trainyard_proto::v1::StreamLogsRequest;
+
+use super::{since, tail};
+use crate::api::Api;
+
+/// See the head of this file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Start {
+    /// At the first byte.
+    Whole,
+    /// So many lines before the end, as it is now.
+    Lines(usize),
+    /// At what was written after this time.
+    Time(since::Since),
+}
+
+impl Start {
+    /// The first byte of a file that is to be read.
+    pub(crate) async fn offset(
+        self,
+        api: &Api,
+        request: &StreamLogsRequest,
+    ) -> Result<u64, Status> {
+        match self {
+            Self::Whole => Ok(0),
+            Self::Lines(lines) => tail::begin(api, request, lines).await,
+            Self::Time(time) => since::begin(api, request, time).await,
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! Finds where the last lines of a file begin. Must never read a long file from its start, nor hold more than the places of those lines.
+
+use std::collections::VecDeque;
+
+use tonic::Status;
+use trainyard_proto::v1::{ListJobFilesRequest, StreamLogsRequest};
+
+use crate::api::Api;
+
+/// What is read from the end of the file first; four times as much when that has too few lines.
+const FIRST_BYTES: u64 = 64 * 1024;
+
+/// Offset in the file, as it is now, from which on there are `lines` more lines. 0 when it has no more than that, or is not there.
+pub(crate) async fn begin(
+    api: &Api,
+    request: &StreamLogsRequest,
+    lines: usize,
+) -> Result<u64, Status> {
+    let listed = api
+        .list_job_files(ListJobFilesRequest {
+            name: request.name.clone(),
+            output_directory_id: request.output_directory_id.clone(),
+            directory: request.directory.clone(),
+            attempt: request.attempt,
+        })
+        .await?;
+    let mut files = listed.files.into_iter();
+    let Some(file) = files.find(|file| file.name == request.file) else {
+        return Ok(0);
+    };
+    let mut bytes = FIRST_BYTES;
+    loop {
+        let from = file.size_bytes.saturating_sub(bytes);
+        let mut found = Starts::new(from, lines);
+        let mut chunks = api.client().stream_logs(StreamLogsRequest {
+            offset: from,
+            follow: false,
+            ..request.clone()
+        });
+        while let Some(chunk) = chunks.message().await? {
+            found.push(&chunk.data);
+        }
+        match found.begin() {
+            Some(offset) => return Ok(offset),
+            None => bytes = bytes.saturating_mul(4),
+        }
+    }
+}
+
+/// Beginnings of the last lines of what was read so far.
+struct Starts {
+    from: u64,
+    at: u64,
+    lines: usize,
+    starts: VecDeque<u64>,
+    /// The next byte begins a line.
+    is_fresh: bool,
+}
+
+impl Starts {
+    /// Of a piece that begins at this offset. Where in a line it begins is not known, unless it is the first.
+    fn new(from: u64, lines: usize) -> Self {
+        Self {
+            from,
+            at: from,
+            lines,
+            starts: VecDeque::new(),
+            is_fresh: from == 0,
+        }
+    }
+
+    fn push(&mut self, data: &[u8]) {
+        for byte in data {
+            if std::mem::replace(&mut self.is_fresh, *byte == b'\n') {
+                self.starts.push_back(self.at);
+                if self.starts.len() > self.lines {
+                    self.starts.pop_front();
+                }
+            }
+            self.at += 1;
+        }
+    }
+
+    /// `None`: the lines begin before the piece.
+    fn begin(&self) -> Option<u64> {
+        if self.lines == 0 {
+            return Some(self.at);
+        }
+        let is_complete = self.from == 0 || self.starts.len() == self.lines;
+        is_complete.then(|| self.starts.front().copied().unwrap_or(self.at))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::FakeScheduler;
+
+    #[test]
+    fn lines_are_counted_from_the_end() {
+        let begin = |from: u64, text: &str, lines: usize| {
+            let mut starts = Starts::new(from, lines);
+            for piece in text.as_bytes().chunks(2) {
+                starts.push(piece);
+            }
+            starts.begin()
+        };
+        assert_eq!(begin(0, "a\nbc\nd\n", 2), Some(2));
+        assert_eq!(begin(0, "a\nbc\nd", 1), Some(5));
+        assert_eq!(begin(0, "a\nbc\nd", 9), Some(0));
+        assert_eq!(begin(0, "", 3), Some(0));
+        assert_eq!(begin(0, "a\n", 0), Some(2));
+        assert_eq!(begin(100, "a\nbc\nd\n", 2), Some(102));
+        assert_eq!(begin(100, "a\nbc\nd\n", 3), None);
+    }
+
+    #[tokio::test]
+    async fn a_long_file_is_read_from_its_end() {
+        let (scheduler, api) = FakeScheduler::start().await;
+        let line = format!("{}\n", "x".repeat(999));
+        scheduler.logs.write(1, "stdout.txt", &line.repeat(300));
+        let request = StreamLogsRequest {
+            file: "stdout.txt".to_owned(),
+            attempt: 1,
+            ..StreamLogsRequest::default()
+        };
+        for (lines, offset) in [(1, 299_000), (100, 200_000), (300, 0), (900, 0)] {
+            assert_eq!(begin(&api, &request, lines).await.unwrap(), offset);
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! Says how a job ended, why it failed and which log says more. Pure, so that `job explain`, `job logs` and `job wait` name the same
+//! cause.
+
+use prost_types::Timestamp;
+use trainyard_proto::v1::{BatchAiError, ExecutionState, Job};
+use trainyard_shared::names::JobName;
+
+use crate::args::job_name::flags;
+use crate::output::text::{last_segment, length, seconds_between, short};
+
+/// Codes of causes that lie outside of the job: none of its logs says more.
+const OUTSIDE: &[&str] = &["NodeLost", "JobTerminated"];
+
+/// How a job that has ended did, in one sentence and a line per further error.
+pub(super) fn result(job: &Job) -> Vec<String> {
+    let info = job.execution_info.clone().unwrap_or_default();
+    let took = took(info.start_time.as_ref(), info.end_time.as_ref());
+    let name = last_segment(&job.name);
+    if job.execution_state() == ExecutionState::Succeeded {
+        let mut lines = vec![format!("{name} succeeded{took}")];
+        lines.extend(disk_warnings(job));
+        return lines;
+    }
+    let how = match info.exit_code {
+        Some(code) => format!("failed with exit code {code}{took}"),
+        None => format!(
+            "{}{took}",
+            short(job.execution_state().as_str_name(), "EXECUTION_STATE_")
+        ),
+    };
+    let mut errors = info.errors.iter().map(error_text);
+    let first = errors
+        .next()
+        .map(|error| format!(": {error}"))
+        .unwrap_or_default();
+    let mut lines = vec![format!("{name} {how}{first}")];
+    lines.extend(errors.map(|error| format!("  {error}")));
+    lines.extend(disk_warnings(job));
+    lines
+}
+
+/// What the nodes of the last attempt say of their full disks, which is no part of the job's result.
+fn disk_warnings(job: &Job) -> impl Iterator<Item = String> {
+    let nodes = job.attempts.last().into_iter().flat_map(|it| &it.nodes);
+    let errors = nodes
+        .filter_map(|node| node.status.as_ref())
+        .flat_map(|it| &it.errors);
+    let warnings = errors.filter(|error| error.code == "DiskFull");
+    warnings.map(|warning| format!("  {}: {}", warning.code, warning.message))
+}
+
+fn took(start: Option<&Timestamp>, end: Option<&Timestamp>) -> String {
+    match (start, end) {
+        (Some(start), Some(end)) => format!(" after {}", length(seconds_between(start, end))),
+        _ => String::new(),
+    }
+}
+
+/// An error as a sentence: code, message, and those details that the message does not hold already.
+pub(super) fn error_text(error: &BatchAiError) -> String {
+    let details: Vec<String> = error
+        .details
+        .iter()
+        .filter(|pair| !pair.value.is_empty() && !error.message.contains(&pair.value))
+        .map(|pair| format!("{}={}", pair.name, pair.value))
+        .collect();
+    let details = if details.is_empty() {
+        String::new()
+    } else {
+        format!(" ({})", details.join(", "))
+    };
+    format!("{}: {}{details}", error.code, error.message)
+}
+
+/// How a job that has ended did: the first cause first, and below it the way to its log.
+pub(super) fn reasons(job: &Job) -> Vec<String> {
+    let mut lines = result(job);
+    if job.execution_state() == ExecutionState::Failed
+        && let Some(file) = log_of_cause(job)
+        && let Ok(name) = job.name.parse::<JobName>()
+    {
+        let hint = format!("  see: trainyard job logs {} --file {file}", flags(&name));
+        lines.insert(1.min(lines.len()), hint);
+    }
+    lines
+}
+
+/// The file that a node named with the first cause, or the log of that node's steps.
+fn log_of_cause(job: &Job) -> Option<String> {
+    let cause = job.execution_info.as_ref()?.errors.first()?;
+    if let Some(file) = detail(cause, "file") {
+        return Some(file.to_owned());
+    }
+    if OUTSIDE.contains(&cause.code.as_str()) {
+        return None;
+    }
+    let node = detail(cause, "node")?;
+    let mut nodes = job.attempts.last()?.nodes.iter();
+    let files = &nodes
+        .find(|known| known.node == node)?
+        .status
+        .as_ref()?
+        .files;
+    files
+        .iter()
+        .find(|file| file.starts_with("execution") && file.ends_with(".log"))
+        .cloned()
+}
+
+fn detail<'a>(error: &'a BatchAiError, name: &str) -> Option<&'a str> {
+    let found = error.details.iter().find(|pair| pair.name == name)?;
+    (!found.value.is_empty()).then_some(found.value.as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use trainyard_proto::v1::{
+        Attempt, AttemptNode, AttemptNodeStatus, ExecutionInfo, NameValuePair,
+    };
+
+    use super::*;
+
+    fn failed(code: &str, details: &[(&str, &str)]) -> Job {
+        let details = details.iter().map(|(name, value)| NameValuePair {
+            name: (*name).to_owned(),
+            value: (*value).to_owned(),
+        });
+        let errors = vec![
+            BatchAiError {
+                code: code.to_owned(),
+                message: "the cause".to_owned(),
+                details: details.collect(),
+            },
+            BatchAiError {
+                code: "JobFailed".to_owned(),
+                message: "what followed".to_owned(),
+                details: vec![],
+            },
+        ];
+        let node = |name: &str| AttemptNode {
+            node: format!("nodes/{name}"),
+            status: Some(AttemptNodeStatus {
+                files: vec![format!("execution-{name}.log"), "stdout.txt".to_owned()],
+                ..AttemptNodeStatus::default()
+            }),
+            ..AttemptNode::default()
+        };
+        Job {
+            name: "workspaces/w/experiments/e/jobs/j".to_owned(),
+            execution_state: ExecutionState::Failed.into(),
+            execution_info: Some(ExecutionInfo {
+                errors,
+                ..ExecutionInfo::default()
+            }),
+            attempts: vec![Attempt {
+                nodes: vec![node("a"), node("b")],
+                ..Attempt::default()
+            }],
+            ..Job::default()
+        }
+    }
+
+    #[test]
+    fn the_first_cause_comes_with_its_log() {
+        let see = |file: &str| format!("  see: trainyard job logs -w w -e e -n j --file {file}");
+        for (code, details, log) in [
+            (
+                "JobFailed",
+                &[("node", "nodes/b"), ("file", "stderr-1.txt")][..],
+                Some("stderr-1.txt"),
+            ),
+            (
+                "LaunchError",
+                &[("node", "nodes/b")],
+                Some("execution-b.log"),
+            ),
+            ("NodeLost", &[("node", "nodes/b")], None),
+            ("ClusterDeleted", &[], None),
+        ] {
+            let lines = reasons(&failed(code, details));
+            assert!(
+                lines[0].ends_with("the cause") || lines[0].contains("the cause ("),
+                "{lines:?}"
+            );
+            assert_eq!(
+                lines.iter().find(|line| line.contains("see:")),
+                log.map(see).as_ref()
+            );
+            assert_eq!(lines.len(), 2 + usize::from(log.is_some()), "{lines:?}");
+        }
+    }
+
+    #[test]
+    fn results() {
+        let job = |state: ExecutionState| Job {
+            name: "workspaces/w/experiments/e/jobs/j".to_owned(),
+            execution_state: state.into(),
+            ..Job::default()
+        };
+        let mut failed = job(ExecutionState::Failed);
+        failed.execution_info = Some(ExecutionInfo {
+            exit_code: Some(3),
+            start_time: Some(Timestamp {
+                seconds: 10,
+                nanos: 0,
+            }),
+            end_time: Some(Timestamp {
+                seconds: 22,
+                nanos: 0,
+            }),
+            errors: vec![BatchAiError {
+                code: "JobFailed".into(),
+                message: "rank 1 ended with 3".into(),
+                details: vec![],
+            }],
+        });
+        assert_eq!(
+            result(&failed),
+            ["j failed with exit code 3 after 12s: JobFailed: rank 1 ended with 3"]
+        );
+        assert_eq!(result(&job(ExecutionState::Succeeded)), ["j succeeded"]);
+    }
+}

@@ -1,0 +1,143 @@
+//! Selects the jobs that a command is about: by name, or by a filter.
+
+use std::collections::BTreeSet;
+
+use clap::Args;
+use tonic::Status;
+use trainyard_proto::v1::{GetJobRequest, Job};
+use trainyard_shared::names::JobName;
+
+use super::state::has_ended;
+use crate::api::{Api, Query};
+use crate::context::Context;
+use crate::error::Error;
+use crate::args::ExperimentArg;
+use crate::args::job_name::{array_members, find};
+use crate::args::scope::experiment;
+use crate::api::errors::is_not_found;
+
+/// Jobs by name, or those of an experiment that match a filter.
+#[derive(Debug, Clone, Args)]
+#[group(skip)]
+pub(super) struct SelectionArgs {
+    #[command(flatten)]
+    pub(super) experiment: ExperimentArg,
+    /// Jobs or arrays: one or more names
+    #[arg(
+        short,
+        long = "name",
+        short_alias = 'j',
+        alias = "job",
+        value_name = "JOB",
+        num_args = 1..,
+        required_unless_present = "filter"
+    )]
+    pub(super) names: Vec<String>,
+    /// Instead of names: all jobs of the experiment that match and that the command applies to, as `state = queued`
+    /// or `user = alice`; see `job list --help`
+    #[arg(long, value_name = "FILTER", conflicts_with = "names")]
+    pub(super) filter: Option<String>,
+}
+
+impl SelectionArgs {
+    /// The jobs that are named, each once, in the order given.
+    pub(super) async fn named(&self, context: &Context) -> Result<Vec<JobName>, Error> {
+        let mut names = Vec::new();
+        for name in &self.names {
+            let name = find(context, &self.experiment, name).await?;
+            if !names.contains(&name) {
+                names.push(name);
+            }
+        }
+        Ok(names)
+    }
+
+    /// The same selection for `ChangeJobs`.
+    pub(super) async fn target(&self, context: &Context) -> Result<Target, Error> {
+        Ok(match &self.filter {
+            Some(filter) => Target::Matching(self.parent()?, filter.clone()),
+            None => Target::Named(self.named(context).await?),
+        })
+    }
+
+    /// The experiment that the filter is about.
+    pub(super) fn parent(&self) -> Result<String, Error> {
+        Ok(experiment(&self.experiment)?.to_string())
+    }
+}
+
+/// The jobs of a change.
+#[derive(Debug, Clone)]
+pub(super) enum Target {
+    /// Jobs and arrays.
+    Named(Vec<JobName>),
+    /// An experiment and a filter.
+    Matching(String, String),
+}
+
+/// The jobs of the array that `name` stands for. Empty if a job has that name, or nothing has.
+pub(super) async fn as_array(api: &Api, name: &JobName) -> Result<Vec<Job>, Status> {
+    match api
+        .get_job(GetJobRequest {
+            name: name.to_string(),
+        })
+        .await
+    {
+        Err(status) if is_not_found(&status) => array_members(api, name).await,
+        // Other errors are reported by the next call about this job.
+        _ => Ok(Vec::new()),
+    }
+}
+
+/// Resource names of jobs, each once, with every array replaced by its jobs.
+pub(super) async fn expand(api: &Api, names: &[JobName]) -> Result<Vec<String>, Status> {
+    let mut jobs = Vec::new();
+    for name in names {
+        match as_array(api, name).await? {
+            members if members.is_empty() => jobs.push(name.to_string()),
+            members => jobs.extend(members.into_iter().map(|job| job.name)),
+        }
+    }
+    let mut seen = BTreeSet::new();
+    jobs.retain(|name| seen.insert(name.clone()));
+    Ok(jobs)
+}
+
+/// Resource names of the jobs that match a filter and have not ended, in order of name.
+pub(crate) async fn unfinished(
+    api: &Api,
+    parent: &str,
+    filter: &str,
+) -> Result<Vec<String>, Error> {
+    let query = Query {
+        parent: parent.to_owned(),
+        filter: filter.to_owned(),
+        order_by: String::new(),
+    };
+    let listing = api.jobs_of_known(&query).await?;
+    let unfinished = listing.jobs.into_iter().filter(|job| !has_ended(job));
+    Ok(unfinished.map(|job| job.name).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use trainyard_proto::v1::ExecutionState;
+
+    use super::*;
+    use crate::testing::{EXPERIMENT, FakeScheduler, name_of};
+
+    #[tokio::test]
+    async fn a_filter_leaves_out_what_has_ended() {
+        let (scheduler, api) = FakeScheduler::start().await;
+        scheduler.put("a", ExecutionState::Succeeded);
+        scheduler.put("b", ExecutionState::Running);
+        scheduler.put("c", ExecutionState::Queued);
+        scheduler.put("d", ExecutionState::Running);
+        let all = unfinished(&api, EXPERIMENT, "").await.unwrap();
+        assert_eq!(all, ["b", "c", "d"].map(name_of));
+        let queued = unfinished(&api, EXPERIMENT, "state = queued")
+            .await
+            .unwrap();
+        assert_eq!(queued, ["c"].map(name_of));
+    }
+}

@@ -1,0 +1,538 @@
+//! `trainyard job show`: shows one job with its attempts and the place of its logs, or the variables that its tasks got.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use clap::Args;
+use prost_types::Timestamp;
+use trainyard_proto::v1::{
+    Attempt, AttemptNode, AttemptNodePhase, AttemptOutcome, AttemptPhase, BatchAiError,
+    DependencyCondition, ExecutionState, ExplainJobRequest, FailureCause, GetClusterRequest,
+    GetJobRequest, GetWorkspaceRequest, Job, JobExplanation, StreamLogsRequest,
+};
+use trainyard_shared::job::accessors::clusters;
+use trainyard_shared::job::hardware::Requirements;
+
+use super::file;
+use super::logs::path::{self, Root};
+use super::outcome::error_text;
+use super::state::{has_ended, state};
+use crate::api::Api;
+use crate::output::console::Console;
+use crate::context::Context;
+use crate::error::Error;
+use crate::args::Format;
+use crate::args::job_name::{NameArg, array_members};
+use crate::api::errors::is_not_found;
+use crate::output::table::Details;
+use crate::output::text::{age, bytes, ids, last_segment, length, now, seconds_between, short, some_of, time};
+
+/// See [`super::Command::Show`].
+#[derive(Debug, Args)]
+pub(crate) struct ShowArgs {
+    #[command(flatten)]
+    name: NameArg,
+    /// Print the variables that the job's tasks got on its first node instead
+    #[arg(long)]
+    env: bool,
+    /// With --env: print those of this node of the job
+    #[arg(long, value_name = "NODE", requires = "env")]
+    node: Option<String>,
+}
+
+/// Shows one job; for people with the reason why it waits, or where it runs.
+pub(super) async fn run(context: &Context, args: &ShowArgs) -> Result<u8, Error> {
+    let found = args.name.find(context).await?;
+    let (name, api) = (found.to_string(), context.api()?);
+    let job = match api.get_job(GetJobRequest { name: name.clone() }).await {
+        Err(status) if is_not_found(&status) && !args.env => {
+            let members = array_members(&api, &found).await?;
+            if members.is_empty() {
+                return Err(status.into());
+            }
+            context
+                .output()
+                .list(&members, |jobs| array_details(&name, jobs))?;
+            return Ok(0);
+        }
+        answer => answer?,
+    };
+    if args.env {
+        let request = StreamLogsRequest {
+            file: environment_file(&job, args.node.as_deref()),
+            name,
+            ..StreamLogsRequest::default()
+        };
+        file::stream(&api, request, &mut Console::standard()).await?;
+        return Ok(0);
+    }
+    let is_explained = matches!(
+        job.execution_state(),
+        ExecutionState::Queued | ExecutionState::Running
+    );
+    let explained = if context.output().format() == Format::Table && is_explained {
+        // The job is what was asked for; a reason that cannot be had now is no failure.
+        let explained = api.explain_job(ExplainJobRequest { name }).await;
+        explained.unwrap_or_default()
+    } else {
+        JobExplanation::default()
+    };
+    let logs = match context.output().format() {
+        Format::Table => logs(&api, &job).await,
+        Format::Json | Format::Yaml | Format::Name => String::new(),
+    };
+    context
+        .output()
+        .one(&job, |job| details(job, &explained, &logs, &now()))?;
+    Ok(0)
+}
+
+/// The file in which an agent leaves what it gave the tasks.
+fn environment_file(job: &Job, node: Option<&str>) -> String {
+    let nodes = job
+        .attempts
+        .last()
+        .map_or(&[][..], |attempt| &attempt.nodes);
+    match (node, nodes) {
+        (None, [] | [_]) => "environment.txt".to_owned(),
+        (None, [first, ..]) => format!("environment-{}.txt", last_segment(&first.node)),
+        (Some(_), [_]) => "environment.txt".to_owned(),
+        (Some(node), _) => format!("environment-{}.txt", last_segment(node)),
+    }
+}
+
+/// The cluster in which the job runs or ran, or all that it waits in, as people write them.
+pub(super) fn cluster(job: &Job) -> String {
+    let is_placed = job.execution_state() != ExecutionState::Queued && !job.attempts.is_empty();
+    let named = job.spec.iter().flat_map(|spec| match is_placed {
+        true => spec.cluster.as_slice(),
+        false => clusters(spec),
+    });
+    let names: Vec<String> = named.map(|it| cluster_text(job, &it.id)).collect();
+    names.join(",")
+}
+
+fn cluster_text(job: &Job, id: &str) -> String {
+    let workspace = job.name.split('/').nth(1);
+    // A cluster of another workspace keeps its workspace.
+    if id.split('/').nth(1) == workspace {
+        last_segment(id).to_owned()
+    } else {
+        ids(id)
+    }
+}
+
+pub(super) fn nodes(job: &Job) -> u32 {
+    job.spec.as_ref().map_or(0, |spec| spec.node_count)
+}
+
+/// The exit code, once there is one.
+pub(super) fn exit_code(job: &Job) -> String {
+    let code = job.execution_info.as_ref().and_then(|info| info.exit_code);
+    code.map_or_else(String::new, |code| code.to_string())
+}
+
+/// Where the job's logs are: on the storage behind the mount, if that can be told.
+async fn logs(api: &Api, job: &Job) -> String {
+    let path = path::logs(job);
+    let found = match path::rooted(&path) {
+        Some((root, below)) => on_storage(api, job, root, below).await,
+        None => None,
+    };
+    found.unwrap_or(path)
+}
+
+/// `None` also when the schedulers cannot tell: the job is what was asked for.
+async fn on_storage(api: &Api, job: &Job, root: Root, below: &str) -> Option<String> {
+    let spec = job.spec.as_ref()?;
+    let (owner, volumes) = match root {
+        Root::Job => (job.name.as_str(), spec.mount_volumes.clone()?),
+        Root::Cluster => {
+            let name = spec.cluster.as_ref()?.id.clone();
+            let request = GetClusterRequest { name };
+            let setup = api.get_cluster(request).await.ok()?.node_setup;
+            (spec.cluster.as_ref()?.id.as_str(), setup?.mount_volumes?)
+        }
+    };
+    let name = owner.split('/').take(2).collect::<Vec<_>>().join("/");
+    let request = GetWorkspaceRequest { name };
+    let workspace = api.get_workspace(request).await.ok()?;
+    path::on_storage(below, &volumes, &workspace)
+}
+
+/// How many jobs of an array are in each state.
+fn array_details(name: &str, jobs: &[Job]) -> String {
+    let mut states: BTreeMap<String, usize> = BTreeMap::new();
+    for job in jobs {
+        let is_held = job.held && job.execution_state() == ExecutionState::Queued;
+        let word = if is_held {
+            "held".to_owned()
+        } else {
+            state(job.execution_state()).to_string()
+        };
+        *states.entry(word).or_default() += 1;
+    }
+    let states: Vec<String> = states
+        .iter()
+        .map(|(state, jobs)| format!("{jobs} {state}"))
+        .collect();
+    let uid = jobs
+        .iter()
+        .find_map(|job| job.array.as_ref())
+        .map_or("", |array| &array.uid);
+    format!(
+        "{name} is an array: {}\nits jobs: trainyard job list --filter 'array = \"{uid}\"'\n",
+        states.join(", ")
+    )
+}
+
+fn waits_for(job: &Job) -> String {
+    if job.waiting_for.is_empty() {
+        String::new()
+    } else {
+        some_of(&job.waiting_for, "job")
+    }
+}
+
+/// `prep, clean (any end)`.
+fn depends_on(job: &Job) -> String {
+    let dependencies = job.spec.iter().flat_map(|spec| &spec.depends_on);
+    let texts: Vec<String> = dependencies
+        .map(|dependency| {
+            let id = dependency.job.as_ref().map_or("", |job| job.id.as_str());
+            let id = if id.contains('/') {
+                ids(id)
+            } else {
+                id.to_owned()
+            };
+            match dependency.condition() {
+                DependencyCondition::End => format!("{id} (any end)"),
+                DependencyCondition::Failure => format!("{id} (failure)"),
+                DependencyCondition::Success | DependencyCondition::Unspecified => id,
+            }
+        })
+        .collect();
+    texts.join(", ")
+}
+
+fn array(job: &Job) -> String {
+    job.array.as_ref().map_or_else(String::new, |array| {
+        format!("index {} of {} in {}", array.index, array.size, array.uid)
+    })
+}
+
+/// Failures that were retried, of those that may be.
+fn time_limit(job: &Job) -> String {
+    let constraints = job.spec.as_ref().and_then(|spec| spec.constraints.as_ref());
+    let limit = constraints.and_then(|it| it.max_wall_clock_time.as_ref());
+    limit
+        .map(trainyard_shared::text::duration::format)
+        .unwrap_or_default()
+}
+
+fn retries(job: &Job) -> String {
+    let allowed = job
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.constraints.as_ref())
+        .map_or(0, |constraints| constraints.max_retry_count);
+    if allowed == 0 && job.retry_count == 0 {
+        String::new()
+    } else {
+        format!("{} of {allowed}", job.retry_count)
+    }
+}
+
+/// Nodes that could not run it.
+fn avoids(job: &Job) -> String {
+    let nodes = job.avoided_nodes.iter();
+    let names: BTreeSet<&str> = nodes.map(|avoided| last_segment(&avoided.node)).collect();
+    names.into_iter().collect::<Vec<_>>().join(", ")
+}
+
+fn details(job: &Job, explained: &JobExplanation, logs: &str, now: &Timestamp) -> String {
+    let waits = match explained.execution_state() {
+        ExecutionState::Queued => explained.summary.as_str(),
+        _ => "",
+    };
+    let info = job.execution_info.clone().unwrap_or_default();
+    let since = age(job.execution_state_transition_time.as_ref(), now);
+    let mut state = state(job.execution_state());
+    if !since.is_empty() {
+        state = match has_ended(job) {
+            true => format!("{state} {since} ago"),
+            false => format!("{state} for {since}"),
+        };
+    }
+    let mut details = Details::default();
+    details
+        .add("Name", &job.name)
+        .add("State", state)
+        .add("Waits", waits)
+        .add("Runs on", &explained.location)
+        .add(
+            "Waits for",
+            if waits.is_empty() {
+                waits_for(job)
+            } else {
+                String::new()
+            },
+        )
+        .add("Cluster", cluster(job))
+        .add("Tool", &job.tool_type)
+        .add("Nodes", nodes(job).to_string())
+        .add(
+            "Requires",
+            job.spec
+                .as_ref()
+                .map(Requirements::of)
+                .unwrap_or_default()
+                .to_string(),
+        )
+        .add("Time limit", time_limit(job))
+        .add("User", &job.user)
+        .add("Array", array(job))
+        .add("Depends on", depends_on(job))
+        .add("Created", time(job.creation_time.as_ref()))
+        .add("Started", time(info.start_time.as_ref()))
+        .add("Ended", time(info.end_time.as_ref()))
+        .add("Ended by", &job.ended_by)
+        .add("Exit code", exit_code(job))
+        .add("Retries", retries(job))
+        .add("Avoids", avoids(job))
+        .add_all("Error", info.errors.iter().map(error_text));
+    for attempt in &job.attempts {
+        details.add_all(
+            &format!("Attempt {}", attempt.number),
+            attempt_lines(attempt, &info.errors, now),
+        );
+    }
+    details.add("Logs", logs);
+    details.render()
+}
+
+/// Whose fault it was, where it was not the job's own.
+fn fault(attempt: &Attempt) -> &'static str {
+    match attempt.cause() {
+        FailureCause::Node if attempt.outcome() == AttemptOutcome::Failed => " by its node's fault",
+        FailureCause::Gpu => " by a GPU's fault",
+        FailureCause::Storage => " for its storage",
+        FailureCause::Platform => " by Trainyard's own fault",
+        FailureCause::Node
+        | FailureCause::Unspecified
+        | FailureCause::User
+        | FailureCause::Preemption
+        | FailureCause::TimeLimit => "",
+    }
+}
+
+/// One run; errors that are `known` as the job's own are not said again.
+fn attempt_lines(attempt: &Attempt, known: &[BatchAiError], now: &Timestamp) -> Vec<String> {
+    let end = attempt.end_time.as_ref().unwrap_or(now);
+    let took = attempt
+        .start_time
+        .as_ref()
+        .map_or_else(String::new, |start| length(seconds_between(start, end)));
+    let how = match attempt.outcome() {
+        AttemptOutcome::Unspecified => match attempt.phase() {
+            AttemptPhase::Unspecified => "starting".to_owned(),
+            AttemptPhase::Prepare => "preparing".to_owned(),
+            AttemptPhase::Run => "running".to_owned(),
+            AttemptPhase::Stop => "stopping".to_owned(),
+            AttemptPhase::Ended => "ended".to_owned(),
+        },
+        outcome => short(outcome.as_str_name(), "ATTEMPT_OUTCOME_"),
+    };
+    let code = attempt
+        .exit_code
+        .filter(|code| *code != 0)
+        .map_or_else(String::new, |code| format!(" with exit code {code}"));
+    let since = match &attempt.start_time {
+        Some(start) => format!(", begun {}", time(Some(start))),
+        None => String::new(),
+    };
+    let mut lines = vec![format!("{how}{code}{} after {took}{since}", fault(attempt))];
+    let causes: Vec<&BatchAiError> = attempt
+        .errors
+        .iter()
+        .filter(|error| !known.contains(error))
+        .collect();
+    lines.extend(causes.iter().map(|error| error_text(error)));
+    // A node that says the same as the attempt says nothing new.
+    let known: Vec<&BatchAiError> = known.iter().chain(&attempt.errors).collect();
+    // An elastic job may have places that no node has taken.
+    let taken = attempt.nodes.iter().filter(|node| !node.node.is_empty());
+    let free = attempt.nodes.len() - taken.clone().count();
+    lines.extend(taken.map(|node| node_line(node, &known)));
+    if free > 0 {
+        lines.push(format!("{free} more as they become free"));
+    }
+    lines
+}
+
+fn node_line(node: &AttemptNode, known: &[&BatchAiError]) -> String {
+    let status = node.status.clone().unwrap_or_default();
+    let phase = match status.phase() {
+        AttemptNodePhase::Unspecified => "not reported yet".to_owned(),
+        phase => short(phase.as_str_name(), "ATTEMPT_NODE_PHASE_"),
+    };
+    let gpus: Vec<String> = node.gpus.iter().map(ToString::to_string).collect();
+    let gpus = if gpus.is_empty() {
+        String::new()
+    } else {
+        format!(", GPUs {}", gpus.join(","))
+    };
+    let code = status
+        .exit_code
+        .map_or_else(String::new, |code| format!(", exit code {code}"));
+    let errors: String = status
+        .errors
+        .iter()
+        .filter(|error| !known.contains(error))
+        .map(|error| format!(", {}", error_text(error)))
+        .collect();
+    let memory = match status.peak_memory_bytes {
+        0 => String::new(),
+        peak => format!(", at most {}", bytes(peak)),
+    };
+    format!(
+        "{}: {phase}{gpus}{code}{memory}{errors}",
+        last_segment(&node.node)
+    )
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use trainyard_proto::v1::{ExecutionInfo, JobArrayMember, JobDependency, JobSpec, ResourceId};
+
+    use super::*;
+
+    /// A job of two nodes that has failed.
+    pub(in crate::commands::job) fn failed_job() -> Job {
+        Job {
+            name: "workspaces/w/experiments/e/jobs/train".into(),
+            tool_type: "pytorch".into(),
+            user: "ada".into(),
+            execution_state: ExecutionState::Failed.into(),
+            creation_time: Some(Timestamp {
+                seconds: 1000,
+                nanos: 0,
+            }),
+            spec: Some(JobSpec {
+                node_count: 2,
+                cluster: Some(ResourceId {
+                    id: "workspaces/w/clusters/c".into(),
+                }),
+                ..JobSpec::default()
+            }),
+            execution_info: Some(ExecutionInfo {
+                exit_code: Some(3),
+                errors: vec![BatchAiError {
+                    code: "JobFailed".into(),
+                    message: "rank 1 on node-2 ended with exit code 3".into(),
+                    details: vec![],
+                }],
+                ..ExecutionInfo::default()
+            }),
+            attempts: vec![Attempt {
+                number: 1,
+                outcome: AttemptOutcome::Failed.into(),
+                start_time: Some(Timestamp {
+                    seconds: 1000,
+                    nanos: 0,
+                }),
+                end_time: Some(Timestamp {
+                    seconds: 1010,
+                    nanos: 0,
+                }),
+                nodes: vec![AttemptNode {
+                    node: "nodes/node-2".into(),
+                    gpus: vec![0, 1],
+                    ..AttemptNode::default()
+                }],
+                ..Attempt::default()
+            }],
+            ..Job::default()
+        }
+    }
+
+    #[test]
+    fn a_failed_job_says_why_and_where() {
+        let text = details(
+            &failed_job(),
+            &JobExplanation::default(),
+            "/srv/logs",
+            &Timestamp {
+                seconds: 1192,
+                nanos: 0,
+            },
+        );
+        assert!(
+            text.contains("JobFailed: rank 1 on node-2 ended with exit code 3"),
+            "{text}"
+        );
+        assert!(text.contains("failed after 10s"), "{text}");
+        assert!(
+            text.contains("node-2: not reported yet, GPUs 0,1"),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn the_history_tells_what_was_retried_and_why() {
+        let mut job = failed_job();
+        let spec = job.spec.get_or_insert_default();
+        spec.constraints.get_or_insert_default().max_retry_count = 3;
+        spec.depends_on = vec![JobDependency {
+            job: Some(ResourceId { id: "prep".into() }),
+            condition: DependencyCondition::End.into(),
+            array: false,
+        }];
+        job.retry_count = 1;
+        job.user = "ada".into();
+        job.array = Some(JobArrayMember {
+            uid: "u-1".into(),
+            index: 2,
+            size: 4,
+            max_running_jobs: 0,
+        });
+        job.waiting_for = vec!["workspaces/w/experiments/e/jobs/prep".into()];
+        job.attempts.insert(
+            0,
+            Attempt {
+                number: 1,
+                outcome: AttemptOutcome::Failed.into(),
+                exit_code: Some(9),
+                start_time: Some(Timestamp::default()),
+                end_time: Some(Timestamp {
+                    seconds: 5,
+                    nanos: 0,
+                }),
+                errors: vec![BatchAiError {
+                    code: "JobFailed".into(),
+                    message: "out of memory".into(),
+                    details: vec![],
+                }],
+                ..Attempt::default()
+            },
+        );
+        let text = details(&job, &JobExplanation::default(), "", &Timestamp::default());
+        for line in [
+            "Retries:     1 of 3\n",
+            "Depends on:  prep (any end)\n",
+            "Waits for:   1 job: w/e/prep\n",
+            "User:        ada\n",
+            "Array:       index 2 of 4 in u-1\n",
+            "Attempt 1:   failed with exit code 9 after 5s, begun 1970-01-01T00:00:00Z\n",
+            "             JobFailed: out of memory\n",
+        ] {
+            assert!(text.contains(line), "{line:?} in {text}");
+        }
+    }
+
+    #[test]
+    fn a_cluster_of_another_workspace_keeps_its_workspace() {
+        let mut job = failed_job();
+        job.name = "workspaces/other/experiments/e/jobs/train".into();
+        assert_eq!(cluster(&job), "w/c");
+    }
+}

@@ -1,0 +1,83 @@
+//! Tells in which state a job is: in a word, whether it is the last one, and as an exit status. Pure.
+//!
+//! The job's own exit code, as `job wait` and `job create --follow` return it: 0 when the job succeeded; else its exit
+//! code cut to what a process can return (1 to 255); 1 when it has none, as when it was terminated.
+
+use trainyard_proto::v1::{ExecutionState, Job};
+
+use crate::error::FAILURE;
+use crate::output::text::short;
+
+/// Whether a job will not change its state any more.
+pub(crate) fn has_ended(job: &Job) -> bool {
+    is_end(job.execution_state())
+}
+
+/// Whether no other state follows.
+pub(crate) fn is_end(state: ExecutionState) -> bool {
+    match state {
+        ExecutionState::Succeeded | ExecutionState::Failed => true,
+        ExecutionState::Unspecified
+        | ExecutionState::Queued
+        | ExecutionState::Running
+        | ExecutionState::Terminating => false,
+    }
+}
+
+/// State of a job in one word.
+pub(crate) fn state(state: ExecutionState) -> String {
+    match state {
+        ExecutionState::Unspecified => "unknown".to_owned(),
+        state => short(state.as_str_name(), "EXECUTION_STATE_"),
+    }
+}
+
+/// The exit status that stands for the result of a job; see the head of this file.
+pub(crate) fn exit_status(job: &Job) -> u8 {
+    if job.execution_state() == ExecutionState::Succeeded {
+        return 0;
+    }
+    let code = job.execution_info.as_ref().and_then(|info| info.exit_code);
+    // A process returns the low eight bits; a failure must not become a success by that.
+    code.and_then(|code| u8::try_from(code & 0xff).ok())
+        .filter(|code| *code != 0)
+        .unwrap_or(FAILURE)
+}
+
+#[cfg(test)]
+mod tests {
+    use trainyard_proto::v1::ExecutionInfo;
+
+    use super::*;
+
+    fn ended(state: ExecutionState, exit_code: Option<i32>) -> Job {
+        Job {
+            execution_state: state.into(),
+            execution_info: Some(ExecutionInfo {
+                exit_code,
+                ..ExecutionInfo::default()
+            }),
+            ..Job::default()
+        }
+    }
+
+    #[test]
+    fn exit_statuses_of_jobs() {
+        let cases = [
+            (ExecutionState::Succeeded, Some(0), 0),
+            (ExecutionState::Failed, Some(3), 3),
+            (ExecutionState::Failed, Some(137), 137),
+            (ExecutionState::Failed, Some(-1), 255),
+            (ExecutionState::Failed, Some(256), 1),
+            (ExecutionState::Failed, Some(0), 1),
+            (ExecutionState::Failed, None, 1),
+        ];
+        for (state, code, status) in cases {
+            assert_eq!(
+                exit_status(&ended(state, code)),
+                status,
+                "{state:?} {code:?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! `trainyard job terminate`: ends jobs, and waits until they have ended unless told otherwise, as users of Batch AI expect.
+
+use clap::Args;
+use trainyard_proto::v1::{Job, JobAction};
+
+use super::bulk::{self, action};
+use super::wait::many::{End, look, until_ended};
+use super::selection::SelectionArgs;
+use super::state::{has_ended, state};
+use crate::api::Api;
+use crate::output::console::Console;
+use crate::context::Context;
+use crate::error::Error;
+use crate::output::text::count;
+
+/// Code of the error of a job that was ended on request.
+const TERMINATED: &str = "JobTerminated";
+
+#[derive(Debug, Args)]
+pub(crate) struct TerminateArgs {
+    #[command(flatten)]
+    jobs: SelectionArgs,
+    /// Do not wait until they have ended
+    #[arg(long)]
+    no_wait: bool,
+    /// Accepted for compatibility; nothing is asked
+    #[arg(short, long, hide = true)]
+    yes: bool,
+}
+
+/// Does what the command says.
+pub(super) async fn run(context: &Context, args: &TerminateArgs) -> Result<u8, Error> {
+    let target = args.jobs.target(context).await?;
+    let api = context.api()?;
+    let result = bulk::apply(&api, &target, &action(JobAction::Terminate)).await?;
+    let jobs = if args.no_wait {
+        look(&api, &result.jobs.iter().cloned().collect()).await?
+    } else {
+        wait_for_ends(&api, &result.jobs, &mut Console::standard()).await?
+    };
+    let jobs: Vec<Job> = jobs.into_iter().filter_map(|(_, job)| job).collect();
+    bulk::print_jobs(context, &target, &jobs, |job| {
+        format!("{}\n", what_became(job))
+    })?;
+    bulk::conclude(
+        &result,
+        if args.no_wait {
+            "terminating"
+        } else {
+            "terminated"
+        },
+    )
+}
+
+/// The jobs once they have ended, in the order given; none for one that was deleted.
+pub(super) async fn wait_for_ends(
+    api: &Api,
+    names: &[String],
+    console: &mut Console,
+) -> Result<Vec<(String, Option<Job>)>, Error> {
+    let waiting = |left: usize| match names {
+        [name] => format!("{name} is being ended"),
+        _ => format!("waiting for the end of {}", count(left as u64, "job")),
+    };
+    if !names.is_empty() {
+        console.waiting_on_terminal(&waiting(names.len()));
+    }
+    let ends = until_ended(api, names, true, |_, _, left| {
+        if left > 0 {
+            console.waiting_on_terminal(&waiting(left));
+        }
+    })
+    .await;
+    console.done_waiting();
+    let mut ends = ends?;
+    Ok(names
+        .iter()
+        .map(|name| match ends.remove(name) {
+            Some(End::Job(job)) => (name.clone(), Some(*job)),
+            Some(End::Deleted) | None => (name.clone(), None),
+        })
+        .collect())
+}
+
+/// What to say of a job that was to be ended: it may have ended by itself before.
+fn what_became(job: &Job) -> String {
+    let info = job.execution_info.clone().unwrap_or_default();
+    let is_terminated = info.errors.iter().any(|error| error.code == TERMINATED);
+    if has_ended(job) && !is_terminated {
+        let state = state(job.execution_state());
+        format!("{} had ended already: {state}", job.name)
+    } else if has_ended(job) {
+        format!("terminated {}", job.name)
+    } else {
+        format!("terminating {}", job.name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trainyard_proto::v1::{BatchAiError, ExecutionInfo, ExecutionState};
+
+    use super::*;
+    use crate::commands::job::selection::Target;
+    use crate::testing::{CapturedOutput, EXPERIMENT, FakeScheduler, name_of};
+
+    #[test]
+    fn a_job_that_had_ended_was_not_terminated() {
+        let mut job = Job {
+            name: "j".into(),
+            execution_state: ExecutionState::Succeeded.into(),
+            ..Job::default()
+        };
+        assert_eq!(what_became(&job), "j had ended already: succeeded");
+        job.set_execution_state(ExecutionState::Failed);
+        let error = BatchAiError {
+            code: TERMINATED.into(),
+            ..BatchAiError::default()
+        };
+        job.execution_info = Some(ExecutionInfo {
+            errors: vec![error],
+            ..ExecutionInfo::default()
+        });
+        assert_eq!(what_became(&job), "terminated j");
+        job.set_execution_state(ExecutionState::Terminating);
+        assert_eq!(what_became(&job), "terminating j");
+    }
+
+    #[tokio::test]
+    async fn jobs_that_match_are_ended_and_waited_for() {
+        let (scheduler, api) = FakeScheduler::start().await;
+        scheduler.put("a", ExecutionState::Running);
+        scheduler.put("b", ExecutionState::Queued);
+        scheduler.put("c", ExecutionState::Running);
+        let running = Target::Matching(EXPERIMENT.to_owned(), "state = running".to_owned());
+        let asked = bulk::apply(&api, &running, &action(JobAction::Terminate))
+            .await
+            .unwrap();
+        assert_eq!(asked.jobs, [name_of("a"), name_of("c")]);
+        let wait = tokio::spawn(async move {
+            let (_, mut console) = CapturedOutput::console();
+            wait_for_ends(&api, &asked.jobs, &mut console).await
+        });
+        scheduler.is_watched().await;
+        scheduler.put("c", ExecutionState::Failed);
+        scheduler.delete("a");
+        let jobs = wait.await.unwrap().unwrap();
+        assert_eq!(jobs[0], (name_of("a"), None));
+        assert!(jobs[1].1.as_ref().is_some_and(has_ended));
+    }
+
+    #[tokio::test]
+    async fn one_that_is_not_there_does_not_keep_the_others() {
+        let (scheduler, api) = FakeScheduler::start().await;
+        scheduler.put("a", ExecutionState::Running);
+        let names = [
+            name_of("missing").parse().unwrap(),
+            name_of("a").parse().unwrap(),
+        ];
+        let asked = bulk::apply(
+            &api,
+            &Target::Named(names.into()),
+            &action(JobAction::Terminate),
+        )
+        .await
+        .unwrap();
+        assert_eq!(asked.jobs, [name_of("a")]);
+        assert!(asked.skipped[0].reason.contains("missing"), "{asked:?}");
+    }
+}

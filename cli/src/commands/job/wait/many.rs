@@ -1,0 +1,239 @@
+//! Waits until several jobs have ended, and looks at how they stand.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tonic::Status;
+use trainyard_proto::v1::{GetJobRequest, Job, WatchEvent, WatchEventType, watch_event};
+
+use crate::commands::job::state::has_ended;
+use crate::api::{Api, Query};
+use crate::error::Error;
+use crate::api::errors::is_not_found;
+use crate::wait::{Goal, until};
+
+/// Jobs of one experiment that are looked at one by one; more are listed.
+const FEW: usize = 20;
+/// Prefixes that one watch takes.
+const MAX_PREFIXES: usize = 100;
+
+/// How a job that was waited for ended.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum End {
+    /// It has ended.
+    Job(Box<Job>),
+    /// It was deleted meanwhile.
+    Deleted,
+}
+
+/// Waits until each job has ended or is gone; `tell` hears of each when it does, and how many are left. Jobs that are
+/// not `known` to have been there fail when they are not there at the start.
+pub(crate) async fn until_ended(
+    api: &Api,
+    names: &[String],
+    known: bool,
+    tell: impl FnMut(&str, &End, usize),
+) -> Result<BTreeMap<String, End>, Error> {
+    let mut waiting = Waiting {
+        left: names.iter().cloned().collect(),
+        ends: BTreeMap::new(),
+        are_known: known,
+        tell,
+    };
+    until(api, &mut waiting).await?;
+    Ok(waiting.ends)
+}
+
+struct Waiting<T> {
+    left: BTreeSet<String>,
+    ends: BTreeMap<String, End>,
+    are_known: bool,
+    tell: T,
+}
+
+impl<T: FnMut(&str, &End, usize)> Goal for Waiting<T> {
+    fn prefixes(&self) -> Vec<String> {
+        prefixes(&self.left)
+    }
+
+    async fn look(&mut self, api: &Api) -> Result<(), Error> {
+        for (name, job) in look(api, &self.left).await? {
+            match job {
+                Some(job) if has_ended(&job) => self.end(name, End::Job(Box::new(job))),
+                Some(_) => {}
+                None if self.are_known => self.end(name, End::Deleted),
+                None => return Err(missing(&name)),
+            }
+        }
+        self.are_known = true;
+        Ok(())
+    }
+
+    fn take(&mut self, event: WatchEvent) {
+        let is_deleted = event.r#type() == WatchEventType::Deleted;
+        match event.resource {
+            Some(watch_event::Resource::Job(job)) if has_ended(&job) => {
+                self.end(event.name, End::Job(Box::new(job)));
+            }
+            None if is_deleted => self.end(event.name, End::Deleted),
+            _ => {}
+        }
+    }
+
+    fn is_reached(&self) -> bool {
+        self.left.is_empty()
+    }
+}
+
+impl<T: FnMut(&str, &End, usize)> Waiting<T> {
+    /// Others than those that are waited for are passed over.
+    fn end(&mut self, name: String, end: End) {
+        if self.left.remove(&name) {
+            (self.tell)(&name, &end, self.left.len());
+            self.ends.insert(name, end);
+        }
+    }
+}
+
+fn missing(name: &str) -> Error {
+    Error::from(Status::not_found(format!(
+        "there is no {name}; `trainyard job list` shows those there are"
+    )))
+}
+
+fn parent_of(name: &str) -> &str {
+    name.rsplit_once('/').map_or(name, |(parent, _)| parent)
+}
+
+/// What to watch for these jobs: each by its name, or their experiments, or all.
+fn prefixes(names: &BTreeSet<String>) -> Vec<String> {
+    if names.len() <= FEW {
+        return names.iter().cloned().collect();
+    }
+    let parents: BTreeSet<&str> = names.iter().map(|name| parent_of(name)).collect();
+    if parents.len() <= MAX_PREFIXES {
+        parents.iter().map(|parent| format!("{parent}/")).collect()
+    } else {
+        vec!["workspaces/".to_owned()]
+    }
+}
+
+/// These jobs as they are now, in order of name; none for one that is not there.
+pub(crate) async fn look(
+    api: &Api,
+    names: &BTreeSet<String>,
+) -> Result<Vec<(String, Option<Job>)>, Error> {
+    let mut by_parent: BTreeMap<&str, Vec<&String>> = BTreeMap::new();
+    for name in names {
+        by_parent.entry(parent_of(name)).or_default().push(name);
+    }
+    let mut found = Vec::new();
+    for (parent, names) in by_parent {
+        if names.len() > FEW {
+            let query = Query {
+                parent: parent_of(parent).to_owned(),
+                ..Query::default()
+            };
+            let listing = api.query_jobs(&query).await?;
+            let mut jobs: BTreeMap<String, Job> = listing
+                .jobs
+                .into_iter()
+                .map(|job| (job.name.clone(), job))
+                .collect();
+            found.extend(
+                names
+                    .into_iter()
+                    .map(|name| (name.clone(), jobs.remove(name))),
+            );
+            continue;
+        }
+        for name in names {
+            let job = match api.get_job(GetJobRequest { name: name.clone() }).await {
+                Ok(job) => Some(job),
+                Err(status) if is_not_found(&status) => None,
+                Err(status) => return Err(status.into()),
+            };
+            found.push((name.clone(), job));
+        }
+    }
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use trainyard_proto::v1::ExecutionState;
+
+    use super::*;
+    use crate::testing::{EXPERIMENT, FakeScheduler, name_of};
+
+    fn names(ids: &[&str]) -> Vec<String> {
+        ids.iter().map(|id| name_of(id)).collect()
+    }
+
+    #[tokio::test]
+    async fn every_end_is_heard_whenever_it_comes() {
+        let (scheduler, api) = FakeScheduler::start().await;
+        scheduler.put("a", ExecutionState::Succeeded);
+        scheduler.put("b", ExecutionState::Running);
+        scheduler.put("c", ExecutionState::Queued);
+        let (heard, mut hears) = tokio::sync::mpsc::unbounded_channel();
+        let wait = tokio::spawn({
+            async move {
+                let mut told = Vec::new();
+                let names = names(&["c", "a", "b"]);
+                let ends = until_ended(&api, &names, false, |name, _, left| {
+                    told.push((name.to_owned(), left));
+                    let _ = heard.send(left);
+                })
+                .await;
+                (ends.unwrap(), told)
+            }
+        });
+        assert_eq!(hears.recv().await, Some(2), "a had ended before");
+        scheduler.break_watches();
+        scheduler.put("b", ExecutionState::Failed);
+        scheduler.put("other", ExecutionState::Failed);
+        scheduler.delete("c");
+        let (ends, told) = wait.await.unwrap();
+        assert_eq!(ends.len(), 3);
+        assert_eq!(ends[&name_of("c")], End::Deleted);
+        assert!(matches!(&ends[&name_of("b")], End::Job(job) if has_ended(job)));
+        assert_eq!(told.last().unwrap().1, 0);
+    }
+
+    #[tokio::test]
+    async fn many_jobs_are_listed_and_not_asked_for_one_by_one() {
+        let (scheduler, api) = FakeScheduler::start().await;
+        let ids: Vec<String> = (0..FEW + 5).map(|number| format!("j{number}")).collect();
+        for id in &ids {
+            scheduler.put(id, ExecutionState::Succeeded);
+        }
+        let names: Vec<String> = ids.iter().map(|id| name_of(id)).collect();
+        let watched = prefixes(&names.iter().cloned().collect());
+        assert_eq!(watched, [format!("{EXPERIMENT}/jobs/")]);
+        let ends = until_ended(&api, &names, false, |_, _, _| {})
+            .await
+            .unwrap();
+        assert_eq!(ends.len(), names.len());
+    }
+
+    #[tokio::test]
+    async fn a_job_that_was_never_there_is_an_error() {
+        let (scheduler, api) = FakeScheduler::start().await;
+        scheduler.put("a", ExecutionState::Running);
+        let error = until_ended(&api, &names(&["a", "b"]), false, |_, _, _| {})
+            .await
+            .unwrap_err();
+        assert!(error.to_string().contains(&name_of("b")), "{error}");
+    }
+
+    #[tokio::test]
+    async fn an_end_that_nobody_reports_is_found_by_looking_again() {
+        let (scheduler, api) = FakeScheduler::start().await;
+        scheduler.put("a", ExecutionState::Running);
+        let names = names(&["a"]);
+        let wait = tokio::spawn(async move { until_ended(&api, &names, true, |_, _, _| {}).await });
+        scheduler.is_watched().await;
+        scheduler.put_unseen("a", ExecutionState::Succeeded);
+        assert_eq!(wait.await.unwrap().unwrap().len(), 1);
+    }
+}

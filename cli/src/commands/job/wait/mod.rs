@@ -1,0 +1,177 @@
+//! `trainyard job wait`: says what happens to jobs until all have ended, and returns the exit code of the job, or of the
+//! first that did not succeed.
+
+pub(crate) mod many;
+pub(crate) mod running;
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+
+use super::wait::many::{End, until_ended};
+use super::follow::{Follow, Options};
+use super::outcome::result;
+use super::selection::{SelectionArgs, expand, unfinished};
+use super::state::exit_status;
+use crate::api::Api;
+use crate::output::console::Console;
+use crate::context::Context;
+use crate::error::{Error, FAILURE};
+use crate::output::text::{count, last_segment};
+use crate::wait::interruptible;
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "The exit status is the job's own: 0 when it succeeded, else its exit code, or 1 when it has none (as \
+                        when it was terminated). Of several jobs: 0 when all succeeded, else that of the first, in the order \
+                        given, that did not. Ctrl-C leaves the jobs running and returns 130."
+)]
+pub(crate) struct WaitArgs {
+    #[command(flatten)]
+    jobs: SelectionArgs,
+    /// Accepted for compatibility; changes are shown when they happen
+    #[arg(long, hide = true, value_name = "SECONDS")]
+    interval: Option<u32>,
+}
+
+/// Does what the command says.
+pub(super) async fn run(context: &Context, args: &WaitArgs) -> Result<u8, Error> {
+    let mut names = args.jobs.named(context).await?;
+    let api = context.api()?;
+    let jobs = expand(&api, &names).await?;
+    if matches!((&names[..], &jobs[..]), ([name], [job]) if name.as_str() == job) {
+        let options = Options::of_states_alone();
+        return Follow::new(api, names.remove(0), Console::standard(), options)
+            .run()
+            .await;
+    }
+    let mut console = Console::standard();
+    let wait = async {
+        let names = match &args.jobs.filter {
+            Some(filter) => unfinished(&api, &args.jobs.parent()?, filter).await?,
+            None => jobs,
+        };
+        wait_for(&api, &names, args.jobs.filter.is_some(), &mut console).await
+    };
+    interruptible(wait).await
+}
+
+/// Says what becomes of each and returns the exit status of `job wait`. `known`: the jobs were just seen; one that is gone
+/// was deleted.
+pub(super) async fn wait_for(
+    api: &Api,
+    names: &[String],
+    known: bool,
+    console: &mut Console,
+) -> Result<u8, Error> {
+    if names.is_empty() {
+        console.line("trainyard: no job that has not ended matches");
+        return Ok(0);
+    }
+    let waiting = |left: usize| format!("trainyard: waiting for {}", count(left as u64, "job"));
+    console.waiting(&waiting(names.len()));
+    let ends = until_ended(api, names, known, |name, end, left| {
+        match end {
+            End::Job(job) => {
+                for line in result(job) {
+                    console.line(&format!("trainyard: {line}"));
+                }
+            }
+            End::Deleted => console.line(&format!("trainyard: {} was deleted", last_segment(name))),
+        }
+        if left > 0 {
+            console.waiting_on_terminal(&waiting(left));
+        }
+    })
+    .await;
+    console.done_waiting();
+    let ends = ends?;
+    let succeeded = ends.values().filter(|end| status_of(end) == 0).count();
+    console.line(&format!(
+        "trainyard: {succeeded} of {} succeeded",
+        count(names.len() as u64, "job")
+    ));
+    Ok(overall(names, &ends))
+}
+
+fn status_of(end: &End) -> u8 {
+    match end {
+        End::Job(job) => exit_status(job),
+        End::Deleted => FAILURE,
+    }
+}
+
+/// The status of the first that did not succeed.
+fn overall(names: &[String], ends: &BTreeMap<String, End>) -> u8 {
+    names
+        .iter()
+        .filter_map(|name| ends.get(name))
+        .map(status_of)
+        .find(|status| *status != 0)
+        .unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use trainyard_proto::v1::{ExecutionInfo, ExecutionState, Job};
+
+    use super::*;
+    use crate::testing::{CapturedOutput, FakeScheduler, name_of};
+
+    fn failed(id: &str, exit_code: i32) -> Job {
+        Job {
+            name: name_of(id),
+            execution_state: ExecutionState::Failed.into(),
+            execution_info: Some(ExecutionInfo {
+                exit_code: Some(exit_code),
+                ..ExecutionInfo::default()
+            }),
+            ..Job::default()
+        }
+    }
+
+    #[tokio::test]
+    async fn the_first_failure_in_the_order_given_decides() {
+        let (scheduler, api) = FakeScheduler::start().await;
+        scheduler.put("a", ExecutionState::Succeeded);
+        scheduler.put_job(failed("b", 3));
+        scheduler.put_job(failed("c", 4));
+        let (output, mut console) = CapturedOutput::console();
+        let names = [name_of("c"), name_of("a"), name_of("b")];
+        assert_eq!(
+            wait_for(&api, &names, false, &mut console).await.unwrap(),
+            4
+        );
+        let text = output.text();
+        assert!(
+            text.contains("trainyard: b failed with exit code 3"),
+            "{text}"
+        );
+        assert!(
+            text.ends_with("trainyard: 1 of 3 jobs succeeded\n"),
+            "{text}"
+        );
+    }
+
+    #[tokio::test]
+    async fn jobs_that_all_succeed_are_a_success() {
+        let (scheduler, api) = FakeScheduler::start().await;
+        scheduler.put("a", ExecutionState::Running);
+        scheduler.put("b", ExecutionState::Succeeded);
+        let (output, mut console) = CapturedOutput::console();
+        let wait = tokio::spawn(async move {
+            wait_for(&api, &[name_of("a"), name_of("b")], false, &mut console).await
+        });
+        output.shows("b succeeded").await;
+        scheduler.put("a", ExecutionState::Succeeded);
+        assert_eq!(wait.await.unwrap().unwrap(), 0);
+    }
+
+    #[tokio::test]
+    async fn nothing_to_wait_for_is_said() {
+        let (_scheduler, api) = FakeScheduler::start().await;
+        let (output, mut console) = CapturedOutput::console();
+        assert_eq!(wait_for(&api, &[], false, &mut console).await.unwrap(), 0);
+        assert!(output.text().contains("no job that has not ended"));
+    }
+}

@@ -1,0 +1,95 @@
+//! Waits until a job runs, for commands that are to run in it.
+
+use trainyard_proto::v1::{AttemptNodePhase, Job};
+use trainyard_shared::names::JobName;
+
+use crate::commands::job::state::{has_ended, state};
+use crate::api::Api;
+use crate::output::console::Console;
+use crate::error::Error;
+
+/// Returns when its tasks run on all of its nodes. Fails when it has ended.
+pub(crate) async fn wait(api: &Api, name: &JobName, console: &mut Console) -> Result<(), Error> {
+    let mut changes = api.client().watch_job(name.to_string());
+    while let Some(job) = changes.message().await? {
+        if has_ended(&job) {
+            break;
+        }
+        if is_ready(&job) {
+            console.done_waiting();
+            return Ok(());
+        }
+        let state = state(job.execution_state());
+        console.waiting(&format!("{name} is {state}; waiting until its tasks run"));
+    }
+    Err(Error::failure(format!(
+        "{name} has ended; `trainyard job logs` shows what it wrote"
+    )))
+}
+
+fn is_ready(job: &Job) -> bool {
+    let phase = |status: Option<AttemptNodePhase>| {
+        matches!(
+            status,
+            Some(AttemptNodePhase::Running | AttemptNodePhase::Exited)
+        )
+    };
+    job.attempts.last().is_some_and(|attempt| {
+        let mut nodes = attempt.nodes.iter();
+        !attempt.nodes.is_empty()
+            && nodes.all(|node| phase(node.status.as_ref().map(|status| status.phase())))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use trainyard_proto::v1::{Attempt, AttemptNode, AttemptNodeStatus, ExecutionState};
+
+    use super::*;
+    use crate::testing::{CapturedOutput, FakeScheduler, name_of};
+
+    fn job(phases: &[AttemptNodePhase]) -> Job {
+        let node = |phase: &AttemptNodePhase| AttemptNode {
+            status: Some(AttemptNodeStatus {
+                phase: (*phase).into(),
+                ..AttemptNodeStatus::default()
+            }),
+            ..AttemptNode::default()
+        };
+        Job {
+            name: name_of("a"),
+            execution_state: ExecutionState::Running.into(),
+            attempts: vec![Attempt {
+                nodes: phases.iter().map(node).collect(),
+                ..Attempt::default()
+            }],
+            ..Job::default()
+        }
+    }
+
+    #[test]
+    fn a_job_runs_when_its_last_node_does() {
+        use AttemptNodePhase::{Exited, Prepared, Running};
+        assert!(!is_ready(&Job::default()));
+        assert!(!is_ready(&job(&[])));
+        assert!(!is_ready(&job(&[Running, Prepared])));
+        assert!(is_ready(&job(&[Running, Exited])));
+    }
+
+    #[tokio::test]
+    async fn whoever_waits_hears_that_it_runs_or_has_ended() {
+        let (scheduler, api) = FakeScheduler::start().await;
+        let name: JobName = name_of("a").parse().unwrap();
+        scheduler.put("a", ExecutionState::Queued);
+        let (output, mut console) = CapturedOutput::console();
+        let start = async {
+            output.shows("is queued; waiting").await;
+            scheduler.put_job(job(&[AttemptNodePhase::Running]));
+        };
+        let (waited, ()) = tokio::join!(wait(&api, &name, &mut console), start);
+        waited.unwrap();
+        scheduler.put("a", ExecutionState::Failed);
+        let error = wait(&api, &name, &mut console).await.unwrap_err();
+        assert!(error.to_string().contains("has ended"), "{error}");
+    }
+}

@@ -1,0 +1,209 @@
+//! `trainyard member`: list, add, remove, replace, transfer-leadership, token.
+
+use clap::{Args, Subcommand};
+use trainyard_proto::v1::{
+    AddMemberRequest, JoinTokenKind, ListMembersRequest, Member, MemberRole, RemoveMemberRequest,
+    ReplaceMemberRequest, TransferLeadershipRequest,
+};
+use trainyard_shared::names::MemberName;
+
+use crate::output::console::{confirm, note};
+use crate::context::Context;
+use crate::error::Error;
+use crate::args::YesArg;
+use crate::commands::join_token;
+use crate::output::table::Table;
+use crate::output::text::{bytes, last_segment, short};
+
+/// See the head of this file.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// List the schedulers: who leads, how far each is, what it runs
+    List,
+    /// Add a scheduler; it votes as soon as it runs and has caught up
+    Add {
+        /// Its id and the address where everyone will reach it
+        #[arg(value_name = "ID=HOST:PORT", value_parser = parse_member)]
+        member: (u64, String),
+    },
+    /// Remove a scheduler; its daemon ends by itself
+    Remove(RemoveArgs),
+    /// Have a new scheduler take the place of another, which goes when the new one votes
+    Replace {
+        /// Id of the scheduler that goes
+        #[arg(value_name = "OLD", value_parser = parse_id)]
+        old: MemberName,
+        /// Id of the new one and the address where everyone will reach it
+        #[arg(value_name = "NEW=HOST:PORT", value_parser = parse_member)]
+        new: (u64, String),
+    },
+    /// Have another scheduler lead
+    TransferLeadership {
+        /// Id of the one that shall lead [default: the one that is furthest]
+        #[arg(value_name = "ID", value_parser = parse_id)]
+        to: Option<MemberName>,
+    },
+    /// Join tokens admit further schedulers
+    #[command(subcommand)]
+    Token(join_token::Command),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RemoveArgs {
+    /// Its id
+    #[arg(value_name = "ID", value_parser = parse_id)]
+    member: MemberName,
+    #[command(flatten)]
+    yes: YesArg,
+}
+
+fn parse_id(text: &str) -> Result<MemberName, String> {
+    let id = text.strip_prefix("members/").unwrap_or(text);
+    format!("members/{id}")
+        .parse()
+        .map_err(|_| format!("{text:?} is not a member's id, such as 3"))
+}
+
+fn parse_member(text: &str) -> Result<(u64, String), String> {
+    let wrong = || format!("{text:?} must be ID=HOST:PORT, such as 4=10.0.0.4:7400");
+    let (id, address) = text.split_once('=').ok_or_else(wrong)?;
+    let id = id.parse().map_err(|_| wrong())?;
+    match address.is_empty() {
+        true => Err(wrong()),
+        false => Ok((id, address.to_owned())),
+    }
+}
+
+/// Does what the command says.
+pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error> {
+    match command {
+        Command::List => {
+            let answer = context.api()?.list_members(ListMembersRequest {}).await?;
+            context.output().list(&answer.members, table)?;
+            for member in &answer.members {
+                for warning in &member.warnings {
+                    note(&format!("warning: {}: {warning}", member.name));
+                }
+            }
+        }
+        Command::Token(command) => {
+            return join_token::run(context, JoinTokenKind::Member, command).await;
+        }
+        Command::Add {
+            member: (member_id, address),
+        } => {
+            let request = AddMemberRequest { member_id, address };
+            let member = context.api()?.add_member(request).await?;
+            context.output().done("added", &member)?;
+            explain_start(&member);
+        }
+        Command::Replace {
+            old,
+            new: (member_id, address),
+        } => {
+            let request = ReplaceMemberRequest {
+                name: old.to_string(),
+                member_id,
+                address,
+            };
+            let member = context.api()?.replace_member(request).await?;
+            context.output().done("added", &member)?;
+            explain_start(&member);
+            note(&format!("{old} goes when it votes"));
+        }
+        Command::Remove(args) => {
+            let name = args.member.to_string();
+            let api = context.api()?;
+            if !confirm(args.yes.yes, &format!("Remove {name}?"))? {
+                return Err(Error::failure(format!("{name} was not removed")));
+            }
+            api.remove_member(RemoveMemberRequest { name: name.clone() })
+                .await?;
+            context.output().deleted(&name)?;
+        }
+        Command::TransferLeadership { to } => {
+            let name = to.map_or_else(String::new, |to| to.to_string());
+            let request = TransferLeadershipRequest { name };
+            let answer = context.api()?.transfer_leadership(request).await?;
+            note(&match answer.leader.as_str() {
+                "" => {
+                    "the leader stepped down; trainyard member list shows who leads now".to_owned()
+                }
+                leader => format!("{leader} leads"),
+            });
+        }
+    }
+    Ok(0)
+}
+
+/// What is left to do, for people.
+fn explain_start(member: &Member) {
+    note(&format!(
+        "it votes as soon as its daemon runs at {} and has caught up. Its certificate and configuration: trainyard-scheduler issue \
+         --authority DIR --member {} --address {} --scheduler HOST:PORT --out DIR",
+        member.address, member.id, member.address
+    ));
+}
+
+fn table(members: &[Member]) -> String {
+    let mut table = Table::new(&[
+        "MEMBER", "ADDRESS", "ROLE", "HEALTHY", ">LAG", "VERSION", ">DISK",
+    ]);
+    for member in members {
+        let role = match member.role() {
+            MemberRole::Unspecified => "unknown".to_owned(),
+            role => short(role.as_str_name(), "MEMBER_ROLE_"),
+        };
+        table.row([
+            last_segment(&member.name).to_owned(),
+            member.address.clone(),
+            role,
+            if member.healthy {
+                "yes".to_owned()
+            } else {
+                "no".to_owned()
+            },
+            member.lag_entries.to_string(),
+            member.version.clone(),
+            match member.disk_bytes {
+                0 => String::new(),
+                size => bytes(size),
+            },
+        ]);
+    }
+    table.render()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_leader_is_seen_at_once() {
+        let member = Member {
+            name: "members/1".into(),
+            id: 1,
+            address: "127.0.0.1:7401".into(),
+            role: MemberRole::Leader.into(),
+            healthy: true,
+            version: "0.1.0".into(),
+            disk_bytes: 4 << 20,
+            ..Member::default()
+        };
+        assert_eq!(
+            table(&[member]),
+            "MEMBER  ADDRESS         ROLE    HEALTHY  LAG  VERSION     DISK\n\
+             1       127.0.0.1:7401  leader  yes        0  0.1.0    4.0 MiB\n"
+        );
+    }
+
+    #[test]
+    fn members_are_named_by_id_and_address() {
+        assert_eq!(parse_member("4=s4:7400"), Ok((4, "s4:7400".into())));
+        for wrong in ["4", "=s4:7400", "4=", "x=s4:7400"] {
+            assert!(parse_member(wrong).is_err(), "{wrong}");
+        }
+        assert_eq!(parse_id("3").unwrap().to_string(), "members/3");
+        assert!(parse_id("0").is_err() && parse_id("a").is_err());
+    }
+}

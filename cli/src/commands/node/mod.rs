@@ -1,0 +1,487 @@
+//! `trainyard node`: list, show, top, drain, undrain, reserve, release, retry, lost, exec, delete, token.
+
+pub(crate) mod reservation;
+
+use clap::{Args, Subcommand};
+use prost_types::Timestamp;
+use trainyard_proto::v1::{
+    DeleteNodeRequest, ExecStart, GetNodeRequest, Gpu, GpuSource, Inventory, JoinTokenKind,
+    MarkNodeLostRequest, Node, NodeSetupPhase, NodeState, PowerState, RetryNodeRequest,
+};
+use trainyard_shared::health;
+use trainyard_shared::rpc::redact;
+
+use crate::output::console::{Console, confirm, confirm_delete};
+use crate::context::Context;
+use crate::wait::deletion;
+use crate::error::Error;
+use crate::args::{WaitArg, YesArg};
+use crate::remote_exec::{self, StreamArgs, Where};
+use crate::commands::join_token;
+use crate::commands::node::reservation::{self, DrainArgs, ReleaseArgs, ReserveArgs};
+use crate::args::scope::node_name;
+use crate::output::table::{Details, Table};
+use crate::output::text::{age, bytes, ids, last_segment, now, short, time};
+use crate::commands::top;
+
+/// Columns that a narrow terminal can do without, the first ones first.
+const LEAST: [&str; 4] = ["CLASS", "MEMORY", "CPUS", "NETWORK"];
+
+/// See the head of this file.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// List the nodes
+    List(ListArgs),
+    /// Show one node
+    Show(NameArg),
+    /// Show what nodes use now: processors, memory, GPUs
+    Top(ListArgs),
+    /// Let no new job start on a node, for as long as it takes
+    Drain(DrainArgs),
+    /// Let jobs start on a drained node again
+    Undrain(NameArg),
+    /// Keep a node from jobs for some time, or for those of one workspace; nothing starts that would run into it
+    Reserve(ReserveArgs),
+    /// Take reservations of a node away
+    Release(ReleaseArgs),
+    /// Set an unusable node up anew, or switch it on again
+    Retry(NameArg),
+    /// Say that a silent node's host is off or its tasks are dead, so that its jobs start again now
+    ///
+    /// A node that does not answer keeps its jobs until its lease is over, since they may well run. Whoever knows better need not
+    /// wait. If the tasks do run after all, the jobs run twice until the node's lease is over.
+    Lost(SureArgs),
+    /// Run a command on a node itself, as its agent's user; a shell without one. The agent must allow it
+    Exec(ExecArgs),
+    /// Take a node out: it starts no new job, and goes when those that run on it have ended
+    ///
+    /// `trainyard node drain --deadline` moves those jobs sooner, `trainyard node undrain` keeps the node after all. Its agent stays away
+    /// until it is started again. A lost node goes at once.
+    Delete(DeleteArgs),
+    /// Join tokens let further hosts run jobs
+    #[command(subcommand)]
+    Token(join_token::Command),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct NameArg {
+    /// Node
+    #[arg(short, long, alias = "node", value_name = "NODE")]
+    name: String,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ExecArgs {
+    #[command(flatten)]
+    name: NameArg,
+    #[command(flatten)]
+    streams: StreamArgs,
+    /// Program and arguments
+    #[arg(last = true, value_name = "CMD")]
+    command: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ListArgs {
+    /// Which ones, such as `state = unusable` or `cluster = "workspaces/w/clusters/c"`
+    #[arg(
+        long,
+        value_name = "FILTER",
+        default_value = "",
+        hide_default_value = true
+    )]
+    filter: String,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SureArgs {
+    #[command(flatten)]
+    name: NameArg,
+    #[command(flatten)]
+    yes: YesArg,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DeleteArgs {
+    #[command(flatten)]
+    sure: SureArgs,
+    #[command(flatten)]
+    wait: WaitArg,
+}
+
+/// Does what the command says.
+pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error> {
+    match command {
+        Command::List(args) => {
+            let nodes = context.api()?.all_nodes(&args.filter).await?;
+            let width = context.width().unwrap_or(usize::MAX);
+            let table = |nodes: &[Node]| listed(nodes).fit(width, &LEAST).render();
+            context.output().list(&nodes, table)?;
+        }
+        Command::Show(args) => {
+            let name = node_name(&args.name)?.to_string();
+            let node = context.api()?.get_node(GetNodeRequest { name }).await?;
+            context.output().one(&node, |node| details(node, &now()))?;
+        }
+        Command::Token(command) => {
+            return join_token::run(context, JoinTokenKind::Node, command).await;
+        }
+        Command::Top(args) => top::nodes(context, args.filter).await?,
+        Command::Drain(args) => reservation::drain(context, &args).await?,
+        Command::Undrain(args) => reservation::undrain(context, &args.name).await?,
+        Command::Reserve(args) => reservation::reserve(context, &args).await?,
+        Command::Release(args) => reservation::release(context, &args).await?,
+        Command::Retry(args) => {
+            let name = node_name(&args.name)?.to_string();
+            let node = context.api()?.retry_node(RetryNodeRequest { name }).await?;
+            context.output().done("retrying", &node)?;
+        }
+        Command::Exec(args) => {
+            let start = ExecStart {
+                node: node_name(&args.name.name)?.to_string(),
+                command: args.command,
+                ..ExecStart::default()
+            };
+            return remote_exec::run(&context.api()?, Where::Node, start, args.streams).await;
+        }
+        Command::Lost(args) => {
+            let name = node_name(&args.name.name)?.to_string();
+            let api = context.api()?;
+            let question = format!(
+                "Is the host of {name} off, or are its tasks certainly dead? If they run, its jobs run twice."
+            );
+            if !confirm(args.yes.yes, &question)? {
+                return Err(Error::failure(format!("{name} was left as it is")));
+            }
+            let node = api.mark_node_lost(MarkNodeLostRequest { name }).await?;
+            context.output().done("lost", &node)?;
+        }
+        Command::Delete(args) => {
+            let name = node_name(&args.sure.name.name)?;
+            let api = context.api()?;
+            confirm_delete(args.sure.yes.yes, name.as_str())?;
+            let request = DeleteNodeRequest {
+                name: name.to_string(),
+            };
+            api.delete_node(request).await?;
+            if args.wait.no_wait {
+                return Ok(0);
+            }
+            deletion::wait(&api, &name, &mut Console::standard()).await?;
+            context.output().deleted(name.as_str())?;
+        }
+    }
+    Ok(0)
+}
+
+/// State of a node in one word, and what goes with it.
+pub(crate) fn state(node: &Node) -> String {
+    let mut text = match node.state() {
+        NodeState::Unspecified => return String::new(),
+        state => short(state.as_str_name(), "NODE_STATE_"),
+    };
+    if node.deletion_time.is_some() {
+        text.push_str(", being deleted");
+    } else if node.leaving {
+        text.push_str(", leaving");
+    }
+    if node.silent_since.is_some() {
+        text.push_str(", silent");
+    }
+    if let Some(kept) = reservation::state(node, &now()).filter(|_| node.deletion_time.is_none()) {
+        text.push_str(", ");
+        text.push_str(kept);
+    }
+    text
+}
+
+/// How far the set-up for the cluster is.
+fn setup(node: &Node) -> String {
+    let Some(setup) = &node.setup else {
+        return String::new();
+    };
+    match setup.phase() {
+        NodeSetupPhase::Unspecified => "ordered".to_owned(),
+        phase => short(phase.as_str_name(), "NODE_SETUP_PHASE_"),
+    }
+}
+
+fn power(node: &Node) -> String {
+    match node.power_state() {
+        PowerState::Unspecified => String::new(),
+        state => short(state.as_str_name(), "POWER_STATE_"),
+    }
+}
+
+/// `8`, or `4 (declared)` where the administrator only says so.
+fn gpus(inventory: &Inventory) -> String {
+    match inventory.gpu_source() {
+        GpuSource::Declared => format!("{} (declared)", inventory.gpus.len()),
+        GpuSource::Nvml | GpuSource::Unspecified => inventory.gpus.len().to_string(),
+    }
+}
+
+/// `, NVLink to 1,2,3, PCIe switch 0, NUMA node 0`, as far as it is known.
+fn links(gpu: &Gpu) -> String {
+    let mut links = String::new();
+    if !gpu.nvlinks.is_empty() {
+        let others: Vec<String> = gpu.nvlinks.iter().map(u32::to_string).collect();
+        links.push_str(&format!(", NVLink to {}", others.join(",")));
+    }
+    if let Some(switch) = gpu.pcie_switch {
+        links.push_str(&format!(", PCIe switch {switch}"));
+    }
+    if let Some(numa) = gpu.numa_node {
+        links.push_str(&format!(", NUMA node {numa}"));
+    }
+    links
+}
+
+/// GPUs that the next job could have.
+fn free_gpus(node: &Node) -> String {
+    match node.free_gpus {
+        Some(free) if node.state() == NodeState::Ready && !node.leaving => free.to_string(),
+        _ => String::new(),
+    }
+}
+
+/// What people see of a list; `FREE` are GPUs. The column `NETWORK` is there where any node says where it is, and `LABELS`
+/// where any has labels.
+pub(crate) fn table(nodes: &[Node]) -> String {
+    listed(nodes).render()
+}
+
+fn listed(nodes: &[Node]) -> Table {
+    let is_placed = |node: &Node| {
+        let inventory = node.inventory.as_ref();
+        inventory.is_some_and(|inventory| !inventory.topology.is_empty())
+    };
+    let network = nodes.iter().any(is_placed);
+    let mut inventories = nodes.iter().filter_map(|node| node.inventory.as_ref());
+    let labels = inventories.any(|inventory| !inventory.labels.is_empty());
+    let mut columns = vec![
+        "NAME", "STATE", "CLUSTER", "CLASS", "GPUS", ">CPUS", ">MEMORY", ">FREE",
+    ];
+    columns.extend(network.then_some("NETWORK"));
+    columns.extend(labels.then_some("LABELS"));
+    columns.push("REASON");
+    let mut table = Table::new(&columns);
+    let now = now();
+    for node in nodes {
+        let inventory = node.inventory.clone().unwrap_or_default();
+        let mut cells = vec![
+            last_segment(&node.name).to_owned(),
+            state(node),
+            ids(&node.cluster),
+            node.node_class.clone(),
+            gpus(&inventory),
+            inventory.cpus.to_string(),
+            bytes(inventory.memory_bytes),
+            free_gpus(node),
+        ];
+        cells.extend(network.then(|| inventory.topology.clone()));
+        cells.extend(labels.then(|| inventory.labels.join(",")));
+        cells.push(health::reason(node, &now));
+        table.row(cells);
+    }
+    table
+}
+
+fn details(node: &Node, now: &Timestamp) -> String {
+    let inventory = node.inventory.clone().unwrap_or_default();
+    // The age is that of the last word of the state.
+    let kept = reservation::current(node, now).filter(|_| node.deletion_time.is_none());
+    let since = kept.and_then(|kept| kept.start_time).or(node.silent_since);
+    let since = since.or(node.deletion_time).or(node.state_transition_time);
+    let since = age(since.as_ref(), now);
+    let mut details = Details::default();
+    details
+        .add("Name", &node.name)
+        .add(
+            "State",
+            if since.is_empty() {
+                state(node)
+            } else {
+                format!("{} for {since}", state(node))
+            },
+        )
+        .add("Reason", health::reason(node, now))
+        .add_all(
+            "Condition",
+            node.conditions
+                .iter()
+                .map(|c| format!("{}: {}", c.name, c.message)),
+        )
+        .add(
+            "Cluster",
+            if node.cluster.is_empty() {
+                "none: in the pool"
+            } else {
+                node.cluster.as_str()
+            },
+        )
+        .add_all("Reserved", reservation::lines(node))
+        .add("Node class", &node.node_class)
+        .add("Labels", inventory.labels.join(", "))
+        .add("Set-up", setup(node))
+        .add_all(
+            "Set-up error",
+            node.setup.iter().flat_map(|setup| {
+                setup
+                    .errors
+                    .iter()
+                    .map(|error| format!("{}: {}", error.code, error.message))
+            }),
+        )
+        .add("Power", power(node))
+        .add_all(
+            "Exports",
+            node.exports.iter().map(|export| {
+                let state = if export.ready { "ready" } else { "not ready" };
+                format!("{} ({state}) {}", export.file_server, export.directory)
+            }),
+        )
+        .add_all(
+            "Runs",
+            node.attempts
+                .iter()
+                .map(|attempt| match attempt.starts_with(redact::JOB) {
+                    true => redact::JOB_TEXT.to_owned(),
+                    false => attempt.clone(),
+                }),
+        )
+        .add("GPUs", gpus(&inventory))
+        .add("Free GPUs", free_gpus(node))
+        .add_all(
+            "GPU",
+            inventory.gpus.iter().map(|gpu| {
+                let memory = if gpu.memory_bytes == 0 {
+                    String::new()
+                } else {
+                    format!(", {}", bytes(gpu.memory_bytes))
+                };
+                let links = links(gpu);
+                format!("{}: {}{memory}{links} ({})", gpu.index, gpu.model, gpu.uuid)
+            }),
+        )
+        .add_all("GPU filter", gpu_filter(&inventory))
+        .add("CPUs", inventory.cpus.to_string())
+        .add("Memory", bytes(inventory.memory_bytes))
+        .add("Address", &inventory.address)
+        .add("Network", &inventory.topology)
+        .add("System", &inventory.os)
+        .add("Users", inventory.task_users.join(", "))
+        .add("Kernel", &inventory.kernel)
+        .add("Confinement", &inventory.confinement)
+        .add("Limits", inventory.bounded.join(", "))
+        .add(
+            "Agent",
+            format!("{} at {}", node.agent_version, node.agent_address),
+        )
+        .add("Registered", time(node.creation_time.as_ref()));
+    details.render()
+}
+
+/// Whether jobs can open only their own GPUs; `None` for a node without GPUs.
+fn gpu_filter(inventory: &Inventory) -> Option<String> {
+    match &inventory.gpu_filter {
+        Some(filter) if filter.active() => Some(format!("active ({})", filter.mechanism)),
+        Some(filter) => Some(format!("not active: {}", filter.reason)),
+        None if inventory.gpus.is_empty() => None,
+        None => Some("not reported: the agent or a scheduler is of an older release".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn declared_gpus_say_so() {
+        let node = Node {
+            name: "nodes/n1".into(),
+            state: NodeState::Ready.into(),
+            cluster: "workspaces/w/clusters/c".into(),
+            node_class: "any".into(),
+            inventory: Some(Inventory {
+                cpus: 2,
+                memory_bytes: 24 << 30,
+                gpus: vec![Gpu::default(); 4],
+                gpu_source: GpuSource::Declared.into(),
+                ..Inventory::default()
+            }),
+            free_gpus: Some(3),
+            ..Node::default()
+        };
+        assert_eq!(
+            table(&[node]),
+            "NAME  STATE  CLUSTER  CLASS  GPUS          CPUS  MEMORY  FREE  REASON\n\
+             n1    ready  w/c      any    4 (declared)     2  24 GiB     3  -\n"
+        );
+    }
+
+    #[test]
+    fn the_place_in_the_network_is_shown_where_it_is_known() {
+        let mut node = Node {
+            name: "nodes/n1".into(),
+            inventory: Some(Inventory {
+                topology: "row1/rack3".into(),
+                ..Inventory::default()
+            }),
+            ..Node::default()
+        };
+        let text = table(&[node.clone(), Node::default()]);
+        assert!(text.contains("NETWORK     REASON\n"), "{text}");
+        assert!(text.contains("row1/rack3  -\n"), "{text}");
+        node.inventory.get_or_insert_default().gpus = vec![Gpu {
+            index: 1,
+            nvlinks: vec![0, 2],
+            pcie_switch: Some(0),
+            numa_node: Some(0),
+            ..Gpu::default()
+        }];
+        let text = details(&node, &Timestamp::default());
+        let links = "NVLink to 0,2, PCIe switch 0, NUMA node 0";
+        assert!(text.contains(links), "{text}");
+    }
+
+    #[test]
+    fn a_silent_node_does_not_look_ready() {
+        let node = Node {
+            name: "nodes/n1".into(),
+            state: NodeState::Ready.into(),
+            silent_since: Some(Timestamp::default()),
+            ..Node::default()
+        };
+        assert_eq!(state(&node), "ready, silent");
+    }
+
+    #[test]
+    fn a_drain_is_shown_with_its_own_reason_and_age() {
+        let at = |seconds| Timestamp { seconds, nanos: 0 };
+        let node = Node {
+            state: NodeState::Ready.into(),
+            state_transition_time: Some(at(0)),
+            reservations: vec![trainyard_proto::v1::NodeReservation {
+                start_time: Some(at(350)),
+                reason: "new disks".into(),
+                ..Default::default()
+            }],
+            ..Node::default()
+        };
+        let text = details(&node, &at(352));
+        assert!(text.contains("ready, drained for 2s\n"), "{text}");
+        assert!(table(&[node]).contains("drained: new disks"));
+    }
+
+    #[test]
+    fn a_lost_node_shows_why() {
+        let node = Node {
+            name: "nodes/n1".into(),
+            state: NodeState::Lost.into(),
+            state_reason: "no heartbeat for 30 s".into(),
+            ..Node::default()
+        };
+        assert!(table(&[node]).contains("no heartbeat for 30 s"));
+    }
+}

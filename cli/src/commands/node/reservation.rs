@@ -1,0 +1,228 @@
+//! `trainyard node drain`, `undrain`, `reserve` and `release`: times in which a node is kept from jobs.
+
+use clap::Args;
+use prost_types::{Duration, Timestamp};
+use trainyard_proto::v1::{
+    GetNodeRequest, Node, NodeReservation, ReserveNodeRequest, UnreserveNodeRequest,
+};
+use trainyard_shared::health::effective_start;
+
+use crate::context::Context;
+use crate::error::Error;
+use crate::args::duration;
+use crate::args::scope::node_name;
+use crate::output::text::{last_segment, now, time};
+
+#[derive(Debug, Args)]
+pub(crate) struct DrainArgs {
+    /// Node
+    #[arg(short, long, alias = "node", value_name = "NODE")]
+    name: String,
+    /// Why, for whoever asks why a job waits
+    #[arg(
+        long,
+        value_name = "TEXT",
+        default_value = "",
+        hide_default_value = true
+    )]
+    reason: String,
+    /// After this time jobs that still run are ended and queued again, such as 2h or PT2H [default: they run to their end]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    deadline: Option<Duration>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ReserveArgs {
+    /// Node
+    #[arg(short, long, alias = "node", value_name = "NODE")]
+    name: String,
+    /// When it begins, such as 2031-05-17T08:30:00Z [default: now]
+    #[arg(long, value_name = "TIME", value_parser = trainyard_shared::text::time::parse)]
+    from: Option<Timestamp>,
+    /// When it is over [default: when it is released]
+    #[arg(long, value_name = "TIME", value_parser = trainyard_shared::text::time::parse)]
+    to: Option<Timestamp>,
+    /// Workspace whose jobs may run [default: nobody's]
+    #[arg(
+        long = "for",
+        value_name = "WORKSPACE",
+        default_value = "",
+        hide_default_value = true
+    )]
+    workspace: String,
+    /// Why, for whoever asks why a job waits
+    #[arg(
+        long,
+        value_name = "TEXT",
+        default_value = "",
+        hide_default_value = true
+    )]
+    reason: String,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ReleaseArgs {
+    /// Node
+    #[arg(short, long, alias = "node", value_name = "NODE")]
+    name: String,
+    /// Begin of the reservation that goes [default: all go]
+    #[arg(long, value_name = "TIME", value_parser = trainyard_shared::text::time::parse)]
+    from: Option<Timestamp>,
+}
+
+/// Lets nothing new start on the node.
+pub(crate) async fn drain(context: &Context, args: &DrainArgs) -> Result<(), Error> {
+    // For older schedulers, which ignore `deadline_after`.
+    let deadline = args.deadline.map(|after| Timestamp {
+        seconds: now().seconds.saturating_add(after.seconds),
+        nanos: 0,
+    });
+    let reservation = NodeReservation {
+        reason: args.reason.clone(),
+        deadline,
+        ..NodeReservation::default()
+    };
+    reserve_node(context, &args.name, reservation, args.deadline, "draining").await
+}
+
+/// Lets jobs start on a drained node again.
+pub(crate) async fn undrain(context: &Context, name: &str) -> Result<(), Error> {
+    let name = node_name(name)?.to_string();
+    let api = context.api()?;
+    let node = api.get_node(GetNodeRequest { name: name.clone() }).await?;
+    let drains = node.reservations.iter().filter(|kept| is_drain(kept));
+    let Some(drain) = drains.min_by_key(|kept| effective_start(kept).seconds) else {
+        return Err(Error::failure(format!("{name} is not drained")));
+    };
+    let start_time = drain.start_time;
+    let request = UnreserveNodeRequest { name, start_time };
+    let node = api.unreserve_node(request).await?;
+    context.output().done("undrained", &node)
+}
+
+/// Keeps the node for some time.
+pub(crate) async fn reserve(context: &Context, args: &ReserveArgs) -> Result<(), Error> {
+    let workspace = match args.workspace.as_str() {
+        "" => String::new(),
+        full if full.contains('/') => full.to_owned(),
+        short => format!("workspaces/{short}"),
+    };
+    let reservation = NodeReservation {
+        start_time: args.from,
+        end_time: args.to,
+        workspace,
+        reason: args.reason.clone(),
+        ..NodeReservation::default()
+    };
+    reserve_node(context, &args.name, reservation, None, "reserved").await
+}
+
+/// Takes reservations away.
+pub(crate) async fn release(context: &Context, args: &ReleaseArgs) -> Result<(), Error> {
+    let request = UnreserveNodeRequest {
+        name: node_name(&args.name)?.to_string(),
+        start_time: args.from,
+    };
+    let node = context.api()?.unreserve_node(request).await?;
+    context.output().done("released", &node)
+}
+
+async fn reserve_node(
+    context: &Context,
+    name: &str,
+    reservation: NodeReservation,
+    deadline_after: Option<Duration>,
+    done: &str,
+) -> Result<(), Error> {
+    let request = ReserveNodeRequest {
+        name: node_name(name)?.to_string(),
+        reservation: Some(reservation),
+        deadline_after,
+    };
+    let node = context.api()?.reserve_node(request).await?;
+    let deadline = current(&node, &now()).and_then(|kept| kept.deadline);
+    let eviction = match deadline_after.and(deadline) {
+        Some(at) => format!(
+            "; jobs that still run at {} are queued again",
+            time(Some(&at))
+        ),
+        None => String::new(),
+    };
+    let text = |node: &Node| format!("{done} {}{eviction}\n", node.name);
+    context.output().one(&node, text)
+}
+
+/// Kept from everybody, for nobody knows how long.
+fn is_drain(kept: &NodeReservation) -> bool {
+    kept.end_time.is_none() && kept.workspace.is_empty()
+}
+
+/// The reservation that is in force now; of several, a drain.
+pub(crate) fn current<'a>(node: &'a Node, now: &Timestamp) -> Option<&'a NodeReservation> {
+    let at = |time: Option<Timestamp>| time.map(|time| time.seconds);
+    let lasts = |kept: &&NodeReservation| {
+        effective_start(kept).seconds <= now.seconds
+            && at(kept.end_time).is_none_or(|end| end > now.seconds)
+    };
+    let lasting = node.reservations.iter().filter(lasts);
+    lasting.max_by_key(|kept| is_drain(kept))
+}
+
+/// What the node's state says of its reservations now: `drained`, `reserved`, or nothing.
+pub(crate) fn state(node: &Node, now: &Timestamp) -> Option<&'static str> {
+    current(node, now).map(|kept| {
+        if is_drain(kept) {
+            "drained"
+        } else {
+            "reserved"
+        }
+    })
+}
+
+/// One line for each reservation.
+pub(crate) fn lines(node: &Node) -> impl Iterator<Item = String> {
+    node.reservations.iter().map(|kept| {
+        let mut text = format!("from {}", time(kept.start_time.as_ref()));
+        if kept.end_time.is_some() {
+            text.push_str(&format!(" to {}", time(kept.end_time.as_ref())));
+        }
+        text.push_str(match last_segment(&kept.workspace) {
+            "" => " for nobody",
+            _ => " for ",
+        });
+        text.push_str(last_segment(&kept.workspace));
+        if !kept.reason.is_empty() {
+            text.push_str(&format!(": {}", kept.reason));
+        }
+        if kept.deadline.is_some() {
+            let deadline = time(kept.deadline.as_ref());
+            text.push_str(&format!(" (jobs are ended at {deadline})"));
+        }
+        text
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_drained_node_says_so_with_its_reason() {
+        let at = |seconds| Some(Timestamp { seconds, nanos: 0 });
+        let mut node = Node {
+            reservations: vec![NodeReservation {
+                start_time: at(0),
+                reason: "new disks".into(),
+                ..NodeReservation::default()
+            }],
+            ..Node::default()
+        };
+        assert_eq!(state(&node, &Timestamp::default()), Some("drained"));
+        let text: Vec<String> = lines(&node).collect();
+        assert_eq!(text, ["from 1970-01-01T00:00:00Z for nobody: new disks"]);
+        node.reservations[0].start_time = at(10);
+        assert_eq!(state(&node, &Timestamp::default()), None, "not yet");
+        node.reservations[0].immediate = true;
+        assert_eq!(state(&node, &Timestamp::default()), Some("drained"));
+    }
+}

@@ -1,0 +1,115 @@
+//! Finds a name for a job that nobody has named: that of its script, and the next number.
+
+use tonic::{Code, Status};
+use trainyard_proto::v1::{CreateJobRequest, Job, ListJobsRequest};
+use trainyard_shared::client::new_request_id;
+
+use crate::api::Api;
+use crate::output::text::last_segment;
+
+/// Longest part before the number.
+const STEM: usize = 40;
+/// Newest jobs that are looked at for the last number.
+const LOOK: u32 = 20;
+/// Numbers that are tried: others may submit at the same time.
+const TRIES: u32 = 20;
+/// What runs others.
+const LAUNCHERS: [&str; 7] = [
+    "python",
+    "bash",
+    "sh",
+    "env",
+    "torchrun",
+    "mpirun",
+    "accelerate",
+];
+
+/// What a command is about: `train` for `python /srv/train.py --lr 1`.
+pub(super) fn stem(command: &[String]) -> String {
+    let words = command.iter().flat_map(|word| word.split_whitespace());
+    let words = words.filter(|word| !word.starts_with('-') && !word.contains('='));
+    let mut found = String::new();
+    for word in words {
+        let file = word.rsplit('/').next().unwrap_or(word);
+        let stem = file.split('.').next().unwrap_or(file);
+        found = stem.chars().map(allowed).take(STEM).collect();
+        found = found.trim_matches('-').to_owned();
+        let launcher = found.trim_end_matches(|c: char| c.is_ascii_digit());
+        if !found.is_empty() && !LAUNCHERS.contains(&launcher) {
+            break;
+        }
+    }
+    if found.is_empty() {
+        "run".to_owned()
+    } else {
+        found
+    }
+}
+
+fn allowed(character: char) -> char {
+    match character {
+        c if c.is_ascii_alphanumeric() || c == '_' => c,
+        _ => '-',
+    }
+}
+
+/// Creates the job under the next name that is free.
+pub(super) async fn create(
+    api: &Api,
+    stem: &str,
+    request: CreateJobRequest,
+) -> Result<Job, Status> {
+    let first = last_number(api, stem, &request.parent).await? + 1;
+    for number in first..first.saturating_add(TRIES) {
+        let request = CreateJobRequest {
+            job_id: format!("{stem}-{number}"),
+            request_id: new_request_id(),
+            ..request.clone()
+        };
+        match api.create_job(request).await {
+            Err(status) if status.code() == Code::AlreadyExists => {}
+            answer => return answer,
+        }
+    }
+    let unique: String = request.request_id.chars().take(8).collect();
+    let job_id = format!("{stem}-{unique}");
+    api.create_job(CreateJobRequest { job_id, ..request }).await
+}
+
+/// The highest number among the newest jobs of that stem; 0: there is none.
+async fn last_number(api: &Api, stem: &str, parent: &str) -> Result<u32, Status> {
+    let request = ListJobsRequest {
+        parent: parent.to_owned(),
+        filter: format!("name : \"{stem}-\""),
+        order_by: "creation_time desc".to_owned(),
+        page_size: LOOK,
+        ..ListJobsRequest::default()
+    };
+    let jobs = api.list_jobs(request).await?.jobs;
+    let numbers = jobs.iter().filter_map(|job| {
+        let number = last_segment(&job.name).strip_prefix(stem)?;
+        number.strip_prefix('-')?.parse::<u32>().ok()
+    });
+    Ok(numbers.max().unwrap_or(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_job_is_called_by_what_it_runs() {
+        for (command, name) in [
+            ("python /srv/train.py --lr 1", "train"),
+            ("python3.12 -u my.script.py", "my"),
+            ("nvidia-smi -L", "nvidia-smi"),
+            ("env A=1 bash", "bash"),
+            ("python -m pkg", "pkg"),
+            ("../%%", "run"),
+        ] {
+            let words: Vec<String> = command.split(' ').map(str::to_owned).collect();
+            assert_eq!(stem(&words), name, "{command}");
+            assert_eq!(stem(&[command.to_owned()]), name, "{command}");
+        }
+    }
+}

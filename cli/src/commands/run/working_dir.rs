@@ -1,0 +1,151 @@
+//! Decides in which directory of its nodes a command runs. Without `--context` no files are brought there: one that names files
+//! of this directory needs it on the nodes too.
+
+use std::path::{Path, PathBuf};
+
+use crate::output::console::note;
+
+/// See the head of this file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Place {
+    /// A directory of the job's own.
+    Own,
+    /// This one, as the command line has it.
+    Given(String),
+    /// The present one, since the command names this file of it.
+    Here(PathBuf, String),
+}
+
+impl Place {
+    /// What `--directory` names: a relative path is one from here.
+    pub(super) fn given(directory: &str) -> Self {
+        if directory.starts_with(['/', '$']) {
+            return Self::Given(directory.to_owned());
+        }
+        match std::path::absolute(directory) {
+            Ok(path) => Self::Given(plain(&path)),
+            Err(error) => {
+                note(&format!("trainyard: {directory}: {error}"));
+                Self::Given(directory.to_owned())
+            }
+        }
+    }
+
+    /// Where a command runs that is typed here.
+    pub(super) fn of(command: &[String], here: &Path) -> Self {
+        match local_file(command, here) {
+            Some(file) => Self::Here(here.to_owned(), file),
+            None => Self::Own,
+        }
+    }
+
+    /// As a job file has it; empty: the job's own.
+    pub(super) fn directory(&self) -> String {
+        match self {
+            Self::Own => String::new(),
+            Self::Given(directory) => directory.clone(),
+            Self::Here(here, _) => plain(here).replace('$', "\\$"),
+        }
+    }
+
+    /// What people should know before they wonder.
+    pub(super) fn remark(&self) -> Option<String> {
+        let Self::Here(here, file) = self else {
+            return None;
+        };
+        Some(format!(
+            "nothing is copied: the node needs {file} in {}\n  --context . brings this directory along",
+            here.display()
+        ))
+    }
+}
+
+/// Without `.` and `..`, which would mean something else on a node.
+fn plain(path: &Path) -> String {
+    let mut parts = PathBuf::new();
+    for part in path.components() {
+        match part {
+            std::path::Component::ParentDir => {
+                parts.pop();
+            }
+            std::path::Component::CurDir => {}
+            part => parts.push(part),
+        }
+    }
+    parts.display().to_string()
+}
+
+/// The first word of a command that names something here, also behind a `=` or as a module of Python.
+fn local_file(command: &[String], here: &Path) -> Option<String> {
+    let line;
+    let words: Vec<&str> = match command {
+        // A line for bash.
+        [only] => {
+            line = only.replace(['\'', '"', ';', '|', '&', '<', '>', '(', ')'], " ");
+            line.split_whitespace().collect()
+        }
+        words => words.iter().map(String::as_str).collect(),
+    };
+    let is_here = |name: &str| {
+        let path = Path::new(name);
+        let is_name = !name.is_empty() && !path.is_absolute() && !matches!(name, "." | "..");
+        is_name && here.join(path).exists()
+    };
+    let mut before = "";
+    for word in words {
+        let value = match word.split_once('=') {
+            Some((_, value)) => value,
+            None => word,
+        };
+        let module = value.replace('.', "/");
+        let found = if before == "-m" {
+            is_here(&module) || is_here(&format!("{module}.py"))
+        } else {
+            is_here(value)
+        };
+        if found {
+            return Some(value.to_owned());
+        }
+        before = word;
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_runs_here_if_it_names_something_here() {
+        let folder = tempfile::tempdir().unwrap();
+        for name in ["train.py", "conf.yaml", "tools.py"] {
+            std::fs::write(folder.path().join(name), "").unwrap();
+        }
+        let file = |line: &str| {
+            let command: Vec<String> = line.split(' ').map(str::to_owned).collect();
+            match Place::of(&command, folder.path()) {
+                Place::Here(_, file) => file,
+                Place::Own => String::new(),
+                Place::Given(_) => panic!(),
+            }
+        };
+        assert_eq!(file("python train.py --lr 1"), "train.py");
+        assert_eq!(file("python /srv/x.py --config=conf.yaml"), "conf.yaml");
+        assert_eq!(file("python -m tools"), "tools");
+        assert_eq!(file("nvidia-smi -L"), "");
+        assert_eq!(file("ls . .."), "");
+        let line = Place::of(&["cat <conf.yaml|wc".to_owned()], folder.path());
+        assert!(line.remark().unwrap().contains("needs conf.yaml in /"));
+    }
+
+    #[test]
+    fn a_directory_is_the_same_wherever_it_is_read() {
+        assert_eq!(Place::given("/srv/x").directory(), "/srv/x");
+        assert_eq!(Place::given("$HOME/x").directory(), "$HOME/x");
+        let here = std::env::current_dir().unwrap();
+        let beside = Place::given("../x/.").directory();
+        assert_eq!(beside, here.with_file_name("x").display().to_string());
+        let odd = Place::Here("/srv/$x".into(), String::new());
+        assert_eq!(odd.directory(), "/srv/\\$x");
+    }
+}

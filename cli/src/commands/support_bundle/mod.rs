@@ -1,0 +1,172 @@
+//! `trainyard support-bundle`: writes how the site and this host are into one text file, for those who help an administrator.
+//!
+//! What goes in is chosen by name, in `safe`; what is not on those lists stays out. So a secret that somebody puts into a new setting or a job
+//! never gets here. The file is text, so that whoever sends it can read it first.
+
+mod redact;
+
+
+use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use clap::Args;
+use tokio::process::Command;
+use trainyard_proto::v1::{ListJobsRequest, ListMembersRequest};
+use trainyard_shared::daemon::atomic_file::replace;
+use trainyard_shared::text::json::to_json;
+
+use crate::api::Api;
+use crate::context::Context;
+use crate::error::Error;
+use crate::output::write;
+use crate::output::text::{now, time};
+
+/// Settings of the daemons on a host that was installed by packages or by `docs/operations.md`.
+const SETTINGS: [&str; 2] = [
+    "/etc/trainyard/scheduler/scheduler.toml",
+    "/etc/trainyard/agent/agent.toml",
+];
+/// What this host says of itself.
+const COMMANDS: [&[&str]; 8] = [
+    &["uname", "-a"],
+    &["df", "-h"],
+    &["trainyard-scheduler", "--version"],
+    &["trainyard-agent", "--version"],
+    &["timedatectl", "show"],
+    &[
+        "systemctl",
+        "--no-pager",
+        // Not `status`, which shows the command lines of jobs.
+        "show",
+        "--property=Id,ActiveState,SubState,Result,NRestarts,ActiveEnterTimestamp",
+        "trainyard-*",
+    ],
+    &[
+        "journalctl",
+        "--no-pager",
+        "--output=short-iso",
+        "--lines=3000",
+        "--unit=trainyard-scheduler",
+    ],
+    &[
+        "journalctl",
+        "--no-pager",
+        "--output=short-iso",
+        "--lines=3000",
+        "--unit=trainyard-agent",
+    ],
+];
+/// How many jobs it tells of.
+const JOBS: u32 = 200;
+/// Longest that one of them may take.
+const COMMAND_MAX: Duration = Duration::from_secs(20);
+
+/// See the head of this file.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Has what the schedulers say of members, nodes, clusters and the last jobs, and settings and logs of the daemons on this host: \
+                  run it there. Left out are keys, variables and command lines of jobs, and all settings that may hold a password. The file is \
+                  text: read it before you send it."
+)]
+pub(crate) struct SupportArgs {
+    /// File to write [default: trainyard-support-TIME.txt]
+    #[arg(value_name = "FILE")]
+    file: Option<PathBuf>,
+}
+
+/// Does what the command says.
+pub(crate) async fn run(context: &Context, args: &SupportArgs) -> Result<u8, Error> {
+    let taken = time(Some(&now()));
+    let name = || {
+        PathBuf::from(format!(
+            "trainyard-support-{}.txt",
+            taken.replace([':', '-'], "")
+        ))
+    };
+    let file = args.file.clone().unwrap_or_else(name);
+    let mut text = format!("trainyard {} at {taken}\n", env!("TRAINYARD_VERSION"));
+    match context.api() {
+        Ok(api) => site(&api, &mut text).await,
+        Err(error) => section(&mut text, "the site could not be asked", &error.to_string()),
+    }
+    for path in SETTINGS.iter().map(Path::new) {
+        if let Ok(settings) = std::fs::read_to_string(path) {
+            section(
+                &mut text,
+                &path.display().to_string(),
+                &redact::settings(&settings),
+            );
+        }
+    }
+    for words in COMMANDS {
+        section(&mut text, &words.join(" "), &redact::log(&said(words).await));
+    }
+    replace(&file, text.as_bytes(), 0o600).map_err(|error| {
+        Error::failure(format!("{}: cannot be written: {error}", file.display()))
+    })?;
+    write(&format!(
+        "wrote {}: read it before you send it\n",
+        file.display()
+    ))?;
+    Ok(0)
+}
+
+fn section(text: &mut String, title: &str, body: &str) {
+    // Writing to a String cannot fail.
+    let _ = write!(text, "\n==== {title}\n{}\n", body.trim_end());
+}
+
+/// What the schedulers know. Each part may fail by itself.
+async fn site(api: &Api, text: &mut String) {
+    let members = api.list_members(ListMembersRequest {}).await;
+    let members = members.map(|answer| answer.members.iter().map(to_json).collect());
+    let nodes = api.all_nodes("").await;
+    let nodes = nodes.map(|nodes| nodes.iter().map(to_json).collect());
+    let clusters = api.all_clusters("workspaces/-").await;
+    let clusters = clusters.map(|clusters| clusters.iter().map(to_json).collect());
+    let last = ListJobsRequest {
+        parent: "workspaces/-/experiments/-".to_owned(),
+        order_by: "creation_time desc".to_owned(),
+        page_size: JOBS,
+        ..ListJobsRequest::default()
+    };
+    let jobs = api.list_jobs(last).await;
+    let jobs = jobs.map(|page| page.jobs.iter().map(to_json).map(redact::job).collect());
+    for (title, found) in [
+        ("members", members),
+        ("nodes", nodes),
+        ("clusters", clusters),
+        ("the last jobs", jobs),
+    ] {
+        let body = found.map(|items: Vec<_>| {
+            let lines = items
+                .into_iter()
+                .map(|item| format!("{}\n", redact::resource(item)));
+            lines.collect::<String>()
+        });
+        let body = body.unwrap_or_else(|status| format!("not known: {}", status.message()));
+        section(text, title, &redact::log(&body));
+    }
+}
+
+/// What a program says, or why it says nothing.
+async fn said(words: &[&str]) -> String {
+    let [program, arguments @ ..] = words else {
+        return String::new();
+    };
+    let mut command = Command::new(program);
+    command
+        .args(arguments)
+        .stdin(Stdio::null())
+        .kill_on_drop(true);
+    match tokio::time::timeout(COMMAND_MAX, command.output()).await {
+        Ok(Ok(output)) => {
+            String::from_utf8_lossy(&output.stdout).into_owned()
+                + &String::from_utf8_lossy(&output.stderr)
+        }
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => "no answer".to_owned(),
+    }
+}

@@ -1,0 +1,187 @@
+//! `trainyard token`: create, list, delete. An API token stands for a user where there is no certificate.
+
+use clap::{Args, Subcommand};
+use prost_types::{Duration, Timestamp};
+use serde_json::json;
+use trainyard_proto::v1::{
+    CreateTokenRequest, CreateTokenResponse, DeleteTokenRequest, ListTokensRequest, Token,
+};
+use trainyard_shared::client::new_request_id;
+use trainyard_shared::names::{TokenName, UserName};
+
+use crate::api::Api;
+use crate::output::console::{confirm_delete, note};
+use crate::context::Context;
+use crate::error::Error;
+use crate::args::{Format, YesArg, duration};
+use crate::output::{Output, write};
+use crate::output::table::Table;
+use crate::output::text::{age, last_segment, now, time};
+use crate::commands::user::{me, parse_user};
+
+/// See the head of this file.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Make an API token and print its value, this once
+    Create(CreateArgs),
+    /// List your API tokens
+    List {
+        #[command(flatten)]
+        user: UserArg,
+        /// Those of all users
+        #[arg(short, long, conflicts_with = "user")]
+        all: bool,
+    },
+    /// Revoke an API token: it is refused from then on
+    Delete(DeleteArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct UserArg {
+    /// Whose [default: yours]
+    #[arg(short, long, value_name = "USER", value_parser = parse_user)]
+    user: Option<UserName>,
+}
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Use it with TRAINYARD_TOKEN, or with token_file in the configuration of the command, beside the schedulers' \
+                  ca.pem. Programs send it with each call: `authorization: Bearer ty_...`."
+)]
+pub(crate) struct CreateArgs {
+    #[command(flatten)]
+    user: UserArg,
+    /// What it is for, such as the host where it will lie
+    #[arg(long, value_name = "TEXT")]
+    description: Option<String>,
+    /// How long it lasts, as 12h or 30d [default: 90d]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    expires_after: Option<Duration>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DeleteArgs {
+    /// API token, as `token list` names it
+    #[arg(short, long, alias = "token", value_name = "TOKEN")]
+    name: String,
+    #[command(flatten)]
+    user: UserArg,
+    #[command(flatten)]
+    yes: YesArg,
+}
+
+/// Does what the command says.
+pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error> {
+    let api = context.api()?;
+    match command {
+        Command::Create(args) => {
+            // For older schedulers, which ignore `lifetime`.
+            let end = |after: Duration| Timestamp {
+                seconds: now().seconds.saturating_add(after.seconds),
+                nanos: 0,
+            };
+            let request = CreateTokenRequest {
+                parent: whose(&api, args.user).await?,
+                token: Some(Token {
+                    description: args.description.unwrap_or_default(),
+                    expire_time: args.expires_after.map(end),
+                    ..Token::default()
+                }),
+                request_id: new_request_id(),
+                lifetime: args.expires_after,
+            };
+            print_new(context.output(), &api.create_token(request).await?)?;
+        }
+        Command::List { user, all } => {
+            let parent = match all {
+                true => "users/-".to_owned(),
+                false => whose(&api, user).await?,
+            };
+            let request = ListTokensRequest {
+                parent,
+                ..ListTokensRequest::default()
+            };
+            let tokens = api.list(request).await?;
+            context
+                .output()
+                .list(&tokens, |tokens| table(tokens, &now()))?;
+        }
+        Command::Delete(args) => {
+            let name = match args.name.contains('/') {
+                true => args.name.parse(),
+                false => format!("{}/tokens/{}", whose(&api, args.user).await?, args.name).parse(),
+            };
+            let name: TokenName = name.map_err(|error: trainyard_shared::names::NameError| {
+                Error::usage(error.to_string())
+            })?;
+            let name = name.to_string();
+            confirm_delete(args.yes.yes, &name)?;
+            api.delete_token(DeleteTokenRequest { name: name.clone() })
+                .await?;
+            context.output().deleted(&name)?;
+        }
+    }
+    Ok(0)
+}
+
+/// The resource name of the user that is meant.
+async fn whose(api: &Api, user: UserArg) -> Result<String, Error> {
+    Ok(match user.user {
+        Some(user) => user.to_string(),
+        None => me(api).await?.name,
+    })
+}
+
+/// The value goes to stdout alone, so that scripts can take it.
+fn print_new(output: Output, new: &CreateTokenResponse) -> Result<(), Error> {
+    let token = new.token.clone().unwrap_or_default();
+    match output.format() {
+        Format::Table | Format::Name => {
+            note(&format!(
+                "{} lasts until {}; its value is shown this once:",
+                token.name,
+                time(token.expire_time.as_ref())
+            ));
+            write(&format!("{}\n", new.value))
+        }
+        Format::Json | Format::Yaml => output.value(&json!({
+            "token": trainyard_shared::text::json::to_json(&token),
+            "value": new.value,
+        })),
+    }
+}
+
+fn table(tokens: &[Token], now: &Timestamp) -> String {
+    let mut table = Table::new(&["TOKEN", "USER", "DESCRIPTION", "EXPIRES", "AGE"]);
+    for token in tokens {
+        table.row([
+            last_segment(&token.name).to_owned(),
+            token.name.split('/').nth(1).unwrap_or_default().to_owned(),
+            token.description.clone(),
+            time(token.expire_time.as_ref()),
+            age(token.creation_time.as_ref(), now),
+        ]);
+    }
+    table.render()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_says_whose_a_token_is_and_when_it_ends() {
+        let at = |seconds| Some(Timestamp { seconds, nanos: 0 });
+        let token = Token {
+            name: "users/ann/tokens/k3".into(),
+            description: "laptop".into(),
+            creation_time: at(0),
+            expire_time: at(60),
+        };
+        assert_eq!(
+            table(&[token], &Timestamp::default()),
+            "TOKEN  USER  DESCRIPTION  EXPIRES               AGE\n\
+             k3     ann   laptop       1970-01-01T00:01:00Z  0s\n"
+        );
+    }
+}

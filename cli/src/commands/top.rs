@@ -1,0 +1,271 @@
+//! `trainyard node top` and `trainyard job top`: what nodes and jobs use now.
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+use trainyard_proto::v1::{AttemptMetrics, GpuMetrics, ListNodeMetricsRequest, NodeMetrics};
+
+use crate::context::Context;
+use crate::error::Error;
+use crate::args::ExperimentArg;
+use crate::args::job_name::find;
+use crate::output::table::Table;
+use crate::output::text::{bytes, ids, last_segment, length};
+
+/// A GPU that a job holds and leaves idle for longer is pointed out.
+const IDLE_SECONDS: u64 = 600;
+
+#[derive(Debug, Args)]
+pub(crate) struct JobTopArgs {
+    #[command(flatten)]
+    experiment: ExperimentArg,
+    /// One job, with what it uses on each of its nodes [default: all that run]
+    #[arg(short, long, short_alias = 'j', alias = "job", value_name = "JOB")]
+    name: Option<String>,
+}
+
+/// Shows what the nodes that match a filter use.
+pub(crate) async fn nodes(context: &Context, filter: String) -> Result<(), Error> {
+    let request = ListNodeMetricsRequest {
+        filter,
+        ..ListNodeMetricsRequest::default()
+    };
+    let nodes = context.api()?.list_node_metrics(request).await?.nodes;
+    context.output().list(&nodes, node_table)
+}
+
+/// Shows what jobs use.
+pub(crate) async fn jobs(context: &Context, args: &JobTopArgs) -> Result<(), Error> {
+    let job = match &args.name {
+        Some(name) => find(context, &args.experiment, name).await?.to_string(),
+        None => String::new(),
+    };
+    let is_one = !job.is_empty();
+    let request = ListNodeMetricsRequest {
+        job,
+        ..ListNodeMetricsRequest::default()
+    };
+    let nodes = context.api()?.list_node_metrics(request).await?.nodes;
+    context.output().list(&nodes, |nodes| match is_one {
+        true => part_table(nodes),
+        false => job_table(nodes),
+    })
+}
+
+/// What a job uses, here or on all of its nodes.
+#[derive(Default)]
+struct Sum<'a> {
+    nodes: usize,
+    cpus: f64,
+    memory: u64,
+    peak: u64,
+    gpus: Vec<(&'a str, &'a GpuMetrics)>,
+}
+
+impl<'a> Sum<'a> {
+    fn add(&mut self, node: &'a NodeMetrics, attempt: &AttemptMetrics) {
+        self.nodes += 1;
+        self.cpus += attempt.cpus;
+        self.memory += attempt.memory_bytes;
+        self.peak = self.peak.max(attempt.peak_memory_bytes);
+        let held = node.gpus.iter().filter(|gpu| gpu.job == attempt.job);
+        self.gpus.extend(held.map(|gpu| (node.node.as_str(), gpu)));
+    }
+
+    /// Cells from `CPUS` on.
+    fn cells(&self) -> [String; 6] {
+        let gpus: Vec<&GpuMetrics> = self.gpus.iter().map(|(_, gpu)| *gpu).collect();
+        [
+            format!("{:.1}", self.cpus),
+            bytes(self.memory),
+            bytes(self.peak),
+            busy(&gpus),
+            gpu_memory(&gpus),
+            idle(&self.gpus),
+        ]
+    }
+}
+
+/// Columns of [`Sum::cells`].
+const COLUMNS: [&str; 6] = [
+    ">CPUS",
+    ">MEMORY",
+    ">PEAK",
+    ">GPUS",
+    ">GPU MEMORY",
+    "IDLE GPUS",
+];
+
+/// `2: 87 %`: how many there are, and how busy they are on average.
+fn busy(gpus: &[&GpuMetrics]) -> String {
+    let count = u32::try_from(gpus.len()).unwrap_or(u32::MAX);
+    let sum: u32 = gpus.iter().map(|gpu| gpu.busy_percent).sum();
+    match sum.checked_div(count) {
+        Some(average) => format!("{count}: {average} %"),
+        None => String::new(),
+    }
+}
+
+fn gpu_memory(gpus: &[&GpuMetrics]) -> String {
+    match gpus {
+        [] => String::new(),
+        gpus => bytes(gpus.iter().map(|gpu| gpu.memory_bytes).sum()),
+    }
+}
+
+/// Those that a job holds and has left without work for long.
+fn idle(gpus: &[(&str, &GpuMetrics)]) -> String {
+    let idle = gpus
+        .iter()
+        .filter(|(_, gpu)| !gpu.job.is_empty() && gpu.idle_seconds >= IDLE_SECONDS);
+    let texts = idle.map(|(node, gpu)| {
+        let (node, index) = (last_segment(node), gpu.index);
+        format!("{index} of {node} for {}", length(gpu.idle_seconds))
+    });
+    texts.collect::<Vec<_>>().join(", ")
+}
+
+fn part_of(used: String, total: String) -> String {
+    format!("{used} of {total}")
+}
+
+fn node_table(nodes: &[NodeMetrics]) -> String {
+    let columns = [
+        "NAME",
+        ">CPUS",
+        ">MEMORY",
+        ">GPUS",
+        ">GPU MEMORY",
+        ">JOBS",
+        "IDLE GPUS",
+        "REASON",
+    ];
+    let mut table = Table::new(&columns);
+    for node in nodes {
+        let known = |text: String| match node.error.is_empty() {
+            true => text,
+            false => String::new(),
+        };
+        let gpus: Vec<&GpuMetrics> = node.gpus.iter().collect();
+        let named: Vec<(&str, &GpuMetrics)> =
+            gpus.iter().map(|gpu| (node.node.as_str(), *gpu)).collect();
+        let cpus = part_of(format!("{:.1}", node.cpus), node.total_cpus.to_string());
+        let memory = part_of(bytes(node.memory_bytes), bytes(node.total_memory_bytes));
+        table.row([
+            last_segment(&node.node).to_owned(),
+            known(cpus),
+            known(memory),
+            busy(&gpus),
+            gpu_memory(&gpus),
+            known(node.attempts.len().to_string()),
+            idle(&named),
+            node.error.clone(),
+        ]);
+    }
+    table.render()
+}
+
+/// One job, by node.
+fn part_table(nodes: &[NodeMetrics]) -> String {
+    let mut columns = vec!["NODE"];
+    columns.extend(COLUMNS);
+    columns.push("REASON");
+    let mut table = Table::new(&columns);
+    for node in nodes {
+        let mut sum = Sum::default();
+        for attempt in &node.attempts {
+            sum.add(node, attempt);
+        }
+        let mut row = vec![last_segment(&node.node).to_owned()];
+        match sum.nodes {
+            0 => row.extend(COLUMNS.map(|_| String::new())),
+            _ => row.extend(sum.cells()),
+        }
+        row.push(node.error.clone());
+        table.row(row);
+    }
+    table.render()
+}
+
+/// All jobs.
+fn job_table(nodes: &[NodeMetrics]) -> String {
+    let mut sums: BTreeMap<&str, Sum<'_>> = BTreeMap::new();
+    for node in nodes {
+        for attempt in &node.attempts {
+            sums.entry(&attempt.job).or_default().add(node, attempt);
+        }
+    }
+    let mut columns = vec!["JOB", ">NODES"];
+    columns.extend(COLUMNS);
+    let mut table = Table::new(&columns);
+    for (job, sum) in sums {
+        let mut row = vec![ids(job), sum.nodes.to_string()];
+        row.extend(sum.cells());
+        table.row(row);
+    }
+    table.render()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const JOB: &str = "workspaces/w/experiments/e/jobs/j";
+
+    fn node(name: &str) -> NodeMetrics {
+        let gpu = |index, busy_percent, idle_seconds| GpuMetrics {
+            index,
+            busy_percent,
+            idle_seconds,
+            memory_bytes: 10 << 30,
+            job: JOB.into(),
+            ..GpuMetrics::default()
+        };
+        NodeMetrics {
+            node: format!("nodes/{name}"),
+            cpus: 3.25,
+            total_cpus: 64,
+            memory_bytes: 8 << 30,
+            total_memory_bytes: 512 << 30,
+            gpus: vec![gpu(0, 90, 0), gpu(1, 0, 1_500)],
+            attempts: vec![AttemptMetrics {
+                job: JOB.into(),
+                attempt: 1,
+                cpus: 2.0,
+                memory_bytes: 4 << 30,
+                peak_memory_bytes: 6 << 30,
+                ..AttemptMetrics::default()
+            }],
+            ..NodeMetrics::default()
+        }
+    }
+
+    #[test]
+    fn a_job_is_summed_over_its_nodes_and_its_idle_gpus_are_named() {
+        let nodes = [node("a"), node("b")];
+        assert_eq!(
+            job_table(&nodes),
+            "JOB    NODES  CPUS   MEMORY     PEAK     GPUS  GPU MEMORY  IDLE GPUS\n\
+             w/e/j      2   4.0  8.0 GiB  6.0 GiB  4: 45 %      40 GiB  1 of a for 25m, 1 of b for 25m\n"
+        );
+        let parts = part_table(&nodes);
+        assert!(
+            parts.contains("\na      2.0  4.0 GiB  6.0 GiB  2: 45 %"),
+            "{parts}"
+        );
+    }
+
+    #[test]
+    fn a_node_that_does_not_answer_says_why() {
+        let silent = NodeMetrics {
+            node: "nodes/c".into(),
+            error: "no answer within 5 seconds".into(),
+            ..NodeMetrics::default()
+        };
+        let text = node_table(&[node("a"), silent.clone()]);
+        assert!(text.contains("3.2 of 64  8.0 GiB of 512 GiB"), "{text}");
+        let last = text.lines().last().unwrap();
+        assert!(last.ends_with("no answer within 5 seconds"), "{text}");
+        assert!(part_table(&[silent]).contains("no answer"));
+    }
+}

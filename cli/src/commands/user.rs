@@ -1,0 +1,325 @@
+//! `trainyard user`: create, list, show, update, enforce, delete. Users are people and programs that call the schedulers.
+
+use clap::{Args, Subcommand};
+use prost_types::{FieldMask, Timestamp};
+use tonic::metadata::MetadataMap;
+use trainyard_proto::v1::{
+    CreateUserRequest, DeleteUserRequest, EnforceRolesRequest, GetUserRequest, GrantRoleRequest,
+    ListUsersRequest, RevokeRoleRequest, Role, RoleGrant, UpdateUserRequest, User, WhoAmIRequest,
+};
+use trainyard_shared::client::{CANCELLED_JOBS, RUNNING_JOB, RUNNING_JOBS, new_request_id};
+use trainyard_shared::names::{UserName, WorkspaceName};
+
+use crate::api::Api;
+use crate::output::console::{confirm, confirm_delete, note};
+use crate::context::Context;
+use crate::error::Error;
+use crate::args::YesArg;
+use crate::output::table::{Details, Table};
+use crate::output::text::{age, last_segment, now, short, time};
+
+/// See the head of this file.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Make a user known, with roles
+    Create(CreateArgs),
+    /// List users
+    List,
+    /// Show one user; without a name, who the schedulers take you for
+    Show {
+        /// User [default: you]
+        #[arg(short, long, alias = "user", value_name = "USER", value_parser = parse_user)]
+        name: Option<UserName>,
+    },
+    /// Give roles, take them away, change the description
+    Update(UpdateArgs),
+    /// Make roles count: from now on, whoever has none may do nothing
+    Enforce(EnforceArgs),
+    /// Delete a user: revoke their tokens and certificates, and cancel their queued jobs
+    Delete(DeleteArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct NameArg {
+    /// User: the name in a client's certificate, or any other
+    #[arg(short, long, alias = "user", value_name = "USER", value_parser = parse_user)]
+    name: UserName,
+}
+
+/// What each role may do.
+const ROLES: &str = "Roles in a workspace, as owner:WORKSPACE:\n  reader         reads, logs of jobs included\n  contributor    makes \
+                     experiments and jobs, and ends its own jobs\n  owner          ends and deletes everybody's, scales clusters, gives roles \
+                     there\nRoles for the whole site:\n  reader         reads everything\n  operator       runs nodes, clusters, workspaces and \
+                     everybody's jobs\n  administrator  does everything: also users, backups and schedulers";
+
+#[derive(Debug, Args)]
+#[command(after_help = ROLES)]
+pub(crate) struct CreateArgs {
+    #[command(flatten)]
+    name: NameArg,
+    /// Full name, address, or what the program does
+    #[arg(long, value_name = "TEXT")]
+    description: Option<String>,
+    /// Role to give; may be given several times
+    #[arg(long = "grant", alias = "role", value_name = "ROLE[:WORKSPACE]", value_parser = parse_grant)]
+    grants: Vec<RoleGrant>,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = ROLES)]
+pub(crate) struct UpdateArgs {
+    #[command(flatten)]
+    name: NameArg,
+    /// Full name, address, or what the program does
+    #[arg(long, value_name = "TEXT")]
+    description: Option<String>,
+    /// Role to give; may be given several times
+    #[arg(long = "grant", value_name = "ROLE[:WORKSPACE]", value_parser = parse_grant)]
+    grants: Vec<RoleGrant>,
+    /// Role to take away; may be given several times
+    #[arg(long = "revoke", value_name = "ROLE[:WORKSPACE]", value_parser = parse_grant)]
+    revoked: Vec<RoleGrant>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct EnforceArgs {
+    /// The opposite: whoever never had a role is an administrator again
+    #[arg(long)]
+    off: bool,
+    #[command(flatten)]
+    yes: YesArg,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DeleteArgs {
+    #[command(flatten)]
+    name: NameArg,
+    #[command(flatten)]
+    yes: YesArg,
+}
+
+/// Reads `alice` or `users/alice`.
+pub(crate) fn parse_user(text: &str) -> Result<UserName, String> {
+    let id = text.strip_prefix("users/").unwrap_or(text);
+    UserName::new(id).map_err(|error| error.to_string())
+}
+
+/// Reads `reader` or `owner:demo`.
+fn parse_grant(text: &str) -> Result<RoleGrant, String> {
+    let (role, workspace) = text.split_once(':').unwrap_or((text, ""));
+    let role = Role::from_str_name(&format!("ROLE_{}", role.to_ascii_uppercase()))
+        .filter(|role| *role != Role::Unspecified)
+        .ok_or_else(|| {
+            format!(
+                "{role:?} is no role: administrator, operator, owner, contributor and reader are"
+            )
+        })?;
+    let workspace = match workspace.strip_prefix("workspaces/").unwrap_or(workspace) {
+        "" => String::new(),
+        id => WorkspaceName::new(id)
+            .map_err(|error| error.to_string())?
+            .to_string(),
+    };
+    Ok(RoleGrant {
+        role: role.into(),
+        workspace,
+    })
+}
+
+/// As [`parse_grant`] reads it.
+fn shown(grant: &RoleGrant) -> String {
+    let role = short(grant.role().as_str_name(), "ROLE_");
+    match grant.workspace.as_str() {
+        "" => role,
+        workspace => format!("{role}:{}", last_segment(workspace)),
+    }
+}
+
+/// Who the schedulers take this client for.
+pub(crate) async fn me(api: &Api) -> Result<User, Error> {
+    let answer = api.who_am_i(WhoAmIRequest {}).await?;
+    Ok(answer.user.unwrap_or_default())
+}
+
+/// Does what the command says.
+pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error> {
+    let api = context.api()?;
+    let output = context.output();
+    match command {
+        Command::Create(args) => {
+            let request = CreateUserRequest {
+                user_id: args.name.name.id().to_owned(),
+                user: Some(User {
+                    description: args.description.unwrap_or_default(),
+                    grants: args.grants,
+                    ..User::default()
+                }),
+                request_id: new_request_id(),
+            };
+            output.done("created", &api.create_user(request).await?)?;
+        }
+        Command::List => {
+            let users = api.list(ListUsersRequest::default()).await?;
+            output.list(&users, |users| table(users, &now()))?;
+        }
+        Command::Show { name } => {
+            let user = match name {
+                Some(name) => {
+                    let name = name.to_string();
+                    api.get_user(GetUserRequest { name }).await?
+                }
+                None => me(&api).await?,
+            };
+            output.one(&user, details)?;
+        }
+        Command::Update(args) => {
+            output.done("updated", &update(&api, args).await?)?;
+        }
+        Command::Enforce(args) => {
+            let question = match args.off {
+                true => "Make everybody who never had a role an administrator?",
+                false => "Allow nothing to whoever has no role?",
+            };
+            if !confirm(args.yes.yes, question)? {
+                return Err(Error::failure("nothing was changed"));
+            }
+            let request = EnforceRolesRequest { off: args.off };
+            let answer = api.enforce_roles(request).await?;
+            let names: Vec<&str> = answer
+                .administrators
+                .iter()
+                .map(|n| last_segment(n))
+                .collect();
+            note(&match args.off {
+                true => "roles do not count any more".to_owned(),
+                false => format!("roles count; administrators: {}", names.join(", ")),
+            });
+        }
+        Command::Delete(args) => {
+            let name = args.name.name.to_string();
+            confirm_delete(args.yes.yes, &name)?;
+            let request = DeleteUserRequest {
+                name: name.clone(),
+                ..DeleteUserRequest::default()
+            };
+            let answer = api.delete_user(request).await?.unwrap_or_default();
+            output.deleted(&name)?;
+            for line in jobs_of_deleted(&answer) {
+                note(&line);
+            }
+        }
+    }
+    Ok(0)
+}
+
+/// What became of the jobs of a deleted user.
+fn jobs_of_deleted(answer: &MetadataMap) -> Vec<String> {
+    let count = |key| {
+        let count = answer
+            .get(key)
+            .and_then(|count| count.to_str().ok()?.parse().ok());
+        count.unwrap_or(0_usize)
+    };
+    let (cancelled, running) = (count(CANCELLED_JOBS), count(RUNNING_JOBS));
+    let mut lines = Vec::new();
+    if cancelled > 0 {
+        lines.push(format!("queued jobs cancelled: {cancelled}"));
+    }
+    if running > 0 {
+        lines.push(format!(
+            "jobs still running: {running}; stop them with `trainyard job terminate`"
+        ));
+        let names = answer.get_all(RUNNING_JOB);
+        let names: Vec<&str> = names.iter().filter_map(|name| name.to_str().ok()).collect();
+        lines.extend(names.iter().map(|name| format!("  {name}")));
+        if running > names.len() {
+            lines.push(format!("  and {} more", running - names.len()));
+        }
+    }
+    lines
+}
+
+/// Gives before it takes, so that nobody is without a role in between.
+async fn update(api: &Api, args: UpdateArgs) -> Result<User, Error> {
+    let name = args.name.name.to_string();
+    let mut updated = None;
+    if let Some(description) = args.description {
+        let request = UpdateUserRequest {
+            user: Some(User {
+                name: name.clone(),
+                description,
+                ..User::default()
+            }),
+            update_mask: Some(FieldMask {
+                paths: vec!["description".to_owned()],
+            }),
+        };
+        updated = Some(api.update_user(request).await?);
+    }
+    for grant in args.grants {
+        let request = GrantRoleRequest {
+            name: name.clone(),
+            role: grant.role,
+            workspace: grant.workspace,
+        };
+        updated = Some(api.grant_role(request).await?);
+    }
+    for grant in args.revoked {
+        let request = RevokeRoleRequest {
+            name: name.clone(),
+            role: grant.role,
+            workspace: grant.workspace,
+        };
+        updated = Some(api.revoke_role(request).await?);
+    }
+    updated
+        .ok_or_else(|| Error::usage("nothing to change: pass --grant, --revoke or --description"))
+}
+
+fn roles(user: &User) -> String {
+    let roles: Vec<String> = user.grants.iter().map(shown).collect();
+    roles.join(",")
+}
+
+fn table(users: &[User], now: &Timestamp) -> String {
+    let mut table = Table::new(&["NAME", "ROLES", "DESCRIPTION", "AGE"]);
+    for user in users {
+        table.row([
+            last_segment(&user.name).to_owned(),
+            roles(user),
+            user.description.clone(),
+            age(user.creation_time.as_ref(), now),
+        ]);
+    }
+    table.render()
+}
+
+fn details(user: &User) -> String {
+    let mut details = Details::default();
+    details
+        .add("Name", &user.name)
+        .add("Roles", roles(user))
+        .add("Description", &user.description)
+        .add("Created", time(user.creation_time.as_ref()));
+    details.render()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn roles_are_read_as_they_are_shown() {
+        for text in ["administrator", "owner:demo", "reader:demo", "reader"] {
+            assert_eq!(shown(&parse_grant(text).unwrap()), text);
+        }
+        for (wrong, words) in [
+            ("boss", "no role"),
+            ("", "no role"),
+            ("owner:a b", "use 1 to 64"),
+        ] {
+            let error = parse_grant(wrong).unwrap_err();
+            assert!(error.contains(words), "{error}");
+        }
+    }
+}

@@ -1,0 +1,487 @@
+//! `trainyard workspace`: create, show, list, update, binding, delete.
+
+mod shares;
+mod update;
+
+use clap::{Args, Subcommand};
+use prost_types::Timestamp;
+use trainyard_proto::v1::{
+    CreateWorkspaceRequest, DeleteWorkspaceRequest, GetWorkspaceRequest, ImageBinding,
+    ListWorkspacesRequest, RetentionPolicy, StorageBinding, Workspace,
+};
+use trainyard_shared::client::new_request_id;
+use trainyard_shared::text::duration;
+use trainyard_shared::validate;
+
+use crate::args::bindings::{self, image_text, storage_text};
+use crate::output::console::{Console, confirm_delete};
+use crate::context::Context;
+use crate::wait::deletion;
+use crate::error::Error;
+use crate::args::{WaitArg, WorkspaceArg, YesArg};
+use crate::args::scope::{workspace, workspace_name};
+use crate::output::table::{Details, Table};
+use crate::output::text::{age, last_segment, now, time};
+use update::update;
+
+/// See the head of this file.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Make a workspace
+    Create(CreateArgs),
+    /// Show one workspace
+    Show(NameArg),
+    /// List the workspaces
+    List,
+    /// Change tags, bindings, its part of shared nodes, or whether jobs may run as root
+    Update(UpdateArgs),
+    /// What shares and images of job files mean
+    #[command(subcommand)]
+    Binding(BindingCommand),
+    /// Delete a workspace with everything in it; running jobs are ended first
+    Delete(DeleteArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct NameArg {
+    /// Workspace
+    #[arg(short, long, alias = "workspace", value_name = "WORKSPACE")]
+    name: String,
+}
+
+#[derive(Debug, Default, Args)]
+pub(crate) struct SettingsArgs {
+    /// What a share or container of job files means: a directory of each node, or one of a file server. May be given
+    /// several times; ACCOUNT/SHARE binds the share of one account only
+    #[arg(long, value_name = "SHARE=hostPath:/DIR|SHARE=FILESERVER:/DIR", value_parser = bindings::storage)]
+    bind_storage: Vec<StorageBinding>,
+    /// What an image of job files means: `host` runs directly on the node. May be given several times
+    #[arg(long, value_name = "IMAGE=host", value_parser = bindings::image)]
+    bind_image: Vec<ImageBinding>,
+    /// Whether jobs may run as root
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    allow_root: Option<bool>,
+    /// Remove finished jobs that ended longer ago, such as P90D, once they are exported; `none` keeps them. A new workspace gets
+    /// what the schedulers' keep_jobs_for says (90 days) unless this or --keep-jobs is given
+    #[arg(long, value_name = "DURATION|none", value_parser = keep_for)]
+    keep_jobs_for: Option<KeepFor>,
+    /// Keep at most so many finished jobs, the newest; 0 keeps all. A new workspace gets what the schedulers' keep_jobs says
+    /// (100,000) unless this or --keep-jobs-for is given
+    #[arg(long, value_name = "COUNT")]
+    keep_jobs: Option<u32>,
+    /// Part of the nodes that clusters share which scale by themselves, measured against other workspaces [default: 1]
+    #[arg(long, value_name = "WEIGHT")]
+    weight: Option<u32>,
+    /// Nodes of each node class that the workspace has before the others get their parts, when its jobs want them; in a shared
+    /// cluster, the GPUs of that many nodes [default: 0]
+    #[arg(long, value_name = "COUNT")]
+    guaranteed_nodes: Option<u32>,
+    /// Label; may be given several times
+    #[arg(long = "tag", value_name = "KEY=VALUE", value_parser = bindings::tag)]
+    tags: Vec<(String, String)>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CreateArgs {
+    #[command(flatten)]
+    name: NameArg,
+    #[command(flatten)]
+    settings: SettingsArgs,
+    /// Free text, kept for compatibility
+    #[arg(
+        short,
+        long,
+        value_name = "TEXT",
+        default_value = "",
+        hide_default_value = true
+    )]
+    location: String,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct UpdateArgs {
+    #[command(flatten)]
+    name: NameArg,
+    #[command(flatten)]
+    settings: SettingsArgs,
+    /// Remove the binding of a share; may be given several times
+    #[arg(long, value_name = "SHARE")]
+    unbind_storage: Vec<String>,
+    /// Remove the binding of an image; may be given several times
+    #[arg(long, value_name = "IMAGE")]
+    unbind_image: Vec<String>,
+    /// Remove a label; may be given several times
+    #[arg(long, value_name = "KEY")]
+    untag: Vec<String>,
+}
+
+/// Verbs of bindings.
+#[derive(Debug, Subcommand)]
+pub(crate) enum BindingCommand {
+    /// List the bindings of a workspace
+    List(WorkspaceArg),
+    /// Bind a share or an image, or bind it anew
+    Set(BindArgs),
+    /// Remove bindings
+    Remove(UnbindArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct BindArgs {
+    #[command(flatten)]
+    workspace: WorkspaceArg,
+    /// What a share or container of job files means; may be given several times
+    #[arg(long, value_name = "SHARE=hostPath:/DIR|SHARE=FILESERVER:/DIR", value_parser = bindings::storage, required_unless_present = "image")]
+    storage: Vec<StorageBinding>,
+    /// What an image of job files means; may be given several times
+    #[arg(long, value_name = "IMAGE=host", value_parser = bindings::image)]
+    image: Vec<ImageBinding>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct UnbindArgs {
+    #[command(flatten)]
+    workspace: WorkspaceArg,
+    /// Share whose binding goes; may be given several times
+    #[arg(long, value_name = "SHARE", required_unless_present = "image")]
+    storage: Vec<String>,
+    /// Image whose binding goes; may be given several times
+    #[arg(long, value_name = "IMAGE")]
+    image: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DeleteArgs {
+    #[command(flatten)]
+    name: NameArg,
+    #[command(flatten)]
+    yes: YesArg,
+    #[command(flatten)]
+    wait: WaitArg,
+}
+
+/// How long finished jobs are kept; `None`: for ever.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) struct KeepFor(Option<prost_types::Duration>);
+
+fn keep_for(text: &str) -> Result<KeepFor, String> {
+    if text.eq_ignore_ascii_case("none") {
+        return Ok(KeepFor(None));
+    }
+    duration::parse(text)
+        .map(|length| KeepFor(Some(length)))
+        .map_err(|error| error.to_string())
+}
+
+/// The policy as flags change it. None: nobody has said anything, so that a new workspace gets the schedulers' default.
+fn retention(present: Option<RetentionPolicy>, settings: &SettingsArgs) -> Option<RetentionPolicy> {
+    if settings.keep_jobs_for.is_none() && settings.keep_jobs.is_none() {
+        return present;
+    }
+    let mut policy = present.unwrap_or_default();
+    if let Some(KeepFor(age)) = settings.keep_jobs_for {
+        policy.max_age = age;
+    }
+    if let Some(count) = settings.keep_jobs {
+        policy.max_finished_jobs = count;
+    }
+    Some(policy)
+}
+
+/// Does what the command says.
+pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error> {
+    match command {
+        Command::Create(args) => create(context, args).await?,
+        Command::Show(args) => {
+            let workspace = get(context, &args.name).await?;
+            context.output().one(&workspace, details)?;
+        }
+        Command::List => {
+            let workspaces = context
+                .api()?
+                .list(ListWorkspacesRequest::default())
+                .await?;
+            context
+                .output()
+                .list(&workspaces, |items| table(items, &now()))?;
+        }
+        Command::Update(args) => update(context, &args).await?,
+        Command::Binding(BindingCommand::List(args)) => {
+            let name = workspace(&args)?.to_string();
+            let workspace = context
+                .api()?
+                .get_workspace(GetWorkspaceRequest { name })
+                .await?;
+            context.output().one(&workspace, bindings_table)?;
+        }
+        Command::Binding(BindingCommand::Set(args)) => {
+            let settings = SettingsArgs {
+                bind_storage: args.storage,
+                bind_image: args.image,
+                ..SettingsArgs::default()
+            };
+            update(context, &UpdateArgs::of(&args.workspace, settings)?).await?;
+        }
+        Command::Binding(BindingCommand::Remove(args)) => {
+            let wanted = UpdateArgs {
+                unbind_storage: args.storage,
+                unbind_image: args.image,
+                ..UpdateArgs::of(&args.workspace, SettingsArgs::default())?
+            };
+            update(context, &wanted).await?;
+        }
+        Command::Delete(args) => {
+            let name = workspace_name(&args.name.name)?;
+            let api = context.api()?;
+            confirm_delete(args.yes.yes, name.as_str())?;
+            api.delete_workspace(DeleteWorkspaceRequest {
+                name: name.to_string(),
+                etag: String::new(),
+            })
+            .await?;
+            if args.wait.no_wait {
+                return Ok(0);
+            }
+            deletion::wait(&api, &name, &mut Console::standard()).await?;
+            context.output().deleted(name.as_str())?;
+        }
+    }
+    Ok(0)
+}
+
+impl UpdateArgs {
+    /// Nothing but these settings.
+    fn of(workspace_arg: &WorkspaceArg, settings: SettingsArgs) -> Result<Self, Error> {
+        Ok(Self {
+            name: NameArg {
+                name: workspace(workspace_arg)?.to_string(),
+            },
+            settings,
+            unbind_storage: Vec::new(),
+            unbind_image: Vec::new(),
+            untag: Vec::new(),
+        })
+    }
+}
+
+fn bindings_table(workspace: &Workspace) -> String {
+    let mut table = Table::new(&["KIND", "BINDING"]);
+    for binding in &workspace.storage_bindings {
+        table.row(["storage".to_owned(), storage_text(binding)]);
+    }
+    for binding in &workspace.image_bindings {
+        table.row(["image".to_owned(), image_text(binding)]);
+    }
+    table.render()
+}
+
+async fn get(context: &Context, name: &str) -> Result<Workspace, Error> {
+    let name = workspace_name(name)?.to_string();
+    Ok(context
+        .api()?
+        .get_workspace(GetWorkspaceRequest { name })
+        .await?)
+}
+
+async fn create(context: &Context, args: CreateArgs) -> Result<(), Error> {
+    let name = workspace_name(&args.name.name)?;
+    let workspace = Workspace {
+        retention: retention(None, &args.settings),
+        location: args.location,
+        tags: args.settings.tags.into_iter().collect(),
+        storage_bindings: args.settings.bind_storage,
+        image_bindings: args.settings.bind_image,
+        allow_root: args.settings.allow_root.unwrap_or(false),
+        weight: args.settings.weight,
+        guaranteed_nodes: args.settings.guaranteed_nodes.unwrap_or(0),
+        ..Workspace::default()
+    };
+    check(&workspace)?;
+    let request = CreateWorkspaceRequest {
+        workspace_id: name.id().to_owned(),
+        workspace: Some(workspace),
+        request_id: new_request_id(),
+        ..CreateWorkspaceRequest::default()
+    };
+    let created = context.api()?.create_workspace(request).await?;
+    shares::warn(&created);
+    context.output().done("created", &created)
+}
+
+/// Refuses what the scheduler would refuse, before it is sent.
+fn check(workspace: &Workspace) -> Result<(), Error> {
+    let violations = validate::workspace(workspace);
+    if violations.is_empty() {
+        return Ok(());
+    }
+    let lines = violations
+        .iter()
+        .map(|violation| format!("{}: {}", violation.field, violation.message));
+    Err(Error::usage(lines.collect::<Vec<_>>().join("\n")))
+}
+
+fn tags(workspace: &Workspace) -> String {
+    // Sorted, whatever map the messages use.
+    let mut tags: Vec<String> = workspace
+        .tags
+        .iter()
+        .map(|(key, value)| format!("{key}={value}"))
+        .collect();
+    tags.sort();
+    tags.join(",")
+}
+
+/// What becomes of finished jobs.
+fn kept(workspace: &Workspace) -> String {
+    let policy = workspace.retention.unwrap_or_default();
+    let mut parts = Vec::new();
+    if let Some(age) = &policy.max_age {
+        parts.push(format!("for {}", duration::format(age)));
+    }
+    if policy.max_finished_jobs > 0 {
+        parts.push(format!("at most {}", policy.max_finished_jobs));
+    }
+    match parts.is_empty() {
+        true => "kept until they are deleted".to_owned(),
+        false => format!("kept {}, then exported and removed", parts.join(", ")),
+    }
+}
+
+fn table(workspaces: &[Workspace], now: &Timestamp) -> String {
+    let mut table = Table::new(&["NAME", ">STORAGE", ">IMAGES", "ROOT", "TAGS", "AGE"]);
+    for workspace in workspaces {
+        table.row([
+            last_segment(&workspace.name).to_owned(),
+            workspace.storage_bindings.len().to_string(),
+            workspace.image_bindings.len().to_string(),
+            if workspace.allow_root {
+                "allowed".to_owned()
+            } else {
+                "no".to_owned()
+            },
+            tags(workspace),
+            age(workspace.creation_time.as_ref(), now),
+        ]);
+    }
+    table.render()
+}
+
+fn details(workspace: &Workspace) -> String {
+    let mut details = Details::default();
+    details
+        .add("Name", &workspace.name)
+        .add("Created", time(workspace.creation_time.as_ref()))
+        .add("Location", &workspace.location)
+        .add("Tags", tags(workspace))
+        .add("Finished jobs", kept(workspace))
+        .add("Weight", shares::weight(workspace))
+        .add("Guaranteed", shares::guaranteed(workspace))
+        .add_all("Shares", workspace.shares.iter().map(shares::text))
+        .add(
+            "Root",
+            if workspace.allow_root {
+                "jobs may run as root"
+            } else {
+                "jobs never run as root"
+            },
+        )
+        .add_all(
+            "Storage",
+            workspace.storage_bindings.iter().map(storage_text),
+        )
+        .add_all("Images", workspace.image_bindings.iter().map(image_text));
+    details.render()
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::update::{change, changed_paths};
+    use super::*;
+    use crate::commands::{Arguments, Noun};
+
+    fn parse(line: &str) -> Command {
+        let arguments = Arguments::try_parse_from(line.split(' ')).unwrap();
+        match arguments.noun {
+            Noun::Workspace(command) => command,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn update_args(line: &str) -> UpdateArgs {
+        match parse(line) {
+            Command::Update(args) => args,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn create_takes_bindings_and_root() {
+        let command = parse(
+            "trainyard workspace create -n w --bind-storage logs=hostPath:/l --bind-storage data=nfs:/d \
+             --bind-image a:b=host --allow-root --tag k=v"
+                .replace("             ", "")
+                .as_str(),
+        );
+        let Command::Create(args) = command else {
+            panic!()
+        };
+        assert_eq!(args.settings.bind_storage.len(), 2);
+        assert_eq!(args.settings.allow_root, Some(true));
+        assert_eq!(args.settings.tags, [("k".to_owned(), "v".to_owned())]);
+    }
+
+    #[test]
+    fn update_changes_only_what_is_named() {
+        let mut workspace = Workspace {
+            storage_bindings: vec![bindings::storage("a=hostPath:/1").unwrap()],
+            allow_root: true,
+            ..Workspace::default()
+        };
+        let before = workspace.clone();
+        let args = update_args(
+            "trainyard workspace update -n w --bind-storage b=hostPath:/2 --allow-root=false",
+        );
+        change(&mut workspace, &args).unwrap();
+        assert_eq!(
+            changed_paths(&before, &workspace),
+            ["storage_bindings", "allow_root"]
+        );
+        assert_eq!(workspace.storage_bindings.len(), 2);
+    }
+
+    #[test]
+    fn only_who_says_nothing_gets_the_schedulers_retention() {
+        let of = |line: &str| match parse(line) {
+            Command::Create(args) => retention(None, &args.settings),
+            other => panic!("{other:?}"),
+        };
+        assert_eq!(of("trainyard workspace create -n w"), None);
+        let for_ever = of("trainyard workspace create -n w --keep-jobs-for none");
+        assert_eq!(for_ever, Some(RetentionPolicy::default()));
+        let shown = |retention| {
+            kept(&Workspace {
+                retention,
+                ..Workspace::default()
+            })
+        };
+        assert_eq!(shown(for_ever), "kept until they are deleted");
+        let week = of("trainyard workspace create -n w --keep-jobs-for P7D --keep-jobs 9");
+        assert_eq!(
+            shown(week),
+            "kept for P7D, at most 9, then exported and removed"
+        );
+    }
+
+    #[test]
+    fn unbinding_what_is_not_bound_names_what_is() {
+        let mut workspace = Workspace {
+            storage_bindings: vec![bindings::storage("a=hostPath:/1").unwrap()],
+            ..Workspace::default()
+        };
+        let args = update_args("trainyard workspace update -n w --unbind-storage x");
+        let error = change(&mut workspace, &args).unwrap_err();
+        assert!(error.to_string().ends_with("there are: a"), "{error}");
+    }
+}

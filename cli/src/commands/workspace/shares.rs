@@ -1,0 +1,107 @@
+//! Says what a workspace has of the nodes that clusters share which scale by themselves, and warns of guarantees that nobody can keep.
+
+use trainyard_proto::v1::{Workspace, WorkspaceShare};
+
+use crate::output::console::note;
+use crate::output::text::{count, ids, last_segment};
+
+/// Its weight, with the default.
+pub(super) fn weight(workspace: &Workspace) -> String {
+    workspace.weight.unwrap_or(1).to_string()
+}
+
+/// What it is guaranteed; empty: nothing.
+pub(super) fn guaranteed(workspace: &Workspace) -> String {
+    match workspace.guaranteed_nodes {
+        0 => String::new(),
+        nodes => format!("{} of each node class", count(nodes.into(), "node")),
+    }
+}
+
+/// How it stands in a node class.
+pub(super) fn text(share: &WorkspaceShare) -> String {
+    let mut text = match share.node_class.as_str() {
+        _ if !share.cluster.is_empty() => format!(
+            "cluster {}: {}, {} guaranteed to its workspaces",
+            ids(&share.cluster),
+            count(share.shared_nodes.into(), "shared node"),
+            share.guaranteed_nodes
+        ),
+        "" => format!(
+            "none yet of {}",
+            count(share.shared_nodes.into(), "shared node")
+        ),
+        class => format!(
+            "{class}: has {} of {}, its share is {}",
+            share.nodes,
+            count(share.shared_nodes.into(), "shared node"),
+            share.share
+        ),
+    };
+    if let Some(problem) = problem(share) {
+        text.push_str(&format!("; {problem}"));
+    }
+    text
+}
+
+/// More is guaranteed than there is.
+fn problem(share: &WorkspaceShare) -> Option<String> {
+    let (guaranteed, shared) = (share.guaranteed_nodes, share.shared_nodes);
+    (guaranteed > shared).then(|| {
+        let class = match share.node_class.as_str() {
+            _ if !share.cluster.is_empty() => format!(" in cluster {}", ids(&share.cluster)),
+            "" => String::new(),
+            class => format!(" of class {class}"),
+        };
+        format!(
+            "workspaces are guaranteed {} in all, and {shared}{class} are there to share: each gets as much less, until some \
+             --guaranteed-nodes are lowered",
+            count(guaranteed.into(), "node")
+        )
+    })
+}
+
+/// Tells whoever has just set a guarantee that it cannot be kept.
+pub(super) fn warn(workspace: &Workspace) {
+    if workspace.guaranteed_nodes == 0 {
+        return;
+    }
+    for problem in workspace.shares.iter().filter_map(problem) {
+        note(&format!(
+            "warning: {}: {problem}",
+            last_segment(&workspace.name)
+        ));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_share_says_its_numbers_and_what_cannot_be_kept() {
+        let mut share = WorkspaceShare {
+            node_class: "gpu8".into(),
+            nodes: 3,
+            share: 5,
+            shared_nodes: 10,
+            cluster: String::new(),
+            guaranteed_nodes: 10,
+        };
+        assert_eq!(
+            text(&share),
+            "gpu8: has 3 of 10 shared nodes, its share is 5"
+        );
+        share.guaranteed_nodes = 12;
+        assert!(
+            text(&share).contains("guaranteed 12 nodes in all, and 10 of class gpu8 are there"),
+            "{}",
+            text(&share)
+        );
+        let none = WorkspaceShare {
+            shared_nodes: 1,
+            ..WorkspaceShare::default()
+        };
+        assert_eq!(text(&none), "none yet of 1 shared node");
+    }
+}

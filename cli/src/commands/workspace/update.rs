@@ -1,0 +1,160 @@
+//! Updates a workspace: bindings, labels, retention and root come and go one by one, whoever else changes others meanwhile.
+
+use prost_types::FieldMask;
+use tonic::Code;
+use trainyard_proto::v1::{GetWorkspaceRequest, UpdateWorkspaceRequest, Workspace};
+
+use super::{UpdateArgs, check, retention, shares};
+use crate::args::bindings;
+use crate::context::Context;
+use crate::error::Error;
+use crate::args::scope::workspace_name;
+
+/// Times an update is made anew when somebody else changed the workspace in between.
+const UPDATE_TRIES: u32 = 5;
+
+/// Reads, changes and writes back; anew when somebody else wrote in between, or when the answer to the first write was lost.
+pub(super) async fn update(context: &Context, args: &UpdateArgs) -> Result<(), Error> {
+    let name = workspace_name(&args.name.name)?.to_string();
+    let api = context.api()?;
+    let mut tries = 0;
+    loop {
+        tries += 1;
+        let present = api
+            .get_workspace(GetWorkspaceRequest { name: name.clone() })
+            .await?;
+        let mut wanted = present.clone();
+        change(&mut wanted, args)?;
+        let paths = changed_paths(&present, &wanted);
+        if paths.is_empty() {
+            return if tries == 1 && is_empty(args) {
+                Err(Error::usage(
+                    "nothing to change: pass --bind-storage, --bind-image, --allow-root, --keep-jobs-for, --keep-jobs, --weight, \
+                     --guaranteed-nodes, --tag, --unbind-storage, --unbind-image or --untag",
+                ))
+            } else {
+                context.output().done("updated", &present)
+            };
+        }
+        check(&wanted)?;
+        let request = UpdateWorkspaceRequest {
+            workspace: Some(wanted),
+            update_mask: Some(FieldMask { paths }),
+        };
+        match api.update_workspace(request).await {
+            Ok(updated) => {
+                shares::warn(&updated);
+                return context.output().done("updated", &updated);
+            }
+            Err(status)
+                if matches!(status.code(), Code::Aborted | Code::FailedPrecondition)
+                    && tries < UPDATE_TRIES => {}
+            Err(status) => return Err(status.into()),
+        }
+    }
+}
+
+fn is_empty(args: &UpdateArgs) -> bool {
+    let settings = &args.settings;
+    settings.bind_storage.is_empty()
+        && settings.bind_image.is_empty()
+        && settings.allow_root.is_none()
+        && settings.tags.is_empty()
+        && settings.keep_jobs.is_none()
+        && settings.keep_jobs_for.is_none()
+        && settings.weight.is_none()
+        && settings.guaranteed_nodes.is_none()
+        && args.unbind_storage.is_empty()
+        && args.unbind_image.is_empty()
+        && args.untag.is_empty()
+}
+
+/// Applies what the arguments say.
+pub(super) fn change(workspace: &mut Workspace, args: &UpdateArgs) -> Result<(), Error> {
+    for share in &args.unbind_storage {
+        remove(&mut workspace.storage_bindings, share, |binding| {
+            &binding.share
+        })
+        .map_err(|known| no_such("storage binding", share, &known))?;
+    }
+    for image in &args.unbind_image {
+        remove(&mut workspace.image_bindings, image, |binding| {
+            &binding.image
+        })
+        .map_err(|known| no_such("image binding", image, &known))?;
+    }
+    for key in &args.untag {
+        workspace.tags.remove(key);
+    }
+    bindings::merge(
+        &mut workspace.storage_bindings,
+        &args.settings.bind_storage,
+        |binding| &binding.share,
+    );
+    bindings::merge(
+        &mut workspace.image_bindings,
+        &args.settings.bind_image,
+        |binding| &binding.image,
+    );
+    workspace.tags.extend(args.settings.tags.iter().cloned());
+    workspace.retention = retention(workspace.retention, &args.settings);
+    if let Some(allow_root) = args.settings.allow_root {
+        workspace.allow_root = allow_root;
+    }
+    workspace.weight = args.settings.weight.or(workspace.weight);
+    if let Some(nodes) = args.settings.guaranteed_nodes {
+        workspace.guaranteed_nodes = nodes;
+    }
+    Ok(())
+}
+
+/// Removes the item of that key; fails with the keys there are.
+fn remove<T>(
+    items: &mut Vec<T>,
+    key: &str,
+    key_of: impl Fn(&T) -> &str,
+) -> Result<(), Vec<String>> {
+    match items.iter().position(|item| key_of(item) == key) {
+        Some(index) => {
+            items.remove(index);
+            Ok(())
+        }
+        None => Err(items.iter().map(|item| key_of(item).to_owned()).collect()),
+    }
+}
+
+fn no_such(what: &str, key: &str, known: &[String]) -> Error {
+    let known = if known.is_empty() {
+        "there are none".to_owned()
+    } else {
+        format!("there are: {}", known.join(", "))
+    };
+    Error::failure(format!("the workspace has no {what} of {key}; {known}"))
+}
+
+/// Paths of the fields that differ, for the field mask.
+pub(super) fn changed_paths(present: &Workspace, wanted: &Workspace) -> Vec<String> {
+    let mut paths = Vec::new();
+    let mut differ = |path: &str, differs: bool| {
+        if differs {
+            paths.push(path.to_owned());
+        }
+    };
+    differ("tags", present.tags != wanted.tags);
+    differ(
+        "storage_bindings",
+        present.storage_bindings != wanted.storage_bindings,
+    );
+    differ(
+        "image_bindings",
+        present.image_bindings != wanted.image_bindings,
+    );
+    differ("retention", present.retention != wanted.retention);
+    differ("allow_root", present.allow_root != wanted.allow_root);
+    differ("weight", present.weight != wanted.weight);
+    differ(
+        "guaranteed_nodes",
+        present.guaranteed_nodes != wanted.guaranteed_nodes,
+    );
+    paths
+}

@@ -1,0 +1,182 @@
+//! Writes results to stdout, in the shape that `-o` asks for. Must never panic on a closed pipe, nor mix anything else into
+//! stdout.
+
+pub(crate) mod console;
+pub(crate) mod table;
+pub(crate) mod text;
+
+use std::io::{self, IsTerminal, Write};
+
+use prost::Message;
+use trainyard_proto::v1::{
+    Certificate, Cluster, Experiment, FileInfo, FileServer, Job, JoinToken, Member, Node,
+    NodeClass, NodeMetrics, Quota, Token, User, Workspace,
+};
+
+use crate::error::Error;
+use crate::args::Format;
+use crate::output::text::harmless;
+
+/// A resource that can be shown in every shape.
+pub(crate) trait Resource: Message + prost::Name {
+    /// Its resource name.
+    fn resource_name(&self) -> &str;
+}
+
+macro_rules! resources {
+    ($($kind:ty),*) => {
+        $(impl Resource for $kind {
+            fn resource_name(&self) -> &str {
+                &self.name
+            }
+        })*
+    };
+}
+resources!(
+    Certificate,
+    Cluster,
+    Experiment,
+    FileInfo,
+    FileServer,
+    Job,
+    JoinToken,
+    Member,
+    Node,
+    NodeClass,
+    Quota,
+    Token,
+    User,
+    Workspace
+);
+
+impl Resource for NodeMetrics {
+    fn resource_name(&self) -> &str {
+        &self.node
+    }
+}
+
+/// See the head of this file.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Output {
+    format: Format,
+}
+
+impl Output {
+    /// In this shape.
+    pub(crate) fn new(format: Format) -> Self {
+        Self { format }
+    }
+
+    /// The shape.
+    pub(crate) fn format(self) -> Format {
+        self.format
+    }
+
+    /// Several resources; `table` renders them for people.
+    pub(crate) fn list<R: Resource>(
+        self,
+        items: &[R],
+        table: impl FnOnce(&[R]) -> String,
+    ) -> Result<(), Error> {
+        match self.format {
+            Format::Table => write(&table(items)),
+            Format::Name => {
+                let names = items
+                    .iter()
+                    .map(|item| format!("{}\n", item.resource_name()));
+                write(&names.collect::<String>())
+            }
+            Format::Json | Format::Yaml => self.value(&serde_json::Value::Array(
+                items
+                    .iter()
+                    .map(trainyard_shared::text::json::to_json)
+                    .collect(),
+            )),
+        }
+    }
+
+    /// One resource; `details` renders it for people.
+    pub(crate) fn one<R: Resource>(
+        self,
+        item: &R,
+        details: impl FnOnce(&R) -> String,
+    ) -> Result<(), Error> {
+        match self.format {
+            Format::Table => write(&details(item)),
+            Format::Name => write(&format!("{}\n", item.resource_name())),
+            Format::Json | Format::Yaml => self.value(&trainyard_shared::text::json::to_json(item)),
+        }
+    }
+
+    /// A resource that has just been made or changed: a sentence for people, the resource for programs.
+    pub(crate) fn done<R: Resource>(self, what: &str, item: &R) -> Result<(), Error> {
+        self.one(item, |item| format!("{what} {}\n", item.resource_name()))
+    }
+
+    /// A resource that is no more. Programs get nothing but the exit status.
+    pub(crate) fn deleted(self, name: &str) -> Result<(), Error> {
+        match self.format {
+            Format::Table => write(&format!("deleted {name}\n")),
+            Format::Name => write(&format!("{name}\n")),
+            Format::Json | Format::Yaml => Ok(()),
+        }
+    }
+
+    /// A value as JSON or YAML.
+    pub(crate) fn value(self, value: &serde_json::Value) -> Result<(), Error> {
+        let text = if self.format == Format::Yaml {
+            serde_yaml_ng::to_string(value)
+                .map_err(|error| Error::failure(format!("cannot print YAML: {error}")))?
+        } else {
+            escaped(&format!("{value:#}\n"))
+        };
+        write(&text)
+    }
+}
+
+/// A value as one line of JSON.
+pub(crate) fn json_line(value: &serde_json::Value) -> String {
+    escaped(&format!("{value}\n"))
+}
+
+/// The same JSON without the control characters that its texts may hold as they are. A terminal obeys some of them.
+fn escaped(json: &str) -> String {
+    let mut out = String::with_capacity(json.len());
+    for character in json.chars() {
+        if trainyard_shared::text::escape::is_unsafe(character) && character != '\n' {
+            out.push_str(&format!("\\u{:04x}", u32::from(character)));
+        } else {
+            out.push(character);
+        }
+    }
+    out
+}
+
+/// Writes to stdout at once. Programs get the text as it is, a terminal what does not drive it.
+pub(crate) fn write(text: &str) -> Result<(), Error> {
+    let mut stdout = io::stdout().lock();
+    let text = if stdout.is_terminal() {
+        harmless(text)
+    } else {
+        text.into()
+    };
+    stdout.write_all(text.as_bytes())?;
+    stdout.flush()?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn json_holds_no_control_characters_and_means_the_same() {
+        let value = serde_json::json!({"a": "\u{1b}[1m\u{9b}31m\u{7f}\n"});
+        let line = json_line(&value);
+        assert!(!line.trim_end().contains(char::is_control), "{line:?}");
+        assert_eq!(
+            serde_json::from_str::<serde_json::Value>(&line).unwrap(),
+            value
+        );
+    }
+}

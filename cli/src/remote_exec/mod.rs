@@ -1,0 +1,198 @@
+//! Runs a command in a job or on a node as if it ran here: its output, its input, its terminal and its exit status are this program's.
+//!
+//! Leaving this program, however it ends, ends the command. Must never leave the user's terminal in another mode than it found it.
+
+mod terminal;
+
+use std::io::{self, IsTerminal, Read, Write};
+
+use clap::Args;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Status, Streaming};
+use trainyard_proto::v1::inside_service_client::InsideServiceClient;
+use trainyard_proto::v1::{
+    ExecEnd, ExecRequest, ExecResponse, ExecStart, InputEnd, exec_request::Kind, exec_response,
+};
+
+use crate::api::Api;
+use crate::output::console::note;
+use crate::error::Error;
+use terminal::Raw;
+
+/// Messages on their way to the command.
+const QUEUED: usize = 4;
+/// Bytes of a message at most.
+const PIECE: usize = 64 * 1024;
+/// Number of SIGINT, the same on every system.
+const SIGINT: i32 = 2;
+
+/// What a command gets of this terminal.
+#[derive(Debug, Clone, Copy, Default, Args)]
+pub(crate) struct StreamArgs {
+    /// Pass stdin on to the command
+    #[arg(short, long)]
+    pub(crate) interactive: bool,
+    /// Give it a terminal, as shells and editors need; needs one here
+    #[arg(short, long)]
+    pub(crate) tty: bool,
+}
+
+/// Where a command shall run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Where {
+    /// In a job.
+    Job,
+    /// On a node.
+    Node,
+}
+
+/// Runs the command to its end and returns its exit status.
+pub(crate) async fn run(
+    api: &Api,
+    place: Where,
+    mut start: ExecStart,
+    streams: StreamArgs,
+) -> Result<u8, Error> {
+    let tty = streams.tty && io::stdin().is_terminal();
+    if streams.tty && !tty {
+        note("stdin is no terminal here, so the command gets none");
+    }
+    start.input = streams.interactive || tty;
+    if tty {
+        start.terminal = Some(terminal::size());
+        start.term = std::env::var("TERM").unwrap_or_default();
+    }
+    let (to, answers) = begin(api, place, &start).await?;
+    let raw = tty.then(Raw::begin).transpose()?;
+    if start.input {
+        let to = to.clone();
+        std::thread::spawn(move || read_stdin(&to));
+    }
+    let end = Session { to, answers, tty }.run().await;
+    // Before anything is said.
+    drop(raw);
+    let end = end?;
+    if !end.message.is_empty() {
+        note(&format!("trainyard: {}", end.message));
+    }
+    Ok(u8::try_from(end.exit_code).unwrap_or(u8::MAX))
+}
+
+type To = mpsc::Sender<ExecRequest>;
+
+/// Begins the command, at another scheduler if the first does not answer, but never twice.
+async fn begin(
+    api: &Api,
+    place: Where,
+    start: &ExecStart,
+) -> Result<(To, Streaming<ExecResponse>), Error> {
+    let call = |channel| {
+        let first = ExecRequest {
+            kind: Some(Kind::Start(start.clone())),
+        };
+        async move {
+            let (to, requests) = mpsc::channel(QUEUED);
+            // There is room.
+            let _ = to.send(first).await;
+            let requests = ReceiverStream::new(requests);
+            let mut inside = InsideServiceClient::new(channel);
+            let answers = match place {
+                Where::Job => inside.exec_job(requests).await?,
+                Where::Node => inside.exec_node(requests).await?,
+            };
+            Ok(answers.map(|answers| (to, answers)))
+        }
+    };
+    Ok(api.client().update(call).await?)
+}
+
+/// Passes stdin on until its end. Has a thread of its own, which may wait for ever.
+fn read_stdin(to: &To) {
+    let mut stdin = io::stdin().lock();
+    let mut block = vec![0; PIECE];
+    loop {
+        let kind = match stdin.read(&mut block) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+            Ok(count @ 1..) => Kind::Input(block[..count].to_vec()),
+            // What cannot be read any more has an end as well.
+            Ok(0) | Err(_) => Kind::InputEnd(InputEnd {}),
+        };
+        let last = matches!(kind, Kind::InputEnd(_));
+        if to.blocking_send(ExecRequest { kind: Some(kind) }).is_err() || last {
+            return;
+        }
+    }
+}
+
+/// A command that runs.
+struct Session {
+    to: To,
+    answers: Streaming<ExecResponse>,
+    tty: bool,
+}
+
+impl Session {
+    async fn run(mut self) -> Result<ExecEnd, Error> {
+        let mut resized = signal(SignalKind::window_change())?;
+        // These would end this program and leave the terminal as it is.
+        let mut ended = [SignalKind::terminate(), SignalKind::hangup()].map(signal);
+        let mut interrupted = signal(SignalKind::interrupt())?;
+        let mut asked = false;
+        loop {
+            tokio::select! {
+                answer = self.answers.message() => match answer.map_err(lost)?.and_then(|a| a.kind) {
+                    Some(exec_response::Kind::Stdout(bytes)) => write(&mut io::stdout().lock(), &bytes)?,
+                    Some(exec_response::Kind::Stderr(bytes)) => write(&mut io::stderr().lock(), &bytes)?,
+                    Some(exec_response::Kind::End(end)) => return Ok(end),
+                    Some(exec_response::Kind::Begin(_)) => {}
+                    None => return Err(lost(Status::cancelled("the stream ended early")).into()),
+                },
+                _ = resized.recv(), if self.tty => self.send(Kind::Size(terminal::size())),
+                // In a terminal of its own the command reads it as typed.
+                _ = interrupted.recv(), if !self.tty => {
+                    if std::mem::replace(&mut asked, true) {
+                        return Err(Error::Interrupted);
+                    }
+                    self.send(Kind::Signal(SIGINT));
+                }
+                () = any(&mut ended) => return Err(Error::Interrupted),
+            }
+        }
+    }
+
+    /// A command that takes nothing any more misses it.
+    fn send(&self, kind: Kind) {
+        let _ = self.to.try_send(ExecRequest { kind: Some(kind) });
+    }
+}
+
+async fn any(signals: &mut [io::Result<Signal>; 2]) {
+    match signals {
+        [Ok(first), Ok(second)] => tokio::select! {
+            _ = first.recv() => {}
+            _ = second.recv() => {}
+        },
+        _ => std::future::pending().await,
+    }
+}
+
+fn write(to: &mut impl Write, bytes: &[u8]) -> io::Result<()> {
+    to.write_all(bytes)?;
+    to.flush()
+}
+
+/// Says of a connection that broke what became of the command.
+fn lost(status: Status) -> Status {
+    match status.code() {
+        Code::Unavailable | Code::Unknown | Code::Cancelled | Code::Internal => {
+            let text = format!(
+                "the connection to the command was lost, which ends it: {}; run it again",
+                status.message()
+            );
+            Status::aborted(text)
+        }
+        _ => status,
+    }
+}

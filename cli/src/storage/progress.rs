@@ -1,0 +1,86 @@
+//! Shows how far a copy is: a bar on a terminal, one line at the end elsewhere.
+
+use std::io::IsTerminal;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use indicatif::{ProgressBar, ProgressStyle};
+
+use crate::output::console::note;
+use crate::output::text::{bytes, harmless};
+
+/// See the head of this file. Clones show the same copy.
+#[derive(Debug, Clone)]
+pub(crate) struct Progress {
+    /// What happened to the bytes.
+    verb: &'static str,
+    bar: Option<ProgressBar>,
+    moved: Arc<AtomicU64>,
+}
+
+impl Progress {
+    /// Of a copy whose bytes are `verb`, such as `sent`.
+    pub(crate) fn begin(verb: &'static str) -> Self {
+        let bar = std::io::stderr().is_terminal().then(|| {
+            let bar = ProgressBar::new(0);
+            let style = "{wide_msg} {bytes}/{total_bytes} {bytes_per_sec} {eta}";
+            if let Ok(style) = ProgressStyle::with_template(style) {
+                bar.set_style(style);
+            }
+            bar
+        });
+        Self {
+            verb,
+            bar,
+            moved: Arc::default(),
+        }
+    }
+
+    /// There are so many bytes in all.
+    pub(crate) fn expect(&self, total: u64) {
+        if let Some(bar) = &self.bar {
+            bar.set_length(total);
+        }
+    }
+
+    /// This file is on its way.
+    pub(crate) fn name(&self, name: &str) {
+        if let Some(bar) = &self.bar {
+            bar.set_message(harmless(name).into_owned());
+        }
+    }
+
+    /// Bytes that were there already.
+    pub(crate) fn skip(&self, count: u64) {
+        if let Some(bar) = &self.bar {
+            bar.inc(count);
+        }
+    }
+
+    /// Bytes that came over the network.
+    pub(crate) fn add(&self, count: usize) {
+        self.moved.fetch_add(count as u64, Ordering::Relaxed);
+        self.skip(count as u64);
+    }
+
+    /// All is done.
+    pub(crate) fn finish(&self, files: usize) {
+        self.stop();
+        let files = match files {
+            1 => "1 file".to_owned(),
+            count => format!("{count} files"),
+        };
+        note(&format!(
+            "{files}, {} {}",
+            bytes(self.moved.load(Ordering::Relaxed)),
+            self.verb
+        ));
+    }
+
+    /// Takes the bar away.
+    pub(crate) fn stop(&self) {
+        if let Some(bar) = &self.bar {
+            bar.finish_and_clear();
+        }
+    }
+}

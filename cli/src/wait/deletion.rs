@@ -1,0 +1,109 @@
+//! Waits until a resource that is being deleted is gone. Must never delete: the deletion goes on whether or not somebody waits.
+
+use std::fmt::Display;
+
+use tonic::Status;
+use trainyard_proto::v1::{
+    GetClusterRequest, GetExperimentRequest, GetNodeRequest, GetWorkspaceRequest, WatchEvent,
+    WatchEventType,
+};
+use trainyard_shared::names::{ClusterName, ExperimentName, NodeName, WorkspaceName};
+
+use crate::api::Api;
+use crate::output::console::Console;
+use crate::error::Error;
+use crate::api::errors::is_not_found;
+use crate::wait::{Goal, interruptible, until};
+
+/// The name of a resource whose deletion takes time.
+pub(crate) trait Deletable: Display {
+    /// Asks for the resource; `NOT_FOUND` says that it is gone.
+    async fn get(&self, api: &Api) -> Result<(), Status>;
+
+    /// Says that the deletion lasts.
+    fn tell(&self, console: &mut Console) {
+        console.waiting_on_terminal(&format!(
+            "{self} is being deleted: what runs in it is ended first"
+        ));
+    }
+}
+
+macro_rules! deletable {
+    ($($name:ident: $method:ident($request:ident);)*) => {
+        $(
+            impl Deletable for $name {
+                async fn get(&self, api: &Api) -> Result<(), Status> {
+                    let name = self.to_string();
+                    api.$method($request { name }).await.map(drop)
+                }
+            }
+        )*
+    };
+}
+deletable! {
+    WorkspaceName: get_workspace(GetWorkspaceRequest);
+    ClusterName: get_cluster(GetClusterRequest);
+    ExperimentName: get_experiment(GetExperimentRequest);
+}
+
+impl Deletable for NodeName {
+    async fn get(&self, api: &Api) -> Result<(), Status> {
+        let name = self.to_string();
+        api.get_node(GetNodeRequest { name }).await.map(drop)
+    }
+
+    fn tell(&self, console: &mut Console) {
+        console.waiting_on_terminal(&format!(
+            "{self} takes no new job, and goes when those that run on it have ended"
+        ));
+    }
+}
+
+/// Waits until the resource is gone, or until Ctrl-C.
+pub(crate) async fn wait(
+    api: &Api,
+    name: &impl Deletable,
+    console: &mut Console,
+) -> Result<(), Error> {
+    let mut deletion = Deletion {
+        name,
+        console,
+        is_done: false,
+    };
+    let end = interruptible(until(api, &mut deletion)).await;
+    console.done_waiting();
+    if let Err(Error::Interrupted) = end {
+        console.line(&format!("{name} goes on being deleted"));
+    }
+    end
+}
+
+struct Deletion<'a, N> {
+    name: &'a N,
+    console: &'a mut Console,
+    is_done: bool,
+}
+
+impl<N: Deletable> Goal for Deletion<'_, N> {
+    fn prefixes(&self) -> Vec<String> {
+        vec![self.name.to_string()]
+    }
+
+    async fn look(&mut self, api: &Api) -> Result<(), Error> {
+        match self.name.get(api).await {
+            Ok(()) => self.name.tell(self.console),
+            Err(status) if is_not_found(&status) => self.is_done = true,
+            Err(status) => return Err(status.into()),
+        }
+        Ok(())
+    }
+
+    fn take(&mut self, event: WatchEvent) {
+        self.is_done |=
+            event.r#type() == WatchEventType::Deleted && event.name == self.name.to_string();
+    }
+
+    fn is_reached(&self) -> bool {
+        self.is_done
+    }
+}

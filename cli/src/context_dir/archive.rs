@@ -1,24 +1,20 @@
-//! Packs files into an archive as `tar` reads it. The same content gives the same bytes: no times, no owners.
+//! Packs files into a tar archive. The same content always gives the same bytes: the archive has no real times and no owners.
 
 use std::fs::File;
-use std::io::{self, BufWriter, Read, Seek, Write};
-use std::os::unix::ffi::OsStrExt;
+use std::io::{self, BufWriter, Read, Seek};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use ring::digest::{Context as Digest, SHA256};
+use tar::{Builder, EntryType, Header};
 
-use super::walk::Found;
+use super::walk::{ContextFile, failed};
 use crate::error::Error;
+use crate::storage::client::sha256_of;
 
-/// Of headers, and what all parts are filled up to.
-const BLOCK: usize = 512;
-/// Longest name in a header.
-const NAME_MAX: usize = 100;
-/// Time of all files, in seconds since 1970: the year 2000. `tar` warns of 0.
+/// Modification time of all files, in seconds since 1970: the year 2000. `tar` warns about 0.
 const TIME: u64 = 946_684_800;
 
-/// An archive in a file without a name.
+/// An archive in an unnamed temporary file.
 pub(super) struct Archive {
     pub(super) file: File,
     pub(super) size: u64,
@@ -26,145 +22,54 @@ pub(super) struct Archive {
     pub(super) digest: String,
 }
 
-/// Packs these files of a directory.
-pub(super) fn make(root: &Path, files: &[Found]) -> Result<Archive, Error> {
-    let temporary =
-        std::env::temp_dir().join(format!("trainyard-context-{}.tar", std::process::id()));
-    let failed = |path: &Path, error: io::Error| {
-        Error::failure(format!("--context: {}: {error}", path.display()))
-    };
-    let mut options = File::options();
-    let opened = options
-        .read(true)
-        .write(true)
-        .create_new(true)
-        .open(&temporary);
-    let file = opened.map_err(|error| failed(&temporary, error))?;
-    // It goes with this process.
-    std::fs::remove_file(&temporary).map_err(|error| failed(&temporary, error))?;
-    let mut packing = Packing {
-        out: BufWriter::with_capacity(1 << 20, file),
-        digest: Digest::new(&SHA256),
-        size: 0,
-    };
-    for found in files {
-        let path = root.join(&found.below);
-        packing
-            .add(&path, found)
-            .map_err(|error| failed(&path, error))?;
+/// Packs these files of the directory `root`.
+pub(super) fn make(root: &Path, files: &[ContextFile]) -> Result<Archive, Error> {
+    let temporary = |error| failed(&std::env::temp_dir(), &error);
+    let file = tempfile::tempfile().map_err(temporary)?;
+    let mut builder = Builder::new(BufWriter::with_capacity(1 << 20, file));
+    for file in files {
+        let path = root.join(&file.below);
+        append(&mut builder, &path, file).map_err(|error| failed(&path, &error))?;
     }
-    packing.finish().map_err(|error| failed(&temporary, error))
+    finish(builder).map_err(temporary)
 }
 
-struct Packing {
-    out: BufWriter<File>,
-    digest: Digest,
-    size: u64,
+fn append(
+    builder: &mut Builder<BufWriter<File>>,
+    path: &Path,
+    file: &ContextFile,
+) -> io::Result<()> {
+    let mut header = Header::new_gnu();
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_mtime(TIME);
+    header.set_size(file.size);
+    if let Some(target) = &file.link {
+        header.set_entry_type(EntryType::Symlink);
+        header.set_mode(0o777);
+        return builder.append_link(&mut header, &file.below, target);
+    }
+    let content = File::open(path)?;
+    let is_executable = content.metadata()?.permissions().mode() & 0o100 != 0;
+    header.set_entry_type(EntryType::Regular);
+    header.set_mode(if is_executable { 0o755 } else { 0o644 });
+    // The content must have the size in the header, even if the file changes meanwhile.
+    let mut content = content.take(file.size);
+    builder.append_data(&mut header, &file.below, &mut content)?;
+    match content.limit() {
+        0 => Ok(()),
+        _ => Err(io::Error::other(
+            "the file became shorter while it was read; try again",
+        )),
+    }
 }
 
-impl Packing {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.digest.update(bytes);
-        self.size += bytes.len() as u64;
-        self.out.write_all(bytes)
-    }
-
-    fn fill(&mut self) -> io::Result<()> {
-        let used = usize::try_from(self.size % BLOCK as u64).unwrap_or(0);
-        match used {
-            0 => Ok(()),
-            used => self.write(&[0; BLOCK][used..]),
-        }
-    }
-
-    fn add(&mut self, path: &Path, found: &Found) -> io::Result<()> {
-        let name = found.below.as_os_str().as_bytes();
-        if let Some(target) = &found.link {
-            self.header(name, target.as_os_str().as_bytes(), 0o777, 0, b'2')?;
-            return Ok(());
-        }
-        let mut file = File::open(path)?;
-        let mode = match file.metadata()?.permissions().mode() & 0o100 {
-            0 => 0o644,
-            _ => 0o755,
-        };
-        self.header(name, b"", mode, found.size, b'0')?;
-        let mut left = found.size;
-        let mut block = vec![0; 1 << 18];
-        while left > 0 {
-            let wanted = block.len().min(usize::try_from(left).unwrap_or(usize::MAX));
-            match file.read(&mut block[..wanted])? {
-                0 => return Err(io::Error::other("it became shorter meanwhile; try again")),
-                count => {
-                    self.write(&block[..count])?;
-                    left -= count as u64;
-                }
-            }
-        }
-        self.fill()
-    }
-
-    /// Names that are too long come before, as data of their own.
-    fn header(
-        &mut self,
-        name: &[u8],
-        link: &[u8],
-        mode: u32,
-        size: u64,
-        kind: u8,
-    ) -> io::Result<()> {
-        for (text, kind) in [(name, b'L'), (link, b'K')] {
-            if text.len() > NAME_MAX {
-                self.plain_header(b"././@LongLink", b"", 0o644, text.len() as u64 + 1, kind)?;
-                self.write(text)?;
-                self.write(&[0])?;
-                self.fill()?;
-            }
-        }
-        let short = |text: &'_ [u8]| text[..text.len().min(NAME_MAX)].to_vec();
-        self.plain_header(&short(name), &short(link), mode, size, kind)
-    }
-
-    fn plain_header(
-        &mut self,
-        name: &[u8],
-        link: &[u8],
-        mode: u32,
-        size: u64,
-        kind: u8,
-    ) -> io::Result<()> {
-        let mut header = [0; BLOCK];
-        let mut put = |at: usize, bytes: &[u8]| header[at..at + bytes.len()].copy_from_slice(bytes);
-        put(0, name);
-        put(100, format!("{mode:07o}").as_bytes());
-        put(108, b"0000000");
-        put(116, b"0000000");
-        put(124, format!("{size:011o}").as_bytes());
-        put(136, format!("{TIME:011o}").as_bytes());
-        put(148, b"        ");
-        put(156, &[kind]);
-        put(157, link);
-        put(257, b"ustar  ");
-        let sum: u32 = header.iter().map(|byte| u32::from(*byte)).sum();
-        header[148..156].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());
-        self.write(&header)
-    }
-
-    fn finish(mut self) -> Result<Archive, io::Error> {
-        self.write(&[0; 2 * BLOCK])?;
-        let mut file = self.out.into_inner().map_err(|error| error.into_error())?;
-        file.rewind()?;
-        let digest = self.digest.finish();
-        Ok(Archive {
-            file,
-            size: self.size,
-            digest: digest
-                .as_ref()
-                .iter()
-                .map(|byte| format!("{byte:02x}"))
-                .collect(),
-        })
-    }
+fn finish(builder: Builder<BufWriter<File>>) -> io::Result<Archive> {
+    let mut file = builder.into_inner()?.into_inner()?;
+    let (digest, size) = sha256_of(&file)?;
+    file.rewind()?;
+    let digest = trainyard_shared::text::hex::encode(digest.finish().as_ref());
+    Ok(Archive { file, size, digest })
 }
 
 #[cfg(test)]
@@ -200,5 +105,36 @@ mod tests {
         std::fs::write(to.join("run.sh"), "#!/bin/sh\n\n").unwrap();
         let changed = super::super::walk::walk(&to).unwrap();
         assert_ne!(make(&to, &changed).unwrap().digest, first.digest);
+    }
+
+    #[test]
+    fn long_links_and_names_beyond_ascii_survive() {
+        let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (name, target) = (
+            format!("x{}", "é".repeat(100)),
+            format!("../{}", "t".repeat(150)),
+        );
+        std::os::unix::fs::symlink(&target, from.path().join(&name)).unwrap();
+        let files = super::super::walk::walk(from.path()).unwrap();
+        let status = std::process::Command::new("tar")
+            .args(["-xf", "-", "-C"])
+            .arg(to.path())
+            .stdin(make(from.path(), &files).unwrap().file)
+            .status();
+        assert!(status.unwrap().success());
+        assert_eq!(
+            to.path().join(name).read_link().unwrap(),
+            Path::new(&target)
+        );
+    }
+
+    #[test]
+    fn a_file_that_shrinks_is_an_error() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("log"), "long").unwrap();
+        let files = super::super::walk::walk(dir.path()).unwrap();
+        std::fs::write(dir.path().join("log"), "l").unwrap();
+        let error = make(dir.path(), &files).err().unwrap();
+        assert!(error.to_string().contains("became shorter"), "{error}");
     }
 }

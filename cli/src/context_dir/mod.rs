@@ -1,9 +1,11 @@
-//! `--context DIR`: brings a directory of this machine to a job, which has it as its working directory.
+//! `--context DIR`: uploads a local directory, which becomes the job's working directory.
 //!
-//! The directory travels as one archive that is named by its content, in a directory of its user, so that the storage gets it once, however many
-//! jobs use it. On each node the job's preparation copies it, verifies the copy and unpacks it. The job file says all of it in ordinary keys: schedulers and agents need no word for it.
+//! The directory is uploaded as one archive, named by its content, to a directory for its user. The storage therefore receives it once,
+//! however many jobs use it. On each node, the job preparation copies the archive, verifies the copy and unpacks it. All of this is
+//! expressed in ordinary job file keys, so schedulers and agents need no support for it.
 
 mod archive;
+mod git;
 mod walk;
 
 use std::path::{Path, PathBuf};
@@ -17,14 +19,14 @@ use trainyard_shared::names::{WorkspaceName, check_user_id};
 
 use crate::api::Api;
 use crate::error::Error;
-use crate::storage::progress::Progress;
-use crate::storage::client::Storage;
 use crate::output::text::{bytes, last_segment};
+use crate::storage::client::Storage;
+use crate::storage::progress::Progress;
 
 /// Bytes of the files of a context.
-const MOST_BYTES: u64 = 1 << 30;
+const MAX_BYTES: u64 = 1 << 30;
 /// Below a storage, it has a directory of archives for each user. Agents make that directory private.
-const FOLDER: &str = ".trainyard/contexts";
+const ARCHIVE_DIR: &str = ".trainyard/contexts";
 /// Where the storage is mounted in the job.
 const MOUNT: &str = "trainyard-context";
 /// Where the job finds it.
@@ -37,10 +39,11 @@ const NAMED: usize = 3;
 /// The flags of it.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ContextArgs {
-    /// Directory that the job gets as its working directory, without what .gitignore and .trainyardignore name; up to 1 GiB
+    /// Upload this directory (up to 1 GiB) as the job's working directory, without the files that git ignores or that .trainyardignore
+    /// excludes
     #[arg(long, value_name = "DIR")]
     pub(crate) context: Option<PathBuf>,
-    /// Storage of the workspace by which it travels [default: its first]
+    /// Storage of the workspace to upload the context to [default: the workspace's first storage]
     #[arg(
         long,
         value_name = "STORAGE",
@@ -65,7 +68,7 @@ impl ContextArgs {
         };
         if !spec.working_directory.is_empty() {
             return Err(Error::usage(
-                "--context: the job file names a workingDirectory already; take it out of the file, or leave out --context",
+                "--context: the job file already sets workingDirectory; remove it from the file, or omit --context",
             ));
         }
         let files = files_of(directory)?;
@@ -97,10 +100,10 @@ impl ContextArgs {
 fn path_of(user: &str, digest: &str) -> Result<String, Error> {
     if check_user_id(user).is_err() || matches!(user, "." | "..") {
         return Err(Error::failure(format!(
-            "--context: the user name {user:?} cannot name a directory; copy the files with `trainyard file put` instead"
+            "--context: the user name {user:?} is not a valid directory name; upload the files with `trainyard file put` instead"
         )));
     }
-    Ok(format!("{FOLDER}/{user}/{digest}.tar"))
+    Ok(format!("{ARCHIVE_DIR}/{user}/{digest}.tar"))
 }
 
 /// The shell command that unpacks the archive at `path` of the storage and enters the result, or exits.
@@ -117,14 +120,14 @@ fn unpack(path: &str, digest: &str, size: u64) -> String {
 }
 
 /// What belongs to the context, in order; refuses one that is too large.
-fn files_of(directory: &Path) -> Result<Vec<walk::Found>, Error> {
+fn files_of(directory: &Path) -> Result<Vec<walk::ContextFile>, Error> {
     if !directory.is_dir() {
         let text = format!("--context: {} is not a directory", directory.display());
         return Err(Error::usage(text));
     }
     let files = walk::walk(directory)?;
     let size: u64 = files.iter().map(|file| file.size).sum();
-    if size <= MOST_BYTES {
+    if size <= MAX_BYTES {
         return Ok(files);
     }
     let mut largest: Vec<_> = files.iter().collect();
@@ -135,33 +138,37 @@ fn files_of(directory: &Path) -> Result<Vec<walk::Found>, Error> {
         .map(|file| format!("{} ({})", file.below.display(), bytes(file.size)))
         .collect();
     Err(Error::failure(format!(
-        "--context: {} has {}, and {} are taken; the largest files are {}. Name what the job does not need in .trainyardignore, and copy data by \
-         `trainyard file put`",
+        "--context: {} contains {}, but the limit is {}; the largest files are {}. Add the files that the job does not need to \
+         .trainyardignore, and upload data with `trainyard file put`",
         directory.display(),
         bytes(size),
-        bytes(MOST_BYTES),
+        bytes(MAX_BYTES),
         largest.join(", ")
     )))
 }
 
 /// By what a context travels.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Carrier {
+enum ContextStorage {
     /// A share that the workspace binds.
     Share(String),
     /// A file server of the workspace.
     FileServer(String),
 }
 
-impl Carrier {
+impl ContextStorage {
     fn name(&self) -> &str {
         match self {
-            Carrier::Share(name) | Carrier::FileServer(name) => name,
+            ContextStorage::Share(name) | ContextStorage::FileServer(name) => name,
         }
     }
 }
 
-async fn find(api: &Api, name: &WorkspaceName, wanted: Option<&str>) -> Result<Carrier, Error> {
+async fn find(
+    api: &Api,
+    name: &WorkspaceName,
+    wanted: Option<&str>,
+) -> Result<ContextStorage, Error> {
     let name = name.to_string();
     let workspace = api
         .get_workspace(GetWorkspaceRequest { name: name.clone() })
@@ -182,37 +189,40 @@ fn choose(
     workspace: &Workspace,
     servers: &[String],
     wanted: Option<&str>,
-) -> Result<Carrier, Error> {
+) -> Result<ContextStorage, Error> {
     let shares = workspace
         .storage_bindings
         .iter()
-        .map(|binding| Carrier::Share(binding.share.clone()));
-    let servers = servers.iter().map(|name| Carrier::FileServer(name.clone()));
-    let all: Vec<Carrier> = shares.chain(servers).collect();
+        .map(|binding| ContextStorage::Share(binding.share.clone()));
+    let servers = servers
+        .iter()
+        .map(|name| ContextStorage::FileServer(name.clone()));
+    let all: Vec<ContextStorage> = shares.chain(servers).collect();
     let found = all
         .iter()
         .find(|known| wanted.is_none_or(|wanted| known.name() == wanted));
     found.cloned().ok_or_else(|| {
         let id = last_segment(&workspace.name);
-        let known: Vec<&str> = all.iter().map(Carrier::name).collect();
+        let known: Vec<&str> = all.iter().map(ContextStorage::name).collect();
         Error::failure(match (wanted, known.is_empty()) {
             (Some(wanted), false) => {
                 format!("--context-storage: workspace {id} has no storage {wanted}; it has {}", known.join(", "))
             }
             _ => format!(
-                "--context: workspace {id} has no storage by which a directory could come to the nodes. Bind one that all of them see: trainyard workspace \
-                 update -n {id} --bind-storage files=hostPath:/DIRECTORY, or create a file server: trainyard file-server create -w {id} -n files"
+                "--context: workspace {id} has no storage to upload the directory to. Bind a directory that all nodes can access \
+                 (`trainyard workspace update -n {id} --bind-storage files=hostPath:/DIRECTORY`), or create a file server (`trainyard \
+                 file-server create -w {id} -n files --managed`)"
             ),
         })
     })
 }
 
 /// Mounts the storage, unpacks the archive before anything else, and makes the directory that of the tasks.
-fn use_in(spec: &mut JobSpec, carrier: &Carrier, unpack: &str) {
+fn use_in(spec: &mut JobSpec, carrier: &ContextStorage, unpack: &str) {
     let volumes = spec.mount_volumes.get_or_insert_default();
     let relative_mount_path = MOUNT.to_owned();
     match carrier {
-        Carrier::Share(name) => {
+        ContextStorage::Share(name) => {
             let (account, share) = name.split_once('/').unwrap_or(("storage", name));
             volumes.azure_file_shares.push(AzureFileShareReference {
                 azure_file_url: format!("https://{account}.file.core.windows.net/{share}"),
@@ -220,7 +230,7 @@ fn use_in(spec: &mut JobSpec, carrier: &Carrier, unpack: &str) {
                 ..AzureFileShareReference::default()
             });
         }
-        Carrier::FileServer(name) => volumes.file_servers.push(FileServerReference {
+        ContextStorage::FileServer(name) => volumes.file_servers.push(FileServerReference {
             file_server: Some(ResourceId { id: name.clone() }),
             relative_mount_path,
             ..FileServerReference::default()
@@ -250,10 +260,13 @@ mod tests {
         };
         let servers = ["files".to_owned()];
         let chosen = |wanted| choose(&workspace, &servers, wanted);
-        assert_eq!(chosen(None).unwrap(), Carrier::Share("acc/data".into()));
+        assert_eq!(
+            chosen(None).unwrap(),
+            ContextStorage::Share("acc/data".into())
+        );
         assert_eq!(
             chosen(Some("files")).unwrap(),
-            Carrier::FileServer("files".into())
+            ContextStorage::FileServer("files".into())
         );
         assert!(
             chosen(Some("x"))
@@ -275,7 +288,7 @@ mod tests {
         };
         use_in(
             &mut spec,
-            &Carrier::Share("acc/data".into()),
+            &ContextStorage::Share("acc/data".into()),
             &unpack(".trainyard/contexts/ann/ab.tar", "ab", 1),
         );
         let mounts = spec.mount_volumes.unwrap();

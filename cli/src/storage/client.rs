@@ -1,5 +1,5 @@
-//! Calls the storage of a workspace: lists, reads, writes and deletes. A copy that loses its connection goes on where it was; it gets its name when
-//! it is complete and its checksum right.
+//! The client for a workspace's storage: list, read, write and delete. A copy resumes after a lost connection. The file gets its final
+//! name only when it is complete and its checksum matches.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -22,11 +22,11 @@ use crate::api::Api;
 use crate::error::Error;
 
 /// Bytes of a message at most.
-const PIECE: usize = 64 * 1024;
+const CHUNK_BYTES: usize = 64 * 1024;
 /// Messages on their way.
 const QUEUED: usize = 16;
 /// How long a copy is taken up again after its last byte.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
 /// The same while the file is locked: a file server holds a lock of a host that is gone for a minute and a half.
 const LOCKED: Duration = Duration::from_secs(150);
 /// Before it is.
@@ -40,7 +40,7 @@ pub(crate) struct Storage {
 }
 
 /// Why one try of a copy ended.
-enum Broken {
+enum CopyFailure {
     /// It can go on.
     Connection(Status),
     /// Somebody else writes the file, or this copy did before its connection broke.
@@ -48,10 +48,10 @@ enum Broken {
     /// What was there is of no use: it begins anew.
     Changed(String),
     /// It cannot be done.
-    For(Error),
+    Fatal(Error),
 }
 
-impl From<Status> for Broken {
+impl From<Status> for CopyFailure {
     fn from(status: Status) -> Self {
         // What the connection itself says has a source, whatever its code is.
         let broken = std::error::Error::source(&status).is_some();
@@ -60,26 +60,26 @@ impl From<Status> for Broken {
             _ if broken => Self::Connection(status),
             Code::Aborted => Self::Locked(status),
             Code::DataLoss | Code::OutOfRange => Self::Changed(status.message().to_owned()),
-            _ => Self::For(status.into()),
+            _ => Self::Fatal(status.into()),
         }
     }
 }
 
-impl From<io::Error> for Broken {
+impl From<io::Error> for CopyFailure {
     fn from(error: io::Error) -> Self {
-        Self::For(Error::failure(error.to_string()))
+        Self::Fatal(Error::failure(error.to_string()))
     }
 }
 
 /// Tries that come after each other.
-struct Tries {
+struct Retries {
     last: Instant,
     changed: bool,
     /// Whether a connection broke.
     broke: bool,
 }
 
-impl Tries {
+impl Retries {
     fn new() -> Self {
         Self {
             last: Instant::now(),
@@ -89,25 +89,25 @@ impl Tries {
     }
 
     /// Waits for the next try, or says why there is none.
-    async fn again(&mut self, broken: Broken, moved: bool) -> Result<(), Error> {
+    async fn again(&mut self, broken: CopyFailure, moved: bool) -> Result<(), Error> {
         match broken {
-            Broken::For(error) => return Err(error),
-            Broken::Changed(text) if std::mem::replace(&mut self.changed, true) => {
+            CopyFailure::Fatal(error) => return Err(error),
+            CopyFailure::Changed(text) if std::mem::replace(&mut self.changed, true) => {
                 return Err(Error::failure(text));
             }
-            Broken::Changed(_) => return Ok(()),
-            Broken::Locked(status) if !self.broke => return Err(status.into()),
-            Broken::Connection(ref status) | Broken::Locked(ref status) => {
+            CopyFailure::Changed(_) => return Ok(()),
+            CopyFailure::Locked(status) if !self.broke => return Err(status.into()),
+            CopyFailure::Connection(ref status) | CopyFailure::Locked(ref status) => {
                 self.broke = true;
                 let patience = match broken {
-                    Broken::Locked(_) => LOCKED,
-                    _ => PATIENCE,
+                    CopyFailure::Locked(_) => LOCKED,
+                    _ => RESUME_TIMEOUT,
                 };
                 if moved {
                     self.last = Instant::now();
                 } else if self.last.elapsed() > patience {
                     let text = format!(
-                        "{}; the same command goes on where this one stopped, and `--node` has another node do it",
+                        "{}; run the same command again to resume, or use `--node` to go through another node",
                         status.message()
                     );
                     return Err(Error::failure(text));
@@ -119,7 +119,7 @@ impl Tries {
     }
 }
 
-type To = mpsc::Sender<StorageRequest>;
+type RequestSender = mpsc::Sender<StorageRequest>;
 
 impl Storage {
     /// A storage of a workspace. `node`: who does it; empty: any that can.
@@ -137,7 +137,7 @@ impl Storage {
         &self,
         path: &str,
         operation: Operation,
-    ) -> Result<(To, Streaming<StorageResponse>), Status> {
+    ) -> Result<(RequestSender, Streaming<StorageResponse>), Status> {
         let changes = matches!(operation, Operation::Write(_) | Operation::Delete(_));
         let start = StorageStart {
             path: path.to_owned(),
@@ -222,10 +222,10 @@ impl Storage {
         progress: &Progress,
     ) -> Result<(), Error> {
         let unreadable = |error: io::Error| Error::failure(format!("{remote}: {error}"));
-        let mut tries = Tries::new();
+        let mut tries = Retries::new();
         loop {
             let status = file.metadata().map_err(unreadable)?;
-            let (digest, size) = digest_of(file, u64::MAX).map_err(unreadable)?;
+            let (digest, size) = sha256_of(file).map_err(unreadable)?;
             let asked = StorageWrite {
                 size,
                 sha256: digest.finish().as_ref().to_vec(),
@@ -252,11 +252,11 @@ impl Storage {
         asked: StorageWrite,
         progress: &Progress,
         moved: &mut u64,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), CopyFailure> {
         let size = asked.size;
         let (to, mut answers) = self.call(remote, Operation::Write(asked)).await?;
         let mut offset = None;
-        let mut block = vec![0; PIECE];
+        let mut block = vec![0; CHUNK_BYTES];
         loop {
             let sending = async {
                 match offset {
@@ -264,7 +264,7 @@ impl Storage {
                         let count = file.read_at(&mut block, at)?;
                         if count == 0 {
                             let text = format!(
-                                "{remote}: the file became shorter while it was sent; send it again"
+                                "{remote}: the file became shorter during the upload; upload it again"
                             );
                             return Err(io::Error::other(text));
                         }
@@ -309,13 +309,13 @@ impl Storage {
             std::fs::create_dir_all(above).map_err(named)?;
         }
         let part = part_of(local);
-        let mut tries = Tries::new();
+        let mut tries = Retries::new();
         loop {
             let mut moved = 0;
             match self.get_once(remote, &part, progress, &mut moved).await {
                 Ok(()) => return std::fs::rename(&part, local).map_err(named),
                 Err(broken) => {
-                    if matches!(broken, Broken::Changed(_)) {
+                    if matches!(broken, CopyFailure::Changed(_)) {
                         let _ = std::fs::remove_file(&part);
                     }
                     tries.again(broken, moved > 0).await?;
@@ -330,7 +330,7 @@ impl Storage {
         part: &Path,
         progress: &Progress,
         moved: &mut u64,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), CopyFailure> {
         let mut options = File::options();
         let mut file = options
             .read(true)
@@ -338,7 +338,7 @@ impl Storage {
             .create(true)
             .mode(0o644)
             .open(part)?;
-        let (mut digest, offset) = digest_of(&file, u64::MAX)?;
+        let (mut digest, offset) = sha256_of(&file)?;
         let (to, mut answers) = self
             .call(remote, Operation::Read(StorageRead { offset }))
             .await?;
@@ -360,8 +360,8 @@ impl Storage {
                     return Ok(());
                 }
                 Some(Kind::End(_)) => {
-                    let text = format!("{remote} was changed while it was copied; copy it again");
-                    return Err(Broken::Changed(text));
+                    let text = format!("{remote} changed during the download; download it again");
+                    return Err(CopyFailure::Changed(text));
                 }
                 Some(_) => {}
                 None => return Err(Status::unavailable("the connection ended early").into()),
@@ -376,19 +376,17 @@ fn part_of(local: &Path) -> PathBuf {
     local.with_file_name(format!(".{name}.trainyard-part"))
 }
 
-/// SHA-256 of the beginning of a file, and how many bytes that are.
-fn digest_of(file: &File, length: u64) -> io::Result<(Digest, u64)> {
+/// The SHA-256 state after reading the whole file, and the size of the file.
+pub(crate) fn sha256_of(file: &File) -> io::Result<(Digest, u64)> {
     let mut digest = Digest::new(&SHA256);
-    let mut block = vec![0; 16 * PIECE];
+    let mut block = vec![0; 16 * CHUNK_BYTES];
     let mut offset = 0;
-    while offset < length {
-        match file.read_at(&mut block, offset)? {
-            0 => break,
-            count => {
-                digest.update(&block[..count]);
-                offset += count as u64;
-            }
+    loop {
+        let count = file.read_at(&mut block, offset)?;
+        if count == 0 {
+            return Ok((digest, offset));
         }
+        digest.update(&block[..count]);
+        offset += count as u64;
     }
-    Ok((digest, offset))
 }

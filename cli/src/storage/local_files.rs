@@ -1,4 +1,4 @@
-//! Finds the files of this machine that are to be copied.
+//! Lists the local files to upload, and checks the local paths of downloads.
 
 use std::path::{Path, PathBuf};
 
@@ -6,7 +6,7 @@ use crate::error::Error;
 
 /// A file to copy.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Found {
+pub(crate) struct LocalFile {
     pub(crate) path: PathBuf,
     /// Its path below what was named; empty: it was named itself.
     pub(crate) below: String,
@@ -21,7 +21,7 @@ pub(crate) fn name(path: &Path) -> Result<String, Error> {
     let name = whole.file_name().and_then(|name| name.to_str());
     name.map(str::to_owned).ok_or_else(|| {
         let text = format!(
-            "{}: its name is no text; say how it shall be called",
+            "{}: the name is not valid UTF-8; give a destination name",
             path.display()
         );
         Error::failure(text)
@@ -29,10 +29,10 @@ pub(crate) fn name(path: &Path) -> Result<String, Error> {
 }
 
 /// The file, or all files of the directory. Links to files count as files; links to directories are refused, since they may lead round.
-pub(crate) fn files(path: &Path) -> Result<Vec<Found>, Error> {
+pub(crate) fn files(path: &Path) -> Result<Vec<LocalFile>, Error> {
     let status = path.metadata().map_err(|error| unreadable(path, &error))?;
     if !status.is_dir() {
-        return Ok(vec![Found {
+        return Ok(vec![LocalFile {
             path: path.to_owned(),
             below: String::new(),
             size: status.len(),
@@ -53,7 +53,7 @@ pub(crate) fn files(path: &Path) -> Result<Vec<Found>, Error> {
             let is_link = entry.file_type().is_ok_and(|kind| kind.is_symlink());
             if status.is_dir() && is_link {
                 let text = format!(
-                    "{} links to a directory: copy that one by its own name",
+                    "{} is a symbolic link to a directory; copy that directory separately",
                     place.display()
                 );
                 return Err(Error::failure(text));
@@ -63,9 +63,9 @@ pub(crate) fn files(path: &Path) -> Result<Vec<Found>, Error> {
             } else if status.is_file() {
                 let text = below.to_str().map(str::to_owned);
                 let text = text.ok_or_else(|| {
-                    Error::failure(format!("{}: its name is no text", place.display()))
+                    Error::failure(format!("{}: the name is not valid UTF-8", place.display()))
                 })?;
-                found.push(Found {
+                found.push(LocalFile {
                     path: place,
                     below: text,
                     size: status.len(),
@@ -87,7 +87,7 @@ pub(crate) fn check_below(name: &str) -> Result<(), Error> {
         return Ok(());
     }
     let text = format!(
-        "{name:?} would be written outside of the directory that files go to; it was not copied"
+        "{name:?} was not copied, because it would be written outside the destination directory"
     );
     Err(Error::failure(text))
 }

@@ -1,11 +1,16 @@
-//! Patterns of paths, as shells and git have them: `*`, `?` and `[a-z]` within a name, `**` for any directories. Pure.
+//! Path patterns of `trainyard file` and `job file get`: `*`, `?` and `[a-z]` within a name, and `**` for any number of directories. Pure.
+//!
+//! Every text is a valid pattern: braces, backslashes and an unclosed `[` match themselves. The crate `glob` does the matching because it
+//! compares characters. `globset` compares bytes, so its `?` would not match `é`.
 
-/// Whether a path has a pattern in it.
+use glob::MatchOptions;
+
+/// Whether a path contains a wildcard.
 pub(crate) fn is_pattern(path: &str) -> bool {
     path.contains(['*', '?'])
 }
 
-/// The directories before the first pattern, and the pattern below them, if there is one.
+/// Splits a path into the directories before the first wildcard and the remaining pattern, if any.
 pub(crate) fn split(path: &str) -> (String, Option<String>) {
     let parts: Vec<&str> = path.split('/').collect();
     let plain = parts.iter().take_while(|part| !is_pattern(part)).count();
@@ -13,133 +18,48 @@ pub(crate) fn split(path: &str) -> (String, Option<String>) {
     (base.join("/"), (!rest.is_empty()).then(|| rest.join("/")))
 }
 
-/// Whether a path, or a directory on the way to it, fits a pattern.
+/// Whether a path, or one of its parent directories, matches a pattern.
 pub(crate) fn matches(pattern: &str, path: &str) -> bool {
-    let ends = path.match_indices('/').map(|(at, _)| &path[..at]);
-    ends.chain([path]).any(|path| matches_whole(pattern, path))
-}
-
-/// Whether a path itself fits a pattern.
-pub(crate) fn matches_whole(pattern: &str, path: &str) -> bool {
-    let pattern: Vec<&str> = pattern.split('/').collect();
-    let path: Vec<&str> = path.split('/').collect();
-    parts(&pattern, &path)
-}
-
-fn parts(pattern: &[&str], path: &[&str]) -> bool {
-    match (pattern, path) {
-        ([], path) => path.is_empty(),
-        // At the end it stands for all that is in a directory.
-        (["**"], path) => !path.is_empty(),
-        (["**", rest @ ..], path) => (0..=path.len()).any(|skipped| parts(rest, &path[skipped..])),
-        ([first, rest @ ..], [name, below @ ..]) => {
-            let name: Vec<char> = name.chars().collect();
-            characters(&Part::read(first), &name) && parts(rest, below)
-        }
-        (_, []) => false,
-    }
-}
-
-/// What a character of a name is compared with.
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Part {
-    /// Any number of any characters.
-    Star,
-    /// Any one.
-    One,
-    /// This one.
-    Plain(char),
-    /// One of these ranges, or none of them.
-    Of(bool, Vec<(char, char)>),
-}
-
-impl Part {
-    fn read(pattern: &str) -> Vec<Part> {
-        let mut parts = Vec::new();
-        let mut rest = pattern.chars();
-        while let Some(next) = rest.next() {
-            parts.push(match next {
-                '*' => Part::Star,
-                '?' => Part::One,
-                '[' => match class(rest.as_str()) {
-                    Some((part, after)) => {
-                        rest = after.chars();
-                        part
-                    }
-                    None => Part::Plain('['),
-                },
-                plain => Part::Plain(plain),
-            });
-        }
-        parts
-    }
-
-    fn fits(&self, name: char) -> bool {
-        match self {
-            Part::Star => false,
-            Part::One => true,
-            Part::Plain(plain) => *plain == name,
-            Part::Of(inside, ranges) => {
-                ranges
-                    .iter()
-                    .any(|(from, to)| (*from..=*to).contains(&name))
-                    == *inside
-            }
-        }
-    }
-}
-
-/// What stands behind a `[`, and what comes after its `]`.
-fn class(text: &str) -> Option<(Part, &str)> {
-    let (inside, text) = match text.strip_prefix(['!', '^']) {
-        Some(rest) => (false, rest),
-        None => (true, text),
+    let parts: Vec<String> = pattern.split('/').map(glob_syntax).collect();
+    let options = MatchOptions {
+        require_literal_separator: true,
+        ..MatchOptions::new()
     };
-    // A bracket at the beginning is meant itself.
-    let end = text.char_indices().skip(1).find(|(_, c)| *c == ']')?.0;
-    let characters: Vec<char> = text[..end].chars().collect();
-    let mut ranges = Vec::new();
-    let mut left = &characters[..];
-    while let [from, rest @ ..] = left {
-        left = match rest {
-            ['-', to, after @ ..] => {
-                ranges.push((*from, *to));
-                after
-            }
-            _ => {
-                ranges.push((*from, *from));
-                rest
-            }
-        };
-    }
-    Some((Part::Of(inside, ranges), &text[end + 1..]))
+    let parents = path.match_indices('/').map(|(at, _)| &path[..at]);
+    glob::Pattern::new(&parts.join("/")).is_ok_and(|glob| {
+        parents
+            .chain([path])
+            .any(|path| glob.matches_with(path, options))
+    })
 }
 
-/// Goes back to the last `*` alone, so that no name takes long.
-fn characters(pattern: &[Part], name: &[char]) -> bool {
-    let (mut p, mut n) = (0, 0);
-    let mut star = None;
-    while n < name.len() {
-        match pattern.get(p) {
-            Some(Part::Star) => {
-                star = Some((p, n));
-                p += 1;
-            }
-            Some(part) if part.fits(name[n]) => {
-                p += 1;
-                n += 1;
-            }
-            _ => match star {
-                Some((at, taken)) => {
-                    star = Some((at, taken + 1));
-                    p = at + 1;
-                    n = taken + 1;
+/// Rewrites what `glob` rejects or reads differently in one path component: repeated `*`, `[^...]` and an unclosed `[`.
+fn glob_syntax(component: &str) -> String {
+    if component == "**" {
+        return component.to_owned();
+    }
+    let mut glob = String::new();
+    let mut rest = component.chars();
+    while let Some(next) = rest.next() {
+        match next {
+            '*' if glob.ends_with('*') => {}
+            '[' => {
+                let negated = rest.as_str().strip_prefix(['!', '^']);
+                let class = negated.unwrap_or(rest.as_str());
+                // A `]` in the first position is a member of the class.
+                match class.char_indices().skip(1).find(|(_, c)| *c == ']') {
+                    Some((end, _)) => {
+                        glob.push_str(if negated.is_some() { "[!" } else { "[" });
+                        glob.push_str(&class[..=end]);
+                        rest = class[end + 1..].chars();
+                    }
+                    None => glob.push_str("[[]"),
                 }
-                None => return false,
-            },
+            }
+            other => glob.push(other),
         }
     }
-    pattern[p..].iter().all(|part| *part == Part::Star)
+    glob
 }
 
 #[cfg(test)]
@@ -163,11 +83,24 @@ mod tests {
             ("*.py[cod]", "a.py", false),
             ("run-[!0-8]", "run-9", true),
             ("run-[!0-8]", "run-3", false),
+            ("run-[^0-8]", "run-9", true),
             ("a[", "a[", true),
+            ("a[/b]*", "a[/b]", true),
+            ("[]a]*", "]", true),
+            ("[z-a]*", "m", false),
+            ("*.{a,b}", "x.a", false),
+            ("*.{a,b}", "x.{a,b}", true),
+            (r"a\*", r"a\b", true),
+            ("a**b", "aXb", true),
+            ("a**b", "a/b", false),
+            ("a/**", "a", false),
+            ("caf?", "café", true),
+            ("[à-ü]*", "é", true),
+            ("*", ".hidden", true),
+            ("*.PT", "a.pt", false),
         ] {
             assert_eq!(matches(pattern, path), fits, "{pattern} {path}");
         }
-        assert!(!matches_whole("run-*", "run-1/logs/x"));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Shows how far a copy is: a bar on a terminal, one line at the end elsewhere.
+//! Shows the progress of a copy: a bar on a terminal, and otherwise one line at the end.
 
 use std::io::IsTerminal;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::output::console::note;
-use crate::output::text::{bytes, harmless};
+use crate::output::text::{bytes, count, terminal_safe};
 
 /// See the head of this file. Clones show the same copy.
 #[derive(Debug, Clone)]
@@ -46,7 +46,7 @@ impl Progress {
     /// This file is on its way.
     pub(crate) fn name(&self, name: &str) {
         if let Some(bar) = &self.bar {
-            bar.set_message(harmless(name).into_owned());
+            bar.set_message(terminal_safe(name).into_owned());
         }
     }
 
@@ -66,10 +66,7 @@ impl Progress {
     /// All is done.
     pub(crate) fn finish(&self, files: usize) {
         self.stop();
-        let files = match files {
-            1 => "1 file".to_owned(),
-            count => format!("{count} files"),
-        };
+        let files = count(files as u64, "file");
         note(&format!(
             "{files}, {} {}",
             bytes(self.moved.load(Ordering::Relaxed)),

@@ -1,4 +1,4 @@
-//! Copies many files, some at a time. The first failure ends it, and says that the same command goes on where it stopped.
+//! Copies many files, a few at a time. The first failure stops the transfer, with a message that the same command resumes it.
 
 use std::future::Future;
 use std::path::PathBuf;
@@ -6,8 +6,8 @@ use std::pin::Pin;
 
 use tokio::task::JoinSet;
 
-use super::progress::Progress;
 use super::client::Storage;
+use super::progress::Progress;
 use crate::error::Error;
 
 /// Files on their way at a time: small ones wait for the network, not for bandwidth.
@@ -21,14 +21,14 @@ pub(crate) struct Transfer {
     pub(crate) size: u64,
 }
 
-type Copying = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;
+type CopyFuture = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;
 
 /// Copies all of them.
 pub(crate) async fn all(
     storage: &Storage,
     transfers: Vec<Transfer>,
     progress: Progress,
-    copy: fn(Storage, Transfer, Progress) -> Copying,
+    copy: fn(Storage, Transfer, Progress) -> CopyFuture,
 ) -> Result<(), Error> {
     let count = transfers.len();
     progress.expect(transfers.iter().map(|transfer| transfer.size).sum());
@@ -56,10 +56,14 @@ pub(crate) async fn all(
                     return Err(error);
                 }
                 return Err(Error::failure(format!(
-                    "{error}\n{done} of {count} files are copied; the same command goes on with the others"
+                    "{error}\n{done} of {count} files copied; run the same command again to copy the rest"
                 )));
             }
-            Some(Err(error)) => return Err(Error::failure(format!("a copy broke down: {error}"))),
+            Some(Err(error)) => {
+                return Err(Error::failure(format!(
+                    "a copy failed unexpectedly: {error}"
+                )));
+            }
             None => break,
         }
     }

@@ -1,5 +1,5 @@
-//! Holds what one run of the command needs: its connection and its output. Must never connect before a command asks for it, so that
-//! `completion` and wrong usage need no cluster.
+//! What one invocation of the command needs: its connection and its output. It must never connect before a command asks for the
+//! connection, so that `completion` and usage errors need no scheduler.
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -10,8 +10,8 @@ use trainyard_shared::client::{
 };
 
 use crate::api::Api;
+use crate::args::{GlobalArgs, OutputFlag};
 use crate::error::Error;
-use crate::args::{GlobalArgs, Shape};
 use crate::output::Output;
 
 /// Characters of a line where the terminal does not say.
@@ -22,7 +22,7 @@ pub(crate) struct Context {
     global: GlobalArgs,
     /// Where the certificate lies that was shown, and to whom.
     certificate: OnceLock<(PathBuf, Vec<String>)>,
-    /// What has called them, and the folder of its `ca.pem`.
+    /// What has called them, and the directory of its `ca.pem`.
     client: OnceLock<(Client, PathBuf)>,
     /// The configuration file that has named the schedulers, and which.
     named: OnceLock<(PathBuf, Vec<String>)>,
@@ -46,7 +46,7 @@ impl Context {
 
     /// Characters of a line where a person reads tables on a terminal and has not asked for all of them. Programs and files get everything.
     pub(crate) fn width(&self) -> Option<usize> {
-        let is_fitted = self.global.output == Shape::Table && std::io::stdout().is_terminal();
+        let is_fitted = self.global.output == OutputFlag::Table && std::io::stdout().is_terminal();
         let size = is_fitted.then(terminal_size::terminal_size)?;
         Some(size.map_or(USUAL_WIDTH, |(width, _)| width.0.into()))
     }
@@ -87,7 +87,7 @@ impl Context {
         Ok(Api::new(client))
     }
 
-    /// The client that was used first, and the folder of its `ca.pem`; none if nothing was called.
+    /// The client that was used first, and the directory of its `ca.pem`; none if nothing was called.
     pub(crate) fn client(&self) -> Option<&(Client, PathBuf)> {
         self.client.get()
     }
@@ -119,10 +119,10 @@ fn known_path() -> Result<PathBuf, Error> {
         return Ok(path.clone());
     }
     let place = path.map_or_else(String::new, |path| {
-        format!("there is no {}. ", path.display())
+        format!("{} does not exist. ", path.display())
     });
     Err(Error::failure(format!(
-        "this command does not know its cluster: {place}Pass `--config FILE` (or set TRAINYARD_CONFIG) with a file made by \
-         `trainyard-scheduler init`, or try things out with `trainyard dev`"
+        "no client configuration was found: {place}Pass `--config FILE` (or set TRAINYARD_CONFIG) with a file created by \
+         `trainyard-scheduler init`, or try Trainyard locally with `trainyard dev`"
     )))
 }

@@ -1,5 +1,5 @@
-//! Defines how a command fails: one clear sentence with the way out on stderr, and the exit status. Must never print to stdout
-//! nor panic when stderr is closed.
+//! How a command fails: one clear sentence on stderr that includes the remedy, and an exit status. It must never print to stdout, or
+//! panic when stderr is closed.
 
 use std::io::{self, Write};
 
@@ -7,7 +7,7 @@ use tonic::Status;
 use trainyard_shared::validate::FieldViolation;
 
 use crate::api::errors;
-use crate::output::text::harmless;
+use crate::output::text::terminal_safe;
 
 /// Exit status of a failure.
 pub(crate) const FAILURE: u8 = 1;
@@ -71,7 +71,7 @@ impl Error {
             return;
         }
         // A closed stderr leaves nobody to tell.
-        let _ = writeln!(io::stderr().lock(), "{}", harmless(&self.rendered()));
+        let _ = writeln!(io::stderr().lock(), "{}", terminal_safe(&self.rendered()));
     }
 
     /// The text with `error: ` before each line, except where a place in a file stands.

@@ -1,4 +1,4 @@
-//! The program `trainyard`: hands its arguments to the library and its exit status to the caller, and nothing else.
+//! The program `trainyard`: calls the library and returns its exit status.
 
 use std::process::ExitCode;
 

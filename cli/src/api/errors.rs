@@ -1,4 +1,4 @@
-//! Turns a gRPC status into a sentence with the way out. Must never hide what the scheduler said.
+//! Turns a gRPC status into an error message with a remedy. It must never hide the scheduler's own message.
 
 use tonic::{Code, Status};
 use tonic_types::StatusExt;
@@ -28,25 +28,27 @@ pub(crate) fn describe(status: &Status) -> String {
     }
     // What says more than its code says the way out as well.
     let reason = status.get_details_error_info().map(|info| info.reason);
-    match way_out(status.code()) {
+    match remedy(status.code()) {
         Some(_) if reason.as_deref() == Some("UNAUTHENTICATED") => message.to_owned(),
         _ if message.is_empty() => {
             format!("{} ({:?})", status.code().description(), status.code())
         }
-        Some(way_out) => format!("{message}; {way_out}"),
+        Some(remedy) => format!("{message}; {remedy}"),
         None => message.to_owned(),
     }
 }
 
 /// What to do about a code whose messages do not say it themselves. (The shared client does for a group that does not answer.)
-fn way_out(code: Code) -> Option<&'static str> {
+fn remedy(code: Code) -> Option<&'static str> {
     match code {
         Code::Unauthenticated => {
-            Some("check that `--tls-dir` holds a certificate of this cluster's authority")
+            Some("check that `--tls-dir` contains a certificate issued by this installation's CA")
         }
-        Code::Unimplemented => Some("the scheduler is older than this command: upgrade it"),
+        Code::Unimplemented => {
+            Some("the scheduler is older than this client; upgrade the scheduler")
+        }
         Code::Internal | Code::Unknown | Code::DataLoss => {
-            Some("this is a fault of the scheduler: its log says more")
+            Some("this is an internal error of the scheduler; see its log for details")
         }
         _ => None,
     }
@@ -91,7 +93,7 @@ mod tests {
 
     #[test]
     fn a_fault_of_the_scheduler_names_the_way_out() {
-        assert!(describe(&Status::internal("overflow")).contains("its log says more"));
+        assert!(describe(&Status::internal("overflow")).contains("see its log for details"));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Calls about many jobs.
+//! Requests that list or change many jobs.
 
 use tonic::Status;
 use trainyard_proto::v1::job_service_client::JobServiceClient;
@@ -67,10 +67,10 @@ impl Api {
     }
 
     /// As [`query_jobs`](Self::query_jobs); fails when what they should belong to is not there.
-    pub(crate) async fn jobs_of_known(&self, query: &Query) -> Result<Listing, Status> {
+    pub(crate) async fn query_jobs_checked(&self, query: &Query) -> Result<Listing, Status> {
         let listing = self.query_jobs(query).await?;
         if listing.jobs.is_empty() {
-            self.known_parent(&query.parent).await?;
+            self.check_parent_exists(&query.parent).await?;
         }
         Ok(listing)
     }

@@ -1,10 +1,10 @@
-//! Calls the schedulers: one typed method per RPC, over the shared client that finds a scheduler and retries. Must never interpret
-//! answers: a failed call is its `Status`.
+//! The client for the schedulers' gRPC API: one typed method per RPC, on top of the shared client that finds a scheduler and retries. It
+//! must never interpret responses: a failed request returns its `Status`.
 
+pub(crate) mod clock;
+pub(crate) mod errors;
 mod jobs;
 mod pages;
-pub(crate) mod errors;
-pub(crate) mod clock;
 
 use trainyard_proto::v1::access_service_client::AccessServiceClient;
 use trainyard_proto::v1::certificate_service_client::CertificateServiceClient;
@@ -91,7 +91,7 @@ macro_rules! children {
             pub(crate) async fn $name(&self, parent: &str) -> Result<Vec<$item>, Status> {
                 let items = self.list($request { parent: parent.to_owned(), ..$request::default() }).await?;
                 if items.is_empty() {
-                    self.known_parent(parent).await?;
+                    self.check_parent_exists(parent).await?;
                 }
                 Ok(items)
             }
@@ -225,14 +225,14 @@ impl Api {
         };
         let clusters = self.list(request).await?;
         if clusters.is_empty() {
-            self.known_parent(parent).await?;
+            self.check_parent_exists(parent).await?;
         }
         Ok(clusters)
     }
 
     /// Fails when the workspace or experiment of a list is not there: the schedulers' answer is an empty list then. `-` stands for
     /// any, which always is.
-    pub(crate) async fn known_parent(&self, parent: &str) -> Result<(), Status> {
+    pub(crate) async fn check_parent_exists(&self, parent: &str) -> Result<(), Status> {
         let parts: Vec<&str> = parent.split('/').collect();
         match parts[..] {
             [_, workspace, _, experiment] if workspace != "-" && experiment != "-" => {

@@ -1,4 +1,4 @@
-//! Reads lists page by page: the one place that knows about page tokens.
+//! Reads paginated lists. This is the only place that handles page tokens.
 
 use tonic::Status;
 use trainyard_proto::v1::*;

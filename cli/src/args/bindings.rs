@@ -7,7 +7,7 @@ use trainyard_proto::v1::{
 
 /// How `--bind-storage` is written.
 const STORAGE_FORM: &str =
-    "write SHARE=hostPath:/DIR or SHARE=FILESERVER:/DIR (or ACCOUNT/SHARE=...)";
+    "expected SHARE=hostPath:/DIR or SHARE=FILESERVER:/DIR (or ACCOUNT/SHARE=...)";
 
 /// Parses `SHARE=hostPath:/DIR` or `SHARE=FILESERVER[:/DIR]`.
 pub(crate) fn storage(text: &str) -> Result<StorageBinding, String> {
@@ -19,7 +19,7 @@ pub(crate) fn storage(text: &str) -> Result<StorageBinding, String> {
     let target = if kind.eq_ignore_ascii_case("hostPath") {
         if !directory.starts_with('/') {
             return Err(format!(
-                "the directory of a hostPath is absolute: hostPath:/{directory}"
+                "a hostPath must be an absolute path: hostPath:/{directory}"
             ));
         }
         Target::HostPath(directory.to_owned())
@@ -49,7 +49,7 @@ pub(crate) fn image(text: &str) -> Result<ImageBinding, String> {
             image: image.to_owned(),
             target: Some(image_binding::Target::OtherImage(other.to_owned())),
         }),
-        _ => Err("write IMAGE=host or IMAGE=OTHER_IMAGE".to_owned()),
+        _ => Err("expected IMAGE=host or IMAGE=OTHER_IMAGE".to_owned()),
     }
 }
 
@@ -57,7 +57,7 @@ pub(crate) fn image(text: &str) -> Result<ImageBinding, String> {
 pub(crate) fn tag(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-        _ => Err("write KEY=VALUE".to_owned()),
+        _ => Err("expected KEY=VALUE".to_owned()),
     }
 }
 

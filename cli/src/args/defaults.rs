@@ -1,7 +1,8 @@
-//! Knows what commands need not be told each time: the workspace, experiment and cluster that `trainyard config set` has named.
+//! The default workspace, experiment and cluster that `trainyard config set` stores.
 //!
-//! They stand in `defaults.toml` beside the client's configuration, which `trainyard-scheduler init` writes and other clients read. Flags
-//! and `TRAINYARD_*` go before them. The file is read when a command lacks something, so that a damaged one harms no other.
+//! They are in `defaults.toml`, next to the client configuration that `trainyard-scheduler init` writes and other clients read. Flags and
+//! `TRAINYARD_*` environment variables override them. The file is read only when a command needs a default, so a damaged file does not
+//! break other commands.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -11,8 +12,8 @@ use clap::ValueEnum;
 use toml::{Table, Value};
 use trainyard_shared::client::ConfigFile;
 
-use crate::error::Error;
 use crate::args::GlobalArgs;
+use crate::error::Error;
 
 /// Name of the file.
 const FILE: &str = "defaults.toml";
@@ -79,7 +80,7 @@ pub(crate) fn table() -> Result<Table, Error> {
 
 fn read(path: &Path) -> Result<Table, Error> {
     let failed = |what: String| Error::failure(format!("{}: {what}", path.display()));
-    match std::fs::read_to_string(path) {
+    match crate::input::read_text(path) {
         Ok(text) => text
             .parse()
             .map_err(|error: toml::de::Error| failed(error.to_string().trim_end().to_owned())),
@@ -120,8 +121,8 @@ mod tests {
 
     #[test]
     fn a_file_that_is_not_there_says_nothing_and_a_damaged_one_is_named() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join(FILE);
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(FILE);
         assert_eq!(read(&path).unwrap(), Table::new());
         std::fs::write(&path, "workspace = 'w'\ncluster = ''\n").unwrap();
         let table = read(&path).unwrap();

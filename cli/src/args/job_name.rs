@@ -1,6 +1,6 @@
-//! Names one job on the command line: the flags that a command takes, and the flags that a hint prints.
+//! The flags that name one job, both as commands accept them and as hints print them.
 //!
-//! Where neither a flag nor a default names the experiment, as after `trainyard run` without any, the only job that is called so is meant.
+//! If neither a flag nor a default selects the experiment, as after a plain `trainyard run`, the name refers to the only job that has it.
 
 use std::collections::BTreeSet;
 
@@ -11,21 +11,21 @@ use trainyard_shared::job::accessors::array_name;
 use trainyard_shared::names::JobName;
 
 use crate::api::{Api, Query};
-use crate::context::Context;
-use crate::error::Error;
 use crate::args::ExperimentArg;
 use crate::args::scope::{any_experiment, is_any, job_name};
+use crate::context::Context;
+use crate::error::Error;
 use crate::output::text::{ids, last_segment};
 
 /// Jobs of one name that a question lists.
-const MOST_NAMES: usize = 8;
+const MAX_NAMES: usize = 8;
 
 /// A job.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct NameArg {
     #[command(flatten)]
     pub(crate) experiment: ExperimentArg,
-    /// Job
+    /// Name of the job
     #[arg(short, long, short_alias = 'j', alias = "job", value_name = "JOB")]
     pub(crate) name: String,
 }
@@ -75,15 +75,15 @@ async fn called(api: &Api, parent: String, name: &str) -> Result<JobName, Error>
     match &found[..] {
         [only] => only
             .parse()
-            .map_err(|_| Error::failure(format!("{only} is no name of a job"))),
+            .map_err(|_| Error::failure(format!("{only} is not a valid job name"))),
         [] => Err(Error::failure(format!(
-            "there is no job {id}; `trainyard job list` shows those that there are"
+            "there is no job {id}; run `trainyard job list` to see the existing jobs"
         ))),
         several => {
-            let names = several.iter().take(MOST_NAMES).map(|name| ids(name));
+            let names = several.iter().take(MAX_NAMES).map(|name| ids(name));
             let names: Vec<String> = names.collect();
             Err(Error::usage(format!(
-                "which {id}? There are {}; write one of them as it stands here, or pass `-e EXPERIMENT`",
+                "the name {id} is ambiguous: it matches {}. Pass one of these names, or `-e EXPERIMENT`",
                 names.join(", ")
             )))
         }

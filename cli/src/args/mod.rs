@@ -1,10 +1,11 @@
-//! Defines the flags that several nouns have in common: the global ones, those that name a workspace or an experiment, and those of
-//! deletions. Must never know a noun.
+//! The flags that several nouns share (global options, workspace, experiment and deletion), and the modules that resolve their values to
+//! resource names. It must never depend on a noun.
 
-pub(crate) mod scope;
-pub(crate) mod defaults;
 pub(crate) mod bindings;
+pub(crate) mod defaults;
 pub(crate) mod job_name;
+pub(crate) mod limit;
+pub(crate) mod scope;
 
 use std::path::PathBuf;
 
@@ -14,7 +15,7 @@ use clap::{Args, ValueEnum};
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Global options")]
 pub(crate) struct GlobalArgs {
-    /// Configuration file of the client [default: ~/.config/trainyard/config.toml]
+    /// Client configuration file [default: ~/.config/trainyard/config.toml]
     #[arg(
         long,
         global = true,
@@ -23,7 +24,7 @@ pub(crate) struct GlobalArgs {
         hide_env_values = true
     )]
     pub(crate) config: Option<PathBuf>,
-    /// Scheduler to talk to; may be given several times. Overrides the configuration file
+    /// Address of a scheduler; can be repeated. Overrides the configuration file
     #[arg(
         long = "server",
         global = true,
@@ -33,7 +34,7 @@ pub(crate) struct GlobalArgs {
         value_delimiter = ','
     )]
     pub(crate) servers: Vec<String>,
-    /// Directory with ca.pem, cert.pem and key.pem of this client. Overrides the configuration file
+    /// Directory that contains this client's ca.pem, cert.pem and key.pem. Overrides the configuration file
     #[arg(
         long,
         global = true,
@@ -42,7 +43,7 @@ pub(crate) struct GlobalArgs {
         hide_env_values = true
     )]
     pub(crate) tls_dir: Option<PathBuf>,
-    /// Shape of the output: table for people, wide with all columns and rows, json or yaml for programs, name for resource names alone
+    /// Output format: table, wide (a table with all columns and rows), json, yaml, or name (only resource names)
     #[arg(
         short,
         long,
@@ -52,12 +53,12 @@ pub(crate) struct GlobalArgs {
         hide_possible_values = true,
         value_name = "table|wide|json|yaml|name"
     )]
-    pub(crate) output: Shape,
+    pub(crate) output: OutputFlag,
 }
 
 /// What `-o` says.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Shape {
+pub(crate) enum OutputFlag {
     // For people, as far as it fits their terminal. (Not doc comments: clap would print a line for each value.)
     #[default]
     Table,
@@ -71,7 +72,7 @@ pub(crate) enum Shape {
     Name,
 }
 
-impl Shape {
+impl OutputFlag {
     /// How results are written.
     pub(crate) fn format(self) -> Format {
         match self {
@@ -83,7 +84,7 @@ impl Shape {
     }
 }
 
-impl PartialEq<Format> for Shape {
+impl PartialEq<Format> for OutputFlag {
     fn eq(&self, format: &Format) -> bool {
         self.format() == *format
     }
@@ -105,7 +106,7 @@ pub(crate) enum Format {
 /// The workspace of a command.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct WorkspaceArg {
-    /// Workspace
+    /// Name of the workspace
     #[arg(
         short,
         long,
@@ -121,7 +122,7 @@ pub(crate) struct WorkspaceArg {
 pub(crate) struct ExperimentArg {
     #[command(flatten)]
     pub(crate) workspace: WorkspaceArg,
-    /// Experiment
+    /// Name of the experiment
     #[arg(
         short,
         long,
@@ -135,7 +136,7 @@ pub(crate) struct ExperimentArg {
 /// Whether to ask before something is deleted.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct YesArg {
-    /// Do not ask. Without a terminal nothing is ever asked
+    /// Do not ask for confirmation. Without a terminal, the command never asks
     #[arg(short, long)]
     pub(crate) yes: bool,
 }
@@ -143,12 +144,7 @@ pub(crate) struct YesArg {
 /// Whether to wait for a deletion to be done.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct WaitArg {
-    /// Return as soon as the deletion has begun. It goes on by itself
+    /// Return as soon as the deletion has started; it continues in the background
     #[arg(long)]
     pub(crate) no_wait: bool,
-}
-
-/// Reads a duration such as `120s`, `2h`, `PT2M` or `0.00:02:00`.
-pub(crate) fn duration(text: &str) -> Result<prost_types::Duration, String> {
-    trainyard_shared::text::duration::parse(text).map_err(|error| error.to_string())
 }

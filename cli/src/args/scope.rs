@@ -1,5 +1,5 @@
-//! Turns `-w`, `-e` and `-n` into typed resource names. Each also takes a name as this command prints it: the full resource name
-//! (`workspaces/w/experiments/e/jobs/j`) or its ids alone (`w/e/j`); then the other two are not needed. What no flag names may have a
+//! Resolves `-w`, `-e` and `-n` to typed resource names. Each flag also accepts a name as this client prints it: the full resource name
+//! (`workspaces/w/experiments/e/jobs/j`) or only its IDs (`w/e/j`). The other two flags are then not needed. An omitted flag may have a
 //! default ([`crate::args::defaults`]).
 
 use std::str::FromStr;
@@ -11,8 +11,8 @@ use trainyard_shared::names::{
 use trainyard_shared::text::short_names::{CLUSTER, EXPERIMENT, FILE_SERVER, JOB, spelled_out};
 
 use crate::args::defaults::{self, Key};
-use crate::error::Error;
 use crate::args::{ExperimentArg, WorkspaceArg};
+use crate::error::Error;
 
 /// Stands for any workspace or experiment in the parent of a list.
 const ANY: &str = "-";
@@ -66,7 +66,7 @@ pub(crate) fn workspace_name(name: &str) -> Result<WorkspaceName, Error> {
 }
 
 /// The workspace that `-w` names, or the default one.
-pub(crate) fn usual_workspace(arg: &WorkspaceArg) -> Result<Option<String>, Error> {
+pub(crate) fn selected_workspace(arg: &WorkspaceArg) -> Result<Option<String>, Error> {
     match &arg.workspace {
         Some(name) => Ok(Some(name.clone())),
         None => defaults::get(Key::Workspace),
@@ -74,7 +74,7 @@ pub(crate) fn usual_workspace(arg: &WorkspaceArg) -> Result<Option<String>, Erro
 }
 
 /// The experiment that `-e` names, or the default one of the workspace.
-fn usual_experiment(arg: &ExperimentArg) -> Result<Option<String>, Error> {
+fn selected_experiment(arg: &ExperimentArg) -> Result<Option<String>, Error> {
     match &arg.experiment {
         Some(name) => Ok(Some(name.clone())),
         None => defaults::experiment(arg.workspace.workspace.as_deref()),
@@ -83,10 +83,10 @@ fn usual_experiment(arg: &ExperimentArg) -> Result<Option<String>, Error> {
 
 /// The workspace that `-w` names; required.
 pub(crate) fn workspace(arg: &WorkspaceArg) -> Result<WorkspaceName, Error> {
-    let Some(name) = usual_workspace(arg)? else {
+    let Some(name) = selected_workspace(arg)? else {
         return Err(Error::usage(
-            "which workspace? Pass `-w WORKSPACE` (or set TRAINYARD_WORKSPACE), or the full resource name as `-n`; \
-             `trainyard config set workspace NAME` names one for all commands",
+            "no workspace is selected. Pass `-w WORKSPACE` or a full resource name with `-n`, set TRAINYARD_WORKSPACE, or set a \
+             default with `trainyard config set workspace NAME`",
         ));
     };
     workspace_name(&name)
@@ -94,10 +94,10 @@ pub(crate) fn workspace(arg: &WorkspaceArg) -> Result<WorkspaceName, Error> {
 
 /// The experiment that `-w -e` name; required.
 pub(crate) fn experiment(arg: &ExperimentArg) -> Result<ExperimentName, Error> {
-    let Some(name) = usual_experiment(arg)? else {
+    let Some(name) = selected_experiment(arg)? else {
         return Err(Error::usage(
-            "which experiment? Pass `-e EXPERIMENT` (or set TRAINYARD_EXPERIMENT), or the full resource name as `-n`; \
-             `trainyard config set experiment NAME` names one for all commands",
+            "no experiment is selected. Pass `-e EXPERIMENT` or a full resource name with `-n`, set TRAINYARD_EXPERIMENT, or set a \
+             default with `trainyard config set experiment NAME`",
         ));
     };
     experiment_name(&arg.workspace, &name)
@@ -144,7 +144,7 @@ pub(crate) fn node_name(name: &str) -> Result<NodeName, Error> {
 
 /// The parent of a list: the workspace of `-w`, or any.
 pub(crate) fn any_workspace(arg: &WorkspaceArg) -> Result<String, Error> {
-    match usual_workspace(arg)?.as_deref() {
+    match selected_workspace(arg)?.as_deref() {
         None | Some(ANY) => Ok(format!("workspaces/{ANY}")),
         Some(name) => Ok(workspace_name(name)?.to_string()),
     }
@@ -152,7 +152,7 @@ pub(crate) fn any_workspace(arg: &WorkspaceArg) -> Result<String, Error> {
 
 /// The parent of a list of jobs: the experiment of `-w -e`, or any of them.
 pub(crate) fn any_experiment(arg: &ExperimentArg) -> Result<String, Error> {
-    match usual_experiment(arg)?.as_deref() {
+    match selected_experiment(arg)?.as_deref() {
         None | Some(ANY) => Ok(format!(
             "{}/experiments/{ANY}",
             any_workspace(&arg.workspace)?

@@ -1,35 +1,35 @@
-//! `trainyard audit`: prints the audit trail, the oldest record first.
+//! `trainyard audit`: prints the audit trail, oldest record first.
 
 use clap::Args;
 use trainyard_proto::v1::{AuditRecord, ListAuditRecordsRequest};
 
+use crate::args::Format;
 use crate::context::Context;
 use crate::error::Error;
-use crate::args::Format;
-use crate::output::{json_line, write};
 use crate::output::table::one_line;
 use crate::output::text::time;
+use crate::output::{stream_item, write};
 
 /// See the head of this file.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Each line says time, user, address, what was called, the resource, and the result. Reads are not recorded, refused \
-                  ones are. Calls that were refused alike stand in one line, some seconds later. Older records lie in \
-                  audit-DATE.jsonl below the export_dir of whichever scheduler led."
+    after_help = "Each line shows the time, user, client address, action, resource and result. Read requests are recorded only when they are \
+        refused. Identical refused requests are combined into one line, which appears a few seconds later. Older records are in the \
+        files audit-DATE.jsonl under the export_dir of the scheduler that was the leader at the time."
 )]
 pub(crate) struct AuditArgs {
-    /// Only what this user asked for
+    /// Show only requests of this user
     #[arg(short, long, value_name = "USER")]
     user: Option<String>,
-    /// Only resources whose name begins so, as workspaces/W/ or users/
+    /// Show only resources whose name starts with this prefix, such as workspaces/W/ or users/
     #[arg(short, long, value_name = "PREFIX")]
     prefix: Option<String>,
-    /// Only what was refused
+    /// Show only refused requests
     #[arg(long)]
     refused: bool,
 }
 
-/// Does what the command says.
+/// Runs the command.
 pub(crate) async fn run(context: &Context, args: AuditArgs) -> Result<u8, Error> {
     let api = context.api()?;
     let format = context.output().format();
@@ -51,11 +51,8 @@ fn shape(record: &AuditRecord, format: Format) -> Result<String, Error> {
     Ok(match format {
         Format::Table => line(record),
         Format::Name => format!("{}\n", record.resource),
-        Format::Json => json_line(&trainyard_shared::text::json::to_json(record)),
-        Format::Yaml => {
-            let text = serde_yaml_ng::to_string(&trainyard_shared::text::json::to_json(record))
-                .map_err(|error| Error::failure(format!("cannot print YAML: {error}")))?;
-            format!("---\n{text}")
+        Format::Json | Format::Yaml => {
+            stream_item(format, &trainyard_shared::text::json::to_json(record))?
         }
     })
 }

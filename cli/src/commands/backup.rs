@@ -1,5 +1,5 @@
-//! `trainyard backup save`: saves everything that the schedulers know in one file. Must never leave a file that looks whole and is not:
-//! it is written beside the target, checked, synced and renamed.
+//! `trainyard backup save`: saves the schedulers' state to one file. It must never leave an incomplete file that looks complete, so the
+//! backup is written next to the target, verified, synced and then renamed.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
@@ -14,34 +14,34 @@ use trainyard_proto::v1::{Backup, BackupChunk, StreamBackupRequest};
 use trainyard_shared::client::join::what_to_keep;
 use trainyard_shared::text::time;
 
-use crate::output::console::note;
+use crate::args::Format;
 use crate::context::Context;
 use crate::error::Error;
-use crate::args::Format;
-use crate::output::write;
+use crate::output::console::note;
 use crate::output::text;
+use crate::output::write;
 
 /// See the head of this file.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Save everything that the schedulers know to a file
+    /// Save the complete state of the schedulers to a file
     Save(SaveArgs),
 }
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "To restore it: trainyard-scheduler restore FILE --here --secrets-key secrets.pem"
+    after_help = "To restore a backup: trainyard-scheduler restore FILE --here --secrets-key secrets.pem"
 )]
 pub(crate) struct SaveArgs {
-    /// File to write; one that is there is replaced once the new one is complete
+    /// File to write. An existing file is replaced only after the new one is complete
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Take what the scheduler has, even if none leads: for a group that has lost its majority
+    /// Save one scheduler's local state even if there is no leader. Use this when the schedulers have lost their majority
     #[arg(long)]
     stale: bool,
 }
 
-/// Does what the command says.
+/// Runs the command.
 pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error> {
     let Command::Save(args) = command;
     let request = StreamBackupRequest { stale: args.stale };
@@ -54,7 +54,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
                 .await
         })
         .await?;
-    let target = Target::beside(&args.file)?;
+    let target = PartialFile::beside(&args.file)?;
     let saved = save(chunks, target).await?;
     let at = saved.time.as_ref().map_or_else(String::new, time::format);
     let output = context.output();
@@ -82,7 +82,10 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
     Ok(0)
 }
 
-async fn save(mut chunks: Streaming<BackupChunk>, mut target: Target) -> Result<Backup, Error> {
+async fn save(
+    mut chunks: Streaming<BackupChunk>,
+    mut target: PartialFile,
+) -> Result<Backup, Error> {
     let mut backup = None;
     let mut crc = crc32fast::Hasher::new();
     let mut length = 0;
@@ -97,28 +100,28 @@ async fn save(mut chunks: Streaming<BackupChunk>, mut target: Target) -> Result<
     }
     match backup.filter(|backup: &Backup| backup.total_bytes == length) {
         Some(backup) => target.finish().map(|()| backup),
-        None => Err(broken("it ended too early")),
+        None => Err(broken("the stream ended early")),
     }
 }
 
 fn broken(why: &str) -> Error {
     Error::failure(format!(
-        "the backup did not arrive whole ({why}), and nothing was saved: run the command again"
+        "the backup was not received intact ({why}), so nothing was saved; run the command again"
     ))
 }
 
 /// The file while it is written. Dropped before its end, it vanishes.
-struct Target {
+struct PartialFile {
     path: PathBuf,
     partial: PathBuf,
     file: File,
 }
 
-impl Target {
+impl PartialFile {
     fn beside(path: &Path) -> Result<Self, Error> {
         let name = path
             .file_name()
-            .ok_or_else(|| Error::usage(format!("{} names no file", path.display())))?;
+            .ok_or_else(|| Error::usage(format!("{} is not a file name", path.display())))?;
         let partial = format!(".{}.{}.partial", name.to_string_lossy(), std::process::id());
         let partial = path.with_file_name(partial);
         // It holds what everybody has submitted.
@@ -142,19 +145,19 @@ impl Target {
     }
 
     fn finish(self) -> Result<(), Error> {
-        let folder = match self.path.parent() {
+        let dir = match self.path.parent() {
             Some(parent) if !parent.as_os_str().is_empty() => parent,
             _ => Path::new("."),
         };
         self.file
             .sync_all()
             .and_then(|()| std::fs::rename(&self.partial, &self.path))
-            .and_then(|()| File::open(folder)?.sync_all())
+            .and_then(|()| File::open(dir)?.sync_all())
             .map_err(|error| cannot_write(&self.path, &error))
     }
 }
 
-impl Drop for Target {
+impl Drop for PartialFile {
     fn drop(&mut self) {
         // After the rename there is nothing to remove.
         let _ = std::fs::remove_file(&self.partial);
@@ -171,17 +174,17 @@ mod tests {
 
     #[test]
     fn an_unfinished_file_leaves_the_old_one_alone() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("state.backup");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("state.backup");
         std::fs::write(&path, "old").unwrap();
-        let mut target = Target::beside(&path).unwrap();
+        let mut target = PartialFile::beside(&path).unwrap();
         target.write(b"half").unwrap();
         drop(target);
         assert_eq!(std::fs::read(&path).unwrap(), b"old");
-        let mut target = Target::beside(&path).unwrap();
+        let mut target = PartialFile::beside(&path).unwrap();
         target.write(b"new").unwrap();
         target.finish().unwrap();
         assert_eq!(std::fs::read(&path).unwrap(), b"new");
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
     }
 }

@@ -1,5 +1,4 @@
-//! `trainyard config`: sets, shows and takes away what commands need not be told each time. Must never write the client's configuration
-//! itself.
+//! `trainyard config`: sets, shows and removes defaults. It must never write the client's configuration file itself.
 
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value};
@@ -7,47 +6,48 @@ use toml::Table as Toml;
 use trainyard_shared::daemon::atomic_file;
 use trainyard_shared::names::check_id;
 
-use crate::context::Context;
-use crate::args::defaults::{self, KEYS, Key};
-use crate::error::{Error, FAILURE};
 use crate::args::Format;
-use crate::output::write;
+use crate::args::defaults::{self, KEYS, Key};
+use crate::context::Context;
+use crate::error::{Error, FAILURE};
 use crate::output::table::Table;
+use crate::output::write;
 
 /// See the head of this file.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Set a default, such as `workspace demo`
+    /// Set a default, for example `trainyard config set workspace demo`
     Set(SetArgs),
-    /// Print a default
+    /// Print the value of a default
     Get(KeyArg),
-    /// Take a default away
+    /// Remove a default
     Unset(KeyArg),
-    /// List the defaults, and where each comes from
+    /// List the defaults and where each one is set
     List,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct KeyArg {
-    /// Which one
+    /// Name of the default
     #[arg(value_enum)]
     key: Key,
 }
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "workspace   of all commands\nexperiment  of all commands; `trainyard run` makes it if need be\ncluster     of new \
-                  jobs\nlogs        directory of the nodes below which `trainyard run` keeps what jobs print\n\nFlags and the \
-                  variables TRAINYARD_WORKSPACE, TRAINYARD_EXPERIMENT, TRAINYARD_CLUSTER and TRAINYARD_LOGS go before these."
+    after_help = "workspace   workspace for all commands\nexperiment  experiment for all commands; `trainyard run` creates it if \
+        needed\ncluster     cluster for new jobs\nlogs        directory on the nodes under which `trainyard run` stores job \
+        logs\n\nFlags and the environment variables TRAINYARD_WORKSPACE, TRAINYARD_EXPERIMENT, TRAINYARD_CLUSTER and TRAINYARD_LOGS \
+        override these defaults."
 )]
 pub(crate) struct SetArgs {
     #[command(flatten)]
     key: KeyArg,
-    /// Its value
+    /// New value
     value: String,
 }
 
-/// Does what the command says.
+/// Runs the command.
 pub(crate) fn run(context: &Context, command: Command) -> Result<u8, Error> {
     match command {
         Command::Set(args) => {
@@ -81,7 +81,7 @@ fn check(key: Key, value: &str) -> Result<(), Error> {
             .map(|error| error.to_string()),
         Key::Logs => (!value.starts_with(['/', '$'])).then(|| {
             format!(
-                "{value:?} is no directory that every node would find; begin with `/` or with a variable"
+                "{value:?} is not an absolute path; start it with `/` or with an environment variable"
             )
         }),
     };
@@ -91,17 +91,17 @@ fn check(key: Key, value: &str) -> Result<(), Error> {
 fn store(table: &Toml) -> Result<(), Error> {
     let Some(path) = defaults::path() else {
         return Err(Error::failure(
-            "there is no home directory to keep defaults in; pass `--config FILE`, beside which they go",
+            "there is no home directory to store defaults in; pass `--config FILE` to store them next to that file",
         ));
     };
     let failed = |error: std::io::Error| {
         Error::failure(format!(
-            "cannot write {}: {error}; variables such as TRAINYARD_WORKSPACE do the same",
+            "cannot write {}: {error}; use environment variables such as TRAINYARD_WORKSPACE instead",
             path.display()
         ))
     };
-    if let Some(folder) = path.parent() {
-        std::fs::create_dir_all(folder).map_err(failed)?;
+    if let Some(dir) = path.parent() {
+        std::fs::create_dir_all(dir).map_err(failed)?;
     }
     atomic_file::replace(path, table.to_string().as_bytes(), 0o644).map_err(failed)
 }

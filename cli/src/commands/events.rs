@@ -1,17 +1,17 @@
-//! `trainyard events`: prints what happened to resources, as lines that are written when they come. Must never leave out an event
-//! without saying so: what the schedulers do not know any more ends the command.
+//! `trainyard events`: prints changes to resources, one line as each arrives. It must never skip an event silently: the command fails if
+//! the schedulers no longer have the requested events.
 
 use clap::Args;
 use tonic::{Code, Status};
 use trainyard_proto::v1::{WatchEvent, WatchEventType, WatchRequest};
 
 use crate::api::Api;
-use crate::output::console::Console;
+use crate::api::errors::describe;
+use crate::args::Format;
 use crate::context::Context;
 use crate::error::Error;
-use crate::args::Format;
-use crate::output::json_line;
-use crate::api::errors::describe;
+use crate::output::console::Console;
+use crate::output::stream_item;
 use crate::output::table::one_line;
 use crate::output::text::{short, time};
 use crate::wait::interruptible;
@@ -24,19 +24,19 @@ const FROM_NOW: u64 = 0;
 /// See the head of this file.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Prints what is still known, the oldest first; with --follow what happens from now on, until Ctrl-C (which \
-                  returns 130). Each line says time, revision, what happened, the resource, how, and who asked for it. With -o json there is \
-                  one event per line, with the resource as it is now.\n\nJobs of one experiment, from a script that goes on \
-                  where it ended:\n  trainyard events --prefix workspaces/W/experiments/E/jobs/ --since-revision N --follow"
+    after_help = "Prints the events that the schedulers still have, oldest first. With --follow, prints new events until you press Ctrl-C (exit \
+        status 130). Each line shows the time, revision, event type, resource, summary, and the user who made the request. With -o \
+        json, each line is one event and includes the current state of the resource.\n\nTo follow the jobs of one experiment from a \
+        script that resumes where it stopped:\n  trainyard events --prefix workspaces/W/experiments/E/jobs/ --since-revision N --follow"
 )]
 pub(crate) struct EventsArgs {
-    /// Only resources whose name begins so, as workspaces/W/ or nodes/; may be given several times [default: all]
+    /// Show only resources whose name starts with this prefix, such as workspaces/W/ or nodes/; can be repeated [default: all]
     #[arg(short, long = "prefix", value_name = "PREFIX")]
     prefixes: Vec<String>,
-    /// First revision to print [default: the oldest that is known; with --follow the next]
+    /// First revision to print [default: the oldest available; with --follow, the next one]
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     since_revision: Option<u64>,
-    /// Go on with what happens, until Ctrl-C
+    /// Keep printing new events until Ctrl-C
     #[arg(short, long)]
     follow: bool,
 }
@@ -52,7 +52,7 @@ impl EventsArgs {
     }
 }
 
-/// Does what the command says.
+/// Runs the command.
 pub(crate) async fn run(context: &Context, args: &EventsArgs) -> Result<u8, Error> {
     let api = context.api()?;
     let format = context.output().format();
@@ -81,7 +81,7 @@ async fn print(
 fn explain(status: Status) -> Error {
     if status.code() == Code::OutOfRange {
         Error::failure(format!(
-            "{}. Leave out --since-revision to print what is still known",
+            "{}. Omit --since-revision to print the events that are still available",
             describe(&status)
         ))
     } else {
@@ -93,11 +93,8 @@ fn shape(event: &WatchEvent, format: Format) -> Result<String, Error> {
     Ok(match format {
         Format::Table => line(event),
         Format::Name => format!("{}\n", event.name),
-        Format::Json => json_line(&trainyard_shared::text::json::to_json(event)),
-        Format::Yaml => {
-            let text = serde_yaml_ng::to_string(&trainyard_shared::text::json::to_json(event))
-                .map_err(|error| Error::failure(format!("cannot print YAML: {error}")))?;
-            format!("---\n{text}")
+        Format::Json | Format::Yaml => {
+            stream_item(format, &trainyard_shared::text::json::to_json(event))?
         }
     })
 }
@@ -186,7 +183,7 @@ mod tests {
             .await
             .unwrap_err();
         assert!(
-            error.to_string().contains("Leave out --since-revision"),
+            error.to_string().contains("Omit --since-revision"),
             "{error}"
         );
     }

@@ -9,34 +9,34 @@ use trainyard_proto::v1::{
 use trainyard_shared::client::new_request_id;
 
 use crate::api::{Api, Query};
-use crate::output::console::{Console, confirm_delete};
-use crate::context::Context;
-use crate::wait::deletion;
-use crate::error::Error;
-use crate::args::{Format, WaitArg, WorkspaceArg, YesArg};
-use crate::commands::job::wait::many::until_ended;
-use crate::commands::job::metrics::Goal;
-use crate::commands::job::selection::unfinished;
-use crate::output::write;
 use crate::args::scope::{experiment_name, workspace};
+use crate::args::{Format, WaitArg, WorkspaceArg, YesArg};
+use crate::commands::job::metrics::Objective;
+use crate::commands::job::selection::unfinished;
+use crate::commands::job::wait::many::until_ended;
+use crate::context::Context;
+use crate::error::Error;
+use crate::output::console::{Console, confirm_delete};
 use crate::output::table::{Details, Table};
 use crate::output::text::{age, count, last_segment, now, time};
+use crate::output::write;
+use crate::wait::deletion;
 use crate::wait::interruptible;
 
 /// See the head of this file.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Make an experiment; one that exists already is left as it is
+    /// Create an experiment; an existing experiment is left unchanged
     Create(NameArg),
-    /// Show one experiment, or its best jobs
+    /// Show an experiment, or its best jobs by a metric
     Show(ShowArgs),
     /// List the experiments of a workspace
     List(WorkspaceArg),
-    /// End the jobs of an experiment that have not ended
+    /// Cancel the unfinished jobs of an experiment
     Terminate(TerminateArgs),
-    /// Wait until every job of an experiment has ended; succeeds when all have succeeded
+    /// Wait until all jobs of an experiment have finished; exits with 0 if all succeeded
     Wait(NameArg),
-    /// Delete an experiment with its jobs; running ones are ended first
+    /// Delete an experiment and its jobs; running jobs are terminated first
     Delete(DeleteArgs),
 }
 
@@ -44,7 +44,7 @@ pub(crate) enum Command {
 pub(crate) struct NameArg {
     #[command(flatten)]
     workspace: WorkspaceArg,
-    /// Experiment
+    /// Name of the experiment
     #[arg(
         short,
         long,
@@ -59,17 +59,17 @@ pub(crate) struct NameArg {
 pub(crate) struct ShowArgs {
     #[command(flatten)]
     name: NameArg,
-    /// List its jobs by what they have printed as `accuracy=0.9` or as lines of JSON, the best first. Of losses and errors less is better,
-    /// else more; `:min` and `:max` say otherwise
-    #[arg(long, value_name = "METRIC[:min|:max]", value_parser = Goal::parse)]
-    best: Option<Goal>,
+    /// List the jobs by a metric that they printed as `accuracy=0.9` or as JSON lines, best first. Lower is better for losses and errors,
+    /// and higher for other metrics; add `:min` or `:max` to choose
+    #[arg(long, value_name = "METRIC[:min|:max]", value_parser = Objective::parse)]
+    best: Option<Objective>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct TerminateArgs {
     #[command(flatten)]
     name: NameArg,
-    /// Which jobs, such as `state = queued` or `array = "UUID"` [default: all]
+    /// Cancel only jobs that match, such as `state = queued` or `array = "UUID"` [default: all]
     #[arg(
         long,
         value_name = "FILTER",
@@ -89,7 +89,7 @@ pub(crate) struct DeleteArgs {
     wait: WaitArg,
 }
 
-/// Does what the command says.
+/// Runs the command.
 pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error> {
     match command {
         Command::Create(args) => {
@@ -174,12 +174,12 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
 /// Jobs that `--best` shows to people.
 const BEST: usize = 10;
 
-async fn show_best(context: &Context, parent: String, goal: &Goal) -> Result<(), Error> {
+async fn show_best(context: &Context, parent: String, goal: &Objective) -> Result<(), Error> {
     let query = Query {
         parent: parent.clone(),
         ..Query::default()
     };
-    let jobs = context.api()?.jobs_of_known(&query).await?.jobs;
+    let jobs = context.api()?.query_jobs_checked(&query).await?.jobs;
     let missing = goal.missing(&parent, &jobs);
     let best = goal.order(jobs);
     if best.is_empty() {
@@ -193,13 +193,13 @@ async fn show_best(context: &Context, parent: String, goal: &Goal) -> Result<(),
 
 /// How many jobs of an experiment are in which state.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Tally {
+struct JobCounts {
     unfinished: u64,
     succeeded: u64,
     failed: u64,
 }
 
-impl Tally {
+impl JobCounts {
     fn of(jobs: &[Job]) -> Self {
         let mut tally = Self::default();
         for job in jobs {
@@ -218,8 +218,8 @@ impl Tally {
 
 /// Waits for the end of every job that the experiment has, also of those that are created meanwhile. Fails when there is no such
 /// experiment, or none any more.
-async fn wait(api: &Api, name: &str, console: &mut Console) -> Result<Tally, Error> {
-    let to_go = |left: usize| format!("{} of {name} to go", count(left as u64, "job"));
+async fn wait(api: &Api, name: &str, console: &mut Console) -> Result<JobCounts, Error> {
+    let to_go = |left: usize| format!("waiting for {} of {name}", count(left as u64, "job"));
     loop {
         // Jobs that have ended are asked for once, in the end.
         let open = unfinished(api, name, "state != succeeded AND state != failed").await?;
@@ -237,7 +237,7 @@ async fn wait(api: &Api, name: &str, console: &mut Console) -> Result<Tally, Err
         parent: name.to_owned(),
         ..Query::default()
     };
-    Ok(Tally::of(&api.jobs_of_known(&query).await?.jobs))
+    Ok(JobCounts::of(&api.query_jobs_checked(&query).await?.jobs))
 }
 
 fn table(experiments: &[Experiment], now: &Timestamp) -> String {
@@ -269,7 +269,7 @@ mod tests {
         let (scheduler, api) = FakeScheduler::start().await;
         let (_, mut console) = CapturedOutput::console();
         let empty = wait(&api, EXPERIMENT, &mut console).await.unwrap();
-        assert_eq!(empty, Tally::default());
+        assert_eq!(empty, JobCounts::default());
         let misspelt = format!("{EXPERIMENT}x");
         let error = wait(&api, &misspelt, &mut console).await.unwrap_err();
         assert!(error.to_string().contains(&misspelt), "{error}");
@@ -291,13 +291,13 @@ mod tests {
             execution_state: state.into(),
             ..Job::default()
         };
-        let tally = Tally::of(&[
+        let tally = JobCounts::of(&[
             job(ExecutionState::Running),
             job(ExecutionState::Queued),
             job(ExecutionState::Succeeded),
             job(ExecutionState::Failed),
         ]);
-        let expected = Tally {
+        let expected = JobCounts {
             unfinished: 2,
             succeeded: 1,
             failed: 1,

@@ -1,7 +1,6 @@
-//! `trainyard file`: put, get, ls, rm: files on the storage of a workspace, without a mount on this machine.
+//! `trainyard file`: put, get, ls, rm. Accesses files on a workspace's storage without a local mount.
 //!
-//! `STORAGE:PATH` names them: a share that the workspace binds or one of its file servers, and a path below it.
-
+//! In `STORAGE:PATH`, the storage is a share that the workspace binds or one of its file servers, and the path is relative to it.
 
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -9,35 +8,36 @@ use std::str::FromStr;
 use clap::{Args, Subcommand};
 use trainyard_proto::v1::FileInfo;
 
-use crate::output::console::confirm;
+use crate::args::scope::workspace;
+use crate::args::{WorkspaceArg, YesArg};
 use crate::context::Context;
 use crate::error::Error;
-use crate::args::{WorkspaceArg, YesArg};
-use crate::args::scope::workspace;
+use crate::output::console::confirm;
 use crate::output::table::Table;
 use crate::output::text::{bytes, time_of_seconds};
-use crate::storage::progress::Progress;
 use crate::storage::client::Storage;
+use crate::storage::progress::Progress;
 use crate::storage::transfer::{Transfer, all};
+use crate::storage::{local_files, pattern};
 
 /// See the head of this file.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Copy files and directories to a storage. What is there already is not sent again
+    /// Upload files and directories to a storage; files that are already there are skipped
     Put(PutArgs),
-    /// Copy files and directories from a storage. Patterns such as `runs/*/model.pt` are taken in quotes
+    /// Download files and directories from a storage. Put patterns such as `runs/*/model.pt` in quotes
     Get(GetArgs),
-    /// List what is in a storage
+    /// List the files in a storage
     Ls(LsArgs),
-    /// Delete from a storage
+    /// Delete files from a storage
     Rm(RmArgs),
 }
 
 #[derive(Debug, Clone, Args)]
-pub(crate) struct WhereArgs {
+pub(crate) struct StorageArgs {
     #[command(flatten)]
     workspace: WorkspaceArg,
-    /// Node that does it [default: one that has the storage]
+    /// Node through which to access the storage [default: any node that has the storage]
     #[arg(
         long,
         value_name = "NODE",
@@ -50,23 +50,23 @@ pub(crate) struct WhereArgs {
 #[derive(Debug, Args)]
 pub(crate) struct PutArgs {
     #[command(flatten)]
-    place: WhereArgs,
-    /// Files and directories of this machine
+    place: StorageArgs,
+    /// Local files and directories to upload
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// Where to: a new name, or a directory if it ends with `/`
+    /// Destination: a new name, or a directory if it ends with `/`
     #[arg(required = true, value_name = "STORAGE:PATH")]
-    to: Remote,
+    to: RemotePath,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct GetArgs {
     #[command(flatten)]
-    place: WhereArgs,
-    /// Files, directories and patterns
+    place: StorageArgs,
+    /// Files, directories or patterns to download
     #[arg(required = true, value_name = "STORAGE:PATH")]
-    files: Vec<Remote>,
-    /// Where to: a directory, or a new name [default: this directory]
+    files: Vec<RemotePath>,
+    /// Destination: a directory or a new name [default: the current directory]
     #[arg(
         long,
         value_name = "PATH",
@@ -79,11 +79,11 @@ pub(crate) struct GetArgs {
 #[derive(Debug, Args)]
 pub(crate) struct LsArgs {
     #[command(flatten)]
-    place: WhereArgs,
-    /// What to list
+    place: StorageArgs,
+    /// Directory or file to list
     #[arg(value_name = "STORAGE:PATH")]
-    directory: Remote,
-    /// With all that is in directories below
+    directory: RemotePath,
+    /// Also list the contents of subdirectories
     #[arg(short, long)]
     recursive: bool,
 }
@@ -91,11 +91,11 @@ pub(crate) struct LsArgs {
 #[derive(Debug, Args)]
 pub(crate) struct RmArgs {
     #[command(flatten)]
-    place: WhereArgs,
-    /// Files, and directories with `-r`
+    place: StorageArgs,
+    /// Files to delete, or directories with `-r`
     #[arg(required = true, value_name = "STORAGE:PATH")]
-    files: Vec<Remote>,
-    /// Directories with all that is in them
+    files: Vec<RemotePath>,
+    /// Delete directories and their contents
     #[arg(short, long)]
     recursive: bool,
     #[command(flatten)]
@@ -104,18 +104,18 @@ pub(crate) struct RmArgs {
 
 /// Something on a storage.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Remote {
+pub(crate) struct RemotePath {
     storage: String,
     path: String,
 }
 
-impl FromStr for Remote {
+impl FromStr for RemotePath {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (storage, path) = text.split_once(':').unwrap_or((text, ""));
         if storage.is_empty() || storage.starts_with(['.', '/']) {
-            return Err("must be STORAGE:PATH, such as datasets:train/part-1".to_owned());
+            return Err("expected STORAGE:PATH, such as datasets:train/part-1".to_owned());
         }
         Ok(Self {
             storage: storage.to_owned(),
@@ -124,20 +124,20 @@ impl FromStr for Remote {
     }
 }
 
-impl std::fmt::Display for Remote {
+impl std::fmt::Display for RemotePath {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}:{}", self.storage, self.path)
     }
 }
 
-impl WhereArgs {
+impl StorageArgs {
     fn storage(&self, context: &Context, name: &str) -> Result<Storage, Error> {
         let workspace = workspace(&self.workspace)?.to_string();
         Ok(Storage::new(context.api()?, workspace, name, &self.node))
     }
 }
 
-/// Does what the command says.
+/// Runs the command.
 pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error> {
     match command {
         Command::Put(args) => put(context, args).await?,
@@ -152,16 +152,19 @@ async fn put(context: &Context, args: PutArgs) -> Result<(), Error> {
     let storage = args.place.storage(context, &args.to.storage)?;
     let is_directory = args.to.path.is_empty() || args.to.path.ends_with('/');
     if args.files.len() > 1 && !is_directory {
-        let text = format!("several files need a directory to go to: {}/", args.to);
+        let text = format!(
+            "the destination of several files must be a directory: {}/",
+            args.to
+        );
         return Err(Error::usage(text));
     }
     let mut transfers = Vec::new();
     for file in &args.files {
         let name = match is_directory {
-            true => format!("{}{}", args.to.path, crate::storage::local_files::name(file)?),
+            true => format!("{}{}", args.to.path, local_files::name(file)?),
             false => args.to.path.clone(),
         };
-        transfers.extend(crate::storage::local_files::files(file)?.into_iter().map(|found| Transfer {
+        transfers.extend(local_files::files(file)?.into_iter().map(|found| Transfer {
             remote: join(&name, &found.below),
             size: found.size,
             local: found.path,
@@ -188,11 +191,11 @@ async fn get(context: &Context, args: GetArgs) -> Result<(), Error> {
         let storage = args.place.storage(context, &file.storage)?;
         let found = find(&storage, file).await?;
         for (_, below) in &found {
-            crate::storage::local_files::check_below(below)?;
+            local_files::check_below(below)?;
         }
-        if found.len() > 1 && !into && crate::storage::pattern::is_pattern(&file.path) {
+        if found.len() > 1 && !into && pattern::is_pattern(&file.path) {
             let text =
-                format!("{file} stands for several; `--to` must be a directory that is there");
+                format!("{file} matches several files, so `--to` must be an existing directory");
             return Err(Error::usage(text));
         }
         let transfers = found.into_iter().map(|(file, below)| {
@@ -229,9 +232,9 @@ async fn get(context: &Context, args: GetArgs) -> Result<(), Error> {
 }
 
 /// The files that a name stands for, with whole paths; and where each goes below the place that they are copied to.
-async fn find(storage: &Storage, wanted: &Remote) -> Result<Vec<(FileInfo, String)>, Error> {
+async fn find(storage: &Storage, wanted: &RemotePath) -> Result<Vec<(FileInfo, String)>, Error> {
     let path = wanted.path.trim_end_matches('/');
-    let (base, rest) = crate::storage::pattern::split(path);
+    let (base, rest) = pattern::split(path);
     let listed = storage.list(&base, true).await?;
     let name = base.rsplit('/').next().unwrap_or_default().to_owned();
     let looks_like_one = matches!(&listed[..], [one] if !one.is_directory && one.name == name);
@@ -242,7 +245,7 @@ async fn find(storage: &Storage, wanted: &Remote) -> Result<Vec<(FileInfo, Strin
         .filter_map(|mut file| {
             let below = match &rest {
                 // What stands for several keeps the part that tells them apart.
-                Some(rest) => crate::storage::pattern::matches(rest, &file.name).then(|| file.name.clone())?,
+                Some(rest) => pattern::matches(rest, &file.name).then(|| file.name.clone())?,
                 None if is_file => name.clone(),
                 None => join(&name, &file.name),
             };
@@ -254,7 +257,7 @@ async fn find(storage: &Storage, wanted: &Remote) -> Result<Vec<(FileInfo, Strin
         })
         .collect();
     if found.is_empty() {
-        return Err(Error::failure(format!("{wanted}: no file is there")));
+        return Err(Error::failure(format!("{wanted}: no such file")));
     }
     Ok(found)
 }
@@ -306,7 +309,7 @@ mod tests {
 
     #[test]
     fn a_place_on_a_storage_has_its_name_before_the_colon() {
-        let remote = |text: &str| text.parse::<Remote>().map(|r| (r.storage, r.path));
+        let remote = |text: &str| text.parse::<RemotePath>().map(|r| (r.storage, r.path));
         let found = |storage: &str, path: &str| Ok((storage.to_owned(), path.to_owned()));
         assert_eq!(remote("data:a/b"), found("data", "a/b"));
         assert_eq!(remote("acc/data:/a"), found("acc/data", "a"));

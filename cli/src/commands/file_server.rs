@@ -12,25 +12,25 @@ use trainyard_proto::v1::{
 use trainyard_shared::client::new_request_id;
 use trainyard_shared::validate;
 
-use crate::output::console::confirm_delete;
+use crate::args::scope::{file_server_name, workspace};
+use crate::args::{WorkspaceArg, YesArg};
 use crate::context::Context;
 use crate::error::Error;
-use crate::args::{WorkspaceArg, YesArg};
 use crate::input::job_file::Source;
-use crate::args::scope::{file_server_name, workspace};
+use crate::output::console::confirm_delete;
 use crate::output::table::{Details, Table};
 use crate::output::text::{age, bytes, last_segment, now, short, time};
 
 /// See the head of this file.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Make an NFS server known that exists already
+    /// Register an existing NFS server, or export a directory of a node with --managed
     Create(CreateArgs),
-    /// Show one file server
+    /// Show the details of a file server
     Show(NameArg),
     /// List the file servers of a workspace
     List(WorkspaceArg),
-    /// Forget a file server; what it holds stays
+    /// Delete a file server from the workspace; its files are kept
     Delete(DeleteArgs),
 }
 
@@ -38,20 +38,20 @@ pub(crate) enum Command {
 pub(crate) struct NameArg {
     #[command(flatten)]
     workspace: WorkspaceArg,
-    /// File server
+    /// Name of the file server
     #[arg(short, long, alias = "file-server", value_name = "FILESERVER")]
     name: String,
 }
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "External: --address and --export of an NFS server that exists. Managed: --managed, and a directory of one \
-                  of the nodes is exported by its agent to the nodes of the workspace's clusters."
+    after_help = "For an external file server, pass --address and --export of an existing NFS server. For a managed file server, pass --managed: \
+        the agent of one node then exports a directory to the nodes of the workspace's clusters."
 )]
 pub(crate) struct CreateArgs {
     #[command(flatten)]
     name: NameArg,
-    /// External: host name or address
+    /// External: host name or IP address of the NFS server
     #[arg(long, value_name = "HOST", requires = "export")]
     address: Option<String>,
     /// External: exported path
@@ -60,25 +60,25 @@ pub(crate) struct CreateArgs {
     /// External: NFS version: 3, 4, 4.0, 4.1 or 4.2 [default: 4.1]
     #[arg(long, value_name = "VERSION", requires = "address")]
     nfs_version: Option<String>,
-    /// External: further options of mount.nfs, such as port=2049,hard
+    /// External: additional mount.nfs options, such as port=2049,hard
     #[arg(long, value_name = "OPTIONS", requires = "address")]
     mount_options: Option<String>,
-    /// Export a directory of one of the nodes
+    /// Create a managed file server, which exports a directory of a node
     #[arg(long, conflicts_with = "address", required_unless_present_any = ["address", "file"])]
     managed: bool,
-    /// Managed: the node [default: one that can export and exports least]
+    /// Managed: node that exports the directory [default: the capable node with the fewest exports]
     #[arg(long, value_name = "NODE", requires = "managed")]
     node: Option<String>,
-    /// Managed: directory below a root that the node's agent allows [default: one that the agent makes]
+    /// Managed: directory to export, under a root that the node's agent allows [default: the agent creates one]
     #[arg(long, value_name = "/DIR", requires = "managed")]
     directory: Option<String>,
-    /// Managed: node class to choose from
+    /// Managed: choose the node from this node class
     #[arg(short = 's', long, value_name = "CLASS", requires = "managed")]
     vm_size: Option<String>,
-    /// Managed: GB (10^9 bytes) that the directory's file system must have
+    /// Managed: minimum size of the directory's file system, in GB (10^9 bytes)
     #[arg(long, value_name = "GB", requires = "managed")]
     disk_size: Option<u32>,
-    /// Managed: how many times --disk-size
+    /// Managed: multiplier for --disk-size
     #[arg(
         long,
         value_name = "COUNT",
@@ -86,10 +86,10 @@ pub(crate) struct CreateArgs {
         default_value_t = 1
     )]
     disk_count: u32,
-    /// File server file (JSON, or YAML when its name ends in .yaml or .yml; `-` is stdin)
+    /// File server definition: JSON, or YAML if the name ends in .yaml or .yml; `-` reads stdin
     #[arg(short = 'f', long = "config-file", value_name = "FILE", conflicts_with_all = ["address", "managed"])]
     file: Option<PathBuf>,
-    /// Ask the schedulers whether they would accept it, and make nothing
+    /// Have the schedulers validate the request, but create nothing
     #[arg(long)]
     dry_run: bool,
 }
@@ -98,14 +98,14 @@ pub(crate) struct CreateArgs {
 pub(crate) struct DeleteArgs {
     #[command(flatten)]
     name: NameArg,
-    /// Delete it though it is in use: what mounts it from now on fails
+    /// Delete the file server even if it is in use; later attempts to mount it fail
     #[arg(long)]
     force: bool,
     #[command(flatten)]
     yes: YesArg,
 }
 
-/// Does what the command says.
+/// Runs the command.
 pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error> {
     match command {
         Command::Create(args) => create(context, args).await?,

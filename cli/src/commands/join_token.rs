@@ -1,4 +1,4 @@
-//! `trainyard node token` and `trainyard member token`: what admits hosts that run jobs, and further schedulers.
+//! `trainyard node token` and `trainyard member token`: the join tokens for new nodes and schedulers.
 
 use clap::{Args, Subcommand};
 use prost_types::Duration;
@@ -7,25 +7,26 @@ use trainyard_proto::v1::{
     CreateJoinTokenRequest, CreateJoinTokenResponse, DeleteJoinTokenRequest, JoinToken,
     JoinTokenKind, ListJoinTokensRequest,
 };
+use trainyard_shared::text::duration;
 
-use crate::output::console::note;
+use crate::args::Format;
 use crate::context::Context;
 use crate::error::Error;
-use crate::args::{Format, duration};
-use crate::output::{Output, write};
+use crate::output::console::note;
 use crate::output::table::Table;
 use crate::output::text::{last_segment, time};
+use crate::output::{Output, write};
 
 /// See the head of this file.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Make a join token, and print what to type on the host that joins
+    /// Create a join token and print the command to run on the joining host
     Create(CreateArgs),
-    /// List join tokens, and whom they have admitted
+    /// List join tokens, when they expire, and which hosts have joined with them
     List,
-    /// Take a join token back. Whom it has admitted stays
+    /// Revoke a join token; hosts that have already joined are not affected
     Delete {
-        /// Join token, as `token list` names it
+        /// ID of the join token, as shown by `token list`
         #[arg(short, long, alias = "token", value_name = "TOKEN")]
         name: String,
     },
@@ -33,11 +34,11 @@ pub(crate) enum Command {
 
 #[derive(Debug, Args)]
 pub(crate) struct CreateArgs {
-    /// How many it admits
+    /// Number of hosts that can join with the token
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     uses: u32,
-    /// How long it can be used, as 30m or 7d
-    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = duration)]
+    /// Time until the token expires, such as 30m or 7d
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = duration::parse)]
     expires: Duration,
 }
 
@@ -83,10 +84,12 @@ fn print_new(output: Output, new: &CreateJoinTokenResponse) -> Result<(), Error>
         Format::Table | Format::Name => {
             let hosts = match token.uses {
                 1 => "one host".to_owned(),
-                uses => format!("{uses} hosts"),
+                uses => format!("up to {uses} hosts"),
             };
             let end = time(token.expire_time.as_ref());
-            note(&format!("for {hosts}, as root there, until {end}:"));
+            note(&format!(
+                "run this as root on {hosts}; the token expires at {end}:"
+            ));
             write(&format!("{}\n", line(&token, new)))
         }
         Format::Json | Format::Yaml => output.value(&json!({

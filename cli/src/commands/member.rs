@@ -7,50 +7,50 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::names::MemberName;
 
-use crate::output::console::{confirm, note};
-use crate::context::Context;
-use crate::error::Error;
 use crate::args::YesArg;
 use crate::commands::join_token;
+use crate::context::Context;
+use crate::error::Error;
+use crate::output::console::{confirm, note};
 use crate::output::table::Table;
 use crate::output::text::{bytes, last_segment, short};
 
 /// See the head of this file.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// List the schedulers: who leads, how far each is, what it runs
+    /// List the schedulers with their role (leader or follower), health, replication lag and version
     List,
-    /// Add a scheduler; it votes as soon as it runs and has caught up
+    /// Add a scheduler; it becomes a voter once it is running and has caught up
     Add {
-        /// Its id and the address where everyone will reach it
+        /// ID of the new scheduler, and the address at which all hosts can reach it
         #[arg(value_name = "ID=HOST:PORT", value_parser = parse_member)]
         member: (u64, String),
     },
-    /// Remove a scheduler; its daemon ends by itself
+    /// Remove a scheduler; its daemon then stops automatically
     Remove(RemoveArgs),
-    /// Have a new scheduler take the place of another, which goes when the new one votes
+    /// Replace a scheduler with a new one; the old one is removed when the new one becomes a voter
     Replace {
-        /// Id of the scheduler that goes
+        /// ID of the scheduler to replace
         #[arg(value_name = "OLD", value_parser = parse_id)]
         old: MemberName,
-        /// Id of the new one and the address where everyone will reach it
+        /// ID of the new scheduler, and the address at which all hosts can reach it
         #[arg(value_name = "NEW=HOST:PORT", value_parser = parse_member)]
         new: (u64, String),
     },
-    /// Have another scheduler lead
+    /// Make another scheduler the leader
     TransferLeadership {
-        /// Id of the one that shall lead [default: the one that is furthest]
+        /// ID of the new leader [default: the most up-to-date scheduler]
         #[arg(value_name = "ID", value_parser = parse_id)]
         to: Option<MemberName>,
     },
-    /// Join tokens admit further schedulers
+    /// Manage join tokens, with which new schedulers join
     #[command(subcommand)]
     Token(join_token::Command),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RemoveArgs {
-    /// Its id
+    /// ID of the scheduler
     #[arg(value_name = "ID", value_parser = parse_id)]
     member: MemberName,
     #[command(flatten)]
@@ -61,7 +61,7 @@ fn parse_id(text: &str) -> Result<MemberName, String> {
     let id = text.strip_prefix("members/").unwrap_or(text);
     format!("members/{id}")
         .parse()
-        .map_err(|_| format!("{text:?} is not a member's id, such as 3"))
+        .map_err(|_| format!("{text:?} is not a scheduler ID, such as 3"))
 }
 
 fn parse_member(text: &str) -> Result<(u64, String), String> {
@@ -74,7 +74,7 @@ fn parse_member(text: &str) -> Result<(u64, String), String> {
     }
 }
 
-/// Does what the command says.
+/// Runs the command.
 pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error> {
     match command {
         Command::List => {
@@ -109,7 +109,9 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
             let member = context.api()?.replace_member(request).await?;
             context.output().done("added", &member)?;
             explain_start(&member);
-            note(&format!("{old} goes when it votes"));
+            note(&format!(
+                "{old} will be removed when the new scheduler becomes a voter"
+            ));
         }
         Command::Remove(args) => {
             let name = args.member.to_string();
@@ -126,10 +128,9 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
             let request = TransferLeadershipRequest { name };
             let answer = context.api()?.transfer_leadership(request).await?;
             note(&match answer.leader.as_str() {
-                "" => {
-                    "the leader stepped down; trainyard member list shows who leads now".to_owned()
-                }
-                leader => format!("{leader} leads"),
+                "" => "the leader stepped down; `trainyard member list` shows the new leader"
+                    .to_owned(),
+                leader => format!("{leader} is now the leader"),
             });
         }
     }
@@ -139,8 +140,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
 /// What is left to do, for people.
 fn explain_start(member: &Member) {
     note(&format!(
-        "it votes as soon as its daemon runs at {} and has caught up. Its certificate and configuration: trainyard-scheduler issue \
-         --authority DIR --member {} --address {} --scheduler HOST:PORT --out DIR",
+        "the scheduler becomes a voter once its daemon is running at {} and has caught up. Create its certificate and configuration \
+         with: trainyard-scheduler issue --authority DIR --member {} --address {} --scheduler HOST:PORT --out DIR",
         member.address, member.id, member.address
     ));
 }

@@ -1,38 +1,41 @@
-//! Defines the command line's grammar: the nouns. Each noun's verbs and flags stand in its own module, those that several have
-//! in common in `flags`. Must never act on what it parses.
+//! The commands, one module for each noun, and the top level of the command line grammar. Each noun's module defines its verbs and flags;
+//! flags that several nouns share are in [`crate::args`].
+//!
+//! Three modules are not nouns: `join_token` and `top` each serve two nouns, and `scheduler_addresses` runs after every command.
 
-pub(crate) mod scheduler_addresses;
-pub(crate) mod audit;
-pub(crate) mod backup;
-pub(crate) mod cert;
-pub(crate) mod cluster;
-pub(crate) mod completion;
-pub(crate) mod config;
-pub(crate) mod dev;
-pub(crate) mod events;
-pub(crate) mod experiment;
-pub(crate) mod file;
-pub(crate) mod file_server;
+mod audit;
+mod backup;
+mod cert;
+mod cluster;
+mod completion;
+mod config;
+mod dev;
+mod events;
+mod experiment;
+mod file;
+mod file_server;
 pub(crate) mod job;
-pub(crate) mod run;
-pub(crate) mod join_token;
-pub(crate) mod member;
-pub(crate) mod node;
-pub(crate) mod node_class;
-pub(crate) mod status;
-pub(crate) mod support_bundle;
-pub(crate) mod token;
-pub(crate) mod top;
-pub(crate) mod usage;
-pub(crate) mod user;
-pub(crate) mod workspace;
+mod join_token;
+mod member;
+mod node;
+mod node_class;
+mod run;
+mod scheduler_addresses;
+mod status;
+mod support_bundle;
+mod token;
+mod top;
+mod usage;
+mod user;
+mod workspace;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 
-use trainyard_shared::daemon::man_pages::ManualArgs;
+use trainyard_shared::daemon::man_pages::{COMMANDS, ManualArgs};
 
-use crate::args::GlobalArgs;
-use crate::commands::{audit, backup, cert, cluster, completion, config, dev, events, experiment, file, file_server, job, member, node, node_class, status, support_bundle, token, usage, user, workspace};
+use crate::args::{GlobalArgs, defaults};
+use crate::context::Context;
+use crate::error::Error;
 
 /// Train models on GPU machines that you own.
 #[derive(Debug, Parser)]
@@ -41,8 +44,8 @@ use crate::commands::{audit, backup, cert, cluster, completion, config, dev, eve
     version = env!("TRAINYARD_VERSION"),
     subcommand_required = true,
     arg_required_else_help = true,
-    after_help = "Exit status: 0 success, 1 failure, 2 wrong usage. `run`, `job wait` and `job create --follow` \
-                  return the job's own exit code.\nTo try Trainyard on this machine alone: trainyard dev"
+    after_help = "Exit status: 0 success, 1 failure, 2 usage error. `run`, `job wait` and `job create --follow` exit with the job's exit \
+        code.\nTo cancel a job: trainyard job terminate -n JOB\nTo try Trainyard on this machine: trainyard dev"
 )]
 pub(crate) struct Arguments {
     #[command(flatten)]
@@ -54,77 +57,121 @@ pub(crate) struct Arguments {
 /// What the command is about.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Noun {
-    /// Run a command on nodes of a cluster, and follow it
-    Run(Box<job::run::RunArgs>),
-    /// Workspaces hold clusters, file servers and experiments
+    /// Run a command as a job on a cluster and stream its output
+    Run(Box<run::RunArgs>),
+    /// Manage workspaces, which contain clusters, file servers and experiments
     #[command(subcommand)]
     Workspace(workspace::Command),
-    /// Clusters are groups of nodes that run jobs
+    /// Manage clusters, the groups of nodes that run jobs
     #[command(subcommand)]
     Cluster(cluster::Command),
-    /// Files on the storage of a workspace: copy, list, delete
+    /// Upload, download, list and delete files on a workspace's storage
     #[command(subcommand)]
     File(file::Command),
-    /// File servers hold what jobs read and write
+    /// Manage NFS file servers, which store the input and output of jobs
     #[command(subcommand)]
     FileServer(file_server::Command),
-    /// Experiments group jobs
+    /// Manage experiments, which group related jobs
     #[command(subcommand)]
     Experiment(experiment::Command),
-    /// Jobs: submit, follow, explain, end
+    /// Submit, list, inspect, retry and cancel jobs, and read their logs
     #[command(subcommand)]
     Job(job::Command),
-    /// Print what happened to resources, and follow what happens
+    /// Print or follow the changes to resources
     Events(events::EventsArgs),
-    /// Show the whole site on one screen: what is wrong, the worst first, and what to do about it
+    /// Show the health of the site: its problems, most severe first, and how to fix them
     Status(status::StatusArgs),
-    /// Nodes are hosts that run an agent
+    /// Manage nodes, the hosts that run jobs: list, drain, reserve, add and delete them
     #[command(subcommand)]
     Node(node::Command),
-    /// Node classes name the hardware of nodes
+    /// Manage node classes, which are names for kinds of node hardware
     #[command(subcommand)]
     NodeClass(node_class::Command),
-    /// Limits, what is used of them, and accounting
+    /// Show resource usage and accounting reports, and set quotas
     #[command(subcommand)]
     Usage(usage::Command),
-    /// Users are people and programs that call the schedulers
+    /// Manage users and their roles (permissions)
     #[command(subcommand)]
     User(user::Command),
-    /// API tokens stand for users where there is no certificate
+    /// Manage API tokens, which authenticate a user without a certificate
     #[command(subcommand)]
     Token(token::Command),
-    /// Print who asked for which change, from where, and what came of it
+    /// Print the audit trail: who requested each change, from where, and with what result
     Audit(audit::AuditArgs),
-    /// Members are the schedulers
+    /// Manage the schedulers: list, add, remove and replace them
     #[command(subcommand)]
     Member(member::Command),
-    /// Certificates say who schedulers, nodes and clients are
+    /// Manage the TLS certificates of schedulers, nodes and clients
     #[command(subcommand)]
     Cert(cert::Command),
-    /// Backups hold everything that the schedulers know
+    /// Back up the state of the schedulers
     #[command(subcommand)]
     Backup(backup::Command),
-    /// Write one file that says how site and host are, without secrets, for those who help you
+    /// Write diagnostics of the site and this host to one file, without secrets, for a support request
     SupportBundle(support_bundle::SupportArgs),
-    /// Defaults of this client: workspace, experiment, cluster
+    /// Set this client's default workspace, experiment and cluster
     #[command(subcommand)]
     Config(config::Command),
-    /// Print a completion script for a shell
+    /// Print a shell completion script
     Completion(completion::Command),
-    /// Print names for a completion script
+    /// Print resource names for the completion scripts
     #[command(hide = true)]
     CompleteNames(completion::names::Command),
-    /// Run schedulers and agents on this machine, to try things out
+    /// Run schedulers and agents on this machine, for testing and evaluation
     Dev(dev::Command),
-    /// Write the manual pages and completion scripts, for packages
+    /// Write the man pages and completion scripts, for packaging
     #[command(hide = true)]
     Manual(ManualArgs),
 }
 
+/// Runs the command and returns its exit status.
+pub(crate) async fn execute(arguments: Arguments) -> Result<u8, Error> {
+    defaults::begin(&arguments.global);
+    let context = Context::new(arguments.global);
+    // Tab completion must not wait for a certificate renewal.
+    let completes = matches!(arguments.noun, Noun::CompleteNames(_));
+    let result = dispatch(&context, arguments.noun).await;
+    if !completes {
+        cert::renew_if_due(&context).await;
+        scheduler_addresses::learn(&context);
+    }
+    result
+}
+
+async fn dispatch(context: &Context, noun: Noun) -> Result<u8, Error> {
+    match noun {
+        Noun::Run(args) => run::run(context, &args).await,
+        Noun::Config(command) => config::run(context, command),
+        Noun::Workspace(command) => workspace::run(context, command).await,
+        Noun::Cluster(command) => cluster::run(context, command).await,
+        Noun::File(command) => file::run(context, command).await,
+        Noun::FileServer(command) => file_server::run(context, command).await,
+        Noun::Experiment(command) => experiment::run(context, command).await,
+        Noun::Job(command) => job::run(context, command).await,
+        Noun::Events(args) => events::run(context, &args).await,
+        Noun::Status(args) => status::run(context, &args).await,
+        Noun::SupportBundle(args) => support_bundle::run(context, &args).await,
+        Noun::Node(command) => node::run(context, command).await,
+        Noun::NodeClass(command) => node_class::run(context, command).await,
+        Noun::Usage(command) => usage::run(context, command).await,
+        Noun::User(command) => user::run(context, command).await,
+        Noun::Token(command) => token::run(context, command).await,
+        Noun::Audit(args) => audit::run(context, args).await,
+        Noun::Member(command) => member::run(context, command).await,
+        Noun::Cert(command) => cert::run(context, command).await,
+        Noun::Backup(command) => backup::run(context, command).await,
+        Noun::Completion(command) => completion::run(&command, &mut Arguments::command()),
+        Noun::CompleteNames(command) => completion::names::run(context, &command).await,
+        Noun::Dev(command) => dev::run(command).await,
+        Noun::Manual(manual) => manual
+            .write(&Arguments::command(), COMMANDS)
+            .map_err(Error::failure)
+            .map(|()| 0),
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
     use crate::args::Format;
 

@@ -10,29 +10,29 @@ use trainyard_shared::client::new_request_id;
 use trainyard_shared::names::NodeClassName;
 use trainyard_shared::validate;
 
-use crate::output::console::confirm_delete;
+use crate::args::YesArg;
 use crate::context::Context;
 use crate::error::Error;
-use crate::args::YesArg;
+use crate::output::console::confirm_delete;
 use crate::output::table::{Details, Table};
 use crate::output::text::{age, bytes, last_segment, now, time};
 
 /// See the head of this file.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// List declared classes and those that agents report
+    /// List the declared node classes and those that agents report
     List,
-    /// Show one class
+    /// Show the details of a node class
     Show(NameArg),
-    /// Declare a class; nodes that fit belong to it
+    /// Declare a node class; all nodes that match its criteria belong to it
     Create(CreateArgs),
-    /// Withdraw a declared class that no cluster names
+    /// Delete a declared node class that no cluster uses
     Delete(DeleteArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct NameArg {
-    /// Node class
+    /// Name of the node class
     #[arg(short, long, alias = "node-class", value_name = "CLASS")]
     name: String,
 }
@@ -41,19 +41,19 @@ pub(crate) struct NameArg {
 pub(crate) struct CreateArgs {
     #[command(flatten)]
     name: NameArg,
-    /// Another name, such as STANDARD_NC6; may be given several times
+    /// Alternative name, such as STANDARD_NC6; can be repeated
     #[arg(long = "alias", value_name = "NAME")]
     aliases: Vec<String>,
-    /// Part of the GPUs' model, without regard to case
+    /// Text that the GPU model name must contain, case-insensitive
     #[arg(long, value_name = "TEXT")]
     gpu_model: Option<String>,
-    /// GPUs, exactly
+    /// Exact number of GPUs
     #[arg(long, value_name = "COUNT")]
     gpu_count: Option<u32>,
-    /// Processors, at least
+    /// Minimum number of CPUs
     #[arg(long, value_name = "COUNT")]
     min_cpus: Option<u32>,
-    /// GiB of memory, at least
+    /// Minimum memory in GiB
     #[arg(long, value_name = "GIB")]
     min_memory: Option<u32>,
 }
@@ -66,7 +66,7 @@ pub(crate) struct DeleteArgs {
     yes: YesArg,
 }
 
-/// Does what the command says.
+/// Runs the command.
 pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error> {
     match command {
         Command::List => {
@@ -194,9 +194,9 @@ fn details(class: &NodeClass) -> String {
                 .gpu_count
                 .map_or_else(String::new, |n| n.to_string()),
         )
-        .add("Least CPUs", positive(criteria.min_cpus.into()))
+        .add("Minimum CPUs", positive(criteria.min_cpus.into()))
         .add(
-            "Least memory",
+            "Minimum memory",
             if criteria.min_memory_bytes == 0 {
                 String::new()
             } else {

@@ -1,5 +1,5 @@
-//! Keeps the addresses of the schedulers in the client's configuration as the schedulers say them, so that the command finds them when those
-//! that it began with are gone. Must never touch a file that somebody else has made, nor fail a command.
+//! Updates the scheduler addresses in the client configuration from what the schedulers report, so that the client still finds them after
+//! the original ones are replaced. It must never modify a file that another user or tool created, or make a command fail.
 
 use std::fs;
 use std::io;
@@ -32,7 +32,7 @@ fn are_same(one: &[String], other: &[String]) -> bool {
 fn name(file: &Path, schedulers: &[String]) -> io::Result<()> {
     // Where a link leads to.
     let file = fs::canonicalize(file)?;
-    let Some(text) = with_schedulers(&fs::read_to_string(&file)?, schedulers) else {
+    let Some(text) = with_schedulers(&crate::input::read_text(&file)?, schedulers) else {
         return Ok(());
     };
     let (now, own) = (fs::metadata(&file)?, fs::metadata("/proc/self")?);

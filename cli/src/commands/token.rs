@@ -1,4 +1,4 @@
-//! `trainyard token`: create, list, delete. An API token stands for a user where there is no certificate.
+//! `trainyard token`: create, list, delete. An API token authenticates a user who has no certificate.
 
 use clap::{Args, Subcommand};
 use prost_types::{Duration, Timestamp};
@@ -8,60 +8,61 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::client::new_request_id;
 use trainyard_shared::names::{TokenName, UserName};
+use trainyard_shared::text::duration;
 
 use crate::api::Api;
-use crate::output::console::{confirm_delete, note};
+use crate::args::{Format, YesArg};
+use crate::commands::user::{me, parse_user};
 use crate::context::Context;
 use crate::error::Error;
-use crate::args::{Format, YesArg, duration};
-use crate::output::{Output, write};
+use crate::output::console::{confirm_delete, note};
 use crate::output::table::Table;
 use crate::output::text::{age, last_segment, now, time};
-use crate::commands::user::{me, parse_user};
+use crate::output::{Output, write};
 
 /// See the head of this file.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Make an API token and print its value, this once
+    /// Create an API token and print its value, which is shown only once
     Create(CreateArgs),
-    /// List your API tokens
+    /// List your API tokens and when they expire
     List {
         #[command(flatten)]
         user: UserArg,
-        /// Those of all users
+        /// List the tokens of all users
         #[arg(short, long, conflicts_with = "user")]
         all: bool,
     },
-    /// Revoke an API token: it is refused from then on
+    /// Revoke an API token
     Delete(DeleteArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct UserArg {
-    /// Whose [default: yours]
+    /// Owner of the token [default: you]
     #[arg(short, long, value_name = "USER", value_parser = parse_user)]
     user: Option<UserName>,
 }
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Use it with TRAINYARD_TOKEN, or with token_file in the configuration of the command, beside the schedulers' \
-                  ca.pem. Programs send it with each call: `authorization: Bearer ty_...`."
+    after_help = "To use the token, set TRAINYARD_TOKEN, or set token_file in the client configuration. The client also needs the schedulers' \
+        ca.pem. Programs send the token with each request as `authorization: Bearer ty_...`."
 )]
 pub(crate) struct CreateArgs {
     #[command(flatten)]
     user: UserArg,
-    /// What it is for, such as the host where it will lie
+    /// Purpose of the token, such as the host that will use it
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
-    /// How long it lasts, as 12h or 30d [default: 90d]
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    /// Time until the token expires, such as 12h or 30d [default: 90d]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     expires_after: Option<Duration>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct DeleteArgs {
-    /// API token, as `token list` names it
+    /// ID of the API token, as shown by `token list`
     #[arg(short, long, alias = "token", value_name = "TOKEN")]
     name: String,
     #[command(flatten)]
@@ -70,7 +71,7 @@ pub(crate) struct DeleteArgs {
     yes: YesArg,
 }
 
-/// Does what the command says.
+/// Runs the command.
 pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error> {
     let api = context.api()?;
     match command {
@@ -138,7 +139,7 @@ fn print_new(output: Output, new: &CreateTokenResponse) -> Result<(), Error> {
     match output.format() {
         Format::Table | Format::Name => {
             note(&format!(
-                "{} lasts until {}; its value is shown this once:",
+                "{} expires at {}; its value is shown only once:",
                 token.name,
                 time(token.expire_time.as_ref())
             ));

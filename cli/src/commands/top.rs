@@ -1,14 +1,14 @@
-//! `trainyard node top` and `trainyard job top`: what nodes and jobs use now.
+//! `trainyard node top` and `trainyard job top`: the current resource usage of nodes and jobs.
 
 use std::collections::BTreeMap;
 
 use clap::Args;
 use trainyard_proto::v1::{AttemptMetrics, GpuMetrics, ListNodeMetricsRequest, NodeMetrics};
 
-use crate::context::Context;
-use crate::error::Error;
 use crate::args::ExperimentArg;
 use crate::args::job_name::find;
+use crate::context::Context;
+use crate::error::Error;
 use crate::output::table::Table;
 use crate::output::text::{bytes, ids, last_segment, length};
 
@@ -19,7 +19,7 @@ const IDLE_SECONDS: u64 = 600;
 pub(crate) struct JobTopArgs {
     #[command(flatten)]
     experiment: ExperimentArg,
-    /// One job, with what it uses on each of its nodes [default: all that run]
+    /// Show one job, with its usage on each node [default: all running jobs]
     #[arg(short, long, short_alias = 'j', alias = "job", value_name = "JOB")]
     name: Option<String>,
 }
@@ -54,7 +54,7 @@ pub(crate) async fn jobs(context: &Context, args: &JobTopArgs) -> Result<(), Err
 
 /// What a job uses, here or on all of its nodes.
 #[derive(Default)]
-struct Sum<'a> {
+struct JobUsage<'a> {
     nodes: usize,
     cpus: f64,
     memory: u64,
@@ -62,7 +62,7 @@ struct Sum<'a> {
     gpus: Vec<(&'a str, &'a GpuMetrics)>,
 }
 
-impl<'a> Sum<'a> {
+impl<'a> JobUsage<'a> {
     fn add(&mut self, node: &'a NodeMetrics, attempt: &AttemptMetrics) {
         self.nodes += 1;
         self.cpus += attempt.cpus;
@@ -86,7 +86,7 @@ impl<'a> Sum<'a> {
     }
 }
 
-/// Columns of [`Sum::cells`].
+/// Columns of [`JobUsage::cells`].
 const COLUMNS: [&str; 6] = [
     ">CPUS",
     ">MEMORY",
@@ -120,7 +120,7 @@ fn idle(gpus: &[(&str, &GpuMetrics)]) -> String {
         .filter(|(_, gpu)| !gpu.job.is_empty() && gpu.idle_seconds >= IDLE_SECONDS);
     let texts = idle.map(|(node, gpu)| {
         let (node, index) = (last_segment(node), gpu.index);
-        format!("{index} of {node} for {}", length(gpu.idle_seconds))
+        format!("{index} on {node} for {}", length(gpu.idle_seconds))
     });
     texts.collect::<Vec<_>>().join(", ")
 }
@@ -172,7 +172,7 @@ fn part_table(nodes: &[NodeMetrics]) -> String {
     columns.push("REASON");
     let mut table = Table::new(&columns);
     for node in nodes {
-        let mut sum = Sum::default();
+        let mut sum = JobUsage::default();
         for attempt in &node.attempts {
             sum.add(node, attempt);
         }
@@ -189,7 +189,7 @@ fn part_table(nodes: &[NodeMetrics]) -> String {
 
 /// All jobs.
 fn job_table(nodes: &[NodeMetrics]) -> String {
-    let mut sums: BTreeMap<&str, Sum<'_>> = BTreeMap::new();
+    let mut sums: BTreeMap<&str, JobUsage<'_>> = BTreeMap::new();
     for node in nodes {
         for attempt in &node.attempts {
             sums.entry(&attempt.job).or_default().add(node, attempt);
@@ -246,7 +246,7 @@ mod tests {
         assert_eq!(
             job_table(&nodes),
             "JOB    NODES  CPUS   MEMORY     PEAK     GPUS  GPU MEMORY  IDLE GPUS\n\
-             w/e/j      2   4.0  8.0 GiB  6.0 GiB  4: 45 %      40 GiB  1 of a for 25m, 1 of b for 25m\n"
+             w/e/j      2   4.0  8.0 GiB  6.0 GiB  4: 45 %      40 GiB  1 on a for 25m, 1 on b for 25m\n"
         );
         let parts = part_table(&nodes);
         assert!(

@@ -1,4 +1,4 @@
-//! `trainyard usage`: shows what is used of the limits and accounting over a period, and changes the limits.
+//! `trainyard usage`: shows usage against quotas and accounting reports, and sets quotas.
 
 use clap::{Args, Subcommand, ValueEnum};
 use prost_types::{FieldMask, Timestamp};
@@ -11,23 +11,24 @@ use trainyard_shared::names::QuotaName;
 use trainyard_shared::text::duration;
 use trainyard_shared::validate;
 
-use crate::output::console::note;
+use crate::args::limit::{Limit, limit};
+use crate::args::scope::workspace_name;
+use crate::args::{Format, WorkspaceArg};
 use crate::context::Context;
 use crate::error::Error;
-use crate::args::{Format, WorkspaceArg};
-use crate::output::write;
-use crate::args::scope::workspace_name;
+use crate::output::console::note;
 use crate::output::table::{Details, Table};
 use crate::output::text::{count, time};
+use crate::output::write;
 
 /// See the head of this file.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// What is used now of each limit: of a workspace, of each (`-w -`), or in total
+    /// Show current usage against each quota: for one workspace, for each workspace (`-w -`), or in total
     List(WorkspaceArg),
-    /// GPU-hours and node-hours of a period
+    /// Report the GPU-hours and node-hours used in a period
     Report(ReportArgs),
-    /// Limits
+    /// Show or set quotas (limits)
     #[command(subcommand)]
     Quota(QuotaCommand),
 }
@@ -35,9 +36,9 @@ pub(crate) enum Command {
 /// Verbs of limits.
 #[derive(Debug, Subcommand)]
 pub(crate) enum QuotaCommand {
-    /// Show the limits of a workspace, or of the whole group
+    /// Show the quotas of a workspace, or of the whole installation
     Show(WorkspaceArg),
-    /// Set limits of a workspace, or of the whole group; `none` lifts one
+    /// Set quotas for a workspace, or for the whole installation; `none` removes a limit
     Set(SetArgs),
 }
 
@@ -45,23 +46,23 @@ pub(crate) enum QuotaCommand {
 pub(crate) struct ReportArgs {
     #[command(flatten)]
     workspace: WorkspaceArg,
-    /// What the rows stand for
+    /// How to group the rows
     #[arg(long, value_enum, default_value_t)]
-    by: By,
-    /// Begin, such as 2026-11-01 or 2026-11-01T12:00:00Z [default: as far back as is known]
-    #[arg(long, value_name = "TIME", value_parser = moment)]
+    by: GroupBy,
+    /// Start of the period, such as 2026-11-01 or 2026-11-01T12:00:00Z [default: the oldest record]
+    #[arg(long, value_name = "TIME", value_parser = trainyard_shared::text::time::parse)]
     from: Option<Timestamp>,
-    /// End, excluded [default: now]
-    #[arg(long, value_name = "TIME", value_parser = moment)]
+    /// End of the period, exclusive [default: now]
+    #[arg(long, value_name = "TIME", value_parser = trainyard_shared::text::time::parse)]
     to: Option<Timestamp>,
-    /// Print comma-separated values
+    /// Print the report as CSV
     #[arg(long)]
     csv: bool,
 }
 
 /// See [`ReportArgs`].
 #[derive(Debug, Clone, Copy, Default, ValueEnum)]
-pub(crate) enum By {
+pub(crate) enum GroupBy {
     // One row per workspace.
     #[default]
     Workspace,
@@ -77,34 +78,34 @@ pub(crate) enum By {
 pub(crate) struct SetArgs {
     #[command(flatten)]
     workspace: WorkspaceArg,
-    /// Clusters
+    /// Maximum number of clusters
     #[arg(long, value_name = "COUNT|none", value_parser = limit::<u32>)]
     clusters: Option<Limit<u32>>,
-    /// Nodes of clusters, by their targets or maxima
+    /// Maximum number of nodes, counted by the target or maximum size of each cluster
     #[arg(long, value_name = "COUNT|none", value_parser = limit::<u32>)]
     nodes: Option<Limit<u32>>,
-    /// GPUs that jobs hold at one time
+    /// Maximum number of GPUs that jobs use at the same time
     #[arg(long, value_name = "COUNT|none", value_parser = limit::<u32>)]
     gpus: Option<Limit<u32>>,
-    /// Jobs that run at one time
+    /// Maximum number of running jobs
     #[arg(long, value_name = "COUNT|none", value_parser = limit::<u32>)]
     running_jobs: Option<Limit<u32>>,
-    /// Jobs that wait
+    /// Maximum number of queued jobs
     #[arg(long, value_name = "COUNT|none", value_parser = limit::<u32>)]
     queued_jobs: Option<Limit<u32>>,
-    /// GPU-hours of one period
+    /// Maximum GPU-hours per period
     #[arg(long, value_name = "HOURS|none", value_parser = limit::<f64>)]
     gpu_hours: Option<Limit<f64>>,
-    /// Length of the period, such as P30D
-    #[arg(long, value_name = "DURATION", value_parser = length)]
+    /// Length of the period for --gpu-hours, such as P30D
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     period: Option<prost_types::Duration>,
     /// Apply --gpus and --running-jobs to each user separately
     #[arg(long, conflicts_with_all = SHARED_ONLY)]
     each_user: bool,
-    /// Apply --gpus, --running-jobs and --max-priority to this user; with `none` the limit for each user applies again
+    /// Apply --gpus, --running-jobs and --max-priority to this user; `none` restores the --each-user limit
     #[arg(long, value_name = "USER", conflicts_with = "each_user", conflicts_with_all = SHARED_ONLY)]
     user: Option<String>,
-    /// Highest priority that users may ask for; operators are exempt [default: high]
+    /// Highest priority that users may request; operators are exempt [default: high]
     #[arg(long, value_enum, value_name = "PRIORITY")]
     max_priority: Option<MaxPriority>,
 }
@@ -123,37 +124,7 @@ enum MaxPriority {
     None,
 }
 
-/// A limit that a flag sets (or lifts, when it is `None`).
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct Limit<T>(pub(crate) Option<T>);
-
-/// Reads a number, or `none`.
-pub(crate) fn limit<T: std::str::FromStr>(text: &str) -> Result<Limit<T>, String> {
-    if text.eq_ignore_ascii_case("none") {
-        return Ok(Limit(None));
-    }
-    text.parse()
-        .map(|limit| Limit(Some(limit)))
-        .map_err(|_| "write a number, or none for no limit".to_owned())
-}
-
-fn length(text: &str) -> Result<prost_types::Duration, String> {
-    duration::parse(text).map_err(|error| error.to_string())
-}
-
-/// A day or a moment in UTC.
-fn moment(text: &str) -> Result<Timestamp, String> {
-    let full = if text.contains('T') {
-        text.to_owned()
-    } else {
-        format!("{text}T00:00:00Z")
-    };
-    full.parse().map_err(|_| {
-        "write a day (2026-11-01) or a moment (2026-11-01T12:00:00Z) in UTC".to_owned()
-    })
-}
-
-/// Does what the command says.
+/// Runs the command.
 pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error> {
     match command {
         Command::List(args) => {
@@ -273,10 +244,10 @@ fn wanted(args: &SetArgs) -> Result<(Quota, Vec<String>), Error> {
 
 async fn report(context: &Context, args: ReportArgs) -> Result<(), Error> {
     let group_by = match args.by {
-        By::Workspace => UsageGrouping::Workspace,
-        By::Experiment => UsageGrouping::Experiment,
-        By::Job => UsageGrouping::Job,
-        By::User => UsageGrouping::User,
+        GroupBy::Workspace => UsageGrouping::Workspace,
+        GroupBy::Experiment => UsageGrouping::Experiment,
+        GroupBy::Job => UsageGrouping::Job,
+        GroupBy::User => UsageGrouping::User,
     };
     let parent = match args.workspace.workspace.as_deref() {
         None | Some("-") => String::new(),
@@ -291,7 +262,7 @@ async fn report(context: &Context, args: ReportArgs) -> Result<(), Error> {
     let report = context.api()?.report_usage(request).await?;
     if let Some(since) = &report.complete_since {
         note(&format!(
-            "records that ended before {} were dropped; the report lacks them",
+            "the report is incomplete: records that ended before {} were dropped",
             time(Some(since))
         ));
     }
@@ -486,8 +457,18 @@ mod tests {
 
     #[test]
     fn days_and_moments_are_both_understood() {
-        assert_eq!(moment("1970-01-02").unwrap().seconds, 86_400);
-        assert_eq!(moment("1970-01-01T01:00:00Z").unwrap().seconds, 3600);
-        assert!(moment("yesterday").is_err());
+        assert_eq!(
+            trainyard_shared::text::time::parse("1970-01-02")
+                .unwrap()
+                .seconds,
+            86_400
+        );
+        assert_eq!(
+            trainyard_shared::text::time::parse("1970-01-01T01:00:00Z")
+                .unwrap()
+                .seconds,
+            3600
+        );
+        assert!(trainyard_shared::text::time::parse("yesterday").is_err());
     }
 }

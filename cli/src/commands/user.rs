@@ -1,4 +1,4 @@
-//! `trainyard user`: create, list, show, update, enforce, delete. Users are people and programs that call the schedulers.
+//! `trainyard user`: create, list, show, update, enforce, delete. A user is a person or a program that sends requests to the schedulers.
 
 use clap::{Args, Subcommand};
 use prost_types::{FieldMask, Timestamp};
@@ -11,29 +11,29 @@ use trainyard_shared::client::{CANCELLED_JOBS, RUNNING_JOB, RUNNING_JOBS, new_re
 use trainyard_shared::names::{UserName, WorkspaceName};
 
 use crate::api::Api;
-use crate::output::console::{confirm, confirm_delete, note};
+use crate::args::YesArg;
 use crate::context::Context;
 use crate::error::Error;
-use crate::args::YesArg;
+use crate::output::console::{confirm, confirm_delete, note};
 use crate::output::table::{Details, Table};
 use crate::output::text::{age, last_segment, now, short, time};
 
 /// See the head of this file.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Make a user known, with roles
+    /// Create a user and grant roles
     Create(CreateArgs),
     /// List users
     List,
-    /// Show one user; without a name, who the schedulers take you for
+    /// Show a user; without a name, show who you are authenticated as (whoami)
     Show {
-        /// User [default: you]
+        /// Name of the user [default: you]
         #[arg(short, long, alias = "user", value_name = "USER", value_parser = parse_user)]
         name: Option<UserName>,
     },
-    /// Give roles, take them away, change the description
+    /// Grant or revoke roles, or change the description
     Update(UpdateArgs),
-    /// Make roles count: from now on, whoever has none may do nothing
+    /// Enforce roles: from then on, users without a role have no access
     Enforce(EnforceArgs),
     /// Delete a user: revoke their tokens and certificates, and cancel their queued jobs
     Delete(DeleteArgs),
@@ -41,26 +41,26 @@ pub(crate) enum Command {
 
 #[derive(Debug, Args)]
 pub(crate) struct NameArg {
-    /// User: the name in a client's certificate, or any other
+    /// Name of the user: the name in a client certificate, or any other name
     #[arg(short, long, alias = "user", value_name = "USER", value_parser = parse_user)]
     name: UserName,
 }
 
 /// What each role may do.
-const ROLES: &str = "Roles in a workspace, as owner:WORKSPACE:\n  reader         reads, logs of jobs included\n  contributor    makes \
-                     experiments and jobs, and ends its own jobs\n  owner          ends and deletes everybody's, scales clusters, gives roles \
-                     there\nRoles for the whole site:\n  reader         reads everything\n  operator       runs nodes, clusters, workspaces and \
-                     everybody's jobs\n  administrator  does everything: also users, backups and schedulers";
+const ROLES: &str = "Roles in a workspace, written as owner:WORKSPACE:\n  reader         can read resources, including job logs\n  contributor    can \
+    create experiments and jobs, and cancel their own jobs\n  owner          can cancel and delete any user's jobs, scale clusters, \
+    and grant roles in the workspace\nRoles for the whole site:\n  reader         can read everything\n  operator       can manage \
+    nodes, clusters, workspaces and all jobs\n  administrator  can do everything, including managing users, backups and schedulers";
 
 #[derive(Debug, Args)]
 #[command(after_help = ROLES)]
 pub(crate) struct CreateArgs {
     #[command(flatten)]
     name: NameArg,
-    /// Full name, address, or what the program does
+    /// Full name, address, or the purpose of a program's account
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
-    /// Role to give; may be given several times
+    /// Role to grant; can be repeated
     #[arg(long = "grant", alias = "role", value_name = "ROLE[:WORKSPACE]", value_parser = parse_grant)]
     grants: Vec<RoleGrant>,
 }
@@ -70,20 +70,20 @@ pub(crate) struct CreateArgs {
 pub(crate) struct UpdateArgs {
     #[command(flatten)]
     name: NameArg,
-    /// Full name, address, or what the program does
+    /// Full name, address, or the purpose of a program's account
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
-    /// Role to give; may be given several times
+    /// Role to grant; can be repeated
     #[arg(long = "grant", value_name = "ROLE[:WORKSPACE]", value_parser = parse_grant)]
     grants: Vec<RoleGrant>,
-    /// Role to take away; may be given several times
+    /// Role to revoke; can be repeated
     #[arg(long = "revoke", value_name = "ROLE[:WORKSPACE]", value_parser = parse_grant)]
     revoked: Vec<RoleGrant>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct EnforceArgs {
-    /// The opposite: whoever never had a role is an administrator again
+    /// Stop enforcing roles: users who never had a role become administrators again
     #[arg(long)]
     off: bool,
     #[command(flatten)]
@@ -111,7 +111,7 @@ fn parse_grant(text: &str) -> Result<RoleGrant, String> {
         .filter(|role| *role != Role::Unspecified)
         .ok_or_else(|| {
             format!(
-                "{role:?} is no role: administrator, operator, owner, contributor and reader are"
+                "{role:?} is not a role; use administrator, operator, owner, contributor or reader"
             )
         })?;
     let workspace = match workspace.strip_prefix("workspaces/").unwrap_or(workspace) {
@@ -141,7 +141,7 @@ pub(crate) async fn me(api: &Api) -> Result<User, Error> {
     Ok(answer.user.unwrap_or_default())
 }
 
-/// Does what the command says.
+/// Runs the command.
 pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error> {
     let api = context.api()?;
     let output = context.output();
@@ -177,8 +177,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
         }
         Command::Enforce(args) => {
             let question = match args.off {
-                true => "Make everybody who never had a role an administrator?",
-                false => "Allow nothing to whoever has no role?",
+                true => "Make every user who never had a role an administrator?",
+                false => "Deny all access to users without a role?",
             };
             if !confirm(args.yes.yes, question)? {
                 return Err(Error::failure("nothing was changed"));
@@ -191,8 +191,11 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
                 .map(|n| last_segment(n))
                 .collect();
             note(&match args.off {
-                true => "roles do not count any more".to_owned(),
-                false => format!("roles count; administrators: {}", names.join(", ")),
+                true => "roles are no longer enforced".to_owned(),
+                false => format!(
+                    "roles are now enforced; administrators: {}",
+                    names.join(", ")
+                ),
             });
         }
         Command::Delete(args) => {
@@ -227,7 +230,7 @@ fn jobs_of_deleted(answer: &MetadataMap) -> Vec<String> {
     }
     if running > 0 {
         lines.push(format!(
-            "jobs still running: {running}; stop them with `trainyard job terminate`"
+            "jobs still running: {running}; cancel them with `trainyard job terminate`"
         ));
         let names = answer.get_all(RUNNING_JOB);
         let names: Vec<&str> = names.iter().filter_map(|name| name.to_str().ok()).collect();
@@ -314,8 +317,8 @@ mod tests {
             assert_eq!(shown(&parse_grant(text).unwrap()), text);
         }
         for (wrong, words) in [
-            ("boss", "no role"),
-            ("", "no role"),
+            ("boss", "not a role"),
+            ("", "not a role"),
             ("owner:a b", "use 1 to 64"),
         ] {
             let error = parse_grant(wrong).unwrap_err();

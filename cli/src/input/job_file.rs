@@ -1,6 +1,5 @@
-//! Reads job and cluster files, and turns what is refused into lines `FILE:LINE:COL: field: message`, whether this
-//! command or a scheduler refuses. Must never change the meaning of a file (see [`crate::input::placeholders`] for the one
-//! thing that is filled in).
+//! Reads job and cluster files, and formats validation errors from this client or from a scheduler as `FILE:LINE:COL: field: message`. It
+//! must never change the meaning of a file; [`crate::input::placeholders`] is the only exception.
 
 use std::fs::File;
 use std::path::Path;
@@ -9,12 +8,12 @@ use prost::{Message, Name};
 use tonic::Status;
 use trainyard_proto::v1::{JobSpec, ParameterSweep};
 use trainyard_shared::file::{self, Format, Issue, MAX_FILE_BYTES, Parsed};
+use trainyard_shared::text::file as text_file;
 use trainyard_shared::validate::FieldViolation;
 
-use crate::output::console::note;
-use crate::error::Error;
 use crate::api::errors;
-use crate::input::text_file;
+use crate::error::Error;
+use crate::output::console::note;
 
 /// A file as it was read.
 pub(crate) struct Source {

@@ -1,9 +1,9 @@
-//! Fills in what Batch AI's command replaced in job files before it sent them: `<AZURE_BATCHAI_STORAGE_ACCOUNT>` in `accountName`
-//! and `azureFileUrl`, `<AZURE_BATCHAI_STORAGE_KEY>` in `accountKey`.
+//! Fills in the placeholders that Batch AI's command line replaced in job files: `<AZURE_BATCHAI_STORAGE_ACCOUNT>` in `accountName` and
+//! `azureFileUrl`, and `<AZURE_BATCHAI_STORAGE_KEY>` in `accountKey`.
 //!
-//! Here a share means what the workspace's bindings say, so that the account matters only to bindings `ACCOUNT/SHARE`:
-//! without a value it becomes [`DEFAULT_ACCOUNT`]. Keys of storage accounts open nothing here: they are never sent,
-//! neither a placeholder nor a real one. Pure.
+//! The workspace's bindings define what a share means, so the account matters only for bindings of the form `ACCOUNT/SHARE`. Without a
+//! value it becomes [`DEFAULT_ACCOUNT`]. Storage account keys have no use here and are never sent, whether they are placeholders or real
+//! keys. Pure.
 
 use trainyard_proto::v1::{AzureStorageCredentialsInfo, JobSpec, MountVolumes};
 

@@ -1,6 +1,6 @@
-//! Shows people that something lasts: lines on stderr, and on a terminal a spinner below them. Also writes the
-//! bytes of log files to stdout and stderr, so that the spinner never stands in the middle of a line. Must never panic
-//! when a pipe is closed, nor let anything but a job's own output drive the terminal.
+//! Progress messages on stderr, with a spinner below them on a terminal, and confirmation prompts. Log output also goes through this
+//! module, so that the spinner never appears in the middle of a line. It must never panic on a closed pipe, and only a job's own output
+//! may send control sequences to the terminal.
 
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::time::Duration;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::error::Error;
-use crate::output::text::harmless;
+use crate::output::text::terminal_safe;
 
 /// Between two turns of the spinner.
 const TICK_EVERY: Duration = Duration::from_millis(120);
@@ -58,7 +58,7 @@ impl Console {
         let stderr = &mut self.stderr;
         suspended(self.spinner.as_ref(), || {
             // A closed stderr leaves nobody to tell.
-            let _ = writeln!(stderr, "{}", harmless(text));
+            let _ = writeln!(stderr, "{}", terminal_safe(text));
             let _ = stderr.flush();
         });
     }
@@ -71,7 +71,7 @@ impl Console {
         text.clone_into(&mut self.waiting);
         if self.is_terminal {
             let spinner = self.spinner.get_or_insert_with(new_spinner);
-            spinner.set_message(harmless(text).into_owned());
+            spinner.set_message(terminal_safe(text).into_owned());
             spinner.enable_steady_tick(TICK_EVERY);
         } else {
             self.line(text);
@@ -137,7 +137,7 @@ fn suspended<T>(spinner: Option<&ProgressBar>, write: impl FnOnce() -> T) -> T {
 
 /// Prints a line to stderr: a warning or a note.
 pub(crate) fn note(text: &str) {
-    let _ = writeln!(io::stderr().lock(), "{}", harmless(text));
+    let _ = writeln!(io::stderr().lock(), "{}", terminal_safe(text));
 }
 
 /// Prints the warnings of a response on stderr.
@@ -153,7 +153,7 @@ pub(crate) fn confirm(yes: bool, question: &str) -> Result<bool, Error> {
         return Ok(true);
     }
     let mut stderr = io::stderr().lock();
-    write!(stderr, "{} [y/N] ", harmless(question))?;
+    write!(stderr, "{} [y/N] ", terminal_safe(question))?;
     stderr.flush()?;
     let mut answer = String::new();
     io::stdin().lock().read_line(&mut answer)?;

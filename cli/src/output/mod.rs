@@ -1,5 +1,4 @@
-//! Writes results to stdout, in the shape that `-o` asks for. Must never panic on a closed pipe, nor mix anything else into
-//! stdout.
+//! Writes results to stdout in the format that `-o` selects. It must never panic on a closed pipe, or mix anything else into stdout.
 
 pub(crate) mod console;
 pub(crate) mod table;
@@ -13,9 +12,9 @@ use trainyard_proto::v1::{
     NodeClass, NodeMetrics, Quota, Token, User, Workspace,
 };
 
-use crate::error::Error;
 use crate::args::Format;
-use crate::output::text::harmless;
+use crate::error::Error;
+use crate::output::text::terminal_safe;
 
 /// A resource that can be shown in every shape.
 pub(crate) trait Resource: Message + prost::Name {
@@ -125,13 +124,25 @@ impl Output {
     /// A value as JSON or YAML.
     pub(crate) fn value(self, value: &serde_json::Value) -> Result<(), Error> {
         let text = if self.format == Format::Yaml {
-            serde_yaml_ng::to_string(value)
-                .map_err(|error| Error::failure(format!("cannot print YAML: {error}")))?
+            yaml(value)?
         } else {
             escaped(&format!("{value:#}\n"))
         };
         write(&text)
     }
+}
+
+/// One value of a stream: a YAML document, or else one line of JSON.
+pub(crate) fn stream_item(format: Format, value: &serde_json::Value) -> Result<String, Error> {
+    match format {
+        Format::Yaml => Ok(format!("---\n{}", yaml(value)?)),
+        Format::Json | Format::Table | Format::Name => Ok(json_line(value)),
+    }
+}
+
+fn yaml(value: &serde_json::Value) -> Result<String, Error> {
+    serde_yaml_ng::to_string(value)
+        .map_err(|error| Error::failure(format!("cannot print YAML: {error}")))
 }
 
 /// A value as one line of JSON.
@@ -156,7 +167,7 @@ fn escaped(json: &str) -> String {
 pub(crate) fn write(text: &str) -> Result<(), Error> {
     let mut stdout = io::stdout().lock();
     let text = if stdout.is_terminal() {
-        harmless(text)
+        terminal_safe(text)
     } else {
         text.into()
     };

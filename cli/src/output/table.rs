@@ -1,5 +1,5 @@
-//! Renders compact tables: a header in capitals, two spaces between columns, no borders, no colours, so that people can read them
-//! and `awk` can cut them. Must never wrap or cut a cell.
+//! Renders compact tables that both users and `awk` can read: an upper-case header, two spaces between columns, no borders and no
+//! colours. It must never wrap or truncate a cell.
 
 use comfy_table::{CellAlignment, Table as Grid, presets};
 

@@ -1,4 +1,4 @@
-//! Renders short texts for people: states, ages, sizes. Pure: the time is a parameter.
+//! Formats short values for display: states, ages and sizes. Pure: the current time is a parameter.
 
 use std::borrow::Cow;
 
@@ -7,13 +7,18 @@ use trainyard_proto::v1::{EstimateBasis, StartEstimate};
 use trainyard_shared::rpc::redact;
 use trainyard_shared::text::escape::is_unsafe;
 
+pub(crate) use trainyard_shared::names::last_segment;
+pub(crate) use trainyard_shared::text::{
+    plural::count, size::format as bytes, time::seconds_between,
+};
+
 pub(crate) use crate::api::clock::now;
 
 /// Names that a sentence holds.
-const MOST_NAMES: usize = 5;
+const MAX_NAMES: usize = 5;
 
 /// The text without what would drive a terminal: control characters but line feeds and tabs become spaces.
-pub(crate) fn harmless(text: &str) -> Cow<'_, str> {
+pub(crate) fn terminal_safe(text: &str) -> Cow<'_, str> {
     let drives = |c: char| is_unsafe(c) && !matches!(c, '\n' | '\t');
     if text.contains(drives) {
         Cow::Owned(text.replace(drives, " "))
@@ -22,21 +27,12 @@ pub(crate) fn harmless(text: &str) -> Cow<'_, str> {
     }
 }
 
-/// The last segment of a resource name.
-pub(crate) fn last_segment(name: &str) -> &str {
-    name.rsplit('/').next().unwrap_or(name)
-}
-
 /// The ids of a resource name without the collection names: `workspaces/w/clusters/c` gives `w/c`.
 pub(crate) fn ids(name: &str) -> String {
     if name == redact::JOB {
         return redact::JOB_TEXT.to_owned();
     }
-    name.split('/')
-        .skip(1)
-        .step_by(2)
-        .collect::<Vec<_>>()
-        .join("/")
+    trainyard_shared::names::ids(name)
 }
 
 /// An enum value as it is written in files: `EXECUTION_STATE_RUNNING` with the prefix `EXECUTION_STATE_` is `running`.
@@ -46,11 +42,6 @@ pub(crate) fn short(value: &str, prefix: &str) -> String {
         .unwrap_or(value)
         .to_ascii_lowercase()
         .replace('_', "-")
-}
-
-/// Seconds from one time to another, 0 when they are in the wrong order.
-pub(crate) fn seconds_between(from: &Timestamp, to: &Timestamp) -> u64 {
-    u64::try_from(to.seconds.saturating_sub(from.seconds)).unwrap_or(0)
 }
 
 /// How long ago, in at most two units: `42s`, `3m12s`, `5h7m`, `9d`.
@@ -77,25 +68,6 @@ fn two(large: u64, large_unit: char, small: u64, small_unit: char) -> String {
     }
 }
 
-/// A number of bytes: `640 B`, `1.5 MiB`, `48 GiB`.
-pub(crate) fn bytes(count: u64) -> String {
-    const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
-    if count < 1024 {
-        return format!("{count} B");
-    }
-    let mut value = count as f64 / 1024.0;
-    let mut unit = 0;
-    while value >= 1024.0 && unit + 1 < UNITS.len() {
-        value /= 1024.0;
-        unit += 1;
-    }
-    if value < 10.0 {
-        format!("{value:.1} {}", UNITS[unit])
-    } else {
-        format!("{value:.0} {}", UNITS[unit])
-    }
-}
-
 /// In how long a job is expected to start; `~` stands before what does not rest on time limits. Empty: nobody knows.
 pub(crate) fn starts_in(estimate: Option<&StartEstimate>, now: &Timestamp) -> String {
     let Some((estimate, at)) = estimate.and_then(|it| Some((it, it.time.as_ref()?))) else {
@@ -111,15 +83,11 @@ pub(crate) fn starts_in(estimate: Option<&StartEstimate>, now: &Timestamp) -> St
 }
 
 /// Names when they are few, else the first ones and how many more.
-pub(crate) fn some_of(names: &[String], what: &str) -> String {
-    let shown: Vec<String> = names
-        .iter()
-        .take(MOST_NAMES)
-        .map(|name| ids(name))
-        .collect();
+pub(crate) fn abbreviated_list(names: &[String], what: &str) -> String {
+    let shown: Vec<String> = names.iter().take(MAX_NAMES).map(|name| ids(name)).collect();
     let mut text = format!("{}: {}", count(names.len() as u64, what), shown.join(", "));
-    if names.len() > MOST_NAMES {
-        text.push_str(&format!(", and {} more", names.len() - MOST_NAMES));
+    if names.len() > MAX_NAMES {
+        text.push_str(&format!(", and {} more", names.len() - MAX_NAMES));
     }
     text
 }
@@ -132,15 +100,6 @@ pub(crate) fn time_of_seconds(seconds: i64) -> String {
 /// A time as `2026-01-31T12:00:00Z`, without fractions; empty when there is none.
 pub(crate) fn time(time: Option<&Timestamp>) -> String {
     time.map_or_else(String::new, |time| time_of_seconds(time.seconds))
-}
-
-/// `1 node`, `2 nodes`.
-pub(crate) fn count(number: u64, singular: &str) -> String {
-    if number == 1 {
-        format!("1 {singular}")
-    } else {
-        format!("{number} {singular}s")
-    }
 }
 
 #[cfg(test)]
@@ -159,9 +118,9 @@ mod tests {
 
     #[test]
     fn nothing_but_lines_and_tabs_reaches_a_terminal() {
-        assert_eq!(harmless("a\tb\n"), "a\tb\n");
+        assert_eq!(terminal_safe("a\tb\n"), "a\tb\n");
         assert_eq!(
-            harmless("\u{1b}[31mred\u{9b}1m\u{7f}\r\n"),
+            terminal_safe("\u{1b}[31mred\u{9b}1m\u{7f}\r\n"),
             " [31mred 1m  \n"
         );
     }
@@ -178,19 +137,6 @@ mod tests {
         ];
         for (seconds, text) in cases {
             assert_eq!(length(seconds), text);
-        }
-    }
-
-    #[test]
-    fn sizes() {
-        let cases = [
-            (0, "0 B"),
-            (1023, "1023 B"),
-            (1536, "1.5 KiB"),
-            (48 << 30, "48 GiB"),
-        ];
-        for (count, text) in cases {
-            assert_eq!(bytes(count), text);
         }
     }
 

@@ -1,6 +1,6 @@
-//! Runs a command in a job or on a node as if it ran here: its output, its input, its terminal and its exit status are this program's.
+//! Runs a command in a job or on a node as if it ran locally: it uses this program's input, output, terminal and exit status.
 //!
-//! Leaving this program, however it ends, ends the command. Must never leave the user's terminal in another mode than it found it.
+//! The remote command stops when this program exits, for any reason. The user's terminal must always be restored to its original mode.
 
 mod terminal;
 
@@ -17,31 +17,31 @@ use trainyard_proto::v1::{
 };
 
 use crate::api::Api;
-use crate::output::console::note;
 use crate::error::Error;
-use terminal::Raw;
+use crate::output::console::note;
+use terminal::RawMode;
 
 /// Messages on their way to the command.
 const QUEUED: usize = 4;
 /// Bytes of a message at most.
-const PIECE: usize = 64 * 1024;
+const CHUNK_BYTES: usize = 64 * 1024;
 /// Number of SIGINT, the same on every system.
 const SIGINT: i32 = 2;
 
 /// What a command gets of this terminal.
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub(crate) struct StreamArgs {
-    /// Pass stdin on to the command
+    /// Pass stdin to the command
     #[arg(short, long)]
     pub(crate) interactive: bool,
-    /// Give it a terminal, as shells and editors need; needs one here
+    /// Allocate a terminal for the command, as shells and editors need; stdin must be a terminal
     #[arg(short, long)]
     pub(crate) tty: bool,
 }
 
 /// Where a command shall run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Where {
+pub(crate) enum ExecTarget {
     /// In a job.
     Job,
     /// On a node.
@@ -51,13 +51,13 @@ pub(crate) enum Where {
 /// Runs the command to its end and returns its exit status.
 pub(crate) async fn run(
     api: &Api,
-    place: Where,
+    place: ExecTarget,
     mut start: ExecStart,
     streams: StreamArgs,
 ) -> Result<u8, Error> {
     let tty = streams.tty && io::stdin().is_terminal();
     if streams.tty && !tty {
-        note("stdin is no terminal here, so the command gets none");
+        note("stdin is not a terminal, so the command runs without one");
     }
     start.input = streams.interactive || tty;
     if tty {
@@ -65,7 +65,7 @@ pub(crate) async fn run(
         start.term = std::env::var("TERM").unwrap_or_default();
     }
     let (to, answers) = begin(api, place, &start).await?;
-    let raw = tty.then(Raw::begin).transpose()?;
+    let raw = tty.then(RawMode::begin).transpose()?;
     if start.input {
         let to = to.clone();
         std::thread::spawn(move || read_stdin(&to));
@@ -80,14 +80,14 @@ pub(crate) async fn run(
     Ok(u8::try_from(end.exit_code).unwrap_or(u8::MAX))
 }
 
-type To = mpsc::Sender<ExecRequest>;
+type RequestSender = mpsc::Sender<ExecRequest>;
 
 /// Begins the command, at another scheduler if the first does not answer, but never twice.
 async fn begin(
     api: &Api,
-    place: Where,
+    place: ExecTarget,
     start: &ExecStart,
-) -> Result<(To, Streaming<ExecResponse>), Error> {
+) -> Result<(RequestSender, Streaming<ExecResponse>), Error> {
     let call = |channel| {
         let first = ExecRequest {
             kind: Some(Kind::Start(start.clone())),
@@ -99,8 +99,8 @@ async fn begin(
             let requests = ReceiverStream::new(requests);
             let mut inside = InsideServiceClient::new(channel);
             let answers = match place {
-                Where::Job => inside.exec_job(requests).await?,
-                Where::Node => inside.exec_node(requests).await?,
+                ExecTarget::Job => inside.exec_job(requests).await?,
+                ExecTarget::Node => inside.exec_node(requests).await?,
             };
             Ok(answers.map(|answers| (to, answers)))
         }
@@ -109,9 +109,9 @@ async fn begin(
 }
 
 /// Passes stdin on until its end. Has a thread of its own, which may wait for ever.
-fn read_stdin(to: &To) {
+fn read_stdin(to: &RequestSender) {
     let mut stdin = io::stdin().lock();
-    let mut block = vec![0; PIECE];
+    let mut block = vec![0; CHUNK_BYTES];
     loop {
         let kind = match stdin.read(&mut block) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
@@ -128,7 +128,7 @@ fn read_stdin(to: &To) {
 
 /// A command that runs.
 struct Session {
-    to: To,
+    to: RequestSender,
     answers: Streaming<ExecResponse>,
     tty: bool,
 }
@@ -188,7 +188,7 @@ fn lost(status: Status) -> Status {
     match status.code() {
         Code::Unavailable | Code::Unknown | Code::Cancelled | Code::Internal => {
             let text = format!(
-                "the connection to the command was lost, which ends it: {}; run it again",
+                "the connection was lost, which stops the command: {}; run it again",
                 status.message()
             );
             Status::aborted(text)

@@ -1,4 +1,4 @@
-//! The terminal of this program: its size, and the mode in which every key goes to the other side.
+//! The local terminal: its size, and raw mode, in which every key goes to the remote command.
 #![allow(unsafe_code)] // Three system calls that nix has behind a feature which nothing else needs; each says why it is sound.
 
 use std::io;
@@ -33,10 +33,10 @@ pub(super) fn size() -> TerminalSize {
 }
 
 /// While it lives, the terminal at stdin passes on every key and changes nothing that is shown. Dropping it brings the old mode back.
-pub(super) struct Raw(libc::termios);
+pub(super) struct RawMode(libc::termios);
 
-impl Raw {
-    pub(super) fn begin() -> io::Result<Raw> {
+impl RawMode {
+    pub(super) fn begin() -> io::Result<RawMode> {
         let mut before = MaybeUninit::<libc::termios>::zeroed();
         // SAFETY: the kernel writes the struct, which is looked at only if it did.
         let before = unsafe {
@@ -49,11 +49,11 @@ impl Raw {
         // SAFETY: changes the struct alone.
         unsafe { libc::cfmakeraw(&raw mut raw) };
         set(&raw)?;
-        Ok(Raw(before))
+        Ok(RawMode(before))
     }
 }
 
-impl Drop for Raw {
+impl Drop for RawMode {
     fn drop(&mut self) {
         // A terminal that is gone has no mode.
         let _ = set(&self.0);

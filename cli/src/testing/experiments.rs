@@ -1,4 +1,4 @@
-//! Serves the fake scheduler's one experiment, which lists of jobs hang off.
+//! The fake scheduler's single experiment, which is the parent of its jobs.
 
 use tonic::{Request, Response, Status};
 use trainyard_proto::v1::experiment_service_server::ExperimentService;

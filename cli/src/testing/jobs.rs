@@ -7,7 +7,7 @@ use trainyard_proto::v1::job_service_server::JobService;
 use trainyard_proto::v1::*;
 
 use super::{FakeScheduler, Messages};
-use crate::commands::job::state::{has_ended, state};
+use crate::commands::job::state::{is_finished, state};
 use crate::output::text::last_segment;
 
 /// Jobs of a page, so that lists have several.
@@ -123,7 +123,7 @@ impl JobService for FakeScheduler {
     /// One that has not ended is terminated first: the test says when it is gone.
     async fn delete_job(&self, request: Request<DeleteJobRequest>) -> Result<Response<()>, Status> {
         let job = self.job(&request.into_inner().name)?;
-        if has_ended(&job) {
+        if is_finished(&job) {
             self.change(|state| state.remove(&job.name));
         } else {
             self.terminate(job);
@@ -136,7 +136,7 @@ impl JobService for FakeScheduler {
         request: Request<TerminateJobRequest>,
     ) -> Result<Response<Job>, Status> {
         let mut job = self.job(&request.into_inner().name)?;
-        if !has_ended(&job) {
+        if !is_finished(&job) {
             job = self.terminate(job);
         }
         Ok(Response::new(job))
@@ -150,7 +150,7 @@ impl JobService for FakeScheduler {
         let jobs: Vec<Job> = self.state.lock().unwrap().jobs.values().cloned().collect();
         let mut terminated = 0;
         for job in jobs {
-            if !has_ended(&job) && matches(&request.filter, &job)? {
+            if !is_finished(&job) && matches(&request.filter, &job)? {
                 self.terminate(job);
                 terminated += 1;
             }
@@ -204,7 +204,7 @@ impl JobService for FakeScheduler {
             let mut shown = None;
             loop {
                 let job = scheduler.job(&name);
-                let is_last = job.as_ref().map_or(true, has_ended);
+                let is_last = job.as_ref().map_or(true, is_finished);
                 let etag = job.as_ref().map(|job| job.etag.clone()).ok();
                 if shown.as_ref() != Some(&etag) {
                     shown = Some(etag);

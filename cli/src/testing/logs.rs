@@ -1,4 +1,4 @@
-//! Serves the files that the tasks of a job write, while they grow.
+//! Serves the growing log files of the fake scheduler's jobs.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};

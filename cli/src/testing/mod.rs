@@ -1,5 +1,5 @@
-//! Serves tests as a scheduler does: jobs of one experiment over real TLS, with lists, watches that can break and logs. Tests set what
-//! happens.
+//! A fake scheduler for tests. It serves the jobs of one experiment over real TLS, with lists, logs and watches that can be interrupted.
+//! Each test controls what happens.
 
 mod experiments;
 mod jobs;

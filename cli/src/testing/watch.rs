@@ -1,4 +1,4 @@
-//! Serves the events of the fake scheduler, each with a revision of its own.
+//! Serves the events of the fake scheduler, each with a separate revision.
 
 use prost_types::Timestamp;
 use tokio::sync::mpsc;

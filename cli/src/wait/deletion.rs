@@ -1,4 +1,5 @@
-//! Waits until a resource that is being deleted is gone. Must never delete: the deletion goes on whether or not somebody waits.
+//! Waits until the deletion of a resource is complete. It must never delete anything: the deletion continues whether or not a client
+//! waits.
 
 use std::fmt::Display;
 
@@ -10,10 +11,10 @@ use trainyard_proto::v1::{
 use trainyard_shared::names::{ClusterName, ExperimentName, NodeName, WorkspaceName};
 
 use crate::api::Api;
-use crate::output::console::Console;
-use crate::error::Error;
 use crate::api::errors::is_not_found;
-use crate::wait::{Goal, interruptible, until};
+use crate::error::Error;
+use crate::output::console::Console;
+use crate::wait::{WaitCondition, interruptible, until};
 
 /// The name of a resource whose deletion takes time.
 pub(crate) trait Deletable: Display {
@@ -23,7 +24,7 @@ pub(crate) trait Deletable: Display {
     /// Says that the deletion lasts.
     fn tell(&self, console: &mut Console) {
         console.waiting_on_terminal(&format!(
-            "{self} is being deleted: what runs in it is ended first"
+            "{self} is being deleted; its running jobs are terminated first"
         ));
     }
 }
@@ -54,7 +55,7 @@ impl Deletable for NodeName {
 
     fn tell(&self, console: &mut Console) {
         console.waiting_on_terminal(&format!(
-            "{self} takes no new job, and goes when those that run on it have ended"
+            "{self} accepts no new jobs, and will be removed when its running jobs have finished"
         ));
     }
 }
@@ -73,7 +74,9 @@ pub(crate) async fn wait(
     let end = interruptible(until(api, &mut deletion)).await;
     console.done_waiting();
     if let Err(Error::Interrupted) = end {
-        console.line(&format!("{name} goes on being deleted"));
+        console.line(&format!(
+            "the deletion of {name} continues in the background"
+        ));
     }
     end
 }
@@ -84,12 +87,12 @@ struct Deletion<'a, N> {
     is_done: bool,
 }
 
-impl<N: Deletable> Goal for Deletion<'_, N> {
+impl<N: Deletable> WaitCondition for Deletion<'_, N> {
     fn prefixes(&self) -> Vec<String> {
         vec![self.name.to_string()]
     }
 
-    async fn look(&mut self, api: &Api) -> Result<(), Error> {
+    async fn fetch(&mut self, api: &Api) -> Result<(), Error> {
         match self.name.get(api).await {
             Ok(()) => self.name.tell(self.console),
             Err(status) if is_not_found(&status) => self.is_done = true,

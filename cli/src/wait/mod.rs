@@ -1,4 +1,4 @@
-//! Waits until something has happened, by watching changes instead of asking again and again.
+//! Waits for a condition by watching changes instead of polling.
 
 pub(crate) mod deletion;
 
@@ -11,11 +11,11 @@ use crate::api::Api;
 use crate::error::Error;
 
 /// What is waited for.
-pub(crate) trait Goal {
+pub(crate) trait WaitCondition {
     /// What the names of the resources that matter begin with.
     fn prefixes(&self) -> Vec<String>;
     /// Looks at how things stand.
-    async fn look(&mut self, api: &Api) -> Result<(), Error>;
+    async fn fetch(&mut self, api: &Api) -> Result<(), Error>;
     /// Takes note of a change.
     fn take(&mut self, event: WatchEvent);
     /// Whether there is nothing left to wait for.
@@ -24,7 +24,7 @@ pub(crate) trait Goal {
 
 /// Waits until the goal is reached. Must never miss that: it watches first and looks then, and looks again when the schedulers do not
 /// know all changes any more.
-pub(crate) async fn until(api: &Api, goal: &mut impl Goal) -> Result<(), Error> {
+pub(crate) async fn until(api: &Api, goal: &mut impl WaitCondition) -> Result<(), Error> {
     while !goal.is_reached() {
         let mut events = api.client().watch(WatchRequest {
             prefixes: goal.prefixes(),
@@ -33,7 +33,7 @@ pub(crate) async fn until(api: &Api, goal: &mut impl Goal) -> Result<(), Error> 
         // The first event says that all later changes will come.
         let mut next = events.message().await;
         if let Ok(Some(_)) = next {
-            goal.look(api).await?;
+            goal.fetch(api).await?;
         }
         loop {
             match next {

@@ -1,4 +1,4 @@
-//! `trainyard cert authority`: the authority that issues all certificates, and its replacement by another while jobs run.
+//! `trainyard cert authority`: lists the certificate authorities, and replaces the CA while jobs keep running.
 
 use std::path::PathBuf;
 
@@ -11,32 +11,32 @@ use trainyard_proto::v1::{
 use trainyard_shared::tls::Site;
 
 use crate::api::Api;
-use crate::output::console::{confirm, note};
+use crate::args::YesArg;
 use crate::context::Context;
 use crate::error::Error;
-use crate::args::YesArg;
 use crate::output::Resource;
+use crate::output::console::{confirm, note};
 use crate::output::table::Table;
 use crate::output::text::time;
 
 /// See the head of this file.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// List the authorities whose certificates count: one, or two while it is being replaced
+    /// List the trusted certificate authorities (CAs): one, or two during a replacement
     List,
-    /// Have a new authority issue all certificates. Those of the present one count until `remove`
+    /// Rotate the CA: a new CA issues all certificates. Certificates of the old CA stay valid until `remove`
     Replace(ReplaceArgs),
-    /// End the trust in the old authority, once nobody needs it any more
+    /// Stop trusting the old CA. Run this when all certificates have been renewed
     Remove(YesArg),
 }
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Schedulers, agents and this command renew their certificates by themselves; `trainyard cert list` shows who has yet to. \
-                  Then end the trust in the old authority: `trainyard cert authority remove`."
+    after_help = "Schedulers, agents and this client renew their certificates automatically. `trainyard cert list` shows which certificates are \
+        still from the old CA. When none is left, run `trainyard cert authority remove`."
 )]
 pub(crate) struct ReplaceArgs {
-    /// Make it below the site's own authority, whose ca.pem and ca.key lie there. The key stays here
+    /// Create the new CA under your site's own CA, whose ca.pem and ca.key are in this directory. That key never leaves this machine
     #[arg(long, value_name = "DIR")]
     authority: Option<PathBuf>,
 }
@@ -47,7 +47,7 @@ impl Resource for Authority {
     }
 }
 
-/// Does what the command says.
+/// Runs the command.
 pub(super) async fn run(context: &Context, command: Command) -> Result<u8, Error> {
     let api = context.api()?;
     match command {
@@ -76,11 +76,13 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<u8, Error
                 note(&line);
             }
             let question = match locks_out {
-                true => "Lock them out, and trust the new authority alone?",
-                false => "Trust the new authority alone?",
+                true => "Lock them out and trust only the new CA?",
+                false => "Trust only the new CA?",
             };
             if !confirm(yes.yes, question)? {
-                return Err(Error::failure("both authorities count as before"));
+                return Err(Error::failure(
+                    "nothing was changed; both CAs are still trusted",
+                ));
             }
             let request = RemoveAuthorityRequest {
                 validate_only: false,
@@ -89,7 +91,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<u8, Error
             api.remove_authority(request).await?;
             let answer = api.list_authorities(ListAuthoritiesRequest {}).await?;
             if let Some(left) = answer.authorities.first() {
-                context.output().done("the only authority is now", left)?;
+                context.output().done("the only trusted CA is now", left)?;
             }
         }
     }
@@ -115,23 +117,21 @@ fn told(outlook: &RemoveAuthorityResponse) -> Vec<String> {
     let mut lines = Vec::new();
     let line = |certificate: &Certificate| match certificate.expire_time {
         Some(_) => format!("  {}", certificate.name),
-        None => format!("  {} (not seen lately)", certificate.name),
+        None => format!("  {} (not seen recently)", certificate.name),
     };
     if !outlook.locked_out.is_empty() {
         lines.push(
-            "these have no certificate of the new authority yet, and would have to join again:"
+            "the following have no certificate from the new CA yet, and would have to join again:"
                 .to_owned(),
         );
         lines.extend(outlook.locked_out.iter().map(line));
     }
     if !outlook.join_tokens.is_empty() {
         let tokens = outlook.join_tokens.join(", ");
-        lines.push(format!(
-            "these join tokens will admit nobody any more: {tokens}"
-        ));
+        lines.push(format!("these join tokens will stop working: {tokens}"));
     }
     lines.push(
-        "programs that keep a ca.pem of their own trust the old authority until they get the new one: `trainyard cert authority list -o json`"
+        "programs with their own copy of ca.pem trust the old CA until you give them the new one, which `trainyard cert authority list -o json` prints"
             .to_owned(),
     );
     lines

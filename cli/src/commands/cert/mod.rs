@@ -1,4 +1,4 @@
-//! `trainyard cert`: list, revoke, renew, and the authority. The command also renews its own certificate by itself, after it has done what it was asked for.
+//! `trainyard cert`: list, revoke, renew, authority. Also renews this client's certificate automatically after a command has finished.
 
 mod authority;
 
@@ -14,45 +14,45 @@ use trainyard_shared::client::renewal;
 use trainyard_shared::daemon::atomic_file;
 use trainyard_shared::tls::{Identity, trusted};
 
-use crate::output::console::{confirm, note};
+use crate::args::YesArg;
 use crate::context::Context;
 use crate::error::Error;
-use crate::args::YesArg;
+use crate::output::console::{confirm, note};
 use crate::output::table::Table;
 use crate::output::text::{last_segment, now, time};
 
 /// Longest that a command waits for its new certificate. The next one tries again.
-const PATIENCE: Duration = Duration::from_secs(5);
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// From then on people are told that it cannot be renewed.
-const TOLD_BEFORE_S: i64 = 14 * 86_400;
+const WARN_BEFORE_S: i64 = 14 * 86_400;
 
 /// See the head of this file.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// List the newest certificate of everybody who got one from a scheduler or is connected
+    /// List the newest certificate of every scheduler, node and client that got one from a scheduler or is connected, and when it expires
     List,
-    /// Refuse certificates from now on, on open connections too
+    /// Revoke certificates and close the connections that use them
     Revoke(RevokeArgs),
-    /// Get another certificate for this client, though its time has not come
+    /// Renew this client's certificate now, before automatic renewal is due
     Renew,
-    /// The authority that issues all certificates, and its replacement
+    /// List or replace the certificate authority (CA) that issues all certificates
     #[command(subcommand)]
     Authority(authority::Command),
 }
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "To get a new certificate, join again with a new token: `trainyard node token create`, `trainyard member token create`."
+    after_help = "To get a new certificate, join again with a new token from `trainyard node token create` or `trainyard member token create`."
 )]
 pub(crate) struct RevokeArgs {
-    /// Whose, as `cert list` names them: node/gpu01, client/alice; or one alone by its number: serial/1a2b
+    /// Owner of the certificates, as shown by `cert list` (node/gpu01, client/alice), or one certificate by serial number (serial/1a2b)
     #[arg(value_name = "NAME")]
     name: String,
     #[command(flatten)]
     yes: YesArg,
 }
 
-/// Does what the command says.
+/// Runs the command.
 pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error> {
     let api = context.api()?;
     match command {
@@ -71,9 +71,9 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
         }
         Command::Revoke(args) => {
             let name = args.name;
-            let question = format!("Refuse {name} from now on, and close its connections?");
+            let question = format!("Revoke {name} and close its connections?");
             if !confirm(args.yes.yes, &question)? {
-                return Err(Error::failure(format!("{name} was left as it is")));
+                return Err(Error::failure(format!("{name} was not changed")));
             }
             let request = RevokeCertificateRequest { name };
             let revoked = api.revoke_certificate(request).await?;
@@ -85,14 +85,14 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
                     "node"
                 };
                 note(&format!(
-                    "it joined with {token}, which has not expired; if that token has uses left, delete it: trainyard {noun} token delete -n {}",
+                    "the host joined with {token}, which has not expired. If that token has uses left, delete it: trainyard {noun} token delete -n {}",
                     last_segment(token)
                 ));
             }
         }
         Command::Renew => {
             let Some((dir, servers)) = context.certificate() else {
-                let text = "this client shows an API token and has no certificate: `trainyard token create` makes another token";
+                let text = "this client uses an API token and has no certificate to renew; to get a new token, run `trainyard token create`";
                 return Err(Error::failure(text));
             };
             let failure = |error: &dyn std::fmt::Display| Error::failure(error.to_string());
@@ -101,7 +101,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
             let new = new.map_err(|error| failure(&error))?;
             new.save(dir).map_err(|error| failure(&error))?;
             note(&format!(
-                "{} has a certificate until {}",
+                "renewed the certificate of {}; it expires at {}",
                 new.role(),
                 new.expires()
             ));
@@ -112,7 +112,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
 
 /// Renews the certificate that was shown when less than a third of its life is left, or when the schedulers have said that other authorities
 /// count than this client knows. Who has an API token needs only these.
-pub(crate) async fn renew_in_time(context: &Context) {
+pub(crate) async fn renew_if_due(context: &Context) {
     let heard = context
         .client()
         .map(|(client, dir)| (client.authorities(), dir));
@@ -133,17 +133,17 @@ pub(crate) async fn renew_in_time(context: &Context) {
     let Some(old) = Identity::load(dir).ok().filter(is_due) else {
         return;
     };
-    let renewed = match tokio::time::timeout(PATIENCE, renewal::renew(&old, servers)).await {
+    let renewed = match tokio::time::timeout(RENEWAL_TIMEOUT, renewal::renew(&old, servers)).await {
         Ok(Ok(new)) => new.save(dir).map_err(|error| error.to_string()),
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err("the schedulers did not answer in time".to_owned()),
+        Err(_) => Err("the request to the schedulers timed out".to_owned()),
     };
     if let Err(error) = renewed
-        && old.expires().as_second() - now_s < TOLD_BEFORE_S
+        && old.expires().as_second() - now_s < WARN_BEFORE_S
     {
         let end = old.expires();
         note(&format!(
-            "the certificate of this client ends at {end} and could not be renewed: {error}"
+            "this client's certificate expires at {end} and could not be renewed: {error}"
         ));
     }
 }
@@ -161,7 +161,10 @@ async fn trust(context: &Context, ids: &[String], dir: &Path) {
         return;
     }
     let Ok(api) = context.api() else { return };
-    let asked = tokio::time::timeout(PATIENCE, api.list_authorities(ListAuthoritiesRequest {}));
+    let asked = tokio::time::timeout(
+        RENEWAL_TIMEOUT,
+        api.list_authorities(ListAuthoritiesRequest {}),
+    );
     // The next command tries again.
     let Ok(Ok(answer)) = asked.await else { return };
     let text: String = answer
@@ -171,8 +174,8 @@ async fn trust(context: &Context, ids: &[String], dir: &Path) {
         .collect();
     if let Err(error) = atomic_file::replace_durably(&file, text.as_bytes(), 0o644) {
         note(&format!(
-            "the schedulers get certificates of another authority, and {} cannot be written: {error}; without it this client will not reach \
-             them",
+            "the schedulers are switching to a new CA, but {} cannot be written: {error}. Until that file is updated, this client will \
+             not be able to connect to them",
             file.display()
         ));
     }
@@ -197,7 +200,7 @@ fn table(certificates: &[Certificate], now: &Timestamp, newest: Option<&str>) ->
         };
         let is_behind = newest.is_some_and(|newest| newest != certificate.authority);
         let state = match is_behind && revoked.is_none() && !ended {
-            true => format!("{state}, of the old authority"),
+            true => format!("{state}, from the old CA"),
             false => state,
         };
         table.row([
@@ -237,7 +240,7 @@ mod tests {
         );
         let replaced = table(&all, &Timestamp::default(), Some("new"));
         assert!(
-            replaced.contains("node/b  valid, of the old authority"),
+            replaced.contains("node/b  valid, from the old CA"),
             "{replaced}"
         );
     }

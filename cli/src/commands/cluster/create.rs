@@ -1,4 +1,4 @@
-//! `trainyard cluster create`: makes a cluster from flags, from a file, or from both, as `az batchai` had it.
+//! `trainyard cluster create`: creates a cluster from flags, a file, or both, as `az batchai` did.
 
 use std::path::PathBuf;
 
@@ -12,10 +12,10 @@ use trainyard_shared::text::duration;
 use trainyard_shared::validate;
 
 use super::name::NameArg;
+use crate::args::scope::cluster_name;
 use crate::context::Context;
 use crate::error::Error;
 use crate::input::job_file::{ParsedFile, Source};
-use crate::args::scope::cluster_name;
 
 /// Mode of mounts that the original command chose.
 const NFS_OPTIONS: &str = "rw";
@@ -24,16 +24,16 @@ const NFS_OPTIONS: &str = "rw";
 pub(crate) struct CreateArgs {
     #[command(flatten)]
     name: NameArg,
-    /// Number of nodes [default: 0, or what the file says]
+    /// Number of nodes [default: the value in the cluster file, or 0]
     #[arg(short, long, value_name = "COUNT")]
     target: Option<u32>,
-    /// Scale with the jobs: fewest nodes. With --max
+    /// Minimum number of nodes for auto-scaling; requires --max
     #[arg(long, value_name = "COUNT", requires = "max")]
     min: Option<u32>,
-    /// Scale with the jobs: most nodes. With --min; equal to it, the number is fixed
+    /// Maximum number of nodes for auto-scaling; requires --min. If both are equal, the cluster has a fixed size
     #[arg(long, value_name = "COUNT", requires = "min")]
     max: Option<u32>,
-    /// Nodes at the start of a cluster that scales with the jobs [default: --target, else 0]
+    /// Initial number of nodes of an auto-scaling cluster [default: --target, or 0]
     #[arg(
         long,
         value_name = "COUNT",
@@ -41,40 +41,41 @@ pub(crate) struct CreateArgs {
         conflicts_with = "target"
     )]
     initial: Option<u32>,
-    /// How long a node is idle before it leaves a cluster that scales with the jobs, such as 120s, PT2M or 0.00:02:00
-    #[arg(long, value_name = "DURATION", requires = "max", value_parser = idle_time)]
+    /// Idle timeout after which a node leaves an auto-scaling cluster, such as 120s, PT2M or 0.00:02:00
+    #[arg(long, value_name = "DURATION", requires = "max", value_parser = duration::parse)]
     idle_time: Option<prost_types::Duration>,
-    /// Node class that the nodes must have [default: that of the first node it takes]
+    /// Node class that all nodes must have [default: the class of the cluster's first node]
     #[arg(short = 's', long, value_name = "CLASS")]
     vm_size: Option<String>,
-    /// Image that the nodes must have; an empty part is any
+    /// Operating system image that all nodes must have; an empty part matches anything
     #[arg(short, long, value_name = "PUBLISHER:OFFER:SKU:VERSION", value_parser = image)]
     image: Option<ImageReference>,
-    /// Whether the nodes may be taken away for clusters that are dedicated
+    /// With lowpriority, dedicated clusters can preempt this cluster's nodes
     #[arg(long, value_enum)]
     vm_priority: Option<Priority>,
-    /// Network interface that jobs talk over, the same on every node [default: the one with the node's address]
+    /// Network interface for traffic between a job's nodes; must have the same name on every node [default: the interface with the node's
+    /// address]
     #[arg(long, value_name = "NAME")]
     interface: Option<String>,
-    /// User that runs the jobs, of those that the nodes' agents allow
+    /// Account that jobs run as; the nodes' agents must allow it
     #[arg(short, long, value_name = "USER")]
     user_name: Option<String>,
     /// File server to mount on every node
     #[arg(long, value_name = "FILESERVER")]
     nfs: Option<String>,
-    /// Directory below $AZ_BATCHAI_MOUNT_ROOT for it
+    /// Mount point of the file server, relative to $AZ_BATCHAI_MOUNT_ROOT
     #[arg(long, value_name = "PATH", default_value = "nfs", requires = "nfs")]
     nfs_mount_path: String,
-    /// Command line that prepares a node, as root; it must be idempotent
+    /// Setup command that runs as root on each node; it must be idempotent
     #[arg(long, value_name = "COMMAND", requires = "setup_task_output")]
     setup_task: Option<String>,
-    /// Directory of the logs of the setup task
+    /// Directory for the logs of the setup task
     #[arg(long, value_name = "DIR", requires = "setup_task")]
     setup_task_output: Option<String>,
-    /// Ask the schedulers whether they would accept it, and make nothing
+    /// Have the schedulers validate the request, but create nothing
     #[arg(long)]
     dry_run: bool,
-    /// Cluster file (JSON, or YAML when its name ends in .yaml or .yml; `-` is stdin). Flags override it
+    /// Cluster file: JSON, or YAML if the name ends in .yaml or .yml; `-` reads stdin. Flags override the file
     #[arg(short = 'f', long = "config-file", value_name = "FILE")]
     file: Option<PathBuf>,
 }
@@ -87,7 +88,7 @@ pub(crate) enum Priority {
     Lowpriority,
 }
 
-/// Does what the command says.
+/// Runs the command.
 pub(super) async fn run(context: &Context, args: CreateArgs) -> Result<(), Error> {
     let name = cluster_name(&args.name.workspace, &args.name.name)?;
     let source = args.file.as_deref().map(Source::read).transpose()?;
@@ -216,13 +217,13 @@ fn scale(cluster: &Cluster, args: &CreateArgs) -> Result<Option<ScaleSettings>, 
     };
     if min > max {
         return Err(Error::usage(format!(
-            "--min {min} is more than --max {max}; write the smaller one as --min"
+            "--min {min} is greater than --max {max}; pass the smaller number as --min"
         )));
     }
     if min == max {
         return match args.initial.or(args.target) {
             Some(target) if target != min => Err(Error::usage(format!(
-                "{target} nodes contradict --min {min} --max {max}; leave --target and --initial out"
+                "a node count of {target} conflicts with --min {min} --max {max}; omit --target and --initial"
             ))),
             Some(_) | None => Ok(fixed(min)),
         };
@@ -259,7 +260,7 @@ fn image(text: &str) -> Result<ImageReference, String> {
     let part = |i: usize| parts.get(i).map_or_else(String::new, |p| (*p).to_owned());
     if parts.len() > 4 || parts.iter().all(|part| part.is_empty()) {
         return Err(
-            "write PUBLISHER:OFFER:SKU:VERSION, such as Canonical:UbuntuServer:22.04-LTS:latest"
+            "expected PUBLISHER:OFFER:SKU:VERSION, such as Canonical:UbuntuServer:22.04-LTS:latest"
                 .to_owned(),
         );
     }
@@ -270,11 +271,6 @@ fn image(text: &str) -> Result<ImageReference, String> {
         version: part(3),
         virtual_machine_image_id: String::new(),
     })
-}
-
-/// Parses a duration in any form that files take.
-pub(super) fn idle_time(text: &str) -> Result<prost_types::Duration, String> {
-    duration::parse(text).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]

@@ -4,32 +4,24 @@ use clap::Args;
 use prost_types::Duration;
 use trainyard_proto::v1::JobLimits;
 
-use crate::args::duration;
+use crate::args::limit::{Limit, limit, time_limit};
 use crate::output::table::Details;
-use crate::commands::usage::{Limit, limit};
 
 #[derive(Debug, Args)]
-#[command(next_help_heading = "Limits for jobs (each is kept until it is set again)")]
+#[command(next_help_heading = "Job limits (each keeps its value until you set it again)")]
 pub(super) struct LimitArgs {
-    /// Time limit of a job that names none, such as PT12H [default: 7 days, or the maximum if that is shorter]
-    #[arg(long, value_name = "DURATION|none", value_parser = time)]
+    /// Time limit (timeout) for jobs that do not set one, such as PT12H [default: 7 days, or --max-time if that is shorter]
+    #[arg(long, value_name = "DURATION|none", value_parser = time_limit)]
     default_time: Option<Limit<Duration>>,
-    /// Refuse jobs with a longer time limit, such as P3D
-    #[arg(long, value_name = "DURATION|none", value_parser = time)]
+    /// Maximum time limit, such as P3D; jobs that request more are refused
+    #[arg(long, value_name = "DURATION|none", value_parser = time_limit)]
     max_time: Option<Limit<Duration>>,
-    /// CPUs for each GPU of a job that names none; jobs without GPUs leave as many for each free GPU
+    /// CPUs per GPU for jobs that do not request CPUs. Jobs without GPUs must leave this many CPUs for each free GPU
     #[arg(long, value_name = "COUNT|none", value_parser = limit::<u32>)]
     cpus_per_gpu: Option<Limit<u32>>,
-    /// The same for memory, in gigabytes
+    /// Gigabytes of memory per GPU for jobs that do not request memory. Jobs without GPUs must leave this much for each free GPU
     #[arg(long, value_name = "GB|none", value_parser = limit::<u32>)]
     memory_per_gpu: Option<Limit<u32>>,
-}
-
-fn time(text: &str) -> Result<Limit<Duration>, String> {
-    if text.eq_ignore_ascii_case("none") {
-        return Ok(Limit(None));
-    }
-    duration(text).map(|time| Limit(Some(time)))
 }
 
 impl LimitArgs {
@@ -67,8 +59,8 @@ pub(super) fn describe(details: &mut Details, limits: &JobLimits) {
         amount => format!("{amount}{unit}"),
     };
     details
-        .add("Default time", time(limits.default_time))
-        .add("Maximum time", time(limits.max_time))
+        .add("Default time limit", time(limits.default_time))
+        .add("Maximum time limit", time(limits.max_time))
         .add("CPUs per GPU", amount(limits.cpus_per_gpu, ""))
         .add("Memory per GPU", amount(limits.memory_gb_per_gpu, " GB"));
 }

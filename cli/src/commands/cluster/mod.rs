@@ -14,46 +14,47 @@ use trainyard_proto::v1::{
     Cluster, ClusterQueue, DeleteClusterRequest, DeleteClusterResponse, GetClusterQueueRequest,
 };
 
-use crate::output::console::{Console, confirm_delete, note};
-use crate::context::Context;
-use crate::wait::deletion;
-use crate::error::Error;
+use crate::args::scope::{any_workspace, cluster_name, is_any};
 use crate::args::{Format, WaitArg, WorkspaceArg, YesArg};
 use crate::commands::node;
-use crate::args::scope::{any_workspace, cluster_name, is_any};
+use crate::context::Context;
+use crate::error::Error;
+use crate::output::console::{Console, confirm_delete, note};
 use crate::output::text::{count, now};
+use crate::wait::deletion;
 use name::NameArg;
 
 /// See the head of this file.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Make a cluster; it takes nodes from the pool
+    /// Create a cluster from nodes in the pool
     Create(Box<create::CreateArgs>),
-    /// Show one cluster
+    /// Show the details and the queue of a cluster
     Show(NameArg),
-    /// List the clusters that a workspace has or that are shared with it, or all clusters
+    /// List the clusters that a workspace owns or that are shared with it, or all clusters
     List(WorkspaceArg),
-    /// Give a cluster a fixed number of nodes
+    /// Set a fixed number of nodes for a cluster
     Resize(scale::ResizeArgs),
-    /// Let the number of nodes follow the jobs
+    /// Scale a cluster automatically with its jobs
     AutoScale(scale::AutoScaleArgs),
-    /// Set the order of the queue, and defaults and limits for jobs; without options the order is reset and the limits stay
+    /// Set the queue order, preemption, and defaults and limits for jobs. Without options, resets the scheduling policy and keeps the
+    /// limits
     Policy(policy::PolicyArgs),
-    /// Let other workspaces run jobs on a cluster
+    /// Allow other workspaces to run jobs on a cluster
     Share(share::ShareArgs),
     /// Stop sharing a cluster with workspaces; their running jobs continue, and their queued jobs are held
     Unshare(share::ShareArgs),
-    /// The nodes of a cluster
+    /// List the nodes of a cluster
     #[command(subcommand)]
     Node(NodeCommand),
-    /// Delete a cluster; its nodes go back to the pool
+    /// Delete a cluster and return its nodes to the pool
     Delete(DeleteArgs),
 }
 
 /// Verbs of the nodes of a cluster.
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
-    /// List them with their states and reasons
+    /// List the nodes of a cluster with their states and the reasons for them
     List(ClusterArg),
 }
 
@@ -61,7 +62,7 @@ pub(crate) enum NodeCommand {
 pub(crate) struct ClusterArg {
     #[command(flatten)]
     workspace: WorkspaceArg,
-    /// Cluster
+    /// Name of the cluster
     #[arg(short, long, alias = "name", short_alias = 'n', value_name = "CLUSTER")]
     cluster: String,
 }
@@ -70,7 +71,7 @@ pub(crate) struct ClusterArg {
 pub(crate) struct DeleteArgs {
     #[command(flatten)]
     name: NameArg,
-    /// Delete it though jobs have not ended: queued ones fail, running ones are ended
+    /// Delete the cluster even if it has unfinished jobs: queued jobs fail and running jobs are terminated
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -79,7 +80,7 @@ pub(crate) struct DeleteArgs {
     wait: WaitArg,
 }
 
-/// Does what the command says.
+/// Runs the command.
 pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error> {
     match command {
         Command::Create(args) => create::run(context, *args).await?,
@@ -154,7 +155,7 @@ fn tell(answer: &DeleteClusterResponse) {
         return;
     }
     note(&format!(
-        "{} failed, {} being ended:",
+        "{} failed, {} being terminated:",
         count(*failed_queued_jobs, "queued job"),
         count(*terminated_running_jobs, "running job")
     ));

@@ -1,4 +1,4 @@
-//! Names one cluster on the command line.
+//! The flags that name one cluster.
 
 use clap::Args;
 
@@ -8,7 +8,7 @@ use crate::args::WorkspaceArg;
 pub(crate) struct NameArg {
     #[command(flatten)]
     pub(super) workspace: WorkspaceArg,
-    /// Cluster
+    /// Name of the cluster
     #[arg(short, long, alias = "cluster", value_name = "CLUSTER")]
     pub(super) name: String,
 }

@@ -1,39 +1,39 @@
-//! `trainyard cluster policy`: in which order the waiting jobs of a cluster start.
+//! `trainyard cluster policy`: sets the order in which a cluster's queued jobs start.
 
 use clap::{Args, ValueEnum};
 use prost_types::{Duration, FieldMask};
 use trainyard_proto::v1::{
     Cluster, PreemptionSettings, QueueOrder, SchedulingPolicy, UpdateClusterRequest,
 };
+use trainyard_shared::text::duration;
 
 use super::limits::LimitArgs;
 use super::name::NameArg;
+use crate::args::scope::cluster_name;
 use crate::context::Context;
 use crate::error::Error;
-use crate::args::duration;
-use crate::args::scope::cluster_name;
 
 #[derive(Debug, Args)]
 pub(crate) struct PolicyArgs {
     #[command(flatten)]
     name: NameArg,
-    /// Which job goes first among those of one priority [default: fairshare]
+    /// Queue order among jobs of the same priority [default: fairshare]
     #[arg(long, value_enum)]
     order: Option<Order>,
-    /// How many jobs that do not fit hold a reservation; 0: no job passes one that waits for nodes [default: 4]
+    /// Number of blocked jobs that get a reservation, which backfilled jobs must not delay; 0 turns backfill off [default: 4]
     #[arg(long, value_name = "COUNT")]
     backfill_depth: Option<u32>,
-    /// After this time GPU-time that a user had counts half, such as P7D [default: 7 days]
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    /// Fair-share half-life: the time after which a user's past GPU time counts half, such as P7D [default: 7 days]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     half_life: Option<Duration>,
-    /// How much later a shorter job may be submitted and still go first, such as P14D [default: 90 days]
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    /// How much later than a longer job a short job can be submitted and still start first, such as P14D [default: 90 days]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     max_set_back: Option<Duration>,
-    /// Let running jobs give way to those of a higher priority
+    /// Allow jobs with a higher priority to preempt running jobs
     #[arg(long)]
     preempt: bool,
-    /// For so long after its start a job is left alone, whoever wants its nodes [default: 10 minutes]
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    /// How long a job is protected from preemption after it starts [default: 10 minutes]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     minimum_run_time: Option<Duration>,
     #[command(flatten)]
     limits: LimitArgs,

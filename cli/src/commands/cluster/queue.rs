@@ -1,4 +1,4 @@
-//! The queue of a cluster for people: who waits for its nodes, and when each job is expected to start.
+//! Renders a cluster's queue: the queued jobs and their expected start times.
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::ClusterQueue;
@@ -20,8 +20,11 @@ pub(super) fn text(queue: &ClusterQueue, now: &Timestamp) -> String {
         ]);
     }
     let waiting = count(queue.length, "job");
-    let verb = if queue.length == 1 { "waits" } else { "wait" };
-    format!("\n{waiting} {verb} for its nodes:\n{}", table.render())
+    let verb = if queue.length == 1 { "is" } else { "are" };
+    format!(
+        "\n{waiting} {verb} queued on this cluster:\n{}",
+        table.render()
+    )
 }
 
 #[cfg(test)]
@@ -57,7 +60,7 @@ mod tests {
         });
         let text = text(&queue, &Timestamp::default());
         assert!(
-            text.starts_with("\n9 jobs wait for its nodes:\nPLACE  JOB"),
+            text.starts_with("\n9 jobs are queued on this cluster:\nPLACE  JOB"),
             "{text}"
         );
         assert!(text.contains("1  w/e/a        25m\n"), "{text}");

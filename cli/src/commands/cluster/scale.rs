@@ -5,12 +5,13 @@ use prost_types::FieldMask;
 use trainyard_proto::v1::{
     Cluster, ManualScaleSettings, NodeDeallocationOption, ScaleSettings, UpdateClusterRequest,
 };
+use trainyard_shared::text::duration;
 
-use super::create::{auto, idle_time};
+use super::create::auto;
 use super::name::NameArg;
+use crate::args::scope::cluster_name;
 use crate::context::Context;
 use crate::error::Error;
-use crate::args::scope::cluster_name;
 
 #[derive(Debug, Args)]
 pub(crate) struct ResizeArgs {
@@ -19,7 +20,7 @@ pub(crate) struct ResizeArgs {
     /// Number of nodes
     #[arg(short, long, value_name = "COUNT")]
     target: u32,
-    /// What happens to the jobs of nodes that leave: they are queued again, ended for good, or awaited
+    /// What happens to jobs on nodes that are removed: they are requeued, terminated, or allowed to finish
     #[arg(long, value_enum, default_value_t)]
     deallocation: Deallocation,
 }
@@ -40,14 +41,14 @@ pub(crate) enum Deallocation {
 pub(crate) struct AutoScaleArgs {
     #[command(flatten)]
     name: NameArg,
-    /// Fewest nodes
+    /// Minimum number of nodes
     #[arg(long, value_name = "COUNT")]
     min: u32,
-    /// Most nodes
+    /// Maximum number of nodes
     #[arg(long, value_name = "COUNT")]
     max: u32,
-    /// How long a node is idle before it leaves, such as 120s, PT2M or 0.00:02:00 [default: 120s]
-    #[arg(long, value_name = "DURATION", value_parser = idle_time)]
+    /// Idle timeout after which a node leaves the cluster, such as 120s, PT2M or 0.00:02:00 [default: 120s]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     idle_time: Option<prost_types::Duration>,
 }
 
@@ -72,7 +73,7 @@ pub(super) async fn resize(context: &Context, args: &ResizeArgs) -> Result<(), E
 pub(super) async fn auto_scale(context: &Context, args: &AutoScaleArgs) -> Result<(), Error> {
     if args.min > args.max {
         return Err(Error::usage(format!(
-            "--min {} is more than --max {}; write the smaller one as --min",
+            "--min {} is greater than --max {}; pass the smaller number as --min",
             args.min, args.max
         )));
     }

@@ -7,17 +7,17 @@ use trainyard_shared::names::ClusterName;
 
 use super::name::NameArg;
 use crate::api::Api;
-use crate::output::console::note;
+use crate::args::scope::{cluster_name, workspace_name};
 use crate::context::Context;
 use crate::error::Error;
-use crate::args::scope::{cluster_name, workspace_name};
+use crate::output::console::note;
 use crate::output::text::{ids, last_segment};
 
 #[derive(Debug, Args)]
 pub(crate) struct ShareArgs {
     #[command(flatten)]
     name: NameArg,
-    /// Workspaces, separated by commas
+    /// Comma-separated names of workspaces
     #[arg(
         long,
         alias = "from",
@@ -57,7 +57,7 @@ pub(super) async fn unshare(context: &Context, args: &ShareArgs) -> Result<(), E
     if !cluster.unshared_from.is_empty() {
         let workspaces = names(&cluster.unshared_from);
         note(&format!(
-            "running jobs of {workspaces} continue until they end"
+            "running jobs of {workspaces} continue until they finish"
         ));
     }
     context.output().done("unshared", &cluster)
@@ -86,7 +86,7 @@ pub(super) async fn find(api: &Api, name: &ClusterName) -> Result<Cluster, Error
     match (shared.next(), shared.next()) {
         (Some(only), None) => Ok(only),
         (Some(one), Some(other)) => Err(Error::usage(format!(
-            "which cluster? Both {} and {} are shared with {}; pass one of these names",
+            "the cluster name is ambiguous: both {} and {} are shared with {}; pass one of these names",
             ids(&one.name),
             ids(&other.name),
             name.workspace().id()

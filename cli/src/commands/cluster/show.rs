@@ -1,4 +1,4 @@
-//! Renders clusters for people: the table of a list, and one with its details.
+//! Renders the output of `cluster list` and `cluster show`.
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{AllocationState, Cluster, NodeStateCounts, ProvisioningState};
@@ -111,13 +111,13 @@ pub(super) fn details(cluster: &Cluster) -> String {
         .add("Node class", class(cluster))
         .add("Target", target(cluster))
         .add("Shared with", share::names(&cluster.shared_with))
-        .add("Waits", &cluster.allocation_reason)
+        .add("Waiting", &cluster.allocation_reason)
         .add(
             "Nodes",
             format!("{}{}", cluster.current_node_count, counts_text(&counts)),
         )
         .add_all(
-            "Holds",
+            "Node names",
             cluster
                 .nodes
                 .iter()

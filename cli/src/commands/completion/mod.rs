@@ -1,5 +1,5 @@
-//! `trainyard completion`: prints a completion script for a shell. `lib.rs` hands in the grammar, which holds this command itself. The
-//! script asks [`names`] for what only schedulers know.
+//! `trainyard completion`: prints a shell completion script. The caller passes in the grammar, because the grammar contains this command.
+//! The script gets resource names from [`names`].
 
 pub(crate) mod names;
 
@@ -15,7 +15,7 @@ use crate::output;
     after_help = "bash: source <(trainyard completion bash)\nzsh:  source <(trainyard completion zsh), after compinit\nfish: trainyard completion fish | source"
 )]
 pub(crate) struct Command {
-    /// Shell
+    /// Shell to print the script for
     #[arg(value_enum)]
     shell: Shell,
 }
@@ -104,7 +104,7 @@ mod tests {
         assert!(zsh.starts_with("#compdef trainyard\n"), "{zsh}");
         assert!(zsh.contains(":JOB:_trainyard_names"), "{zsh}");
         let fish = script(Shell::Fish, &mut Arguments::command());
-        let named = "-s n -l name -d 'Job' -r -f -a '(__trainyard_names)'";
+        let named = "-s n -l name -d 'Name of the job' -r -f -a '(__trainyard_names)'";
         assert!(fish.contains(named), "{fish}");
     }
 }

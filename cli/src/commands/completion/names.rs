@@ -1,5 +1,5 @@
-//! `trainyard complete-names`: the names that may stand at the end of a command line, for the completion scripts. Says nothing rather than
-//! something wrong, and never keeps anybody waiting for long.
+//! `trainyard complete-names`: prints the resource names that can complete a command line. It prints nothing rather than something wrong,
+//! and gives up after a short timeout.
 
 use std::time::Duration;
 
@@ -8,29 +8,29 @@ use tokio::time::timeout;
 use trainyard_proto::v1::{ListJobsRequest, ListNodeClassesRequest, ListWorkspacesRequest};
 
 use crate::api::Api;
+use crate::args::scope::{any_experiment, any_workspace, is_any};
+use crate::args::{ExperimentArg, WorkspaceArg};
 use crate::context::Context;
 use crate::error::Error;
-use crate::args::{ExperimentArg, WorkspaceArg};
-use crate::output::write;
-use crate::args::scope::{any_experiment, any_workspace, is_any};
 use crate::output::text::{ids, last_segment};
+use crate::output::write;
 
 /// How long somebody who has pressed Tab waits at most.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// Jobs that are offered: the newest.
 const JOBS: u32 = 100;
 
 /// See the head of this file.
 #[derive(Debug, Args)]
 pub(crate) struct Command {
-    /// The words before the one that is completed, without the program
+    /// The words before the word being completed, without the program name
     #[arg(allow_hyphen_values = true, trailing_var_arg = true)]
     words: Vec<String>,
 }
 
 /// What a word names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum ResourceKind {
     Workspace,
     Cluster,
     Experiment,
@@ -40,7 +40,7 @@ enum Kind {
     FileServer,
 }
 
-impl Kind {
+impl ResourceKind {
     fn of_noun(noun: &str) -> Option<Self> {
         Some(match noun {
             "workspace" => Self::Workspace,
@@ -56,7 +56,7 @@ impl Kind {
 }
 
 /// What is to be named after these words; `None`: nothing that schedulers know.
-fn wanted(words: &[String]) -> Option<Kind> {
+fn wanted(words: &[String]) -> Option<ResourceKind> {
     // Bash has `--name=` as two words.
     let words = match words {
         [before @ .., last] if last == "=" => before,
@@ -68,16 +68,16 @@ fn wanted(words: &[String]) -> Option<Kind> {
     let is_last = words.last() == Some(flag);
     let is_new = words.iter().any(|word| word == "create");
     let kind = match flag.as_str() {
-        "-w" | "--workspace" => Kind::Workspace,
-        "-e" | "--experiment" => Kind::Experiment,
-        "-c" | "--cluster" => Kind::Cluster,
-        "-j" | "--job" | "--depends-on" => Kind::Job,
-        "--node" => Kind::Node,
-        "--nfs" => Kind::FileServer,
-        "-n" | "--name" if !is_new => Kind::of_noun(noun)?,
+        "-w" | "--workspace" => ResourceKind::Workspace,
+        "-e" | "--experiment" => ResourceKind::Experiment,
+        "-c" | "--cluster" => ResourceKind::Cluster,
+        "-j" | "--job" | "--depends-on" => ResourceKind::Job,
+        "--node" => ResourceKind::Node,
+        "--nfs" => ResourceKind::FileServer,
+        "-n" | "--name" if !is_new => ResourceKind::of_noun(noun)?,
         _ => return None,
     };
-    (is_last || kind == Kind::Job && flag != "--depends-on").then_some(kind)
+    (is_last || kind == ResourceKind::Job && flag != "--depends-on").then_some(kind)
 }
 
 /// The value that a flag has on the line.
@@ -93,14 +93,18 @@ pub(crate) async fn run(context: &Context, command: &Command) -> Result<u8, Erro
     let Some(kind) = wanted(&command.words) else {
         return Ok(0);
     };
-    let names = timeout(PATIENCE, names(context, kind, &command.words)).await;
+    let names = timeout(TIMEOUT, names(context, kind, &command.words)).await;
     for name in names.into_iter().flatten().flatten() {
         write(&format!("{name}\n"))?;
     }
     Ok(0)
 }
 
-async fn names(context: &Context, kind: Kind, words: &[String]) -> Result<Vec<String>, Error> {
+async fn names(
+    context: &Context,
+    kind: ResourceKind,
+    words: &[String],
+) -> Result<Vec<String>, Error> {
     let api = context.api()?;
     let scope = ExperimentArg {
         workspace: WorkspaceArg {
@@ -116,37 +120,37 @@ async fn names(context: &Context, kind: Kind, words: &[String]) -> Result<Vec<St
         false => last_segment(name).to_owned(),
     };
     Ok(match kind {
-        Kind::Workspace => {
+        ResourceKind::Workspace => {
             let all = api.list(ListWorkspacesRequest::default()).await?;
             all.iter()
                 .map(|it| last_segment(&it.name).to_owned())
                 .collect()
         }
-        Kind::Cluster => {
+        ResourceKind::Cluster => {
             let all = api.all_clusters(&parent).await?;
             all.iter().map(|it| shown(&it.name)).collect()
         }
-        Kind::Experiment => {
+        ResourceKind::Experiment => {
             let all = api.all_experiments(&parent).await?;
             all.iter().map(|it| shown(&it.name)).collect()
         }
-        Kind::FileServer => {
+        ResourceKind::FileServer => {
             let all = api.all_file_servers(&parent).await?;
             all.iter().map(|it| shown(&it.name)).collect()
         }
-        Kind::Node => {
+        ResourceKind::Node => {
             let all = api.all_nodes("").await?;
             all.iter()
                 .map(|it| last_segment(&it.name).to_owned())
                 .collect()
         }
-        Kind::NodeClass => {
+        ResourceKind::NodeClass => {
             let all = api.list(ListNodeClassesRequest::default()).await?;
             all.iter()
                 .map(|it| last_segment(&it.name).to_owned())
                 .collect()
         }
-        Kind::Job => jobs(&api, any_experiment(&scope)?).await?,
+        ResourceKind::Job => jobs(&api, any_experiment(&scope)?).await?,
     })
 }
 
@@ -174,14 +178,17 @@ mod tests {
     #[test]
     fn what_is_named_follows_from_the_flag_and_the_noun() {
         for (line, kind) in [
-            ("job show -n", Some(Kind::Job)),
-            ("job wait -n a b", Some(Kind::Job)),
-            ("node show --name", Some(Kind::Node)),
-            ("node show --name =", Some(Kind::Node)),
-            ("job list -w", Some(Kind::Workspace)),
+            ("job show -n", Some(ResourceKind::Job)),
+            ("job wait -n a b", Some(ResourceKind::Job)),
+            ("node show --name", Some(ResourceKind::Node)),
+            ("node show --name =", Some(ResourceKind::Node)),
+            ("job list -w", Some(ResourceKind::Workspace)),
             ("job list -w demo", None),
-            ("run -c", Some(Kind::Cluster)),
-            ("job create -f job.yaml --depends-on", Some(Kind::Job)),
+            ("run -c", Some(ResourceKind::Cluster)),
+            (
+                "job create -f job.yaml --depends-on",
+                Some(ResourceKind::Job),
+            ),
             ("job create -n", None),
             ("job create -f", None),
             ("job", None),

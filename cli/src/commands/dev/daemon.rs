@@ -1,4 +1,4 @@
-//! Runs one daemon as a child process of `trainyard dev`: start, log, pid file, end.
+//! Runs one daemon as a child process of `trainyard dev`: starts it, keeps its log and PID file, and stops it.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom};
@@ -20,7 +20,7 @@ const LAST_BYTES: u64 = 16 * 1024;
 
 /// What to start.
 #[derive(Debug)]
-pub(super) struct Plan {
+pub(super) struct DaemonSpec {
     /// Name in messages and files: `scheduler-1`, `agent-node-1`.
     pub(super) name: String,
     pub(super) program: PathBuf,
@@ -45,7 +45,7 @@ pub(super) struct Daemon {
 impl Daemon {
     /// Starts it in a process group of its own, so that Ctrl-C on the terminal reaches this command alone, which then ends
     /// the daemons in order.
-    pub(super) fn start(plan: Plan) -> Result<Self, Error> {
+    pub(super) fn start(plan: DaemonSpec) -> Result<Self, Error> {
         let name = plan.name;
         let failed = |what: &str, path: &Path, error: std::io::Error| {
             Error::failure(format!("{name}: cannot {what} {}: {error}", path.display()))
@@ -109,11 +109,11 @@ impl Daemon {
     /// How it ended, for a message.
     pub(super) fn how_it_ended(&self) -> String {
         self.status
-            .map_or_else(|| "runs".to_owned(), |status| status.to_string())
+            .map_or_else(|| "running".to_owned(), |status| status.to_string())
     }
 
     /// Asks it to end.
-    pub(super) fn ask_to_end(&self) {
+    pub(super) fn request_stop(&self) {
         self.signal(Signal::SIGTERM);
     }
 
@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     fn daemon(dir: &Path, script: &str) -> Daemon {
-        Daemon::start(Plan {
+        Daemon::start(DaemonSpec {
             name: "agent-node-1".into(),
             program: "/bin/bash".into(),
             arguments: vec!["-c".into(), script.into()],
@@ -208,7 +208,7 @@ mod tests {
         while !daemon.has_logged("up") {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        daemon.ask_to_end();
+        daemon.request_stop();
         daemon.end(Duration::from_millis(100)).await;
         assert!(!daemon.runs());
     }

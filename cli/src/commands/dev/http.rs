@@ -1,6 +1,7 @@
-//! The HTTP port of `trainyard dev`: its addresses, and what the first scheduler is told about it.
+//! The HTTP port of `trainyard dev`: its addresses, and its settings for the first scheduler.
 //!
-//! The configuration that `trainyard-scheduler init` wrote stays as it is: one beside it, with the port in it, is made anew at each start.
+//! The configuration that `trainyard-scheduler init` wrote is never changed. A copy that includes the port is written next to it at each
+//! start.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -27,13 +28,13 @@ const TOKEN_DAYS: i64 = 3_600;
 /// See the head of this file.
 #[derive(Debug, Args)]
 pub(super) struct HttpArgs {
-    /// Answer browsers and programs of Azure Batch AI at https://127.0.0.1:PORT, and at http://127.0.0.1:PORT+1
+    /// Serve the dashboard and the Azure Batch AI REST API at https://127.0.0.1:PORT and http://127.0.0.1:PORT+1
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..65535))]
     http: Option<u16>,
-    /// Directory for a file share or container that programs of Batch AI mount; made if it is missing. May be repeated
+    /// Directory for a file share or blob container that Batch AI clients mount; created if missing. Can be repeated
     #[arg(long = "share", value_name = "NAME=DIR", value_parser = parse_share, requires = "http")]
     shares: Vec<(String, PathBuf)>,
-    /// Image to run instead of one that programs of Batch AI name, or `host` for none. May be repeated
+    /// Image to run in place of an image that Batch AI clients request, or `host` for no container. Can be repeated
     #[arg(long = "image", value_name = "NAME=IMAGE", value_parser = parse_image, requires = "http")]
     images: Vec<(String, String)>,
 }
@@ -43,7 +44,7 @@ fn parse_image(text: &str) -> Result<(String, String), String> {
         Some((name, image)) if !name.is_empty() && !image.is_empty() => {
             Ok((name.to_owned(), image.to_owned()))
         }
-        _ => Err("write NAME=IMAGE, such as tensorflow/tensorflow=host".to_owned()),
+        _ => Err("expected NAME=IMAGE, such as tensorflow/tensorflow=host".to_owned()),
     }
 }
 
@@ -53,7 +54,7 @@ fn parse_share(text: &str) -> Result<(String, PathBuf), String> {
             let dir = std::path::absolute(dir).map_err(|error| error.to_string())?;
             Ok((name.to_owned(), dir))
         }
-        _ => Err("write NAME=DIR, such as data=/srv/data".to_owned()),
+        _ => Err("expected NAME=DIR, such as data=/srv/data".to_owned()),
     }
 }
 
@@ -96,7 +97,7 @@ impl Http {
     pub(super) async fn introduce(&self, api: &Api) -> Result<String, Error> {
         let file = self.client.join("token");
         let token = match fs::read_to_string(&file) {
-            Ok(token) => token.trim().to_owned(),
+            Ok(token) => trainyard_shared::text::token::trim(&token).to_owned(),
             Err(_) => {
                 let request = CreateTokenRequest {
                     parent: format!("users/{CLIENT}"),
@@ -123,7 +124,7 @@ impl Http {
         let (port, plain) = (self.port, self.port + 1);
         let client = self.client.display();
         Ok(format!(
-            "programs of Azure Batch AI, and browsers: https://127.0.0.1:{port}, and http://127.0.0.1:{plain} without TLS\n\
+            "dashboard and Azure Batch AI API: https://127.0.0.1:{port}, and http://127.0.0.1:{plain} without TLS\n\
              \x20 the API token is in {client}/token, a service principal (CLIENT SECRET) in {client}/principal\n\
              \x20 export REQUESTS_CA_BUNDLE={client}/tls/ca.pem\n\
              \x20 az cloud register -n trainyard --endpoint-resource-manager https://127.0.0.1:{port} --suffix-storage-endpoint core.windows.net\n\
@@ -144,7 +145,7 @@ fn make_share(dir: &Path) -> Result<(), Error> {
     }
     fs::create_dir_all(dir)
         .and_then(|()| fs::set_permissions(dir, fs::Permissions::from_mode(0o1777)))
-        .map_err(|error| wrong("make", dir, error))
+        .map_err(|error| wrong("create", dir, error))
 }
 
 /// The configuration with the port, and with the shares as bindings of the site. Any size of a machine is any node.

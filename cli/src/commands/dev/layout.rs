@@ -1,15 +1,16 @@
-//! Lays out the data directory of `trainyard dev`, and has `trainyard-scheduler` fill it. Must never
-//! write a key or a configuration itself.
+//! The data directory of `trainyard dev`. `trainyard-scheduler` fills it; this module must never write a key or a configuration itself.
 //!
 //! ```text
-//! authority/ members/ID/ nodes/NAME/ clients/admin/   made by `trainyard-scheduler init` and `issue`
-//! logs/NAME.log pids/NAME.pid dev.lock                 made by `trainyard dev`
+//! authority/ members/ID/ nodes/NAME/ clients/admin/   created by `trainyard-scheduler init` and `issue`
+//! logs/NAME.log pids/NAME.pid dev.lock                 created by `trainyard dev`
 //! ```
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+
+use trainyard_shared::text::plural;
 
 use crate::error::Error;
 
@@ -24,7 +25,7 @@ pub(super) const CLIENT: &str = "admin";
 
 /// What the command line asks for; what it leaves open is as the directory has it.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Wanted {
+pub(super) struct LayoutOptions {
     pub(super) schedulers: Option<u32>,
     pub(super) nodes: Option<u32>,
     pub(super) port: Option<u16>,
@@ -43,7 +44,11 @@ pub(super) struct Layout {
 
 impl Layout {
     /// Opens the directory, or makes it. `scheduler` is the program that makes keys and configurations.
-    pub(super) fn open(data: &Path, wanted: Wanted, scheduler: &Path) -> Result<Self, Error> {
+    pub(super) fn open(
+        data: &Path,
+        wanted: LayoutOptions,
+        scheduler: &Path,
+    ) -> Result<Self, Error> {
         let data = std::path::absolute(data)
             .map_err(|error| Error::failure(format!("cannot use {}: {error}", data.display())))?;
         if !data.join("authority/ca.pem").exists() {
@@ -119,7 +124,7 @@ impl Layout {
         for name in ["logs", "pids"] {
             let path = self.data.join(name);
             fs::create_dir_all(&path).map_err(|error| {
-                Error::failure(format!("cannot make {}: {error}", path.display()))
+                Error::failure(format!("cannot create {}: {error}", path.display()))
             })?;
         }
         let nodes = self.data.join("nodes");
@@ -149,7 +154,7 @@ pub(super) fn default_data() -> Result<PathBuf, Error> {
     };
     let base = set("XDG_DATA_HOME").or_else(|| set("HOME").map(|home| home.join(".local/share")));
     base.map(|base| base.join("trainyard/dev")).ok_or_else(|| {
-        Error::failure("there is no home directory to keep data in; pass `--data DIR`")
+        Error::failure("there is no home directory to store the data in; pass `--data DIR`")
     })
 }
 
@@ -157,11 +162,11 @@ fn node_name(number: u32) -> String {
     format!("node-{number}")
 }
 
-fn create(data: &Path, wanted: Wanted, scheduler: &Path) -> Result<(), Error> {
+fn create(data: &Path, wanted: LayoutOptions, scheduler: &Path) -> Result<(), Error> {
     let is_used = fs::read_dir(data).is_ok_and(|mut entries| entries.next().is_some());
     if is_used {
         return Err(Error::failure(format!(
-            "{} holds something else than the data of `trainyard dev`; pass another `--data DIR`",
+            "{} is not empty and is not a data directory of `trainyard dev`; pass another `--data DIR`",
             data.display()
         )));
     }
@@ -171,7 +176,7 @@ fn create(data: &Path, wanted: Wanted, scheduler: &Path) -> Result<(), Error> {
     for id in 1..=wanted.schedulers.unwrap_or(DEFAULT_SCHEDULERS) {
         let port = u32::from(base) + id;
         let port = u16::try_from(port)
-            .map_err(|_| Error::usage(format!("--port {base}: {port} is no port")))?;
+            .map_err(|_| Error::usage(format!("--port {base}: {port} is not a valid port")))?;
         command
             .arg("--member")
             .arg(format!("{id}=127.0.0.1:{port}"));
@@ -209,7 +214,7 @@ fn read_members(data: &Path) -> Result<Vec<(u32, String)>, Error> {
     })?;
     members_of(&text).ok_or_else(|| {
         Error::failure(format!(
-            "{} does not name its members; pass another `--data DIR`",
+            "{} does not list the schedulers; pass another `--data DIR`",
             path.display()
         ))
     })
@@ -227,7 +232,11 @@ fn members_of(text: &str) -> Option<Vec<(u32, String)>> {
 }
 
 /// Refuses flags that contradict what the directory was made with.
-fn check_members(data: &Path, members: &[(u32, String)], wanted: Wanted) -> Result<(), Error> {
+fn check_members(
+    data: &Path,
+    members: &[(u32, String)],
+    wanted: LayoutOptions,
+) -> Result<(), Error> {
     let count = members.len();
     let ports_differ = wanted.port.is_some_and(|base| {
         members.iter().any(|(id, address)| {
@@ -247,8 +256,9 @@ fn check_members(data: &Path, members: &[(u32, String)], wanted: Wanted) -> Resu
             .map(|(_, address)| address.as_str())
             .collect();
         return Err(Error::usage(format!(
-            "{} was made for {count} schedulers at {}; leave out --schedulers and --port, or pass another `--data DIR`",
+            "{} was created for {} at {}; omit --schedulers and --port, or pass another `--data DIR`",
             data.display(),
+            plural::count(count as u64, "scheduler"),
             addresses.join(", ")
         )));
     }
@@ -307,7 +317,7 @@ echo "$all" >> "$(dirname "$0")/calls"
         let dir = tempfile::tempdir().unwrap();
         let scheduler = stand_in(dir.path());
         let data = dir.path().join("data");
-        let wanted = Wanted {
+        let wanted = LayoutOptions {
             schedulers: Some(1),
             nodes: Some(1),
             port: None,
@@ -317,13 +327,13 @@ echo "$all" >> "$(dirname "$0")/calls"
         assert!(
             calls(dir.path())[0].contains("--member 1=127.0.0.1:7401 --node node-1 --client admin")
         );
-        Layout::open(&data, Wanted::default(), &scheduler).unwrap();
+        Layout::open(&data, LayoutOptions::default(), &scheduler).unwrap();
         assert_eq!(calls(dir.path()).len(), 1);
         let layout = Layout::open(
             &data,
-            Wanted {
+            LayoutOptions {
                 nodes: Some(2),
-                ..Wanted::default()
+                ..LayoutOptions::default()
             },
             &scheduler,
         )
@@ -338,8 +348,12 @@ echo "$all" >> "$(dirname "$0")/calls"
         let data = dir.path().join("data");
         fs::create_dir(&data).unwrap();
         fs::write(data.join("thesis.tex"), "x").unwrap();
-        let error = Layout::open(&data, Wanted::default(), Path::new("/nowhere")).unwrap_err();
-        assert!(error.to_string().contains("something else"), "{error}");
+        let error =
+            Layout::open(&data, LayoutOptions::default(), Path::new("/nowhere")).unwrap_err();
+        assert!(
+            error.to_string().contains("not a data directory"),
+            "{error}"
+        );
     }
 
     #[test]
@@ -351,7 +365,7 @@ echo "$all" >> "$(dirname "$0")/calls"
             check_members(
                 data,
                 &members,
-                Wanted {
+                LayoutOptions {
                     schedulers,
                     port,
                     nodes: None,

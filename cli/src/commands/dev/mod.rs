@@ -1,5 +1,5 @@
-//! `trainyard dev`: runs schedulers and agents on this machine, to try things out. They are children of this command and end
-//! with it. Nothing here is for production: one machine, declared GPUs, the authority's key beside the rest.
+//! `trainyard dev`: runs schedulers and agents on this machine for evaluation. They are child processes and stop with this command. It is
+//! not for production: there is one machine, the GPUs are only declared, and the CA's key is stored with the other data.
 
 mod daemon;
 mod http;
@@ -20,44 +20,44 @@ use trainyard_proto::v1::NodeState;
 use trainyard_shared::client::{Client, ConfigFile};
 
 use crate::api::Api;
-use crate::output::console::note;
 use crate::error::Error;
 use crate::output;
+use crate::output::console::note;
 use crate::output::text::{count, last_segment};
-use daemon::{Daemon, Plan};
+use daemon::{Daemon, DaemonSpec};
 use http::{Http, HttpArgs};
-use layout::{Layout, Wanted};
+use layout::{Layout, LayoutOptions};
 
 /// How long a daemon may take to end before it is ended by force.
-const PATIENCE: Duration = Duration::from_secs(15);
+const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 /// Between two looks whether the nodes are registered.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// After this time without being ready the command says what it waits for.
 const SLOW_START: Duration = Duration::from_secs(30);
 
 /// See the head of this file.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Ctrl-C ends the daemons; the data stays, and the next `trainyard dev` on it goes on. Jobs that run meanwhile \
-                        end when the lease of their node expires, unless the daemons are back before."
+    after_help = "Ctrl-C stops the daemons. The data is kept, and the next `trainyard dev` with the same data directory continues from it. Jobs \
+        that are still running are stopped when their node's lease expires, unless you restart the daemons before then."
 )]
 pub(crate) struct Command {
-    /// Schedulers [default: 3, or what the data has]
+    /// Number of schedulers [default: as in the existing data directory, or 3]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=9))]
     schedulers: Option<u32>,
-    /// Nodes [default: 2, or what the data has]
+    /// Number of nodes [default: as in the existing data directory, or 2]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(0..=64))]
     nodes: Option<u32>,
-    /// GPUs that each node declares; there need not be any
+    /// Number of GPUs that each node declares; no real GPUs are needed
     #[arg(long, value_name = "COUNT", default_value_t = 4)]
     gpus: u32,
-    /// Data directory [default: ~/.local/share/trainyard/dev, for root /var/lib/trainyard-dev]
+    /// Data directory [default: ~/.local/share/trainyard/dev, or /var/lib/trainyard-dev for root]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Scheduler N listens at 127.0.0.1, port BASE+N [default: 7400, or what the data has]
+    /// Base port: scheduler N listens on 127.0.0.1, port BASE+N [default: as in the existing data directory, or 7400]
     #[arg(long, value_name = "BASE")]
     port: Option<u16>,
-    /// User that tasks run as when this command runs as root [default: the agent's]
+    /// Account that tasks run as when this command runs as root [default: the agent's default]
     #[arg(long, value_name = "NAME")]
     task_user: Option<String>,
     #[command(flatten)]
@@ -72,7 +72,7 @@ pub(crate) async fn run(command: Command) -> Result<u8, Error> {
         Some(data) => data.clone(),
         None => layout::default_data()?,
     };
-    let wanted = Wanted {
+    let wanted = LayoutOptions {
         schedulers: command.schedulers,
         nodes: command.nodes,
         port: command.port,
@@ -98,14 +98,17 @@ pub(crate) async fn run(command: Command) -> Result<u8, Error> {
 
 /// A program of the same installation.
 fn sibling(name: &str) -> Result<PathBuf, Error> {
-    let own = std::env::current_exe()
-        .map_err(|error| Error::failure(format!("cannot find this program: {error}")))?;
+    let own = std::env::current_exe().map_err(|error| {
+        Error::failure(format!(
+            "cannot determine the path of this program: {error}"
+        ))
+    })?;
     let path = own.with_file_name(name);
     if path.exists() {
         Ok(path)
     } else {
         Err(Error::failure(format!(
-            "there is no {}; install {name} next to trainyard",
+            "{} does not exist; install {name} next to trainyard",
             path.display()
         )))
     }
@@ -122,7 +125,7 @@ fn lock(layout: &Layout) -> Result<Flock<std::fs::File>, Error> {
         .map_err(|error| Error::failure(format!("cannot open {}: {error}", path.display())))?;
     Flock::lock(file, FlockArg::LockExclusiveNonblock).map_err(|_| {
         Error::failure(format!(
-            "another `trainyard dev` uses {}; stop it, or pass `--data DIR --port BASE` for a second one",
+            "another `trainyard dev` is using {}; stop it, or pass `--data DIR --port BASE` to start a second one",
             layout.data.display()
         ))
     })
@@ -174,8 +177,13 @@ fn agent_name(node: &str) -> String {
     format!("agent-{node}")
 }
 
-fn plan(layout: &Layout, name: String, program: &Path, arguments: Vec<std::ffi::OsString>) -> Plan {
-    Plan {
+fn plan(
+    layout: &Layout,
+    name: String,
+    program: &Path,
+    arguments: Vec<std::ffi::OsString>,
+) -> DaemonSpec {
+    DaemonSpec {
         log: layout.log(&name),
         pid_file: layout.pid_file(&name),
         program: program.to_owned(),
@@ -232,7 +240,7 @@ async fn watch(
                 let daemon = &daemons[index];
                 report_death(daemon);
                 if !daemons.iter().any(Daemon::runs) {
-                    return Err(Error::failure("no daemon is left"));
+                    return Err(Error::failure("all daemons have exited"));
                 }
             }
             registered = registered(&api), if !is_ready => {
@@ -244,12 +252,12 @@ async fn watch(
                     }
                     let _ = output::write("ready\n");
                 } else {
-                    sleep(LOOK_EVERY).await;
+                    sleep(POLL_INTERVAL).await;
                 }
             }
             () = sleep_until(slow), if !is_ready && !is_slow => {
                 is_slow = true;
-                note(&format!("not ready yet; the logs in {} say why", layout.data.join("logs").display()));
+                note(&format!("not ready yet; see the logs in {}", layout.data.join("logs").display()));
             }
         }
     }
@@ -308,7 +316,7 @@ async fn first_end(daemons: &mut [Daemon]) -> usize {
 
 fn report_death(daemon: &Daemon) {
     note(&format!(
-        "{} has ended by itself ({}); the others go on. Its log ends:",
+        "{} exited unexpectedly ({}); the other daemons keep running. The last lines of its log:",
         daemon.name,
         daemon.how_it_ended()
     ));
@@ -320,7 +328,7 @@ fn report_death(daemon: &Daemon) {
 /// Ends agents, then schedulers, so that agents can say goodbye. A second signal ends all of them by force.
 async fn end(daemons: &mut [Daemon], stop: &mut StopSignals) {
     if daemons.iter().any(Daemon::runs) {
-        note("ending the daemons; their data stays");
+        note("stopping the daemons; their data is kept");
     }
     tokio::select! {
         () = end_in_order(daemons) => return,
@@ -335,10 +343,10 @@ async fn end_in_order(daemons: &mut [Daemon]) {
     for is_scheduler in [false, true] {
         let is_of_kind = |daemon: &Daemon| daemon.name.starts_with("scheduler-") == is_scheduler;
         for daemon in daemons.iter().filter(|daemon| is_of_kind(daemon)) {
-            daemon.ask_to_end();
+            daemon.request_stop();
         }
         for daemon in daemons.iter_mut().filter(|daemon| is_of_kind(daemon)) {
-            daemon.end(PATIENCE).await;
+            daemon.end(STOP_TIMEOUT).await;
         }
     }
 }

@@ -10,9 +10,8 @@ pub(super) fn check(addresses: &[(u32, String)], data: &Path) -> Result<(), Erro
     for (id, address) in addresses {
         if let Err(error) = TcpListener::bind(address) {
             return Err(Error::failure(format!(
-                "scheduler-{id} cannot listen at {address}: {error}. Stop what listens there (daemons of an earlier \
-                 `trainyard dev` on this data have their pids in {}), or pass other data and ports: \
-                 `--data DIR --port BASE`",
+                "scheduler-{id} cannot listen on {address}: {error}. Stop the process that uses the port (the PIDs of an earlier \
+                 `trainyard dev` with this data are in {}), or choose another directory and ports with `--data DIR --port BASE`",
                 data.join("pids").display()
             )));
         }

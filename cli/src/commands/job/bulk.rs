@@ -1,4 +1,4 @@
-//! Applies one change to many jobs and reports the result. Falls back to a call for each job if the schedulers are older.
+//! Applies one change to many jobs and reports the result. Falls back to one request per job if the schedulers are older.
 
 use std::collections::BTreeSet;
 
@@ -12,20 +12,20 @@ use trainyard_proto::v1::{
 use trainyard_shared::job::accessors::applies_to;
 use trainyard_shared::validate::changed_constraints;
 
-use super::wait::many::look;
 use super::selection::{Target, as_array};
 use super::state::state;
+use super::wait::many::fetch;
+use crate::api::errors::{describe, is_too_old};
 use crate::api::{Api, Query};
-use crate::output::console::{note, warn};
+use crate::args::Format;
 use crate::context::Context;
 use crate::error::Error;
-use crate::args::Format;
-use crate::output::write;
-use crate::api::errors::{describe, is_too_old};
+use crate::output::console::{note, warn};
 use crate::output::text::count;
+use crate::output::write;
 
 /// A terminal shows a line for each changed job up to this number, and otherwise only their count.
-const MOST_LINES: usize = 20;
+const MAX_LINES: usize = 20;
 
 /// A change without further fields.
 pub(super) fn action(action: JobAction) -> JobChange {
@@ -92,7 +92,7 @@ async fn one_by_one(
                 // Other jobs may depend on the older ones.
                 order_by: "creation_time".to_owned(),
             };
-            selected = api.jobs_of_known(&query).await?.jobs;
+            selected = api.query_jobs_checked(&query).await?.jobs;
         }
         Target::Named(names) => {
             for name in names {
@@ -205,7 +205,7 @@ pub(super) async fn run(
     let result = apply(&api, target, change).await?;
     warn(&result.warnings);
     if matches!(context.output().format(), Format::Json | Format::Yaml) {
-        let found = look(&api, &BTreeSet::from_iter(result.jobs.iter().cloned())).await?;
+        let found = fetch(&api, &BTreeSet::from_iter(result.jobs.iter().cloned())).await?;
         let jobs: Vec<Job> = found.into_iter().filter_map(|(_, job)| job).collect();
         print_jobs(context, target, &jobs, |_| String::new())?;
     } else {
@@ -248,14 +248,14 @@ pub(super) fn print_names(
 }
 
 fn is_abridged(context: &Context, jobs: usize) -> bool {
-    jobs > MOST_LINES && context.width().is_some()
+    jobs > MAX_LINES && context.width().is_some()
 }
 
 /// Prints the counts and the reasons for skipping to stderr. Fails if the change was refused for any job.
 pub(super) fn conclude(result: &ChangeJobsResponse, verb: &str) -> Result<u8, Error> {
     let skipped: u64 = result.skipped.iter().map(|group| group.count).sum();
     match (result.changed, skipped) {
-        (0, 0) => note("no job matches; `trainyard job list` shows the jobs"),
+        (0, 0) => note("no job matches; run `trainyard job list` to see the jobs"),
         (1, 0) => {}
         (changed, 0) => note(&format!("{verb} {}", count(changed, "job"))),
         (changed, _) => note(&format!(

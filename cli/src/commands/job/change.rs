@@ -3,16 +3,17 @@
 use clap::{Args, ValueEnum};
 use prost_types::Duration;
 use trainyard_proto::v1::{JobAction, JobChange, SchedulingPriority};
+use trainyard_shared::text::duration;
 use trainyard_shared::text::short_names::{CLUSTER, spelled_out};
 use trainyard_shared::text::signals;
 
 use super::bulk::{self, action};
 use super::selection::{SelectionArgs, Target};
-use crate::context::Context;
-use crate::error::Error;
-use crate::args::{ExperimentArg, duration};
+use crate::args::ExperimentArg;
 use crate::args::job_name::find;
 use crate::args::scope::{any_experiment, experiment, node_name};
+use crate::context::Context;
+use crate::error::Error;
 
 #[derive(Debug, Args)]
 pub(crate) struct UpdateArgs {
@@ -26,20 +27,20 @@ pub(crate) struct UpdateArgs {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true)]
 pub(crate) struct ChangeArgs {
-    /// Order in the queue of the cluster
+    /// New priority in the cluster's queue
     #[arg(long, value_enum)]
     priority: Option<Priority>,
-    /// Wait for nodes of this cluster instead, or of several: a,b
+    /// Move queued jobs to this cluster, or to several clusters (a,b)
     #[arg(short, long, value_name = "CLUSTER")]
     cluster: Option<String>,
-    /// Longest time from start to end of a run, such as PT1H30M; also for a running job
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    /// New time limit (timeout) for each attempt, such as PT1H30M; also applies to running jobs
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     max_wall_clock_time: Option<Duration>,
-    /// Runs after a failure, beyond the first; also for a running job
+    /// Maximum number of retries after a failure; also applies to running jobs
     #[arg(long, value_name = "COUNT")]
     max_retries: Option<u32>,
-    /// How long its tasks may still run when they are ended, such as PT2M
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    /// Grace period between the stop signal and killing the tasks, such as PT2M
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     stop_grace_time: Option<Duration>,
 }
 
@@ -63,7 +64,7 @@ pub(crate) struct JobsArgs {
 pub(crate) struct RetryArgs {
     #[command(flatten)]
     experiment: ExperimentArg,
-    /// Jobs that have failed, or arrays with such jobs: one or more names
+    /// Names of failed jobs, or of arrays that contain failed jobs
     #[arg(
         short,
         long = "name",
@@ -74,17 +75,17 @@ pub(crate) struct RetryArgs {
         required_unless_present_any = ["filter", "all", "blamed_node"]
     )]
     names: Vec<String>,
-    /// Instead of names: all jobs of the experiment that have failed and match, as `exit_code = 137` or `array = "UUID"`
+    /// Retry all failed jobs of the experiment that match, such as `exit_code = 137` or `array = "UUID"`
     #[arg(long, value_name = "FILTER", conflicts_with = "names")]
     filter: Option<String>,
-    /// Instead of names: all jobs of the experiment that have failed
+    /// Retry all failed jobs of the experiment
     #[arg(long, conflicts_with_all = ["names", "filter"])]
     all: bool,
-    /// Instead of names: the jobs whose failure is blamed on this quarantined node, in all experiments unless one is set
+    /// Retry the jobs whose failure is blamed on this quarantined node; covers all experiments unless one is set
     #[arg(long, value_name = "NODE", conflicts_with_all = ["names", "filter", "all"])]
     blamed_node: Option<String>,
-    /// A new time limit, such as PT1H30M [default: the same as before]
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    /// New time limit (timeout), such as PT1H30M [default: unchanged]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     max_wall_clock_time: Option<Duration>,
 }
 
@@ -92,7 +93,8 @@ pub(crate) struct RetryArgs {
 pub(crate) struct SignalArgs {
     #[command(flatten)]
     jobs: SelectionArgs,
-    /// USR1, USR2, HUP, INT, QUIT or TERM. Processes that catch it receive it; if none does, all processes do, except for USR1 and USR2
+    /// USR1, USR2, HUP, INT, QUIT or TERM. The signal goes to the processes that handle it. If no process handles it, it goes to all
+    /// processes, except that USR1 and USR2 are then not sent
     #[arg(short, long, value_name = "SIGNAL", value_parser = signal_name)]
     signal: String,
 }
@@ -104,9 +106,9 @@ fn signal_name(text: &str) -> Result<String, String> {
     let names = signals::names();
     let is_meant = |known: &&str| *known == name || signals::number(known) == text.parse().ok();
     let found = names.split(", ").find(is_meant);
-    found
-        .map(str::to_owned)
-        .ok_or_else(|| format!("write one of {names}; `trainyard job terminate` stops a job"))
+    found.map(str::to_owned).ok_or_else(|| {
+        format!("expected one of {names}; to cancel a job, use `trainyard job terminate`")
+    })
 }
 
 /// `job update`.

@@ -1,4 +1,4 @@
-//! `trainyard job delete`: deletes jobs, and waits until they are gone unless told otherwise, as users of Batch AI expect.
+//! `trainyard job delete`: deletes jobs and by default waits until they are gone, as users of Batch AI expect.
 
 use clap::Args;
 use tonic::Status;
@@ -9,11 +9,11 @@ use super::bulk::{self, action};
 use super::selection::{SelectionArgs, Target};
 use super::terminate::wait_for_ends;
 use crate::api::Api;
-use crate::output::console::{Console, confirm_delete};
-use crate::context::Context;
-use crate::wait::deletion::{self, Deletable};
-use crate::error::Error;
 use crate::args::YesArg;
+use crate::context::Context;
+use crate::error::Error;
+use crate::output::console::{Console, confirm_delete};
+use crate::wait::deletion::{self, Deletable};
 
 #[derive(Debug, Args)]
 pub(crate) struct DeleteArgs {
@@ -21,12 +21,12 @@ pub(crate) struct DeleteArgs {
     jobs: SelectionArgs,
     #[command(flatten)]
     yes: YesArg,
-    /// Do not wait until the jobs are gone
+    /// Do not wait until the jobs are deleted
     #[arg(long)]
     no_wait: bool,
 }
 
-/// Does what the command says.
+/// Runs the command.
 pub(super) async fn run(context: &Context, args: &DeleteArgs) -> Result<u8, Error> {
     if args
         .jobs
@@ -87,7 +87,7 @@ impl Deletable for JobName {
     }
 
     fn tell(&self, console: &mut Console) {
-        console.waiting(&format!("{self} is being ended and deleted"));
+        console.waiting(&format!("{self} is being terminated and deleted"));
     }
 }
 
@@ -110,7 +110,7 @@ mod tests {
             let name = name_of("a").parse().unwrap();
             delete(&api, &name, true, &mut console).await
         });
-        output.shows("is being ended and deleted\n").await;
+        output.shows("is being terminated and deleted\n").await;
         scheduler.break_watches();
         scheduler.put("a", ExecutionState::Failed);
         scheduler.delete("ab");

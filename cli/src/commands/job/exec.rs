@@ -1,25 +1,25 @@
-//! `trainyard job exec` and `trainyard job shell`: run a command, or a shell, in a job that runs.
+//! `trainyard job exec` and `trainyard job shell`: run a command or a shell in a running job.
 
 use clap::Args;
 use trainyard_proto::v1::ExecStart;
 
 use super::wait::running;
-use crate::output::console::Console;
+use crate::args::job_name::NameArg;
 use crate::context::Context;
 use crate::error::Error;
-use crate::remote_exec::{self, StreamArgs, Where};
-use crate::args::job_name::NameArg;
+use crate::output::console::Console;
+use crate::remote_exec::{self, ExecTarget, StreamArgs};
 
 /// Which node of the job.
 #[derive(Debug, Clone, Args)]
-pub(super) struct PartArgs {
-    /// Node of the job [default: its first]
+pub(super) struct JobNodeArgs {
+    /// Which of the job's nodes to use [default: the first]
     #[arg(long, value_name = "NODE", conflicts_with = "rank")]
     pub(super) node: Option<String>,
-    /// The node that has this rank, with the variables of the rank where it is a task of its own
+    /// Use the node that runs this rank, with the rank's environment variables if the rank is a separate task
     #[arg(long, value_name = "R")]
     pub(super) rank: Option<u32>,
-    /// Wait until the job runs, if it does not yet
+    /// If the job is not running yet, wait until it is
     #[arg(long)]
     pub(super) wait: bool,
 }
@@ -29,10 +29,10 @@ pub(crate) struct ExecArgs {
     #[command(flatten)]
     name: NameArg,
     #[command(flatten)]
-    part: PartArgs,
+    part: JobNodeArgs,
     #[command(flatten)]
     streams: StreamArgs,
-    /// Program and arguments
+    /// Program to run and its arguments
     #[arg(required = true, last = true, value_name = "CMD")]
     command: Vec<String>,
 }
@@ -42,7 +42,7 @@ pub(crate) struct ShellArgs {
     #[command(flatten)]
     name: NameArg,
     #[command(flatten)]
-    part: PartArgs,
+    part: JobNodeArgs,
 }
 
 /// Runs the command; its exit status is this program's.
@@ -62,7 +62,7 @@ pub(super) async fn shell(context: &Context, args: ShellArgs) -> Result<u8, Erro
 async fn begin(
     context: &Context,
     name: &NameArg,
-    part: PartArgs,
+    part: JobNodeArgs,
     command: Vec<String>,
     streams: StreamArgs,
 ) -> Result<u8, Error> {
@@ -78,5 +78,5 @@ async fn begin(
         command,
         ..ExecStart::default()
     };
-    remote_exec::run(&api, Where::Job, start, streams).await
+    remote_exec::run(&api, ExecTarget::Job, start, streams).await
 }

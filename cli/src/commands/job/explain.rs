@@ -1,5 +1,5 @@
-//! `trainyard job explain`: says why a job waits, or why it failed. The texts are made here from the typed explanation, so that what people read
-//! and what programs read cannot differ.
+//! `trainyard job explain`: explains why a job is queued or why it failed. The texts are built here from the typed explanation, so that
+//! the text and JSON outputs cannot disagree.
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::blocker::Reason;
@@ -11,14 +11,14 @@ use trainyard_proto::v1::{
 use trainyard_shared::text::duration;
 
 use super::outcome::reasons;
-use super::state::{is_end, state};
-use crate::context::Context;
-use crate::error::Error;
+use super::state::{is_final, state};
 use crate::args::Format;
 use crate::args::job_name::NameArg;
+use crate::context::Context;
+use crate::error::Error;
 use crate::output;
 use crate::output::table::one_line;
-use crate::output::text::{age, count, ids, last_segment, now, some_of, time};
+use crate::output::text::{abbreviated_list, age, count, ids, last_segment, now, time};
 
 /// Explains one job.
 pub(super) async fn run(context: &Context, args: &NameArg) -> Result<u8, Error> {
@@ -28,7 +28,7 @@ pub(super) async fn run(context: &Context, args: &NameArg) -> Result<u8, Error> 
         .explain_job(ExplainJobRequest { name: name.clone() })
         .await?;
     match context.output().format() {
-        Format::Table if is_end(explanation.execution_state()) => {
+        Format::Table if is_final(explanation.execution_state()) => {
             let job = api.get_job(GetJobRequest { name }).await?;
             let lines = reasons(&job).into_iter().map(|line| line + "\n");
             output::write(&lines.collect::<String>())?;
@@ -68,10 +68,10 @@ fn text(explanation: &JobExplanation, now: &Timestamp) -> String {
         return text + &problems;
     }
     if let Some(preemption) = &explanation.preemption {
-        text.push_str(&format!("- its last attempt: {}\n", preemption.message));
+        text.push_str(&format!("- previous attempt: {}\n", preemption.message));
     }
     if explanation.blockers.is_empty() {
-        text.push_str("nothing is in its way: it starts at once\n");
+        text.push_str("nothing is blocking the job; it is about to start\n");
         return text;
     }
     for blocker in &explanation.blockers {
@@ -87,7 +87,7 @@ fn text(explanation: &JobExplanation, now: &Timestamp) -> String {
     for option in &explanation.starts_now_with {
         if let Some(change) = &option.change {
             text.push_str(&format!(
-                "it would start now with {}\n",
+                "the job would start now with {}\n",
                 change_text(change)
             ));
         }
@@ -106,9 +106,11 @@ fn problem_text(problem: &NodeProblem) -> String {
 /// When it is expected to start, and what that rests on.
 fn estimate_text(estimate: &StartEstimate) -> String {
     let basis = match estimate.basis() {
-        EstimateBasis::Limit => "by the time limits of",
-        EstimateBasis::Learned => "as earlier jobs of their users went, after",
-        EstimateBasis::Guess | EstimateBasis::Unspecified => "a guess, since nothing is known of",
+        EstimateBasis::Limit => "based on the time limits of",
+        EstimateBasis::Learned => "estimated from the users' earlier jobs; after",
+        EstimateBasis::Guess | EstimateBasis::Unspecified => {
+            "a guess, because the run time is unknown for"
+        }
     };
     let after = match estimate.after.first() {
         None => String::new(),
@@ -127,7 +129,7 @@ fn estimate_text(estimate: &StartEstimate) -> String {
 fn change_text(change: &Change) -> String {
     match change {
         Change::NodeCount(nodes) => count((*nodes).into(), "node"),
-        Change::GpusPerNode(gpus) => format!("{} of each node", count((*gpus).into(), "GPU")),
+        Change::GpusPerNode(gpus) => format!("{} per node", count((*gpus).into(), "GPU")),
         Change::MaxWallClockTime(limit) => {
             format!("maxWallClockTime {} or less", duration::format(limit))
         }
@@ -138,8 +140,8 @@ fn change_text(change: &Change) -> String {
 fn silent_text(silent: &SilentNode, now: &Timestamp) -> String {
     let node = last_segment(&silent.node);
     format!(
-        "- {node} has not answered for {}\n  nothing of the job starts elsewhere before the host boots again, or \
-         `trainyard node lost -n {node}` says that it is off, or {} at the latest\n",
+        "- {node} has not responded for {}\n  the job will not restart elsewhere until the host reboots, you confirm that it is off \
+         with `trainyard node lost -n {node}`, or the timeout expires at {}\n",
         age(silent.silent_since.as_ref(), now),
         time(silent.lost_time.as_ref())
     )
@@ -151,7 +153,7 @@ pub(super) fn waiting_text(explanation: &JobExplanation) -> Option<String> {
         return None;
     }
     let Some(first) = explanation.blockers.first() else {
-        return Some("queued: it starts at once".to_owned());
+        return Some("queued: about to start".to_owned());
     };
     let summary = if explanation.summary.is_empty() {
         blocker_text(first)
@@ -173,7 +175,7 @@ fn blocker_text(blocker: &Blocker) -> String {
     match &blocker.reason {
         Some(Reason::LargerThanCluster(it)) => {
             format!(
-                "it wants {}; the target of the cluster is {}",
+                "the job needs {}, but the cluster's target size is {}",
                 count(it.wanted.into(), "node"),
                 it.target
             )
@@ -183,13 +185,13 @@ fn blocker_text(blocker: &Blocker) -> String {
             let first = if it.first.is_empty() {
                 String::new()
             } else {
-                format!(", first {}", ids(&it.first))
+                format!(", starting with {}", ids(&it.first))
             };
-            format!("{} before it in the queue{first}", count(it.jobs, "job"))
+            format!("{} ahead of it in the queue{first}", count(it.jobs, "job"))
         }
         Some(Reason::LargerThanNode(it)) => {
             format!(
-                "it wants {} of each node; the largest node has {}",
+                "the job needs {} per node, but the largest node has {}",
                 match it.resource.as_str() {
                     "" => count(it.wanted.into(), "GPU"),
                     "cpus" => count(it.wanted.into(), "CPU"),
@@ -202,35 +204,35 @@ fn blocker_text(blocker: &Blocker) -> String {
         Some(Reason::EndingPreviousAttempt(it)) => {
             let nodes: Vec<&str> = it.nodes.iter().map(|node| last_segment(node)).collect();
             format!(
-                "attempt {} is still being ended on {}",
+                "attempt {} is still being stopped on {}",
                 it.attempt,
                 nodes.join(", ")
             )
         }
         Some(Reason::WaitingForJobs(it)) => {
-            format!("it waits for {}", some_of(&it.jobs, "job"))
+            format!("waiting for {}", abbreviated_list(&it.jobs, "job"))
         }
         Some(Reason::OverQuota(it)) => over_quota(it),
         Some(Reason::ArrayLimit(it)) => format!(
-            "{} of its array {}; at most {} may",
+            "{} of its array {} running; the limit is {}",
             count(it.running.into(), "job"),
-            if it.running == 1 { "runs" } else { "run" },
+            if it.running == 1 { "is" } else { "are" },
             it.max_running_jobs
         ),
         Some(Reason::RoomKept(it)) => format!(
-            "its nodes are reserved from {} on, and it may run for longer",
+            "its nodes are reserved from {}, and the job might run past that time",
             time(it.from.as_ref())
         ),
         Some(Reason::SharedNodes(it)) => {
             let workspace = last_segment(&it.workspace);
             match it.returning {
                 0 => format!(
-                    "workspace {workspace} has {}, its share is {}, and others have the rest",
+                    "workspace {workspace} has {} and its share is {}; other workspaces are using the rest",
                     count(it.nodes.into(), "shared node"),
                     it.share
                 ),
                 nodes => format!(
-                    "{} that others borrowed of workspace {workspace} on the way back",
+                    "waiting for the return of {} that other workspaces borrowed from workspace {workspace}",
                     count(nodes.into(), "node")
                 ),
             }
@@ -238,10 +240,10 @@ fn blocker_text(blocker: &Blocker) -> String {
         Some(Reason::ClusterDeleting(it)) => {
             format!("cluster {} is being deleted", ids(&it.cluster))
         }
-        Some(Reason::WaitingForStorage(it)) => format!("it waits for storage: {}", it.message),
+        Some(Reason::WaitingForStorage(it)) => format!("waiting for storage: {}", it.message),
         Some(Reason::NoSuitableNodes(it)) => it.message.clone(),
-        Some(Reason::Held(_)) => "it is held".to_owned(),
-        None => "a reason that this command does not know: upgrade it".to_owned(),
+        Some(Reason::Held(_)) => "the job is held".to_owned(),
+        None => "this client does not recognise the reason; upgrade the client".to_owned(),
     }
 }
 
@@ -263,7 +265,7 @@ fn not_enough(it: &NotEnoughNodes) -> String {
         (it.too_few_cpus, "with too few free CPUs"),
         (it.too_little_memory, "with too little free memory"),
         (it.too_small, "too small"),
-        (it.preparing, "being set up or switched on"),
+        (it.preparing, "being set up or powered on"),
         (it.avoided, "avoided"),
         (it.leaving, "leaving"),
         (it.drained, "drained"),
@@ -279,7 +281,7 @@ fn not_enough(it: &NotEnoughNodes) -> String {
             .map(|(number, what)| format!("{number} {what}")),
     );
     format!(
-        "it wants {}: {}",
+        "the job needs {}: {}",
         count(it.wanted.into(), "node"),
         parts.join(", ")
     )
@@ -288,7 +290,7 @@ fn not_enough(it: &NotEnoughNodes) -> String {
 fn over_quota(it: &OverQuota) -> String {
     let whose = match it.quota.split('/').collect::<Vec<_>>()[..] {
         ["workspaces", workspace, ..] => format!("workspace {workspace}"),
-        _ => "the whole group".to_owned(),
+        _ => "the whole installation".to_owned(),
     };
     let whose = match it.user.as_str() {
         "" => whose,
@@ -297,12 +299,12 @@ fn over_quota(it: &OverQuota) -> String {
     if it.wanted > it.limit {
         let (wanted, limit) = (number(it.wanted), number(it.limit));
         return format!(
-            "limit {} of {whose}: {wanted} wanted, only {limit} allowed",
+            "limit {} of {whose}: {wanted} requested, only {limit} allowed",
             it.limit_name
         );
     }
     let mut text = format!(
-        "limit {} of {whose}: {} used, {} more wanted, {} allowed",
+        "limit {} of {whose}: {} used, {} more requested, {} allowed",
         it.limit_name,
         number(it.used),
         number(it.wanted),
@@ -313,10 +315,10 @@ fn over_quota(it: &OverQuota) -> String {
             "" => "a job of another workspace".to_owned(),
             job => ids(job),
         };
-        text.push_str(&format!("; {} kept for {job}", number(it.kept)));
+        text.push_str(&format!("; {} reserved for {job}", number(it.kept)));
     }
     if let Some(next) = &it.next_period {
-        text.push_str(&format!("; the next period begins {}", time(Some(next))));
+        text.push_str(&format!("; the next period starts at {}", time(Some(next))));
     }
     text
 }
@@ -364,7 +366,7 @@ mod tests {
         assert_eq!(
             text(&explanation(), &Timestamp::default()),
             "workspaces/w/experiments/e/jobs/j is queued, place 2 of 3 in the queue of its cluster\n\
-             - it wants 2 nodes: 1 free, 1 busy, 0 not usable, 0 missing from the pool\n  \
+             - the job needs 2 nodes: 1 free, 1 busy, 0 not usable, 0 missing from the pool\n  \
                it starts when 1 more node is free\n"
         );
         assert_eq!(
@@ -403,7 +405,7 @@ mod tests {
         let cases = [
             (
                 Reason::WaitingForJobs(WaitingForJobs { jobs }),
-                "it waits for 7 jobs: w/e/j0, w/e/j1, w/e/j2, w/e/j3, w/e/j4, and 2 more",
+                "waiting for 7 jobs: w/e/j0, w/e/j1, w/e/j2, w/e/j3, w/e/j4, and 2 more",
             ),
             (
                 Reason::OverQuota(OverQuota {
@@ -414,7 +416,7 @@ mod tests {
                     limit: 8.0,
                     ..OverQuota::default()
                 }),
-                "limit gpus of workspace w: 6 used, 4 more wanted, 8 allowed",
+                "limit gpus of workspace w: 6 used, 4 more requested, 8 allowed",
             ),
             (
                 Reason::OverQuota(OverQuota {
@@ -429,7 +431,7 @@ mod tests {
                     }),
                     ..OverQuota::default()
                 }),
-                "limit gpuHours of the whole group: 10.12 used, 0 more wanted, 10 allowed; the next period begins \
+                "limit gpuHours of the whole installation: 10.12 used, 0 more requested, 10 allowed; the next period starts at \
                  1970-01-02T00:00:00Z",
             ),
             (
@@ -444,7 +446,7 @@ mod tests {
                     kept_for: "workspaces/w/experiments/e/jobs/big".into(),
                     next_period: None,
                 }),
-                "limit gpus of user ann in workspace w: 2 used, 1 more wanted, 4 allowed; 4 kept for w/e/big",
+                "limit gpus of user ann in workspace w: 2 used, 1 more requested, 4 allowed; 4 reserved for w/e/big",
             ),
             (
                 Reason::NotEnoughNodes(NotEnoughNodes {
@@ -455,14 +457,14 @@ mod tests {
                     drained: 1,
                     ..NotEnoughNodes::default()
                 }),
-                "it wants 1 node: 0 free, 0 busy, 0 not usable, 0 missing from the pool, 2 with too few free CPUs, 1 drained",
+                "the job needs 1 node: 0 free, 0 busy, 0 not usable, 0 missing from the pool, 2 with too few free CPUs, 1 drained",
             ),
             (
                 Reason::ArrayLimit(ArrayLimit {
                     max_running_jobs: 2,
                     running: 2,
                 }),
-                "2 jobs of its array run; at most 2 may",
+                "2 jobs of its array are running; the limit is 2",
             ),
             (
                 Reason::ClusterDeleting(ClusterDeleting {
@@ -476,7 +478,7 @@ mod tests {
                     preparing: 2,
                     ..NotEnoughNodes::default()
                 }),
-                "it wants 1 node: 0 free, 0 busy, 0 not usable, 0 missing from the pool, 2 being set up or switched on",
+                "the job needs 1 node: 0 free, 0 busy, 0 not usable, 0 missing from the pool, 2 being set up or powered on",
             ),
         ];
         for (reason, text) in cases {

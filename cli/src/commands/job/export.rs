@@ -1,16 +1,16 @@
-//! `trainyard job export`: prints jobs that have ended, as JSON lines in the order of their creation, page by page. Must never hold
-//! more than a page, nor end with success when something is missing.
+//! `trainyard job export`: prints finished jobs as JSON lines in order of creation. It must never hold more than one page in memory, or
+//! exit successfully when the output is incomplete.
 
 use clap::Args;
 use trainyard_shared::text::json::to_json;
 
 use crate::api::{Api, Query};
-use crate::output::console::Console;
+use crate::args::ExperimentArg;
+use crate::args::scope::any_experiment;
 use crate::context::Context;
 use crate::error::Error;
-use crate::args::ExperimentArg;
+use crate::output::console::Console;
 use crate::output::json_line;
-use crate::args::scope::any_experiment;
 
 /// Jobs that have ended, in the schedulers' words.
 const ENDED: &str = "state != queued AND state != running AND state != terminating";
@@ -18,13 +18,13 @@ const ENDED: &str = "state != queued AND state != running AND state != terminati
 /// See the head of this file.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Each line is one job with all its fields, whatever -o says. With a status other than 0 the output is not \
-                  complete. Jobs that the retention of a workspace has removed are in the schedulers' own export."
+    after_help = "Each line is one job with all its fields, regardless of -o. If the exit status is not 0, the output is incomplete. Jobs that a \
+        workspace's retention policy has removed are in the schedulers' own export files."
 )]
 pub(crate) struct ExportArgs {
     #[command(flatten)]
     experiment: ExperimentArg,
-    /// Only jobs that match, as `creation_time >= "2031-05-01T00:00:00Z"`; see `job list --help`
+    /// Export only jobs that match, such as `creation_time >= "2031-05-01T00:00:00Z"`; see `job list --help`
     #[arg(
         long,
         value_name = "FILTER",
@@ -34,7 +34,7 @@ pub(crate) struct ExportArgs {
     filter: String,
 }
 
-/// Does what the command says.
+/// Runs the command.
 pub(super) async fn run(context: &Context, args: &ExportArgs) -> Result<u8, Error> {
     let parent = any_experiment(&args.experiment)?;
     let api = context.api()?;
@@ -71,7 +71,7 @@ async fn export(
         console.out(lines.as_bytes())?;
     }
     if !any {
-        api.known_parent(&query.parent).await?;
+        api.check_parent_exists(&query.parent).await?;
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
-//! `trainyard job forward`: ports of this machine's loopback that lead to ports of a job, for TensorBoard and Jupyter.
+//! `trainyard job forward`: forwards local loopback ports to ports of a job, for TensorBoard and Jupyter.
 //!
-//! Each connection is a stream of its own. Ends with the job, or by Ctrl-C.
+//! Each connection uses a separate stream. Forwarding stops when the job finishes, or on Ctrl-C.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -18,27 +18,27 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::daemon::spawn;
 
-use super::exec::PartArgs;
+use super::exec::JobNodeArgs;
+use super::state::{is_finished, state};
 use super::wait::running;
-use super::state::{has_ended, state};
 use crate::api::Api;
-use crate::output::console::{Console, note};
+use crate::args::job_name::{NameArg, flags};
 use crate::context::Context;
 use crate::error::Error;
-use crate::args::job_name::{NameArg, flags};
+use crate::output::console::{Console, note};
 
 /// Messages on their way to the job.
 const QUEUED: usize = 4;
 /// Bytes of a message at most.
-const PIECE: usize = 64 * 1024;
+const CHUNK_BYTES: usize = 64 * 1024;
 
 #[derive(Debug, Args)]
 pub(crate) struct ForwardArgs {
     #[command(flatten)]
     name: NameArg,
     #[command(flatten)]
-    part: PartArgs,
-    /// Port of the job; `LOCAL:PORT` for another one here, of which 0 is any that is free
+    part: JobNodeArgs,
+    /// Port of the job. Use `LOCAL:PORT` for a different local port; LOCAL 0 picks any free port
     #[arg(required = true, value_name = "[LOCAL:]PORT", value_parser = ports)]
     ports: Vec<Ports>,
 }
@@ -56,10 +56,10 @@ fn ports(text: &str) -> Result<Ports, String> {
     parsed
         .map(|(here, there)| Ports { here, there })
         .filter(|ports| ports.there > 0)
-        .ok_or_else(|| "must be PORT or LOCAL:PORT, such as 8888 or 9000:8888".to_owned())
+        .ok_or_else(|| "expected PORT or LOCAL:PORT, such as 8888 or 9000:8888".to_owned())
 }
 
-/// Does what the command says.
+/// Runs the command.
 pub(super) async fn run(context: &Context, args: ForwardArgs) -> Result<u8, Error> {
     let name = args.name.find(context).await?;
     let api = context.api()?;
@@ -68,9 +68,9 @@ pub(super) async fn run(context: &Context, args: ForwardArgs) -> Result<u8, Erro
     }
     let mut job = api.client().watch_job(name.to_string());
     let first = job.message().await?;
-    if first.as_ref().is_none_or(has_ended) {
+    if first.as_ref().is_none_or(is_finished) {
         return Err(Error::failure(format!(
-            "{name} has ended, and its ports with it"
+            "{name} has finished, so its ports cannot be forwarded"
         )));
     }
     let mut listeners = Vec::new();
@@ -78,7 +78,7 @@ pub(super) async fn run(context: &Context, args: ForwardArgs) -> Result<u8, Erro
         let listener = listen(*ports, &format!("trainyard job forward {}", flags(&name))).await?;
         let here = listener.local_addr()?;
         note(&format!(
-            "http://{here} leads to port {} of {name}, until Ctrl-C",
+            "forwarding http://{here} to port {} of {name}; press Ctrl-C to stop",
             ports.there
         ));
         listeners.push((listener, ports.there));
@@ -95,7 +95,7 @@ pub(super) async fn run(context: &Context, args: ForwardArgs) -> Result<u8, Erro
     loop {
         tokio::select! {
             now = job.message() => match now? {
-                Some(job) if !has_ended(&job) => {}
+                Some(job) if !is_finished(&job) => {}
                 Some(job) => {
                     note(&format!("{name} has {}", state(job.execution_state())));
                     return Ok(0);
@@ -113,11 +113,9 @@ async fn listen(ports: Ports, command: &str) -> Result<TcpListener, Error> {
         .await
         .map_err(|error| match error.kind() {
             io::ErrorKind::AddrInUse => Error::failure(format!(
-                "port {here} of this machine is in use; take any free one: {command} 0:{there}"
+                "local port {here} is in use; to use any free port, run: {command} 0:{there}"
             )),
-            _ => Error::failure(format!(
-                "cannot listen on port {here} of this machine: {error}"
-            )),
+            _ => Error::failure(format!("cannot listen on local port {here}: {error}")),
         })
 }
 
@@ -133,9 +131,7 @@ async fn accept(api: Api, listener: TcpListener, start: ForwardStart) {
                 });
             }
             Err(error) => {
-                note(&format!(
-                    "trainyard: a connection was not accepted: {error}"
-                ));
+                note(&format!("trainyard: cannot accept a connection: {error}"));
                 tokio::time::sleep(std::time::Duration::from_millis(100)).await;
             }
         }
@@ -183,7 +179,7 @@ async fn pass(
 
 /// Returns when the connection broke; after its end the other side may still answer.
 async fn feed(mut from: tokio::net::tcp::OwnedReadHalf, to: mpsc::Sender<ForwardRequest>) {
-    let mut block = vec![0; PIECE];
+    let mut block = vec![0; CHUNK_BYTES];
     loop {
         let kind = match from.read(&mut block).await {
             Ok(0) => Kind::DataEnd(InputEnd {}),

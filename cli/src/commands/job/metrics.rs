@@ -1,4 +1,4 @@
-//! Knows what jobs have printed of themselves: the last and the best value of each metric. Pure.
+//! The metrics that jobs have printed: the last and the best value of each. Pure.
 
 use std::cmp::Ordering;
 
@@ -11,13 +11,13 @@ use crate::output::table::Table;
 use crate::output::text::{ids, last_segment};
 
 /// Columns of metrics in a list.
-const MOST_NAMES: usize = 6;
+const MAX_NAMES: usize = 6;
 
 /// Names that stand above columns, in the order in which jobs print them.
 pub(crate) fn names(jobs: &[&Job]) -> Vec<String> {
     let mut names: Vec<String> = Vec::new();
     for metric in jobs.iter().flat_map(|job| metrics(job)) {
-        if names.len() < MOST_NAMES && !names.contains(&metric.name) {
+        if names.len() < MAX_NAMES && !names.contains(&metric.name) {
             names.push(metric.name.clone());
         }
     }
@@ -33,12 +33,12 @@ pub(crate) fn last(job: &Job, name: &str) -> String {
 
 /// A metric by which jobs are compared: `accuracy`, `loss`, `score:min`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Goal {
+pub(crate) struct Objective {
     name: String,
     is_least: bool,
 }
 
-impl Goal {
+impl Objective {
     /// Reads `NAME`, `NAME:min` or `NAME:max`.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let (name, is_least) = match text.rsplit_once(':') {
@@ -46,7 +46,7 @@ impl Goal {
             Some((name, "max")) => (name, false),
             Some((_, other)) => {
                 return Err(format!(
-                    "{other:?} is neither min nor max; write NAME, NAME:min or NAME:max"
+                    "{other:?} is neither min nor max; use NAME, NAME:min or NAME:max"
                 ));
             }
             None => (text, is_less_better(text)),
@@ -113,11 +113,11 @@ impl Goal {
         let known = names(&jobs).join(", ");
         let instead = if known.is_empty() {
             format!(
-                "scripts print metrics as `{}=0.5`, or as lines of JSON",
+                "scripts must print metrics as `{}=0.5` or as JSON lines",
                 self.name
             )
         } else {
-            format!("they have printed {known}")
+            format!("the available metrics are {known}")
         };
         format!(
             "no job of {} has printed {}; {instead}",
@@ -165,7 +165,7 @@ pub(super) mod tests {
             Job::default(),
             printing("b", 0.25, 0.3),
         ];
-        let goal = Goal::parse("loss").unwrap();
+        let goal = Objective::parse("loss").unwrap();
         let ordered = goal.order(jobs.clone());
         assert_eq!(
             goal.table(&ordered, 80),
@@ -173,12 +173,15 @@ pub(super) mod tests {
              b         0.25   0.3  unknown  -\n\
              a          0.5  0.75  unknown  -\n"
         );
-        assert!(!Goal::parse("accuracy").unwrap().is_least);
-        assert!(!Goal::parse("loss:max").unwrap().is_least);
-        assert!(Goal::parse("loss:least").is_err());
-        let other = Goal::parse("accuracy").unwrap();
+        assert!(!Objective::parse("accuracy").unwrap().is_least);
+        assert!(!Objective::parse("loss:max").unwrap().is_least);
+        assert!(Objective::parse("loss:least").is_err());
+        let other = Objective::parse("accuracy").unwrap();
         assert!(other.order(jobs.clone()).is_empty());
         let missing = other.missing("workspaces/w/experiments/e", &jobs);
-        assert!(missing.ends_with("they have printed loss"), "{missing}");
+        assert!(
+            missing.ends_with("the available metrics are loss"),
+            "{missing}"
+        );
     }
 }

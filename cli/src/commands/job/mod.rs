@@ -2,83 +2,83 @@
 
 mod bulk;
 mod change;
-mod create;
+pub(crate) mod create;
 mod delete;
 mod exec;
 mod explain;
 mod export;
-mod follow;
+mod file;
+pub(crate) mod follow;
 mod forward;
 mod list;
 mod logs;
 pub(crate) mod metrics;
+mod outcome;
 mod parameters;
 pub(crate) mod selection;
 mod show;
 pub(crate) mod state;
 mod terminate;
 mod validate;
-mod wait;
-mod file;
-mod outcome;
+pub(crate) mod wait;
 
 use clap::Subcommand;
 use trainyard_proto::v1::JobAction;
 
-use crate::context::Context;
-use crate::error::Error;
 use crate::args::job_name::NameArg;
 use crate::commands::top::{self, JobTopArgs};
+use crate::context::Context;
+use crate::error::Error;
 
 /// See the head of this file.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Submit a job
+    /// Submit a job, or an array of jobs, from a job file
     Create(Box<create::CreateArgs>),
-    /// Judge job files, without asking a scheduler
+    /// Validate job files without contacting a scheduler
     Validate(validate::ValidateArgs),
-    /// Show one job, or the states of the jobs of an array
+    /// Show the details of a job, or the states of the jobs in an array
     Show(show::ShowArgs),
-    /// List the jobs of an experiment, of a workspace, or all
+    /// List the jobs of an experiment, of a workspace, or of all workspaces
     List(list::ListArgs),
-    /// Write jobs that have ended as JSON, one per line
+    /// Export finished jobs as JSON, one per line
     Export(export::ExportArgs),
-    /// Delete jobs; those that have not ended are terminated first
+    /// Delete jobs; unfinished jobs are terminated first
     Delete(delete::DeleteArgs),
-    /// End jobs
+    /// Cancel jobs: stop (kill) running jobs and remove queued jobs from the queue
     Terminate(terminate::TerminateArgs),
-    /// Queue jobs again that have failed, with the same settings and parameters
+    /// Retry failed jobs with the same settings and parameters
     Retry(change::RetryArgs),
-    /// Change priority, limits or cluster of jobs that wait, or the time limit of running jobs
+    /// Change the priority, limits or cluster of queued jobs, or the time limit (timeout) of running jobs
     Update(Box<change::UpdateArgs>),
-    /// Keep jobs that wait from starting
+    /// Hold queued jobs so that they do not start
     Hold(change::JobsArgs),
-    /// Let held jobs start
+    /// Release held jobs so that they can start
     Release(change::JobsArgs),
-    /// Stop running jobs with their grace time and queue them again; no retry is counted
+    /// Stop running jobs, with their grace period, and queue them again; this does not count as a retry
     Requeue(change::JobsArgs),
     /// Send a signal to the tasks of running jobs, on all their nodes
     Signal(change::SignalArgs),
-    /// Wait until jobs have ended; returns the job's exit code
+    /// Wait until jobs finish, and exit with the job's exit code
     Wait(wait::WaitArgs),
-    /// Show what running jobs use now: processors, memory, GPUs, and GPUs that they leave idle
+    /// Show the current CPU, memory and GPU usage of running jobs, and their idle GPUs
     Top(JobTopArgs),
-    /// Say why a job waits, or why it failed
+    /// Explain why a job is still queued (pending), or why it failed
     Explain(NameArg),
-    /// Print what a job wrote to stdout and stderr
+    /// Print a job's logs (stdout and stderr)
     Logs(logs::LogsArgs),
-    /// Run a command in a job that runs: as its user, with its variables, GPUs and container
+    /// Run a command in a running job, with the job's user, environment variables, GPUs and container
     Exec(exec::ExecArgs),
-    /// Open a shell in a job that runs
+    /// Open a shell in a running job
     Shell(exec::ShellArgs),
-    /// Lead ports of this machine to ports of a job, such as those of TensorBoard and Jupyter
+    /// Forward local ports to a job, for example for TensorBoard or Jupyter
     Forward(forward::ForwardArgs),
-    /// Files that a job wrote
+    /// List, download or stream the files that a job wrote
     #[command(subcommand)]
     File(file::Command),
 }
 
-/// Does what the command says.
+/// Runs the command.
 pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error> {
     match command {
         Command::Create(args) => create::run(context, *args).await,

@@ -1,5 +1,5 @@
-//! Says how a job ended, why it failed and which log says more. Pure, so that `job explain`, `job logs` and `job wait` name the same
-//! cause.
+//! Describes how a job finished, why it failed, and which log has the details. Pure, so that `job explain`, `job logs` and `job wait`
+//! report the same cause.
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{BatchAiError, ExecutionState, Job};

@@ -1,10 +1,10 @@
-//! What a sweep gave a job, as a cell of a table.
+//! Renders a job's sweep parameters as a table cell.
 
 use trainyard_proto::v1::Job;
 use trainyard_shared::job::sweep::PREFIX;
 
 /// Characters of a value that are shown.
-const MOST_CHARACTERS: usize = 40;
+const MAX_CHARACTERS: usize = 40;
 
 /// Values that a sweep gave the job: `LR=0.1 SEED=3`.
 pub(crate) fn parameters(job: &Job) -> String {
@@ -14,7 +14,7 @@ pub(crate) fn parameters(job: &Job) -> String {
             let name = variable.name.strip_prefix(PREFIX)?;
             // As it was typed: agents take the backslash away.
             let value = variable.value.replace("\\$", "$");
-            let mut shown: String = value.chars().take(MOST_CHARACTERS).collect();
+            let mut shown: String = value.chars().take(MAX_CHARACTERS).collect();
             if shown.len() < value.len() {
                 shown.push('…');
             }

@@ -1,4 +1,4 @@
-//! Selects the jobs that a command is about: by name, or by a filter.
+//! Selects the jobs that a command applies to, by name or with a filter.
 
 use std::collections::BTreeSet;
 
@@ -7,14 +7,14 @@ use tonic::Status;
 use trainyard_proto::v1::{GetJobRequest, Job};
 use trainyard_shared::names::JobName;
 
-use super::state::has_ended;
+use super::state::is_finished;
+use crate::api::errors::is_not_found;
 use crate::api::{Api, Query};
-use crate::context::Context;
-use crate::error::Error;
 use crate::args::ExperimentArg;
 use crate::args::job_name::{array_members, find};
 use crate::args::scope::experiment;
-use crate::api::errors::is_not_found;
+use crate::context::Context;
+use crate::error::Error;
 
 /// Jobs by name, or those of an experiment that match a filter.
 #[derive(Debug, Clone, Args)]
@@ -22,7 +22,7 @@ use crate::api::errors::is_not_found;
 pub(super) struct SelectionArgs {
     #[command(flatten)]
     pub(super) experiment: ExperimentArg,
-    /// Jobs or arrays: one or more names
+    /// Names of one or more jobs or arrays
     #[arg(
         short,
         long = "name",
@@ -33,8 +33,8 @@ pub(super) struct SelectionArgs {
         required_unless_present = "filter"
     )]
     pub(super) names: Vec<String>,
-    /// Instead of names: all jobs of the experiment that match and that the command applies to, as `state = queued`
-    /// or `user = alice`; see `job list --help`
+    /// Select all jobs of the experiment that match and that the command applies to, such as `state = queued` or `user = alice`; see `job
+    /// list --help`
     #[arg(long, value_name = "FILTER", conflicts_with = "names")]
     pub(super) filter: Option<String>,
 }
@@ -114,8 +114,8 @@ pub(crate) async fn unfinished(
         filter: filter.to_owned(),
         order_by: String::new(),
     };
-    let listing = api.jobs_of_known(&query).await?;
-    let unfinished = listing.jobs.into_iter().filter(|job| !has_ended(job));
+    let listing = api.query_jobs_checked(&query).await?;
+    let unfinished = listing.jobs.into_iter().filter(|job| !is_finished(job));
     Ok(unfinished.map(|job| job.name).collect())
 }
 

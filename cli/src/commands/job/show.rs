@@ -1,4 +1,4 @@
-//! `trainyard job show`: shows one job with its attempts and the place of its logs, or the variables that its tasks got.
+//! `trainyard job show`: shows a job with its attempts and the location of its logs, or the environment variables of its tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,26 +15,28 @@ use trainyard_shared::job::hardware::Requirements;
 use super::file;
 use super::logs::path::{self, Root};
 use super::outcome::error_text;
-use super::state::{has_ended, state};
+use super::state::{is_finished, state};
 use crate::api::Api;
-use crate::output::console::Console;
-use crate::context::Context;
-use crate::error::Error;
+use crate::api::errors::is_not_found;
 use crate::args::Format;
 use crate::args::job_name::{NameArg, array_members};
-use crate::api::errors::is_not_found;
+use crate::context::Context;
+use crate::error::Error;
+use crate::output::console::Console;
 use crate::output::table::Details;
-use crate::output::text::{age, bytes, ids, last_segment, length, now, seconds_between, short, some_of, time};
+use crate::output::text::{
+    abbreviated_list, age, bytes, ids, last_segment, length, now, seconds_between, short, time,
+};
 
 /// See [`super::Command::Show`].
 #[derive(Debug, Args)]
 pub(crate) struct ShowArgs {
     #[command(flatten)]
     name: NameArg,
-    /// Print the variables that the job's tasks got on its first node instead
+    /// Instead of the details, print the environment variables of the job's tasks on its first node
     #[arg(long)]
     env: bool,
-    /// With --env: print those of this node of the job
+    /// With --env: print the environment variables on this node of the job
     #[arg(long, value_name = "NODE", requires = "env")]
     node: Option<String>,
 }
@@ -180,7 +182,7 @@ fn array_details(name: &str, jobs: &[Job]) -> String {
         .find_map(|job| job.array.as_ref())
         .map_or("", |array| &array.uid);
     format!(
-        "{name} is an array: {}\nits jobs: trainyard job list --filter 'array = \"{uid}\"'\n",
+        "{name} is an array: {}\nlist its jobs: trainyard job list --filter 'array = \"{uid}\"'\n",
         states.join(", ")
     )
 }
@@ -189,11 +191,11 @@ fn waits_for(job: &Job) -> String {
     if job.waiting_for.is_empty() {
         String::new()
     } else {
-        some_of(&job.waiting_for, "job")
+        abbreviated_list(&job.waiting_for, "job")
     }
 }
 
-/// `prep, clean (any end)`.
+/// `prep, clean (any result)`.
 fn depends_on(job: &Job) -> String {
     let dependencies = job.spec.iter().flat_map(|spec| &spec.depends_on);
     let texts: Vec<String> = dependencies
@@ -205,7 +207,7 @@ fn depends_on(job: &Job) -> String {
                 id.to_owned()
             };
             match dependency.condition() {
-                DependencyCondition::End => format!("{id} (any end)"),
+                DependencyCondition::End => format!("{id} (any result)"),
                 DependencyCondition::Failure => format!("{id} (failure)"),
                 DependencyCondition::Success | DependencyCondition::Unspecified => id,
             }
@@ -258,7 +260,7 @@ fn details(job: &Job, explained: &JobExplanation, logs: &str, now: &Timestamp) -
     let since = age(job.execution_state_transition_time.as_ref(), now);
     let mut state = state(job.execution_state());
     if !since.is_empty() {
-        state = match has_ended(job) {
+        state = match is_finished(job) {
             true => format!("{state} {since} ago"),
             false => format!("{state} for {since}"),
         };
@@ -267,10 +269,10 @@ fn details(job: &Job, explained: &JobExplanation, logs: &str, now: &Timestamp) -
     details
         .add("Name", &job.name)
         .add("State", state)
-        .add("Waits", waits)
-        .add("Runs on", &explained.location)
+        .add("Waiting", waits)
+        .add("Running on", &explained.location)
         .add(
-            "Waits for",
+            "Waiting for",
             if waits.is_empty() {
                 waits_for(job)
             } else {
@@ -294,8 +296,8 @@ fn details(job: &Job, explained: &JobExplanation, logs: &str, now: &Timestamp) -
         .add("Depends on", depends_on(job))
         .add("Created", time(job.creation_time.as_ref()))
         .add("Started", time(info.start_time.as_ref()))
-        .add("Ended", time(info.end_time.as_ref()))
-        .add("Ended by", &job.ended_by)
+        .add("Finished", time(info.end_time.as_ref()))
+        .add("Cancelled by", &job.ended_by)
         .add("Exit code", exit_code(job))
         .add("Retries", retries(job))
         .add("Avoids", avoids(job))
@@ -313,10 +315,12 @@ fn details(job: &Job, explained: &JobExplanation, logs: &str, now: &Timestamp) -
 /// Whose fault it was, where it was not the job's own.
 fn fault(attempt: &Attempt) -> &'static str {
     match attempt.cause() {
-        FailureCause::Node if attempt.outcome() == AttemptOutcome::Failed => " by its node's fault",
+        FailureCause::Node if attempt.outcome() == AttemptOutcome::Failed => {
+            " because of a node fault"
+        }
         FailureCause::Gpu => " by a GPU's fault",
-        FailureCause::Storage => " for its storage",
-        FailureCause::Platform => " by Trainyard's own fault",
+        FailureCause::Storage => " because of a storage fault",
+        FailureCause::Platform => " because of a fault in Trainyard",
         FailureCause::Node
         | FailureCause::Unspecified
         | FailureCause::User
@@ -347,7 +351,7 @@ fn attempt_lines(attempt: &Attempt, known: &[BatchAiError], now: &Timestamp) -> 
         .filter(|code| *code != 0)
         .map_or_else(String::new, |code| format!(" with exit code {code}"));
     let since = match &attempt.start_time {
-        Some(start) => format!(", begun {}", time(Some(start))),
+        Some(start) => format!(", started {}", time(Some(start))),
         None => String::new(),
     };
     let mut lines = vec![format!("{how}{code}{} after {took}{since}", fault(attempt))];
@@ -364,7 +368,7 @@ fn attempt_lines(attempt: &Attempt, known: &[BatchAiError], now: &Timestamp) -> 
     let free = attempt.nodes.len() - taken.clone().count();
     lines.extend(taken.map(|node| node_line(node, &known)));
     if free > 0 {
-        lines.push(format!("{free} more as they become free"));
+        lines.push(format!("{free} more will join as nodes become free"));
     }
     lines
 }
@@ -392,7 +396,7 @@ fn node_line(node: &AttemptNode, known: &[&BatchAiError]) -> String {
         .collect();
     let memory = match status.peak_memory_bytes {
         0 => String::new(),
-        peak => format!(", at most {}", bytes(peak)),
+        peak => format!(", at most {} of memory", bytes(peak)),
     };
     format!(
         "{}: {phase}{gpus}{code}{memory}{errors}",
@@ -517,13 +521,13 @@ pub(super) mod tests {
         );
         let text = details(&job, &JobExplanation::default(), "", &Timestamp::default());
         for line in [
-            "Retries:     1 of 3\n",
-            "Depends on:  prep (any end)\n",
-            "Waits for:   1 job: w/e/prep\n",
-            "User:        ada\n",
-            "Array:       index 2 of 4 in u-1\n",
-            "Attempt 1:   failed with exit code 9 after 5s, begun 1970-01-01T00:00:00Z\n",
-            "             JobFailed: out of memory\n",
+            "Retries:      1 of 3\n",
+            "Depends on:   prep (any result)\n",
+            "Waiting for:  1 job: w/e/prep\n",
+            "User:         ada\n",
+            "Array:        index 2 of 4 in u-1\n",
+            "Attempt 1:    failed with exit code 9 after 5s, started 1970-01-01T00:00:00Z\n",
+            "              JobFailed: out of memory\n",
         ] {
             assert!(text.contains(line), "{line:?} in {text}");
         }

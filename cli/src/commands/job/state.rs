@@ -1,7 +1,7 @@
-//! Tells in which state a job is: in a word, whether it is the last one, and as an exit status. Pure.
+//! A job's state as a word, as "finished or not", and as an exit status. Pure.
 //!
-//! The job's own exit code, as `job wait` and `job create --follow` return it: 0 when the job succeeded; else its exit
-//! code cut to what a process can return (1 to 255); 1 when it has none, as when it was terminated.
+//! The exit status of `job wait` and `job create --follow` is 0 if the job succeeded. Otherwise it is the job's exit code, reduced to
+//! what a process can return (1 to 255), or 1 if the job has none, for example because it was terminated.
 
 use trainyard_proto::v1::{ExecutionState, Job};
 
@@ -9,12 +9,12 @@ use crate::error::FAILURE;
 use crate::output::text::short;
 
 /// Whether a job will not change its state any more.
-pub(crate) fn has_ended(job: &Job) -> bool {
-    is_end(job.execution_state())
+pub(crate) fn is_finished(job: &Job) -> bool {
+    is_final(job.execution_state())
 }
 
 /// Whether no other state follows.
-pub(crate) fn is_end(state: ExecutionState) -> bool {
+pub(crate) fn is_final(state: ExecutionState) -> bool {
     match state {
         ExecutionState::Succeeded | ExecutionState::Failed => true,
         ExecutionState::Unspecified

@@ -1,16 +1,16 @@
-//! `trainyard job terminate`: ends jobs, and waits until they have ended unless told otherwise, as users of Batch AI expect.
+//! `trainyard job terminate`: cancels jobs and by default waits until they have stopped, as users of Batch AI expect.
 
 use clap::Args;
 use trainyard_proto::v1::{Job, JobAction};
 
 use super::bulk::{self, action};
-use super::wait::many::{End, look, until_ended};
 use super::selection::SelectionArgs;
-use super::state::{has_ended, state};
+use super::state::{is_finished, state};
+use super::wait::many::{JobEnd, fetch, until_ended};
 use crate::api::Api;
-use crate::output::console::Console;
 use crate::context::Context;
 use crate::error::Error;
+use crate::output::console::Console;
 use crate::output::text::count;
 
 /// Code of the error of a job that was ended on request.
@@ -20,27 +20,27 @@ const TERMINATED: &str = "JobTerminated";
 pub(crate) struct TerminateArgs {
     #[command(flatten)]
     jobs: SelectionArgs,
-    /// Do not wait until they have ended
+    /// Do not wait until the jobs have stopped
     #[arg(long)]
     no_wait: bool,
-    /// Accepted for compatibility; nothing is asked
+    /// Accepted for compatibility; this command never asks for confirmation
     #[arg(short, long, hide = true)]
     yes: bool,
 }
 
-/// Does what the command says.
+/// Runs the command.
 pub(super) async fn run(context: &Context, args: &TerminateArgs) -> Result<u8, Error> {
     let target = args.jobs.target(context).await?;
     let api = context.api()?;
     let result = bulk::apply(&api, &target, &action(JobAction::Terminate)).await?;
     let jobs = if args.no_wait {
-        look(&api, &result.jobs.iter().cloned().collect()).await?
+        fetch(&api, &result.jobs.iter().cloned().collect()).await?
     } else {
         wait_for_ends(&api, &result.jobs, &mut Console::standard()).await?
     };
     let jobs: Vec<Job> = jobs.into_iter().filter_map(|(_, job)| job).collect();
     bulk::print_jobs(context, &target, &jobs, |job| {
-        format!("{}\n", what_became(job))
+        format!("{}\n", outcome_line(job))
     })?;
     bulk::conclude(
         &result,
@@ -59,8 +59,8 @@ pub(super) async fn wait_for_ends(
     console: &mut Console,
 ) -> Result<Vec<(String, Option<Job>)>, Error> {
     let waiting = |left: usize| match names {
-        [name] => format!("{name} is being ended"),
-        _ => format!("waiting for the end of {}", count(left as u64, "job")),
+        [name] => format!("{name} is being terminated"),
+        _ => format!("waiting for {} to stop", count(left as u64, "job")),
     };
     if !names.is_empty() {
         console.waiting_on_terminal(&waiting(names.len()));
@@ -76,20 +76,20 @@ pub(super) async fn wait_for_ends(
     Ok(names
         .iter()
         .map(|name| match ends.remove(name) {
-            Some(End::Job(job)) => (name.clone(), Some(*job)),
-            Some(End::Deleted) | None => (name.clone(), None),
+            Some(JobEnd::Job(job)) => (name.clone(), Some(*job)),
+            Some(JobEnd::Deleted) | None => (name.clone(), None),
         })
         .collect())
 }
 
 /// What to say of a job that was to be ended: it may have ended by itself before.
-fn what_became(job: &Job) -> String {
+fn outcome_line(job: &Job) -> String {
     let info = job.execution_info.clone().unwrap_or_default();
     let is_terminated = info.errors.iter().any(|error| error.code == TERMINATED);
-    if has_ended(job) && !is_terminated {
+    if is_finished(job) && !is_terminated {
         let state = state(job.execution_state());
-        format!("{} had ended already: {state}", job.name)
-    } else if has_ended(job) {
+        format!("{} had already finished: {state}", job.name)
+    } else if is_finished(job) {
         format!("terminated {}", job.name)
     } else {
         format!("terminating {}", job.name)
@@ -111,7 +111,7 @@ mod tests {
             execution_state: ExecutionState::Succeeded.into(),
             ..Job::default()
         };
-        assert_eq!(what_became(&job), "j had ended already: succeeded");
+        assert_eq!(outcome_line(&job), "j had already finished: succeeded");
         job.set_execution_state(ExecutionState::Failed);
         let error = BatchAiError {
             code: TERMINATED.into(),
@@ -121,9 +121,9 @@ mod tests {
             errors: vec![error],
             ..ExecutionInfo::default()
         });
-        assert_eq!(what_became(&job), "terminated j");
+        assert_eq!(outcome_line(&job), "terminated j");
         job.set_execution_state(ExecutionState::Terminating);
-        assert_eq!(what_became(&job), "terminating j");
+        assert_eq!(outcome_line(&job), "terminating j");
     }
 
     #[tokio::test]
@@ -146,7 +146,7 @@ mod tests {
         scheduler.delete("a");
         let jobs = wait.await.unwrap().unwrap();
         assert_eq!(jobs[0], (name_of("a"), None));
-        assert!(jobs[1].1.as_ref().is_some_and(has_ended));
+        assert!(jobs[1].1.as_ref().is_some_and(is_finished));
     }
 
     #[tokio::test]

@@ -1,5 +1,5 @@
-//! `trainyard job validate`: judges job files without a scheduler, by the very rules that the schedulers use. Must never
-//! connect to anything: what depends on the cluster (bindings, names, limits) is for `job create --dry-run`.
+//! `trainyard job validate`: validates job files offline, with the same rules as the schedulers. It must never connect to anything:
+//! checks that depend on the installation (bindings, names, limits) belong to `job create --dry-run`.
 
 use std::path::PathBuf;
 
@@ -10,21 +10,21 @@ use trainyard_shared::job::sweep;
 use trainyard_shared::job::toolkit::Toolkit;
 
 use super::create::{SweepArgs, check_members};
+use crate::args::Format;
 use crate::context::Context;
 use crate::error::Error;
-use crate::args::Format;
 use crate::input::job_file::{ParsedFile, Source};
-use crate::output::write;
 use crate::output::text::count;
+use crate::output::write;
 
 /// See the head of this file.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "No scheduler is asked. `trainyard job create --dry-run` asks one: it also knows bindings, clusters, \
-                        limits.\nExit status: 0 when every file is valid, else 1."
+    after_help = "This command contacts no scheduler. To also check bindings, clusters and limits, use `trainyard job create --dry-run`.\nExit \
+        status: 0 if every file is valid, otherwise 1."
 )]
 pub(crate) struct ValidateArgs {
-    /// Job file (JSON, or YAML when its name ends in .yaml or .yml; `-` is stdin); may be given several times
+    /// Job file: JSON, or YAML if the name ends in .yaml or .yml; `-` reads stdin. Can be repeated
     #[arg(
         short = 'f',
         long = "config-file",
@@ -38,7 +38,7 @@ pub(crate) struct ValidateArgs {
 }
 
 /// What there is to say of a valid file.
-struct Verdict {
+struct ValidFile {
     file: String,
     tool: String,
     nodes: u32,
@@ -46,7 +46,7 @@ struct Verdict {
     jobs: Option<u32>,
 }
 
-/// Does what the command says. Every file is judged, also after one that is refused.
+/// Runs the command. Every file is judged, also after one that is refused.
 pub(super) fn run(context: &Context, args: &ValidateArgs) -> Result<u8, Error> {
     let mut verdicts = Vec::new();
     let mut refused = Vec::new();
@@ -75,7 +75,7 @@ pub(super) fn run(context: &Context, args: &ValidateArgs) -> Result<u8, Error> {
     }
 }
 
-fn judge(source: &Source, flags: &SweepArgs) -> Result<Verdict, Error> {
+fn judge(source: &Source, flags: &SweepArgs) -> Result<ValidFile, Error> {
     let mut parsed: ParsedFile<JobSpec> = source.check_job()?;
     let sweep = parsed.sweep_with(flags)?;
     let spec = parsed.message();
@@ -87,7 +87,7 @@ fn judge(source: &Source, flags: &SweepArgs) -> Result<Verdict, Error> {
             return Err(parsed.refusal(violations));
         }
     }
-    Ok(Verdict {
+    Ok(ValidFile {
         file: source.name().to_owned(),
         tool: Toolkit::of(spec).map_or_else(|_| String::new(), |tool| tool.tool_type().to_owned()),
         nodes: spec.node_count,
@@ -95,16 +95,19 @@ fn judge(source: &Source, flags: &SweepArgs) -> Result<Verdict, Error> {
     })
 }
 
-fn line(verdict: &Verdict) -> String {
+fn line(verdict: &ValidFile) -> String {
     let nodes = count(verdict.nodes.into(), "node");
     let what = match verdict.jobs {
-        None => format!("{} job of {nodes}", verdict.tool),
-        Some(jobs) => format!("{jobs} {} jobs of {nodes} each", verdict.tool),
+        None => format!("{} job with {nodes}", verdict.tool),
+        Some(jobs) => format!(
+            "{} with {nodes} each",
+            count(jobs.into(), &format!("{} job", verdict.tool))
+        ),
     };
     format!("{}: valid: {what}\n", verdict.file)
 }
 
-fn to_json(verdict: &Verdict) -> Value {
+fn to_json(verdict: &ValidFile) -> Value {
     json!({
         "file": verdict.file,
         "toolType": verdict.tool,
@@ -117,7 +120,7 @@ fn to_json(verdict: &Verdict) -> Value {
 mod tests {
     use super::*;
 
-    fn judged(text: &str) -> Result<Verdict, Error> {
+    fn judged(text: &str) -> Result<ValidFile, Error> {
         judge(
             &Source::new("job.yaml", text.to_owned()),
             &SweepArgs::default(),
@@ -130,7 +133,7 @@ mod tests {
     #[test]
     fn a_file_without_cluster_is_valid() {
         let verdict = judged(CUSTOM).ok().unwrap();
-        assert_eq!(line(&verdict), "job.yaml: valid: custom job of 2 nodes\n");
+        assert_eq!(line(&verdict), "job.yaml: valid: custom job with 2 nodes\n");
     }
 
     #[test]
@@ -141,7 +144,7 @@ mod tests {
         let verdict = judged(&text).ok().unwrap();
         assert_eq!(
             line(&verdict),
-            "job.yaml: valid: 2 custom jobs of 2 nodes each\n"
+            "job.yaml: valid: 2 custom jobs with 2 nodes each\n"
         );
         assert_eq!(to_json(&verdict)["jobs"], 2);
     }

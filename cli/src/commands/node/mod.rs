@@ -11,61 +11,61 @@ use trainyard_proto::v1::{
 use trainyard_shared::health;
 use trainyard_shared::rpc::redact;
 
-use crate::output::console::{Console, confirm, confirm_delete};
-use crate::context::Context;
-use crate::wait::deletion;
-use crate::error::Error;
-use crate::args::{WaitArg, YesArg};
-use crate::remote_exec::{self, StreamArgs, Where};
-use crate::commands::join_token;
-use crate::commands::node::reservation::{self, DrainArgs, ReleaseArgs, ReserveArgs};
 use crate::args::scope::node_name;
+use crate::args::{WaitArg, YesArg};
+use crate::commands::join_token;
+use crate::commands::top;
+use crate::context::Context;
+use crate::error::Error;
+use crate::output::console::{Console, confirm, confirm_delete};
 use crate::output::table::{Details, Table};
 use crate::output::text::{age, bytes, ids, last_segment, now, short, time};
-use crate::commands::top;
+use crate::remote_exec::{self, ExecTarget, StreamArgs};
+use crate::wait::deletion;
+use reservation::{DrainArgs, ReleaseArgs, ReserveArgs};
 
 /// Columns that a narrow terminal can do without, the first ones first.
-const LEAST: [&str; 4] = ["CLASS", "MEMORY", "CPUS", "NETWORK"];
+const OPTIONAL_COLUMNS: [&str; 4] = ["CLASS", "MEMORY", "CPUS", "NETWORK"];
 
 /// See the head of this file.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// List the nodes
+    /// List the nodes with their state, GPUs, CPUs and memory
     List(ListArgs),
-    /// Show one node
+    /// Show the details of a node
     Show(NameArg),
-    /// Show what nodes use now: processors, memory, GPUs
+    /// Show the current CPU, memory and GPU usage of nodes
     Top(ListArgs),
-    /// Let no new job start on a node, for as long as it takes
+    /// Drain a node for maintenance: no new jobs start on it until you undrain it
     Drain(DrainArgs),
-    /// Let jobs start on a drained node again
+    /// Allow jobs to start on a drained node again
     Undrain(NameArg),
-    /// Keep a node from jobs for some time, or for those of one workspace; nothing starts that would run into it
+    /// Reserve a node for a period, for maintenance or for one workspace. Other jobs do not start if they would run into the reservation
     Reserve(ReserveArgs),
-    /// Take reservations of a node away
+    /// Remove reservations from a node
     Release(ReleaseArgs),
-    /// Set an unusable node up anew, or switch it on again
+    /// Retry the setup of an unusable node, or try again to power it on
     Retry(NameArg),
-    /// Say that a silent node's host is off or its tasks are dead, so that its jobs start again now
+    /// Declare that an unresponsive node is powered off or its tasks are dead, so that its jobs restart now
     ///
-    /// A node that does not answer keeps its jobs until its lease is over, since they may well run. Whoever knows better need not
-    /// wait. If the tasks do run after all, the jobs run twice until the node's lease is over.
-    Lost(SureArgs),
-    /// Run a command on a node itself, as its agent's user; a shell without one. The agent must allow it
+    /// A node that stops responding keeps its jobs until its lease expires, because they may still be running. If you know that they are
+    /// not, use this command instead of waiting. If the tasks are in fact still running, the jobs run twice until the lease expires.
+    Lost(ConfirmedNodeArgs),
+    /// Run a command directly on a node as the agent's user, or open a shell if no command is given. The agent must allow this
     Exec(ExecArgs),
-    /// Take a node out: it starts no new job, and goes when those that run on it have ended
+    /// Delete a node: it accepts no new jobs, and is removed when its running jobs have finished
     ///
-    /// `trainyard node drain --deadline` moves those jobs sooner, `trainyard node undrain` keeps the node after all. Its agent stays away
-    /// until it is started again. A lost node goes at once.
+    /// To move those jobs sooner, use `trainyard node drain --deadline`. To cancel the deletion, use `trainyard node undrain`. The node's
+    /// agent does not register again until it is restarted. A lost node is removed immediately.
     Delete(DeleteArgs),
-    /// Join tokens let further hosts run jobs
+    /// Manage join tokens, with which new nodes join
     #[command(subcommand)]
     Token(join_token::Command),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct NameArg {
-    /// Node
+    /// Name of the node
     #[arg(short, long, alias = "node", value_name = "NODE")]
     name: String,
 }
@@ -76,14 +76,14 @@ pub(crate) struct ExecArgs {
     name: NameArg,
     #[command(flatten)]
     streams: StreamArgs,
-    /// Program and arguments
+    /// Program to run and its arguments
     #[arg(last = true, value_name = "CMD")]
     command: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
-    /// Which ones, such as `state = unusable` or `cluster = "workspaces/w/clusters/c"`
+    /// Show only nodes that match, such as `state = unusable` or `cluster = "workspaces/w/clusters/c"`
     #[arg(
         long,
         value_name = "FILTER",
@@ -94,7 +94,7 @@ pub(crate) struct ListArgs {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct SureArgs {
+pub(crate) struct ConfirmedNodeArgs {
     #[command(flatten)]
     name: NameArg,
     #[command(flatten)]
@@ -104,18 +104,18 @@ pub(crate) struct SureArgs {
 #[derive(Debug, Args)]
 pub(crate) struct DeleteArgs {
     #[command(flatten)]
-    sure: SureArgs,
+    sure: ConfirmedNodeArgs,
     #[command(flatten)]
     wait: WaitArg,
 }
 
-/// Does what the command says.
+/// Runs the command.
 pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error> {
     match command {
         Command::List(args) => {
             let nodes = context.api()?.all_nodes(&args.filter).await?;
             let width = context.width().unwrap_or(usize::MAX);
-            let table = |nodes: &[Node]| listed(nodes).fit(width, &LEAST).render();
+            let table = |nodes: &[Node]| listed(nodes).fit(width, &OPTIONAL_COLUMNS).render();
             context.output().list(&nodes, table)?;
         }
         Command::Show(args) => {
@@ -142,16 +142,16 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
                 command: args.command,
                 ..ExecStart::default()
             };
-            return remote_exec::run(&context.api()?, Where::Node, start, args.streams).await;
+            return remote_exec::run(&context.api()?, ExecTarget::Node, start, args.streams).await;
         }
         Command::Lost(args) => {
             let name = node_name(&args.name.name)?.to_string();
             let api = context.api()?;
             let question = format!(
-                "Is the host of {name} off, or are its tasks certainly dead? If they run, its jobs run twice."
+                "Is the host of {name} powered off, or are its tasks certainly dead? If they are still running, its jobs will run twice."
             );
             if !confirm(args.yes.yes, &question)? {
-                return Err(Error::failure(format!("{name} was left as it is")));
+                return Err(Error::failure(format!("{name} was not changed")));
             }
             let node = api.mark_node_lost(MarkNodeLostRequest { name }).await?;
             context.output().done("lost", &node)?;
@@ -315,7 +315,7 @@ fn details(node: &Node, now: &Timestamp) -> String {
         .add(
             "Cluster",
             if node.cluster.is_empty() {
-                "none: in the pool"
+                "none (in the pool)"
             } else {
                 node.cluster.as_str()
             },
@@ -323,9 +323,9 @@ fn details(node: &Node, now: &Timestamp) -> String {
         .add_all("Reserved", reservation::lines(node))
         .add("Node class", &node.node_class)
         .add("Labels", inventory.labels.join(", "))
-        .add("Set-up", setup(node))
+        .add("Setup", setup(node))
         .add_all(
-            "Set-up error",
+            "Setup error",
             node.setup.iter().flat_map(|setup| {
                 setup
                     .errors
@@ -342,7 +342,7 @@ fn details(node: &Node, now: &Timestamp) -> String {
             }),
         )
         .add_all(
-            "Runs",
+            "Jobs",
             node.attempts
                 .iter()
                 .map(|attempt| match attempt.starts_with(redact::JOB) {
@@ -388,7 +388,9 @@ fn gpu_filter(inventory: &Inventory) -> Option<String> {
         Some(filter) if filter.active() => Some(format!("active ({})", filter.mechanism)),
         Some(filter) => Some(format!("not active: {}", filter.reason)),
         None if inventory.gpus.is_empty() => None,
-        None => Some("not reported: the agent or a scheduler is of an older release".to_owned()),
+        None => {
+            Some("not reported, because the agent or a scheduler runs an older release".to_owned())
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! `trainyard node drain`, `undrain`, `reserve` and `release`: times in which a node is kept from jobs.
+//! `trainyard node drain`, `undrain`, `reserve` and `release`: periods in which a node accepts no jobs, or only those of one workspace.
 
 use clap::Args;
 use prost_types::{Duration, Timestamp};
@@ -6,19 +6,19 @@ use trainyard_proto::v1::{
     GetNodeRequest, Node, NodeReservation, ReserveNodeRequest, UnreserveNodeRequest,
 };
 use trainyard_shared::health::effective_start;
+use trainyard_shared::text::duration;
 
+use crate::args::scope::node_name;
 use crate::context::Context;
 use crate::error::Error;
-use crate::args::duration;
-use crate::args::scope::node_name;
 use crate::output::text::{last_segment, now, time};
 
 #[derive(Debug, Args)]
 pub(crate) struct DrainArgs {
-    /// Node
+    /// Name of the node
     #[arg(short, long, alias = "node", value_name = "NODE")]
     name: String,
-    /// Why, for whoever asks why a job waits
+    /// Reason, which is shown to users who ask why their job is queued
     #[arg(
         long,
         value_name = "TEXT",
@@ -26,23 +26,23 @@ pub(crate) struct DrainArgs {
         hide_default_value = true
     )]
     reason: String,
-    /// After this time jobs that still run are ended and queued again, such as 2h or PT2H [default: they run to their end]
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    /// Timeout after which running jobs are stopped and requeued, such as 2h or PT2H [default: running jobs finish]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     deadline: Option<Duration>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ReserveArgs {
-    /// Node
+    /// Name of the node
     #[arg(short, long, alias = "node", value_name = "NODE")]
     name: String,
-    /// When it begins, such as 2031-05-17T08:30:00Z [default: now]
+    /// Start time, such as 2031-05-17T08:30:00Z [default: now]
     #[arg(long, value_name = "TIME", value_parser = trainyard_shared::text::time::parse)]
     from: Option<Timestamp>,
-    /// When it is over [default: when it is released]
+    /// End time [default: until the reservation is released]
     #[arg(long, value_name = "TIME", value_parser = trainyard_shared::text::time::parse)]
     to: Option<Timestamp>,
-    /// Workspace whose jobs may run [default: nobody's]
+    /// Workspace whose jobs may run during the reservation [default: none]
     #[arg(
         long = "for",
         value_name = "WORKSPACE",
@@ -50,7 +50,7 @@ pub(crate) struct ReserveArgs {
         hide_default_value = true
     )]
     workspace: String,
-    /// Why, for whoever asks why a job waits
+    /// Reason, which is shown to users who ask why their job is queued
     #[arg(
         long,
         value_name = "TEXT",
@@ -62,10 +62,10 @@ pub(crate) struct ReserveArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct ReleaseArgs {
-    /// Node
+    /// Name of the node
     #[arg(short, long, alias = "node", value_name = "NODE")]
     name: String,
-    /// Begin of the reservation that goes [default: all go]
+    /// Start time of the reservation to remove [default: remove all]
     #[arg(long, value_name = "TIME", value_parser = trainyard_shared::text::time::parse)]
     from: Option<Timestamp>,
 }
@@ -143,7 +143,7 @@ async fn reserve_node(
     let deadline = current(&node, &now()).and_then(|kept| kept.deadline);
     let eviction = match deadline_after.and(deadline) {
         Some(at) => format!(
-            "; jobs that still run at {} are queued again",
+            "; jobs still running at {} will be requeued",
             time(Some(&at))
         ),
         None => String::new(),

@@ -1,5 +1,5 @@
-//! `trainyard run`: runs a command on nodes of a cluster, without a job file. It makes one of the command line, submits it under a name of
-//! its own, and follows it to its end. `--dry-run` prints the file.
+//! `trainyard run`: runs a command on a cluster without a job file. It builds the job from the command line, submits it under a generated
+//! name, and follows it until it finishes. `--dry-run` prints the job file.
 
 mod name;
 mod scope;
@@ -15,31 +15,33 @@ use trainyard_shared::text::json;
 use trainyard_shared::validate;
 use trainyard_shared::validate::MAX_CLUSTERS;
 
-use super::job::create::{Given, OptionArgs, announce};
+use super::job::create::{FieldFlags, OptionArgs, announce};
 use super::job::follow::{Follow, Options};
-use crate::output::console::{Console, note, warn};
+use crate::api::errors::violations;
+use crate::args::{ExperimentArg, Format};
 use crate::context::Context;
 use crate::context_dir::ContextArgs;
 use crate::error::Error;
-use crate::args::{ExperimentArg, Format};
 use crate::output::Output;
-use crate::api::errors::violations;
-use working_dir::Place;
+use crate::output::console::{Console, note, warn};
+use working_dir::WorkingDir;
 
 /// See the head of this file.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  trainyard run --gpus 1 -- python train.py --lr 0.1\n  trainyard run --nodes 2 --torchrun -- python train.py\n  \
-                  trainyard run -- 'nvidia-smi | head'        # one word with spaces is a line for bash\n\nThe exit status is the job's own: 0 \
-                  when it succeeded, else its exit code, or 1 when it has none (as when it was terminated). Ctrl-C asks whether \
-                  to leave the job, to end it, or to go on.\n\nA command that names files of this directory runs in the directory of the same name on its nodes: that \
-                  is the same one where it lies on a share. Any other command begins in a directory of its own. `--context .` brings this one along.\n\nWithout -w the only \
-                  workspace is taken, without -c its only cluster, without -e the experiment `runs`; `trainyard config set` names others."
+        trainyard run -- 'nvidia-smi | head'        # a single argument with spaces is run by bash\n\nThe exit status is 0 if the job \
+        succeeded. Otherwise it is the job's exit code, or 1 if the job has none (for example because it was cancelled). Ctrl-C asks \
+        whether to detach from the job, cancel it, or keep following it.\n\nIf the command refers to files in the current directory, \
+        it runs at the same path on the nodes, so that path must be on shared storage. Any other command starts in a new directory for \
+        the job. `--context .` uploads the current directory instead.\n\nWithout -w, the only workspace is used; without -c, its only \
+        cluster; and without -e, the experiment `runs`. Use `trainyard config set` to choose other defaults."
 )]
 pub(crate) struct RunArgs {
     #[command(flatten)]
     experiment: ExperimentArg,
-    /// Cluster to run on; with a,b the first that has room [default: that of `trainyard config`, the only one, or all that have the hardware]
+    /// Cluster to run on. With a list (a,b), the first that has capacity [default: the cluster from `trainyard config`, the only cluster,
+    /// or all clusters with the requested hardware]
     #[arg(
         short,
         long,
@@ -48,54 +50,54 @@ pub(crate) struct RunArgs {
         hide_env_values = true
     )]
     cluster: Option<String>,
-    /// Name of the job [default: made of the command, such as train-3]
+    /// Name of the job [default: derived from the command, such as train-3]
     #[arg(short, long, value_name = "JOB")]
     name: Option<String>,
-    /// GPUs of each node; 0: none [default: whole nodes]
+    /// Number of GPUs per node; 0 for a CPU-only job [default: whole nodes]
     #[arg(short, long, value_name = "COUNT")]
     gpus: Option<u32>,
-    /// Nodes, all or none
+    /// Number of nodes; the job starts only when all of them are available
     #[arg(short = 'N', long, value_name = "COUNT", default_value_t = 1)]
     nodes: u32,
-    /// Container image to run in [default: directly on the nodes]
+    /// Container image to run in [default: no container]
     #[arg(short, long, value_name = "IMAGE")]
     image: Option<String>,
-    /// Start a Python script by torchrun on every node, a process for each GPU
+    /// Start a Python script with torchrun on every node, with one process per GPU
     #[arg(long, conflicts_with = "mpi")]
     torchrun: bool,
-    /// Start the command by mpirun: so many ranks, or one on each node
+    /// Start the command with mpirun, with this many ranks or by default one per node
     #[arg(long, value_name = "RANKS", num_args = 0..=1, require_equals = true, default_missing_value = "0")]
     mpi: Option<u32>,
-    /// Directory of the nodes in which it runs [default: see below]
+    /// Working directory on the nodes [default: see below]
     #[arg(long, value_name = "DIR", conflicts_with = "context")]
     directory: Option<String>,
     #[command(flatten)]
     brought: ContextArgs,
-    /// Variable for it; without a value that of this shell. May be given several times
+    /// Set an environment variable for the job; without a value, it is copied from your shell. Can be repeated
     #[arg(long = "env", value_name = "NAME[=VALUE]")]
     variables: Vec<String>,
-    /// Directory of the nodes below which its logs go [default: one of the job's own]
+    /// Directory on the nodes under which the logs are stored [default: a directory of the job]
     #[arg(long, value_name = "DIR")]
     logs: Option<String>,
     #[command(flatten)]
     options: OptionArgs,
-    /// Return as soon as it is queued
+    /// Return as soon as the job is queued
     #[arg(short, long)]
     detach: bool,
-    /// Print the job file instead (with -o json as JSON): `trainyard job create -f` takes it
+    /// Submit nothing, and print the job file for `trainyard job create -f` (as JSON with -o json)
     #[arg(long)]
     dry_run: bool,
-    /// What to run
+    /// Command to run and its arguments
     #[arg(value_name = "COMMAND", required = true, trailing_var_arg = true)]
     command: Vec<String>,
 }
 
-/// Does what the command says.
+/// Runs the command.
 pub(crate) async fn run(context: &Context, args: &RunArgs) -> Result<u8, Error> {
     let place = match &args.directory {
-        Some(directory) => Place::given(directory),
-        None if args.brought.context.is_some() => Place::Own,
-        None => Place::of(&args.command, &std::env::current_dir()?),
+        Some(directory) => WorkingDir::given(directory),
+        None if args.brought.context.is_some() => WorkingDir::Own,
+        None => WorkingDir::of(&args.command, &std::env::current_dir()?),
     };
     let (mut spec, given) = spec::of(args, &place)?;
     if args.dry_run {
@@ -160,14 +162,14 @@ pub(crate) async fn run(context: &Context, args: &RunArgs) -> Result<u8, Error> 
         return Ok(0);
     }
     note(&format!("created {name}"));
-    let options = Options::of_a_whole_job().asking();
+    let options = Options::whole_job().asking();
     Follow::new(api, name, Console::standard(), options)
         .run()
         .await
 }
 
 /// What is wrong, by the flags that have said it.
-fn refusal(wrong: impl IntoIterator<Item = (String, String)>, given: &Given) -> Error {
+fn refusal(wrong: impl IntoIterator<Item = (String, String)>, given: &FieldFlags) -> Error {
     let lines = wrong.into_iter().map(|(field, message)| {
         let field = field.trim_start_matches("job.").trim_start_matches("spec.");
         let flag = given

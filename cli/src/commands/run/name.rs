@@ -1,4 +1,4 @@
-//! Finds a name for a job that nobody has named: that of its script, and the next number.
+//! Generates a name for an unnamed job from the name of its script and the next free number.
 
 use tonic::{Code, Status};
 use trainyard_proto::v1::{CreateJobRequest, Job, ListJobsRequest};

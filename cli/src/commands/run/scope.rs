@@ -1,5 +1,5 @@
-//! Finds workspace, cluster and experiment of a command that may name none: by its flags, by what `trainyard config` has set, or because
-//! there is only one.
+//! Chooses the workspace, cluster and experiment for `trainyard run`: from the flags, from `trainyard config`, or because only one
+//! exists.
 
 use tonic::Code;
 use trainyard_proto::v1::{
@@ -14,16 +14,16 @@ use trainyard_shared::validate::MAX_CLUSTERS;
 
 use super::RunArgs;
 use crate::api::Api;
-use crate::args::defaults::{self, Key};
-use crate::error::Error;
 use crate::args::WorkspaceArg;
-use crate::args::scope::{cluster_name, experiment_name, usual_workspace, workspace_name};
+use crate::args::defaults::{self, Key};
+use crate::args::scope::{cluster_name, experiment_name, selected_workspace, workspace_name};
+use crate::error::Error;
 use crate::output::text::{ids, last_segment};
 
 /// Experiment of jobs for which nobody has named one.
 const EXPERIMENT: &str = "runs";
 /// Names that a question lists.
-const MOST_NAMES: usize = 8;
+const MAX_NAMES: usize = 8;
 
 /// The clusters as far as they are known without a scheduler.
 pub(super) fn known_clusters(args: &RunArgs) -> Result<Vec<ResourceId>, Error> {
@@ -37,7 +37,7 @@ pub(super) fn known_clusters(args: &RunArgs) -> Result<Vec<ResourceId>, Error> {
 
 /// The workspace of the job.
 pub(super) async fn workspace(api: &Api, arg: &WorkspaceArg) -> Result<WorkspaceName, Error> {
-    if let Some(name) = usual_workspace(arg)? {
+    if let Some(name) = selected_workspace(arg)? {
         return workspace_name(&name);
     }
     let all: Vec<Workspace> = api.list(ListWorkspacesRequest::default()).await?;
@@ -72,8 +72,8 @@ pub(super) async fn clusters(
     }
     if all.is_empty() && !may_create_clusters(api).await {
         return Err(Error::failure(format!(
-            "workspace {0} has no cluster, and none is shared with it; ask an operator, or the owner of a cluster: \
-             trainyard cluster share -n WORKSPACE/CLUSTER --with {0}",
+            "workspace {0} has no cluster, and none is shared with it. Ask an operator to create one, or ask the owner of a cluster to \
+             run: trainyard cluster share -n WORKSPACE/CLUSTER --with {0}",
             workspace.id()
         )));
     }
@@ -174,7 +174,7 @@ fn only<'a>(
     match names[..] {
         [only] => Ok(only.to_owned()),
         [] => Err(Error::failure(format!(
-            "there is no {what} yet; make one: {}",
+            "there is no {what} yet; create one with: {}",
             make()
         ))),
         _ => {
@@ -186,13 +186,13 @@ fn only<'a>(
                     false => last_segment(name).to_owned(),
                 }
             };
-            let mut shown: Vec<String> = names.iter().take(MOST_NAMES + 1).map(short).collect();
-            if shown.len() > MOST_NAMES {
-                shown.truncate(MOST_NAMES);
+            let mut shown: Vec<String> = names.iter().take(MAX_NAMES + 1).map(short).collect();
+            if shown.len() > MAX_NAMES {
+                shown.truncate(MAX_NAMES);
                 shown.push("...".to_owned());
             }
             Err(Error::usage(format!(
-                "which {what}? There are {}; pass `{flag}`, or `trainyard config set {what} {}` for all commands",
+                "no {what} is selected, and there are several: {}. Pass `{flag}`, or set a default with `trainyard config set {what} {}`",
                 shown.join(", "),
                 shown.first().map_or("NAME", String::as_str)
             )))
@@ -214,6 +214,6 @@ mod tests {
         assert_eq!(pick(&["workspaces/a"]).unwrap(), "workspaces/a");
         assert!(pick(&[]).unwrap_err().ends_with("create -n NAME"));
         let question = pick(&["workspaces/a", "workspaces/b"]).unwrap_err();
-        assert!(question.contains("a, b; pass `-w`"), "{question}");
+        assert!(question.contains("a, b. Pass `-w`"), "{question}");
     }
 }

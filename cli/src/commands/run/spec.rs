@@ -1,4 +1,4 @@
-//! Makes a job file of a command line. Pure but for variables that `--env` takes from the shell.
+//! Builds a job from the command line of `trainyard run`. Pure, except for the environment variables that `--env` copies.
 
 use std::path::Path;
 
@@ -8,16 +8,16 @@ use trainyard_proto::v1::{
 };
 
 use super::RunArgs;
-use super::working_dir::Place;
+use super::working_dir::WorkingDir;
 use crate::args::defaults::{self, Key};
+use crate::commands::job::create::FieldFlags;
 use crate::error::Error;
-use crate::commands::job::create::Given;
 
 /// Where logs go unless somebody says otherwise: their node keeps a copy of its own, from which they are read.
 const LOGS: &str = "$AZ_BATCHAI_JOB_TEMP_DIR";
 
 /// The job without its cluster, and which flag has given which field.
-pub(super) fn of(args: &RunArgs, place: &Place) -> Result<(JobSpec, Given), Error> {
+pub(super) fn of(args: &RunArgs, place: &WorkingDir) -> Result<(JobSpec, FieldFlags), Error> {
     let logs = match &args.logs {
         Some(logs) => Some(logs.clone()),
         None => defaults::get(Key::Logs)?,
@@ -78,7 +78,7 @@ fn variables(given: &[String]) -> Result<Vec<EnvironmentVariable>, Error> {
                 Ok(value) => (text.as_str(), value),
                 Err(_) => {
                     let message = format!(
-                        "--env {text}: this shell has no such variable; write {text}=VALUE"
+                        "--env {text}: this environment variable is not set; set it, or pass {text}=VALUE"
                     );
                     return Err(Error::usage(message));
                 }
@@ -132,7 +132,7 @@ fn torchrun(words: &[String]) -> Result<TorchrunSettings, Error> {
         }
         _ => {
             return Err(Error::usage(
-                "--torchrun starts a script, word by word: trainyard run --torchrun -- python train.py --lr 0.1",
+                "--torchrun needs a script and its arguments as separate words, for example: trainyard run --torchrun -- python train.py --lr 0.1",
             ));
         }
     };
@@ -164,7 +164,11 @@ mod tests {
     fn made(words: &[&str]) -> JobSpec {
         let words = [&["trainyard", "run"], words].concat();
         match Arguments::try_parse_from(words).unwrap().noun {
-            Noun::Run(args) => of(&args, &Place::Given("/srv/project".into())).unwrap().0,
+            Noun::Run(args) => {
+                of(&args, &WorkingDir::Given("/srv/project".into()))
+                    .unwrap()
+                    .0
+            }
             other => panic!("{other:?}"),
         }
     }

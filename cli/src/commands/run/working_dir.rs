@@ -1,5 +1,5 @@
-//! Decides in which directory of its nodes a command runs. Without `--context` no files are brought there: one that names files
-//! of this directory needs it on the nodes too.
+//! Chooses the working directory of `trainyard run` on the nodes. Without `--context` no files are uploaded, so a command that refers to
+//! files in the current directory needs the same directory on the nodes.
 
 use std::path::{Path, PathBuf};
 
@@ -7,7 +7,7 @@ use crate::output::console::note;
 
 /// See the head of this file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum WorkingDir {
     /// A directory of the job's own.
     Own,
     /// This one, as the command line has it.
@@ -16,7 +16,7 @@ pub(super) enum Place {
     Here(PathBuf, String),
 }
 
-impl Place {
+impl WorkingDir {
     /// What `--directory` names: a relative path is one from here.
     pub(super) fn given(directory: &str) -> Self {
         if directory.starts_with(['/', '$']) {
@@ -54,7 +54,7 @@ impl Place {
             return None;
         };
         Some(format!(
-            "nothing is copied: the node needs {file} in {}\n  --context . brings this directory along",
+            "nothing is copied: {file} must exist in {} on the node\n  use --context . to upload this directory",
             here.display()
         ))
     }
@@ -117,16 +117,16 @@ mod tests {
 
     #[test]
     fn a_command_runs_here_if_it_names_something_here() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         for name in ["train.py", "conf.yaml", "tools.py"] {
-            std::fs::write(folder.path().join(name), "").unwrap();
+            std::fs::write(dir.path().join(name), "").unwrap();
         }
         let file = |line: &str| {
             let command: Vec<String> = line.split(' ').map(str::to_owned).collect();
-            match Place::of(&command, folder.path()) {
-                Place::Here(_, file) => file,
-                Place::Own => String::new(),
-                Place::Given(_) => panic!(),
+            match WorkingDir::of(&command, dir.path()) {
+                WorkingDir::Here(_, file) => file,
+                WorkingDir::Own => String::new(),
+                WorkingDir::Given(_) => panic!(),
             }
         };
         assert_eq!(file("python train.py --lr 1"), "train.py");
@@ -134,18 +134,18 @@ mod tests {
         assert_eq!(file("python -m tools"), "tools");
         assert_eq!(file("nvidia-smi -L"), "");
         assert_eq!(file("ls . .."), "");
-        let line = Place::of(&["cat <conf.yaml|wc".to_owned()], folder.path());
-        assert!(line.remark().unwrap().contains("needs conf.yaml in /"));
+        let line = WorkingDir::of(&["cat <conf.yaml|wc".to_owned()], dir.path());
+        assert!(line.remark().unwrap().contains("conf.yaml must exist in /"));
     }
 
     #[test]
     fn a_directory_is_the_same_wherever_it_is_read() {
-        assert_eq!(Place::given("/srv/x").directory(), "/srv/x");
-        assert_eq!(Place::given("$HOME/x").directory(), "$HOME/x");
+        assert_eq!(WorkingDir::given("/srv/x").directory(), "/srv/x");
+        assert_eq!(WorkingDir::given("$HOME/x").directory(), "$HOME/x");
         let here = std::env::current_dir().unwrap();
-        let beside = Place::given("../x/.").directory();
+        let beside = WorkingDir::given("../x/.").directory();
         assert_eq!(beside, here.with_file_name("x").display().to_string());
-        let odd = Place::Here("/srv/$x".into(), String::new());
+        let odd = WorkingDir::Here("/srv/$x".into(), String::new());
         assert_eq!(odd.directory(), "/srv/\\$x");
     }
 }

@@ -1,4 +1,4 @@
-//! Finds out which schedulers answer while none leads, which ordinary calls cannot.
+//! Finds out which schedulers respond while there is no leader, which ordinary requests cannot do.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! `trainyard status`: the whole site on one screen, the worst first, each with what to do about it. Must never change anything, and never say
-//! that all is well when it could not ask.
+//! `trainyard status`: the health of the site on one screen, with the most severe problem first and a remedy for each. It must never
+//! change anything, or report that all is well when it could not query the schedulers.
 
 mod leaderless;
 mod queues;
@@ -11,24 +11,25 @@ use trainyard_proto::v1::{ListMembersRequest, Member, MemberRole, Node, NodeStat
 use trainyard_shared::health::{self, Finding, Severity, last_backup};
 
 use crate::api::Api;
+use crate::args::Format;
 use crate::context::Context;
 use crate::error::Error;
-use crate::args::Format;
-use crate::output::write;
 use crate::output::table::{Details, one_line};
 use crate::output::text::{age, bytes, count, now, time};
+use crate::output::write;
 use queues::Queue;
 
 /// Exit status when all works and something needs to be looked after.
-const LOOK_AFTER: u8 = 3;
+const NEEDS_ATTENTION: u8 = 3;
 /// Exit status when something does not work.
 const OUT_OF_ORDER: u8 = 4;
 
 /// See the head of this file.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Exit status: 0 all is well; 3 everything works, and something needs to be looked after; 4 something does not work; 1 the \
-                  schedulers could not be asked. A NOTICE does not change the exit status. It names a drain, a fault of a drained node, or what jobs of different users share on a node."
+    after_help = "Exit status: 0 no problems; 3 everything works, but something needs attention; 4 something does not work; 1 the schedulers \
+        could not be queried. A NOTICE does not change the exit status. It reports a drain, a fault on a drained node, or something \
+        that jobs of different users share on a node."
 )]
 pub(crate) struct StatusArgs {}
 
@@ -49,7 +50,7 @@ async fn ask(api: &Api) -> Result<Site, Error> {
     Ok(Site { members, rest })
 }
 
-/// Does what the command says.
+/// Runs the command.
 pub(crate) async fn run(context: &Context, _: &StatusArgs) -> Result<u8, Error> {
     let api = context.api()?;
     let without_leader = |members| Site {
@@ -79,7 +80,7 @@ pub(crate) async fn run(context: &Context, _: &StatusArgs) -> Result<u8, Error> 
     }
     Ok(match found.first().map(|worst| worst.severity) {
         None | Some(Severity::Notice) => 0,
-        Some(Severity::Warning) => LOOK_AFTER,
+        Some(Severity::Warning) => NEEDS_ATTENTION,
         Some(Severity::Error) => OUT_OF_ORDER,
     })
 }
@@ -114,8 +115,8 @@ fn summary(site: &Site, now: &Timestamp) -> String {
     let healthy = members.iter().filter(|member| member.healthy).count();
     let leader = members.iter().find(|m| m.role() == MemberRole::Leader);
     let leads = leader.map_or_else(
-        || "none leads".to_owned(),
-        |leader| format!("{} leads, release {}", leader.id, leader.version),
+        || "no leader".to_owned(),
+        |leader| format!("leader {}, release {}", leader.id, leader.version),
     );
     let free = members.iter().map(|member| member.free_disk_bytes);
     let least_free = free.filter(|free| *free > 0).min();
@@ -125,7 +126,7 @@ fn summary(site: &Site, now: &Timestamp) -> String {
     details
         .add(
             "Schedulers",
-            format!("{healthy} of {} answer; {leads}", members.len()),
+            format!("{healthy} of {} responding; {leads}", members.len()),
         )
         .add(
             "Disks",
@@ -134,7 +135,10 @@ fn summary(site: &Site, now: &Timestamp) -> String {
         .add(
             "Certificates",
             first_end.map_or_else(String::new, |end| {
-                format!("the first of a scheduler ends {}", time(Some(&end)))
+                format!(
+                    "the first scheduler certificate expires at {}",
+                    time(Some(&end))
+                )
             }),
         )
         .add(
@@ -150,7 +154,7 @@ fn summary(site: &Site, now: &Timestamp) -> String {
     details.render()
 }
 
-/// `10 of 12 take jobs, 1 drained; 40 of 96 GPUs free`.
+/// `10 of 12 accepting jobs, 1 drained; 40 of 96 GPUs free`.
 fn nodes_text(nodes: &[Node], now: &Timestamp) -> String {
     let is_ready = |node: &&Node| health::takes_jobs(node, now);
     let ready = nodes.iter().filter(is_ready).count();
@@ -172,7 +176,7 @@ fn nodes_text(nodes: &[Node], now: &Timestamp) -> String {
         broken => format!(", {broken} broken"),
     };
     format!(
-        "{ready} of {} take jobs{kept}; {} of {} free{broken}",
+        "{ready} of {} accepting jobs{kept}; {} of {} free{broken}",
         nodes.len(),
         free.sum::<u32>(),
         count(gpus, "GPU")
@@ -251,8 +255,8 @@ mod tests {
         };
         assert_eq!(
             text(&site, &[], &[], &now),
-            "all is well\n\nSchedulers:   1 of 1 answer; 1 leads, release 0.1.0\nDisks:        at least 5.0 GiB free\n\
-             Last backup:  2h ago\nNodes:        1 of 1 take jobs; 3 of 0 GPUs free\n"
+            "all is well\n\nSchedulers:   1 of 1 responding; leader 1, release 0.1.0\nDisks:        at least 5.0 GiB free\n\
+             Last backup:  2h ago\nNodes:        1 of 1 accepting jobs; 3 of 0 GPUs free\n"
         );
         assert_eq!(value(&site, &[], &[], &now)["nodes"]["takeJobs"], 1);
     }

@@ -1,4 +1,4 @@
-//! The queues of all clusters, and why the first job of each waits.
+//! The queues of all clusters, and why the first job in each is waiting.
 
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -93,7 +93,9 @@ pub(super) fn text(queues: &[Queue]) -> String {
     }
     let more = match queues.len().saturating_sub(SHOWN) {
         0 => String::new(),
-        more => format!("and {more} more; `trainyard cluster show` has each queue\n"),
+        more => {
+            format!("and {more} more; `trainyard cluster show` shows the queue of each cluster\n")
+        }
     };
     format!("\n{}{more}", table.render())
 }

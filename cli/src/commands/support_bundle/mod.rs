@@ -1,10 +1,9 @@
-//! `trainyard support-bundle`: writes how the site and this host are into one text file, for those who help an administrator.
+//! `trainyard support-bundle`: writes diagnostics of the site and this host to one text file.
 //!
-//! What goes in is chosen by name, in `safe`; what is not on those lists stays out. So a secret that somebody puts into a new setting or a job
-//! never gets here. The file is text, so that whoever sends it can read it first.
+//! The allowlists in `redact` decide what is included, so a secret in a new setting or in a job never reaches the bundle. The file is
+//! plain text, so that the sender can review it first.
 
 mod redact;
-
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -20,8 +19,8 @@ use trainyard_shared::text::json::to_json;
 use crate::api::Api;
 use crate::context::Context;
 use crate::error::Error;
-use crate::output::write;
 use crate::output::text::{now, time};
+use crate::output::write;
 
 /// Settings of the daemons on a host that was installed by packages or by `docs/operations.md`.
 const SETTINGS: [&str; 2] = [
@@ -66,9 +65,9 @@ const COMMAND_MAX: Duration = Duration::from_secs(20);
 /// See the head of this file.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Has what the schedulers say of members, nodes, clusters and the last jobs, and settings and logs of the daemons on this host: \
-                  run it there. Left out are keys, variables and command lines of jobs, and all settings that may hold a password. The file is \
-                  text: read it before you send it."
+    after_help = "The bundle contains the state of the schedulers, nodes, clusters and recent jobs, and the settings and logs of the daemons on \
+        this host, so run the command on the affected host. It omits keys, the environment variables and command lines of jobs, and \
+        all settings that could contain a password. The file is plain text: review it before you send it."
 )]
 pub(crate) struct SupportArgs {
     /// File to write [default: trainyard-support-TIME.txt]
@@ -76,7 +75,7 @@ pub(crate) struct SupportArgs {
     file: Option<PathBuf>,
 }
 
-/// Does what the command says.
+/// Runs the command.
 pub(crate) async fn run(context: &Context, args: &SupportArgs) -> Result<u8, Error> {
     let taken = time(Some(&now()));
     let name = || {
@@ -89,10 +88,14 @@ pub(crate) async fn run(context: &Context, args: &SupportArgs) -> Result<u8, Err
     let mut text = format!("trainyard {} at {taken}\n", env!("TRAINYARD_VERSION"));
     match context.api() {
         Ok(api) => site(&api, &mut text).await,
-        Err(error) => section(&mut text, "the site could not be asked", &error.to_string()),
+        Err(error) => section(
+            &mut text,
+            "the schedulers could not be queried",
+            &error.to_string(),
+        ),
     }
     for path in SETTINGS.iter().map(Path::new) {
-        if let Ok(settings) = std::fs::read_to_string(path) {
+        if let Ok(settings) = crate::input::read_text(path) {
             section(
                 &mut text,
                 &path.display().to_string(),
@@ -101,13 +104,16 @@ pub(crate) async fn run(context: &Context, args: &SupportArgs) -> Result<u8, Err
         }
     }
     for words in COMMANDS {
-        section(&mut text, &words.join(" "), &redact::log(&said(words).await));
+        section(
+            &mut text,
+            &words.join(" "),
+            &redact::log(&said(words).await),
+        );
     }
-    replace(&file, text.as_bytes(), 0o600).map_err(|error| {
-        Error::failure(format!("{}: cannot be written: {error}", file.display()))
-    })?;
+    replace(&file, text.as_bytes(), 0o600)
+        .map_err(|error| Error::failure(format!("cannot write {}: {error}", file.display())))?;
     write(&format!(
-        "wrote {}: read it before you send it\n",
+        "wrote {}; review it before you send it\n",
         file.display()
     ))?;
     Ok(0)
@@ -138,7 +144,7 @@ async fn site(api: &Api, text: &mut String) {
         ("members", members),
         ("nodes", nodes),
         ("clusters", clusters),
-        ("the last jobs", jobs),
+        ("recent jobs", jobs),
     ] {
         let body = found.map(|items: Vec<_>| {
             let lines = items
@@ -146,7 +152,7 @@ async fn site(api: &Api, text: &mut String) {
                 .map(|item| format!("{}\n", redact::resource(item)));
             lines.collect::<String>()
         });
-        let body = body.unwrap_or_else(|status| format!("not known: {}", status.message()));
+        let body = body.unwrap_or_else(|status| format!("not available: {}", status.message()));
         section(text, title, &redact::log(&body));
     }
 }
@@ -167,6 +173,6 @@ async fn said(words: &[&str]) -> String {
                 + &String::from_utf8_lossy(&output.stderr)
         }
         Ok(Err(error)) => error.to_string(),
-        Err(_) => "no answer".to_owned(),
+        Err(_) => "timed out".to_owned(),
     }
 }

@@ -1,4 +1,4 @@
-//! Takes out of texts what may be secret. Lists name what may stay; everything else goes.
+//! Removes possible secrets from a support bundle. Allowlists name what is kept; everything else is removed.
 
 use serde_json::Value;
 
@@ -114,7 +114,7 @@ pub(super) fn settings(text: &str) -> String {
             toml::to_string(&table).unwrap_or_else(|error| error.to_string())
         }
         // The reader's words would quote it.
-        Err(_) => "this is no TOML; `check-config` says where".to_owned(),
+        Err(_) => "this file is not valid TOML; `check-config` shows the error".to_owned(),
     }
 }
 

@@ -14,69 +14,70 @@ use trainyard_shared::text::duration;
 use trainyard_shared::validate;
 
 use crate::args::bindings::{self, image_text, storage_text};
-use crate::output::console::{Console, confirm_delete};
-use crate::context::Context;
-use crate::wait::deletion;
-use crate::error::Error;
-use crate::args::{WaitArg, WorkspaceArg, YesArg};
+use crate::args::limit::{Limit, time_limit};
 use crate::args::scope::{workspace, workspace_name};
+use crate::args::{WaitArg, WorkspaceArg, YesArg};
+use crate::context::Context;
+use crate::error::Error;
+use crate::output::console::{Console, confirm_delete};
 use crate::output::table::{Details, Table};
 use crate::output::text::{age, last_segment, now, time};
+use crate::wait::deletion;
 use update::update;
 
 /// See the head of this file.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Make a workspace
+    /// Create a workspace
     Create(CreateArgs),
-    /// Show one workspace
+    /// Show the details of a workspace
     Show(NameArg),
     /// List the workspaces
     List,
-    /// Change tags, bindings, its part of shared nodes, or whether jobs may run as root
+    /// Change a workspace's tags, bindings, job retention, share of nodes, or whether jobs may run as root
     Update(UpdateArgs),
-    /// What shares and images of job files mean
+    /// Manage bindings, which map the shares and images in job files to local storage and images
     #[command(subcommand)]
     Binding(BindingCommand),
-    /// Delete a workspace with everything in it; running jobs are ended first
+    /// Delete a workspace and everything in it; running jobs are terminated first
     Delete(DeleteArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct NameArg {
-    /// Workspace
+    /// Name of the workspace
     #[arg(short, long, alias = "workspace", value_name = "WORKSPACE")]
     name: String,
 }
 
 #[derive(Debug, Default, Args)]
 pub(crate) struct SettingsArgs {
-    /// What a share or container of job files means: a directory of each node, or one of a file server. May be given
-    /// several times; ACCOUNT/SHARE binds the share of one account only
+    /// Map a file share or blob container in job files to a directory on each node or on a file server. ACCOUNT/SHARE binds the share of
+    /// only that account. Can be repeated
     #[arg(long, value_name = "SHARE=hostPath:/DIR|SHARE=FILESERVER:/DIR", value_parser = bindings::storage)]
     bind_storage: Vec<StorageBinding>,
-    /// What an image of job files means: `host` runs directly on the node. May be given several times
+    /// Map an image in job files to another image, or to `host` to run without a container. Can be repeated
     #[arg(long, value_name = "IMAGE=host", value_parser = bindings::image)]
     bind_image: Vec<ImageBinding>,
     /// Whether jobs may run as root
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     allow_root: Option<bool>,
-    /// Remove finished jobs that ended longer ago, such as P90D, once they are exported; `none` keeps them. A new workspace gets
-    /// what the schedulers' keep_jobs_for says (90 days) unless this or --keep-jobs is given
-    #[arg(long, value_name = "DURATION|none", value_parser = keep_for)]
-    keep_jobs_for: Option<KeepFor>,
-    /// Keep at most so many finished jobs, the newest; 0 keeps all. A new workspace gets what the schedulers' keep_jobs says
-    /// (100,000) unless this or --keep-jobs-for is given
+    /// Retention period, such as P90D: finished jobs expire after this time and are removed once exported; `none` keeps them. Without
+    /// this flag or --keep-jobs, a new workspace gets the schedulers' keep_jobs_for setting (90 days)
+    #[arg(long, value_name = "DURATION|none", value_parser = time_limit)]
+    keep_jobs_for: Option<Limit<prost_types::Duration>>,
+    /// Keep at most this many finished jobs, the newest ones; 0 keeps all. Without this flag or --keep-jobs-for, a new workspace gets the
+    /// schedulers' keep_jobs setting (100,000)
     #[arg(long, value_name = "COUNT")]
     keep_jobs: Option<u32>,
-    /// Part of the nodes that clusters share which scale by themselves, measured against other workspaces [default: 1]
+    /// Fair-share weight, relative to other workspaces, for the nodes that auto-scaling clusters share [default: 1]
     #[arg(long, value_name = "WEIGHT")]
     weight: Option<u32>,
-    /// Nodes of each node class that the workspace has before the others get their parts, when its jobs want them; in a shared
-    /// cluster, the GPUs of that many nodes [default: 0]
+    /// Number of nodes of each node class that the workspace gets, when its jobs need them, before other workspaces get their shares. In
+    /// a shared cluster, the GPUs of that many nodes [default: 0]
     #[arg(long, value_name = "COUNT")]
     guaranteed_nodes: Option<u32>,
-    /// Label; may be given several times
+    /// Tag to set; can be repeated
     #[arg(long = "tag", value_name = "KEY=VALUE", value_parser = bindings::tag)]
     tags: Vec<(String, String)>,
 }
@@ -104,13 +105,13 @@ pub(crate) struct UpdateArgs {
     name: NameArg,
     #[command(flatten)]
     settings: SettingsArgs,
-    /// Remove the binding of a share; may be given several times
+    /// Remove the binding of a share; can be repeated
     #[arg(long, value_name = "SHARE")]
     unbind_storage: Vec<String>,
-    /// Remove the binding of an image; may be given several times
+    /// Remove the binding of an image; can be repeated
     #[arg(long, value_name = "IMAGE")]
     unbind_image: Vec<String>,
-    /// Remove a label; may be given several times
+    /// Remove a tag; can be repeated
     #[arg(long, value_name = "KEY")]
     untag: Vec<String>,
 }
@@ -120,7 +121,7 @@ pub(crate) struct UpdateArgs {
 pub(crate) enum BindingCommand {
     /// List the bindings of a workspace
     List(WorkspaceArg),
-    /// Bind a share or an image, or bind it anew
+    /// Create or replace the binding of a share or an image
     Set(BindArgs),
     /// Remove bindings
     Remove(UnbindArgs),
@@ -130,10 +131,10 @@ pub(crate) enum BindingCommand {
 pub(crate) struct BindArgs {
     #[command(flatten)]
     workspace: WorkspaceArg,
-    /// What a share or container of job files means; may be given several times
+    /// Map a file share or blob container in job files to a directory; can be repeated
     #[arg(long, value_name = "SHARE=hostPath:/DIR|SHARE=FILESERVER:/DIR", value_parser = bindings::storage, required_unless_present = "image")]
     storage: Vec<StorageBinding>,
-    /// What an image of job files means; may be given several times
+    /// Map an image in job files to another image, or to `host` to run without a container; can be repeated
     #[arg(long, value_name = "IMAGE=host", value_parser = bindings::image)]
     image: Vec<ImageBinding>,
 }
@@ -142,10 +143,10 @@ pub(crate) struct BindArgs {
 pub(crate) struct UnbindArgs {
     #[command(flatten)]
     workspace: WorkspaceArg,
-    /// Share whose binding goes; may be given several times
+    /// Share whose binding to remove; can be repeated
     #[arg(long, value_name = "SHARE", required_unless_present = "image")]
     storage: Vec<String>,
-    /// Image whose binding goes; may be given several times
+    /// Image whose binding to remove; can be repeated
     #[arg(long, value_name = "IMAGE")]
     image: Vec<String>,
 }
@@ -160,26 +161,13 @@ pub(crate) struct DeleteArgs {
     wait: WaitArg,
 }
 
-/// How long finished jobs are kept; `None`: for ever.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct KeepFor(Option<prost_types::Duration>);
-
-fn keep_for(text: &str) -> Result<KeepFor, String> {
-    if text.eq_ignore_ascii_case("none") {
-        return Ok(KeepFor(None));
-    }
-    duration::parse(text)
-        .map(|length| KeepFor(Some(length)))
-        .map_err(|error| error.to_string())
-}
-
 /// The policy as flags change it. None: nobody has said anything, so that a new workspace gets the schedulers' default.
 fn retention(present: Option<RetentionPolicy>, settings: &SettingsArgs) -> Option<RetentionPolicy> {
     if settings.keep_jobs_for.is_none() && settings.keep_jobs.is_none() {
         return present;
     }
     let mut policy = present.unwrap_or_default();
-    if let Some(KeepFor(age)) = settings.keep_jobs_for {
+    if let Some(Limit(age)) = settings.keep_jobs_for {
         policy.max_age = age;
     }
     if let Some(count) = settings.keep_jobs {
@@ -188,7 +176,7 @@ fn retention(present: Option<RetentionPolicy>, settings: &SettingsArgs) -> Optio
     Some(policy)
 }
 
-/// Does what the command says.
+/// Runs the command.
 pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error> {
     match command {
         Command::Create(args) => create(context, args).await?,
@@ -482,6 +470,9 @@ mod tests {
         };
         let args = update_args("trainyard workspace update -n w --unbind-storage x");
         let error = change(&mut workspace, &args).unwrap_err();
-        assert!(error.to_string().ends_with("there are: a"), "{error}");
+        assert!(
+            error.to_string().ends_with("existing bindings: a"),
+            "{error}"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Says what a workspace has of the nodes that clusters share which scale by themselves, and warns of guarantees that nobody can keep.
+//! Describes a workspace's share of the nodes that auto-scaling clusters compete for, and warns about guarantees that cannot be met.
 
 use trainyard_proto::v1::{Workspace, WorkspaceShare};
 
@@ -28,7 +28,7 @@ pub(super) fn text(share: &WorkspaceShare) -> String {
             share.guaranteed_nodes
         ),
         "" => format!(
-            "none yet of {}",
+            "none of {} yet",
             count(share.shared_nodes.into(), "shared node")
         ),
         class => format!(
@@ -51,11 +51,11 @@ fn problem(share: &WorkspaceShare) -> Option<String> {
         let class = match share.node_class.as_str() {
             _ if !share.cluster.is_empty() => format!(" in cluster {}", ids(&share.cluster)),
             "" => String::new(),
-            class => format!(" of class {class}"),
+            class => format!(" in class {class}"),
         };
         format!(
-            "workspaces are guaranteed {} in all, and {shared}{class} are there to share: each gets as much less, until some \
-             --guaranteed-nodes are lowered",
+            "workspaces are guaranteed {} in total, but the number available{class} is {shared}. Each guarantee is reduced \
+             proportionally until you lower some --guaranteed-nodes",
             count(guaranteed.into(), "node")
         )
     })
@@ -94,7 +94,9 @@ mod tests {
         );
         share.guaranteed_nodes = 12;
         assert!(
-            text(&share).contains("guaranteed 12 nodes in all, and 10 of class gpu8 are there"),
+            text(&share).contains(
+                "guaranteed 12 nodes in total, but the number available in class gpu8 is 10"
+            ),
             "{}",
             text(&share)
         );
@@ -102,6 +104,6 @@ mod tests {
             shared_nodes: 1,
             ..WorkspaceShare::default()
         };
-        assert_eq!(text(&none), "none yet of 1 shared node");
+        assert_eq!(text(&none), "none of 1 shared node yet");
     }
 }

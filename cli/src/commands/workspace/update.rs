@@ -1,4 +1,5 @@
-//! Updates a workspace: bindings, labels, retention and root come and go one by one, whoever else changes others meanwhile.
+//! Updates a workspace. Bindings, tags, retention and the root setting change individually, without overwriting concurrent changes to the
+//! others.
 
 use prost_types::FieldMask;
 use tonic::Code;
@@ -6,9 +7,9 @@ use trainyard_proto::v1::{GetWorkspaceRequest, UpdateWorkspaceRequest, Workspace
 
 use super::{UpdateArgs, check, retention, shares};
 use crate::args::bindings;
+use crate::args::scope::workspace_name;
 use crate::context::Context;
 use crate::error::Error;
-use crate::args::scope::workspace_name;
 
 /// Times an update is made anew when somebody else changed the workspace in between.
 const UPDATE_TRIES: u32 = 5;
@@ -125,11 +126,11 @@ fn remove<T>(
 
 fn no_such(what: &str, key: &str, known: &[String]) -> Error {
     let known = if known.is_empty() {
-        "there are none".to_owned()
+        "it has none".to_owned()
     } else {
-        format!("there are: {}", known.join(", "))
+        format!("existing bindings: {}", known.join(", "))
     };
-    Error::failure(format!("the workspace has no {what} of {key}; {known}"))
+    Error::failure(format!("the workspace has no {what} for {key}; {known}"))
 }
 
 /// Paths of the fields that differ, for the field mask.

@@ -1,4 +1,4 @@
-//! Lets a job wait for a whole array: `--depends-on lr` stands for `lr-0`, `lr-1` and so on where no job is called `lr`.
+//! Makes a job depend on a whole array: `--depends-on lr` means `lr-0`, `lr-1` and so on if no job is named `lr`.
 //!
 //! Only small arrays are expanded here, because older schedulers need that. The schedulers resolve all others by name.
 
@@ -12,11 +12,11 @@ use crate::api::Api;
 use crate::api::errors::is_not_found;
 
 /// Most dependencies of one job.
-const MOST_EXPANDED: u32 = 1_000;
+const MAX_EXPANDED: u32 = 1_000;
 /// Most dependencies of all jobs of a new array together.
-const MOST_EXPANDED_IN_ALL: u32 = 100_000;
+const MAX_EXPANDED_TOTAL: u32 = 100_000;
 /// More dependencies than these are names that a program wrote, one by one.
-const MOST_LOOKED_AT: usize = 20;
+const MAX_EXAMINED: usize = 20;
 
 /// Puts the members of arrays in the place of their names. The first takes that place, the others come behind all, so that every other
 /// dependency keeps its number. Gives the numbers that each array has got besides its own.
@@ -27,7 +27,7 @@ pub(super) async fn whole_arrays(
     new_jobs: u32,
 ) -> Result<Vec<(usize, std::ops::Range<usize>)>, Status> {
     let mut found = Vec::new();
-    if spec.depends_on.len() > MOST_LOOKED_AT {
+    if spec.depends_on.len() > MAX_EXAMINED {
         return Ok(found);
     }
     for index in 0..spec.depends_on.len() {
@@ -45,7 +45,7 @@ pub(super) async fn whole_arrays(
         let Some(size) = first.and_then(|first| Some(first.array?.size)) else {
             continue;
         };
-        let most = MOST_EXPANDED.min(MOST_EXPANDED_IN_ALL / new_jobs.max(1));
+        let most = MAX_EXPANDED.min(MAX_EXPANDED_TOTAL / new_jobs.max(1));
         if spec.depends_on.len() - 1 + size as usize > most as usize {
             continue;
         }

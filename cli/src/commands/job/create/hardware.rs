@@ -3,37 +3,30 @@
 use clap::Args;
 use trainyard_proto::v1::JobSpec;
 use trainyard_shared::job::hardware::split_node_list;
+use trainyard_shared::text::size::parse_gigabytes;
 
-use super::parameters::Given;
+use super::parameters::FieldFlags;
 
 /// See the head of this file.
 #[derive(Debug, Clone, Default, Args)]
-pub(in crate::commands::job) struct HardwareArgs {
-    /// Only nodes with GPUs of one of these models: a case-insensitive part of the name, such as a100,h100
+pub(crate) struct HardwareArgs {
+    /// Use only nodes with one of these GPU models, such as a100,h100; matches any part of the model name, case-insensitive
     #[arg(long, value_name = "MODEL", value_delimiter = ',')]
     gpu_model: Vec<String>,
-    /// Only nodes whose GPUs each have at least so many gigabytes of memory
-    #[arg(long, value_name = "GB", value_parser = gigabytes)]
+    /// Use only nodes whose GPUs each have at least this many gigabytes of memory
+    #[arg(long, value_name = "GB", value_parser = parse_gigabytes)]
     gpu_memory: Option<u32>,
-    /// Only nodes with all of these labels; 'a|b' means either. `trainyard node list` shows them
+    /// Use only nodes that have all of these labels; 'a|b' accepts either label. `trainyard node list` shows the labels
     #[arg(long, value_name = "LABEL", value_delimiter = ',')]
     node_label: Vec<String>,
-    /// Never these nodes, such as gpu07 or 'gpu[01-04]'; adds to those of the file
+    /// Never use these nodes, such as gpu07 or 'gpu[01-04]'; adds to the exclusions in the job file
     #[arg(long, value_name = "NODES")]
     exclude: Vec<String>,
 }
 
-/// Parses `40`, `40G` or `40GB`.
-fn gigabytes(text: &str) -> Result<u32, String> {
-    let lower = text.to_ascii_lowercase();
-    let number = lower.strip_suffix("gb").or(lower.strip_suffix('g'));
-    let parsed = number.unwrap_or(&lower).parse();
-    parsed.map_err(|_| "write a whole number of gigabytes, such as 40".to_owned())
-}
-
 impl HardwareArgs {
     /// Adds to the job what the flags say, and to `given` the fields that they have set.
-    pub(super) fn add_to(&self, spec: &mut JobSpec, given: &mut Given) {
+    pub(super) fn add_to(&self, spec: &mut JobSpec, given: &mut FieldFlags) {
         let mut flag = |field: &str, flag: String| given.push((field.to_owned(), flag));
         if let Some(least) = self.gpu_memory {
             spec.resources_per_node

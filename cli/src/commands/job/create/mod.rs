@@ -1,5 +1,5 @@
-//! `trainyard job create`: reads the job file, fills in what the command line knows, submits, and follows if asked. With
-//! parameters it submits an array: one job per combination of values.
+//! `trainyard job create`: reads the job file, applies the flags, submits the job, and follows it if requested. With parameters it
+//! submits an array, with one job per combination of values.
 
 mod array_dependencies;
 mod hardware;
@@ -24,45 +24,45 @@ use trainyard_shared::validate::{self, FieldViolation};
 use super::follow::{Follow, Options};
 use super::wait::wait_for;
 use crate::api::Api;
-use crate::output::console::{Console, note, warn};
+use crate::args::Format;
+use crate::args::defaults::{self, Key};
+use crate::args::job_name::{NameArg, flags};
+use crate::args::scope::references_to_clusters;
 use crate::context::Context;
 use crate::context_dir::ContextArgs;
-use crate::args::defaults::{self, Key};
 use crate::error::Error;
-use crate::args::Format;
 use crate::input::job_file::{ParsedFile, Source};
-use crate::args::job_name::{NameArg, flags};
-use crate::output::write;
 use crate::input::placeholders;
-use crate::args::scope::references_to_clusters;
+use crate::output::console::{Console, note, warn};
 use crate::output::text::{count, last_segment};
+use crate::output::write;
 use crate::wait::interruptible;
 use array_dependencies::whole_arrays;
-pub(super) use options::OptionArgs;
-pub(super) use parameters::{Given, SweepArgs};
+pub(crate) use options::OptionArgs;
+pub(crate) use parameters::{FieldFlags, SweepArgs};
 use secrets::SecretArgs;
 
 /// See the head of this file.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "With --follow the exit status is the job's own: 0 when it succeeded, else its exit code, or 1 when it \
-                        has none (as when it was terminated); of an array that of the first that did not succeed. Ctrl-C leaves the \
-                        job running and returns 130."
+    after_help = "With --follow, the exit status is 0 if the job succeeded. Otherwise it is the job's exit code, or 1 if the job has none (for \
+        example because it was cancelled). For an array, it is the status of the first job that did not succeed. Ctrl-C leaves the job \
+        running and exits with 130."
 )]
 pub(crate) struct CreateArgs {
     #[command(flatten)]
     name: NameArg,
-    /// Cluster to run on: its name in the job's workspace, or a full resource name. With a,b the job starts in the first that has room
-    /// [default: what the file says]
+    /// Cluster to run on: a name in the job's workspace, or a full resource name. With a list (a,b), the job starts in the first cluster
+    /// that has capacity [default: the cluster in the job file]
     #[arg(short, long, value_name = "CLUSTER")]
     cluster: Option<String>,
-    /// Job file (JSON, or YAML when its name ends in .yaml or .yml; `-` is stdin)
+    /// Job file: JSON, or YAML if the name ends in .yaml or .yml; `-` reads stdin
     #[arg(short = 'f', long = "config-file", value_name = "FILE")]
     file: PathBuf,
-    /// Stream what the job writes until it has ended; of an array, say what becomes of each job
+    /// Stream the job's output until it finishes. For an array, report the result of each job
     #[arg(long)]
     follow: bool,
-    /// Ask the scheduler to check everything, and create nothing
+    /// Have the schedulers validate the job, but create nothing
     #[arg(long, conflicts_with = "follow")]
     dry_run: bool,
     #[command(flatten)]
@@ -73,7 +73,7 @@ pub(crate) struct CreateArgs {
     sweep: SweepArgs,
     #[command(flatten)]
     directory: ContextArgs,
-    /// Value of <AZURE_BATCHAI_STORAGE_ACCOUNT> in the job file; matters to bindings ACCOUNT/SHARE only [default: storage]
+    /// Value for <AZURE_BATCHAI_STORAGE_ACCOUNT> in the job file; only matters for bindings of the form ACCOUNT/SHARE [default: storage]
     #[arg(
         long,
         value_name = "ACCOUNT",
@@ -81,18 +81,18 @@ pub(crate) struct CreateArgs {
         hide_env_values = true
     )]
     storage_account_name: Option<String>,
-    /// Accepted for compatibility; bindings need no key and none is sent
+    /// Accepted for compatibility; bindings need no key, and the key is never sent
     #[arg(long, value_name = "KEY", hide = true)]
     storage_account_key: Option<String>,
 }
 
 /// What a create is made of.
-struct Wanted {
+struct Submission {
     spec: JobSpec,
     sweep: Option<ParameterSweep>,
 }
 
-/// Does what the command says.
+/// Runs the command.
 pub(super) async fn run(context: &Context, args: CreateArgs) -> Result<u8, Error> {
     let name = args.name.resolve()?;
     let mut parsed = Source::read(&args.file)?.parse::<JobSpec>()?;
@@ -119,7 +119,7 @@ async fn submit(
     context: &Context,
     api: Api,
     name: JobName,
-    wanted: Wanted,
+    wanted: Submission,
     parsed: &ParsedFile<JobSpec>,
     args: &CreateArgs,
 ) -> Result<u8, Error> {
@@ -153,14 +153,14 @@ async fn create_one(
         .map_err(|status| parsed.explain(status))?;
     warn(&job.warnings);
     if args.dry_run {
-        context
-            .output()
-            .one(&job, |_| format!("{name} can be created; nothing was\n"))?;
+        context.output().one(&job, |_| {
+            format!("{name} can be created (dry run: nothing was created)\n")
+        })?;
         return Ok(0);
     }
     if args.follow {
         note(&format!("created {name}"));
-        return Follow::new(api, name, Console::standard(), Options::of_a_whole_job())
+        return Follow::new(api, name, Console::standard(), Options::whole_job())
             .run()
             .await;
     }
@@ -169,11 +169,11 @@ async fn create_one(
 }
 
 /// Says that a job was created which nobody follows, and how to.
-pub(super) fn announce(context: &Context, name: &JobName, job: &Job) -> Result<(), Error> {
+pub(crate) fn announce(context: &Context, name: &JobName, job: &Job) -> Result<(), Error> {
     context.output().done("created", job)?;
     if context.output().format() == Format::Table {
         note(&format!(
-            "see what it does: trainyard job logs --follow {}",
+            "follow its logs: trainyard job logs --follow {}",
             flags(name)
         ));
     }
@@ -226,7 +226,7 @@ async fn create_array(
     if context.output().format() == Format::Table {
         let experiment = name.experiment();
         note(&format!(
-            "see what they do: trainyard job list --watch -w {} -e {} --filter 'array = \"{}\"'",
+            "watch the jobs: trainyard job list --watch -w {} -e {} --filter 'array = \"{}\"'",
             name.workspace().id(),
             experiment.id(),
             array.uid
@@ -245,7 +245,7 @@ fn array_text(array: &CreateJobArrayResponse, name: &JobName, dry_run: bool) -> 
         (None, _) => format!("{name}-0 and so on"),
     };
     if dry_run {
-        format!("{jobs} can be created, {ends}; nothing was\n")
+        format!("{jobs} can be created, {ends} (dry run: nothing was created)\n")
     } else {
         format!("created {jobs}, {ends} (array {})\n", array.uid)
     }
@@ -256,7 +256,7 @@ fn complete(
     parsed: &mut ParsedFile<JobSpec>,
     name: &JobName,
     args: &CreateArgs,
-) -> Result<Wanted, Error> {
+) -> Result<Submission, Error> {
     let account = args.storage_account_name.as_deref();
     let mut spec = parsed.message().clone();
     placeholders::fill(&mut spec, account);
@@ -276,7 +276,7 @@ fn complete(
     if !violations.is_empty() {
         return Err(parsed.refusal(violations));
     }
-    Ok(Wanted { spec, sweep })
+    Ok(Submission { spec, sweep })
 }
 
 fn set_cluster(
@@ -297,8 +297,8 @@ fn set_cluster(
     {
         let Some(usual) = defaults::get(Key::Cluster)? else {
             return Err(Error::usage(
-                "which cluster? Pass `-c CLUSTER`, or write `cluster: {id: ...}` in the job file; \
-                 `trainyard config set cluster NAME` names one for all jobs",
+                "no cluster is selected. Pass `-c CLUSTER`, add `cluster: {id: ...}` to the job file, or set a default with `trainyard \
+                 config set cluster NAME`",
             ));
         };
         parsed.given_by_flag("cluster", format!("the default cluster {usual}"));
@@ -361,7 +361,7 @@ mod tests {
         }
     }
 
-    fn completed(text: &str, line: &str) -> Result<Wanted, Error> {
+    fn completed(text: &str, line: &str) -> Result<Submission, Error> {
         let args = args(line);
         let mut parsed = Source::new("job.json", text.to_owned()).parse::<JobSpec>()?;
         complete(&mut parsed, &args.name.resolve()?, &args)
@@ -497,6 +497,6 @@ mod tests {
             array_text(&array, &name, false),
             "created 2 jobs, workspaces/w/experiments/e/jobs/j-0 to j-1 (array u-1)\n"
         );
-        assert!(array_text(&array, &name, true).contains("nothing was"));
+        assert!(array_text(&array, &name, true).contains("nothing was created"));
     }
 }

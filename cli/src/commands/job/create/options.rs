@@ -1,4 +1,4 @@
-//! Adds to a job file what flags say: dependencies, retries, limits and volumes. Pure.
+//! Applies the flags for dependencies, retries, limits and volumes to a job. Pure.
 
 use clap::{Args, ValueEnum};
 use prost_types::Duration;
@@ -10,51 +10,53 @@ use trainyard_proto::v1::{
 use trainyard_shared::text::duration;
 
 use super::hardware::HardwareArgs;
-use super::parameters::Given;
-use crate::input::placeholders::DEFAULT_ACCOUNT;
+use super::parameters::FieldFlags;
 use crate::args::scope::reference_to_job;
+use crate::input::placeholders::DEFAULT_ACCOUNT;
 
 /// See the head of this file.
 #[derive(Debug, Clone, Default, Args)]
-pub(in crate::commands::job) struct OptionArgs {
+pub(crate) struct OptionArgs {
     #[command(flatten)]
     hardware: HardwareArgs,
-    /// Wait for this job, or for all jobs of this array: a name in the same experiment or a resource name. Each must succeed; with `:end`
-    /// it may end in any way, and with `:failure` it must fail (of an array: at least one job).
-    /// May be given several times; adds to dependsOn of the file
+    /// Dependency: start only after this job, or all jobs of this array, have succeeded. Give a name in the same experiment or a resource
+    /// name. With `:end` any result counts, and with `:failure` the job (or at least one job of the array) must fail. Can be repeated;
+    /// adds to dependsOn in the job file
     #[arg(long, value_name = "JOB[:end|:failure]", value_parser = dependency)]
     depends_on: Vec<JobDependency>,
-    /// Runs after a failure, beyond the first [default: 0, or what the file says]
+    /// Maximum number of retries after a failure [default: the value in the job file, or 0]
     #[arg(long, value_name = "COUNT")]
     max_retries: Option<u32>,
-    /// Which failures are retried [default: all but wallclock]
+    /// Kinds of failure to retry [default: all except wallclock]
     #[arg(long, value_enum, value_delimiter = ',', value_name = "CAUSE")]
     retry_on: Vec<Cause>,
-    /// Longest time from start to end of a run: P1D, PT1H30M, 1.12:00:00 or 3600s [default: what the file says, the cluster's default, or 7 days]
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    /// Time limit (timeout) for each attempt, such as P1D, PT1H30M, 1.12:00:00 or 3600s [default: the value in the job file, the
+    /// cluster's default, or 7 days]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     max_wall_clock_time: Option<Duration>,
-    /// How long tasks that are being ended may still run, to save a checkpoint: PT2M [default: that of the site, 10 s]
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    /// Grace period between the stop signal and killing the tasks, for example to save a checkpoint, such as PT2M [default: the site's
+    /// setting, 10 s]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     stop_grace_time: Option<Duration>,
-    /// Signal that asks them to end, such as SIGINT [default: SIGTERM]
+    /// Signal that asks the tasks to stop, such as SIGINT [default: SIGTERM]
     #[arg(long, value_name = "SIGNAL")]
     stop_signal: Option<String>,
-    /// Tell the job by SIGUSR1 so long before its time limit is over, if it catches that: PT5M
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    /// Send SIGUSR1 this long before the time limit expires, if the job handles that signal, such as PT5M
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     warning_time: Option<Duration>,
-    /// Another signal for that
+    /// Signal to send at --warning-time instead of SIGUSR1
     #[arg(long, value_name = "SIGNAL", requires = "warning_time")]
     warning_signal: Option<String>,
-    /// Mount this file server for the job
+    /// File server to mount for the job
     #[arg(long, value_name = "FILESERVER")]
     nfs: Option<String>,
-    /// Where, below $AZ_BATCHAI_JOB_MOUNT_ROOT
+    /// Mount point, relative to $AZ_BATCHAI_JOB_MOUNT_ROOT
     #[arg(long, value_name = "PATH", default_value = "nfs", requires = "nfs")]
     nfs_mount_path: String,
-    /// Mount what the workspace binds to this share name
+    /// Mount the storage that the workspace binds to this file share name
     #[arg(long, value_name = "SHARE")]
     afs_name: Option<String>,
-    /// Where, below $AZ_BATCHAI_JOB_MOUNT_ROOT
+    /// Mount point, relative to $AZ_BATCHAI_JOB_MOUNT_ROOT
     #[arg(
         long,
         value_name = "PATH",
@@ -62,10 +64,10 @@ pub(in crate::commands::job) struct OptionArgs {
         requires = "afs_name"
     )]
     afs_mount_path: String,
-    /// Mount what the workspace binds to this container name
+    /// Mount the storage that the workspace binds to this blob container name
     #[arg(long, value_name = "CONTAINER")]
     bfs_name: Option<String>,
-    /// Where, below $AZ_BATCHAI_JOB_MOUNT_ROOT
+    /// Mount point, relative to $AZ_BATCHAI_JOB_MOUNT_ROOT
     #[arg(
         long,
         value_name = "PATH",
@@ -76,7 +78,7 @@ pub(in crate::commands::job) struct OptionArgs {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(in crate::commands::job) enum Cause {
+pub(crate) enum Cause {
     // A task ended with another status than 0. (Not doc comments: clap would print a line for each value.)
     Exitcode,
     // The job preparation failed.
@@ -101,10 +103,6 @@ impl Cause {
     }
 }
 
-fn parse_duration(text: &str) -> Result<Duration, String> {
-    duration::parse(text).map_err(|error| error.to_string())
-}
-
 /// Parses `JOB`, `JOB:success`, `JOB:failure` or `JOB:end`.
 fn dependency(text: &str) -> Result<JobDependency, String> {
     let (job, condition) = match text.split_once(':') {
@@ -114,12 +112,12 @@ fn dependency(text: &str) -> Result<JobDependency, String> {
         Some((job, "failure")) => (job, DependencyCondition::Failure),
         Some((_, other)) => {
             return Err(format!(
-                "{other:?} is no condition; write JOB (it must succeed), JOB:failure (it must fail) or JOB:end (it must end in any way)"
+                "{other:?} is not a valid condition; use JOB (must succeed), JOB:failure (must fail) or JOB:end (any result)"
             ));
         }
     };
     if job.is_empty() {
-        return Err("write JOB, or JOB:end".to_owned());
+        return Err("expected JOB or JOB:end".to_owned());
     }
     Ok(JobDependency {
         job: Some(ResourceId {
@@ -132,7 +130,7 @@ fn dependency(text: &str) -> Result<JobDependency, String> {
 
 impl OptionArgs {
     /// Adds to the job what the flags say. Gives the fields that they have set, each with its flag.
-    pub(in crate::commands::job) fn add_to(&self, spec: &mut JobSpec, account: Option<&str>) -> Given {
+    pub(crate) fn add_to(&self, spec: &mut JobSpec, account: Option<&str>) -> FieldFlags {
         let mut given = Vec::new();
         for dependency in &self.depends_on {
             given.push((
@@ -147,7 +145,7 @@ impl OptionArgs {
         given
     }
 
-    fn constrain(&self, spec: &mut JobSpec, given: &mut Given) {
+    fn constrain(&self, spec: &mut JobSpec, given: &mut FieldFlags) {
         let constraints = |spec: &mut JobSpec, change: &dyn Fn(&mut JobConstraints)| {
             change(spec.constraints.get_or_insert_default());
         };
@@ -205,7 +203,7 @@ impl OptionArgs {
         }
     }
 
-    fn mount(&self, spec: &mut JobSpec, account: Option<&str>, given: &mut Given) {
+    fn mount(&self, spec: &mut JobSpec, account: Option<&str>, given: &mut FieldFlags) {
         let volumes = |spec: &mut JobSpec, change: &mut dyn FnMut(&mut MountVolumes)| {
             change(spec.mount_volumes.get_or_insert_default());
         };
@@ -298,7 +296,7 @@ mod tests {
             depends_on: vec![dependency("b").unwrap()],
             max_retries: Some(2),
             retry_on: vec![Cause::Mount],
-            max_wall_clock_time: Some(parse_duration("1.00:00:00").unwrap()),
+            max_wall_clock_time: Some(duration::parse("1.00:00:00").unwrap()),
             nfs: Some("nfs1".into()),
             nfs_mount_path: "data".into(),
             ..OptionArgs::default()

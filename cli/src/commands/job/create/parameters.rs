@@ -6,34 +6,35 @@ use trainyard_proto::v1::{ParameterSweep, SweepMode, SweepParameter};
 use crate::error::Error;
 
 /// How `--param` is written.
-const FORM: &str = "write NAME=VALUE,VALUE,... or NAME=START:END[:COUNT][:log]";
+const FORM: &str = "expected NAME=VALUE,VALUE,... or NAME=START:END[:COUNT][:log]";
 
 /// Fields that flags have given, each with its flag.
-pub(in crate::commands::job) type Given = Vec<(String, String)>;
+pub(crate) type FieldFlags = Vec<(String, String)>;
 
 /// Flags that make one create many jobs.
 #[derive(Debug, Clone, Default, Args)]
-#[command(next_help_heading = "Arrays")]
+#[command(next_help_heading = "Job arrays (parameter sweeps)")]
 pub(crate) struct SweepArgs {
-    /// Make one job per value: variable PARAM_NAME, and $PARAM_NAME in every text of the job file. A list, or a range
-    /// START:END:COUNT with its ends (`:log` divides it in the logarithm). May be given several times; goes before
-    /// parameterSweep of the file
+    /// Create one job per value. Each job gets the environment variable PARAM_NAME, and $PARAM_NAME is replaced in every string of the
+    /// job file. Give a list, or a range START:END:COUNT that includes both ends (`:log` for logarithmic steps). Can be repeated;
+    /// overrides parameterSweep in the job file
     #[arg(
         long = "param",
         value_name = "NAME=A,B,C|NAME=START:END:COUNT[:log]",
         value_parser = parameter
     )]
     parameters: Vec<SweepParameter>,
-    /// How several parameters are combined: every combination, the nth values together, or draws [default: grid]
+    /// How to combine several parameters: all combinations (grid), the nth values together (list), or random samples (random) [default:
+    /// grid]
     #[arg(long, value_enum)]
     sweep_mode: Option<Mode>,
-    /// Jobs of the array that run at one time [default: no limit]
+    /// Maximum number of the array's jobs that run at the same time [default: no limit]
     #[arg(long, value_name = "COUNT")]
     max_running: Option<u32>,
-    /// Random mode: how many jobs
+    /// Number of jobs in random mode
     #[arg(long, value_name = "COUNT")]
     samples: Option<u32>,
-    /// Random mode: the same seed gives the same jobs [default: 0]
+    /// Seed for random mode; the same seed gives the same jobs [default: 0]
     #[arg(long, value_name = "NUMBER")]
     seed: Option<u64>,
 }
@@ -115,7 +116,7 @@ fn range(text: &str) -> Result<Option<SweepParameter>, String> {
         Some(["log"]) => (0, true),
         Some([count]) => (number(count)?, false),
         Some([count, "log"]) => (number(count)?, true),
-        Some(_) => return Err(format!("{text} is no range; {FORM}")),
+        Some(_) => return Err(format!("{text} is not a valid range; {FORM}")),
     };
     Ok(Some(SweepParameter {
         start: Some(start),
@@ -128,7 +129,7 @@ fn range(text: &str) -> Result<Option<SweepParameter>, String> {
 
 fn number(text: &str) -> Result<u32, String> {
     text.parse()
-        .map_err(|_| format!("{text} is no number of values; {FORM}"))
+        .map_err(|_| format!("{text} is not a valid number of values; {FORM}"))
 }
 
 impl SweepArgs {
@@ -137,7 +138,7 @@ impl SweepArgs {
     pub(super) fn over(
         &self,
         file: Option<&ParameterSweep>,
-    ) -> Result<Option<(ParameterSweep, Given)>, Error> {
+    ) -> Result<Option<(ParameterSweep, FieldFlags)>, Error> {
         let mut sweep = file.cloned().unwrap_or_default();
         let mut given = Vec::new();
         for parameter in &self.parameters {
@@ -187,8 +188,7 @@ impl SweepArgs {
             return match given.first() {
                 None => Ok(None),
                 Some((_, flag)) => Err(Error::usage(format!(
-                    "{flag} belongs to an array of jobs: pass --param NAME=A,B,C as well, or write parameterSweep in the \
-                     job file"
+                    "{flag} applies only to a job array; also pass --param NAME=A,B,C, or add parameterSweep to the job file"
                 ))),
             };
         }

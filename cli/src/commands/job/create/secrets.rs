@@ -1,5 +1,5 @@
-//! Gives a job secrets from outside its file: from variables of this command's own environment, or from files. So that neither a job file
-//! nor a command line, which every user of the machine can read, needs to hold one. Must never print a value.
+//! Adds secrets to a job from this process's environment or from files, so that they need not appear in a job file or on a command line,
+//! which every user of the machine can read. It must never print a value.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -7,19 +7,19 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use trainyard_proto::v1::{EnvironmentVariableWithSecretValue, JobSpec};
 use trainyard_shared::file::MAX_FILE_BYTES;
+use trainyard_shared::text::file as text_file;
 
-use super::parameters::Given;
+use super::parameters::FieldFlags;
 use crate::error::Error;
-use crate::input::text_file;
 
 /// See the head of this file.
 #[derive(Debug, Clone, Default, Args)]
 pub(super) struct SecretArgs {
-    /// Secret variable of the job, with the value that it has in this command's environment, or with =FILE the content of that file
-    /// without its last line break. May be given several times; completes or adds to secrets of the file
+    /// Pass a secret environment variable to the job. The value comes from your environment or, with =FILE, from that file without its
+    /// final line break. Can be repeated; fills in or adds to the secrets in the job file
     #[arg(long = "secret", value_name = "NAME[=FILE]")]
     secrets: Vec<String>,
-    /// File with the password of the image's registry, whose user name stands in the job file
+    /// File that contains the password for the container registry; the user name must be in the job file
     #[arg(long, value_name = "FILE")]
     registry_password_file: Option<PathBuf>,
 }
@@ -30,8 +30,8 @@ impl SecretArgs {
         &self,
         spec: &mut JobSpec,
         variable: impl Fn(&str) -> Option<String>,
-    ) -> Result<Given, Error> {
-        let mut given = Given::new();
+    ) -> Result<FieldFlags, Error> {
+        let mut given = FieldFlags::new();
         for text in &self.secrets {
             let flag = format!("--secret {text}");
             let (name, value) = match text.split_once('=') {
@@ -39,7 +39,7 @@ impl SecretArgs {
                 None => {
                     let value = variable(text).ok_or_else(|| {
                         Error::usage(format!(
-                            "{flag}: there is no variable {text} in this environment; set it, or write --secret {text}=FILE"
+                            "{flag}: the environment variable {text} is not set; set it, or pass --secret {text}=FILE"
                         ))
                     });
                     (text.as_str(), value?)
@@ -64,8 +64,7 @@ impl SecretArgs {
                 .and_then(|registry| registry.credentials.as_mut());
             let Some(credentials) = credentials else {
                 return Err(Error::usage(format!(
-                    "{flag}: the job file names no user of the registry; write it as \
-                     containerSettings.imageSourceRegistry.credentials.username"
+                    "{flag}: the job file has no user name for the registry; set containerSettings.imageSourceRegistry.credentials.username"
                 )));
             };
             credentials.password = read(&flag, file)?;
@@ -103,8 +102,8 @@ mod tests {
 
     #[test]
     fn flags_complete_what_the_file_names() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("key");
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("key");
         std::fs::write(&file, "\u{feff}two\nlines\r\n").unwrap();
         let args = SecretArgs {
             secrets: vec!["TOKEN".into(), format!("KEY={}", file.display())],
@@ -135,6 +134,6 @@ mod tests {
         );
 
         let missing = args.add_to(&mut spec, |_| None).unwrap_err().to_string();
-        assert!(missing.contains("no variable TOKEN"), "{missing}");
+        assert!(missing.contains("variable TOKEN is not set"), "{missing}");
     }
 }

@@ -1,17 +1,17 @@
-//! Which directory of which job a command of `trainyard job file` means.
+//! The flags that select a job and one of its directories for `trainyard job file`.
 
 use clap::Args;
 use trainyard_shared::names::JobName;
 
+use crate::args::job_name::NameArg;
 use crate::context::Context;
 use crate::error::Error;
-use crate::args::job_name::NameArg;
 
 #[derive(Debug, Args)]
-pub(crate) struct PlaceArgs {
+pub(crate) struct JobDirectoryArgs {
     #[command(flatten)]
     name: NameArg,
-    /// `stdouterr`, or the id of an output directory
+    /// `stdouterr` for the logs, or the ID of an output directory
     #[arg(
         short = 'd',
         long = "output-directory-id",
@@ -19,15 +19,15 @@ pub(crate) struct PlaceArgs {
         default_value = "stdouterr"
     )]
     pub(crate) directory_id: String,
-    /// Directory below it
+    /// Subdirectory within that directory
     #[arg(short, long, value_name = "DIR", default_value = ".")]
     pub(crate) path: String,
-    /// Run of the job, from 1 [default: the latest]
+    /// Attempt number, starting at 1 [default: the latest]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) attempt: Option<u32>,
 }
 
-impl PlaceArgs {
+impl JobDirectoryArgs {
     /// Resource name of the job.
     pub(crate) async fn name(&self, context: &Context) -> Result<JobName, Error> {
         self.name.find(context).await

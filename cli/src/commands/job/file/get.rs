@@ -1,11 +1,11 @@
-//! `trainyard job file get`: copies files of a job to this machine, by names, directories and patterns. A file gets its name when all of it is there.
+//! `trainyard job file get`: downloads a job's files by name, directory or pattern. A file gets its final name only when it is complete.
 
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use trainyard_proto::v1::{FileInfo, ListJobFilesRequest, StreamLogsRequest};
 
-use super::directory::{PlaceArgs, below};
+use super::directory::{JobDirectoryArgs, below};
 use crate::api::Api;
 use crate::context::Context;
 use crate::error::Error;
@@ -14,16 +14,16 @@ use crate::storage::pattern;
 use crate::storage::progress::Progress;
 
 /// Directories below each other that are looked through: links to directories are followed.
-const DEEPEST: usize = 32;
+const MAX_DEPTH: usize = 32;
 
 #[derive(Debug, Args)]
 pub(crate) struct GetArgs {
     #[command(flatten)]
-    place: PlaceArgs,
-    /// Files, directories, and patterns such as `checkpoints/*/model.pt` in quotes [default: all]
+    place: JobDirectoryArgs,
+    /// Files, directories, or quoted patterns such as `checkpoints/*/model.pt` [default: all]
     #[arg(value_name = "FILE")]
     files: Vec<String>,
-    /// Directory of this machine to copy to [default: this one]
+    /// Local directory to download to [default: the current directory]
     #[arg(
         long,
         value_name = "DIR",
@@ -33,11 +33,11 @@ pub(crate) struct GetArgs {
     to: PathBuf,
 }
 
-/// Does what the command says.
+/// Runs the command.
 pub(crate) async fn run(context: &Context, args: GetArgs) -> Result<(), Error> {
     let api = context.api()?;
     let name = args.place.name(context).await?;
-    let job = Job {
+    let job = JobDirectory {
         api: &api,
         directory: ListJobFilesRequest {
             name: name.to_string(),
@@ -60,11 +60,15 @@ pub(crate) async fn run(context: &Context, args: GetArgs) -> Result<(), Error> {
             }
         }
         if found.len() == before && !pattern::is_pattern(wanted) {
-            return Err(Error::failure(format!("{name} has no file {wanted} there")));
+            return Err(Error::failure(format!(
+                "{name} has no file {wanted} in this directory"
+            )));
         }
     }
     if found.is_empty() {
-        return Err(Error::failure(format!("{name} has no such files there")));
+        return Err(Error::failure(format!(
+            "{name} has no matching files in this directory"
+        )));
     }
     for (path, _) in &found {
         check_below(path)?;
@@ -84,12 +88,12 @@ pub(crate) async fn run(context: &Context, args: GetArgs) -> Result<(), Error> {
 }
 
 /// A directory of a job.
-struct Job<'a> {
+struct JobDirectory<'a> {
     api: &'a Api,
     directory: ListJobFilesRequest,
 }
 
-impl Job<'_> {
+impl JobDirectory<'_> {
     fn at(&self, below: &str) -> String {
         let parts = [self.directory.directory.as_str(), below];
         let parts = parts.into_iter().filter(|part| !part.is_empty());
@@ -124,9 +128,9 @@ impl Job<'_> {
                     false => format!("{directory}/{}", file.name),
                 };
                 let fits = pattern::matches(wanted, &path);
-                if path.matches('/').count() > DEEPEST {
+                if path.matches('/').count() > MAX_DEPTH {
                     let text = format!(
-                        "{path} lies too deep: a link there may lead back to a directory above it; name the files that you want"
+                        "{path} is nested too deeply, possibly because a symbolic link points to a parent directory; name the files that you want"
                     );
                     return Err(Error::failure(text));
                 }

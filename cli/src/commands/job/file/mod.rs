@@ -1,54 +1,53 @@
 //! `trainyard job file`: list, stream, get. Also copies one file to stdout for `job logs --file` and `job show --env`.
 
-pub(crate) mod get;
 pub(crate) mod directory;
+pub(crate) mod get;
 
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use trainyard_proto::v1::{FileInfo, GetJobRequest, ListJobFilesRequest, StreamLogsRequest};
 
-use super::file::get;
-use super::file::directory::{PlaceArgs, below};
-use super::state::{has_ended, state};
+use super::state::{is_finished, state};
 use crate::api::Api;
-use crate::output::console::Console;
+use crate::api::errors::is_not_found;
 use crate::context::Context;
 use crate::error::Error;
-use crate::api::errors::is_not_found;
+use crate::output::console::Console;
 use crate::output::table::Table;
 use crate::output::text::{bytes, time_of_seconds};
+use directory::{JobDirectoryArgs, below};
 
 /// Between two looks for a file that is not there yet: a file that appears makes no event.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// See the head of this file.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// List the files of a directory of the job
+    /// List the files in one of a job's directories
     List(ListArgs),
-    /// Copy files and directories of the job to this machine
+    /// Download files and directories of a job
     Get(get::GetArgs),
-    /// Print a file while it grows, until the job has ended
+    /// Print a file and follow it until the job finishes
     Stream(StreamArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
     #[command(flatten)]
-    place: PlaceArgs,
+    place: JobDirectoryArgs,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct StreamArgs {
     #[command(flatten)]
-    place: PlaceArgs,
-    /// File
+    place: JobDirectoryArgs,
+    /// Name of the file
     #[arg(short, long = "file-name", alias = "file", value_name = "NAME")]
     file: String,
 }
 
-/// Does what the command says.
+/// Runs the command.
 pub(super) async fn run(context: &Context, command: Command) -> Result<u8, Error> {
     match command {
         Command::List(args) => list(context, args.place).await?,
@@ -70,7 +69,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<u8, Error
     Ok(0)
 }
 
-async fn list(context: &Context, place: PlaceArgs) -> Result<(), Error> {
+async fn list(context: &Context, place: JobDirectoryArgs) -> Result<(), Error> {
     let request = ListJobFilesRequest {
         name: place.name(context).await?.to_string(),
         output_directory_id: place.directory_id,
@@ -134,14 +133,14 @@ pub(super) async fn stream(
                 name: request.name.clone(),
             })
             .await?;
-        ended = has_ended(&job);
+        ended = is_finished(&job);
         if !ended {
             console.waiting(&format!(
-                "{} is not there yet; the job is {}",
+                "{} does not exist yet; the job is {}",
                 file_text(&request),
                 state_of(&job)
             ));
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

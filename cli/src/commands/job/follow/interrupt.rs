@@ -1,4 +1,4 @@
-//! Asks what is to become of a job after Ctrl-C.
+//! Asks the user what to do with the job after Ctrl-C.
 
 use std::io::{BufRead, Write};
 
@@ -8,20 +8,20 @@ use crate::output::console::note;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Choice {
     /// The job goes on without this command.
-    Leave,
+    Detach,
     /// The job is ended; this command goes on until it has.
-    End,
+    Terminate,
     /// Nothing changes.
-    GoOn,
+    Continue,
 }
 
 /// The answer of a person at the terminal. Another Ctrl-C leaves, and so does the end of the input.
 pub(super) async fn choice() -> Choice {
     tokio::select! {
-        answer = tokio::task::spawn_blocking(read) => answer.unwrap_or(Choice::Leave),
+        answer = tokio::task::spawn_blocking(read) => answer.unwrap_or(Choice::Detach),
         _ = tokio::signal::ctrl_c() => {
             note("");
-            Choice::Leave
+            Choice::Detach
         }
     }
 }
@@ -31,13 +31,13 @@ fn read() -> Choice {
         let mut stderr = std::io::stderr().lock();
         let asked = write!(
             stderr,
-            "\ntrainyard: (d)etach and let the job go on, (t)erminate it, or (c)ontinue to follow? [d] "
+            "\ntrainyard: (d)etach and leave the job running, (t)erminate it, or (c)ontinue to follow? [d] "
         );
         let asked = asked.and_then(|()| stderr.flush());
         drop(stderr);
         let mut answer = String::new();
         if asked.is_err() || !matches!(std::io::stdin().lock().read_line(&mut answer), Ok(1..)) {
-            return Choice::Leave;
+            return Choice::Detach;
         }
         if let Some(choice) = meant(&answer) {
             return choice;
@@ -48,10 +48,10 @@ fn read() -> Choice {
 fn meant(answer: &str) -> Option<Choice> {
     let answer = answer.trim().to_ascii_lowercase();
     match answer.as_str() {
-        "" => Some(Choice::Leave),
-        word if "detach".starts_with(word) => Some(Choice::Leave),
-        word if "terminate".starts_with(word) => Some(Choice::End),
-        word if "continue".starts_with(word) => Some(Choice::GoOn),
+        "" => Some(Choice::Detach),
+        word if "detach".starts_with(word) => Some(Choice::Detach),
+        word if "terminate".starts_with(word) => Some(Choice::Terminate),
+        word if "continue".starts_with(word) => Some(Choice::Continue),
         _ => None,
     }
 }
@@ -63,10 +63,10 @@ mod tests {
     #[test]
     fn an_answer_is_a_word_or_its_beginning() {
         for (answer, choice) in [
-            ("\n", Some(Choice::Leave)),
-            ("d\n", Some(Choice::Leave)),
-            ("T\n", Some(Choice::End)),
-            ("cont\n", Some(Choice::GoOn)),
+            ("\n", Some(Choice::Detach)),
+            ("d\n", Some(Choice::Detach)),
+            ("T\n", Some(Choice::Terminate)),
+            ("cont\n", Some(Choice::Continue)),
             ("x\n", None),
         ] {
             assert_eq!(meant(answer), choice, "{answer:?}");

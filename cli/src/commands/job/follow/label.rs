@@ -1,11 +1,11 @@
-//! Tells by the name of a file of the stdouterr directory which stream it is, and of which rank. Pure.
+//! Derives the stream and the rank from the name of a file in the stdouterr directory. Pure.
 
 use std::collections::BTreeSet;
 
 use trainyard_proto::v1::{Attempt, Job, JobSpec};
 
-use crate::output::console::Console;
 use crate::error::Error;
+use crate::output::console::Console;
 
 /// How the preparation's files are marked.
 const PREPARATION: &str = "-job_prep";

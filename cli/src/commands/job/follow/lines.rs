@@ -1,7 +1,7 @@
-//! Puts pieces of a file together to whole lines with a prefix. Pure.
+//! Assembles chunks of a file into whole lines with a prefix. Pure.
 //!
-//! A progress bar writes its line again and again, with a carriage return before or after each picture. Under a prefix a line is what a
-//! terminal would show in the end; on the way [`Lines::picture`] shows some of the pictures.
+//! A progress bar rewrites its line repeatedly, with a carriage return before or after each frame. With a prefix, a line is printed as a
+//! terminal would finally show it; until then, [`Lines::picture`] returns some of the frames.
 
 /// Longest line that is kept together; a longer one is cut, so that a file without line feeds cannot fill the memory.
 const MAX_LINE_BYTES: usize = 64 * 1024;

@@ -1,15 +1,14 @@
-//! Follows a job to its end: what happens to it and why it waits on stderr, what its tasks write on stdout and stderr.
-//! Streams go on over lost connections and changes of the leader (the shared client sees to that). Leaving never touches
-//! the job.
+//! Follows a job until it finishes. State changes and the reason for waiting go to stderr, and the tasks' output to stdout and stderr.
+//! The shared client resumes streams after lost connections and leader changes. Detaching never affects the job.
 //!
-//! One loop takes every event, so that lines of several files never mix: [`story`] turns states of the job into sentences,
-//! one [`pump`] per file brings its bytes, [`label`] says whose they are, [`lines`] keeps lines whole.
+//! One loop handles all events, so lines from different files never mix. [`narrator`] turns job states into sentences, one [`pump`] per
+//! file delivers its bytes, [`label`] identifies their rank and stream, and [`lines`] keeps lines whole.
 
+mod interrupt;
 mod label;
 mod lines;
-mod pump;
 mod narrator;
-mod interrupt;
+mod pump;
 #[cfg(test)]
 mod tests;
 
@@ -28,17 +27,17 @@ pub(crate) use label::{Label, prefixes, reported_files};
 pub(crate) use lines::Lines;
 
 use super::explain::waiting_text;
-use super::outcome::result;
 use super::logs::start::Start;
-use super::state::{exit_status, has_ended};
+use super::outcome::result;
+use super::state::{exit_status, is_finished};
 use crate::api::Api;
-use crate::output::console::Console;
-use crate::error::Error;
-use crate::args::job_name::flags;
 use crate::api::errors::{describe, is_not_found};
+use crate::args::job_name::flags;
+use crate::error::Error;
+use crate::output::console::Console;
 use interrupt::Choice;
+use narrator::{Line, Narrator};
 use pump::{Event, Key, pump};
-use narrator::{Line, Story};
 
 /// Between two questions why a job waits, or where its files are: neither makes an event.
 const ASK_EVERY: Duration = Duration::from_secs(1);
@@ -79,7 +78,7 @@ pub(crate) struct Options {
 
 impl Options {
     /// Everything, from the first attempt on; the job's own exit status.
-    pub(crate) fn of_a_whole_job() -> Self {
+    pub(crate) fn whole_job() -> Self {
         Self {
             logs: Some(Attempts::All),
             own_exit_status: true,
@@ -89,7 +88,7 @@ impl Options {
     }
 
     /// What happens, without files; the job's own exit status.
-    pub(crate) fn of_states_alone() -> Self {
+    pub(crate) fn states_only() -> Self {
         Self {
             logs: None,
             own_exit_status: true,
@@ -122,7 +121,7 @@ pub(crate) struct Follow {
     options: Options,
     /// Text that lines must hold.
     only: Option<String>,
-    story: Story,
+    story: Narrator,
     /// Why it waits, as it was said last.
     explained: String,
     /// The last state of the job.
@@ -145,7 +144,7 @@ impl Follow {
             console,
             options,
             only: None,
-            story: Story::default(),
+            story: Narrator::default(),
             explained: String::new(),
             job: None,
             files: BTreeMap::new(),
@@ -230,7 +229,7 @@ impl Follow {
         self.open_files(&job);
         // What appears from now on is new.
         self.options.start = Start::Whole;
-        let ended = has_ended(&job);
+        let ended = is_finished(&job);
         self.job = Some(job);
         if ended {
             self.console.done_waiting();
@@ -370,7 +369,7 @@ impl Follow {
             Event::Broken(key, status) => {
                 self.close(&key)?;
                 self.say(&format!(
-                    "the rest of {} cannot be had: {}",
+                    "cannot read the rest of {}: {}",
                     key.1,
                     describe(&status)
                 ));
@@ -405,7 +404,7 @@ impl Follow {
             .map(|((_, file), _)| file.clone())
             .collect();
         self.say(&format!(
-            "the end of {} did not come; look again: trainyard job logs {}",
+            "timed out waiting for the end of {}; try again with: trainyard job logs {}",
             open.join(", "),
             flags(&self.name)
         ));
@@ -440,12 +439,12 @@ impl Follow {
         self.console.done_waiting();
         let choice = match self.options.asks && self.console.is_terminal() {
             true => interrupt::choice().await,
-            false => Choice::Leave,
+            false => Choice::Detach,
         };
         match choice {
-            Choice::Leave => return Err(self.leave()),
-            Choice::GoOn => {}
-            Choice::End => {
+            Choice::Detach => return Err(self.leave()),
+            Choice::Continue => {}
+            Choice::Terminate => {
                 let name = self.name.to_string();
                 self.api.terminate_job(TerminateJobRequest { name }).await?;
             }
@@ -457,9 +456,9 @@ impl Follow {
     fn leave(&mut self) -> Error {
         self.console.done_waiting();
         let flags = flags(&self.name);
-        self.say("the job goes on without this command");
-        self.say(&format!("look again: trainyard job logs --follow {flags}"));
-        self.say(&format!("end it:     trainyard job terminate {flags}"));
+        self.say("detached; the job continues");
+        self.say(&format!("follow it: trainyard job logs --follow {flags}"));
+        self.say(&format!("cancel it: trainyard job terminate {flags}"));
         Error::Interrupted
     }
 
@@ -467,7 +466,7 @@ impl Follow {
         self.console.done_waiting();
         let Some(job) = self.job.take() else {
             return Err(Error::failure(format!(
-                "{}: the scheduler ended the stream without a word; try again",
+                "{}: the scheduler closed the stream without sending the job's state; try again",
                 self.name
             )));
         };

@@ -1,5 +1,5 @@
-//! Tells in sentences what happens to a job: compares each state of it with the one before. Pure, so that following,
-//! waiting and tests tell the same story.
+//! Describes in sentences what happens to a job, by comparing each state with the previous one. Pure, so that following, waiting and
+//! tests produce the same text.
 
 use std::collections::BTreeMap;
 
@@ -21,13 +21,13 @@ pub(super) enum Line {
 
 /// See the head of this file.
 #[derive(Debug, Default)]
-pub(super) struct Story {
+pub(super) struct Narrator {
     state: ExecutionState,
     /// Phase and outcome that were told, by attempt.
     attempts: BTreeMap<u32, (AttemptPhase, AttemptOutcome)>,
 }
 
-impl Story {
+impl Narrator {
     /// What is new in this state of the job.
     pub(super) fn tell(&mut self, job: &Job) -> Vec<Line> {
         let mut lines = Vec::new();
@@ -43,7 +43,7 @@ impl Story {
         if state != self.state {
             match state {
                 ExecutionState::Queued => lines.push(Line::Queued),
-                ExecutionState::Terminating => lines.push(Line::Lasts("being ended".to_owned())),
+                ExecutionState::Terminating => lines.push(Line::Lasts("terminating".to_owned())),
                 // Attempts say more than `running`; the result stands at the end.
                 ExecutionState::Unspecified
                 | ExecutionState::Running
@@ -80,9 +80,9 @@ impl Story {
             }
         }
         // The result of the job stands at the end, but not why an earlier attempt failed.
-        let has_ended =
+        let is_finished =
             now.0 == AttemptPhase::Ended && before.is_none_or(|(phase, _)| phase != now.0);
-        if has_ended && now.1 == AttemptOutcome::Failed && runs_again {
+        if is_finished && now.1 == AttemptOutcome::Failed && runs_again {
             let errors = attempt.errors.iter().map(error_text);
             let told = errors.map(|error| format!("attempt {} failed: {error}", attempt.number));
             lines.extend(told.map(Line::Happened));
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn a_job_from_queue_to_run() {
-        let mut story = Story::default();
+        let mut story = Narrator::default();
         assert_eq!(
             story.tell(&job(ExecutionState::Queued, vec![])),
             [Line::Queued]
@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn a_lost_node_queues_the_job_again() {
-        let mut story = Story::default();
+        let mut story = Narrator::default();
         story.tell(&job(
             ExecutionState::Running,
             vec![attempt(1, AttemptPhase::Run, AttemptOutcome::Unspecified)],

@@ -7,11 +7,11 @@ use tonic::Status;
 use trainyard_proto::v1::StreamLogsRequest;
 
 use crate::api::Api;
-use crate::commands::job::logs::start::Start;
 use crate::api::errors::is_no_file;
+use crate::commands::job::logs::start::Start;
 
 /// Between two looks for a file that was announced and is not there yet: a file that appears makes no event.
-const LOOK_EVERY: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// A file of an attempt.
 pub(super) type Key = (u32, String);
@@ -67,7 +67,7 @@ pub(super) async fn pump(
                     if was_ended {
                         break Event::End(key.clone());
                     }
-                    let _ = tokio::time::timeout(LOOK_EVERY, ended.changed()).await;
+                    let _ = tokio::time::timeout(POLL_INTERVAL, ended.changed()).await;
                     break Event::Data(key.clone(), Vec::new());
                 }
                 Err(status) => break Event::Broken(key.clone(), status),

@@ -11,8 +11,8 @@ use trainyard_proto::v1::{
 
 use super::{Attempts, Follow, Options, Start};
 use crate::api::Api;
-use crate::output::console::Console;
 use crate::error::Error;
+use crate::output::console::Console;
 use crate::testing::{CapturedOutput, FakeScheduler};
 
 const NAME: &str = "workspaces/w/experiments/e/jobs/j";
@@ -101,7 +101,7 @@ async fn one_rank_is_followed_to_its_end() {
         queue_position: 1,
         ..JobExplanation::default()
     });
-    let following = follow(api, Options::of_a_whole_job());
+    let following = follow(api, Options::whole_job());
     following
         .stderr
         .shows("trainyard: queued: waits for 1 node; 0 are free\n")
@@ -147,7 +147,7 @@ async fn ranks_are_told_apart_and_the_exit_code_is_the_jobs() {
     scheduler.logs.write(1, "stdout-0.txt", "a\nb\n");
     scheduler.logs.write(1, "stdout-1.txt", "c");
     scheduler.put_job(now.clone());
-    let following = follow(api, Options::of_a_whole_job());
+    let following = follow(api, Options::whole_job());
     following.stdout.shows("[0] b\n").await;
     scheduler.logs.complete(1);
     now.attempts[0].outcome = AttemptOutcome::Failed.into();
@@ -175,7 +175,7 @@ async fn a_requeued_job_is_followed_into_its_next_attempt() {
     scheduler.logs.write(1, "stdout.txt", "first\n");
     let first = running(1, &[&["stdout.txt"]]);
     scheduler.put_job(job(ExecutionState::Running, vec![first.clone()]));
-    let following = follow(api, Options::of_a_whole_job());
+    let following = follow(api, Options::whole_job());
     following.stdout.shows("first\n").await;
     let lost = Attempt {
         outcome: AttemptOutcome::NodeLost.into(),
@@ -229,7 +229,7 @@ async fn logs_of_the_latest_attempt_leave_out_the_earlier_ones() {
     .result()
     .await;
     assert_eq!(stdout, "old\n");
-    let (result, stdout, _) = follow(api, Options::of_states_alone()).result().await;
+    let (result, stdout, _) = follow(api, Options::states_only()).result().await;
     assert_eq!((result.unwrap(), stdout.as_str()), (7, ""));
 }
 
@@ -242,7 +242,7 @@ async fn files_that_no_node_reported_are_found_at_the_end() {
         job(ExecutionState::Running, vec![running(1, &[&[]])]),
         1,
     ));
-    let (result, stdout, _) = follow(api, Options::of_a_whole_job()).result().await;
+    let (result, stdout, _) = follow(api, Options::whole_job()).result().await;
     assert_eq!((result.unwrap(), stdout.as_str()), (1, "last words\n"));
 }
 
@@ -255,7 +255,7 @@ async fn files_that_no_node_reported_are_looked_for_while_the_job_runs() {
         vec![running(1, &[&["stdout-job_prep.txt"]])],
     );
     scheduler.put_job(now.clone());
-    let following = follow(api, Options::of_a_whole_job());
+    let following = follow(api, Options::whole_job());
     following.stderr.shows("running").await;
     scheduler.logs.write(1, "stdout-0.txt", "here\n");
     following.stdout.shows("here\n").await;
@@ -272,8 +272,8 @@ async fn a_deleted_job_says_so() {
         execution_state: ExecutionState::Queued.into(),
         ..JobExplanation::default()
     });
-    let following = follow(api, Options::of_states_alone());
-    following.stderr.shows("queued: it starts at once").await;
+    let following = follow(api, Options::states_only());
+    following.stderr.shows("queued: about to start").await;
     scheduler.delete("j");
     let (result, _, _) = following.result().await;
     assert!(result.unwrap_err().to_string().ends_with("was deleted"));

@@ -1,4 +1,4 @@
-//! When the waiting jobs of a list are expected to start: one question for each cluster, not for each job.
+//! Fetches the expected start times of the queued jobs in a list, with one request per cluster rather than per job.
 
 use std::collections::BTreeMap;
 
@@ -13,10 +13,10 @@ const CLUSTERS: usize = 16;
 const JOBS: usize = 1_000;
 
 /// Estimates by resource name of the job.
-pub(super) type Starts = BTreeMap<String, StartEstimate>;
+pub(super) type StartEstimates = BTreeMap<String, StartEstimate>;
 
 /// Asks for the jobs that wait. What nobody answers is not known: schedulers of an older release do not tell.
-pub(super) async fn starts(api: &Api, jobs: &[Job]) -> Starts {
+pub(super) async fn starts(api: &Api, jobs: &[Job]) -> StartEstimates {
     let mut waiting: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for job in jobs {
         let queued = job
@@ -28,7 +28,7 @@ pub(super) async fn starts(api: &Api, jobs: &[Job]) -> Starts {
             names.push(job.name.clone());
         }
     }
-    let mut starts = Starts::new();
+    let mut starts = StartEstimates::new();
     for (cluster, mut jobs) in waiting.into_iter().take(CLUSTERS) {
         jobs.truncate(JOBS);
         let request = GetClusterQueueRequest {

@@ -1,9 +1,9 @@
-//! `trainyard job list`: shows jobs that match a filter, in order, and with `--watch` what becomes of them. Filters and orders are
-//! the schedulers': they must never be interpreted here beyond where a changed job stands.
+//! `trainyard job list`: lists the jobs that match a filter and, with `--watch`, their changes. The schedulers evaluate filters and sort
+//! orders; this module must interpret them only to position a changed job.
 
+mod estimates;
 mod screen;
 mod table;
-mod estimates;
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
@@ -15,15 +15,15 @@ use tonic::{Code, Status};
 use trainyard_proto::v1::{Job, WatchEvent, WatchEventType, WatchRequest, watch_event};
 
 use crate::api::{Api, Query};
-use crate::output::console::Console;
+use crate::args::scope::any_experiment;
+use crate::args::{ExperimentArg, Format};
 use crate::context::Context;
 use crate::error::Error;
-use crate::args::{ExperimentArg, Format};
-use crate::args::scope::any_experiment;
+use crate::output::console::Console;
 use crate::output::text::now;
 use crate::wait::interruptible;
+use estimates::{StartEstimates, starts};
 use screen::{InPlace, Lines, Screen};
-use estimates::{Starts, starts};
 use table::{View, viewed};
 
 /// Between two pictures of a list that changes.
@@ -34,18 +34,17 @@ const AGE_EVERY: Duration = Duration::from_secs(1);
 /// See the head of this file.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "FILTER: comparisons (= != < <= > >=, and : for contains) joined by AND, of name, state, cluster, tool_type, \
-                  user, node_count, priority, creation_time, exit_code, array and blamed_node, as in\n  --filter 'state = running AND \
-                  cluster = gpu AND creation_time > \"2031-05-17T08:30:00Z\"'\n\nOn a terminal jobs of an array share a row, and columns that do not fit are left out; `-o wide` shows \
-                  everything.\n\nWith --watch a terminal shows the list as it \
-                  changes. Elsewhere the list comes first and then a line for each change (with -o json a job per line; \
-                  {\"name\": ..., \"listed\": false} for one that is gone or does not match any more), until Ctrl-C, which \
-                  returns 130."
+    after_help = "FILTER is one or more comparisons joined by AND. The operators are = != < <= > >= and : (contains). The fields are name, \
+        state, cluster, tool_type, user, node_count, priority, creation_time, exit_code, array and blamed_node. Example:\n  --filter \
+        'state = running AND cluster = gpu AND creation_time > \"2031-05-17T08:30:00Z\"'\n\nOn a terminal, the jobs of an array share \
+        one row and columns that do not fit are hidden; `-o wide` shows everything.\n\nWith --watch, a terminal shows a live table. \
+        Otherwise the list is printed first, followed by one line for each change. With -o json each line is a job, or {\"name\": ..., \
+        \"listed\": false} for a job that was deleted or no longer matches. Ctrl-C stops watching and exits with 130."
 )]
 pub(crate) struct ListArgs {
     #[command(flatten)]
     experiment: ExperimentArg,
-    /// Only jobs that match; see below
+    /// List only jobs that match; see below
     #[arg(
         long,
         value_name = "FILTER",
@@ -53,7 +52,7 @@ pub(crate) struct ListArgs {
         hide_default_value = true
     )]
     filter: String,
-    /// name or creation_time, either with desc after it [default: name; on a terminal the newest first]
+    /// Sort by name or creation_time, optionally followed by desc [default: name; newest first on a terminal]
     #[arg(
         long,
         value_name = "ORDER",
@@ -61,15 +60,15 @@ pub(crate) struct ListArgs {
         hide_default_value = true
     )]
     order_by: String,
-    /// Show what scripts print as `loss=0.12` or as lines of JSON, a column for each name
+    /// Add a column for each metric that the jobs print as `loss=0.12` or as JSON lines
     #[arg(long, conflicts_with = "watch")]
     metrics: bool,
-    /// Go on showing what changes, until Ctrl-C
+    /// Keep showing changes until Ctrl-C
     #[arg(long)]
     watch: bool,
 }
 
-/// Does what the command says.
+/// Runs the command.
 pub(super) async fn run(context: &Context, args: &ListArgs) -> Result<u8, Error> {
     // Who asks for an array by its UUID wants its jobs.
     let width = context.width().filter(|_| !args.filter.contains("array"));
@@ -85,10 +84,10 @@ pub(super) async fn run(context: &Context, args: &ListArgs) -> Result<u8, Error>
     let api = context.api()?;
     let output = context.output();
     if !args.watch {
-        let listing = api.jobs_of_known(&query).await?;
+        let listing = api.query_jobs_checked(&query).await?;
         let starts = match output.format() {
             Format::Table => starts(&api, &listing.jobs).await,
-            Format::Name | Format::Json | Format::Yaml => Starts::new(),
+            Format::Name | Format::Json | Format::Yaml => StartEstimates::new(),
         };
         output.list(&listing.jobs, |jobs| {
             let view = View {
@@ -144,7 +143,7 @@ async fn follow(
         tokio::select! {
             event = events.message() => match event? {
                 Some(event) => is_stale |= rows.take(event),
-                None => return Err(Status::unavailable("the scheduler ended the stream of changes").into()),
+                None => return Err(Status::unavailable("the scheduler closed the stream of changes").into()),
             },
             () = sleep_until(shown_at + SHOW_EVERY), if is_stale => {
                 if rows.is_filtered() {
@@ -201,7 +200,7 @@ impl<'a> Rows<'a> {
 
     /// Takes the list anew; gives its revision.
     async fn list(&mut self, api: &Api) -> Result<u64, Error> {
-        let listing = api.jobs_of_known(self.query).await?;
+        let listing = api.query_jobs_checked(self.query).await?;
         self.jobs.clear();
         self.keys.clear();
         for job in listing.jobs {

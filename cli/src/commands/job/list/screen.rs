@@ -1,22 +1,22 @@
-//! Shows a list that changes: in place on a terminal, as lines elsewhere.
+//! Shows a changing list: redrawn in place on a terminal, and otherwise as one line per change.
 
 use std::collections::BTreeMap;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
 use prost_types::Timestamp;
-use serde_json::{Value, json};
+use serde_json::json;
 use trainyard_proto::v1::Job;
 use trainyard_shared::text::json::to_json;
 
-use super::estimates::Starts;
+use super::estimates::StartEstimates;
 use super::table::table;
-use crate::output::console::Console;
-use crate::error::Error;
 use crate::args::Format;
+use crate::args::scope::is_any;
 use crate::commands::job::show::exit_code;
 use crate::commands::job::state::state;
-use crate::output::json_line;
-use crate::args::scope::is_any;
+use crate::error::Error;
+use crate::output::console::Console;
+use crate::output::stream_item;
 use crate::output::text::{count, ids, last_segment, time};
 
 /// Shows a list again and again.
@@ -52,7 +52,12 @@ impl InPlace {
 
 impl Screen for InPlace {
     fn show(&mut self, jobs: &[&Job], now: &Timestamp) -> Result<(), Error> {
-        let table = table(jobs.iter().copied(), &self.parent, &Starts::new(), now);
+        let table = table(
+            jobs.iter().copied(),
+            &self.parent,
+            &StartEstimates::new(),
+            now,
+        );
         self.bar
             .set_message(format!("{}\n{}", summary(jobs), table.trim_end()));
         self.bar.tick();
@@ -117,7 +122,7 @@ impl Lines {
         Ok(match self.format {
             Format::Table => self.row(&job.name, &status(job), now),
             Format::Name => format!("{}\n", job.name),
-            Format::Json | Format::Yaml => self.value(&to_json(job))?,
+            Format::Json | Format::Yaml => stream_item(self.format, &to_json(job))?,
         })
     }
 
@@ -126,7 +131,9 @@ impl Lines {
             Format::Table => self.row(name, "no longer listed", now),
             // It has no state to look at any more.
             Format::Name => String::new(),
-            Format::Json | Format::Yaml => self.value(&json!({"name": name, "listed": false}))?,
+            Format::Json | Format::Yaml => {
+                stream_item(self.format, &json!({"name": name, "listed": false}))?
+            }
         })
     }
 
@@ -137,16 +144,6 @@ impl Lines {
             last_segment(name).to_owned()
         };
         format!("{}  {name}  {status}\n", time(Some(now)))
-    }
-
-    fn value(&self, value: &Value) -> Result<String, Error> {
-        if self.format == Format::Yaml {
-            let text = serde_yaml_ng::to_string(value)
-                .map_err(|error| Error::failure(format!("cannot print YAML: {error}")))?;
-            Ok(format!("---\n{text}"))
-        } else {
-            Ok(json_line(value))
-        }
     }
 }
 
@@ -178,7 +175,12 @@ impl Screen for Lines {
         }
         match &before {
             None if self.format == Format::Table => {
-                text = table(jobs.iter().copied(), &self.parent, &Starts::new(), now);
+                text = table(
+                    jobs.iter().copied(),
+                    &self.parent,
+                    &StartEstimates::new(),
+                    now,
+                );
             }
             None => {}
             Some(before) => {
@@ -230,7 +232,7 @@ mod tests {
             .unwrap();
         lines.show(&[], &now).unwrap();
         let text = output.text();
-        let last: Value = serde_json::from_str(text.lines().last().unwrap()).unwrap();
+        let last: serde_json::Value = serde_json::from_str(text.lines().last().unwrap()).unwrap();
         assert_eq!(text.lines().count(), 3);
         assert_eq!(last, json!({"name": name_of("a"), "listed": false}));
     }

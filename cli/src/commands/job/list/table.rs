@@ -1,24 +1,24 @@
-//! Renders the table of `trainyard job list`. Columns are only ever added behind the others: people cut them by number. Pure.
+//! Renders the table of `trainyard job list`. Add new columns only at the end, because scripts select them by position. Pure.
 
 use std::collections::BTreeMap;
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{Attempt, ExecutionState, Job};
 
-use super::estimates::Starts;
+use super::estimates::StartEstimates;
+use crate::args::scope::is_any;
 use crate::commands::job::metrics;
 use crate::commands::job::parameters::parameters;
 use crate::commands::job::show::{cluster, exit_code, nodes};
-use crate::commands::job::state::{has_ended, state};
-use crate::args::scope::is_any;
+use crate::commands::job::state::{is_finished, state};
 use crate::output::table::Table;
 use crate::output::text::{age, ids, last_segment, length, seconds_between, starts_in};
 
 /// Nodes that are named.
-const MOST_NODES: usize = 3;
+const MAX_NODES: usize = 3;
 
 /// Columns that a narrow terminal can do without, the first ones first.
-const LEAST: [&str; 8] = [
+const OPTIONAL_COLUMNS: [&str; 8] = [
     "TOOL", "CLUSTER", "EXIT", "AGE", "NODES", "ON", "USER", "GPUS",
 ];
 /// Jobs of an array from which on they share a row.
@@ -37,7 +37,7 @@ pub(super) struct View {
 pub(super) fn table<'a>(
     jobs: impl IntoIterator<Item = &'a Job>,
     parent: &str,
-    starts: &Starts,
+    starts: &StartEstimates,
     now: &Timestamp,
 ) -> String {
     viewed(jobs, parent, starts, now, View::default())
@@ -47,7 +47,7 @@ pub(super) fn table<'a>(
 pub(super) fn viewed<'a>(
     jobs: impl IntoIterator<Item = &'a Job>,
     parent: &str,
-    starts: &Starts,
+    starts: &StartEstimates,
     now: &Timestamp,
     view: View,
 ) -> String {
@@ -100,7 +100,7 @@ pub(super) fn viewed<'a>(
         );
     }
     match view.width {
-        Some(width) => table.fit(width, &LEAST).render(),
+        Some(width) => table.fit(width, &OPTIONAL_COLUMNS).render(),
         None => table.render(),
     }
 }
@@ -203,7 +203,7 @@ fn run_time(job: &Job, now: &Timestamp) -> String {
     let Some(attempt) = job.attempts.last() else {
         return String::new();
     };
-    let info = job.execution_info.as_ref().filter(|_| has_ended(job));
+    let info = job.execution_info.as_ref().filter(|_| is_finished(job));
     let end = attempt.end_time.as_ref();
     let end = info.and_then(|info| info.end_time.as_ref()).or(end);
     attempt
@@ -227,9 +227,9 @@ fn held(attempt: &Attempt) -> usize {
 fn on(attempt: &Attempt) -> String {
     let nodes = attempt.nodes.iter().map(|node| last_segment(&node.node));
     let nodes: Vec<&str> = nodes.filter(|node| !node.is_empty()).collect();
-    let mut text = nodes[..nodes.len().min(MOST_NODES)].join(",");
-    if nodes.len() > MOST_NODES {
-        text.push_str(&format!(",+{}", nodes.len() - MOST_NODES));
+    let mut text = nodes[..nodes.len().min(MAX_NODES)].join(",");
+    if nodes.len() > MAX_NODES {
+        text.push_str(&format!(",+{}", nodes.len() - MAX_NODES));
     }
     text
 }
@@ -252,7 +252,7 @@ mod tests {
             table(
                 &[failed_job()],
                 "workspaces/w/experiments/e",
-                &Starts::new(),
+                &StartEstimates::new(),
                 &at(1192)
             ),
             "NAME   CLUSTER  TOOL     NODES  STATE   EXIT  AGE    TIME  USER  GPUS  ON\n\
@@ -261,7 +261,7 @@ mod tests {
         let any = table(
             &[failed_job()],
             "workspaces/w/experiments/-",
-            &Starts::new(),
+            &StartEstimates::new(),
             &at(1192),
         );
         assert!(any.contains("\nw/e/train "), "{any}");
@@ -291,14 +291,14 @@ mod tests {
             width: Some(60),
             metrics: false,
         };
-        let text = viewed(&jobs, "e", &Starts::new(), &at(1192), view);
+        let text = viewed(&jobs, "e", &StartEstimates::new(), &at(1192), view);
         assert_eq!(
             text,
             "NAME     STATE                       TIME  USER  GPUS\n\
              lr-0..4  3 failed, 1 queued, 1 held     -  ada      0\n\
              train    failed                       10s  ada      2\n"
         );
-        let all = table(&jobs, "e", &Starts::new(), &at(1192));
+        let all = table(&jobs, "e", &StartEstimates::new(), &at(1192));
         assert_eq!(all.lines().count(), 7, "programs get every job");
     }
 
@@ -309,7 +309,7 @@ mod tests {
             width: None,
             metrics: true,
         };
-        let text = viewed(&jobs, "e", &Starts::new(), &at(0), view);
+        let text = viewed(&jobs, "e", &StartEstimates::new(), &at(0), view);
         let ends = text
             .lines()
             .map(|line| line.split_whitespace().last().unwrap());
@@ -342,7 +342,7 @@ mod tests {
             }],
             ..Job::default()
         };
-        let text = table(&[job, failed_job()], "e", &Starts::new(), &at(0));
+        let text = table(&[job, failed_job()], "e", &StartEstimates::new(), &at(0));
         assert!(text.contains("  n0,n1,n2,+5  LR=0.1 NOTE=$5\n"), "{text}");
         assert!(text.ends_with("  node-2       -\n"), "{text}");
     }

@@ -1,9 +1,9 @@
-//! `trainyard job logs`: prints what a job wrote to stdout and stderr; of all its ranks, or one file.
+//! `trainyard job logs`: prints a job's stdout and stderr, for all ranks or from one file.
 
+pub(crate) mod path;
 pub(crate) mod since;
 pub(crate) mod start;
 pub(crate) mod tail;
-pub(crate) mod path;
 
 use std::collections::BTreeSet;
 
@@ -14,39 +14,39 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::names::JobName;
 
+use super::file;
 use super::follow::{Attempts, Follow, Label, Lines, Options, prefixes, reported_files};
 use super::outcome::reasons;
-use super::logs::start::Start;
-use super::state::{has_ended, state};
-use super::file;
-use super::logs::since;
+use super::state::{is_finished, state};
 use crate::api::Api;
-use crate::output::console::Console;
+use crate::api::errors::is_no_file;
+use crate::args::job_name::{NameArg, flags};
 use crate::context::Context;
 use crate::error::Error;
-use crate::args::job_name::{NameArg, flags};
-use crate::api::errors::is_no_file;
+use crate::output::console::Console;
+use start::Start;
 
 #[derive(Debug, Args)]
 pub(crate) struct LogsArgs {
     #[command(flatten)]
     name: NameArg,
-    /// This file of the stdouterr directory alone, such as stdout-1.txt or execution.log
+    /// Print only this file of the stdouterr directory, such as stdout-1.txt or execution.log
     #[arg(long, value_name = "NAME")]
     file: Option<String>,
-    /// Go on until the job has ended
+    /// Keep printing new output until the job finishes
     #[arg(short, long)]
     follow: bool,
-    /// Begin with the last lines of each file that is there
+    /// Start with this many lines from the end of each existing file
     #[arg(long, value_name = "LINES")]
     tail: Option<usize>,
-    /// Begin with what was written after this time: so long ago (10m, 2h), or a moment (2026-11-01T12:00:00Z). Exact to ten seconds
+    /// Start with the output written after this time: a duration ago (10m, 2h) or a timestamp (2026-11-01T12:00:00Z). Accurate to ten
+    /// seconds
     #[arg(long, value_name = "TIME", value_parser = since::parse, conflicts_with = "tail")]
     since: Option<since::Since>,
-    /// Only lines that hold this text, in small or capital letters
+    /// Print only lines that contain this text, case-insensitive
     #[arg(long, value_name = "TEXT")]
     grep: Option<String>,
-    /// Run of the job, from 1 [default: the latest]
+    /// Attempt number, starting at 1 [default: the latest]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     attempt: Option<u32>,
 }
@@ -61,7 +61,7 @@ impl LogsArgs {
     }
 }
 
-/// Does what the command says.
+/// Runs the command.
 pub(super) async fn run(context: &Context, args: &LogsArgs) -> Result<u8, Error> {
     let name = args.name.find(context).await?;
     let api = context.api()?;
@@ -175,14 +175,14 @@ fn pick<'a>(job: &'a Job, number: Option<u32>, name: &JobName) -> Result<&'a Att
         let state = state(job.execution_state());
         Error::failure(match number {
             Some(number) if !job.attempts.is_empty() => {
-                format!("{name} has no attempt {number}; it has {}", job.attempts.len())
+                format!("{name} has no attempt {number}; its latest attempt is {}", job.attempts.len())
             }
-            _ if has_ended(job) => {
-                format!("{name} never started, so it wrote nothing: {}", reasons(job).join("\n"))
+            _ if is_finished(job) => {
+                format!("{name} never started, so it has no logs: {}", reasons(job).join("\n"))
             }
             _ => format!(
-                "{name} has not started, so it has written nothing; it is {state}. `--follow` waits for it, and \
-                 `trainyard job explain {}` says why it waits",
+                "{name} has not started, so it has no logs yet; it is {state}. Use `--follow` to wait for it, or `trainyard job \
+                 explain {}` to see why it is waiting",
                 flags(name)
             ),
         })
@@ -315,7 +315,7 @@ mod tests {
             pick(&job, Some(3), &name())
                 .unwrap_err()
                 .to_string()
-                .ends_with("it has 2")
+                .ends_with("its latest attempt is 2")
         );
     }
 }

@@ -1,4 +1,5 @@
-//! Finds the logs of a job for somebody outside of it: the path that its file says, with the storage in place of the mount. Pure.
+//! Finds the path of a job's logs as seen from outside the job: the path in the job file, with the mount point replaced by its storage.
+//! Pure.
 
 use trainyard_proto::v1::{Job, MountVolumes, Workspace, storage_binding};
 use trainyard_shared::job::bindings;

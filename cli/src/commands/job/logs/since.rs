@@ -1,11 +1,10 @@
-//! Finds where a log was at some time, by the notes that its node keeps of how long it was when.
+//! Finds the offset in a log at a given time, from the node's periodic records of the log's length.
 
-use prost_types::Timestamp;
 use tonic::Status;
 use trainyard_proto::v1::{Attempt, GetJobRequest, Job, StreamLogsRequest};
+use trainyard_shared::text::{duration, time};
 
 use crate::api::Api;
-use crate::args::duration;
 use crate::api::errors::is_no_file;
 use crate::output::text::{last_segment, now};
 
@@ -18,15 +17,13 @@ pub(crate) enum Since {
     At(i64),
 }
 
-/// Reads how long ago, or a moment.
+/// Parses a timestamp, or a duration before now.
 pub(crate) fn parse(text: &str) -> Result<Since, String> {
-    if text.contains('T') && !text.starts_with('P') {
-        let time: Result<Timestamp, _> = text.parse();
-        return time.map(|time| Since::At(time.seconds)).map_err(|_| {
-            "write how long ago (30m, 2h), or a moment (2026-11-01T12:00:00Z)".to_owned()
-        });
+    match (time::parse(text), duration::parse(text)) {
+        (Ok(time), _) => Ok(Since::At(time.seconds)),
+        (_, Ok(ago)) => Ok(Since::Ago(ago.seconds)),
+        _ => Err("expected a duration (30m, 2h) or a timestamp (2026-11-01T12:00:00Z)".to_owned()),
     }
-    Ok(Since::Ago(duration(text)?.seconds))
 }
 
 /// Offset in the file at which it was at that time; 0 when nobody knows.

@@ -1,4 +1,4 @@
-//! Says where in its files somebody begins to read a log.
+//! The position at which reading a log starts.
 
 use tonic::Status;
 use trainyard_proto::v1::StreamLogsRequest;

@@ -1,4 +1,5 @@
-//! Finds where the last lines of a file begin. Must never read a long file from its start, nor hold more than the places of those lines.
+//! Finds the offset of the last lines of a file. It must never read a long file from the start, or keep more than the offsets of those
+//! lines.
 
 use std::collections::VecDeque;
 
@@ -31,7 +32,7 @@ pub(crate) async fn begin(
     let mut bytes = FIRST_BYTES;
     loop {
         let from = file.size_bytes.saturating_sub(bytes);
-        let mut found = Starts::new(from, lines);
+        let mut found = LineStarts::new(from, lines);
         let mut chunks = api.client().stream_logs(StreamLogsRequest {
             offset: from,
             follow: false,
@@ -48,7 +49,7 @@ pub(crate) async fn begin(
 }
 
 /// Beginnings of the last lines of what was read so far.
-struct Starts {
+struct LineStarts {
     from: u64,
     at: u64,
     lines: usize,
@@ -57,7 +58,7 @@ struct Starts {
     is_fresh: bool,
 }
 
-impl Starts {
+impl LineStarts {
     /// Of a piece that begins at this offset. Where in a line it begins is not known, unless it is the first.
     fn new(from: u64, lines: usize) -> Self {
         Self {
@@ -99,7 +100,7 @@ mod tests {
     #[test]
     fn lines_are_counted_from_the_end() {
         let begin = |from: u64, text: &str, lines: usize| {
-            let mut starts = Starts::new(from, lines);
+            let mut starts = LineStarts::new(from, lines);
             for piece in text.as_bytes().chunks(2) {
                 starts.push(piece);
             }

@@ -1,15 +1,15 @@
-//! Waits until several jobs have ended, and looks at how they stand.
+//! Waits until several jobs have finished, and fetches their current states.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tonic::Status;
 use trainyard_proto::v1::{GetJobRequest, Job, WatchEvent, WatchEventType, watch_event};
 
-use crate::commands::job::state::has_ended;
-use crate::api::{Api, Query};
-use crate::error::Error;
 use crate::api::errors::is_not_found;
-use crate::wait::{Goal, until};
+use crate::api::{Api, Query};
+use crate::commands::job::state::is_finished;
+use crate::error::Error;
+use crate::wait::{WaitCondition, until};
 
 /// Jobs of one experiment that are looked at one by one; more are listed.
 const FEW: usize = 20;
@@ -18,7 +18,7 @@ const MAX_PREFIXES: usize = 100;
 
 /// How a job that was waited for ended.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum End {
+pub(crate) enum JobEnd {
     /// It has ended.
     Job(Box<Job>),
     /// It was deleted meanwhile.
@@ -31,9 +31,9 @@ pub(crate) async fn until_ended(
     api: &Api,
     names: &[String],
     known: bool,
-    tell: impl FnMut(&str, &End, usize),
-) -> Result<BTreeMap<String, End>, Error> {
-    let mut waiting = Waiting {
+    tell: impl FnMut(&str, &JobEnd, usize),
+) -> Result<BTreeMap<String, JobEnd>, Error> {
+    let mut waiting = UnfinishedJobs {
         left: names.iter().cloned().collect(),
         ends: BTreeMap::new(),
         are_known: known,
@@ -43,24 +43,24 @@ pub(crate) async fn until_ended(
     Ok(waiting.ends)
 }
 
-struct Waiting<T> {
+struct UnfinishedJobs<T> {
     left: BTreeSet<String>,
-    ends: BTreeMap<String, End>,
+    ends: BTreeMap<String, JobEnd>,
     are_known: bool,
     tell: T,
 }
 
-impl<T: FnMut(&str, &End, usize)> Goal for Waiting<T> {
+impl<T: FnMut(&str, &JobEnd, usize)> WaitCondition for UnfinishedJobs<T> {
     fn prefixes(&self) -> Vec<String> {
         prefixes(&self.left)
     }
 
-    async fn look(&mut self, api: &Api) -> Result<(), Error> {
-        for (name, job) in look(api, &self.left).await? {
+    async fn fetch(&mut self, api: &Api) -> Result<(), Error> {
+        for (name, job) in fetch(api, &self.left).await? {
             match job {
-                Some(job) if has_ended(&job) => self.end(name, End::Job(Box::new(job))),
+                Some(job) if is_finished(&job) => self.end(name, JobEnd::Job(Box::new(job))),
                 Some(_) => {}
-                None if self.are_known => self.end(name, End::Deleted),
+                None if self.are_known => self.end(name, JobEnd::Deleted),
                 None => return Err(missing(&name)),
             }
         }
@@ -71,10 +71,10 @@ impl<T: FnMut(&str, &End, usize)> Goal for Waiting<T> {
     fn take(&mut self, event: WatchEvent) {
         let is_deleted = event.r#type() == WatchEventType::Deleted;
         match event.resource {
-            Some(watch_event::Resource::Job(job)) if has_ended(&job) => {
-                self.end(event.name, End::Job(Box::new(job)));
+            Some(watch_event::Resource::Job(job)) if is_finished(&job) => {
+                self.end(event.name, JobEnd::Job(Box::new(job)));
             }
-            None if is_deleted => self.end(event.name, End::Deleted),
+            None if is_deleted => self.end(event.name, JobEnd::Deleted),
             _ => {}
         }
     }
@@ -84,9 +84,9 @@ impl<T: FnMut(&str, &End, usize)> Goal for Waiting<T> {
     }
 }
 
-impl<T: FnMut(&str, &End, usize)> Waiting<T> {
+impl<T: FnMut(&str, &JobEnd, usize)> UnfinishedJobs<T> {
     /// Others than those that are waited for are passed over.
-    fn end(&mut self, name: String, end: End) {
+    fn end(&mut self, name: String, end: JobEnd) {
         if self.left.remove(&name) {
             (self.tell)(&name, &end, self.left.len());
             self.ends.insert(name, end);
@@ -96,7 +96,7 @@ impl<T: FnMut(&str, &End, usize)> Waiting<T> {
 
 fn missing(name: &str) -> Error {
     Error::from(Status::not_found(format!(
-        "there is no {name}; `trainyard job list` shows those there are"
+        "there is no {name}; run `trainyard job list` to see the existing jobs"
     )))
 }
 
@@ -118,7 +118,7 @@ fn prefixes(names: &BTreeSet<String>) -> Vec<String> {
 }
 
 /// These jobs as they are now, in order of name; none for one that is not there.
-pub(crate) async fn look(
+pub(crate) async fn fetch(
     api: &Api,
     names: &BTreeSet<String>,
 ) -> Result<Vec<(String, Option<Job>)>, Error> {
@@ -195,8 +195,8 @@ mod tests {
         scheduler.delete("c");
         let (ends, told) = wait.await.unwrap();
         assert_eq!(ends.len(), 3);
-        assert_eq!(ends[&name_of("c")], End::Deleted);
-        assert!(matches!(&ends[&name_of("b")], End::Job(job) if has_ended(job)));
+        assert_eq!(ends[&name_of("c")], JobEnd::Deleted);
+        assert!(matches!(&ends[&name_of("b")], JobEnd::Job(job) if is_finished(job)));
         assert_eq!(told.last().unwrap().1, 0);
     }
 

@@ -1,5 +1,5 @@
-//! `trainyard job wait`: says what happens to jobs until all have ended, and returns the exit code of the job, or of the
-//! first that did not succeed.
+//! `trainyard job wait`: reports on jobs until all have finished, and returns the exit code of the job, or of the first job that did not
+//! succeed.
 
 pub(crate) mod many;
 pub(crate) mod running;
@@ -8,39 +8,39 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 
-use super::wait::many::{End, until_ended};
 use super::follow::{Follow, Options};
 use super::outcome::result;
 use super::selection::{SelectionArgs, expand, unfinished};
 use super::state::exit_status;
 use crate::api::Api;
-use crate::output::console::Console;
 use crate::context::Context;
 use crate::error::{Error, FAILURE};
+use crate::output::console::Console;
 use crate::output::text::{count, last_segment};
 use crate::wait::interruptible;
+use many::{JobEnd, until_ended};
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The exit status is the job's own: 0 when it succeeded, else its exit code, or 1 when it has none (as \
-                        when it was terminated). Of several jobs: 0 when all succeeded, else that of the first, in the order \
-                        given, that did not. Ctrl-C leaves the jobs running and returns 130."
+    after_help = "The exit status is 0 if the job succeeded. Otherwise it is the job's exit code, or 1 if the job has none (for example because \
+        it was cancelled). With several jobs, it is 0 if all succeeded, and otherwise the status of the first job, in the order given, \
+        that did not. Ctrl-C leaves the jobs running and exits with 130."
 )]
 pub(crate) struct WaitArgs {
     #[command(flatten)]
     jobs: SelectionArgs,
-    /// Accepted for compatibility; changes are shown when they happen
+    /// Accepted for compatibility; changes are shown as they happen
     #[arg(long, hide = true, value_name = "SECONDS")]
     interval: Option<u32>,
 }
 
-/// Does what the command says.
+/// Runs the command.
 pub(super) async fn run(context: &Context, args: &WaitArgs) -> Result<u8, Error> {
     let mut names = args.jobs.named(context).await?;
     let api = context.api()?;
     let jobs = expand(&api, &names).await?;
     if matches!((&names[..], &jobs[..]), ([name], [job]) if name.as_str() == job) {
-        let options = Options::of_states_alone();
+        let options = Options::states_only();
         return Follow::new(api, names.remove(0), Console::standard(), options)
             .run()
             .await;
@@ -65,19 +65,21 @@ pub(super) async fn wait_for(
     console: &mut Console,
 ) -> Result<u8, Error> {
     if names.is_empty() {
-        console.line("trainyard: no job that has not ended matches");
+        console.line("trainyard: no unfinished job matches");
         return Ok(0);
     }
     let waiting = |left: usize| format!("trainyard: waiting for {}", count(left as u64, "job"));
     console.waiting(&waiting(names.len()));
     let ends = until_ended(api, names, known, |name, end, left| {
         match end {
-            End::Job(job) => {
+            JobEnd::Job(job) => {
                 for line in result(job) {
                     console.line(&format!("trainyard: {line}"));
                 }
             }
-            End::Deleted => console.line(&format!("trainyard: {} was deleted", last_segment(name))),
+            JobEnd::Deleted => {
+                console.line(&format!("trainyard: {} was deleted", last_segment(name)))
+            }
         }
         if left > 0 {
             console.waiting_on_terminal(&waiting(left));
@@ -94,15 +96,15 @@ pub(super) async fn wait_for(
     Ok(overall(names, &ends))
 }
 
-fn status_of(end: &End) -> u8 {
+fn status_of(end: &JobEnd) -> u8 {
     match end {
-        End::Job(job) => exit_status(job),
-        End::Deleted => FAILURE,
+        JobEnd::Job(job) => exit_status(job),
+        JobEnd::Deleted => FAILURE,
     }
 }
 
 /// The status of the first that did not succeed.
-fn overall(names: &[String], ends: &BTreeMap<String, End>) -> u8 {
+fn overall(names: &[String], ends: &BTreeMap<String, JobEnd>) -> u8 {
     names
         .iter()
         .filter_map(|name| ends.get(name))
@@ -172,6 +174,6 @@ mod tests {
         let (_scheduler, api) = FakeScheduler::start().await;
         let (output, mut console) = CapturedOutput::console();
         assert_eq!(wait_for(&api, &[], false, &mut console).await.unwrap(), 0);
-        assert!(output.text().contains("no job that has not ended"));
+        assert!(output.text().contains("no unfinished job"));
     }
 }

@@ -1,18 +1,18 @@
-//! Waits until a job runs, for commands that are to run in it.
+//! Waits until a job is running, for commands that execute inside it.
 
 use trainyard_proto::v1::{AttemptNodePhase, Job};
 use trainyard_shared::names::JobName;
 
-use crate::commands::job::state::{has_ended, state};
 use crate::api::Api;
-use crate::output::console::Console;
+use crate::commands::job::state::{is_finished, state};
 use crate::error::Error;
+use crate::output::console::Console;
 
 /// Returns when its tasks run on all of its nodes. Fails when it has ended.
 pub(crate) async fn wait(api: &Api, name: &JobName, console: &mut Console) -> Result<(), Error> {
     let mut changes = api.client().watch_job(name.to_string());
     while let Some(job) = changes.message().await? {
-        if has_ended(&job) {
+        if is_finished(&job) {
             break;
         }
         if is_ready(&job) {
@@ -20,10 +20,12 @@ pub(crate) async fn wait(api: &Api, name: &JobName, console: &mut Console) -> Re
             return Ok(());
         }
         let state = state(job.execution_state());
-        console.waiting(&format!("{name} is {state}; waiting until its tasks run"));
+        console.waiting(&format!(
+            "{name} is {state}; waiting until its tasks are running"
+        ));
     }
     Err(Error::failure(format!(
-        "{name} has ended; `trainyard job logs` shows what it wrote"
+        "{name} has finished; `trainyard job logs` shows its output"
     )))
 }
 
@@ -90,6 +92,6 @@ mod tests {
         waited.unwrap();
         scheduler.put("a", ExecutionState::Failed);
         let error = wait(&api, &name, &mut console).await.unwrap_err();
-        assert!(error.to_string().contains("has ended"), "{error}");
+        assert!(error.to_string().contains("has finished"), "{error}");
     }
 }

@@ -1,11 +1,11 @@
-//! Limits how many do the same at a time on this node. The places of one holder are never all (see [`Room`]), so that a job whose log
+//! Limits how many do the same at a time on this node. The places of one holder are never all (see [`FairLimit`]), so that a job whose log
 //! everyone follows leaves the node's other jobs readable.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tonic::Status;
-use trainyard_shared::rpc::fair_limit::Room;
+use trainyard_shared::rpc::fair_limit::FairLimit;
 use trainyard_shared::rpc::overload;
 
 /// When one who got no permit shall come back.
@@ -14,7 +14,7 @@ const COME_BACK: Duration = Duration::from_secs(1);
 /// Permits, shared by all who need one.
 #[derive(Debug, Clone)]
 pub(crate) struct Permits {
-    room: Arc<Mutex<Room>>,
+    room: Arc<Mutex<FairLimit>>,
     /// What to say when there is none.
     refusal: &'static str,
 }
@@ -22,7 +22,7 @@ pub(crate) struct Permits {
 impl Permits {
     pub(crate) fn new(limit: usize, refusal: &'static str) -> Permits {
         Permits {
-            room: Arc::new(Mutex::new(Room::new(limit))),
+            room: Arc::new(Mutex::new(FairLimit::new(limit))),
             refusal,
         }
     }
@@ -38,7 +38,7 @@ impl Permits {
         })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Room> {
+    fn lock(&self) -> MutexGuard<'_, FairLimit> {
         // Nothing that holds the lock can leave the room half-changed.
         self.room.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -157,7 +157,7 @@ fn node(assignment: &Assignment) -> &str {
 mod tests {
     use trainyard_proto::v1::AttemptNode;
     use trainyard_shared::daemon::traces::Table;
-    use trainyard_shared::daemon::traces::collector::Standin;
+    use trainyard_shared::daemon::traces::collector::TestCollector;
 
     use super::*;
     use crate::record::Problem;
@@ -178,7 +178,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_agent_that_starts_again_sends_each_step_once_and_as_a_whole() {
-        let collector = Standin::start("127.0.0.1:0".parse().unwrap())
+        let collector = TestCollector::start("127.0.0.1:0".parse().unwrap())
             .await
             .unwrap();
         let table = Table {

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tracing::{info, warn};
 use trainyard_proto::v1::Trust;
-use trainyard_shared::client::renewal::Wanted;
+use trainyard_shared::client::renewal::RenewalTarget;
 use trainyard_shared::daemon::spawn;
 use trainyard_shared::tls::{self, Gate, Live, Rules};
 
@@ -26,7 +26,7 @@ pub struct Trusted {
     tls_dir: PathBuf,
     /// What was heard last.
     file: PathBuf,
-    renewal: watch::Sender<Wanted>,
+    renewal: watch::Sender<RenewalTarget>,
     /// The newest word that is not on the disk yet.
     unkept: Mutex<Option<Trust>>,
     /// Held by who writes it there.
@@ -39,7 +39,7 @@ impl Trusted {
     pub fn open(file: PathBuf, tls: Live, tls_dir: PathBuf) -> Trusted {
         let gate = Gate::default();
         let heard = std::fs::read(&file).ok();
-        let mut wanted = Wanted::default();
+        let mut wanted = RenewalTarget::default();
         if let Some(Ok(heard)) = heard.as_deref().map(Trust::decode) {
             gate.keep_to(rules(&heard));
             wanted.schedulers = heard.schedulers;
@@ -63,7 +63,7 @@ impl Trusted {
 
     /// Which certificate this node should have, and who gives it.
     #[must_use]
-    pub fn renewal(&self) -> watch::Receiver<Wanted> {
+    pub fn renewal(&self) -> watch::Receiver<RenewalTarget> {
         self.renewal.subscribe()
     }
 
@@ -76,7 +76,7 @@ impl Trusted {
                 "connections with certificates that do not count any more were closed"
             );
         }
-        let wanted = Wanted {
+        let wanted = RenewalTarget {
             authority: trust.authority.clone(),
             window: std::time::Duration::from_millis(trust.renewal_window_ms),
             schedulers: trust.schedulers.clone(),

@@ -30,7 +30,7 @@ use trainyard_proto::v1::node_metrics_service_server::NodeMetricsServiceServer;
 use trainyard_proto::v1::node_task_service_server::NodeTaskServiceServer;
 use trainyard_shared::client::renewal;
 use trainyard_shared::daemon::spawn;
-use trainyard_shared::daemon::stop_signals::{Asked, Reload, Stop};
+use trainyard_shared::daemon::stop_signals::{Reload, Stop, StopSignal};
 use trainyard_shared::rpc::{http2, status_size};
 use trainyard_shared::tls::Guarded;
 
@@ -68,7 +68,7 @@ const FREE_PART: u64 = 20;
 ///
 /// # Errors
 /// See [`DaemonError`].
-pub async fn run(config: Config, read: reload::Read) -> Result<Asked, DaemonError> {
+pub async fn run(config: Config, read: reload::Read) -> Result<StopSignal, DaemonError> {
     let changed = Reload::listen()?;
     let node = prepare(&config).await?;
     let (tls, host) = (node.tls.clone(), Arc::clone(&node.host));
@@ -140,7 +140,11 @@ async fn found_set_up(host: &Host) -> Option<setup::record::Record> {
 }
 
 /// Holds a session with the schedulers, and serves them and the other nodes.
-async fn serve(config: Config, node: Prepared, recovered: Recovered) -> Result<Asked, DaemonError> {
+async fn serve(
+    config: Config,
+    node: Prepared,
+    recovered: Recovered,
+) -> Result<StopSignal, DaemonError> {
     let (listen, serving) = start_services(&config, &node).await?;
     let monitoring = match &config.http {
         Some(port) => Some(monitoring::Port::open(port, &config.tls_dir).await?),
@@ -198,7 +202,7 @@ async fn serve(config: Config, node: Prepared, recovered: Recovered) -> Result<A
     let on_ready = move || {
         info!("trainyard-agent ready node={} listen={listen}", config.node);
     };
-    let mut asked = Asked::Terminate;
+    let mut asked = StopSignal::Terminate;
     let until_stopped = async { asked = stop.asked().await };
     let events = tokio::select! {
         events = recovered.supervisor.run(events, deadline_receiver, on_ready, until_stopped) => Some(events),

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use clap::{ArgGroup, Args, CommandFactory, Parser, Subcommand};
 use trainyard_shared::daemon::logging;
 use trainyard_shared::daemon::man_pages::{DAEMONS, ManualArgs};
-use trainyard_shared::daemon::stop_signals::Asked;
+use trainyard_shared::daemon::stop_signals::StopSignal;
 use trainyard_shared::outln;
 use trainyard_shared::text::duration;
 use trainyard_shared::tls::Site;
@@ -288,7 +288,7 @@ fn dispatch(command: Command) -> Result<(), Failure> {
                     Failure::Runtime(e.to_string())
                 }
             })?;
-            match ended.map_or(0, Asked::exit_status) {
+            match ended.map_or(0, StopSignal::exit_status) {
                 0 => Ok(()),
                 status => Err(Failure::Status(status)),
             }

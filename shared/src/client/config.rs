@@ -1,4 +1,4 @@
-//! Configuration of a client: where the schedulers are, and who it is itself.
+//! Client configuration: the schedulers' addresses and the client's credentials.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,6 +7,9 @@ use serde::Deserialize;
 
 use super::config_error::ConfigError;
 use super::credentials::{ApiToken, Credentials, check_private};
+
+/// How long a call goes on trying unless the configuration says otherwise.
+pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Largest configuration file, in bytes.
 const MAX_LEN: u64 = 1 << 20;
@@ -18,7 +21,7 @@ pub struct ClientConfig {
     pub servers: Vec<String>,
     /// Who the client is.
     pub credentials: Credentials,
-    /// How long a call goes on trying. Default: [`DEFAULT_TIMEOUT`](super::DEFAULT_TIMEOUT).
+    /// How long a call goes on trying. Default: [`DEFAULT_TIMEOUT`](DEFAULT_TIMEOUT).
     pub timeout: Duration,
 }
 
@@ -84,7 +87,7 @@ impl ConfigFile {
         }
         let has_token = match (&file.token, &file.token_file) {
             (Some(_), Some(_)) => {
-                let what = "token and token_file say the same; write one of them";
+                let what = "token and token_file are both set; keep only one of them";
                 return Err(content(what.to_owned()));
             }
             (Some(_), None) => {
@@ -94,8 +97,8 @@ impl ConfigFile {
             (None, named) => named.is_some() || ApiToken::of_environment().is_some(),
         };
         if !has_token && file.tls_dir.as_os_str().is_empty() {
-            let what = "tls_dir is missing: the folder with ca.pem, cert.pem and key.pem of this client; or give it an API token with \
-                        token or token_file";
+            let what = "tls_dir is missing: set it to the directory with this client's ca.pem, cert.pem and key.pem, or provide an API token \
+                with token or token_file";
             return Err(content(what.to_owned()));
         }
         if let Some(folder) = path.parent() {
@@ -119,7 +122,7 @@ impl ConfigFile {
         Ok(ClientConfig {
             servers: self.servers.clone(),
             credentials: Credentials::load(&self.tls_dir, self.token()?)?,
-            timeout: super::DEFAULT_TIMEOUT,
+            timeout: DEFAULT_TIMEOUT,
         })
     }
 }
@@ -128,7 +131,7 @@ fn read(path: &Path) -> std::io::Result<String> {
     if std::fs::metadata(path)?.len() > MAX_LEN {
         return Err(std::io::Error::new(
             std::io::ErrorKind::InvalidData,
-            "far too large for a configuration",
+            "the file is too large to be a configuration file",
         ));
     }
     crate::text::file::read(std::fs::File::open(path)?, usize::MAX)

@@ -1,4 +1,4 @@
-//! What can be wrong with the settings and credentials of a client.
+//! Errors in a client's configuration and credentials.
 
 use std::path::PathBuf;
 
@@ -9,8 +9,7 @@ use crate::tls::TlsError;
 pub enum ConfigError {
     /// The file cannot be read.
     #[error(
-        "cannot read the configuration {path}: {error}; name another with --config or TRAINYARD_CONFIG, or give \
-         --server and --tls-dir",
+        "cannot read the configuration {path}: {error}; select another file with --config or TRAINYARD_CONFIG, or pass --server and --tls-dir",
         path = path.display()
     )]
     Read {
@@ -37,8 +36,8 @@ pub enum ConfigError {
     },
     /// An API token that everyone on the machine can read.
     #[error(
-        "{path} holds an API token and can be read by every user of this machine (mode {mode:o}); run `chmod 600 {path}`, and make \
-         a new token if it may have been seen",
+        "{path} contains an API token and can be read by every user of this machine (mode {mode:o}); run `chmod 600 {path}`, and \
+         create a new token if this one may have been exposed",
         path = path.display()
     )]
     Exposed {
@@ -48,12 +47,14 @@ pub enum ConfigError {
         mode: u32,
     },
     /// What should be an API token is none.
-    #[error("the API token is none: one begins with ty_; `trainyard token create` makes one")]
+    #[error(
+        "the API token is not valid: API tokens begin with ty_; create one with `trainyard token create`"
+    )]
     NoToken,
     /// With an API token, the certificate of the authority is missing.
     #[error(
-        "cannot read {path}: {error}; with an API token a client needs the schedulers' ca.pem: copy it from the folder of any client, \
-         and name its folder with tls_dir",
+        "cannot read {path}: {error}; a client that uses an API token needs the schedulers' ca.pem: copy it from any client's TLS \
+         directory, and set tls_dir to the directory that contains it",
         path = path.display()
     )]
     Authority {
@@ -72,14 +73,14 @@ pub enum ConfigError {
     ),
     /// There is no address.
     #[error(
-        "no scheduler is named; give --server HOST:PORT, or write servers = [\"HOST:PORT\"] in the configuration"
+        "no scheduler is configured; pass --server HOST:PORT, or write servers = [\"HOST:PORT\"] in the configuration"
     )]
     NoServers,
     /// The identity cannot be used.
     #[error(transparent)]
     Identity(#[from] TlsError),
     /// TLS cannot be set up.
-    #[error("TLS for {server} cannot be set up: {reason}")]
+    #[error("cannot set up TLS for {server}: {reason}")]
     Tls {
         /// The address.
         server: String,

@@ -1,4 +1,4 @@
-//! One kept connection per scheduler, and which scheduler to ask next.
+//! Keeps one connection to each scheduler, and chooses the scheduler to try next.
 
 use std::time::Duration;
 
@@ -8,10 +8,14 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::config::check_address;
 use super::config_error::ConfigError;
-use super::credentials::{Calls, Credentials, Shown};
+use super::credentials::{CallMetadata, Calls, Credentials};
 use super::failure::{Failure, chain};
 use crate::rpc::coalesce::connector;
 use crate::rpc::http2;
+
+/// Largest message that a client should take: a page of a thousand large jobs. Give it to the stubs
+/// (`max_decoding_message_size`), whose own limit is 4 MiB.
+pub const MAX_MESSAGE_BYTES: usize = 64 << 20;
 
 /// Longest time to set up a connection, TLS included.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -40,7 +44,7 @@ pub(super) struct Connection {
 pub(super) struct Servers {
     addresses: Vec<String>,
     endpoints: Vec<Endpoint>,
-    shown: Shown,
+    shown: CallMetadata,
     state: Mutex<State>,
 }
 
@@ -189,6 +193,6 @@ async fn connect(endpoint: &Endpoint) -> Result<Channel, BoxError> {
     {
         Ok(Ok(channel)) => Ok(channel),
         Ok(Err(error)) => Err(error.into()),
-        Err(_) => Err(format!("no answer within {} s", CONNECT_TIMEOUT.as_secs()).into()),
+        Err(_) => Err(format!("no response within {} s", CONNECT_TIMEOUT.as_secs()).into()),
     }
 }

@@ -1,6 +1,6 @@
-//! What a client shows the schedulers: a certificate of their authority, or an API token with each call.
+//! Client credentials: a certificate from the schedulers' CA, or an API token that is sent with each request.
 //!
-//! The value of a token must never be printed or logged, nor stand in an error.
+//! The value of a token must never be printed, logged or included in an error.
 
 use std::fmt;
 use std::fs::File;
@@ -122,12 +122,12 @@ impl Credentials {
     }
 
     /// What calls show.
-    pub(super) fn shown(&self) -> Shown {
+    pub(super) fn shown(&self) -> CallMetadata {
         let token = match self {
             Self::Certificate(_) => None,
             Self::Token { header, .. } => Some(header.clone()),
         };
-        Shown {
+        CallMetadata {
             token,
             parent: parent(),
         }
@@ -135,11 +135,11 @@ impl Credentials {
 }
 
 /// The schedulers' services, for the stubs of `trainyard_proto`: a connection whose calls show who the client is.
-pub type Calls = InterceptedService<Channel, Shown>;
+pub type Calls = InterceptedService<Channel, CallMetadata>;
 
 /// Shows the API token in each call, if the client has one, and the span that it belongs to.
 #[derive(Debug, Clone)]
-pub struct Shown {
+pub struct CallMetadata {
     token: Option<MetadataValue<Ascii>>,
     parent: Option<MetadataValue<Ascii>>,
 }
@@ -151,7 +151,7 @@ fn parent() -> Option<MetadataValue<Ascii>> {
     text?.parse().ok()
 }
 
-impl Interceptor for Shown {
+impl Interceptor for CallMetadata {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         let metadata = request.metadata_mut();
         if let Some(token) = &self.token {

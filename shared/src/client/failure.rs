@@ -1,4 +1,4 @@
-//! Tells failed attempts apart: which may be repeated, which may have been carried out, and what to tell people.
+//! Classifies failed requests: whether they can be retried, whether they may have been applied, and what to tell the user.
 
 use std::collections::HashMap;
 use std::error::Error;
@@ -77,7 +77,10 @@ impl Failure {
 
     /// A scheduler did not answer before the time had passed.
     pub(super) fn silent(address: &str) -> Self {
-        Self::local(Kind::Silent, format!("{address}: connected, but no answer"))
+        Self::local(
+            Kind::Silent,
+            format!("{address}: connected, but no response"),
+        )
     }
 
     /// A scheduler has used up its turn. Another one may answer.
@@ -114,7 +117,7 @@ impl Failure {
     /// What to tell somebody whose change may have been made or not.
     pub(super) fn uncertain(self) -> Status {
         let text = format!(
-            "nobody answered whether the change was made: {}; look at the resource, and repeat the change if it was not",
+            "it is not known whether the change was applied: {}; check the resource, and repeat the change if necessary",
             self.text
         );
         let mut details = ErrorDetails::new();

@@ -1,6 +1,7 @@
-//! Joins a group of schedulers by a join token: asks for a certificate, and starts the unit of the daemon that gets it.
+//! Joins an installation with a join token: requests a certificate, and starts the systemd unit of the daemon that uses it.
 //!
-//! The schedulers are known by the fingerprint in the token; only then they learn the token, and never the private key.
+//! The schedulers are first authenticated by the CA fingerprint in the token. Only then do they receive the token. They never receive the
+//! private key.
 
 use std::error::Error;
 use std::io;
@@ -37,16 +38,16 @@ pub enum JoinError {
     Address(String),
     /// The scheduler cannot show the authority that the token names.
     #[error(
-        "{0} does not show the authority that this join token names, and was told nothing: it is of another group, or of an older release; \
-         check the address, or make a token there"
+        "{0} does not have the certificate authority that this join token was created for, so the token was not sent. It belongs to \
+         another installation or runs an older release; check the address, or create a token on that scheduler"
     )]
     Stranger(String),
     /// TLS refuses the scheduler for another reason, such as the time.
-    #[error("{0} was told nothing: {1}")]
+    #[error("the join token was not sent to {0}: {1}")]
     Untimely(String, String),
     /// Nobody answers.
     #[error(
-        "no scheduler answers ({0}): check that trainyard-scheduler runs there, and that this host may reach its port"
+        "no scheduler responds ({0}): check that trainyard-scheduler is running there, and that this host can reach its port"
     )]
     Silent(String),
     /// The schedulers said no.
@@ -123,7 +124,7 @@ async fn ask(
                 Ok(Ok(answer)) => return Ok(answer),
                 Ok(Err(JoinError::Silent(why))) => silent = why,
                 Ok(Err(error)) => return Err(error),
-                Err(_) => silent = format!("{address}: connected, but no answer"),
+                Err(_) => silent = format!("{address}: connected, but no response"),
             }
         }
         if Instant::now() + PAUSE > end {
@@ -244,12 +245,12 @@ pub fn with_schedulers(file: &str, schedulers: &[String]) -> Option<String> {
 #[must_use]
 pub fn what_to_keep(key_file: &str) -> String {
     match key_file {
-        "" => "this backup holds no keys or settings, so hosts and users need new certificates after a restore; to include them, the \
-               scheduler needs a current release and a secrets.pem"
+        "" => "this backup contains no keys or settings, so hosts and users need new certificates after a restore; to include keys and \
+            settings, the scheduler needs a current release and a secrets.pem"
             .to_owned(),
         _ => format!(
-            "to recover from the loss of all schedulers, keep two things on other hosts, apart from each other: a recent backup, and \
-             the scheduler's {key_file}, which decrypts the keys in it"
+            "to recover from the loss of all schedulers, keep two things on other hosts, separately from each other: a recent backup, \
+             and the scheduler's {key_file}, which decrypts the keys in the backup"
         ),
     }
 }

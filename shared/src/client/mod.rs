@@ -1,23 +1,23 @@
-//! Calls that survive the loss of a scheduler.
+//! A gRPC client that survives the loss of a scheduler.
 //!
-//! A [`Client`] knows every scheduler's address. It keeps one connection to each that it uses and asks the one that
-//! answered last; when that one fails it goes on with the next, until the time allowed has passed. Streams of logs, of
-//! job states and of changes go on where they broke off.
+//! A [`Client`] knows every scheduler's address. It keeps one connection to each scheduler that it uses, and sends requests to the one
+//! that responded last. When that scheduler fails, the client tries the next, until the timeout. Streams of logs, job states and changes
+//! resume where they were interrupted.
 //!
-//! What is repeated, and why that is safe:
+//! These failures are retried:
 //!
-//! - UNAVAILABLE: no leader just now, or the connection failed.
-//! - Any code that comes from the connection (reset, closed, not answering pings) and not from the scheduler.
+//! - UNAVAILABLE: there is no leader at the moment, or the connection failed.
+//! - Any code that comes from the connection (reset, closed, no response to pings) and not from the scheduler.
 //! - ABORTED with the reason [`LEADERSHIP_LOST`](crate::rpc::reason::LEADERSHIP_LOST).
-//! - RESOURCE_EXHAUSTED with the reason [`OVERLOADED`](crate::rpc::reason::OVERLOADED), after the time that the scheduler asks for. A
-//!   quota's refusal has the same code and is an answer.
+//! - RESOURCE_EXHAUSTED with the reason [`OVERLOADED`](crate::rpc::reason::OVERLOADED), after the delay that the scheduler requests. An
+//!   exceeded quota has the same code and is not retried.
 //!
-//! In each of these but the last the first call may have been carried out. So a create must carry a `request_id` (see
-//! [`new_request_id`]), by which the schedulers know the repeat; gets, lists and TerminateJob may be repeated anyway;
-//! deletes go through [`Client::delete`], which knows that the second one finds nothing; updates go through [`Client::update`], which
-//! does not repeat what may have been carried out. Any other code is the answer.
+//! In every case except the last, the first request may have been applied. A create must therefore carry a `request_id` (see
+//! [`new_request_id`]), which lets the schedulers recognise the retry. Gets, lists and TerminateJob are always safe to retry. Deletes go
+//! through [`Client::delete`], which accepts that a retry finds nothing. Updates go through [`Client::update`], which does not retry a
+//! request that may have been applied. Any other code is returned to the caller.
 //!
-//! This module must never decide anything by itself: which scheduler leads, what an error means for the job, and so on.
+//! This module must never draw its own conclusions, such as which scheduler is the leader or what an error means for a job.
 
 mod config;
 mod config_error;
@@ -32,9 +32,10 @@ mod retry;
 mod streams;
 mod watch;
 
-pub use config::{ClientConfig, ConfigFile, check_address};
+pub use config::{ClientConfig, ConfigFile, DEFAULT_TIMEOUT, check_address};
 pub use config_error::ConfigError;
-pub use credentials::{ApiToken, Calls, Credentials, Shown};
+pub use connect::MAX_MESSAGE_BYTES;
+pub use credentials::{ApiToken, CallMetadata, Calls, Credentials};
 pub use streams::Resumed;
 
 pub(crate) use failure::has_reason;
@@ -51,13 +52,6 @@ use trainyard_proto::v1::{Job, StreamLogsRequest, StreamLogsResponse, WatchEvent
 use connect::Servers;
 use failure::Failure;
 use retry::{Next, Retry};
-
-/// How long a call goes on trying unless the configuration says otherwise.
-pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Largest message that a client should take: a page of a thousand large jobs. Give it to the stubs
-/// (`max_decoding_message_size`), whose own limit is 4 MiB.
-pub const MAX_MESSAGE_BYTES: usize = 64 << 20;
 
 /// Header of answers: ids of the authorities that count, the one that issues first, with commas. Absent: the group has the one that it began with.
 pub const AUTHORITIES: &str = "trainyard-authorities";
@@ -97,12 +91,12 @@ pub struct Client {
 struct Inner {
     servers: Servers,
     timeout: Duration,
-    heard: Mutex<Heard>,
+    server_info: Mutex<ServerInfo>,
 }
 
 /// What an answer has last said of the group.
 #[derive(Debug, Default)]
-struct Heard {
+struct ServerInfo {
     /// In [`AUTHORITIES`].
     authorities: String,
     /// In [`SCHEDULERS`].
@@ -121,7 +115,7 @@ impl Client {
             inner: Arc::new(Inner {
                 servers,
                 timeout: config.timeout,
-                heard: Mutex::default(),
+                server_info: Mutex::default(),
             }),
         })
     }
@@ -129,17 +123,17 @@ impl Client {
     /// Ids of the authorities that count, as far as the schedulers have said it: the one that issues first.
     #[must_use]
     pub fn authorities(&self) -> Vec<String> {
-        split(&self.heard().authorities)
+        split(&self.server_info().authorities)
     }
 
     /// Where the schedulers are reached, as they have said it. `None`: nobody has said it, or this client reaches them by other addresses
     /// than they do each other, as through a tunnel.
     #[must_use]
     pub fn schedulers(&self) -> Option<Vec<String>> {
-        let heard = self.heard();
-        let addresses = split(&heard.schedulers);
+        let server_info = self.server_info();
+        let addresses = split(&server_info.schedulers);
         let are_good = addresses.iter().all(|one| check_address(one).is_ok());
-        (are_good && addresses.contains(&heard.from)).then_some(addresses)
+        (are_good && addresses.contains(&server_info.from)).then_some(addresses)
     }
 
     /// How many schedulers this client was given.
@@ -151,27 +145,27 @@ impl Client {
     /// Seconds by which the schedulers' clock is ahead of this host's; 0 before their first answer.
     #[must_use]
     pub fn schedulers_ahead_s(&self) -> i64 {
-        self.heard().ahead_s
+        self.server_info().ahead_s
     }
 
-    fn heard(&self) -> MutexGuard<'_, Heard> {
-        let heard = self.inner.heard.lock();
-        heard.unwrap_or_else(PoisonError::into_inner)
+    fn server_info(&self) -> MutexGuard<'_, ServerInfo> {
+        let server_info = self.inner.server_info.lock();
+        server_info.unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn hear(&self, from: &str, metadata: &MetadataMap) {
+    fn record_server_info(&self, from: &str, metadata: &MetadataMap) {
         let said = |name| metadata.get(name).and_then(|value| value.to_str().ok());
-        let mut heard = self.heard();
+        let mut server_info = self.server_info();
         if let Some(ids) = said(AUTHORITIES) {
-            ids.clone_into(&mut heard.authorities);
+            ids.clone_into(&mut server_info.authorities);
         }
         if let Some(time_s) = said(TIME).and_then(|time| time.parse::<i64>().ok()) {
             let own = prost_types::Timestamp::from(SystemTime::now());
-            heard.ahead_s = time_s.saturating_sub(own.seconds);
+            server_info.ahead_s = time_s.saturating_sub(own.seconds);
         }
         if let Some(addresses) = said(SCHEDULERS) {
-            addresses.clone_into(&mut heard.schedulers);
-            from.clone_into(&mut heard.from);
+            addresses.clone_into(&mut server_info.schedulers);
+            from.clone_into(&mut server_info.from);
         }
     }
 
@@ -260,7 +254,7 @@ impl Client {
                     let result = timeout_at(end, call(connection.channel.clone())).await;
                     match result {
                         Ok(Ok(response)) => {
-                            self.hear(&connection.address, response.metadata());
+                            self.record_server_info(&connection.address, response.metadata());
                             return (Ok(response.into_inner()), maybe_done);
                         }
                         Ok(Err(status)) => {

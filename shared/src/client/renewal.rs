@@ -1,6 +1,6 @@
-//! Renews certificates in time, by asking the schedulers for another one for the same key.
+//! Renews certificates before they expire, by requesting a new certificate for the same key from the schedulers.
 //!
-//! Whatever fails is tried again: a third of its life is left when a certificate is first due.
+//! Every failure is retried. There is time for that, because renewal starts when a third of the certificate's lifetime is left.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -60,7 +60,7 @@ pub async fn renew(identity: &Identity, servers: &[String]) -> Result<Identity, 
 
 /// Which certificate a daemon should have.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Wanted {
+pub struct RenewalTarget {
     /// Id of the authority that has issued it; empty: any.
     pub authority: String,
     /// Time over which all who need another one spread their renewals.
@@ -69,7 +69,7 @@ pub struct Wanted {
     pub schedulers: Vec<String>,
 }
 
-impl Wanted {
+impl RenewalTarget {
     fn is_met(&self, live: &Live) -> bool {
         self.authority.is_empty() || live.identity().issuer() == self.authority
     }
@@ -80,7 +80,7 @@ pub async fn keep(
     live: Live,
     dir: PathBuf,
     servers: Vec<String>,
-    mut wanted: watch::Receiver<Wanted>,
+    mut wanted: watch::Receiver<RenewalTarget>,
 ) {
     let mut retry = RETRY;
     loop {
@@ -112,7 +112,7 @@ async fn look(
     live: &Live,
     dir: &Path,
     servers: &[String],
-    wanted: &Wanted,
+    wanted: &RenewalTarget,
 ) -> Result<(), RenewalError> {
     apart(live, dir, take_new).await?;
     let identity = live.identity();

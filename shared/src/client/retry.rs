@@ -1,4 +1,4 @@
-//! Decides after a failure whether and when a call is tried again, and what to say in the end.
+//! Decides whether and when a failed request is retried, and builds the final error.
 
 use std::time::Duration;
 
@@ -73,8 +73,7 @@ impl Retry {
         }
         if self.certificate_failures >= self.addresses.len() {
             return Next::GiveUp(Status::unauthenticated(format!(
-                "TLS refused: {}; the certificate of this side and the authority of the schedulers must come from the \
-                 same `trainyard-scheduler init`",
+                "TLS refused: {}; this host's certificate and the schedulers' certificate authority must come from the same `trainyard-scheduler init`",
                 failure.text
             )));
         }
@@ -104,8 +103,8 @@ impl Retry {
 
     fn exhausted(&self, failure: &Failure) -> Status {
         let message = format!(
-            "no scheduler answered within {} s (asked {}); last: {}; check that a majority of the schedulers runs and \
-             that their addresses are right",
+            "no scheduler responded within {} s (tried {}); last error: {}; check that a majority of the schedulers is running and \
+             that their addresses are correct",
             self.timeout.as_secs_f64(),
             self.addresses.join(", "),
             failure.text,

@@ -1,7 +1,7 @@
-//! Streams that go on where they broke off.
+//! Streams that resume where they were interrupted.
 //!
-//! A task per stream reads ahead a little and no further: a slow reader slows the scheduler down, and a reader that
-//! leaves ends the task.
+//! Each stream has a task with a small read-ahead buffer. A slow reader therefore slows down the scheduler's sending, and dropping the
+//! reader ends the task.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -12,10 +12,10 @@ use tonic::Status;
 use trainyard_proto::v1::job_service_client::JobServiceClient;
 use trainyard_proto::v1::{Job, StreamLogsRequest, StreamLogsResponse, WatchJobRequest};
 
-use super::connect::Connection;
+use super::Client;
+use super::connect::{Connection, MAX_MESSAGE_BYTES};
 use super::failure::Failure;
 use super::retry::{Next, Retry};
-use super::{Client, MAX_MESSAGE_BYTES};
 use crate::daemon::spawn;
 use crate::job::accessors::has_ended;
 
@@ -157,7 +157,7 @@ impl Logs {
         let wanted = self.request.offset;
         if chunk.offset > wanted {
             return Err(Status::data_loss(format!(
-                "the log of {} goes on at byte {} where byte {wanted} was to come",
+                "the log of {} continues at byte {}, but byte {wanted} was expected",
                 self.request.name, chunk.offset
             )));
         }

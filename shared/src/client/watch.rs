@@ -1,7 +1,7 @@
-//! Changes of resources as one stream over lost connections and changes of the leader.
+//! A stream of resource changes that continues across lost connections and leader changes.
 //!
-//! Remembers the revision to go on with and which resources were shown of it, so that an event is neither missed nor
-//! shown twice. A revision that is too old to be known is told to the reader (OUT_OF_RANGE): only the reader can list again.
+//! The stream remembers the revision to resume from and which resources of that revision were delivered, so that no event is missed or
+//! delivered twice. If the revision is too old, the reader receives OUT_OF_RANGE, because only the reader can list the resources again.
 
 use std::collections::BTreeSet;
 
@@ -10,10 +10,10 @@ use tonic::Status;
 use trainyard_proto::v1::watch_service_client::WatchServiceClient;
 use trainyard_proto::v1::{WatchEvent, WatchEventType, WatchRequest};
 
-use super::connect::Connection;
+use super::Client;
+use super::connect::{Connection, MAX_MESSAGE_BYTES};
 use super::retry::Retry;
 use super::streams::{Resumed, Source, start};
-use super::{Client, MAX_MESSAGE_BYTES};
 
 /// See [`Client::watch`].
 pub(super) fn watch(client: Client, request: WatchRequest) -> Resumed<WatchEvent> {

@@ -1,6 +1,6 @@
-//! Replaces a file as a whole: whoever reads it sees the old bytes or the new ones, and never a part.
+//! Replaces a file atomically: readers see either the old content or the new content, never a mixture.
 //!
-//! The new bytes are written beside the file, under its name with `.new` behind it, and renamed. So a file must have one writer at a
+//! The content is written to the same name with the suffix `.new`, and then renamed. A file must therefore have only one writer at a
 //! time.
 
 use std::ffi::OsString;

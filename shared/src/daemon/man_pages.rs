@@ -1,4 +1,4 @@
-//! Writes the manual pages and completion scripts of a program, made of the grammar of its command line, to where systems look for them.
+//! Generates a program's manual pages and shell completion scripts from its command-line definition, in the standard directory layout.
 
 use std::fs;
 use std::io;
@@ -72,7 +72,7 @@ fn make(dir: &Path) -> Result<(), String> {
 }
 
 fn cannot_write(path: &Path) -> impl FnOnce(io::Error) -> String {
-    move |error| format!("{}: cannot be written: {error}", path.display())
+    move |error| format!("cannot write {}: {error}", path.display())
 }
 
 #[cfg(test)]

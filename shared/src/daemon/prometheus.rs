@@ -1,7 +1,8 @@
-//! Metrics in Prometheus' text format: histograms that many threads add to, and the page that is written for each scrape.
+//! Metrics in the Prometheus text format: thread-safe histograms, and the page that is written for each scrape.
 //!
-//! Almost every value is read from what a daemon keeps anyway, when somebody asks. So there is no registry, and nothing is counted twice.
-//! A page must never carry a label whose values grow without a bound: each value is a time series in somebody's database.
+//! Almost every value is read at scrape time from state that the daemon keeps anyway, so there is no registry and nothing is counted
+//! twice. A page must never have a label with an unlimited number of values, because each value becomes a time series in the monitoring
+//! database.
 
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,5 +1,5 @@
-//! Reads the TOML file of a daemon and finds every mistake in it, not just the first. Must never correct anything: with one mistake there
-//! are no settings.
+//! Reads a daemon's TOML file and reports every error in it, not only the first. It never corrects a value: a file with any error is
+//! rejected.
 
 use serde::de::DeserializeOwned;
 

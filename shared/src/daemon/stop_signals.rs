@@ -1,8 +1,8 @@
-//! Signals that ask a daemon to end: SIGTERM, SIGINT and SIGHUP. It ends in good order after each.
+//! Signals that stop a daemon: SIGTERM, SIGINT and SIGHUP. The daemon shuts down gracefully after each.
 //!
-//! SIGHUP comes from a terminal that is closed, and from people who want settings to be read again. The daemon cannot tell them apart, so its
-//! unit says that there is no terminal: then it reads its settings. Everywhere else it ends with a status that is not 0, and a service manager
-//! starts it anew. Whoever started it by `nohup` wants it to stay.
+//! SIGHUP can mean that a terminal was closed, or that a user wants the settings reloaded. The daemon cannot tell which, so its systemd
+//! unit declares that there is no terminal, and in that case the daemon reloads its settings. Otherwise it exits with a non-zero status,
+//! so that a service manager restarts it. A daemon that was started with `nohup` keeps running.
 
 use std::future::pending;
 use std::io;
@@ -11,7 +11,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Who asked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Asked {
+pub enum StopSignal {
     /// SIGTERM.
     Terminate,
     /// SIGINT, as from Ctrl-C.
@@ -20,14 +20,14 @@ pub enum Asked {
     Hangup,
 }
 
-impl Asked {
+impl StopSignal {
     /// The signal's name.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Asked::Terminate => "SIGTERM",
-            Asked::Interrupt => "SIGINT",
-            Asked::Hangup => "SIGHUP",
+            StopSignal::Terminate => "SIGTERM",
+            StopSignal::Interrupt => "SIGINT",
+            StopSignal::Hangup => "SIGHUP",
         }
     }
 
@@ -35,9 +35,9 @@ impl Asked {
     #[must_use]
     pub fn exit_status(self) -> u8 {
         match self {
-            Asked::Terminate | Asked::Interrupt => 0,
+            StopSignal::Terminate | StopSignal::Interrupt => 0,
             // As a shell reports a program that the signal ended.
-            Asked::Hangup => 129,
+            StopSignal::Hangup => 129,
         }
     }
 }
@@ -97,7 +97,7 @@ impl Stop {
     }
 
     /// The next signal. Cancelling it loses nothing.
-    pub async fn asked(&mut self) -> Asked {
+    pub async fn asked(&mut self) -> StopSignal {
         let hangup = async {
             match &mut self.hangup {
                 Some(hangup) => hangup.recv().await,
@@ -105,9 +105,9 @@ impl Stop {
             }
         };
         tokio::select! {
-            _ = self.terminate.recv() => Asked::Terminate,
-            _ = self.interrupt.recv() => Asked::Interrupt,
-            _ = hangup => Asked::Hangup,
+            _ = self.terminate.recv() => StopSignal::Terminate,
+            _ = self.interrupt.recv() => StopSignal::Interrupt,
+            _ = hangup => StopSignal::Hangup,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Values with places to a message, by the protocol's own description.
+//! Converts parsed values to a protocol message, using the message's descriptor.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -28,17 +28,17 @@ const REQUIRED: &[(&str, &str, &str)] = &[
     (
         "ManualScaleSettings",
         "targetNodeCount",
-        "how many nodes the cluster shall have",
+        "the number of nodes that the cluster should have",
     ),
     (
         "AutoScaleSettings",
         "minimumNodeCount",
-        "how many nodes the cluster keeps without jobs, such as 0",
+        "the number of nodes that the cluster keeps when it has no jobs, such as 0",
     ),
     (
         "AutoScaleSettings",
         "maximumNodeCount",
-        "how many nodes the cluster may grow to",
+        "the largest number of nodes that the cluster may have",
     ),
 ];
 /// Key of a job's number of nodes, which is 1 for a file that does not say.
@@ -77,7 +77,7 @@ where
         ..
     } = reader;
     warnings.sort_by_key(|warning| (warning.line, warning.column));
-    let unfit = |_| broken("what was read does not fit the protocol; report this as a bug");
+    let unfit = |_| broken("the parsed file does not match the protocol; report this as a bug");
     let message = dynamic.transcode_to().map_err(unfit)?;
     let sweep = sweep
         .map(|sweep| sweep.transcode_to())
@@ -265,7 +265,7 @@ impl Reader<'_> {
             self.positions.insert(path.clone(), place(entry));
             if let Some(oneof) = field.containing_oneof() {
                 if let Some(other) = chosen.get(oneof.name()) {
-                    let text = format!("excludes {other}; keep one of the two");
+                    let text = format!("cannot be used together with {other}; keep one of the two");
                     self.error(entry.key_position, &path, text);
                     continue;
                 }
@@ -420,10 +420,10 @@ fn push(list: &mut Vec<Issue>, issue: Issue) {
 
 fn twice(earlier: Position) -> String {
     let line = earlier.line;
-    format!("stands already in line {line}; keep one of the two")
+    format!("is already set in line {line}; keep one of the two")
 }
 
-const MORE: &str = " (and more, which are not shown)";
+const MORE: &str = " (further messages are not shown)";
 
 fn list_is_open(last: &Issue) -> bool {
     !last.message.ends_with(MORE)

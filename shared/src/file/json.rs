@@ -1,4 +1,4 @@
-//! Strict JSON to values with their places.
+//! Parses strict JSON into values with their line and column.
 
 use jsonc_parser::ast::{Object, Value as Ast};
 use jsonc_parser::common::Ranged;
@@ -76,30 +76,32 @@ fn explain(error: &ParseError, text: &str) -> String {
     let advice = match error.kind() {
         ParseErrorKind::TrailingCommasNotAllowed => "remove the comma before the closing bracket",
         ParseErrorKind::CommentsNotAllowed => {
-            "JSON has no comments; remove it, or write the file as YAML"
+            "JSON has no comments; remove the comment, or write the file as YAML"
         }
-        ParseErrorKind::SingleQuotedStringsNotAllowed => "write double quotes",
+        ParseErrorKind::SingleQuotedStringsNotAllowed => "use double quotes",
         ParseErrorKind::ExpectedStringObjectProperty => "put the key in double quotes",
-        ParseErrorKind::ExpectedColonAfterObjectKey => "a `:` must stand between key and value",
-        ParseErrorKind::ExpectedObjectValue => "a value must stand after the `:`",
-        ParseErrorKind::UnexpectedTokenInObject => "a key in double quotes must stand here",
+        ParseErrorKind::ExpectedColonAfterObjectKey => {
+            "expected a `:` between the key and the value"
+        }
+        ParseErrorKind::ExpectedObjectValue => "expected a value after the `:`",
+        ParseErrorKind::UnexpectedTokenInObject => "expected a key in double quotes",
         ParseErrorKind::UnexpectedCloseBrace => {
-            "this `}` closes nothing, or a value is missing before it"
+            "this `}` has no matching `{`, or a value is missing before it"
         }
         ParseErrorKind::UnexpectedCloseBracket => {
-            "this `]` closes nothing, or a value is missing before it"
+            "this `]` has no matching `[`, or a value is missing before it"
         }
         ParseErrorKind::ExpectedComma => "a comma is missing before this",
         ParseErrorKind::UnterminatedObject => "the `}` that closes this `{` is missing",
         ParseErrorKind::UnterminatedArray => "the `]` that closes this `[` is missing",
         ParseErrorKind::MultipleRootJsonValues => {
-            "the file goes on after its end; remove what follows"
+            "unexpected text after the end of the document; remove it"
         }
         ParseErrorKind::UnexpectedWord | ParseErrorKind::UnexpectedToken => {
             if text[..error.range().start].trim().is_empty() {
-                "the file begins like YAML; name it .yaml, or write {...}"
+                "the file looks like YAML; give it the extension .yaml, or write it as JSON: {...}"
             } else {
-                "this cannot stand here; strings stand in double quotes"
+                "unexpected text; strings must be in double quotes"
             }
         }
         ParseErrorKind::NestingDepthExceeded => "nested too deeply",

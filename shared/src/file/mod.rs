@@ -1,10 +1,10 @@
-//! Files that describe jobs, clusters and other resources: JSON or YAML, in the keys of Batch AI.
+//! Reads JSON and YAML files that describe jobs, clusters and other resources, with the keys of Batch AI.
 //!
-//! A file is read into values that know their places, and these into the message by the protocol's own description, so
-//! that a field added there can be written at once. Everything wrong is reported with file, line and column, in the same
-//! words for JSON and YAML. Keys that nobody knows are warned about and not refused: Batch AI's own files have them.
+//! A file is parsed into values that carry their positions. These are converted to a message using the protocol's descriptors, so a new
+//! protocol field can be used in files immediately. Every error is reported with file, line and column, in the same words for JSON and
+//! YAML. Unknown keys cause a warning and not an error, because Batch AI's own files contain them.
 //!
-//! This module must never open a file, and never show a value that may be a secret.
+//! This module must never open a file, and must never show a value that may be a secret.
 
 mod convert;
 mod json;
@@ -235,7 +235,7 @@ where
     };
     if text.len() > MAX_FILE_BYTES {
         let length = text.len();
-        let message = format!("{length} bytes large; at most {MAX_FILE_BYTES} are read");
+        let message = format!("the file has {length} bytes; at most {MAX_FILE_BYTES} are allowed");
         return Err(refuse(Position::START, message));
     }
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);

@@ -1,10 +1,11 @@
-//! Keys that the reader leaves out though the protocol has them, and what it says about keys that nobody knows.
+//! Warnings about keys: protocol fields that are ignored in files, and unknown keys.
 
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 
 const BY_SCHEDULER: &str = "set by the scheduler; ignored";
-const NAMED_APART: &str = "ignored: the name is given beside the file, not in it";
-const NO_KEYS: &str = "ignored: storage is bound by the workspace and needs no key";
+const NAMED_APART: &str =
+    "ignored: the name is set on the command line or in the request, not in the file";
+const NO_KEYS: &str = "ignored: the workspace binds the storage, so no key is needed";
 /// By message and key: why the key is left out.
 const IGNORED: &[(&str, &[&str], &str)] = &[
     ("AzureFileShareReference", &["credentials"], NO_KEYS),
@@ -62,24 +63,25 @@ const IGNORED: &[(&str, &[&str], &str)] = &[
     ),
 ];
 
-const ARM: &str = "ignored: the name is given beside the file, and the kind is known";
+const ARM: &str =
+    "ignored: the name is set on the command line or in the request, and the type is implied";
 
 /// Keys of files that were written for Batch AI, by message (empty: whatever the file describes): what replaces them.
 const LEGACY: &[(&str, &[&str], &str)] = &[
     (
         "JobSpec",
         &["priority"],
-        "of the 2017-09 API, ignored; write schedulingPriority: low, normal or high",
+        "ignored: this key is from the 2017-09 API; write schedulingPriority: low, normal or high",
     ),
     (
         "JobSpec",
         &["toolType"],
-        "ignored: the settings object that is present says which toolkit it is",
+        "ignored: the settings object, such as pyTorchSettings, determines the toolkit",
     ),
     (
         "JobSpec",
         &["experimentName"],
-        "ignored: the experiment is named beside the file, with `-e`",
+        "ignored: select the experiment on the command line with `-e`",
     ),
     (
         "JobSpec",
@@ -107,22 +109,22 @@ const LEGACY: &[(&str, &[&str], &str)] = &[
     (
         "OutputDirectory",
         &["createNew"],
-        "of the 2017-09 API, ignored: output directories are always made",
+        "ignored: this key is from the 2017-09 API; output directories are always created",
     ),
     (
         "OutputDirectory",
         &["type"],
-        "of the 2017-09 API, ignored: an output directory may hold anything",
+        "ignored: this key is from the 2017-09 API; an output directory can contain any kind of file",
     ),
     (
         "SetupTask",
         &["runElevated"],
-        "of older APIs, ignored: the setup task always runs as root",
+        "ignored: this key is from an older API; the setup task always runs as root",
     ),
     (
         "",
         &["location"],
-        "ignored: a workspace alone has a location",
+        "ignored: only a workspace has a location",
     ),
     ("", &["id", "name", "type", "apiVersion"], ARM),
 ];
@@ -162,11 +164,11 @@ pub(super) fn unknown(key: &str, message: &MessageDescriptor, root: &MessageDesc
         .collect();
     match inside.as_slice() {
         [] => {}
-        [place] => return format!("{UNKNOWN}; it belongs into {place}"),
-        places => return format!("{UNKNOWN}; it belongs into one of {}", places.join(", ")),
+        [place] => return format!("{UNKNOWN}; it belongs in {place}"),
+        places => return format!("{UNKNOWN}; it belongs in one of {}", places.join(", ")),
     }
     if message != root && root.get_field_by_json_name(key).is_some() {
-        return format!("{UNKNOWN}; it belongs to the outermost object");
+        return format!("{UNKNOWN}; it belongs at the top level of the file");
     }
     UNKNOWN.to_owned()
 }
@@ -287,20 +289,24 @@ mod tests {
             ("nodeCuont", &root, "did you mean nodeCount?"),
             ("pytorchSettings", &root, "did you mean pyTorchSettings?"),
             ("stdOutErrPath", &root, "did you mean stdOutErrPathPrefix?"),
-            ("name", &root, "the kind is known"),
+            ("name", &root, "the type is implied"),
             (
                 "priority",
                 &root,
                 "write schedulingPriority: low, normal or high",
             ),
-            ("nprocPerNode", &root, "it belongs into torchrunSettings"),
+            ("nprocPerNode", &root, "it belongs in torchrunSettings"),
             ("mountPath", &root, "unknown key, ignored"),
             (
                 "masterCommandLineArgs",
                 &chainer,
                 "did you mean commandLineArgs?",
             ),
-            ("nodeCount", &settings, "it belongs to the outermost object"),
+            (
+                "nodeCount",
+                &settings,
+                "it belongs at the top level of the file",
+            ),
             ("createNew", &root, "unknown key, ignored"),
         ] {
             let text = unknown(key, message, &root);

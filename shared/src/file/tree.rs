@@ -1,4 +1,4 @@
-//! Values of JSON and YAML files, each with the place where it stands.
+//! The values of a JSON or YAML file, each with its position.
 
 /// A place in a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

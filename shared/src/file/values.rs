@@ -1,6 +1,6 @@
-//! Single values of a file as fields of a message, and what to say where they do not fit.
+//! Converts single values of a file to message fields, and describes type mismatches.
 //!
-//! This module must never show the content of a value: it may be a secret.
+//! This module must never show the content of a value, because it may be a secret.
 
 use prost::Message;
 use prost_reflect::{

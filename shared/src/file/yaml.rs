@@ -1,7 +1,7 @@
-//! YAML 1.2 to values with their places.
+//! Parses YAML 1.2 into values with their line and column.
 //!
-//! Built from the parser's events, so that depth and size are limited while reading: an alias may stand for a large value,
-//! and aliases of aliases grow without bound.
+//! The tree is built from parser events so that depth and size can be limited while reading: an alias may refer to a large value, and
+//! nested aliases grow exponentially.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +36,7 @@ pub(super) fn parse(text: &str) -> Result<Node, SyntaxError> {
             value: Value::Text(text),
         }) if text.contains(':') => Err(refuse(
             position,
-            "not valid YAML: a space is missing after the `:`, or the file is something else",
+            "not valid YAML: a space is missing after the `:`, or the file is not YAML",
         )),
         Some(root) => Ok(root),
     }
@@ -55,7 +55,7 @@ fn scan_error(error: &ScanError) -> SyntaxError {
     let advice = if info.contains("tab") {
         "; indent with spaces, not with tabs"
     } else if info.contains("mapping values are not allowed") {
-        "; check the indentation, and put values that hold `: ` in quotes"
+        "; check the indentation, and put values that contain `: ` in quotes"
     } else if info.contains("quoted scalar") && info.contains("end of stream") {
         "; the closing quote is missing"
     } else {
@@ -110,13 +110,13 @@ impl Builder {
                 self.documents += 1;
                 if self.documents > 1 {
                     return error(
-                        "the file holds a second document after `---`; keep one in a file",
+                        "the file contains a second document after `---`; put each document in its own file",
                     );
                 }
             }
             Event::Alias(anchor) => {
                 let Some(node) = self.anchors.get(&anchor).cloned() else {
-                    return error("the alias stands for a value that is not complete yet");
+                    return error("the alias refers to a value that contains the alias itself");
                 };
                 self.count(&node, position)?;
                 self.add(node, position)?;
@@ -188,7 +188,7 @@ impl Builder {
             return refuse("a key must be a string, not a list or an object");
         }
         if tag.is_some_and(|tag| !tag.is_yaml_core_schema() || tag.suffix != plain_tag) {
-            return refuse("tags are not understood here; remove it");
+            return refuse("YAML tags are not supported here; remove the tag");
         }
         self.open.push(Open {
             position,
@@ -234,7 +234,7 @@ impl Builder {
                     None => {
                         return Err(SyntaxError {
                             position,
-                            message: "a key must be written out, not an alias".to_owned(),
+                            message: "a key cannot be an alias; write the key itself".to_owned(),
                         });
                     }
                 },
@@ -268,7 +268,7 @@ impl Builder {
             if self.nodes > MAX_NODES || self.text_bytes > MAX_TEXT_BYTES {
                 return Err(SyntaxError {
                     position,
-                    message: "the file grows too large here".to_owned(),
+                    message: "the file is too large at this point, counting the values that aliases refer to".to_owned(),
                 });
             }
         }
@@ -281,7 +281,7 @@ fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Value, St
     let wanted = match tag {
         None => None,
         Some(tag) if tag.is_yaml_core_schema() => Some(tag.suffix.as_str()),
-        Some(_) => return Err("tags are not understood here; remove it".to_owned()),
+        Some(_) => return Err("YAML tags are not supported here; remove the tag".to_owned()),
     };
     let value = match (wanted, style) {
         (Some("str"), _) => return Ok(Value::Text(text.to_owned())),
@@ -298,7 +298,7 @@ fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Value, St
     if fits {
         Ok(value)
     } else {
-        Err("the value is not what its tag says; remove the tag".to_owned())
+        Err("the value does not match its YAML tag; remove the tag".to_owned())
     }
 }
 

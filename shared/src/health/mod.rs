@@ -22,7 +22,7 @@ pub use schedulers::{last_backup, majority_clock, of_schedulers};
 use crate::names::last_segment;
 
 /// Most nodes that one finding names in its text.
-const MOST_NAMES: usize = 5;
+const MAX_NAMES: usize = 5;
 
 /// How bad a problem is, worst first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -95,10 +95,10 @@ pub fn of_site(members: Option<&[Member]>, nodes: &[Node], now: &Timestamp) -> V
 
 /// `node a`, or `7 nodes (a, b, c, d, e, and 2 more)`.
 fn listed(names: &[&str]) -> String {
-    let shown = names[..names.len().min(MOST_NAMES)].join(", ");
+    let shown = names[..names.len().min(MAX_NAMES)].join(", ");
     match names.len() {
         1 => format!("node {shown}"),
-        all @ ..=MOST_NAMES => format!("{all} nodes ({shown})"),
-        all => format!("{all} nodes ({shown}, and {} more)", all - MOST_NAMES),
+        all @ ..=MAX_NAMES => format!("{all} nodes ({shown})"),
+        all => format!("{all} nodes ({shown}, and {} more)", all - MAX_NAMES),
     }
 }

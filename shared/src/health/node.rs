@@ -1,4 +1,4 @@
-//! The problems of one node. Conditions are handled by their severity alone, so a new condition needs no change here.
+//! The problems of one node. Conditions are handled only by their severity, so a new condition needs no change here.
 
 use std::cmp::Reverse;
 
@@ -15,11 +15,12 @@ const GPU_WITHHELD: &str = "GpuNotOffered";
 /// The one condition that `trainyard node retry` clears.
 const JOBS_FAIL: &str = "JobsFail";
 /// Most problems in the one-line [`reason`].
-const MOST_IN_LINE: usize = 3;
+const MAX_IN_LINE: usize = 3;
 
-const TOLERATED: &str = "it takes jobs all the same, since checks fail on half of its cluster's nodes: look whether they are right";
+const TOLERATED: &str = "the node still accepts jobs, because checks fail on half of the cluster's nodes; verify that the checks are correct";
 const FIX: &str = "fix the cause; the node then recovers automatically";
-const RETRY: &str = "fix the cause; if the node does not recover: trainyard node retry -n NODE";
+const RETRY: &str =
+    "fix the cause; if the node does not recover, run `trainyard node retry -n NODE`";
 
 /// What a problem is about. Problems of equal severity are listed in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,9 +81,9 @@ impl Problem {
     pub fn headline(&self) -> String {
         let label = match self.kind {
             // The message counts seconds, which differ from node to node.
-            Kind::Silent => return "no answer".to_owned(),
+            Kind::Silent => return "not responding".to_owned(),
             Kind::Lost => "lost",
-            Kind::Unusable | Kind::Blocking => "no job starts there",
+            Kind::Unusable | Kind::Blocking => "accepts no jobs",
             Kind::Drained | Kind::BrokenGpu | Kind::Degraded | Kind::Isolation => "",
         };
         let mut parts = vec![label, self.condition.as_str(), self.message.as_str()];
@@ -176,7 +177,7 @@ fn blocks(condition: &NodeCondition) -> bool {
 fn of_state(node: &Node, now: &Timestamp) -> Option<Problem> {
     if let Some(message) = silence(node, now) {
         let remedy =
-            "check the host and its network; if the host is off: trainyard node lost -n NODE";
+            "check the host and its network; if the host is off, run `trainyard node lost -n NODE`";
         let problem = Problem::new(Severity::Error, Kind::Silent, &message, remedy);
         return Some(problem.since(node.silent_since));
     }
@@ -184,7 +185,7 @@ fn of_state(node: &Node, now: &Timestamp) -> Option<Problem> {
         NodeState::Lost => (
             Severity::Error,
             Kind::Lost,
-            "start its agent again; if the host is gone for good: trainyard node delete -n NODE",
+            "start the node's agent again; if the host is permanently gone, run `trainyard node delete -n NODE`",
         ),
         NodeState::Unusable if !node.conditions.iter().any(blocks) => {
             (Severity::Error, Kind::Unusable, RETRY)
@@ -209,13 +210,13 @@ pub fn silence(node: &Node, now: &Timestamp) -> Option<String> {
     let seconds = ms(node.silent_since.as_ref()?, now) / 1_000;
     let jobs = match node.lost_time.filter(|_| !node.attempts.is_empty()) {
         Some(lost) => format!(
-            ", and its jobs are queued again in {} s unless it does",
+            ", and its jobs are queued again in {} s unless the agent responds",
             ms(now, &lost).div_ceil(1_000)
         ),
         None => String::new(),
     };
     Some(format!(
-        "its agent has not answered for {seconds} s: it gets no new work{jobs}"
+        "the agent has not responded for {seconds} s: the node accepts no new jobs{jobs}"
     ))
 }
 
@@ -232,7 +233,7 @@ fn isolation(node: &Node) -> Vec<Problem> {
     {
         problems.push(notice(
             &format!("jobs can open each other's GPUs: {}", filter.reason),
-            "the filter needs an agent that is root, cgroups, and no line gpu_filter = false in agent.toml",
+            "the GPU filter needs cgroups, an agent that runs as root, and an agent.toml without gpu_filter = false",
         ));
     }
     problems
@@ -282,8 +283,8 @@ pub fn reason(node: &Node, now: &Timestamp) -> String {
     if parts.is_empty() || node.silent_since.is_none() && (is_in_transit || is_off) {
         parts.push(&node.state_reason);
     }
-    let line = parts[..parts.len().min(MOST_IN_LINE)].join("; ");
-    match parts.len().saturating_sub(MOST_IN_LINE) {
+    let line = parts[..parts.len().min(MAX_IN_LINE)].join("; ");
+    match parts.len().saturating_sub(MAX_IN_LINE) {
         0 => line,
         more => format!("{line}; and {more} more"),
     }

@@ -30,8 +30,8 @@ pub fn of_schedulers(members: &[Member], now: &Timestamp) -> Vec<Finding> {
     if !leads {
         add(
             Severity::Error,
-            "no scheduler leads: nothing new starts, and jobs end when their leases do".into(),
-            "start schedulers until a majority runs; where that cannot be, restore a backup: trainyard-scheduler restore".into(),
+            "no scheduler is the leader: no new jobs start, and running jobs stop when their leases expire".into(),
+            "start schedulers until a majority is running; if that is not possible, restore a backup with `trainyard-scheduler restore`".into(),
             Vec::new(),
         );
     }
@@ -39,24 +39,24 @@ pub fn of_schedulers(members: &[Member], now: &Timestamp) -> Vec<Finding> {
         let who = format!("scheduler {} at {}", member.id, member.address);
         let about = || vec![member.name.clone()];
         if !member.healthy {
-            let mut remedy = "start it again on its host".to_owned();
+            let mut remedy = "restart the scheduler on its host".to_owned();
             if leads {
                 let id = member.id;
                 remedy.push_str(&format!(
-                    "; if that is gone: trainyard member replace {id} NEW=HOST:PORT"
+                    "; if the host is gone, run `trainyard member replace {id} NEW=HOST:PORT`"
                 ));
             }
             add(
                 Severity::Error,
-                format!("{who} does not answer"),
+                format!("{who} does not respond"),
                 remedy,
                 about(),
             );
         } else if member.lag_entries > LAG_MAX {
             add(
                 Severity::Warning,
-                format!("{who} is {} entries behind", member.lag_entries),
-                "wait; if the number grows, check its disk and network".into(),
+                format!("{who} is {} log entries behind", member.lag_entries),
+                "wait; if the number grows, check the scheduler's disk and network".into(),
                 about(),
             );
         }
@@ -76,8 +76,11 @@ pub fn of_schedulers(members: &[Member], now: &Timestamp) -> Vec<Finding> {
     if releases.len() > 1 {
         add(
             Severity::Warning,
-            format!("the schedulers run releases {}", releases.join(" and ")),
-            "upgrade the older schedulers; new features work from then on".into(),
+            format!(
+                "the schedulers run different releases: {}",
+                releases.join(" and ")
+            ),
+            "upgrade the older schedulers to enable the new features".into(),
             Vec::new(),
         );
     }
@@ -121,7 +124,7 @@ pub fn of_schedulers(members: &[Member], now: &Timestamp) -> Vec<Finding> {
         add(
             Severity::Warning,
             problem,
-            "trainyard backup save FILE; the packages have a timer for it: systemctl status trainyard-backup.timer".into(),
+            "run `trainyard backup save FILE`; the packages include a backup timer, see `systemctl status trainyard-backup.timer`".into(),
             Vec::new(),
         );
     }

@@ -51,15 +51,19 @@ fn schedulers_are_judged() {
         problems,
         [
             "scheduler 1 at s1:7400: its disk is small",
-            "scheduler 2 at s2:7400 does not answer",
-            "the schedulers run releases 0.1.0 and 0.2.0",
+            "scheduler 2 at s2:7400 does not respond",
+            "the schedulers run different releases: 0.1.0 and 0.2.0",
             "the clocks of the schedulers differ by 8640000 seconds",
             "there is no backup",
         ]
     );
     assert_eq!(found[1].severity, Severity::Error);
     let leaderless = of_schedulers(&[member(1, MemberRole::Unspecified)], &NOW);
-    assert!(leaderless[0].problem.starts_with("no scheduler leads"));
+    assert!(
+        leaderless[0]
+            .problem
+            .starts_with("no scheduler is the leader")
+    );
 }
 
 #[test]
@@ -83,11 +87,11 @@ fn nodes_with_the_same_trouble_are_named_together() {
     };
     let found = of_site(None, &[full("a"), full("b"), silent], &NOW);
     assert_eq!(found.len(), 2);
-    assert_eq!(found[0].problem, "node c: no answer");
+    assert_eq!(found[0].problem, "node c: not responding");
     assert!(found[0].remedy.ends_with("trainyard node lost -n c"));
     assert_eq!(
         found[1].problem,
-        "2 nodes (a, b): no job starts there: DiskFull: no room"
+        "2 nodes (a, b): accepts no jobs: DiskFull: no room"
     );
 }
 
@@ -134,7 +138,7 @@ fn every_condition_is_named_worst_and_newest_first() {
         assert_eq!(
             findings(&node(state, &conditions)),
             [
-                "error node a: no job starts there: Unheard: about Unheard",
+                "error node a: accepts no jobs: Unheard: about Unheard",
                 "warning node a: GpuNotOffered: about GpuNotOffered",
                 "warning node a: New: about New",
                 "warning node a: Old: about Old",

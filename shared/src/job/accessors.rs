@@ -1,4 +1,4 @@
-//! Small facts about protocol messages that every program needs.
+//! Small accessors for protocol messages that every program needs.
 
 use trainyard_proto::v1::{
     ExecutionState, Job, JobAction, JobChange, JobSpec, NameValuePair, ResourceId,

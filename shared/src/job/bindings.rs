@@ -1,6 +1,6 @@
-//! Resolves storage and image names of job files by the bindings of a workspace.
+//! Resolves the storage and image names in job files through a workspace's bindings.
 //!
-//! This module must never touch storage. An unbound name is the caller's to refuse.
+//! This module must never access storage. The caller rejects a name that has no binding.
 
 use trainyard_proto::v1::{
     AzureBlobFileSystemReference, AzureFileShareReference, ImageBinding, StorageBinding, Workspace,

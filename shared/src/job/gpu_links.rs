@@ -1,6 +1,7 @@
-//! Says how closely two GPUs of a node are linked, and puts GPUs in an order that follows the links.
+//! Rates how closely two GPUs of a node are linked, and orders GPUs along their links.
 //!
-//! The agent lists its GPUs in this order, and the scheduler gives them to jobs in it: the order in `CUDA_VISIBLE_DEVICES`.
+//! The agent lists its GPUs in this order and the scheduler assigns them in this order, which becomes the order in
+//! `CUDA_VISIBLE_DEVICES`.
 
 use trainyard_proto::v1::Gpu;
 

@@ -39,7 +39,7 @@ pub struct Reference {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ReferenceError {
     /// A path, a URL or a transport.
-    #[error("it names a file or another source, not an image in a registry")]
+    #[error("it refers to a file or another source, not to an image in a registry")]
     Source,
     /// The part before the first slash.
     #[error("the registry must be a host name or IP address, with an optional port")]

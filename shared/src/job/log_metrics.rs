@@ -1,5 +1,5 @@
-//! Numbers that scripts print again and again, such as `loss=0.12` or `{"loss": 0.12}`: finds them in a line of a log, and in what is kept of
-//! a job. Agents, the command and the dashboard read them alike. Pure.
+//! Finds metrics that scripts print repeatedly, such as `loss=0.12` or `{"loss": 0.12}`, in a log line and in a job's stored summary.
+//! Agents, the CLI and the dashboard all use this parser. Pure.
 
 use serde_json::Value;
 use trainyard_proto::v1::{Job, PrintedMetric};

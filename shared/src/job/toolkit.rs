@@ -1,6 +1,6 @@
-//! Finds the toolkit that a job uses. The settings object that is present decides; exactly one must be.
+//! Finds the toolkit that a job uses. A job must have exactly one toolkit settings object.
 //!
-//! This module must never know how a toolkit is started: that is the launchers' business.
+//! This module must never know how a toolkit is started; the agent's launchers do that.
 
 use trainyard_proto::v1::JobSpec;
 

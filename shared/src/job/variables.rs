@@ -1,5 +1,5 @@
-//! References to variables (`$NAME` and `${NAME}`) that agents replace in variables and paths of a job, and how long the result
-//! becomes. Pure, and never makes the result: eight short variables can stand for a gigabyte.
+//! Finds the variable references (`$NAME` and `${NAME}`) that agents expand in a job's environment variables and paths, and computes the
+//! expanded length. Pure. It never builds the expanded text, because eight short variables can expand to a gigabyte.
 
 use std::collections::BTreeMap;
 
@@ -76,13 +76,13 @@ impl TooLong {
         let Self { bytes, of_all, .. } = self;
         if *of_all {
             format!(
-                "with this one, and all variables in place, the variables take {bytes} bytes; a program can be started with \
-                 {MAX_VARIABLES_BYTES}: put long texts into files"
+                "with this variable, the expanded environment variables total {bytes} bytes, but the limit is {MAX_VARIABLES_BYTES}; \
+                 put long texts into files"
             )
         } else {
             format!(
-                "with its name, and the variables in it in place, it takes {bytes} bytes; a program can be started with \
-                 {MAX_VARIABLE_BYTES}: put long texts into files"
+                "this environment variable has {bytes} bytes after expansion, including its name, but the limit is \
+                 {MAX_VARIABLE_BYTES}; put long texts into files"
             )
         }
     }
@@ -156,7 +156,7 @@ mod tests {
         };
         let wrong = check(pairs(), |_| 0).unwrap_err();
         assert_eq!((wrong.index, wrong.bytes), (4, 1_000_004));
-        assert!(wrong.to_string().contains("takes 1000004 bytes"), "{wrong}");
+        assert!(wrong.to_string().contains("has 1000004 bytes"), "{wrong}");
         assert_eq!(check(pairs().take(4), |_| 0), Ok(()));
     }
 

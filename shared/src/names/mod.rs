@@ -1,7 +1,7 @@
 //! Typed resource names and the rules for their parts.
 //!
-//! A name is kept as one string, exactly as it travels in the protocol, so that names sort the way the stored
-//! records do. This module must never look anything up: a well-formed name says nothing about existence.
+//! A name is stored as one string, exactly as in the protocol, so that names sort like the stored records. This module must never look
+//! anything up: a well-formed name does not imply that the resource exists.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -38,7 +38,7 @@ pub enum NameError {
 }
 
 const ID_RULE: &str = "use 1 to 64 letters (a-z, A-Z), digits, `-` and `_`";
-const DASH_RULE: &str = "`-` alone stands for any; choose a longer id";
+const DASH_RULE: &str = "a single `-` is reserved as a wildcard; choose another ID";
 const NODE_ID_RULE: &str =
     "use 1 to 253 letters (a-z, A-Z), digits, `-`, `_` and `.`, not beginning with `.`";
 const MEMBER_ID_RULE: &str = "use a whole number from 1, without leading zeros";

@@ -1,8 +1,8 @@
-//! Pauses between attempts, for everyone who waits for a scheduler: clients, agents, loops.
+//! Delays between retries, for clients, agents and loops that wait for a scheduler.
 //!
-//! Pure: time is counted by the caller and chance is an argument between 0 and 1. A pause is drawn from the whole span from
-//! nothing to its longest ("full jitter"), since callers that failed together must not come back together. A pause that the
-//! other side asked for is never cut short.
+//! Pure: the caller measures time and supplies a random number between 0 and 1. A delay is drawn from the whole range between zero and
+//! its maximum ("full jitter"), so that callers that failed together do not retry together. A delay that the server requested is never
+//! shortened.
 
 use std::time::Duration;
 

@@ -1,10 +1,10 @@
-//! Write coalescing: connections that write once for everything that is ready, instead of once for each part of a message.
+//! Write coalescing: a connection writes everything that is ready at once, instead of each part of a message separately.
 //!
-//! HTTP/2 hands over the head of a request before its body can be sent, and the answers of many calls that end together one by
-//! one. Written at once, each part costs a system call here, a packet, and a wake-up on the other side: more than all the rest
-//! of a small call. So a flush lets the tasks that are ready run first, and then writes what has gathered.
+//! HTTP/2 emits a request's headers before its body, and emits the responses to requests that finish together one by one. If each part is
+//! written immediately, it costs a system call, a packet and a wake-up of the peer, which is more than the rest of a small request. A
+//! flush therefore first lets ready tasks run, and then writes what has accumulated.
 //!
-//! It must never keep bytes back once a flush is done, nor more than [`ROOM_BYTES`] before it.
+//! No bytes may remain buffered after a flush, and at most [`ROOM_BYTES`] before it.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;

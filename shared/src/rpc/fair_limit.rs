@@ -1,20 +1,20 @@
-//! Bounded room that no single holder can fill.
+//! A limited number of slots that no single holder can exhaust.
 //!
-//! The rule: whoever wants one more place may hold no more than are still free. One greedy holder ends up with half of the
-//! room, two with a third each, and whoever comes new always finds a place until very many share it. It needs no list of
-//! holders, no shares to be set, and no clock. It must never let in more than its limit.
+//! A holder gets another slot only while it holds fewer slots than are still free. One greedy holder ends up with half of the slots, two
+//! with a third each, and a newcomer finds a slot unless there are very many holders. The rule needs no configured holders or shares, and
+//! no clock. The total must never exceed the limit.
 
 use std::collections::HashMap;
 
 /// See the module.
 #[derive(Debug, Clone)]
-pub struct Room {
+pub struct FairLimit {
     limit: usize,
     taken: usize,
     held: HashMap<String, usize>,
 }
 
-impl Room {
+impl FairLimit {
     /// Room for `limit` in all.
     #[must_use]
     pub fn new(limit: usize) -> Self {
@@ -80,13 +80,13 @@ impl Room {
 mod tests {
     use super::*;
 
-    fn take_all(room: &mut Room, who: &str) -> usize {
+    fn take_all(room: &mut FairLimit, who: &str) -> usize {
         std::iter::from_fn(|| room.enter(who).then_some(())).count()
     }
 
     #[test]
     fn a_greedy_one_gets_half_and_leaves_room_for_others() {
-        let mut room = Room::new(100);
+        let mut room = FairLimit::new(100);
         assert_eq!(take_all(&mut room, "greedy"), 50);
         assert!(room.enter("modest"), "a newcomer finds a place");
         assert!(!room.enter("greedy"));
@@ -99,7 +99,7 @@ mod tests {
 
     #[test]
     fn greedy_ones_that_come_and_go_end_up_with_equal_shares() {
-        let mut room = Room::new(90);
+        let mut room = FairLimit::new(90);
         take_all(&mut room, "a");
         // Both give back and take again: whatever they began with, each ends with a third.
         for _ in 0..100 {
@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn a_place_that_cannot_be_handed_over_stays_where_it_was() {
-        let mut room = Room::new(4);
+        let mut room = FairLimit::new(4);
         for who in ["nobody", "greedy", "greedy", "other"] {
             assert!(room.enter(who), "{who}");
         }
@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn what_is_given_back_is_free_and_forgotten() {
-        let mut room = Room::new(1);
+        let mut room = FairLimit::new(1);
         assert!(room.enter("a"));
         assert!(!room.enter("b"));
         room.leave("b");
@@ -135,6 +135,6 @@ mod tests {
         assert!(room.enter("b"));
         room.leave("b");
         assert!(room.held.is_empty());
-        assert!(!Room::new(0).enter("a"));
+        assert!(!FairLimit::new(0).enter("a"));
     }
 }

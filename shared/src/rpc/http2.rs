@@ -1,13 +1,13 @@
-//! HTTP/2 settings of connections that carry the calls of many callers: from one scheduler to another, and to agents.
+//! HTTP/2 settings for connections that carry the requests of many callers: between schedulers, and to agents.
 //!
-//! What one caller does on such a connection must not end or hold up the calls of the others. HTTP/2 libraries guard themselves
-//! against a bad peer by closing the whole connection, with limits that suit a browser: here the peer is known by its certificate,
-//! and who may ask for how much is decided for each caller before (`shared::room`). So:
+//! One caller on such a connection must not be able to end or block the requests of others. HTTP/2 libraries defend against a bad peer by
+//! closing the whole connection, with limits that suit a browser. Here the peer is authenticated by its certificate, and each caller is
+//! limited beforehand ([`fair_limit`](crate::rpc::fair_limit)). Therefore:
 //!
-//! - Calls may be cancelled, as many at a time as may be open, and over any length of time.
-//! - The window of the connection never runs out before those of its streams: callers that read nothing hold up themselves alone. It
-//!   is also what the library measures small unread frames by.
-//! - Headers far above what our servers send ([`fit`](crate::rpc::status_size)) do not end the connection.
+//! - All open requests may be cancelled at once, any number of times.
+//! - The connection's flow-control window never runs out before the windows of its streams, so a caller that stops reading blocks only
+//!   itself. The library also derives its limit on small unread frames from this window.
+//! - Headers much larger than our servers send ([`status_size`](crate::rpc::status_size)) do not close the connection.
 
 use std::time::Duration;
 

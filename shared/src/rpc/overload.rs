@@ -1,7 +1,7 @@
-//! Refusals of an overloaded server: how it words them, and how a caller reads them.
+//! The error that an overloaded server returns, and how a caller recognises it.
 //!
-//! One form for schedulers and agents: RESOURCE_EXHAUSTED with the reason [`OVERLOADED`] and the delay after which to try again.
-//! The same code with another reason (a quota) must never be taken for it: trying that again would never end.
+//! Schedulers and agents use the same form: RESOURCE_EXHAUSTED with the reason [`OVERLOADED`] and a retry delay. The same code with
+//! another reason (a quota) must never be treated as overload, because the retries would never end.
 
 use std::collections::HashMap;
 use std::time::Duration;

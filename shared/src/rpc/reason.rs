@@ -1,5 +1,5 @@
-//! Reasons that stand in `google.rpc.ErrorInfo` of a refused call, for programs that must tell refusals of one code
-//! apart. People read the message instead.
+//! The reasons in the `google.rpc.ErrorInfo` of a failed request. Programs use them to distinguish errors that have the same code; users
+//! read the message instead.
 
 /// `domain` of every `ErrorInfo` of Trainyard.
 pub const DOMAIN: &str = "trainyard";

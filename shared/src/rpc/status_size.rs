@@ -1,8 +1,8 @@
-//! Answers whose status fits into the headers of any HTTP/2 client.
+//! Keeps a gRPC status small enough for the header limit of any HTTP/2 client.
 //!
-//! gRPC sends a status as headers or trailers. Common clients take 8 or 16 KiB of them; with more the caller sees a broken call
-//! instead of the answer, and with much more its whole connection is closed. A server that answers through [`answer`] cannot send
-//! such a status, whoever made it. Code, reason and retry delay always stay; see [`shorten`] for what becomes of texts.
+//! gRPC sends a status as headers or trailers, and common clients accept 8 or 16 KiB of them. A larger status makes the request fail with
+//! a transport error, and a much larger one closes the whole connection. A server that responds through [`answer`] cannot send such a
+//! status, wherever it came from. The code, reason and retry delay are always kept; see [`shorten`] for how texts are shortened.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -52,13 +52,13 @@ pub fn answer(mut response: Response<Body>) -> Response<Body> {
     if response.body().is_end_stream() {
         return response;
     }
-    response.map(|body| Body::new(Fitting(body)))
+    response.map(|body| Body::new(LimitedBody(body)))
 }
 
 /// A body whose trailers fit.
-struct Fitting(Body);
+struct LimitedBody(Body);
 
-impl HttpBody for Fitting {
+impl HttpBody for LimitedBody {
     type Data = <Body as HttpBody>::Data;
     type Error = <Body as HttpBody>::Error;
 

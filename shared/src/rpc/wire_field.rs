@@ -1,4 +1,4 @@
-//! Reads one text out of an encoded message and leaves the rest undecoded: what a request is about. Pure.
+//! Reads one string field, such as the resource name, from an encoded message without decoding the rest. Pure.
 
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use prost_reflect::{Kind, MessageDescriptor};

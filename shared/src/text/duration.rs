@@ -1,6 +1,6 @@
-//! Durations as people write them in files, and as Trainyard writes them.
+//! Parses and formats durations.
 //!
-//! Pure: this module must never ask for the time.
+//! This module is pure: it must never read the clock.
 
 use jiff::{Span, SpanRelativeTo};
 use prost_types::Duration;
@@ -22,7 +22,7 @@ pub enum DurationError {
         String,
     ),
     /// It counts in months or years.
-    #[error("{0:?} counts in months or years, whose length varies; write days, such as P30D")]
+    #[error("{0:?} uses months or years, whose length varies; write days, such as P30D")]
     Calendar(
         /// What was written.
         String,

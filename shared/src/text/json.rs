@@ -1,8 +1,7 @@
-//! Messages as JSON for people and scripts, in the keys of Batch AI.
+//! Formats messages as JSON for users and scripts, with the keys of Batch AI.
 //!
-//! Unlike protobuf's own JSON: enums are short and lower-case (`running`), durations ISO 8601 (`P7D`), 64-bit numbers are
-//! numbers, and what is not set is left out. This module must never be used for what another program reads back as the
-//! protocol: that is protobuf.
+//! Unlike protobuf's own JSON mapping, enums are short and lower-case (`running`), durations are ISO 8601 (`P7D`), 64-bit integers are
+//! numbers, and unset fields are omitted. This format must never be used as a protocol between Trainyard's programs; they use protobuf.
 
 use prost::{Message, Name};
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MapKey, ReflectMessage, Value};

@@ -1,4 +1,4 @@
-//! Messages by the names of their fields: what reading and printing of files share.
+//! Reflection helpers that reading and printing of files share.
 
 use std::sync::OnceLock;
 

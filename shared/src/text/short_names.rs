@@ -1,4 +1,5 @@
-//! Names as tables show them: the ids alone, `w/e/j` for `workspaces/w/experiments/e/jobs/j`. What is shown is taken again. Pure.
+//! Short resource names as tables show them: `w/e/j` for `workspaces/w/experiments/e/jobs/j`. Every short name is also accepted as input.
+//! Pure.
 
 /// On the way to a cluster.
 pub const CLUSTER: &[&str] = &["workspaces", "clusters"];

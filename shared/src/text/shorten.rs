@@ -1,12 +1,12 @@
-//! Texts about mistakes, short enough to be read and to travel.
+//! Shortens error texts so that they stay readable and fit into a gRPC status.
 //!
-//! A gRPC status travels in HTTP/2 headers, which hold a few KiB, and a request may name ten thousand things that are wrong. So a
-//! list says its first parts and how many more there are, and a text that is too long loses its middle: what it is about stands at
-//! its beginning, and the way out at its end. It must never change a text that is of usual length.
+//! A status travels in HTTP/2 headers, which hold a few KiB, but a request may have ten thousand errors. A long list is therefore reduced
+//! to its first entries and a count of the rest. A long text loses its middle, because its subject is at the start and its remedy at the
+//! end. A text of normal length must never be changed.
 
 use std::borrow::Cow;
 
-use crate::validate::FieldViolation;
+use crate::violation::FieldViolation;
 
 /// Longest text about one mistake, in bytes.
 pub const MAX_TEXT: usize = 600;

@@ -1,4 +1,4 @@
-//! Knows the signals that a job may name for its processes, by the numbers that Linux gives them. Pure.
+//! The signals that can be sent to a job's processes, with their Linux numbers. Pure.
 
 const SIGNALS: [(&str, i32); 6] = [
     ("SIGHUP", 1),

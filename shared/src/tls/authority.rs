@@ -1,4 +1,4 @@
-//! The authority of a group of schedulers: it issues every certificate of the group.
+//! The certificate authority (CA) of an installation, which issues all of its certificates.
 
 use std::fmt;
 use std::path::Path;
@@ -12,8 +12,12 @@ use rcgen::{
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
+use super::bundle;
+use super::error::TlsError;
 use super::files::{self, PRIVATE, PUBLIC};
-use super::{Identity, Role, TlsError, bundle, fingerprint, role};
+use super::identity::Identity;
+use super::role::{self, Role};
+use super::token::fingerprint;
 use crate::text::hex;
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
@@ -27,7 +31,7 @@ const SHARED_DEPTH: u8 = 1;
 pub const KEY_FILE: &str = "ca.key";
 /// Name of the file with the certificates by which others than its own group trust it. Missing: there are none.
 const CHAIN_FILE: &str = "chain.pem";
-const HINT: &str = "give the folder that `trainyard-scheduler init` wrote as authority/";
+const HINT: &str = "use the authority/ directory that `trainyard-scheduler init` created";
 
 /// Issues certificates. Its key is the root of all trust in the group: it belongs on the hosts of schedulers and nowhere else.
 pub struct Authority {
@@ -80,7 +84,7 @@ impl Authority {
     pub fn after(mut self, old: &Self) -> Result<Self, TlsError> {
         if self.cluster_id != old.cluster_id {
             return Err(TlsError::Certificate(format!(
-                "the new authority is for the group {}, and this is {}",
+                "the new certificate authority belongs to installation {}, but this is installation {}",
                 self.cluster_id, old.cluster_id
             )));
         }
@@ -150,12 +154,12 @@ impl Authority {
 
     fn assemble(certificates: &str, chain: String, key: &str) -> Result<Self, Unusable> {
         let unreadable = |error: &dyn fmt::Display| {
-            Unusable::Certificate(format!("not a certificate in PEM ({error})"))
+            Unusable::Certificate(format!("not a PEM certificate ({error})"))
         };
         CertificateDer::from_pem_slice(certificates.as_bytes()).map_err(|e| unreadable(&e))?;
         let certificates = bundle::split(certificates).map_err(|e| unreadable(&e))?;
         let key = KeyPair::from_pem(key)
-            .map_err(|error| Unusable::Key(format!("not a private key in PEM ({error})")))?;
+            .map_err(|error| Unusable::Key(format!("not a PEM private key ({error})")))?;
         for (certificate, der) in certificates {
             let wrong = |error: TlsError| Unusable::Certificate(error.to_string());
             let cluster_id = role::authority_cluster_id(&der).map_err(wrong)?;
@@ -176,7 +180,7 @@ impl Authority {
             });
         }
         Err(Unusable::Key(
-            "not the key of the ca.pem beside it".to_owned(),
+            "not the key of the ca.pem in the same directory".to_owned(),
         ))
     }
 

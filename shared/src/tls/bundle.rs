@@ -1,4 +1,4 @@
-//! Takes texts apart that hold certificates in PEM, and makes of them what TLS serves with.
+//! Parses PEM bundles of certificates, and builds TLS server configurations from them.
 
 use std::sync::Arc;
 
@@ -8,7 +8,8 @@ use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 
-use super::{TlsError, role};
+use super::error::TlsError;
+use super::role;
 
 const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
 const END: &str = "-----END CERTIFICATE-----";
@@ -57,13 +58,13 @@ pub fn trusted(text: &str) -> Result<Vec<Trusted>, TlsError> {
 pub(crate) fn chain(text: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     CertificateDer::pem_slice_iter(text.as_bytes())
         .collect::<Result<_, _>>()
-        .map_err(|error| format!("not certificates in PEM ({error})"))
+        .map_err(|error| format!("not a list of PEM certificates ({error})"))
 }
 
 /// The key in a text.
 pub(crate) fn private_key(text: &str) -> Result<PrivateKeyDer<'static>, String> {
     PrivateKeyDer::from_pem_slice(text.as_bytes())
-        .map_err(|error| format!("not a private key in PEM ({error})"))
+        .map_err(|error| format!("not a PEM private key ({error})"))
 }
 
 /// The cryptography of every connection.

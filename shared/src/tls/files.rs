@@ -1,11 +1,11 @@
-//! Files of identities: keys that only their owner can read, written so that no half-written file is ever seen.
+//! Reads and writes certificate and key files. Writes are atomic, and only the owner can read a key.
 
 use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
-use super::TlsError;
+use super::error::TlsError;
 use crate::daemon::atomic_file;
 
 /// Mode of private keys.
@@ -84,7 +84,7 @@ fn read_inner(path: &Path) -> io::Result<String> {
     if length > MAX_LEN {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
-            "far too large for a certificate or key",
+            "the file is too large to be a certificate or key",
         ));
     }
     fs::read_to_string(path)

@@ -1,6 +1,7 @@
-//! Refuses peers whose certificate does not count any more, and closes the connections that they have.
+//! Refuses peers whose certificate is no longer accepted, and closes their open connections.
 //!
-//! TLS alone knows nothing of revocations. Schedulers look them up in their state; whoever has none is told by them, and keeps them here.
+//! TLS itself does not know about revocations. Schedulers look them up in the replicated state. Daemons without that state receive them
+//! from the schedulers and keep them here.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,7 +14,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
 
-use super::{Certified, Latch};
+use super::latch::Latch;
+use super::role::Certified;
 
 /// Which certificates count. The default: all that TLS accepts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -36,7 +38,9 @@ impl Rules {
             return Some("its certificate was revoked");
         }
         let is_trusted = self.authorities.is_empty() || self.authorities.contains(&shown.authority);
-        (!is_trusted).then_some("its certificate is of an authority that was replaced")
+        (!is_trusted).then_some(
+            "its certificate was issued by a certificate authority that has been replaced",
+        )
     }
 }
 
@@ -79,7 +83,7 @@ impl Gate {
             from,
             name,
             serial = shown.serial,
-            "a caller was refused: {why}"
+            "refused a connection: {why}"
         );
         false
     }

@@ -1,4 +1,4 @@
-//! Identity of a program: a certificate, its key, and the authority it trusts.
+//! The identity of a program: a certificate, its key, and the CA that the program trusts.
 
 use std::fmt;
 use std::path::Path;
@@ -9,32 +9,14 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use tonic::transport::{Certificate, ClientTlsConfig, Identity as TonicIdentity, ServerTlsConfig};
 
+use super::error::TlsError;
 use super::files::{self, PRIVATE, PUBLIC};
-use super::{Certified, Role, TlsError, role};
+use super::role::{self, Certified, Role, Server};
 
 /// Longest time that a handshake may take.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-const HINT: &str = "make a new folder with `trainyard-scheduler issue`, or let a host join again";
-
-/// Whom a client means to reach.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Server {
-    /// A scheduler.
-    Member,
-    /// An agent.
-    Node,
-}
-
-impl Server {
-    /// The DNS name in the certificate of such a server.
-    #[must_use]
-    pub fn domain_name(self) -> &'static str {
-        match self {
-            Server::Member => "member.trainyard",
-            Server::Node => "node.trainyard",
-        }
-    }
-}
+const HINT: &str =
+    "create a new TLS directory with `trainyard-scheduler issue`, or join the host again";
 
 /// A certificate, its key, and the authority it trusts.
 #[derive(Clone, PartialEq, Eq)]
@@ -67,11 +49,11 @@ impl Identity {
     /// They do not, or one is unreadable.
     pub fn new(authority: String, certificate: String, key: String) -> Result<Self, TlsError> {
         let unreadable = |what: &str, error: &dyn fmt::Display| {
-            TlsError::Certificate(format!("{what} in PEM is unreadable: {error}"))
+            TlsError::Certificate(format!("cannot parse {what}: {error}"))
         };
         let authorities = CertificateDer::pem_slice_iter(authority.as_bytes())
             .collect::<Result<Vec<_>, _>>()
-            .map_err(|error| unreadable("the authority", &error))?;
+            .map_err(|error| unreadable("the CA certificate", &error))?;
         let der = CertificateDer::from_pem_slice(certificate.as_bytes())
             .map_err(|error| unreadable("the certificate", &error))?;
         let certified = Certified::read(std::slice::from_ref(&der))?;
@@ -85,7 +67,7 @@ impl Identity {
         }
         if !issued_by_one {
             return Err(TlsError::Certificate(
-                "it was not issued by the authority in ca.pem".to_owned(),
+                "it was not issued by the certificate authority in ca.pem".to_owned(),
             ));
         }
         let pair = KeyPair::from_pem(&key).map_err(|error| unreadable("the key", &error))?;
@@ -94,7 +76,7 @@ impl Identity {
         }
         let time = |seconds| {
             jiff::Timestamp::from_second(seconds)
-                .map_err(|error| unreadable("the time of its validity", &error))
+                .map_err(|error| unreadable("the validity period", &error))
         };
         Ok(Self {
             issued: time(certified.issued_s)?,
@@ -145,7 +127,7 @@ impl Identity {
         Err(TlsError::Content {
             path: dir.join("cert.pem"),
             what: format!(
-                "it expired at {}, and this host's clock says {now}",
+                "it expired at {}; this host's clock shows {now}",
                 self.expires
             ),
             hint: HINT,

@@ -1,7 +1,7 @@
-//! The first connection to a group of schedulers, of which only the fingerprint of the authority is known.
+//! The first connection to an installation, when only the fingerprint of its CA is known.
 //!
-//! Nothing is taken on trust: the server has to show the certificate with that fingerprint, and one of its own that is signed by it, or by an
-//! authority that it vouches for. Whoever connects shows no certificate.
+//! The server must present the CA certificate with that fingerprint, and its own certificate, signed by that CA or by a CA that it has
+//! signed. The client presents no certificate.
 
 use std::sync::Arc;
 
@@ -19,8 +19,9 @@ use tokio_rustls::rustls::{
 use tonic::transport::{ClientTlsConfig, Endpoint};
 
 use super::identity::HANDSHAKE_TIMEOUT;
+use super::role::Server;
+use super::token::JoinToken;
 use super::token::fingerprint;
-use super::{JoinToken, Server};
 
 /// Lets an endpoint reach the schedulers of this token and no other.
 ///

@@ -1,4 +1,4 @@
-//! Closes a connection from another task than the one that reads from it.
+//! Lets one task close a connection that another task is reading.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,7 +1,7 @@
-//! The identity of a daemon while it runs. It may change: connections that are made from then on show the new certificate, and those that
-//! are open stay.
+//! The identity of a running daemon, which can be replaced. New connections use the new certificate, and open connections stay open.
 //!
-//! Both sides of TLS begin here for daemons, since a channel or server of tonic keeps the certificate that it began with.
+//! Daemons create both client and server TLS connections here, because a tonic channel or server keeps the certificate that it started
+//! with.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -32,10 +32,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
 use tower::{Service, ServiceExt as _};
 
+use super::error::TlsError;
+use super::gate::{Gate, Guarded};
 use super::identity::HANDSHAKE_TIMEOUT;
-use super::{
-    Certified, Gate, Guarded, Identity, Latch, Role, Server, TlsError, bundle, peer_role, refusal,
-};
+use super::identity::Identity;
+use super::latch::Latch;
+use super::role::{Certified, Role, Server, peer_role};
+use super::{bundle, refusal};
 use crate::daemon::spawn;
 use crate::names::last_segment;
 use crate::rpc::coalesce::{self, Coalesced};
@@ -205,7 +208,7 @@ impl Live {
         let name = ServerName::try_from(server.domain_name())?;
         match timeout(HANDSHAKE_TIMEOUT, tls.connect(name, stream)).await {
             Ok(connected) => Ok(connected?),
-            Err(_) => Err("the TLS handshake takes too long".into()),
+            Err(_) => Err("the TLS handshake timed out".into()),
         }
     }
 
@@ -293,7 +296,7 @@ async fn say_farewell<T: AsyncRead + AsyncWrite + Unpin>(mut stream: T) {
 impl Current {
     fn new(identity: Identity) -> Result<Self, TlsError> {
         let unusable = |error: &dyn fmt::Display| {
-            TlsError::Certificate(format!("TLS does not take it: {error}"))
+            TlsError::Certificate(format!("it cannot be used for TLS: {error}"))
         };
         let parse = |text| bundle::chain(text).map_err(|error| unusable(&error));
         let key = || bundle::private_key(identity.key()).map_err(|error| unusable(&error));
@@ -317,8 +320,13 @@ impl Current {
         // Those who join know the authority by its fingerprint alone.
         let mut shown = own.clone();
         shown.extend(trusted.into_iter().filter(|one| !own.contains(one)));
-        let server = bundle::server(shown, key()?, Some(Arc::new(Noting(verifier))), &[PROTOCOL])
-            .map_err(|error| unusable(&error))?;
+        let server = bundle::server(
+            shown,
+            key()?,
+            Some(Arc::new(RecordingVerifier(verifier))),
+            &[PROTOCOL],
+        )
+        .map_err(|error| unusable(&error))?;
         Ok(Self {
             server,
             client: Arc::new(
@@ -345,9 +353,9 @@ fn client_config(
 
 /// Notes whose certificate is refused, for the log: TLS itself says only why.
 #[derive(Debug)]
-struct Noting(Arc<dyn ClientCertVerifier>);
+struct RecordingVerifier(Arc<dyn ClientCertVerifier>);
 
-impl ClientCertVerifier for Noting {
+impl ClientCertVerifier for RecordingVerifier {
     fn client_auth_mandatory(&self) -> bool {
         self.0.client_auth_mandatory()
     }

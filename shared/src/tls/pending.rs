@@ -1,7 +1,7 @@
-//! The key of a host that has asked for its first certificate and does not have it yet.
+//! The key of a host that has requested its first certificate and not yet received it.
 //!
-//! It is made here, never leaves the host, and outlives a join that failed: the schedulers know the next try by it, so that a token which
-//! admits one host is not used up by an answer that was lost.
+//! The key is generated here, never leaves the host, and is kept after a failed join. The schedulers recognise the next attempt by this
+//! key, so a lost response does not use up a token that admits only one host.
 
 use std::fs;
 use std::io;
@@ -9,7 +9,9 @@ use std::path::{Path, PathBuf};
 
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 
-use super::{Identity, TlsError, files, identity};
+use super::error::TlsError;
+use super::files;
+use super::identity::{self, Identity};
 
 const NAME: &str = "joining.pem";
 
@@ -29,7 +31,7 @@ impl PendingKey {
         let path = dir.join(NAME);
         let dir = dir.to_owned();
         if path.exists() {
-            let text = files::read_key(&path, "remove it and join again")?;
+            let text = files::read_key(&path, "remove the file and join again")?;
             if let Ok(key) = KeyPair::from_pem(&text) {
                 return Ok(Self { dir, key });
             }

@@ -1,4 +1,4 @@
-//! Says in a sentence why TLS refused somebody, and logs it: each time, unless there are many.
+//! Explains a failed TLS handshake in one sentence, and logs such failures with a rate limit.
 
 use std::io;
 use std::net::IpAddr;
@@ -60,28 +60,28 @@ fn sentence(error: &Error) -> Option<String> {
     Some(match error {
         Error::InvalidCertificate(why) => match why {
             CertificateError::ExpiredContext { time, not_after } => format!(
-                "its certificate ended at {}, and here it is {}: it needs another, {CLOCK}",
+                "the peer's certificate expired at {}, and the time on this host is {}: the peer needs a new certificate, {CLOCK}",
                 at(not_after),
                 at(time)
             ),
             CertificateError::NotValidYetContext { time, not_before } => format!(
-                "its certificate is valid from {} on, and here it is {}: {}",
+                "the peer's certificate is not valid before {}, and the time on this host is {}: {}",
                 at(not_before),
                 at(time),
                 CLOCK.trim_start_matches("or ")
             ),
             CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-                "its certificate is of another authority: it belongs to another group of schedulers, or was issued before the authority was \
-                 replaced"
+                "the peer's certificate is from another certificate authority: it belongs to another installation, or was issued \
+                 before the CA was replaced"
                     .to_owned()
             }
             _ => return None,
         },
         Error::AlertReceived(AlertDescription::CertificateExpired) => format!(
-            "the other side says that the certificate of this one is not valid at this time: it needs another, {CLOCK}"
+            "the peer reports that this host's certificate is expired or not yet valid: this host needs a new certificate, {CLOCK}"
         ),
         Error::AlertReceived(AlertDescription::UnknownCA) => {
-            "the other side does not know the authority of the certificate here: they belong to different groups of schedulers".to_owned()
+            "the peer does not trust the certificate authority of this host's certificate: they belong to different installations".to_owned()
         }
         _ => return None,
     })
@@ -106,7 +106,7 @@ pub(super) fn log(from: Option<IpAddr>, name: Option<&str>, error: &io::Error) {
     let name = name.unwrap_or_default();
     tracing::warn!(from, name, "a TLS connection was refused: {why}");
     if kept_back > 0 {
-        tracing::warn!("{kept_back} more TLS connections were refused shortly before");
+        tracing::warn!("further TLS connections refused shortly before: {kept_back}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Roles that certificates give to their holders.
+//! The roles that certificates give to their holders, and the server names that go with them.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,9 +7,29 @@ use rustls_pki_types::CertificateDer;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::TlsError;
+use super::error::TlsError;
 use crate::names;
 use crate::text::hex;
+
+/// Whom a client means to reach.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Server {
+    /// A scheduler.
+    Member,
+    /// An agent.
+    Node,
+}
+
+impl Server {
+    /// The DNS name in the certificate of such a server.
+    #[must_use]
+    pub fn domain_name(self) -> &'static str {
+        match self {
+            Server::Member => "member.trainyard",
+            Server::Node => "node.trainyard",
+        }
+    }
+}
 
 /// Scheme of the URI that carries the role.
 const SCHEME: &str = "trainyard://";
@@ -32,7 +52,7 @@ impl Role {
     /// Checks that the name in the role can stand in a certificate.
     pub fn check(&self) -> Result<(), TlsError> {
         let (what, name, rule) = match self {
-            Role::Member(0) => ("member", "0", "members count from 1".to_owned()),
+            Role::Member(0) => ("member", "0", "scheduler IDs start at 1".to_owned()),
             Role::Member(_) => return Ok(()),
             Role::Node(name) => match names::check_node_id(name) {
                 Ok(()) => return Ok(()),
@@ -51,8 +71,8 @@ impl Role {
     /// The DNS name by which clients know a server of this role; clients serve nothing.
     pub(super) fn dns_name(&self) -> Option<&'static str> {
         match self {
-            Role::Member(_) => Some(super::Server::Member.domain_name()),
-            Role::Node(_) => Some(super::Server::Node.domain_name()),
+            Role::Member(_) => Some(Server::Member.domain_name()),
+            Role::Node(_) => Some(Server::Node.domain_name()),
             Role::Client(_) => None,
         }
     }
@@ -80,7 +100,7 @@ impl FromStr for Role {
 
     fn from_str(text: &str) -> Result<Self, TlsError> {
         let malformed =
-            || TlsError::Certificate(format!("{text:?} names neither member, node nor client"));
+            || TlsError::Certificate(format!("{text:?} is not a member, node or client role"));
         let (kind, name) = text.split_once('/').ok_or_else(malformed)?;
         let role = match kind {
             "member" => Role::Member(name.parse().map_err(|_| malformed())?),
@@ -143,7 +163,7 @@ impl Certified {
         let (cluster_id, role) = peer_role(certificates)?;
         let own = certificates
             .first()
-            .ok_or_else(|| TlsError::Certificate("the peer presented none".to_owned()))?;
+            .ok_or_else(|| TlsError::Certificate("the peer presented no certificate".to_owned()))?;
         let certificate = parse(own)?;
         let validity = certificate.validity();
         Ok(Self {
@@ -162,7 +182,7 @@ impl Certified {
 pub fn peer_role(certificates: &[CertificateDer<'_>]) -> Result<(String, Role), TlsError> {
     let own = certificates
         .first()
-        .ok_or_else(|| TlsError::Certificate("the peer presented none".to_owned()))?;
+        .ok_or_else(|| TlsError::Certificate("the peer presented no certificate".to_owned()))?;
     let uri = trainyard_uri(own)?;
     let (cluster_id, role) = uri.split_once('/').unwrap_or_default();
     let role = role.parse()?;
@@ -175,7 +195,7 @@ pub(super) fn authority_cluster_id(certificate: &CertificateDer<'_>) -> Result<S
     let uri = trainyard_uri(certificate)?;
     let cluster_id = uri
         .strip_suffix("/authority")
-        .ok_or_else(|| TlsError::Certificate("not the certificate of an authority".to_owned()))?;
+        .ok_or_else(|| TlsError::Certificate("not a CA certificate".to_owned()))?;
     check_cluster_id(cluster_id)?;
     Ok(cluster_id.to_owned())
 }
@@ -184,9 +204,11 @@ pub(super) fn authority_cluster_id(certificate: &CertificateDer<'_>) -> Result<S
 /// holder is.
 fn trainyard_uri(der: &CertificateDer<'_>) -> Result<String, TlsError> {
     let certificate = parse(der)?;
-    let names = certificate
-        .subject_alternative_name()
-        .map_err(|error| TlsError::Certificate(format!("unreadable alternative names: {error}")))?;
+    let names = certificate.subject_alternative_name().map_err(|error| {
+        TlsError::Certificate(format!(
+            "cannot parse the subject alternative names: {error}"
+        ))
+    })?;
     let mut uris = names
         .iter()
         .flat_map(|names| names.value.general_names.iter())
@@ -197,9 +219,9 @@ fn trainyard_uri(der: &CertificateDer<'_>) -> Result<String, TlsError> {
     match (uris.next(), uris.next()) {
         (Some(uri), None) => Ok(uri.to_owned()),
         (None, _) => Err(TlsError::Certificate(
-            "it carries no role; it was not issued by trainyard-scheduler".to_owned(),
+            "it has no role; it was not issued by trainyard-scheduler".to_owned(),
         )),
-        (Some(_), Some(_)) => Err(TlsError::Certificate("it carries several roles".to_owned())),
+        (Some(_), Some(_)) => Err(TlsError::Certificate("it has several roles".to_owned())),
     }
 }
 

@@ -1,7 +1,7 @@
-//! The authority that a site has already, under which a group of schedulers gets one of its own.
+//! A site's existing CA, which signs the CA of a new installation.
 //!
-//! Its key signs the certificate of the group's authority and is not needed afterwards, so that no scheduler ever has it. Members of the group
-//! trust their own authority alone: nobody else whom the site has given a certificate can speak to them.
+//! The site's key is needed only for that one signature, so no scheduler ever has it. Trainyard's programs trust only the installation's
+//! own CA, so other certificates that the site has issued give no access.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -9,9 +9,11 @@ use std::path::{Path, PathBuf};
 use rcgen::{Issuer, KeyPair};
 use x509_parser::prelude::X509Certificate;
 
-use super::{Authority, TlsError, bundle, files, role};
+use super::authority::Authority;
+use super::error::TlsError;
+use super::{bundle, files, role};
 
-const HINT: &str = "ca.pem there must hold the certificate of an authority, followed by those above it, and ca.key its key";
+const HINT: &str = "the directory's ca.pem must contain a CA certificate followed by its issuers, and ca.key must contain that CA's key";
 
 /// See the module.
 pub struct Site {
@@ -38,7 +40,7 @@ impl Site {
     pub fn load(dir: &Path) -> Result<Self, TlsError> {
         let path = dir.join("ca.pem");
         let text = files::read(&path, HINT)?;
-        let key_path = dir.join(super::AUTHORITY_KEY_FILE);
+        let key_path = dir.join(super::authority::KEY_FILE);
         let key = files::read_key(&key_path, HINT)?;
         let wrong = |path: &PathBuf, what: String| TlsError::Content {
             path: path.clone(),
@@ -47,18 +49,19 @@ impl Site {
         };
         let unreadable = |what: String| wrong(&path, what);
         let chain = bundle::split(&text)
-            .map_err(|error| unreadable(format!("holds no certificates in PEM ({error})")))?;
+            .map_err(|error| unreadable(format!("contains no valid PEM certificates ({error})")))?;
         let parsed: Result<Vec<_>, _> = chain.iter().map(|(_, der)| role::parse(der)).collect();
         let parsed = parsed.map_err(|error| unreadable(error.to_string()))?;
         let [own, ..] = parsed.as_slice() else {
-            return Err(unreadable("holds no certificate in PEM".to_owned()));
+            return Err(unreadable("contains no PEM certificate".to_owned()));
         };
         check(own).map_err(unreadable)?;
         check_order(&parsed).map_err(unreadable)?;
         let key =
             KeyPair::from_pem(&key).map_err(|error| wrong(&key_path, unread_key(&key, &error)))?;
         if own.public_key().subject_public_key.data.as_ref() != key.public_key_raw() {
-            let what = "is not the key of the first certificate in the ca.pem beside it";
+            let what =
+                "is not the key of the first certificate in the ca.pem in the same directory";
             return Err(wrong(&key_path, what.to_owned()));
         }
         let end_s = own.validity().not_after.timestamp();
@@ -93,21 +96,21 @@ fn check(own: &X509Certificate<'_>) -> Result<(), String> {
     let constraints = constraints.map(|found| found.value);
     if !constraints.is_some_and(|found| found.ca) {
         return Err(
-            "its first certificate is not that of an authority (no CA flag): ask for one with `basicConstraints = CA:TRUE`"
+            "the first certificate is not a CA certificate (no CA flag): request one with `basicConstraints = CA:TRUE`"
                 .to_owned(),
         );
     }
     if constraints.is_some_and(|found| found.path_len_constraint == Some(0)) {
         return Err(
-            "its first certificate allows no authority below it (path length 0), and the schedulers get one of their own: ask for one with \
-             path length 1 or none"
+            "the first certificate allows no intermediate CA (path length 0), but the schedulers need their own: request one with path \
+             length 1 or none"
                 .to_owned(),
         );
     }
     let usage = own.key_usage().ok().flatten();
     if usage.is_some_and(|usage| !usage.value.key_cert_sign()) {
         return Err(
-            "its first certificate may not sign others: ask for one with the key usage `keyCertSign`"
+            "the first certificate may not sign other certificates: request one with the key usage `keyCertSign`"
                 .to_owned(),
         );
     }
@@ -119,12 +122,12 @@ fn check(own: &X509Certificate<'_>) -> Result<(), String> {
     );
     if end <= now {
         return Err(format!(
-            "its first certificate expired at {end}, and this host's clock says {now}"
+            "the first certificate expired at {end}; this host's clock shows {now}"
         ));
     }
     if from > now {
         return Err(format!(
-            "its first certificate is valid from {from} on, and this host's clock says {now}"
+            "the first certificate is not valid before {from}; this host's clock shows {now}"
         ));
     }
     Ok(())
@@ -138,7 +141,7 @@ fn check_order(chain: &[X509Certificate<'_>]) -> Result<(), String> {
                 || one.verify_signature(Some(above.public_key())).is_err())
         {
             return Err(format!(
-                "certificate {} did not issue certificate {place}: put them in order, each before the one that has issued it",
+                "certificate {} did not issue certificate {place}: order the certificates so that each is followed by its issuer",
                 place + 1
             ));
         }
@@ -149,9 +152,9 @@ fn check_order(chain: &[X509Certificate<'_>]) -> Result<(), String> {
 fn unread_key(text: &str, error: &rcgen::Error) -> String {
     let other = ["ENCRYPTED", "EC PRIVATE KEY", "RSA PRIVATE KEY"];
     match other.iter().any(|label| text.contains(label)) {
-        true => "must be a plain key in PKCS #8, which `openssl pkcs8 -topk8 -nocrypt -in OLD -out ca.key` makes of others"
+        true => "must be an unencrypted PKCS #8 key; convert it with `openssl pkcs8 -topk8 -nocrypt -in OLD -out ca.key`"
             .to_owned(),
-        false => format!("not a private key in PEM ({error})"),
+        false => format!("not a PEM private key ({error})"),
     }
 }
 
@@ -248,18 +251,18 @@ mod tests {
         refused(expired, &own, "expired at 2020-01-01");
         let mut early = params("x", any_depth());
         early.not_before = date_time_ymd(4000, 1, 1);
-        refused(early, &own, "is valid from 4000-01-01");
+        refused(early, &own, "is not valid before 4000-01-01");
         let mut other = params("x", any_depth());
         other.key_usages = vec![KeyUsagePurpose::CrlSign];
         refused(other, &own, "keyCertSign");
         let good = || params("x", any_depth());
         refused(good(), &new_key().serialize_pem(), "is not the key of");
-        refused(good(), "x", "not a private key");
+        refused(good(), "x", "not a PEM private key");
         let sec1 = "-----BEGIN EC PRIVATE KEY-----\nAAAA\n-----END EC PRIVATE KEY-----\n";
         refused(good(), sec1, "openssl pkcs8 -topk8");
         std::fs::write(dir.path().join("ca.pem"), "x").unwrap();
         let error = Site::load(dir.path()).unwrap_err().to_string();
-        assert!(error.contains("holds no certificate"), "{error}");
+        assert!(error.contains("contains no PEM certificate"), "{error}");
         std::fs::remove_file(dir.path().join("ca.pem")).unwrap();
         let error = Site::load(dir.path()).unwrap_err().to_string();
         assert!(error.contains("cannot read"), "{error}");

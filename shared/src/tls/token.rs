@@ -1,7 +1,7 @@
-//! Join tokens: what admits a host that has no certificate yet, and tells it which schedulers are the right ones.
+//! Join tokens, which admit a host that has no certificate yet and let it authenticate the schedulers.
 //!
-//! A value holds an id, a secret and the fingerprint of the group's authority, so that whoever has it need not trust the first one that
-//! answers. The schedulers keep its hash alone. It must never be logged.
+//! A token contains an ID, a secret and the fingerprint of the installation's CA, so the host need not trust the first server that
+//! responds. The schedulers store only the token's hash. A token must never be logged.
 
 use std::fmt;
 use std::str::FromStr;
@@ -42,7 +42,7 @@ impl fmt::Debug for JoinToken {
 /// The value of a join token is malformed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this is no join token: one begins with {PREFIX} and has 76 characters; copy the whole value"
+    "this is not a valid join token: join tokens begin with {PREFIX} and have 76 characters; copy the whole value"
 )]
 pub struct NoJoinToken;
 
@@ -54,9 +54,9 @@ impl JoinToken {
     pub fn generate(authority: [u8; HASH_LEN]) -> std::io::Result<Self> {
         let mut bytes = [0; ID_LEN + SECRET_LEN + HASH_LEN];
         let (random, fingerprint) = bytes.split_at_mut(ID_LEN + SECRET_LEN);
-        SystemRandom::new()
-            .fill(random)
-            .map_err(|_| std::io::Error::other("the system gives no random bytes"))?;
+        SystemRandom::new().fill(random).map_err(|_| {
+            std::io::Error::other("cannot get random bytes from the operating system")
+        })?;
         fingerprint.copy_from_slice(&authority);
         Ok(Self(bytes))
     }

@@ -1,11 +1,12 @@
-//! Validates what administrators write: node classes and limits.
+//! Validates node classes and quotas.
 
 use prost::Message;
 use trainyard_proto::v1::{NodeClass, Quota, SchedulingPriority, UserLimits};
 
 use super::checks::Checker;
-use super::{FieldViolation, MAX_NODES};
+use crate::limits::MAX_NODES;
 use crate::names::{UserName, check_id};
+use crate::violation::FieldViolation;
 
 /// Most other names of a node class.
 const MAX_ALIASES: usize = 32;
@@ -25,7 +26,7 @@ pub fn node_class(class: &NodeClass) -> Vec<FieldViolation> {
         c.wrong(
             "aliases",
             format!(
-                "{} names; at most {MAX_ALIASES} are taken",
+                "has {} names; at most {MAX_ALIASES} are allowed",
                 class.aliases.len()
             ),
         );
@@ -40,7 +41,7 @@ pub fn node_class(class: &NodeClass) -> Vec<FieldViolation> {
         if folded.iter().position(|other| other == alias) != Some(index) {
             c.wrong(
                 &format!("aliases[{index}]"),
-                format!("{alias:?} stands twice; names are compared without regard to case"),
+                format!("{alias:?} is listed twice; names are case-insensitive"),
             );
         }
     }
@@ -72,10 +73,7 @@ pub fn quota(quota: &Quota) -> Vec<FieldViolation> {
     if quota.nodes.is_some_and(|nodes| nodes > 100 * MAX_NODES) {
         c.wrong(
             "nodes",
-            format!(
-                "at most {} can be named; leave it out for no limit",
-                100 * MAX_NODES
-            ),
+            format!("must be at most {}; omit it for no limit", 100 * MAX_NODES),
         );
     }
     // Not a number fails every comparison.
@@ -84,7 +82,7 @@ pub fn quota(quota: &Quota) -> Vec<FieldViolation> {
     {
         c.wrong(
             "gpuHours",
-            "write a number from 0, which forbids, to 1e11; leave it out for no limit",
+            "must be a number from 0 (no use allowed) to 1e11; omit it for no limit",
         );
     }
     if let Some(period) = &quota.gpu_hours_period {
@@ -92,7 +90,7 @@ pub fn quota(quota: &Quota) -> Vec<FieldViolation> {
         if !whole {
             c.wrong(
                 "gpuHoursPeriod",
-                "write whole seconds, from 1 s to a hundred years, such as P30D",
+                "must be a whole number of seconds between one second and 100 years, such as P30D",
             );
         }
     }
@@ -102,7 +100,7 @@ pub fn quota(quota: &Quota) -> Vec<FieldViolation> {
     if quota.users.len() > MAX_USERS {
         c.wrong(
             "users",
-            format!("at most {MAX_USERS} users can have limits of their own; set a limit for each user instead"),
+            format!("at most {MAX_USERS} users can have individual limits; set one limit that applies to each user instead"),
         );
     }
     for (user, limits) in quota.users.iter().take(MAX_USERS) {

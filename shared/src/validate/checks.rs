@@ -1,9 +1,10 @@
-//! Collects what is wrong, and the checks of single values.
+//! The collector of validation errors, with the checks for single values.
 
 use std::collections::BTreeMap;
 
-use super::{FieldViolation, MAX_COMMAND_BYTES, MAX_PATH_BYTES, MAX_RESOURCE_BYTES};
+use crate::limits::{MAX_COMMAND_BYTES, MAX_PATH_BYTES, MAX_RESOURCE_BYTES};
 use crate::text::escape;
+use crate::violation::FieldViolation;
 
 /// Where in the resource a check is, and what was found so far.
 pub(super) struct Checker {
@@ -72,7 +73,7 @@ impl Checker {
                 let earlier = self.field(&format!("{list}[{earlier}]"));
                 self.wrong(
                     &format!("{list}[{index}].{key}"),
-                    format!("{name:?} stands already in {earlier}; choose another"),
+                    format!("{name:?} is already used in {earlier}; choose another"),
                 );
             } else {
                 first.insert(name, index);
@@ -92,14 +93,17 @@ impl Checker {
     /// A text without NUL that is not too long. Empty is fine.
     pub(super) fn plain(&mut self, key: &str, value: &str, max_bytes: usize) -> bool {
         if value.contains('\0') {
-            self.wrong(key, "holds a NUL character, which no process can be given");
+            self.wrong(
+                key,
+                "contains a NUL character, which cannot be passed to a process; remove it",
+            );
             return false;
         }
         if value.len() > max_bytes {
             let length = value.len();
             self.wrong(
                 key,
-                format!("{length} bytes long; at most {max_bytes} are taken"),
+                format!("is {length} bytes long; at most {max_bytes} are allowed"),
             );
             return false;
         }
@@ -128,7 +132,7 @@ impl Checker {
     /// A command line that must be there.
     pub(super) fn command(&mut self, key: &str, value: &str) {
         if value.trim().is_empty() {
-            self.wrong(key, "required; write a command line for bash");
+            self.wrong(key, "required; write a bash command line");
         } else {
             self.plain(key, value, MAX_COMMAND_BYTES);
         }
@@ -141,19 +145,18 @@ impl Checker {
 
     /// A path that must be there, absolute or beginning with a variable, without `..`.
     pub(super) fn rooted_path(&mut self, key: &str, value: &str) {
-        const EXAMPLE: &str =
-            "a path such as $AZ_BATCHAI_JOB_MOUNT_ROOT/logs, where logs is a relativeMountPath";
+        const EXAMPLE: &str = "a path such as $AZ_BATCHAI_JOB_MOUNT_ROOT/logs, where logs is the relativeMountPath of a volume";
         if !self.required(key, value, EXAMPLE) {
             return;
         }
         if !value.starts_with(['/', '$']) {
             self.wrong(
                 key,
-                "begin with `/` or with a variable, such as $AZ_BATCHAI_JOB_MOUNT_ROOT/logs: there is no folder that \
-                 every node would take it relative to",
+                "must begin with `/` or with an environment variable, such as $AZ_BATCHAI_JOB_MOUNT_ROOT/logs; nodes have no common \
+                 base directory for a relative path",
             );
         } else if climbs(value) {
-            self.wrong(key, "leave out `..`");
+            self.wrong(key, "must not contain `..`");
         }
     }
 
@@ -163,12 +166,9 @@ impl Checker {
             return;
         }
         if value.starts_with('/') {
-            self.wrong(
-                key,
-                "leave out the `/` at the beginning: the path is relative",
-            );
+            self.wrong(key, "must be a relative path; remove the leading `/`");
         } else if climbs(value) {
-            self.wrong(key, "leave out `..`");
+            self.wrong(key, "must not contain `..`");
         }
     }
 
@@ -178,9 +178,9 @@ impl Checker {
             return;
         }
         if !value.starts_with('/') {
-            self.wrong(key, format!("begin with `/`; write {example}"));
+            self.wrong(key, format!("must begin with `/`; write {example}"));
         } else if climbs(value) {
-            self.wrong(key, "leave out `..`");
+            self.wrong(key, "must not contain `..`");
         }
     }
 
@@ -190,7 +190,7 @@ impl Checker {
             self.wrong(
                 "",
                 format!(
-                    "{encoded_bytes} bytes large; at most {MAX_RESOURCE_BYTES} are taken: put long texts into files"
+                    "the specification has {encoded_bytes} bytes; at most {MAX_RESOURCE_BYTES} are allowed, so put long texts into files"
                 ),
             );
         }

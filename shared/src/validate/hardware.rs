@@ -2,11 +2,11 @@
 
 use trainyard_proto::v1::{JobSpec, NodeSelector};
 
-use super::MAX_CLUSTERS;
 use super::checks::Checker;
-use super::job::cluster_id;
 use crate::job::hardware::{self, LABEL_RULE, MAX_LABELS, NodePattern};
 use crate::job::sweep;
+use crate::limits::{MAX_CLUSTERS, MAX_PATH_BYTES};
+use crate::names::{ClusterName, WorkspaceName};
 
 const MAX_MODELS: usize = 16;
 const MAX_EXCLUDED: usize = 256;
@@ -24,14 +24,14 @@ pub(super) fn check(c: &mut Checker, spec: &JobSpec) {
     if needs_gpus && part.is_some_and(|part| part.gpus == Some(0)) {
         c.wrong(
             "resourcesPerNode.gpus",
-            "must be at least 1 for a job that asks for a GPU model or GPU memory",
+            "must be at least 1 for a job that requests a GPU model or GPU memory",
         );
     }
 }
 
 pub(super) fn clusters(c: &mut Checker, spec: &JobSpec) {
     if spec.clusters.len() > MAX_CLUSTERS {
-        let message = format!("a job can wait in at most {MAX_CLUSTERS} clusters");
+        let message = format!("a job can be queued in at most {MAX_CLUSTERS} clusters");
         c.wrong("clusters", message);
         return;
     }
@@ -43,16 +43,20 @@ pub(super) fn clusters(c: &mut Checker, spec: &JobSpec) {
 fn node_selector(c: &mut Checker, selector: &NodeSelector) {
     list(c, "gpuModels", &selector.gpu_models, MAX_MODELS, |model| {
         let is_valid = !model.trim().is_empty() && !model.contains(',');
-        (!is_valid).then(|| "is not one model; write a part of its name, such as a100".to_owned())
+        (!is_valid).then(|| {
+            "is not a single GPU model; write part of one model's name, such as a100".to_owned()
+        })
     });
     list(c, "labels", &selector.labels, MAX_LABELS, |label| {
         let is_valid = label.split('|').all(hardware::is_label);
-        (!is_valid).then(|| format!("is not a label; write {LABEL_RULE}, or a|b for either of two"))
+        (!is_valid).then(|| {
+            format!("is not a label; write {LABEL_RULE}, or a|b to accept either of two labels")
+        })
     });
     let excluded = &selector.exclude_nodes;
     list(c, "excludeNodes", excluded, MAX_EXCLUDED, |name| {
         NodePattern::parse(name).is_none().then(|| {
-            "is not the name of a node; write gpu01, or one list of ranges as in gpu[01-04,07]"
+            "is not a node name; write a name such as gpu01, or a pattern with one list of ranges such as gpu[01-04,07]"
                 .to_owned()
         })
     });
@@ -66,7 +70,7 @@ fn list(
     mistake: impl Fn(&str) -> Option<String>,
 ) {
     if entries.len() > most {
-        c.wrong(key, format!("at most {most} entries are possible"));
+        c.wrong(key, format!("at most {most} entries are allowed"));
         return;
     }
     for (index, entry) in entries.iter().enumerate() {
@@ -80,6 +84,18 @@ fn list(
             Some(message) => c.wrong(&key, format!("{entry:?} {message}")),
             None => c.printable(&key, entry),
         }
+    }
+}
+
+/// Checks a reference to a cluster.
+pub(super) fn cluster_id(c: &mut Checker, key: &str, id: &str) {
+    if !c.plain(key, id, MAX_PATH_BYTES) {
+        return;
+    }
+    // A bare name is taken in the workspace of the job, which is not known here; any will do to check it.
+    let checked = WorkspaceName::new("w").and_then(|any| ClusterName::resolve(&any, id));
+    if let Err(error) = checked {
+        c.wrong(key, error.to_string());
     }
 }
 

@@ -1,4 +1,4 @@
-//! Jobs.
+//! Validates job specifications.
 
 use prost::Message;
 use prost_types::Duration;
@@ -9,23 +9,27 @@ use trainyard_proto::v1::{
 };
 
 use super::checks::Checker;
-use super::{FieldViolation, MAX_COMMAND_BYTES, MAX_NODES, MAX_PATH_BYTES, MAX_PROCESSES_PER_NODE};
+use super::hardware::cluster_id;
+use super::submission::NO_IMAGE_FILES;
 use super::{mounts, submission, toolkits};
 use crate::job::variables::check as check_lengths;
-use crate::names::{ClusterName, ExperimentName, JobName, WorkspaceName};
+use crate::limits::{MAX_COMMAND_BYTES, MAX_NODES, MAX_PATH_BYTES, MAX_PROCESSES_PER_NODE};
+use crate::names::{ExperimentName, JobName, WorkspaceName};
 use crate::text::signals;
+use crate::violation::FieldViolation;
 
 /// Name by which the files of a job's own output are asked for.
 const RESERVED_DIRECTORY: &str = "stdouterr";
 
 /// What to do about a secret without a value.
 fn unknown_value(flag: &str) -> String {
-    format!("required; {flag}write it here (what the schedulers return never has it)")
+    format!(
+        "required; {flag}write it here (the schedulers never return secret values, so a job copied from them has none)"
+    )
 }
 /// A secret that lies elsewhere.
-const NO_VAULT: &str = "there is no key vault; write the secret itself, which is kept sealed";
-/// An image that is a file or a transport.
-pub(super) const NO_IMAGE_FILES: &str = "write an image as REGISTRY/NAME:TAG; image files and other sources are for the workspace to bind";
+const NO_VAULT: &str =
+    "Trainyard has no key vault; provide the secret itself, which is stored encrypted";
 /// Seconds that a job may run unless it says otherwise.
 const DEFAULT_WALL_CLOCK_S: i64 = 7 * 86_400;
 /// Most retries of a job.
@@ -38,7 +42,7 @@ const MAX_DEPENDENCIES: usize = 1_000;
 pub fn job(spec: &JobSpec) -> Vec<FieldViolation> {
     let mut found = sealed_job(spec);
     let mut c = Checker::new();
-    secret_values(&mut c, &spec.secrets, "pass it by `--secret`, or ");
+    secret_values(&mut c, &spec.secrets, "pass it with `--secret`, or ");
     let registry = spec.container_settings.as_ref();
     let registry = registry.and_then(|settings| settings.image_source_registry.as_ref());
     if let Some(credentials) = registry.and_then(|registry| registry.credentials.as_ref())
@@ -47,7 +51,7 @@ pub fn job(spec: &JobSpec) -> Vec<FieldViolation> {
     {
         c.wrong(
             "containerSettings.imageSourceRegistry.credentials.password",
-            unknown_value("pass it by `--registry-password-file`, or "),
+            unknown_value("pass it with `--registry-password-file`, or "),
         );
     }
     growth(&mut c, &spec.environment_variables, &spec.secrets);
@@ -98,12 +102,12 @@ pub fn sealed_job(spec: &JobSpec) -> Vec<FieldViolation> {
     if spec.node_count == 0 {
         c.wrong(
             "nodeCount",
-            "required; write how many nodes the job needs, at least 1",
+            "required; write the number of nodes that the job needs, at least 1",
         );
     } else if spec.node_count > MAX_NODES {
         c.wrong(
             "nodeCount",
-            format!("at most {MAX_NODES} nodes are possible"),
+            format!("at most {MAX_NODES} nodes are allowed"),
         );
     }
     toolkits::check(&mut c, spec);
@@ -143,7 +147,10 @@ pub fn job_changes(spec: &JobSpec) -> Vec<FieldViolation> {
 
 fn priority(c: &mut Checker, spec: &JobSpec) {
     if SchedulingPriority::try_from(spec.scheduling_priority).is_err() {
-        c.wrong("schedulingPriority", "unknown; write low, normal or high");
+        c.wrong(
+            "schedulingPriority",
+            "unknown value; write low, normal or high",
+        );
     }
 }
 
@@ -151,22 +158,11 @@ fn cluster(c: &mut Checker, cluster: Option<&ResourceId>) {
     let Some(ResourceId { id }) = cluster else {
         c.wrong(
             "cluster",
-            "required; name the cluster with `-c`, or write cluster.id",
+            "required; select the cluster with `-c`, or write cluster.id",
         );
         return;
     };
     cluster_id(c, "cluster.id", id);
-}
-
-pub(super) fn cluster_id(c: &mut Checker, key: &str, id: &str) {
-    if !c.plain(key, id, MAX_PATH_BYTES) {
-        return;
-    }
-    // A bare name is taken in the workspace of the job, which is not known here; any will do to check it.
-    let checked = WorkspaceName::new("w").and_then(|any| ClusterName::resolve(&any, id));
-    if let Err(error) = checked {
-        c.wrong(key, error.to_string());
-    }
 }
 
 /// Everything that is wrong with a sweep, with fields relative to it.
@@ -196,7 +192,7 @@ fn container_settings(c: &mut Checker, settings: &ContainerSettings) {
                     c.required(
                         "username",
                         &credentials.username,
-                        "the name of the registry's user",
+                        "the user name for the registry",
                     );
                     c.plain("password", &credentials.password, MAX_PATH_BYTES);
                     if credentials.password_secret_reference.is_some() {
@@ -242,7 +238,7 @@ fn server_url(c: &mut Checker, registry: &ImageSourceRegistry) {
     if host.is_empty() || !(begins || DEFAULT.contains(&host)) {
         c.wrong(
             "serverUrl",
-            "the image must begin with the registry's host, as REGISTRY/IMAGE; or leave serverUrl out",
+            "the image must begin with the registry's host, as in REGISTRY/IMAGE; change the image, or remove serverUrl",
         );
     }
 }
@@ -277,7 +273,7 @@ fn directories(c: &mut Checker, spec: &JobSpec) {
                 c.wrong(
                     "id",
                     format!(
-                        "{RESERVED_DIRECTORY:?} stands for stdOutErrPathPrefix; choose another"
+                        "{RESERVED_DIRECTORY:?} is reserved for stdOutErrPathPrefix; choose another ID"
                     ),
                 );
             }
@@ -299,14 +295,14 @@ fn directory_id(c: &mut Checker, id: &str) {
     {
         c.wrong(
             "id",
-            "use 1 to 64 letters, digits and `_`: the id becomes part of a variable's name",
+            "use 1 to 64 letters, digits and `_`, because the ID becomes part of an environment variable's name",
         );
     }
 }
 
 fn variable(c: &mut Checker, name: &str, value: &str) {
-    if c.required("name", name, "the name of the variable") && name.contains('=') {
-        c.wrong("name", "leave out `=`: the value stands in `value`");
+    if c.required("name", name, "the name of the environment variable") && name.contains('=') {
+        c.wrong("name", "must not contain `=`; put the value in `value`");
     }
     c.plain("value", value, MAX_COMMAND_BYTES);
 }
@@ -350,7 +346,7 @@ fn retries(c: &mut Checker, constraints: &JobConstraints) {
     if constraints.max_retry_count > MAX_RETRIES {
         c.wrong(
             "maxRetryCount",
-            format!("at most {MAX_RETRIES} retries are possible"),
+            format!("at most {MAX_RETRIES} retries are allowed"),
         );
     }
     if constraints.max_retry_count == 0 {
@@ -361,7 +357,7 @@ fn retries(c: &mut Checker, constraints: &JobConstraints) {
             if given {
                 c.wrong(
                     key,
-                    "nothing is retried without maxRetryCount; write how often",
+                    "nothing is retried without maxRetryCount; set it to the number of retries",
                 );
             }
         }
@@ -374,10 +370,10 @@ fn retries(c: &mut Checker, constraints: &JobConstraints) {
         if !known(*cause) {
             c.wrong(
                 &key,
-                "unknown; write one of exitcode, preparation, mount, launch, wallclock",
+                "unknown value; write one of exitcode, preparation, mount, launch, wallclock",
             );
         } else if constraints.retry_on[..index].contains(cause) {
-            c.wrong(&key, "stands already before; leave it out");
+            c.wrong(&key, "is already listed; remove the duplicate");
         }
     }
     let on_exit = constraints.retry_on.is_empty()
@@ -385,7 +381,7 @@ fn retries(c: &mut Checker, constraints: &JobConstraints) {
     if !on_exit && !constraints.retry_exit_codes.is_empty() {
         c.wrong(
             "retryExitCodes",
-            "needs exitcode among the causes of retryOn",
+            "needs exitcode in retryOn; add it there, or remove this key",
         );
     }
     for (index, code) in constraints.retry_exit_codes.iter().enumerate() {
@@ -402,7 +398,7 @@ fn dependencies(c: &mut Checker, spec: &JobSpec) {
     if spec.depends_on.len() > MAX_DEPENDENCIES {
         c.wrong(
             "dependsOn",
-            format!("at most {MAX_DEPENDENCIES} jobs can be waited for; name an array instead of its jobs"),
+            format!("a job can have at most {MAX_DEPENDENCIES} dependencies; depend on an array instead of on each of its jobs"),
         );
         return;
     }
@@ -410,10 +406,10 @@ fn dependencies(c: &mut Checker, spec: &JobSpec) {
     let any = WorkspaceName::new("w").and_then(|any| ExperimentName::new(&any, "e"));
     c.each("dependsOn", &spec.depends_on, |c, dependency| {
         if DependencyCondition::try_from(dependency.condition).is_err() {
-            c.wrong("condition", "unknown; write success, failure or end");
+            c.wrong("condition", "unknown value; write success, failure or end");
         }
         let id = dependency.job.as_ref().map_or("", |job| job.id.as_str());
-        if c.required("job.id", id, "the name of a job of the same experiment") {
+        if c.required("job.id", id, "the name of a job in the same experiment") {
             let checked = any.clone().and_then(|any| JobName::resolve(&any, id));
             if let Err(error) = checked {
                 c.wrong("job.id", error.to_string());
@@ -453,12 +449,12 @@ fn limits(c: &mut Checker, spec: &JobSpec) {
         if limit.seconds < 0 || !sane || (limit.seconds == 0 && limit.nanos == 0) {
             c.wrong(
                 "constraints.maxWallClockTime",
-                "must be longer than nothing; write P7D or PT1H30M",
+                "must be greater than zero; write a duration such as P7D or PT1H30M",
             );
         } else if limit.seconds > 3650 * 86_400 {
             c.wrong(
                 "constraints.maxWallClockTime",
-                "must be at most ten years, P3650D",
+                "must be at most ten years (P3650D)",
             );
         }
     }
@@ -469,7 +465,7 @@ fn limits(c: &mut Checker, spec: &JobSpec) {
     if grace.is_some_and(|grace| stop_grace_ms(grace).is_none()) {
         c.wrong(
             "constraints.stopGraceTime",
-            "must be between a second and an hour; write PT2M",
+            "must be between a second and an hour, such as PT2M",
         );
     }
     if let Some(constraints) = &spec.constraints {
@@ -486,14 +482,17 @@ fn signals(c: &mut Checker, constraints: &JobConstraints) {
         ("warningSignal", &constraints.warning_signal),
     ] {
         if !name.is_empty() && signals::number(name).is_none() {
-            c.wrong(key, format!("unknown; write one of {}", signals::names()));
+            c.wrong(
+                key,
+                format!("unknown value; write one of {}", signals::names()),
+            );
         }
     }
     let Some(warning) = &constraints.warning_time else {
         if !constraints.warning_signal.is_empty() {
             c.wrong(
                 "warningTime",
-                "required beside warningSignal; write how long before maxWallClockTime is over, such as PT5M",
+                "required when warningSignal is set; write how long before the time limit (maxWallClockTime) to send the signal, such as PT5M",
             );
         }
         return;
@@ -503,7 +502,7 @@ fn signals(c: &mut Checker, constraints: &JobConstraints) {
     if !(1..limit.max(2)).contains(&warning.seconds) {
         c.wrong(
             "warningTime",
-            "must be at least a second and shorter than maxWallClockTime; write PT5M",
+            "must be at least a second and shorter than maxWallClockTime, such as PT5M",
         );
     }
 }
@@ -512,13 +511,13 @@ fn resources(c: &mut Checker, part: &ResourcesPerNode) {
     if part.gpus.is_some_and(|gpus| gpus > MAX_PROCESSES_PER_NODE) {
         c.wrong(
             "gpus",
-            format!("at most {MAX_PROCESSES_PER_NODE} GPUs of a node are possible"),
+            format!("at most {MAX_PROCESSES_PER_NODE} GPUs per node are allowed"),
         );
     }
     if part.gpus.is_none() && (part.cpus > 0 || part.memory_gb > 0) {
         c.wrong(
             "gpus",
-            "required beside cpus and memoryGB, since a job takes whole nodes without it; write 0 for none",
+            "required when cpus or memoryGB is set, because a job without it takes whole nodes; write 0 for no GPUs",
         );
     }
 }

@@ -3,8 +3,10 @@
 use trainyard_proto::v1::{JobAction, JobChange, JobConstraints, JobSpec};
 
 use super::checks::Checker;
-use super::{FieldViolation, MAX_PATH_BYTES, job_changes};
+use super::job::job_changes;
+use crate::limits::MAX_PATH_BYTES;
 use crate::text::signals;
+use crate::violation::FieldViolation;
 
 /// Everything that is wrong with a change, whichever jobs it is applied to.
 #[must_use]
@@ -30,7 +32,7 @@ pub fn job_change(change: &JobChange) -> Vec<FieldViolation> {
     ];
     for (field, is_set, actions) in fields {
         if is_set && !actions.contains(&action) {
-            c.wrong(field, "does not apply to this action; leave it out");
+            c.wrong(field, "does not apply to this action; remove it");
         }
     }
     c.plain("cluster", &change.cluster, MAX_PATH_BYTES);
@@ -48,7 +50,7 @@ pub fn job_change(change: &JobChange) -> Vec<FieldViolation> {
         Signal if signals::number(&change.signal).is_none() => {
             c.wrong(
                 "signal",
-                format!("unknown; write one of {}", signals::names()),
+                format!("unknown value; write one of {}", signals::names()),
             );
         }
         _ => {}

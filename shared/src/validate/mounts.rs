@@ -1,10 +1,10 @@
-//! Volumes to mount.
+//! Validates the volumes that a job or cluster mounts.
 
 use trainyard_proto::v1::MountVolumes;
 
 use super::checks::Checker;
-use super::{MAX_COMMAND_BYTES, MAX_PATH_BYTES};
 use crate::job::bindings;
+use crate::limits::{MAX_COMMAND_BYTES, MAX_PATH_BYTES};
 use crate::names::{FileServerName, WorkspaceName};
 
 /// Every entry names its source, and no two mount points are the same or inside each other.
@@ -16,7 +16,7 @@ pub(super) fn check(c: &mut Checker, volumes: &MountVolumes) {
         {
             c.wrong(
                 "azureFileUrl",
-                format!("not the address of a share; write {EXAMPLE}"),
+                format!("is not the URL of a file share; write {EXAMPLE}"),
             );
         }
         c.plain("accountName", &mount.account_name, MAX_PATH_BYTES);
@@ -37,7 +37,7 @@ pub(super) fn check(c: &mut Checker, volumes: &MountVolumes) {
             {
                 c.wrong(
                     "containerName",
-                    "leave out `/`; the account stands in accountName",
+                    "must not contain `/`; put the account in accountName",
                 );
             }
             c.plain("accountName", &mount.account_name, MAX_PATH_BYTES);
@@ -45,7 +45,7 @@ pub(super) fn check(c: &mut Checker, volumes: &MountVolumes) {
             if !mount.mount_options.is_empty() {
                 c.wrong(
                     "mountOptions",
-                    "options of blobfuse, which mounts nothing here; leave them out: the workspace binds the container",
+                    "blobfuse options are not supported, because the workspace binds the container and blobfuse is not used; remove them",
                 );
             }
             mount_point(c, &mount.relative_mount_path);
@@ -77,7 +77,7 @@ pub(super) fn check(c: &mut Checker, volumes: &MountVolumes) {
             if mount.mount_command.trim().is_empty() {
                 c.wrong(
                     "mountCommand",
-                    "required; write a command to which the mount point is appended",
+                    "required; write the mount command, to which the mount point is appended",
                 );
             } else {
                 c.plain("mountCommand", &mount.mount_command, MAX_COMMAND_BYTES);
@@ -93,7 +93,7 @@ pub(super) fn mount_options(c: &mut Checker, options: &str) {
     if c.plain("mountOptions", options, MAX_PATH_BYTES) && options.contains(char::is_whitespace) {
         c.wrong(
             "mountOptions",
-            "leave out spaces; write options such as rw,hard",
+            "must not contain spaces; write options such as rw,hard",
         );
     }
 }
@@ -102,7 +102,7 @@ fn credentials(c: &mut Checker, given: bool) {
     if given {
         c.wrong(
             "credentials",
-            "no key is kept, and none is needed; leave it out: the workspace binds the storage",
+            "no key is stored or needed, because the workspace binds the storage; remove it",
         );
     }
 }
@@ -111,18 +111,18 @@ fn mode(c: &mut Checker, key: &str, mode: &str) {
     if !matches!(mode, "" | "0777" | "777") {
         c.wrong(
             key,
-            "only 0777 is possible: file servers and host paths carry their own modes; leave it out",
+            "only 0777 is allowed, because file servers and host paths keep their own permissions; remove it",
         );
     }
 }
 
 fn mount_point(c: &mut Checker, path: &str) {
-    if c.required("relativeMountPath", path, "a folder name, such as data") {
+    if c.required("relativeMountPath", path, "a directory name, such as data") {
         c.relative_path("relativeMountPath", path);
         if !path.starts_with('/') && segments(path).next().is_none() {
             c.wrong(
                 "relativeMountPath",
-                "names no folder; write a folder name, such as data",
+                "does not name a directory; write a directory name, such as data",
             );
         }
     }
@@ -200,7 +200,7 @@ fn disjoint(c: &mut Checker, volumes: &MountVolumes) {
         c.wrong(
             &format!("{}.relativeMountPath", later.2),
             format!(
-                "{:?} and {:?} of {} are the same folder or one inside the other; choose another",
+                "{:?} and {:?} of {} are the same directory, or one is inside the other; choose another path",
                 later.0.join("/"),
                 earlier.0.join("/"),
                 earlier.2

@@ -1,4 +1,4 @@
-//! Workspaces, clusters and file servers.
+//! Validates workspaces, clusters and file servers.
 
 use std::collections::BTreeMap;
 
@@ -12,9 +12,11 @@ use trainyard_proto::v1::{
 
 use super::checks::Checker;
 use super::job::{growth, secret_values, secrets, variables};
-use super::{FieldViolation, MAX_NODES, mounts, submission};
+use super::{mounts, submission};
 use crate::job::mount_options::{self, MountOptions, NFS_VERSIONS};
+use crate::limits::MAX_NODES;
 use crate::names::{FileServerName, NodeName, WorkspaceName, check_node_id};
+use crate::violation::FieldViolation;
 
 /// Most jobs of a queue that can hold a reservation.
 const MAX_DEPTH: u32 = 1_000;
@@ -28,7 +30,7 @@ pub fn workspace(workspace: &Workspace) -> Vec<FieldViolation> {
     c.size(workspace.encoded_len());
     for (key, value) in &workspace.tags {
         if key.trim().is_empty() {
-            c.wrong("tags", "a tag has no name");
+            c.wrong("tags", "every tag needs a name");
         }
         c.identifier("tags", key, 512);
         c.plain(&format!("tags.{key}"), value, 256);
@@ -38,11 +40,11 @@ pub fn workspace(workspace: &Workspace) -> Vec<FieldViolation> {
     if age.is_some_and(|age| !within_ten_years(&age, false)) {
         c.wrong(
             "retention.maxAge",
-            "must be longer than nothing and at most ten years; write P30D",
+            "must be greater than zero and at most ten years, such as P30D",
         );
     }
     if workspace.weight == Some(0) {
-        c.wrong("weight", "must be at least 1; leave it out for 1");
+        c.wrong("weight", "must be at least 1; the default is 1");
     }
     if workspace.guaranteed_nodes > MAX_NODES {
         c.wrong("guaranteedNodes", format!("must be at most {MAX_NODES}"));
@@ -95,13 +97,13 @@ pub fn workspace(workspace: &Workspace) -> Vec<FieldViolation> {
         c.required(
             "image",
             &binding.image,
-            "the name of an image as job files have it",
+            "the name of an image as it appears in job files",
         );
         c.printable("image", &binding.image);
         match &binding.target {
             None => c.wrong(
                 "",
-                "required: host, which runs jobs of that image directly on the node, or otherImage",
+                "required: either host, which runs jobs with this image directly on the node, or otherImage",
             ),
             Some(image_binding::Target::Host(_)) => {}
             Some(image_binding::Target::OtherImage(other)) => {
@@ -155,7 +157,10 @@ pub fn cluster(cluster: &Cluster) -> Vec<FieldViolation> {
         c.within("scaleSettings", |c| scale_settings(c, settings));
     }
     if VmPriority::try_from(cluster.vm_priority).is_err() {
-        c.wrong("vmPriority", "unknown; write dedicated or lowpriority");
+        c.wrong(
+            "vmPriority",
+            "unknown value; write dedicated or lowpriority",
+        );
     }
     annotations(&mut c, &cluster.annotations);
     if let Some(policy) = &cluster.scheduling_policy {
@@ -185,10 +190,7 @@ pub fn cluster(cluster: &Cluster) -> Vec<FieldViolation> {
         });
     }
     if cluster.subnet.is_some() {
-        c.wrong(
-            "subnet",
-            "has no meaning on machines of your own; leave it out",
-        );
+        c.wrong("subnet", "does not apply to your own machines; remove it");
     }
     if let Some(interconnect) = &cluster.interconnect {
         let name = interconnect.interface.as_str();
@@ -196,7 +198,7 @@ pub fn cluster(cluster: &Cluster) -> Vec<FieldViolation> {
         if name.len() > 15 || name.starts_with(['-', '.']) || !name.bytes().all(plain) {
             c.wrong(
                 "interconnect.interface",
-                "no name of a network interface; write one such as eth0 or ib0",
+                "is not a valid network interface name; write a name such as eth0 or ib0",
             );
         }
     }
@@ -208,7 +210,7 @@ pub fn cluster(cluster: &Cluster) -> Vec<FieldViolation> {
             if setup.performance_counters_settings.is_some() {
                 c.wrong(
                     "performanceCountersSettings",
-                    "there is no Application Insights here; leave it out",
+                    "Application Insights is not supported; remove it",
                 );
             }
             if let Some(volumes) = &setup.mount_volumes {
@@ -244,7 +246,10 @@ fn user_account(c: &mut Checker, user: &UserAccountSettings) {
     let name = user.admin_user_name.as_str();
     let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'-' | b'.');
     if !name.is_empty() && (name.len() > 32 || name.starts_with('-') || !name.bytes().all(plain)) {
-        c.wrong("adminUserName", format!("no user name; write {EXAMPLE}"));
+        c.wrong(
+            "adminUserName",
+            format!("is not a valid user name; write {EXAMPLE}"),
+        );
     }
     for (key, value) in [
         ("adminUserSshPublicKey", &user.admin_user_ssh_public_key),
@@ -253,7 +258,7 @@ fn user_account(c: &mut Checker, user: &UserAccountSettings) {
         if !value.is_empty() {
             c.wrong(
                 key,
-                "no accounts are made, and nobody logs in with it; leave it out: users are the nodes' own",
+                "is not used, because Trainyard creates no accounts and runs jobs as the nodes' existing users; remove it",
             );
         }
     }
@@ -263,16 +268,16 @@ fn scale_settings(c: &mut Checker, settings: &ScaleSettings) {
     match (&settings.manual, &settings.auto_scale) {
         (None, None) => c.wrong(
             "",
-            "required: manual with targetNodeCount, or autoScale with minimumNodeCount and maximumNodeCount",
+            "required: either manual with targetNodeCount, or autoScale with minimumNodeCount and maximumNodeCount",
         ),
-        (Some(_), Some(_)) => c.wrong("autoScale", "excludes manual; keep one of the two"),
+        (Some(_), Some(_)) => c.wrong("autoScale", "cannot be used together with manual; keep one of the two"),
         (None, Some(auto)) => c.within("autoScale", |c| auto_scale(c, auto)),
         (Some(manual), None) => {
             node_count(c, "manual.targetNodeCount", manual.target_node_count);
             if NodeDeallocationOption::try_from(manual.node_deallocation_option).is_err() {
                 c.wrong(
                     "manual.nodeDeallocationOption",
-                    "unknown; write requeue, terminate or waitforjobcompletion",
+                    "unknown value; write requeue, terminate or waitforjobcompletion",
                 );
             }
         }
@@ -283,25 +288,31 @@ fn scheduling_policy(c: &mut Checker, policy: &SchedulingPolicy) {
     if QueueOrder::try_from(policy.order).is_err() {
         c.wrong(
             "order",
-            "unknown; write fairshare, fifo, multifactor or leastattained",
+            "unknown value; write fairshare, fifo, multifactor or leastattained",
         );
     }
     if policy.backfill_depth.is_some_and(|depth| depth > MAX_DEPTH) {
         c.wrong(
             "backfillDepth",
-            format!("at most {MAX_DEPTH} jobs can hold a reservation; write 0 to let no job pass another"),
+            format!("at most {MAX_DEPTH} jobs can hold a reservation; write 0 to start jobs strictly in order"),
         );
     }
     if let Some(half_life) = &policy.half_life
         && !(within_ten_years(half_life, false)
             && (3600..=366 * 86_400).contains(&half_life.seconds))
     {
-        c.wrong("halfLife", "must be between an hour and a year; write P7D");
+        c.wrong(
+            "halfLife",
+            "must be between an hour and a year, such as P7D",
+        );
     }
     if let Some(most) = &policy.max_set_back
         && !(within_ten_years(most, true) && most.seconds <= 366 * 86_400)
     {
-        c.wrong("maxSetBack", "must be from PT0S to a year; write P14D");
+        c.wrong(
+            "maxSetBack",
+            "must be between PT0S and a year, such as P14D",
+        );
     }
     if let Some(preemption) = &policy.preemption
         && let Some(least) = &preemption.minimum_run_time
@@ -309,7 +320,7 @@ fn scheduling_policy(c: &mut Checker, policy: &SchedulingPolicy) {
     {
         c.wrong(
             "preemption.minimumRunTime",
-            "must be from PT0S to ten years; write PT10M",
+            "must be between PT0S and ten years, such as PT10M",
         );
     }
 }
@@ -322,7 +333,7 @@ fn job_limits(c: &mut Checker, limits: &JobLimits) {
         if time.is_some_and(|time| !within_ten_years(&time, false) || time.nanos != 0) {
             c.wrong(
                 key,
-                "must be whole seconds from PT1S to ten years; write PT12H",
+                "must be a whole number of seconds between PT1S and ten years, such as PT12H",
             );
         }
     }
@@ -348,7 +359,7 @@ fn job_limits(c: &mut Checker, limits: &JobLimits) {
 
 fn node_count(c: &mut Checker, key: &str, count: u32) -> bool {
     if count > MAX_NODES {
-        c.wrong(key, format!("at most {MAX_NODES} nodes are possible"));
+        c.wrong(key, format!("at most {MAX_NODES} nodes are allowed"));
     }
     count <= MAX_NODES
 }
@@ -374,7 +385,7 @@ fn auto_scale(c: &mut Checker, settings: &AutoScaleSettings) {
     {
         c.wrong(
             "nodeIdleTimeBeforeScaleDown",
-            "must be from PT0S to ten years; write PT2M",
+            "must be between PT0S and ten years, such as PT2M",
         );
     }
 }
@@ -395,7 +406,7 @@ pub fn file_server(server: &FileServer) -> Vec<FieldViolation> {
     match &server.kind {
         None => c.wrong(
             "external",
-            "required: address and export of an NFS server that exists; or managed, a directory of a node",
+            "required: either the address and export of an existing NFS server, or managed with a directory on a node",
         ),
         Some(Kind::External(external)) => c.within("external", |c| external_server(c, external)),
         Some(Kind::Managed(managed)) => c.within("managed", |c| managed_server(c, managed)),
@@ -418,21 +429,21 @@ fn managed_server(c: &mut Checker, managed: &ManagedFileServer) {
         c.absolute_path(
             "directory",
             &managed.directory,
-            "a directory of the node, such as /srv/data",
+            "a directory on the node, such as /srv/data",
         );
     }
     c.identifier("vmSize", &managed.vm_size, 256);
     if let Some(disks) = &managed.data_disks {
         c.within("dataDisks", |c| {
             if disks.disk_size_in_gb == 0 {
-                c.wrong("diskSizeInGB", "required; write how large a disk must be");
+                c.wrong("diskSizeInGB", "required; write the minimum disk size");
             }
             for (key, value) in [
                 ("storageAccountType", &disks.storage_account_type),
                 ("cachingType", &disks.caching_type),
             ] {
                 if !value.is_empty() {
-                    c.wrong(key, "the node's disk is what it is; leave it out");
+                    c.wrong(key, "does not apply, because the file server uses the node's existing disk; remove it");
                 }
             }
         });
@@ -440,14 +451,11 @@ fn managed_server(c: &mut Checker, managed: &ManagedFileServer) {
     if managed.ssh_configuration.is_some() {
         c.wrong(
             "sshConfiguration",
-            "nodes are administered by their owners, not through a file server; leave it out",
+            "does not apply, because nodes are administered by their owners and not through a file server; remove it",
         );
     }
     if managed.subnet.is_some() {
-        c.wrong(
-            "subnet",
-            "has no meaning on machines of your own; leave it out",
-        );
+        c.wrong("subnet", "does not apply to your own machines; remove it");
     }
 }
 
@@ -456,7 +464,10 @@ fn external_server(c: &mut Checker, external: &ExternalFileServer) {
     if c.required("address", &external.address, EXAMPLE)
         && !mount_options::is_host(&external.address)
     {
-        c.wrong("address", format!("write {EXAMPLE}, without port and path"));
+        c.wrong(
+            "address",
+            format!("write {EXAMPLE}, without a port or path"),
+        );
     }
     c.absolute_path(
         "export",
@@ -464,7 +475,7 @@ fn external_server(c: &mut Checker, external: &ExternalFileServer) {
         "the exported path, such as /export",
     );
     if external.export.contains(char::is_whitespace) {
-        c.wrong("export", "leave out spaces");
+        c.wrong("export", "must not contain spaces");
     } else {
         c.printable("export", &external.export);
     }
@@ -472,7 +483,7 @@ fn external_server(c: &mut Checker, external: &ExternalFileServer) {
     if !version.is_empty() && !NFS_VERSIONS.contains(&version) {
         c.wrong(
             "nfsVersion",
-            format!("unknown; write one of {}", NFS_VERSIONS.join(", ")),
+            format!("unknown value; write one of {}", NFS_VERSIONS.join(", ")),
         );
     }
     mounts::mount_options(c, &external.mount_options);

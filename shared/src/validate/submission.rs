@@ -7,11 +7,14 @@ use trainyard_proto::v1::{
 };
 
 use super::checks::Checker;
-use super::job::NO_IMAGE_FILES;
-use super::{FieldViolation, MAX_PATH_BYTES};
 use crate::job::image::{Reference, ReferenceError};
 use crate::job::mount_options::{Error, MountOptions};
 use crate::job::sweep;
+use crate::limits::MAX_PATH_BYTES;
+use crate::violation::FieldViolation;
+
+/// An image that is a file or a transport.
+pub(super) const NO_IMAGE_FILES: &str = "write the image as REGISTRY/NAME:TAG; image files and other sources can only be used through an image binding of the workspace";
 
 /// Parses the options that their author may set.
 type Parser = fn(&str) -> Result<MountOptions, Error>;

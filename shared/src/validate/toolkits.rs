@@ -1,12 +1,12 @@
-//! The settings objects of the toolkits.
+//! Validates the settings object of each toolkit.
 
 use trainyard_proto::v1::{
     CaffeSettings, CntkSettings, JobSpec, PyTorchSettings, TorchrunSettings,
 };
 
 use super::checks::Checker;
-use super::{MAX_NODES, MAX_PATH_BYTES, MAX_PROCESSES_PER_NODE};
 use crate::job::toolkit::{Toolkit, ToolkitError};
+use crate::limits::{MAX_NODES, MAX_PATH_BYTES, MAX_PROCESSES_PER_NODE};
 
 const SCRIPT: &str = "the path of a script, such as $AZ_BATCHAI_JOB_MOUNT_ROOT/scripts/train.py";
 
@@ -19,7 +19,7 @@ pub(super) fn check(c: &mut Checker, spec: &JobSpec) {
             for toolkit in found.iter().skip(1) {
                 c.wrong(
                     toolkit.key(),
-                    format!("a second toolkit beside {first}; keep exactly one of them"),
+                    format!("is a second toolkit in addition to {first}; keep exactly one of them"),
                 );
             }
         }
@@ -59,12 +59,12 @@ fn settings(c: &mut Checker, spec: &JobSpec) {
             if nodes > 0 && servers > nodes {
                 c.wrong(
                     "parameterServerCount",
-                    "must not be greater than nodeCount: each node takes one at most",
+                    "must not be greater than nodeCount, because each node runs at most one",
                 );
             } else if nodes > 0 && settings.separate_parameter_servers && servers.max(1) >= nodes {
                 c.wrong(
                     "separateParameterServers",
-                    "needs more nodes than parameter servers: the rest run the workers",
+                    "needs more nodes than parameter servers, because the remaining nodes run the workers",
                 );
             }
         });
@@ -141,7 +141,7 @@ fn processes(c: &mut Checker, key: &str, count: u32, nodes: u32, at_least: u32) 
     } else if u64::from(count) > most {
         c.wrong(
             key,
-            format!("at most {most} are possible: {MAX_PROCESSES_PER_NODE} for each node"),
+            format!("at most {most} are allowed ({MAX_PROCESSES_PER_NODE} per node)"),
         );
     }
 }
@@ -167,7 +167,7 @@ fn py_torch(c: &mut Checker, settings: &PyTorchSettings, nodes: u32) {
         "" | "tcp" | "gloo" | "nccl" | "mpi" => {}
         _ => c.wrong(
             "communicationBackend",
-            "unknown; write gloo, nccl, tcp or mpi",
+            "unknown value; write gloo, nccl, tcp or mpi",
         ),
     }
 }
@@ -180,7 +180,7 @@ fn torchrun(c: &mut Checker, settings: &TorchrunSettings, nodes: u32) {
     );
     c.arguments("commandLineArgs", &settings.command_line_args);
     if !["", "static", "c10d"].contains(&settings.rendezvous_backend.as_str()) {
-        c.wrong("rendezvousBackend", "unknown; write static or c10d");
+        c.wrong("rendezvousBackend", "unknown value; write static or c10d");
     } else if settings.min_nodes > 0 && settings.rendezvous_backend != "c10d" {
         c.wrong("minNodes", "needs rendezvousBackend c10d");
     }
@@ -190,7 +190,7 @@ fn torchrun(c: &mut Checker, settings: &TorchrunSettings, nodes: u32) {
     if settings.nproc_per_node > MAX_PROCESSES_PER_NODE {
         c.wrong(
             "nprocPerNode",
-            format!("at most {MAX_PROCESSES_PER_NODE} are possible"),
+            format!("at most {MAX_PROCESSES_PER_NODE} are allowed"),
         );
     }
 }
@@ -201,7 +201,7 @@ fn cntk(c: &mut Checker, settings: &CntkSettings, nodes: u32) {
         "brainscript" => Some(true),
         "python" => Some(false),
         _ => {
-            c.wrong("languageType", "unknown; write BrainScript or Python");
+            c.wrong("languageType", "unknown value; write BrainScript or Python");
             None
         }
     };
@@ -249,7 +249,7 @@ fn one_of_two(c: &mut Checker, config: &str, script: &str) {
         ),
         (false, false) => c.wrong(
             "pythonScriptFilePath",
-            "excludes configFilePath; keep one of them",
+            "cannot be used together with configFilePath; keep one of the two",
         ),
         (true, false) => {
             c.plain("pythonScriptFilePath", script, MAX_PATH_BYTES);

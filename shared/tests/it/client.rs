@@ -132,10 +132,7 @@ async fn an_update_is_repeated_only_while_it_had_no_effect() {
         assert_eq!(updated.is_err(), uncertain);
         if let Err(status) = updated {
             assert_eq!(status.code(), Code::Aborted);
-            assert!(
-                status.message().contains("look at the resource"),
-                "{status}"
-            );
+            assert!(status.message().contains("check the resource"), "{status}");
         }
     }
 }

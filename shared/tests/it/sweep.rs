@@ -65,7 +65,7 @@ fn a_list_takes_values_together() {
     assert!(
         wrong[0]
             .message
-            .contains("has 1 values and the first parameter has 2")
+            .contains("the number of values is 1, but the first parameter has 2")
     );
 }
 

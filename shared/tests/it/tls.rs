@@ -95,7 +95,10 @@ async fn another_authority_is_refused_by_either_side() {
         fs::copy(other.path().join(file), folder.path().join(file)).unwrap();
     }
     let error = Identity::load(folder.path()).unwrap_err().to_string();
-    assert!(error.contains("not issued by the authority"), "{error}");
+    assert!(
+        error.contains("not issued by the certificate authority"),
+        "{error}"
+    );
 }
 
 #[tokio::test]
@@ -193,7 +196,7 @@ fn broken_folders_say_what_is_wrong() {
 
     fs::write(folder.path().join("cert.pem"), "no certificate").unwrap();
     let error = Identity::load(folder.path()).unwrap_err().to_string();
-    assert!(error.contains("unreadable"), "{error}");
+    assert!(error.contains("cannot parse"), "{error}");
     assert!(!error.contains("PRIVATE"), "{error}");
 }
 

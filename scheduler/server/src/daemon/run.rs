@@ -26,7 +26,7 @@ use trainyard_replication::{
     Handle, Member, Options, REMOVED, Release, Replication, RunState, Status, VotingStatus,
 };
 use trainyard_shared::daemon::spawn;
-use trainyard_shared::daemon::stop_signals::{Asked, Reload, Stop};
+use trainyard_shared::daemon::stop_signals::{Reload, Stop, StopSignal};
 use trainyard_shared::rpc::{http2, status_size};
 use trainyard_shared::tls::{Identity, Live, Role};
 
@@ -95,7 +95,7 @@ pub fn load_identity(config: &Config) -> Result<Identity, RunError> {
 pub fn until_stopped(
     config: Config,
     read: impl Fn() -> Result<Config, String>,
-) -> Result<Option<Asked>, RunError> {
+) -> Result<Option<StopSignal>, RunError> {
     raise_file_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()

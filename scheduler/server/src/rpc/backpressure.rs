@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use tonic::Status;
 use tonic::body::Body;
 use trainyard_core::load::{FairQueue, RetrySchedule};
-use trainyard_shared::rpc::fair_limit::Room;
+use trainyard_shared::rpc::fair_limit::FairLimit;
 
 use crate::config::LimitsConfig;
 use crate::rpc::status;
@@ -108,7 +108,7 @@ impl Limiters {
                 what,
                 began: Instant::now(),
                 queue: Mutex::new(Queue {
-                    room: Room::new(room),
+                    room: FairLimit::new(room),
                     turns: turns.map(FairQueue::new),
                     retries: RetrySchedule::new(Duration::from_millis(50), pace, LONGEST),
                     waiting: HashMap::new(),
@@ -173,7 +173,7 @@ struct Limiter {
 
 #[derive(Debug)]
 struct Queue {
-    room: Room,
+    room: FairLimit,
     /// None: whoever is in the room goes on at once.
     turns: Option<FairQueue>,
     retries: RetrySchedule,

@@ -28,7 +28,7 @@ use tonic::Status;
 use tonic::transport::server::{Connected, TcpIncoming};
 use trainyard_shared::daemon::spawn;
 use trainyard_shared::rpc::coalesce::Coalesced;
-use trainyard_shared::rpc::fair_limit::Room;
+use trainyard_shared::rpc::fair_limit::FairLimit;
 use trainyard_shared::rpc::http2;
 use trainyard_shared::tls::{Certified, Latch, Role};
 
@@ -50,9 +50,9 @@ const NOBODY: &str = "";
 /// When a client with too many connections may try again.
 const COME_BACK: Duration = Duration::from_secs(1);
 
-type ConnectionSlots = Arc<Mutex<Room>>;
+type ConnectionSlots = Arc<Mutex<FairLimit>>;
 
-fn lock(places: &ConnectionSlots) -> MutexGuard<'_, Room> {
+fn lock(places: &ConnectionSlots) -> MutexGuard<'_, FairLimit> {
     // Nothing that holds the lock can leave the room half-changed.
     places.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -123,7 +123,7 @@ async fn accept_all(
     open: &OpenConnections,
     accepted: &mpsc::Sender<io::Result<Connection>>,
 ) {
-    let places: ConnectionSlots = Arc::new(Mutex::new(Room::new(limit)));
+    let places: ConnectionSlots = Arc::new(Mutex::new(FairLimit::new(limit)));
     let handshakes = Arc::new(Semaphore::new(MAX_HANDSHAKES));
     while let Ok(handshake) = Arc::clone(&handshakes).acquire_owned().await {
         let stream = match incoming.next().await {

@@ -1,7 +1,7 @@
-//! Logging of the daemons and the command: to standard error, as text or as JSON lines.
+//! Logging for the daemons and the CLI: to standard error, as text or as JSON lines.
 //!
-//! What is logged is the business of each program, and nobody may log a key or the value of a secret. Events often contain text that a
-//! caller chose, so each one is bounded and kept on one line here, with its control characters escaped.
+//! Each program decides what it logs, and must never log a key or the value of a secret. Events often contain text that a caller chose,
+//! so this module limits the length of each event, keeps it on one line and escapes its control characters.
 
 mod journal;
 
@@ -62,8 +62,8 @@ impl fmt::Display for Format {
 pub enum TelemetryError {
     /// `TRAINYARD_LOG` is not a list of levels.
     #[error(
-        "{LEVEL_VARIABLE}={value:?} is not understood ({reason}); write a level (error, warn, info, debug, trace), or \
-         levels by part such as info,trainyard_agent=trace"
+        "{LEVEL_VARIABLE}={value:?} is not valid ({reason}); write a level (error, warn, info, debug, trace), or a level for each \
+         module, such as info,trainyard_agent=trace"
     )]
     Level {
         /// Its value.
@@ -72,13 +72,13 @@ pub enum TelemetryError {
         reason: String,
     },
     /// The format is unknown.
-    #[error("log format {0:?} is unknown; write text or json")]
+    #[error("unknown log format {0:?}; write text or json")]
     Format(
         /// What was given.
         String,
     ),
     /// Logging was set up before.
-    #[error("logging is set up already: {0}")]
+    #[error("logging is already set up: {0}")]
     Twice(
         /// What tracing said.
         String,

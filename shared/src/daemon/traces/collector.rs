@@ -1,4 +1,4 @@
-//! A collector for tests, which keeps what it gets.
+//! An OTLP collector for tests, which records what it receives.
 
 use std::convert::Infallible;
 use std::future::{Future, Ready, ready};
@@ -23,9 +23,9 @@ use super::otlp::{Export, Exported, Resource, Span, Value};
 
 /// See the module. It listens until it is dropped.
 #[derive(Debug)]
-pub struct Standin {
+pub struct TestCollector {
     address: SocketAddr,
-    kept: Kept,
+    kept: Recorder,
     server: JoinHandle<()>,
 }
 
@@ -41,7 +41,7 @@ pub struct Received {
 }
 
 #[derive(Debug, Clone, Default)]
-struct Kept {
+struct Recorder {
     received: Arc<Mutex<Vec<Received>>>,
     refuses: Arc<Mutex<Option<Code>>>,
     /// How many spans there are.
@@ -50,7 +50,7 @@ struct Kept {
     refused: Arc<watch::Sender<usize>>,
 }
 
-impl Standin {
+impl TestCollector {
     /// Listens on an address.
     ///
     /// # Errors
@@ -58,7 +58,7 @@ impl Standin {
     pub async fn start(address: SocketAddr) -> io::Result<Self> {
         let listener = TcpListener::bind(address).await?;
         let address = listener.local_addr()?;
-        let kept = Kept::default();
+        let kept = Recorder::default();
         let server = tonic::transport::Server::builder().add_service(kept.clone());
         let serving = server.serve_with_incoming(TcpIncoming::from(listener));
         let server = tokio::spawn(async move {
@@ -110,7 +110,7 @@ impl Standin {
     }
 }
 
-impl Drop for Standin {
+impl Drop for TestCollector {
     fn drop(&mut self) {
         self.server.abort();
     }
@@ -142,11 +142,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl NamedService for Kept {
+impl NamedService for Recorder {
     const NAME: &'static str = "opentelemetry.proto.collector.trace.v1.TraceService";
 }
 
-impl Service<Request<Body>> for Kept {
+impl Service<Request<Body>> for Recorder {
     type Response = Response<Body>;
     type Error = Infallible;
     type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
@@ -164,14 +164,14 @@ impl Service<Request<Body>> for Kept {
     }
 }
 
-impl UnaryService<Export> for Kept {
+impl UnaryService<Export> for Recorder {
     type Response = Exported;
     type Future = Ready<Result<tonic::Response<Exported>, Status>>;
 
     fn call(&mut self, request: tonic::Request<Export>) -> Self::Future {
         if let Some(code) = *lock(&self.refuses) {
             self.refused.send_modify(|refused| *refused += 1);
-            return ready(Err(Status::new(code, "the test wants it so")));
+            return ready(Err(Status::new(code, "rejected by the test")));
         }
         let authorization = request.metadata().get("authorization");
         let authorization = authorization.and_then(|it| it.to_str().ok());

@@ -1,7 +1,8 @@
-//! Brings spans to a collector, beside everything else: whoever has one leaves it in a queue and goes on.
+//! Exports spans to a collector in the background. Callers add a span to a queue and never wait.
 //!
-//! The queue has a bound, and what comes while it is full is dropped and counted. A collector that is down or slow is tried again and again;
-//! one that refuses spans gets the next ones all the same. The log tells of each outage once, and of its end.
+//! The queue is limited; spans that arrive while it is full are dropped and counted. If the collector is down or slow, the export is
+//! retried indefinitely. If it rejects a batch, the following batches are still sent. The start and the end of each outage are logged
+//! once.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -123,7 +124,7 @@ impl Traces {
         let Some(shared) = &self.0 else { return };
         let mut spans = page.counter(
             "trainyard_trace_spans_total",
-            "Spans for the collector of traces: sent to it, or dropped because it was down, slow or refused them.",
+            "Spans sent to the trace collector, or dropped because it was down, was slow or rejected them.",
         );
         for (outcome, count) in [("sent", &shared.sent), ("dropped", &shared.dropped)] {
             spans.with(&[("outcome", outcome)], count.load(Ordering::Relaxed));
@@ -239,7 +240,7 @@ impl Exporter {
                     self.count(count - dropped, dropped);
                     match dropped {
                         0 => self.tell_well(),
-                        _ => self.tell_ill(&refused.error_message, "they are dropped"),
+                        _ => self.tell_ill(&refused.error_message, "the spans are dropped"),
                     }
                     return;
                 }
@@ -247,12 +248,12 @@ impl Exporter {
             };
             if is_final || *self.ending.borrow_and_update() {
                 self.count(0, count);
-                self.tell_ill(&why, "they are dropped");
+                self.tell_ill(&why, "the spans are dropped");
                 return;
             }
             self.tell_ill(
                 &why,
-                "trying again, and keeping some thousands of them meanwhile",
+                "retrying, and buffering a few thousand spans in the meantime",
             );
             // A daemon that ends tries once more.
             let _ = timeout(pause, self.ending.changed()).await;
@@ -268,11 +269,11 @@ impl Exporter {
     fn tell_ill(&mut self, why: &str, what: &str) {
         if std::mem::replace(&mut self.is_well, false) {
             let hint = match self.endpoint.trim_end_matches('/').ends_with(":4318") {
-                true => " (4318 is usually the port of OTLP by HTTP, and 4317 that by gRPC)",
+                true => " (port 4318 is usually OTLP over HTTP; OTLP over gRPC uses 4317)",
                 false => "",
             };
             tracing::warn!(
-                "traces: {} does not take spans: {why}{hint}; {what}",
+                "traces: {} does not accept spans: {why}{hint}; {what}",
                 self.endpoint
             );
         }
@@ -282,7 +283,7 @@ impl Exporter {
         if !std::mem::replace(&mut self.is_well, true) {
             let dropped = self.shared.dropped.load(Ordering::Relaxed);
             tracing::info!(
-                "traces: {} takes spans again; dropped since the start: {dropped}",
+                "traces: {} accepts spans again; dropped since the start: {dropped}",
                 self.endpoint
             );
         }
@@ -314,7 +315,7 @@ fn is_final(code: Code) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::collector::Standin;
+    use super::super::collector::TestCollector;
     use super::super::ids::SpanId;
     use super::super::settings::Table;
     use super::*;
@@ -359,7 +360,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_clean_end_sends_what_is_left_with_the_headers_of_the_settings() {
-        let collector = Standin::start("127.0.0.1:0".parse().unwrap())
+        let collector = TestCollector::start("127.0.0.1:0".parse().unwrap())
             .await
             .unwrap();
         let daemon = [("service.name", "theirs"), ("host.name", "n")];
@@ -377,7 +378,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_endpoint_that_is_down_costs_a_bounded_queue_and_gets_it_when_it_is_back() {
-        let collector = Standin::start("127.0.0.1:0".parse().unwrap())
+        let collector = TestCollector::start("127.0.0.1:0".parse().unwrap())
             .await
             .unwrap();
         collector.refuse(Some(Code::Unavailable));
@@ -393,7 +394,7 @@ mod tests {
 
     #[tokio::test]
     async fn one_that_refuses_drops_no_later_spans_and_none_at_all_holds_up_the_end() {
-        let collector = Standin::start("127.0.0.1:0".parse().unwrap())
+        let collector = TestCollector::start("127.0.0.1:0".parse().unwrap())
             .await
             .unwrap();
         collector.refuse(Some(Code::Unauthenticated));

@@ -1,4 +1,4 @@
-//! Ids of traces and spans, which every daemon derives from the job alike, and the context that programs hand on as `traceparent`.
+//! Trace and span IDs, which every daemon derives from the job in the same way, and the context that programs pass on as `traceparent`.
 
 use std::fmt;
 
@@ -181,7 +181,7 @@ impl<'de> Deserialize<'de> for Ratio {
         let ratio = f64::deserialize(deserializer)?;
         Self::new(ratio).ok_or_else(|| {
             de::Error::custom(format!(
-                "{ratio} is no ratio; write which part of the traces is sent, from 0 to 1, such as 0.1"
+                "{ratio} is not a valid ratio; write the fraction of traces to send, from 0 to 1, such as 0.1"
             ))
         })
     }

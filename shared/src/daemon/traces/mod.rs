@@ -1,8 +1,8 @@
-//! Traces of jobs for a collector of OpenTelemetry: ids that every daemon derives alike, and the way to the collector.
+//! OpenTelemetry traces of jobs: deterministic IDs, and export to a collector.
 //!
-//! The trace of a job has the job's UUID, and its spans have ids that are made of what schedulers and agents know of the job anyway. So they
-//! tell each other nothing, and whoever comes to lead goes on with the same trace. Nobody ever waits for a collector: see [`Traces`]. What a
-//! span is about is for the daemons to decide.
+//! A job's trace ID is the job's UUID, and span IDs are derived from facts that schedulers and agents already have. The daemons therefore
+//! exchange no trace context, and a new leader continues the same trace. Nothing ever waits for the collector: see [`Traces`]. The
+//! daemons decide which spans to create.
 
 #[cfg(any(test, feature = "collector"))]
 pub mod collector;

@@ -1,4 +1,4 @@
-//! What is sent to a collector: the messages of OTLP, version 1, as far as traces of jobs need them. Numbers of fields are OpenTelemetry's.
+//! The subset of the OTLP version 1 messages that job traces need. The field numbers are OpenTelemetry's.
 
 #![allow(
     missing_docs,

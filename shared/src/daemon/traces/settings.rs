@@ -1,4 +1,5 @@
-//! The table `[traces]` of a daemon. What it leaves open comes from OpenTelemetry's own variables; without the table they mean nothing.
+//! The `[traces]` table in a daemon's settings. Values that it omits come from OpenTelemetry's standard environment variables. Without
+//! the table, those variables are ignored.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -115,11 +116,11 @@ impl Table {
             (Some(certificate), Some(key)) => Some((certificate.clone(), key.clone())),
             (None, None) => None,
             (Some(_), None) => {
-                let text = "name its key as well: key = \"FILE\"".to_owned();
+                let text = "also set the certificate's key: key = \"FILE\"".to_owned();
                 return Err(("traces.certificate", text));
             }
             (None, Some(_)) => {
-                let text = "name its certificate as well: certificate = \"FILE\"".to_owned();
+                let text = "also set the key's certificate: certificate = \"FILE\"".to_owned();
                 return Err(("traces.key", text));
             }
         };
@@ -139,25 +140,23 @@ impl Table {
     }
 }
 
-const EXAMPLE: &str =
-    "write where a collector takes OTLP by gRPC, such as endpoint = \"http://127.0.0.1:4317\"";
+const EXAMPLE: &str = "write the URL at which a collector accepts OTLP over gRPC, such as endpoint = \"http://127.0.0.1:4317\"";
 
 fn check_endpoint(endpoint: &str) -> Result<(), String> {
     let wrong = |why: &str| Err(format!("{endpoint:?} {why}; {EXAMPLE}"));
     let Ok(uri) = endpoint.parse::<Uri>() else {
-        return wrong("is no address");
+        return wrong("is not a valid URL");
     };
     if !matches!(uri.scheme_str(), Some("http" | "https")) {
         return wrong("does not begin with http:// or https://");
     }
     if uri.authority().is_some_and(|it| it.as_str().contains('@')) {
         // It is not repeated: what stands before the @ is secret.
-        let text =
-            "a name and password belong into headers: headers = { authorization = \"Basic ...\" }";
+        let text = "put the user name and password in headers: headers = { authorization = \"Basic ...\" }";
         return Err(text.to_owned());
     }
     if !matches!(uri.path(), "" | "/") || uri.query().is_some() {
-        return wrong("has a path, which OTLP has by HTTP alone");
+        return wrong("has a path, which only OTLP over HTTP uses");
     }
     Ok(())
 }
@@ -166,13 +165,13 @@ fn check_header(name: &str, value: &str) -> Result<(), String> {
     let is_name = name.parse::<MetadataKey<Ascii>>().is_ok() && !name.starts_with("grpc-");
     if !is_name {
         return Err(format!(
-            "{name:?} cannot be the name of a header; write one such as authorization"
+            "{name:?} is not a valid header name; write a name such as authorization"
         ));
     }
     match value.parse::<MetadataValue<Ascii>>() {
         Ok(_) => Ok(()),
         Err(_) => Err(format!(
-            "the value of {name} must be of plain letters, digits and signs"
+            "the value of {name} must contain only printable ASCII characters"
         )),
     }
 }
@@ -222,15 +221,15 @@ mod tests {
     #[test]
     fn each_mistake_is_one_sentence_with_the_way_out() {
         for (text, key, words) in [
-            ("", "endpoint", "is missing; write where"),
+            ("", "endpoint", "is missing; write the URL"),
             ("endpoint = 'collector:4317'", "endpoint", "begin with http"),
             ("endpoint = 'http://c:4318/v1/traces'", "endpoint", "a path"),
-            ("endpoint = 'no address'", "endpoint", "no address"),
+            ("endpoint = 'no address'", "endpoint", "not a valid URL"),
             ("endpoint = 'http://me:pass@c:4317'", "endpoint", "headers"),
             (
                 "endpoint = 'http://c:4317'\nheaders = { 'a b' = 'c' }",
                 "headers",
-                "name of a header",
+                "not a valid header name",
             ),
             (
                 "endpoint = 'http://c:4317'\nheaders = { a = \"b\\nc\" }",

@@ -1,4 +1,4 @@
-//! Makes spans. Texts and lists in them have a bound, so that a queue of spans has one too.
+//! Builds spans. Their texts and lists are limited in size, which limits the memory of the export queue.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -1,4 +1,4 @@
-//! The way to a collector: OTLP by gRPC, with TLS and headers as the settings have them.
+//! The connection to a collector: OTLP over gRPC, with the configured TLS settings and headers.
 
 use std::error::Error;
 use std::fs;
@@ -88,8 +88,8 @@ fn tls(settings: &Settings) -> Result<ClientTlsConfig, String> {
         known.find(|path| path.is_file())
     });
     let Some(authorities) = authorities else {
-        let text = "traces.ca: this host has no list of trusted authorities; install ca-certificates, or name the collector's \
-                    authority: ca = \"FILE\"";
+        let text = "traces.ca: this host has no list of trusted certificate authorities; install ca-certificates, or set the collector's CA: \
+            ca = \"FILE\"";
         return Err(text.to_owned());
     };
     let authorities = Certificate::from_pem(read("ca", &authorities)?);

@@ -1,6 +1,7 @@
-//! The certificate of an HTTP port: the site's own, or one that the daemon makes for itself with the authority's key.
+//! The certificate of an HTTP port: one that the site provides, or one that the daemon issues to itself with the CA key.
 //!
-//! Files are read again once they have changed, and what was made here is made anew long before its end: neither needs a restart.
+//! Certificate files are reloaded when they change, and a self-issued certificate is renewed long before it expires. Neither needs a
+//! restart.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -16,12 +17,12 @@ use crate::tls::{Authority, TlsError, bundle, read_key};
 const LOOK_EVERY: Duration = Duration::from_secs(30);
 /// Time after which a certificate that was made here is made anew. It is valid for three times as long at least.
 const MADE_FOR: Duration = Duration::from_secs(14 * 24 * 3_600);
-const HINT: &str = "give a certificate in PEM with all that lead to its authority, and its key";
+const HINT: &str = "provide a PEM certificate with its intermediate certificates, and its key";
 
 /// See the module.
 pub struct Certificate {
     source: Source,
-    known: Mutex<Known>,
+    known: Mutex<Loaded>,
 }
 
 #[derive(Debug)]
@@ -32,7 +33,7 @@ enum Source {
     Authority(PathBuf, Vec<String>),
 }
 
-struct Known {
+struct Loaded {
     acceptor: TlsAcceptor,
     /// When the files were changed.
     changed: [Option<SystemTime>; 2],
@@ -67,7 +68,7 @@ impl Certificate {
 
     fn of(source: Source) -> Result<Self, TlsError> {
         let now = Instant::now();
-        let known = Known {
+        let known = Loaded {
             changed: source.changed(),
             acceptor: source.read()?,
             made: now,

@@ -1,7 +1,7 @@
-//! Serves HTTP to browsers and monitoring: plain or by TLS, with bounds and time-outs.
+//! The HTTP server for browsers and monitoring, with or without TLS.
 //!
-//! Nobody is known before their first request, so nobody gets much: connections, headers and silence are bounded, and no address can take
-//! all connections. What a request may ask for is for the service to decide, to which [`Caller`] says where it came from.
+//! Clients are unauthenticated until their first request, so connections, header sizes and idle time are limited, and no single address
+//! can take all connections. The service authorises each request; [`Caller`] tells it where the request came from.
 
 mod certificate;
 mod pages;
@@ -31,7 +31,7 @@ pub use pages::{Answer, serve_pages};
 pub use process::write_process;
 pub use settings::{Settings, Token};
 
-use crate::rpc::fair_limit::Room;
+use crate::rpc::fair_limit::FairLimit;
 
 /// Connections at a time. One address gets half of them at most.
 const MAX_CONNECTIONS: usize = 512;
@@ -67,7 +67,7 @@ where
     B::Data: Send,
     B::Error: Into<Box<dyn Error + Send + Sync>>,
 {
-    let room = Arc::new(Mutex::new(Room::new(MAX_CONNECTIONS)));
+    let room = Arc::new(Mutex::new(FairLimit::new(MAX_CONNECTIONS)));
     let mut connections = JoinSet::new();
     loop {
         let accepted = tokio::select! {
@@ -81,7 +81,7 @@ where
                 continue;
             }
         };
-        let Some(place) = Place::take(&room, address) else {
+        let Some(place) = ConnectionSlot::take(&room, address) else {
             // The other side sees a closed connection.
             continue;
         };
@@ -167,13 +167,13 @@ where
 }
 
 /// A place among the connections. Dropping it gives it back.
-struct Place {
-    room: Arc<Mutex<Room>>,
+struct ConnectionSlot {
+    room: Arc<Mutex<FairLimit>>,
     who: String,
 }
 
-impl Place {
-    fn take(room: &Arc<Mutex<Room>>, address: SocketAddr) -> Option<Self> {
+impl ConnectionSlot {
+    fn take(room: &Arc<Mutex<FairLimit>>, address: SocketAddr) -> Option<Self> {
         let who = address.ip().to_string();
         let entered = room
             .lock()
@@ -186,7 +186,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         // Nothing that holds the lock can leave the room half-changed.
         let mut room = self.room.lock().unwrap_or_else(PoisonError::into_inner);

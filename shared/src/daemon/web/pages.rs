@@ -1,4 +1,4 @@
-//! A few short pages that are made at once, for daemons that serve nothing else by HTTP.
+//! A few short pages, such as `/metrics`, for daemons that serve nothing else over HTTP.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -40,7 +40,10 @@ pub async fn serve_pages(
                 response(answer(request.uri().path(), caller, request.headers()))
             }
             _ => {
-                let mut refused = text(StatusCode::METHOD_NOT_ALLOWED, "only GET is known here\n");
+                let mut refused = text(
+                    StatusCode::METHOD_NOT_ALLOWED,
+                    "only GET and HEAD are supported\n",
+                );
                 let allowed = HeaderValue::from_static("GET, HEAD");
                 refused.headers_mut().insert(ALLOW, allowed);
                 refused
@@ -69,7 +72,7 @@ fn response(answer: Answer) -> Response<String> {
         }
         Answer::Unknown => text(
             StatusCode::NOT_FOUND,
-            "there are /metrics, /healthz and /readyz\n",
+            "not found; the available paths are /metrics, /healthz and /readyz\n",
         ),
     }
 }

@@ -1,4 +1,4 @@
-//! What a daemon takes of its host, by the names that Prometheus' own clients have for it.
+//! A daemon's own resource usage, under the metric names that the standard Prometheus clients use.
 
 use std::fs;
 
@@ -22,14 +22,14 @@ pub fn write_process(page: &mut Page) {
     if let (Some(user), Some(system)) = (field(14), field(15)) {
         page.counter(
             "process_cpu_seconds_total",
-            "Processor time that the daemon has used.",
+            "CPU time that the daemon has used.",
         )
         .is((user + system) / TICKS);
     }
     if let Some(memory) = kib(&read("/proc/self/status"), "VmRSS:") {
         page.gauge(
             "process_resident_memory_bytes",
-            "Memory that the daemon has.",
+            "Resident memory of the daemon.",
         )
         .is(memory * 1024);
     }
@@ -46,8 +46,11 @@ pub fn write_process(page: &mut Page) {
         .find_map(|line| line.strip_prefix("Max open files"));
     let most = files.and_then(|line| line.split_ascii_whitespace().next()?.parse::<u64>().ok());
     if let Some(most) = most {
-        page.gauge("process_max_fds", "Files and connections that it may open.")
-            .is(most);
+        page.gauge(
+            "process_max_fds",
+            "Maximum number of files and connections that the daemon can open.",
+        )
+        .is(most);
     }
     let boot = read("/proc/stat");
     let boot = boot.lines().find_map(|line| line.strip_prefix("btime "));

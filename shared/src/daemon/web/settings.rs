@@ -1,4 +1,4 @@
-//! The table `[http]` of a daemon, as far as all daemons have it, and who may read metrics by it.
+//! The part of the `[http]` settings table that all daemons share, and the check of who may read metrics.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -49,16 +49,16 @@ impl Settings {
         match (&self.certificate, &self.key) {
             (Some(_), None) => wrong.push((
                 "certificate",
-                "name its key as well: key = \"FILE\"".to_owned(),
+                "also set the certificate's key: key = \"FILE\"".to_owned(),
             )),
             (None, Some(_)) => wrong.push((
                 "key",
-                "name its certificate as well: certificate = \"FILE\"".to_owned(),
+                "also set the key's certificate: certificate = \"FILE\"".to_owned(),
             )),
             (Some(_), Some(_)) if self.tls == Some(false) => {
                 wrong.push((
                     "tls",
-                    "leave out tls = false, or the certificate".to_owned(),
+                    "remove either tls = false or the certificate".to_owned(),
                 ));
             }
             _ => {}
@@ -67,11 +67,11 @@ impl Settings {
             let is_plain = token.bytes().all(|byte| byte.is_ascii_graphic());
             if token.len() < SHORTEST_TOKEN || !is_plain {
                 let text = format!(
-                    "must be {SHORTEST_TOKEN} or more letters, digits and signs, such as `openssl rand -hex 16` prints"
+                    "must be {SHORTEST_TOKEN} or more letters, digits and punctuation marks; `openssl rand -hex 16` prints a suitable token"
                 );
                 wrong.push(("metrics_token", text));
             } else if self.open_metrics {
-                let text = "leave out open_metrics, or the token that nobody would need then";
+                let text = "remove either open_metrics or the token; open metrics need no token";
                 wrong.push(("open_metrics", text.to_owned()));
             }
         }

@@ -1,40 +1,30 @@
-//! Parameter sweeps: one create that becomes many jobs, as the job factory of Batch AI's recipes makes them.
+//! Parameter sweeps: one create request that becomes many jobs, as in the job factory of Batch AI's recipes.
 //!
-//! Pure, and used by the command (to show what would be made) and by every scheduler when an entry of the log is
-//! applied: the same sweep must give the same values everywhere and for ever, so nothing here may depend on anything
-//! but its arguments. Random draws come from SplitMix64 with the sweep's own seed.
+//! The CLI uses this module to preview a sweep, and every scheduler uses it to apply a log entry. The same sweep must produce the same
+//! values on every machine and in every release, so nothing here may depend on anything but its arguments. Random values come from
+//! SplitMix64 with the sweep's seed.
 //!
-//! Each value becomes the variable `PARAM_{name}`, and `$PARAM_{name}` and `${PARAM_{name}}` are replaced in every text
-//! of the job. Names of other variables are left for the node to replace. So it was from the first log on, and so it must stay;
-//! [`as_typed`] writes a new sweep in such a way that no value is changed by it.
-//!
-//! It and `validate` import each other: a job is valid only if its sweep is, and the mistakes of a sweep are those of its job.
+//! Each value becomes the environment variable `PARAM_{name}`, and `$PARAM_{name}` and `${PARAM_{name}}` are replaced in every text of
+//! the job. Other variables are left for the node to expand. Existing logs depend on this behaviour, so it must not change. [`as_typed`]
+//! rewrites a new sweep so that the replacement alters no value.
 
 mod draw;
 mod shell;
 mod substitute;
 mod typed;
-
-use std::collections::BTreeMap;
+mod values;
 
 use trainyard_proto::v1::{
     EnvironmentVariable, JobSpec, ParameterSweep, SweepMode, SweepParameter,
 };
 
-use crate::validate::{FieldViolation, MAX_RESOURCE_BYTES};
+use crate::limits::MAX_RESOURCE_BYTES;
+use crate::violation::FieldViolation;
+use values::{DEFAULT_DECIMALS, MAX_DECIMALS, all_values, drawn, number, values_count};
 
 pub use typed::as_typed;
+pub use values::{MAX_JOBS, PREFIX, Values};
 
-/// Most jobs of one array.
-pub const MAX_JOBS: u32 = 10_000;
-
-/// Prefix of the variables that hold the values.
-pub const PREFIX: &str = "PARAM_";
-
-/// Digits after the point where a range names none.
-const DEFAULT_DECIMALS: u32 = 6;
-/// A double has no more.
-const MAX_DECIMALS: u32 = 15;
 /// Most parameters of one sweep: each has at least one value.
 const MAX_PARAMETERS: usize = 64;
 
@@ -42,9 +32,6 @@ const MAX_PARAMETERS: usize = 64;
 const MAX_BYTES: usize = 16 << 20;
 /// Longest value.
 const MAX_VALUE_BYTES: usize = 4096;
-
-/// Values of the parameters of one job, by name without the prefix.
-pub type Values = BTreeMap<String, String>;
 
 /// The values of each job, in order of index. The fields of violations are relative to the sweep.
 pub fn expand(sweep: &ParameterSweep) -> Result<Vec<Values>, Vec<FieldViolation>> {
@@ -86,7 +73,7 @@ pub fn expand(sweep: &ParameterSweep) -> Result<Vec<Values>, Vec<FieldViolation>
             return Err(vec![FieldViolation {
                 field: "parameters".to_owned(),
                 message: format!(
-                    "the values of all jobs take more than {MAX_BYTES} bytes; use shorter ones, or split the sweep"
+                    "the parameter values of all jobs together exceed {MAX_BYTES} bytes; use shorter values, or split the sweep"
                 ),
             }]);
         }
@@ -108,12 +95,12 @@ pub fn size(sweep: &ParameterSweep) -> Result<u32, Vec<FieldViolation>> {
         add("mode".to_owned(), "write grid, list or random");
     }
     if sweep.parameters.is_empty() {
-        add("parameters".to_owned(), "required; name at least one");
-    } else if sweep.parameters.len() > MAX_PARAMETERS {
         add(
             "parameters".to_owned(),
-            "at most 64 parameters are possible",
+            "required; add at least one parameter",
         );
+    } else if sweep.parameters.len() > MAX_PARAMETERS {
+        add("parameters".to_owned(), "at most 64 parameters are allowed");
     }
     let random = sweep.mode() == SweepMode::Random;
     let mut names = std::collections::BTreeSet::new();
@@ -125,25 +112,25 @@ pub fn size(sweep: &ParameterSweep) -> Result<u32, Vec<FieldViolation>> {
         if !names.insert(parameter.name.as_str()) {
             add(
                 format!("{field}.name"),
-                "is named twice; each parameter needs its own name",
+                "is used twice; each parameter needs a unique name",
             );
         }
     }
     if random && sweep.samples == 0 {
         add(
             "samples".to_owned(),
-            "required in random mode; write how many jobs to make",
+            "required in random mode; write the number of jobs to create",
         );
     } else if !random && sweep.samples != 0 {
         add(
             "samples".to_owned(),
-            "has no meaning but in random mode; leave it out, or write mode random",
+            "applies only in random mode; remove it, or set mode to random",
         );
     }
     if !random && sweep.seed != 0 {
         add(
             "seed".to_owned(),
-            "has no meaning but in random mode; leave it out, or write mode random",
+            "applies only in random mode; remove it, or set mode to random",
         );
     }
     if !wrong.is_empty() {
@@ -158,7 +145,7 @@ pub fn size(sweep: &ParameterSweep) -> Result<u32, Vec<FieldViolation>> {
                 return Err(vec![FieldViolation {
                     field: format!("parameters[{i}]"),
                     message: format!(
-                        "has {} values and the first parameter has {first}; in list mode all have the same number",
+                        "the number of values is {}, but the first parameter has {first}; in list mode all parameters need the same number of values",
                         counts.clone().nth(i).unwrap_or(0)
                     ),
                 }]);
@@ -172,7 +159,7 @@ pub fn size(sweep: &ParameterSweep) -> Result<u32, Vec<FieldViolation>> {
         Ok(_) | Err(_) => Err(vec![FieldViolation {
             field: if random { "samples" } else { "parameters" }.to_owned(),
             message: format!(
-                "gives {total} jobs, and at most {MAX_JOBS} are possible; split the sweep"
+                "produces {total} jobs, but at most {MAX_JOBS} are allowed; split the sweep"
             ),
         }]),
     }
@@ -195,7 +182,7 @@ impl Template {
         let mut spec = filled.ok_or_else(|| FieldViolation {
             field: String::new(),
             message: format!(
-                "with the values of its parameters the job takes more than {MAX_RESOURCE_BYTES} bytes; use shorter values"
+                "with its parameter values filled in, the job exceeds {MAX_RESOURCE_BYTES} bytes; use shorter values"
             ),
         })?;
         spec.environment_variables.reserve_exact(values.len());
@@ -213,7 +200,7 @@ fn check_parameter(parameter: &SweepParameter, random: bool, mut wrong: impl FnM
     if !is_name(&parameter.name) {
         wrong(
             "name",
-            "use 1 to 64 of A-Z, 0-9 and `_`, no digit first; the prefix PARAM_ is added to it",
+            "use 1 to 64 upper-case letters (A-Z), digits and `_`, not starting with a digit; the prefix PARAM_ is added automatically",
         );
     }
     let range = parameter.start.is_some() || parameter.end.is_some();
@@ -228,14 +215,14 @@ fn check_parameter(parameter: &SweepParameter, random: bool, mut wrong: impl FnM
     {
         wrong(
             "values",
-            "a value has at most 4096 bytes and no NUL character",
+            "a value can have at most 4096 bytes and must not contain a NUL character",
         );
     }
     if !range {
         if parameter.count != 0 || parameter.logarithmic || parameter.decimals.is_some() {
             wrong(
                 "values",
-                "count, logarithmic and decimals belong to a range; leave them out beside values",
+                "count, logarithmic and decimals apply only to a range; remove them when you set values",
             );
         }
         return;
@@ -247,23 +234,29 @@ fn check_parameter(parameter: &SweepParameter, random: bool, mut wrong: impl FnM
     if !start.is_finite() || !end.is_finite() || !(end - start).is_finite() {
         wrong("end", "start and end must be finite numbers");
     } else if parameter.logarithmic && (start <= 0.0 || end <= 0.0) {
-        wrong("start", "a logarithmic range must lie above 0");
+        wrong(
+            "start",
+            "start and end of a logarithmic range must be greater than 0",
+        );
     }
     if random && parameter.count != 0 {
-        wrong("count", "has no meaning in random mode; leave it out");
+        wrong("count", "does not apply in random mode; remove it");
     } else if !random && !(2..=MAX_JOBS).contains(&parameter.count) {
-        wrong("count", "write how many values the range has, 2 to 10000");
+        wrong(
+            "count",
+            "write the number of values in the range, from 2 to 10000",
+        );
     }
     let decimals = parameter.decimals.unwrap_or(DEFAULT_DECIMALS);
     if decimals > MAX_DECIMALS {
-        wrong("decimals", "at most 15 digits are possible");
+        wrong("decimals", "at most 15 digits are allowed");
     } else if [start, end]
         .iter()
         .any(|bound| *bound != 0.0 && number(*bound, decimals).parse() == Ok(0.0))
     {
         wrong(
             "decimals",
-            "so few digits turn a bound of the range into 0; ask for more",
+            "with this few digits, start or end is rounded to 0; use more decimals",
         );
     }
 }
@@ -274,81 +267,4 @@ fn is_name(name: &str) -> bool {
         && name
             .bytes()
             .all(|b| b.is_ascii_uppercase() || b.is_ascii_digit() || b == b'_')
-}
-
-fn values_count(parameter: &SweepParameter) -> u64 {
-    if parameter.values.is_empty() {
-        u64::from(parameter.count)
-    } else {
-        u64::try_from(parameter.values.len()).unwrap_or(u64::MAX)
-    }
-}
-
-fn all_values(parameter: &SweepParameter) -> Vec<String> {
-    if !parameter.values.is_empty() {
-        return parameter.values.clone();
-    }
-    parts(parameter)
-        .map(|part| in_range(parameter, part))
-        .collect()
-}
-
-/// How far from start to end the values of a range lie.
-fn parts(parameter: &SweepParameter) -> impl Iterator<Item = f64> {
-    let steps = f64::from(parameter.count.saturating_sub(1).max(1));
-    (0..parameter.count).map(move |i| f64::from(i) / steps)
-}
-
-/// The values of a range before they are written.
-fn numbers(parameter: &SweepParameter) -> Vec<f64> {
-    parts(parameter).map(|part| at(parameter, part)).collect()
-}
-
-fn drawn(parameter: &SweepParameter, generator: &mut draw::SplitMix64) -> String {
-    if parameter.values.is_empty() {
-        in_range(parameter, generator.fraction())
-    } else {
-        let index = generator.below(parameter.values.len());
-        parameter.values.get(index).cloned().unwrap_or_default()
-    }
-}
-
-/// The value at this part of the way from start to end.
-fn at(parameter: &SweepParameter, part: f64) -> f64 {
-    let (start, end) = (
-        parameter.start.unwrap_or_default(),
-        parameter.end.unwrap_or_default(),
-    );
-    if part <= 0.0 {
-        start
-    } else if part >= 1.0 {
-        end
-    } else if parameter.logarithmic {
-        draw::between_logarithms(start, end, part)
-    } else {
-        start + (end - start) * part
-    }
-}
-
-/// The same as it is written.
-fn in_range(parameter: &SweepParameter, part: f64) -> String {
-    let value = at(parameter, part);
-    match parameter.decimals {
-        Some(decimals) => number(value, decimals),
-        None => {
-            let text = number(value, DEFAULT_DECIMALS);
-            text.trim_end_matches('0').trim_end_matches('.').to_owned()
-        }
-    }
-}
-
-fn number(value: f64, decimals: u32) -> String {
-    let digits = usize::try_from(decimals.min(MAX_DECIMALS)).unwrap_or(0);
-    let text = format!("{value:.digits$}");
-    // No one wants to read `-0.00`.
-    let zero = text.bytes().all(|b| matches!(b, b'-' | b'0' | b'.'));
-    match text.strip_prefix('-') {
-        Some(positive) if zero => positive.to_owned(),
-        Some(_) | None => text,
-    }
 }

@@ -1,16 +1,17 @@
-//! Command lines in which bash itself puts the values of parameters in place.
+//! Rewrites command lines so that bash itself expands the values of parameters.
 //!
-//! A value that is pasted into a command line becomes a part of it: quotes end, `;` begins another command. So `$PARAM_X` becomes
-//! `${PARAM_X-}`, which [`super::Template`] leaves alone and which means the variable that every task has. Where bash puts nothing in place
-//! (in single quotes, after `<<'END'`) the text is opened for it, since a pasted value was always seen there: `'{"lr": $PARAM_LR}'`
-//! becomes `'{"lr": '"${PARAM_LR-}"'}'`. What another shell reads, as `bash -c '...'`, gets the variable itself.
+//! A value that is pasted into a command line becomes shell syntax: a quote ends a string, and `;` starts another command. `$PARAM_X` is
+//! therefore rewritten to `${PARAM_X-}`, which [`super::Template`] does not replace and which refers to the environment variable that
+//! every task has. Where bash does not expand variables (in single quotes, after `<<'END'`), the quoting is interrupted, because pasted
+//! values have always worked there: `'{"lr": $PARAM_LR}'` becomes `'{"lr": '"${PARAM_LR-}"'}'`. Text that another shell reads, as in
+//! `bash -c '...'`, gets the variable reference itself.
 //!
-//! This reads as much of bash as is needed to know where quotes are. Where it errs, a variable stands where its value should: never the
-//! other way round.
+//! This module parses only enough bash to find the quotes. If it misreads a command line, the result is an unexpanded variable where a
+//! value should be, never a pasted value where a variable should be.
 
 use std::collections::BTreeSet;
 
-use super::PREFIX;
+use super::values::PREFIX;
 use crate::job::variables::reference;
 
 /// Deepest nesting that is followed: beyond, everything counts as one text.

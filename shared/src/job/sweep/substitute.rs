@@ -1,8 +1,8 @@
-//! Puts values in the place of `$PARAM_{name}` and `${PARAM_{name}}` in every text of a job.
+//! Replaces `$PARAM_{name}` and `${PARAM_{name}}` with their values in every text of a job.
 //!
-//! An array may have ten thousand jobs, and all of them are made while a log's entry is applied. So a job is looked through once, by the
-//! description of its message, for the texts that can hold a parameter at all; the rest of it is copied as encoded bytes. What comes out
-//! must be the same for ever, on every release: tests compare it with the plain way, which looks at every text of every job.
+//! An array may have ten thousand jobs, all created while one log entry is applied. The job is therefore scanned once, using its message
+//! descriptor, for the texts that can contain a parameter; the rest is copied as encoded bytes. The result must be the same in every
+//! release. Tests compare it with a simple implementation that visits every text of every job.
 
 use prost::Message;
 use prost::encoding::{
@@ -11,9 +11,9 @@ use prost::encoding::{
 use prost_reflect::{Kind, MessageDescriptor};
 use trainyard_proto::v1::JobSpec;
 
-use super::{PREFIX, Values};
+use super::values::{PREFIX, Values};
+use crate::limits::MAX_RESOURCE_BYTES;
 use crate::text::reflect;
-use crate::validate::MAX_RESOURCE_BYTES;
 
 /// A job whose texts may refer to parameters.
 #[derive(Debug, Clone)]

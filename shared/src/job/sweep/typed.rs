@@ -1,16 +1,17 @@
-//! A sweep as the log is to have it, so that every value reaches the job as it was typed.
+//! Rewrites a sweep before it enters the log, so that every value reaches the job exactly as it was typed.
 //!
-//! What [`super::expand`] and [`super::Template`] make of a logged sweep can never change. They paste values into texts, round ranges to six
-//! decimals, and leave it to agents to replace variables in values. So a scheduler writes the sweep, before it enters the log, in such a way
-//! that none of this changes a value: command lines name variables (see [`super::shell`]), ranges that would lose digits become lists, and a
-//! `$` gets a backslash, which agents take away. Where nothing would change a value everything stays as it was given.
+//! The results of [`super::expand`] and [`super::Template`] for a logged sweep can never change. They paste values into texts, round
+//! ranges to six decimals, and let agents expand variables in values. The scheduler therefore rewrites a new sweep so that none of this
+//! alters a value: command lines refer to variables (see [`super::shell`]), ranges that would lose digits become lists, and each `$` is
+//! escaped with a backslash, which agents remove. A sweep in which no value would be altered stays as it was given.
 
 use std::collections::BTreeSet;
 
 use prost::Message;
 use trainyard_proto::v1::{JobSpec, ParameterSweep, SweepMode, SweepParameter};
 
-use super::{DEFAULT_DECIMALS, MAX_DECIMALS, MAX_JOBS, PREFIX, all_values, shell};
+use super::shell;
+use super::values::{DEFAULT_DECIMALS, MAX_DECIMALS, MAX_JOBS, PREFIX, all_values};
 use crate::job::variables::{is_reserved, reference};
 
 /// Smallest value of which six decimals are four digits.
@@ -159,7 +160,7 @@ fn keep_digits(parameter: &mut SweepParameter, is_random: bool) {
     if !(2..=MAX_JOBS).contains(&parameter.count) {
         return;
     }
-    let exact = super::numbers(parameter);
+    let exact = super::values::numbers(parameter);
     let as_today = all_values(parameter);
     let is_small = |value: &f64| *value != 0.0 && value.abs() < SMALL;
     if !exact.iter().any(is_small) && (start == end || are_distinct(&as_today)) {

@@ -277,7 +277,7 @@ fn every_mistake_is_found_with_its_field() {
             "/stdOutErrPathPrefix",
             json!("$X/../../etc"),
             "stdOutErrPathPrefix",
-            "leave out `..`",
+            "must not contain `..`",
         ),
         (
             "/outputDirectories/0/pathSuffix",
@@ -301,7 +301,7 @@ fn every_mistake_is_found_with_its_field() {
             "/environmentVariables/0/name",
             json!("A=B"),
             "environmentVariables[0].name",
-            "leave out `=`",
+            "must not contain `=`",
         ),
         (
             "/environmentVariables/0/value",
@@ -313,13 +313,13 @@ fn every_mistake_is_found_with_its_field() {
             "/constraints/maxWallClockTime",
             json!("PT0S"),
             "constraints.maxWallClockTime",
-            "longer than nothing",
+            "greater than zero",
         ),
         (
             "/constraints/maxWallClockTime",
             json!("-PT5S"),
             "constraints.maxWallClockTime",
-            "longer than nothing",
+            "greater than zero",
         ),
         (
             "/constraints/stopGraceTime",
@@ -350,13 +350,13 @@ fn every_mistake_is_found_with_its_field() {
             "/mountVolumes/azureFileShares/0/azureFileUrl",
             json!("logs"),
             "mountVolumes.azureFileShares[0].azureFileUrl",
-            "not the address of a share",
+            "not the URL of a file share",
         ),
         (
             "/mountVolumes/azureFileShares/0/relativeMountPath",
             json!("../x"),
             "mountVolumes.azureFileShares[0].relativeMountPath",
-            "leave out `..`",
+            "must not contain `..`",
         ),
         (
             "/mountVolumes/fileServers/0/relativeMountPath",
@@ -374,7 +374,7 @@ fn every_mistake_is_found_with_its_field() {
             "/secrets",
             json!([{"name": "S"}]),
             "secrets[0].value",
-            "never has it",
+            "never return secret values",
         ),
         (
             "/secrets",
@@ -386,7 +386,7 @@ fn every_mistake_is_found_with_its_field() {
             "/secrets",
             json!([{"name": "S", "value": "geheim"}, {"name": "S", "value": "geheim"}]),
             "secrets[1].name",
-            "stands already",
+            "already used",
         ),
         (
             "/containerSettings",
@@ -440,7 +440,7 @@ fn every_mistake_is_found_with_its_field() {
             "/constraints",
             json!({"maxRetryCount": 1, "retryOn": ["mount", "mount"]}),
             "constraints.retryOn[1]",
-            "stands already",
+            "already listed",
         ),
         (
             "/constraints",
@@ -459,7 +459,7 @@ fn every_mistake_is_found_with_its_field() {
             "/dependsOn",
             json!([{"job": {"id": "a"}}, {"job": {"id": "a"}}]),
             "dependsOn[1].job.id",
-            "stands already",
+            "already listed",
         ),
         (
             "/mountVolumes/azureFileShares/0/fileMode",
@@ -477,7 +477,7 @@ fn every_mistake_is_found_with_its_field() {
             "/parameterSweep",
             json!({"parameters": []}),
             "parameterSweep.parameters",
-            "name at least one",
+            "add at least one",
         ),
         (
             "/parameterSweep",
@@ -541,7 +541,7 @@ fn all_mistakes_of_a_file_are_reported_in_its_order() {
 fn a_repeated_key_is_an_error_with_both_places() {
     let text = "nodeCount: 1\nstdOutErrPathPrefix: $X\nnodeCount: 2\n";
     let refused = read(text, Format::Yaml).unwrap_err();
-    let expected = "job:3:1: nodeCount: stands already in line 1; keep one of the two";
+    let expected = "job:3:1: nodeCount: is already set in line 1; keep one of the two";
     assert_eq!(refused.to_string(), expected);
 
     let text = "{\"nodeCount\": 1,\n \"properties\": {\"nodeCount\": 2}}";
@@ -549,7 +549,7 @@ fn a_repeated_key_is_an_error_with_both_places() {
     assert!(
         refused
             .to_string()
-            .starts_with("job:2:17: nodeCount: stands already"),
+            .starts_with("job:2:17: nodeCount: is already set"),
         "{refused}"
     );
 

@@ -19,7 +19,7 @@ fn syntax_errors_say_where_and_what() {
         (
             Format::Json,
             "{'a': 1}",
-            "job:1:2: not valid JSON: write double quotes",
+            "job:1:2: not valid JSON: use double quotes",
         ),
         (
             Format::Json,
@@ -29,7 +29,7 @@ fn syntax_errors_say_where_and_what() {
         (
             Format::Json,
             "{\"a\": x}",
-            "job:1:7: not valid JSON: this cannot stand here; strings",
+            "job:1:7: not valid JSON: unexpected text; strings",
         ),
         (
             Format::Json,
@@ -44,20 +44,20 @@ fn syntax_errors_say_where_and_what() {
         (
             Format::Json,
             "nodeCount: 2",
-            "job:1:1: not valid JSON: the file begins like YAML; name it .yaml",
+            "job:1:1: not valid JSON: the file looks like YAML; give it the extension .yaml",
         ),
         (
             Format::Json,
             "{\"a\" 1}",
-            "a `:` must stand between key and value",
+            "expected a `:` between the key and the value",
         ),
         (Format::Json, "{\"a\": }", "a value is missing before it"),
         (
             Format::Json,
             "{\"a\": 1, {",
-            "a key in double quotes must stand here",
+            "expected a key in double quotes",
         ),
-        (Format::Json, "{} {}", "remove what follows"),
+        (Format::Json, "{} {}", "after the end of the document"),
         (
             Format::Json,
             "[]",
@@ -70,7 +70,7 @@ fn syntax_errors_say_where_and_what() {
         (
             Format::Yaml,
             "a: 1\n---\nb: 2",
-            "job:2:1: the file holds a second document",
+            "job:2:1: the file contains a second document",
         ),
         (
             Format::Yaml,
@@ -78,15 +78,11 @@ fn syntax_errors_say_where_and_what() {
             "job:1:1: expected an object, found a list; write an object with",
         ),
         (Format::Yaml, "? [a]\n: b", "a key must be a string"),
-        (
-            Format::Yaml,
-            "nodeCount: !mine 2",
-            "tags are not understood",
-        ),
+        (Format::Yaml, "nodeCount: !mine 2", "tags are not supported"),
         (
             Format::Yaml,
             "nodeCount: !!int two",
-            "not what its tag says",
+            "does not match its YAML tag",
         ),
         (Format::Yaml, "nodeCount: &a [*a]", "alias"),
     ] {
@@ -140,7 +136,7 @@ fn bombs_are_refused_quickly() {
         bomb.push_str(&format!("a{level}: &a{level} [{inner}]\n"));
     }
     let shown = read(&bomb, Format::Yaml).unwrap_err().to_string();
-    assert!(shown.contains("grows too large"), "{shown}");
+    assert!(shown.contains("too large at this point"), "{shown}");
     for (open, format) in [
         ("[", Format::Json),
         ("{\"a\":", Format::Json),
@@ -161,7 +157,7 @@ fn bombs_are_refused_quickly() {
     let many: String = (0..40_000).map(|n| format!("k{n}: 1\n")).collect();
     let parsed = read(&many, Format::Yaml).unwrap();
     assert_eq!(parsed.warnings.len(), 50);
-    assert!(parsed.warnings[49].message.contains("and more"));
+    assert!(parsed.warnings[49].message.contains("further messages"));
 }
 
 #[test]

@@ -32,11 +32,11 @@ fn unknown_and_meaningless_keys_are_warned_about() {
         );
     };
     expect("nodecount: unknown key", "did you mean nodeCount?");
-    expect("processCount: unknown key", "it belongs into one of");
+    expect("processCount: unknown key", "it belongs in one of");
     expect("comment: unknown key, ignored", "");
     expect(
         "mountVolumes.azureFileShares[0].credentials: ignored",
-        "needs no key",
+        "no key is needed",
     );
     assert_eq!(shown.len(), 4);
     assert!(!format!("{shown:?}").contains("geheim"));
@@ -65,9 +65,9 @@ fn legacy_keys_say_what_replaces_them() {
     for (field, said) in [
         ("priority", "schedulingPriority"),
         ("toolType", "settings object"),
-        ("name", "beside the file"),
-        ("outputDirectories[0].createNew", "always made"),
-        ("outputDirectories[0].type", "may hold anything"),
+        ("name", "not in the file"),
+        ("outputDirectories[0].createNew", "always created"),
+        ("outputDirectories[0].type", "any kind of file"),
     ] {
         let found = warnings.iter().find(|warning| warning.field == field);
         assert!(found.unwrap().message.contains(said), "{warnings:?}");

@@ -9,7 +9,7 @@ use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 use trainyard_e2e::cluster::{Cluster, text};
-use trainyard_shared::daemon::traces::collector::Standin;
+use trainyard_shared::daemon::traces::collector::TestCollector;
 use trainyard_shared::daemon::traces::otlp::Span;
 use trainyard_shared::daemon::traces::{SpanId, TraceId};
 
@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Where the daemons of a cluster send their traces.
 pub(crate) struct Collector {
-    standin: Standin,
+    standin: TestCollector,
     runtime: Runtime,
 }
 
@@ -30,7 +30,7 @@ impl Collector {
             .build()
             .unwrap();
         let address = (cluster.net().address(), 0).into();
-        let standin = runtime.block_on(Standin::start(address)).unwrap();
+        let standin = runtime.block_on(TestCollector::start(address)).unwrap();
         let table = format!("\n[traces]\nendpoint = \"{}\"\n", standin.endpoint());
         let members = cluster.members().iter();
         let mut files: Vec<String> = members

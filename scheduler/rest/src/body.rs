@@ -1,7 +1,7 @@
-//! Reads the body of a request, bounded.
+//! Reads a request body, with a size limit.
 //!
-//! A client that is refused while it still sends sees a broken connection instead of the reason, and sends all of it again. So what is too
-//! large is read to its end, or to an end of patience, and thrown away.
+//! A client that is rejected while it is still sending sees a broken connection instead of the error, and sends everything again. An
+//! oversized body is therefore read to its end, or until a timeout, and discarded.
 
 use std::error::Error;
 use std::time::Duration;
@@ -15,16 +15,16 @@ use crate::error::ApiError;
 /// Most pieces that are thrown away.
 const MAX_PIECES: usize = 100_000;
 /// Longest that a body may take.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The bytes of a body.
 pub(crate) async fn read(body: Body) -> Result<Vec<u8>, ApiError> {
-    tokio::time::timeout(PATIENCE, collect(body))
+    tokio::time::timeout(TIMEOUT, collect(body))
         .await
         .unwrap_or_else(|_| {
             Err(ApiError::bad(
                 "RequestTimeout",
-                "the body of the request did not arrive",
+                "the request body was not received completely",
             ))
         })
 }
@@ -45,7 +45,7 @@ async fn collect(mut body: Body) -> Result<Vec<u8>, ApiError> {
             // The port has a limit of its own.
             Err(error) if is_limit(&error) => is_too_large = true,
             Err(_) => {
-                let text = "the body of the request did not arrive";
+                let text = "the request body was not received completely";
                 return Err(ApiError::bad("InvalidRequestContent", text));
             }
         }

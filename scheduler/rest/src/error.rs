@@ -1,7 +1,7 @@
-//! Errors in the form that clients of Batch AI expect: a status, and `{"error": {"code", "message", "target", "details"}}`.
+//! Errors in the form that Batch AI clients expect: a status, and `{"error": {"code", "message", "target", "details"}}`.
 //!
-//! What will not pass by itself is never a 5xx: clients repeat those, and then drop the message. Texts are plain ASCII, since clients of 2018
-//! cannot print anything else.
+//! A permanent error is never a 5xx, because clients retry those and then drop the message. Texts are plain ASCII, because clients from
+//! 2018 cannot print anything else.
 
 use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
@@ -83,7 +83,7 @@ impl ApiError {
 
     /// The body is too large to be read.
     pub(crate) fn too_large() -> Self {
-        let text = format!("the body of the request is larger than {MAX_FILE_BYTES} bytes");
+        let text = format!("the request body is larger than {MAX_FILE_BYTES} bytes");
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, "RequestEntityTooLarge", text)
     }
 

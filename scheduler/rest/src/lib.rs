@@ -1,25 +1,27 @@
-//! The REST protocol of Azure Batch AI (API 2018-05-01) on the HTTP port of the schedulers, so that its own SDK, `az batchai` and the
-//! programs of its users work unmodified.
+//! The Azure Batch AI REST API (version 2018-05-01) on the schedulers' HTTP port, so that the Batch AI SDK, `az batchai` and existing
+//! programs work unmodified.
 //!
-//! Every request becomes calls of the gRPC services as the signed-in user; those alone decide. The ids of running operations, the
-//! tokens of pages and the links to files say all that is needed, so that any scheduler answers. The only state is the cache in `recent`.
+//! Every request is translated into gRPC requests as the signed-in user, and only the gRPC services authorise and validate it. Operation
+//! IDs, page tokens and file links are self-contained, so any scheduler can answer. The only state is the cache in `context::recent`.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `route` | Maps a path and method to a handler |
+//! | `request`, `body`, `error` | Parsed requests and error responses |
+//! | `handlers` | Resources, operations, job files, sign-in, and other Azure providers |
+//! | `storage` | The subset of Azure Files and Blob Storage that programs use for uploads |
+//! | `translate`, `wire` | Conversion from and to Batch AI's JSON |
+//! | `grpc` | Requests to the gRPC services, with retries |
+//! | `settings`, `context` | Settings and state that all requests share |
 
-mod accounts;
 mod body;
-mod create;
+mod context;
 mod error;
-mod files;
-mod kinds;
-mod links;
-mod operations;
-mod patience;
-mod providers;
-mod recent;
+pub mod grpc;
+pub mod handlers;
 mod request;
-mod resources;
 mod route;
 mod settings;
-mod sign_in;
 mod storage;
 mod translate;
 mod wire;
@@ -33,26 +35,18 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{any, get};
 use trainyard_http::Site;
 
+use context::Context;
+use context::links::LinkCipher;
+use context::recent::Recent;
 use error::ApiError;
-use links::Sealer;
-use recent::Recent;
-use request::{Ask, Origin};
+use request::{ApiRequest, Origin};
 pub use settings::Settings;
 pub use storage::{MAX_BYTES as MAX_STORAGE_BYTES, PATH as STORAGE_PATH};
 
-/// What all requests share.
-#[derive(Debug)]
-struct Front {
-    site: Site,
-    settings: Settings,
-    links: Sealer,
-    recent: Recent,
-}
-
 /// The routes of the protocol. They begin with `/subscriptions`, `/providers`, `/tenants`, `/metadata`, `/adfs` and `/batchai`.
 pub fn router(site: Site, settings: Settings) -> Router {
-    let links = Sealer::new(&settings.keys);
-    let front = Arc::new(Front {
+    let links = LinkCipher::new(&settings.keys);
+    let context = Arc::new(Context {
         site,
         settings,
         links,
@@ -63,17 +57,17 @@ pub fn router(site: Site, settings: Settings) -> Router {
         .route("/subscriptions/{*rest}", any(answer))
         .route("/providers/{*rest}", any(answer))
         .route("/tenants", any(answer))
-        .route("/metadata/endpoints", get(sign_in::endpoints))
-        .route("/adfs/{*rest}", any(sign_in::answer))
-        .route("/batchai/files/{name}", get(files::download))
+        .route("/metadata/endpoints", get(handlers::sign_in::endpoints))
+        .route("/adfs/{*rest}", any(handlers::sign_in::answer))
+        .route("/batchai/files/{name}", get(handlers::job_files::download))
         .route("/batchai/storage/{*rest}", any(storage::answer))
-        .with_state(front)
+        .with_state(context)
 }
 
-async fn answer(State(front): State<Arc<Front>>, request: Request) -> Response {
+async fn answer(State(context): State<Arc<Context>>, request: Request) -> Response {
     // Support wants to find a request again by it.
     let id = request.headers().get("x-ms-client-request-id").cloned();
-    let mut response = match handle(front, request).await {
+    let mut response = match handle(context, request).await {
         Ok(response) => response,
         Err(error) => error.into_response(),
     };
@@ -85,12 +79,12 @@ async fn answer(State(front): State<Arc<Front>>, request: Request) -> Response {
     response
 }
 
-async fn handle(front: Arc<Front>, request: Request) -> Result<Response, ApiError> {
+async fn handle(context: Arc<Context>, request: Request) -> Result<Response, ApiError> {
     let (parts, body) = request.into_parts();
-    let origin = Origin::of(&parts, &front.settings)?;
+    let origin = Origin::of(&parts, &context.settings)?;
     // Read to its end in any case: a client that is still sending sees a broken connection, and no answer.
     let body = body::read(body).await;
-    let user = sign_in::bearer(&front.site, &parts.headers).await?;
-    let ask = Ask::new(front, &parts, origin, body?, user)?;
-    route::answer(&ask).await
+    let user = handlers::sign_in::bearer(&context.site, &parts.headers).await?;
+    let req = ApiRequest::new(context, &parts, origin, body?, user)?;
+    route::answer(&req).await
 }

@@ -1,4 +1,4 @@
-//! A request as the handlers see it: who asks, for which path, with which parameters, and by which address.
+//! A parsed request as the handlers see it: the user, the path, the parameters, and the URL that the client used.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use serde_json::Value as Json;
 use trainyard_http::User;
 use trainyard_shared::daemon::web::Caller;
 
-use crate::Front;
+use crate::context::Context;
 use crate::error::ApiError;
 use crate::settings::Settings;
 
@@ -44,7 +44,7 @@ impl Origin {
             }
             _ => Err(ApiError::bad(
                 "InvalidHostName",
-                "the request has no usable Host header",
+                "the request has no valid Host header",
             )),
         }
     }
@@ -66,9 +66,9 @@ fn scheme(parts: &Parts) -> &'static str {
 
 /// Parameters of a query or a form. Their names are read without regard to case.
 #[derive(Debug, Default)]
-pub(crate) struct Pairs(Vec<(String, String)>);
+pub(crate) struct Parameters(Vec<(String, String)>);
 
-impl Pairs {
+impl Parameters {
     pub(crate) fn parse(text: &str) -> Self {
         let pairs = text.split('&').filter(|pair| !pair.is_empty());
         let decoded = |text: &str| {
@@ -101,14 +101,14 @@ pub(crate) fn escape(text: &str) -> String {
 }
 
 /// See the module.
-pub(crate) struct Ask {
-    pub(crate) front: Arc<Front>,
+pub(crate) struct ApiRequest {
+    pub(crate) context: Arc<Context>,
     pub(crate) method: Method,
     /// The path as it came.
     path: String,
     /// Its parts, decoded.
     pub(crate) segments: Vec<String>,
-    pub(crate) query: Pairs,
+    pub(crate) query: Parameters,
     pub(crate) origin: Origin,
     /// The same for all tries of a request.
     pub(crate) client_request_id: String,
@@ -118,9 +118,9 @@ pub(crate) struct Ask {
     pub(crate) token: String,
 }
 
-impl Ask {
+impl ApiRequest {
     pub(crate) fn new(
-        front: Arc<Front>,
+        context: Arc<Context>,
         parts: &Parts,
         origin: Origin,
         body: Vec<u8>,
@@ -133,13 +133,13 @@ impl Ask {
             .map(|part| percent_decode_str(part).decode_utf8().map(Into::into))
             .collect();
         let segments = segments
-            .map_err(|_| ApiError::bad("InvalidResourceName", "the path is not in UTF-8"))?;
+            .map_err(|_| ApiError::bad("InvalidResourceName", "the path is not valid UTF-8"))?;
         Ok(Self {
-            front,
+            context,
             method: parts.method.clone(),
             path: path.replace('{', "%7B").replace('}', "%7D"),
             segments,
-            query: Pairs::of(&parts.uri),
+            query: Parameters::of(&parts.uri),
             origin,
             client_request_id: header(&parts.headers, "x-ms-client-request-id"),
             body,
@@ -155,7 +155,7 @@ impl Ask {
             other => Err(ApiError::bad(
                 "InvalidApiVersionParameter",
                 format!(
-                    "the api-version {other:?} is not supported, {API_VERSION} is: install azure-mgmt-batchai==2.0.0"
+                    "the api-version {other:?} is not supported; use {API_VERSION} by installing azure-mgmt-batchai==2.0.0"
                 ),
             )),
         }
@@ -166,11 +166,15 @@ impl Ask {
         if self.body.trim_ascii().is_empty() {
             return Ok(Json::Object(serde_json::Map::new()));
         }
-        let wrong =
-            |what: String| ApiError::bad("InvalidRequestContent", format!("the body is {what}"));
+        let wrong = |what: String| {
+            ApiError::bad(
+                "InvalidRequestContent",
+                format!("the request body is {what}"),
+            )
+        };
         match serde_json::from_slice(&self.body) {
             Ok(body @ Json::Object(_)) => Ok(body),
-            Ok(_) => Err(wrong("no JSON object".to_owned())),
+            Ok(_) => Err(wrong("not a JSON object".to_owned())),
             Err(error) => Err(wrong(format!("not valid JSON: {error}"))),
         }
     }
@@ -236,7 +240,7 @@ mod tests {
 
     #[test]
     fn parameters_are_read_without_regard_to_case() {
-        let pairs = Pairs::parse("maxResults=5&directory=a%2Fb+c&x");
+        let pairs = Parameters::parse("maxResults=5&directory=a%2Fb+c&x");
         assert_eq!(pairs.get("maxresults"), "5");
         assert_eq!(pairs.get("directory"), "a/b c");
         assert_eq!((pairs.get("x"), pairs.get("y")), ("", ""));

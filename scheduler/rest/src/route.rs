@@ -1,16 +1,16 @@
-//! Finds out what a path means, and who answers it.
+//! Maps a request's path and method to its handler.
 //!
-//! Paths are read without regard to case: libraries of one and the same SDK disagree about it.
+//! Paths are case-insensitive, because libraries of the same SDK use different cases.
 
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use trainyard_shared::names::check_id;
 
 use crate::error::ApiError;
-use crate::kinds::{Clusters, Experiments, FileServers, Jobs, Workspaces};
-use crate::request::Ask;
-use crate::wire::Place;
-use crate::{files, operations, providers, resources};
+use crate::grpc::kinds::{Clusters, Experiments, FileServers, Jobs, Workspaces};
+use crate::handlers::{job_files, operations, providers, resources};
+use crate::request::ApiRequest;
+use crate::wire::Scope;
 
 /// The provider whose resources these are.
 const PROVIDER: &str = "microsoft.batchai";
@@ -95,27 +95,28 @@ fn unknown(part: &str) -> ApiError {
     // Older versions of the API had clusters and jobs without workspaces.
     let older = ["clusters", "jobs", "fileservers"];
     if older.iter().any(|name| part.eq_ignore_ascii_case(name)) {
-        let text = "this is the API of an older SDK, without workspaces; install azure-mgmt-batchai==2.0.0";
+        let text =
+            "this path is from an older SDK without workspaces; install azure-mgmt-batchai==2.0.0";
         return ApiError::bad("InvalidApiVersionParameter", text);
     }
-    let text = format!("Microsoft.BatchAI has no resources {part:?} here");
+    let text = format!("Microsoft.BatchAI has no resource type {part:?} at this path");
     ApiError::new(StatusCode::NOT_FOUND, "InvalidResourceType", text)
 }
 
-fn not_allowed(ask: &Ask) -> ApiError {
-    let text = format!("{} is not possible here", ask.method);
+fn not_allowed(req: &ApiRequest) -> ApiError {
+    let text = format!("the method {} is not allowed for this path", req.method);
     ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed", text)
 }
 
 /// Answers a request below `/subscriptions`, `/providers` or `/tenants`.
-pub(crate) async fn answer(ask: &Ask) -> Result<Response, ApiError> {
-    let segments: Vec<&str> = ask.segments.iter().map(String::as_str).collect();
+pub(crate) async fn answer(req: &ApiRequest) -> Result<Response, ApiError> {
+    let segments: Vec<&str> = req.segments.iter().map(String::as_str).collect();
     let is = |index: usize, word: &str| {
         let part: Option<&&str> = segments.get(index);
         part.is_some_and(|part| part.eq_ignore_ascii_case(word))
     };
     if is(0, "providers") && is(1, PROVIDER) && is(2, "operations") && segments.len() == 3 {
-        ask.check_version()?;
+        req.check_version()?;
         return Ok(operations::list());
     }
     let subscription = segments.get(1).copied().unwrap_or_default();
@@ -127,28 +128,28 @@ pub(crate) async fn answer(ask: &Ask) -> Result<Response, ApiError> {
     let is_ours = matches!(rest, [providers, provider, _, ..]
         if providers.eq_ignore_ascii_case("providers") && provider.eq_ignore_ascii_case(PROVIDER));
     if !is_ours || rest[2].eq_ignore_ascii_case("register") {
-        return providers::answer(ask).await;
+        return providers::answer(req).await;
     }
-    ask.check_version()?;
+    req.check_version()?;
     let rest = &rest[2..];
-    let place = Place {
+    let scope = Scope {
         subscription: checked("subscription", subscription)?,
         group: checked("resource group", group.unwrap_or_default())?,
     };
     match (group, rest) {
         (None, [locations, _, what, rest @ ..]) if locations.eq_ignore_ascii_case("locations") => {
             match (what.to_ascii_lowercase().as_str(), rest) {
-                ("usages", []) => resources::usages(ask).await,
-                ("operationresults", [id]) => operations::result(ask, &place, id).await,
-                ("operationstatuses", [id]) => operations::status(ask, &place, id).await,
+                ("usages", []) => resources::usages(req).await,
+                ("operationresults", [id]) => operations::result(req, &scope, id).await,
+                ("operationstatuses", [id]) => operations::status(req, &scope, id).await,
                 _ => Err(unknown(what)),
             }
         }
         (None, [collection]) if collection.eq_ignore_ascii_case("workspaces") => {
-            resources::list_workspaces(ask, &place).await
+            resources::list_workspaces(req, &scope).await
         }
         (None, _) => Err(unknown(rest[0])),
-        (Some(_), _) => resource(ask, &place, Target::parse(rest)?).await,
+        (Some(_), _) => resource(req, &scope, Target::parse(rest)?).await,
     }
 }
 
@@ -164,65 +165,65 @@ fn checked(what: &str, name: &str) -> Result<String, ApiError> {
     Ok(name.to_owned())
 }
 
-async fn resource(ask: &Ask, place: &Place, target: Target) -> Result<Response, ApiError> {
+async fn resource(req: &ApiRequest, scope: &Scope, target: Target) -> Result<Response, ApiError> {
     use Collection as C;
-    let method = match ask.method {
+    let method = match req.method {
         // There is nothing in a HEAD that a GET would not say.
         Method::HEAD => Method::GET,
         ref method => method.clone(),
     };
     match (method, target) {
         (Method::GET, Target::One(of, name)) => match of {
-            C::Workspaces => resources::get::<Workspaces>(ask, place, name).await,
-            C::Clusters => resources::get::<Clusters>(ask, place, name).await,
-            C::FileServers => resources::get::<FileServers>(ask, place, name).await,
-            C::Experiments => resources::get::<Experiments>(ask, place, name).await,
-            C::Jobs => resources::get::<Jobs>(ask, place, name).await,
+            C::Workspaces => resources::get::<Workspaces>(req, scope, name).await,
+            C::Clusters => resources::get::<Clusters>(req, scope, name).await,
+            C::FileServers => resources::get::<FileServers>(req, scope, name).await,
+            C::Experiments => resources::get::<Experiments>(req, scope, name).await,
+            C::Jobs => resources::get::<Jobs>(req, scope, name).await,
         },
         (Method::DELETE, Target::One(of, name)) => match of {
-            C::Workspaces => resources::delete::<Workspaces>(ask, place, name).await,
-            C::Clusters => resources::delete::<Clusters>(ask, place, name).await,
-            C::FileServers => resources::delete::<FileServers>(ask, place, name).await,
-            C::Experiments => resources::delete::<Experiments>(ask, place, name).await,
-            C::Jobs => resources::delete::<Jobs>(ask, place, name).await,
+            C::Workspaces => resources::delete::<Workspaces>(req, scope, name).await,
+            C::Clusters => resources::delete::<Clusters>(req, scope, name).await,
+            C::FileServers => resources::delete::<FileServers>(req, scope, name).await,
+            C::Experiments => resources::delete::<Experiments>(req, scope, name).await,
+            C::Jobs => resources::delete::<Jobs>(req, scope, name).await,
         },
         (Method::GET, Target::All(of, parent)) => match of {
-            C::Workspaces => resources::list_workspaces(ask, place).await,
-            C::Clusters => resources::list::<Clusters>(ask, place, parent).await,
-            C::FileServers => resources::list::<FileServers>(ask, place, parent).await,
-            C::Experiments => resources::list::<Experiments>(ask, place, parent).await,
-            C::Jobs => resources::list_jobs(ask, place, parent).await,
+            C::Workspaces => resources::list_workspaces(req, scope).await,
+            C::Clusters => resources::list::<Clusters>(req, scope, parent).await,
+            C::FileServers => resources::list::<FileServers>(req, scope, parent).await,
+            C::Experiments => resources::list::<Experiments>(req, scope, parent).await,
+            C::Jobs => resources::list_jobs(req, scope, parent).await,
         },
         (Method::PUT, Target::One(of, name)) => match of {
-            C::Workspaces => resources::put_workspace(ask, place, name).await,
-            C::Clusters => resources::put_cluster(ask, place, name).await,
-            C::FileServers => resources::put_file_server(ask, place, name).await,
-            C::Experiments => resources::put_experiment(ask, place, name).await,
-            C::Jobs => resources::put_job(ask, place, name).await,
+            C::Workspaces => resources::put_workspace(req, scope, name).await,
+            C::Clusters => resources::put_cluster(req, scope, name).await,
+            C::FileServers => resources::put_file_server(req, scope, name).await,
+            C::Experiments => resources::put_experiment(req, scope, name).await,
+            C::Jobs => resources::put_job(req, scope, name).await,
         },
         (Method::PATCH, Target::One(C::Workspaces, name)) => {
-            resources::patch_workspace(ask, place, name).await
+            resources::patch_workspace(req, scope, name).await
         }
         (Method::PATCH, Target::One(C::Clusters, name)) => {
-            resources::patch_cluster(ask, place, name).await
+            resources::patch_cluster(req, scope, name).await
         }
         // Old clients ask for the next page by POST, new ones by GET.
         (Method::POST | Method::GET, Target::Action(of, name, action)) => {
             match (of, action.as_str()) {
-                (C::Jobs, "terminate") if ask.method == Method::POST => {
-                    resources::terminate(ask, place, name).await
+                (C::Jobs, "terminate") if req.method == Method::POST => {
+                    resources::terminate(req, scope, name).await
                 }
-                (C::Jobs, "listoutputfiles") => files::list(ask, place, name).await,
+                (C::Jobs, "listoutputfiles") => job_files::list(req, scope, name).await,
                 (C::Jobs, "listremotelogininformation") => {
-                    resources::nodes_of_job(ask, place, name).await
+                    resources::nodes_of_job(req, scope, name).await
                 }
                 (C::Clusters, "listremotelogininformation") => {
-                    resources::nodes_of_cluster(ask, place, name).await
+                    resources::nodes_of_cluster(req, scope, name).await
                 }
                 _ => Err(unknown(&action)),
             }
         }
-        _ => Err(not_allowed(ask)),
+        _ => Err(not_allowed(req)),
     }
 }
 

@@ -1,4 +1,4 @@
-//! What a site tells programs of Batch AI: what their names of storage, images, sizes and users stand for.
+//! The site's settings for Batch AI programs: how their names for storage, images, VM sizes and users are mapped.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,7 +1,7 @@
-//! Turns what clients of Batch AI ask for into what the services take: pure functions.
+//! Pure functions that convert Batch AI request bodies to the messages of the gRPC services.
 //!
-//! Every SDK sends things that have no meaning on machines of one's own, and programs cannot leave them out. What is dropped here is named in
-//! the log at level debug; what a program would miss is refused.
+//! Every SDK sends fields that have no meaning on your own machines, and programs cannot omit them. Dropped fields are logged at debug
+//! level. A field whose effect a program would miss is rejected instead.
 
 use serde_json::{Map, Value as Json, json};
 use trainyard_proto::v1::{
@@ -37,14 +37,14 @@ pub(crate) fn job(mut body: Json) -> Result<JobSpec, ApiError> {
             clean_mounts(volumes);
         }
         if properties.contains_key(file::SWEEP) {
-            let text = "this protocol makes one job at a time; trainyard job create takes sweeps";
+            let text = "this API creates one job at a time; use `trainyard job create` for sweeps";
             return Err(ApiError::field(file::SWEEP, text));
         }
     }
     let text = body.to_string().replace(MOUNTS, "$AZ_BATCHAI_MOUNT_ROOT");
     let spec = file::job_file(BODY, &text, Format::Json)?.message;
     if spec.cluster.is_none() {
-        let text = "required; write the id of a cluster";
+        let text = "required; write the ID of a cluster";
         return Err(ApiError::field("cluster.id", text));
     }
     Ok(spec)
@@ -113,7 +113,7 @@ pub(crate) fn scale_settings(body: Json) -> Result<ScaleSettings, ApiError> {
     let body = json!({ "scaleSettings": settings }).to_string();
     let cluster = file::cluster_file(BODY, &body, Format::Json)?.message;
     cluster.scale_settings.ok_or_else(|| {
-        let text = "required; nothing else of a cluster can be changed";
+        let text = "required; only the scale settings of a cluster can be changed";
         ApiError::field("scaleSettings", text)
     })
 }
@@ -156,7 +156,7 @@ fn properties(body: &mut Json) -> Option<&mut Map<String, Json>> {
 fn drop_keys(object: &mut Map<String, Json>, keys: &[&str]) {
     for key in keys {
         if object.remove(*key).is_some() {
-            tracing::debug!("{key} of a request has no meaning here and is ignored");
+            tracing::debug!("ignoring the request field {key}, which has no meaning in Trainyard");
         }
     }
 }
@@ -218,7 +218,8 @@ fn size(asked: &str, settings: &Settings, hosts: &Hosts) -> Result<String, ApiEr
     Err(ApiError::field(
         "vmSize",
         format!(
-            "no node is of the size {asked}; there are {known}. An administrator can give a class this alias, or name one in batchai.sizes"
+            "no node has the size {asked}; there are {known}. An administrator can add this size as an alias of a node class, or map \
+             it to a class in batchai.sizes"
         ),
     ))
 }

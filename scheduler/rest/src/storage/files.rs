@@ -1,4 +1,4 @@
-//! What can be done with files of a share or container.
+//! Operations on the files of a share or container.
 
 use axum::body::Body;
 use axum::http::header::{CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, RANGE};
@@ -11,11 +11,12 @@ use trainyard_proto::v1::{
     storage_start::Operation,
 };
 
-use super::calls::Storage;
-use super::{Ask, Service, answers, not_answered};
+use super::client::Storage;
+use super::request::{FileRequest, Service, unsupported};
+use super::responses;
 use crate::body;
 use crate::error::ApiError;
-use crate::files::Range;
+use crate::handlers::job_files::Range;
 
 /// Most entries of a page, and how many there are unless the client says.
 const PAGE: usize = 5000;
@@ -25,18 +26,22 @@ const ALL: &str = "all";
 const MAX_BLOCKS: usize = 10_000;
 
 fn no_such_place(path: &str) -> ApiError {
-    let text = format!("{path} has no bytes at this place");
+    let text = format!("the requested range is outside of {path}");
     ApiError::new(StatusCode::RANGE_NOT_SATISFIABLE, "InvalidRange", text)
 }
 
 /// Only an empty one goes: the directory behind it is the site's, and others may have files in it.
-pub(super) async fn delete_share(ask: &Ask, storage: &Storage) -> Result<Response, ApiError> {
+pub(super) async fn delete_share(
+    req: &FileRequest,
+    storage: &Storage,
+) -> Result<Response, ApiError> {
     if storage.list("", false).await?.is_empty() {
-        return Ok(answers::made(StatusCode::ACCEPTED, None));
+        return Ok(responses::made(StatusCode::ACCEPTED, None));
     }
-    let (word, share) = (ask.service.word(), &ask.share);
-    let text =
-        format!("the {word} {share} has files, which may be of others: delete them one by one");
+    let (word, share) = (req.service.word(), &req.share);
+    let text = format!(
+        "the {word} {share} contains files, which may belong to other users; delete the files individually"
+    );
     Err(ApiError::new(
         StatusCode::CONFLICT,
         "OperationNotAllowed",
@@ -45,30 +50,28 @@ pub(super) async fn delete_share(ask: &Ask, storage: &Storage) -> Result<Respons
 }
 
 /// A page of a directory, or of blobs whose names begin with a prefix.
-pub(super) async fn list(ask: &Ask, storage: &Storage) -> Result<Response, ApiError> {
-    let prefix = ask.query.get("prefix");
-    let mut files = match ask.service {
+pub(super) async fn list(req: &FileRequest, storage: &Storage) -> Result<Response, ApiError> {
+    let prefix = req.query.get("prefix");
+    let mut files = match req.service {
         Service::Files => {
-            let mut files = storage.list(&ask.path, false).await?;
+            let mut files = storage.list(&req.path, false).await?;
             files.retain(|file| file.name.starts_with(prefix));
             files
         }
-        Service::Blobs => blobs(storage, prefix, !ask.query.get("delimiter").is_empty()).await?,
+        Service::Blobs => blobs(storage, prefix, !req.query.get("delimiter").is_empty()).await?,
     };
     files.sort_by(|a, b| a.name.cmp(&b.name));
-    let most = match ask.query.get("maxresults") {
+    let most = match req.query.get("maxresults") {
         "" => PAGE,
-        text => text
-            .parse()
-            .ok()
-            .filter(|most| *most > 0)
-            .ok_or_else(|| ApiError::field("maxresults", "must be a whole number above 0"))?,
+        text => text.parse().ok().filter(|most| *most > 0).ok_or_else(|| {
+            ApiError::field("maxresults", "must be a whole number greater than 0")
+        })?,
     };
-    let marker = ask.query.get("marker");
+    let marker = req.query.get("marker");
     let first = files.partition_point(|file| file.name.as_str() < marker);
     let end = files.len().min(first.saturating_add(most.min(PAGE)));
     let next = files.get(end).map_or("", |file| file.name.as_str());
-    Ok(answers::list(ask, &files[first..end], next))
+    Ok(responses::list(req, &files[first..end], next))
 }
 
 /// Blobs have no directories, only names with slashes. `by_level`: what lies deeper is summed up as its next directory.
@@ -92,12 +95,15 @@ async fn blobs(storage: &Storage, prefix: &str, by_level: bool) -> Result<Vec<Fi
         .collect())
 }
 
-pub(super) async fn make_directory(ask: &Ask, storage: &Storage) -> Result<Response, ApiError> {
-    if ask.path.is_empty() {
-        return Err(answers::exists(ask));
+pub(super) async fn make_directory(
+    req: &FileRequest,
+    storage: &Storage,
+) -> Result<Response, ApiError> {
+    if req.path.is_empty() {
+        return Err(responses::exists(req));
     }
     let made = storage
-        .change(&ask.path, Operation::Make(StorageMake {}))
+        .change(&req.path, Operation::Make(StorageMake {}))
         .await;
     match made {
         Err(status) if status.code() == Code::AlreadyExists => Err(ApiError::new(
@@ -107,56 +113,56 @@ pub(super) async fn make_directory(ask: &Ask, storage: &Storage) -> Result<Respo
         )),
         made => {
             made?;
-            Ok(answers::made(StatusCode::CREATED, None))
+            Ok(responses::made(StatusCode::CREATED, None))
         }
     }
 }
 
 /// Whether there is such a directory.
-pub(super) async fn directory(ask: &Ask, storage: &Storage) -> Result<Response, ApiError> {
-    let found = storage.entry(&ask.path).await?;
+pub(super) async fn directory(req: &FileRequest, storage: &Storage) -> Result<Response, ApiError> {
+    let found = storage.entry(&req.path).await?;
     if !found.is_directory {
-        let text = format!("{} is a file", ask.path);
+        let text = format!("{} is a file", req.path);
         return Err(ApiError::missing("ResourceNotFound", text));
     }
-    Ok(answers::made(StatusCode::OK, Some(&found)))
+    Ok(responses::made(StatusCode::OK, Some(&found)))
 }
 
-pub(super) async fn delete(ask: &Ask, storage: &Storage) -> Result<Response, ApiError> {
+pub(super) async fn delete(req: &FileRequest, storage: &Storage) -> Result<Response, ApiError> {
     let operation = Operation::Delete(StorageDelete { recursive: false });
-    storage.change(&ask.path, operation).await?;
-    Ok(answers::made(StatusCode::ACCEPTED, None))
+    storage.change(&req.path, operation).await?;
+    Ok(responses::made(StatusCode::ACCEPTED, None))
 }
 
 /// The bytes of a file, a part of them, or what is known of it.
-pub(super) async fn read(ask: &Ask, storage: &Storage) -> Result<Response, ApiError> {
-    let file = storage.entry(&ask.path).await?;
+pub(super) async fn read(req: &FileRequest, storage: &Storage) -> Result<Response, ApiError> {
+    let file = storage.entry(&req.path).await?;
     if file.is_directory {
-        let text = format!("{} is a directory", ask.path);
+        let text = format!("{} is a directory", req.path);
         return Err(ApiError::missing("ResourceNotFound", text));
     }
-    let is_head = ask.method == Method::HEAD;
+    let is_head = req.method == Method::HEAD;
     let size = file.size_bytes;
-    let range = match ask.header("x-ms-range") {
-        "" => ask.header(RANGE.as_str()),
+    let range = match req.header("x-ms-range") {
+        "" => req.header(RANGE.as_str()),
         range => range,
     };
     let part = match Range::parse(range).filter(|_| !is_head) {
         None => None,
-        Some(range) => Some(range.of(size).ok_or_else(|| no_such_place(&ask.path))?),
+        Some(range) => Some(range.of(size).ok_or_else(|| no_such_place(&req.path))?),
     };
     let (start, end) = part.unwrap_or((0, size));
     let body = match is_head || start == end {
         true => Body::empty(),
-        false => storage.read(&ask.path, start, end).await?,
+        false => storage.read(&req.path, start, end).await?,
     };
     let mut response = body.into_response();
     let headers = response.headers_mut();
-    answers::stamp(headers, Some(&file));
+    responses::stamp(headers, Some(&file));
     headers.insert(CONTENT_LENGTH, HeaderValue::from(end - start));
     let kind = HeaderValue::from_static("application/octet-stream");
     headers.insert(CONTENT_TYPE, kind);
-    let (name, kind) = match ask.service {
+    let (name, kind) = match req.service {
         Service::Files => ("x-ms-type", "File"),
         Service::Blobs => ("x-ms-blob-type", "BlockBlob"),
     };
@@ -173,57 +179,58 @@ pub(super) async fn read(ask: &Ask, storage: &Storage) -> Result<Response, ApiEr
 
 /// A new file, or a part of one.
 pub(super) async fn write(
-    ask: &Ask,
+    req: &FileRequest,
     storage: &Storage,
     comp: &str,
     body: &mut Body,
 ) -> Result<Response, ApiError> {
-    match (ask.service, comp) {
-        _ if !ask.header("x-ms-copy-source").is_empty() => {
-            let text = "copies between shares are not answered here; send the file";
+    match (req.service, comp) {
+        _ if !req.header("x-ms-copy-source").is_empty() => {
+            let text = "copying between shares is not supported; upload the file instead";
             return Err(ApiError::bad("UnsupportedHeader", text));
         }
         (Service::Files, "") => {
-            let size = ask.number("x-ms-content-length")?;
+            let size = req.number("x-ms-content-length")?;
             let blank = Operation::Blank(StorageBlank { size });
-            storage.change(&ask.path, blank).await?;
+            storage.change(&req.path, blank).await?;
         }
-        (Service::Files, "range") => patch(ask, storage, body).await?,
+        (Service::Files, "range") => patch(req, storage, body).await?,
         (Service::Blobs, "") => {
-            let kind = ask.header("x-ms-blob-type");
+            let kind = req.header("x-ms-blob-type");
             if !kind.eq_ignore_ascii_case("BlockBlob") {
-                let text = format!("x-ms-blob-type is {kind:?}; only BlockBlob is known here");
+                let text = format!("x-ms-blob-type is {kind:?}; only BlockBlob is supported");
                 return Err(ApiError::bad("InvalidBlobType", text));
             }
-            block(ask, storage, ALL, body).await?;
-            join(ask, storage, vec![ALL.to_owned()]).await?;
+            block(req, storage, ALL, body).await?;
+            join(req, storage, vec![ALL.to_owned()]).await?;
         }
         (Service::Blobs, "block") => {
-            block(ask, storage, &short(ask.query.get("blockid")), body).await?;
+            block(req, storage, &short(req.query.get("blockid")), body).await?;
         }
         (Service::Blobs, "blocklist") => {
             let list = std::mem::take(body);
             let list = body::read(list).await?;
             let ids = blocks(&String::from_utf8_lossy(&list));
             if ids.len() > MAX_BLOCKS {
-                let text = format!("more than {MAX_BLOCKS} blocks; send larger ones");
+                let text =
+                    format!("the blob has more than {MAX_BLOCKS} blocks; send larger blocks");
                 return Err(ApiError::bad("BlockListTooLong", text));
             }
-            join(ask, storage, ids).await?;
+            join(req, storage, ids).await?;
         }
-        _ => return Err(not_answered(ask)),
+        _ => return Err(unsupported(req)),
     }
-    Ok(answers::made(StatusCode::CREATED, None))
+    Ok(responses::made(StatusCode::CREATED, None))
 }
 
-async fn patch(ask: &Ask, storage: &Storage, body: &mut Body) -> Result<(), ApiError> {
-    if ask.header("x-ms-write").eq_ignore_ascii_case("clear") {
-        let text = "parts of files cannot be cleared here; send zeros";
+async fn patch(req: &FileRequest, storage: &Storage, body: &mut Body) -> Result<(), ApiError> {
+    if req.header("x-ms-write").eq_ignore_ascii_case("clear") {
+        let text = "clearing a range of a file is not supported; write zeros instead";
         return Err(ApiError::bad("UnsupportedHeader", text));
     }
-    let length = ask.number(CONTENT_LENGTH.as_str())?;
-    let range = match ask.header("x-ms-range") {
-        "" => ask.header(RANGE.as_str()),
+    let length = req.number(CONTENT_LENGTH.as_str())?;
+    let range = match req.header("x-ms-range") {
+        "" => req.header(RANGE.as_str()),
         range => range,
     };
     // The length says where it ends.
@@ -234,24 +241,30 @@ async fn patch(ask: &Ask, storage: &Storage, body: &mut Body) -> Result<(), ApiE
             offset
         }
         _ => {
-            let text = "must be bytes=FIRST-LAST, with as many bytes as the body has";
+            let text =
+                "must be bytes=FIRST-LAST, and the range must have the same length as the body";
             return Err(ApiError::field("x-ms-range", text));
         }
     };
     let operation = Operation::Patch(StoragePatch { offset, length });
-    storage.send(&ask.path, operation, length, body).await
+    storage.send(&req.path, operation, length, body).await
 }
 
-async fn block(ask: &Ask, storage: &Storage, id: &str, body: &mut Body) -> Result<(), ApiError> {
-    let length = ask.number(CONTENT_LENGTH.as_str())?;
+async fn block(
+    req: &FileRequest,
+    storage: &Storage,
+    id: &str,
+    body: &mut Body,
+) -> Result<(), ApiError> {
+    let length = req.number(CONTENT_LENGTH.as_str())?;
     let id = id.to_owned();
     let operation = Operation::Block(StorageBlock { id, length });
-    storage.send(&ask.path, operation, length, body).await
+    storage.send(&req.path, operation, length, body).await
 }
 
-async fn join(ask: &Ask, storage: &Storage, ids: Vec<String>) -> Result<(), ApiError> {
+async fn join(req: &FileRequest, storage: &Storage, ids: Vec<String>) -> Result<(), ApiError> {
     let operation = Operation::Join(StorageJoin { ids });
-    Ok(storage.change(&ask.path, operation).await?)
+    Ok(storage.change(&req.path, operation).await?)
 }
 
 /// The id of a block, short enough for a list of thousands.

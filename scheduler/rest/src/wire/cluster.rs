@@ -1,11 +1,11 @@
-//! A cluster as clients of Batch AI read it.
+//! A cluster in Batch AI's JSON format.
 
 use serde_json::{Value as Json, json};
 use trainyard_proto::v1::Cluster;
 
-use super::{Place, asked_for, default, mounts, object, pick, resource, without_values};
+use super::{Scope, asked_for, default, mounts, object, pick, resource, without_values};
 
-pub(crate) fn cluster(cluster: &Cluster, place: &Place) -> Json {
+pub(crate) fn cluster(cluster: &Cluster, scope: &Scope) -> Json {
     const KEYS: [&str; 10] = [
         "vmSize",
         "vmPriority",
@@ -40,13 +40,13 @@ pub(crate) fn cluster(cluster: &Cluster, place: &Place) -> Json {
     shown.insert("nodeStateCounts".to_owned(), counts);
     if let Some(setup) = shown.get_mut("nodeSetup") {
         if let Some(volumes) = setup.get_mut("mountVolumes") {
-            mounts(volumes, place, false);
+            mounts(volumes, scope, false);
         }
         if let Some(task) = setup.get_mut("setupTask").and_then(Json::as_object_mut) {
             without_values(task);
         }
     }
-    Json::Object(resource(&cluster.name, place, shown))
+    Json::Object(resource(&cluster.name, scope, shown))
 }
 
 /// Numbers are said even where they are 0: helpers read them without a check.
@@ -69,7 +69,7 @@ fn scale_settings(cluster: &Cluster) -> Json {
 #[cfg(test)]
 mod tests {
     use super::super::ASKED;
-    use super::super::tests::place;
+    use super::super::tests::scope;
     use super::*;
     use trainyard_proto::v1::{
         AutoScaleSettings, AzureFileShareReference, MountVolumes, NodeSetup, ScaleSettings,
@@ -82,7 +82,7 @@ mod tests {
             node_class: "gpu-4".to_owned(),
             ..Cluster::default()
         };
-        let shown = cluster(&empty, &place());
+        let shown = cluster(&empty, &scope());
         assert_eq!(shown["type"], "Microsoft.BatchAI/workspaces/clusters");
         let expected = json!({
             "vmSize": "gpu-4",
@@ -127,7 +127,7 @@ mod tests {
             }),
             ..Cluster::default()
         };
-        let shown = cluster(&made, &place());
+        let shown = cluster(&made, &scope());
         let shown = &shown["properties"];
         assert_eq!(shown["vmSize"], "STANDARD_D1");
         assert_eq!(shown["userAccountSettings"]["adminUserName"], "demoUser");

@@ -1,17 +1,17 @@
-//! A job as clients of Batch AI read it.
+//! A job in Batch AI's JSON format.
 
 use serde_json::{Value as Json, json};
 use trainyard_proto::v1::{ExecutionState, Job};
 use trainyard_shared::job::accessors::has_ended;
 
-use super::{Object, Place, default, mounts, object, resource, whole_id, without_values};
+use super::{Object, Scope, default, mounts, object, resource, whole_id, without_values};
 
 /// Exit code of a job that was ended before it had one. Without any `az batchai job wait` breaks, and reports success.
 const ENDED: i32 = 143;
 /// Code of the error of a job that was ended on request.
 const TERMINATED: &str = "JobTerminated";
 
-pub(crate) fn job(job: &Job, place: &Place) -> Json {
+pub(crate) fn job(job: &Job, scope: &Scope) -> Json {
     const KEYS: [&str; 6] = [
         "toolType",
         "creationTime",
@@ -36,13 +36,13 @@ pub(crate) fn job(job: &Job, place: &Place) -> Json {
     default(&mut properties, "mountVolumes", json!({}));
     default(&mut properties, "constraints", json!({}));
     if let Some(volumes) = properties.get_mut("mountVolumes") {
-        mounts(volumes, place, true);
+        mounts(volumes, scope, true);
     }
     if let Some(Json::Object(constraints)) = properties.get_mut("constraints") {
         default(constraints, "maxWallClockTime", "P7D");
     }
     if let Some(id) = properties.get_mut("cluster").and_then(|c| c.get_mut("id")) {
-        whole_id(id, place);
+        whole_id(id, scope);
     }
     without_values(&mut properties);
     let registry = properties
@@ -56,7 +56,7 @@ pub(crate) fn job(job: &Job, place: &Place) -> Json {
     if let Some(info) = execution_info(job) {
         properties.insert("executionInfo".to_owned(), info);
     }
-    Json::Object(resource(&job.name, place, properties))
+    Json::Object(resource(&job.name, scope, properties))
 }
 
 /// Times and result. Absent until the job starts; whole once it has ended, whatever became of it.
@@ -91,7 +91,7 @@ fn execution_info(job: &Job) -> Option<Json> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::place;
+    use super::super::tests::scope;
     use super::*;
     use prost_types::{Duration, Timestamp};
     use trainyard_proto::v1::{
@@ -127,7 +127,7 @@ mod tests {
 
     #[test]
     fn a_job_that_waits() {
-        let shown = job(&made(ExecutionState::Queued), &place());
+        let shown = job(&made(ExecutionState::Queued), &scope());
         assert_eq!(
             shown["type"],
             "Microsoft.BatchAI/workspaces/experiments/jobs"
@@ -164,7 +164,7 @@ mod tests {
             };
             spec.constraints = Some(constraints.into());
         }
-        let shown = job(&made, &place());
+        let shown = job(&made, &scope());
         assert_eq!(
             shown["properties"]["constraints"]["maxWallClockTime"],
             "PT10M"
@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn a_job_that_has_ended_has_both_times_and_an_exit_code() {
-        let info = |made: &Job| job(made, &place())["properties"]["executionInfo"].clone();
+        let info = |made: &Job| job(made, &scope())["properties"]["executionInfo"].clone();
         let mut ended = made(ExecutionState::Failed);
         ended.execution_info = Some(ExecutionInfo {
             end_time: at(60),

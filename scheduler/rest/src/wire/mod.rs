@@ -1,7 +1,7 @@
-//! Resources as clients of Batch AI read them: pure functions of what the services say.
+//! Pure functions that convert resources to Batch AI's JSON format.
 //!
-//! Clients read some keys without a check, so those are always there, and others must be missing where they are empty. No answer may hold a
-//! secret.
+//! Clients read some keys without checking for them, so those keys are always present; other keys must be absent when they are empty. A
+//! response must never contain a secret.
 
 mod cluster;
 mod job;
@@ -53,14 +53,14 @@ const READ_ONLY: [&str; 15] = [
 
 /// Where a resource stands for its client: neither part has a counterpart in Trainyard.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct Scope {
     /// The client's own word.
     pub(crate) subscription: String,
     /// That of the workspace.
     pub(crate) group: String,
 }
 
-impl Place {
+impl Scope {
     /// The whole id of a resource, which clients take apart and send back.
     pub(crate) fn id(&self, name: &str) -> String {
         format!(
@@ -79,7 +79,7 @@ fn object<M: prost::Name>(message: &M) -> Object {
 }
 
 /// `id`, `name` and `type` around the properties.
-fn resource(name: &str, place: &Place, mut properties: Object) -> Object {
+fn resource(name: &str, scope: &Scope, mut properties: Object) -> Object {
     // A record exists as soon as it is made.
     if let Some(time) = properties.get("creationTime").cloned() {
         properties
@@ -92,7 +92,7 @@ fn resource(name: &str, place: &Place, mut properties: Object) -> Object {
         .map(str::to_ascii_lowercase)
         .collect();
     let mut resource = Object::new();
-    resource.insert("id".to_owned(), place.id(name).into());
+    resource.insert("id".to_owned(), scope.id(name).into());
     resource.insert("name".to_owned(), last_segment(name).into());
     let kind = format!("Microsoft.BatchAI/{}", collections.join("/"));
     resource.insert("type".to_owned(), kind.into());
@@ -125,10 +125,10 @@ fn default(object: &mut Object, key: &str, value: impl Into<Json>) {
     }
 }
 
-pub(crate) fn workspace(workspace: &Workspace, place: &Place) -> Json {
+pub(crate) fn workspace(workspace: &Workspace, scope: &Scope) -> Json {
     const KEYS: [&str; 2] = ["creationTime", "provisioningState"];
     let properties = pick(object(workspace), &KEYS);
-    let mut shown = resource(&workspace.name, place, properties);
+    let mut shown = resource(&workspace.name, scope, properties);
     let location = match workspace.location.as_str() {
         "" => LOCATION,
         location => location,
@@ -145,13 +145,13 @@ pub(crate) fn workspace(workspace: &Workspace, place: &Place) -> Json {
     Json::Object(shown)
 }
 
-pub(crate) fn experiment(experiment: &Experiment, place: &Place) -> Json {
+pub(crate) fn experiment(experiment: &Experiment, scope: &Scope) -> Json {
     const KEYS: [&str; 2] = ["creationTime", "provisioningState"];
     let properties = pick(object(experiment), &KEYS);
-    Json::Object(resource(&experiment.name, place, properties))
+    Json::Object(resource(&experiment.name, scope, properties))
 }
 
-pub(crate) fn file_server(server: &FileServer, place: &Place) -> Json {
+pub(crate) fn file_server(server: &FileServer, scope: &Scope) -> Json {
     const KEYS: [&str; 5] = [
         "creationTime",
         "errors",
@@ -171,7 +171,7 @@ pub(crate) fn file_server(server: &FileServer, place: &Place) -> Json {
     properties.extend(asked_for(&server.annotations));
     default(&mut properties, "vmSize", "");
     default(&mut properties, "sshConfiguration", json!({}));
-    Json::Object(resource(&server.name, place, properties))
+    Json::Object(resource(&server.name, scope, properties))
 }
 
 /// One limit and what is used of it, in whole numbers.
@@ -189,7 +189,7 @@ pub(crate) fn usage(usage: &Usage) -> Json {
 
 /// Mounts as clients expect them: with empty credentials, and ids that can be sent back. `all`: with the empty lists, over which helpers of
 /// Batch AI iterate.
-fn mounts(mounts: &mut Json, place: &Place, all: bool) {
+fn mounts(mounts: &mut Json, scope: &Scope, all: bool) {
     let Json::Object(lists) = mounts else {
         return;
     };
@@ -210,7 +210,7 @@ fn mounts(mounts: &mut Json, place: &Place, all: bool) {
     }
     for mount in items(lists, "fileServers") {
         if let Some(id) = mount.get_mut("fileServer").and_then(|s| s.get_mut("id")) {
-            whole_id(id, place);
+            whole_id(id, scope);
         }
     }
     if all {
@@ -232,9 +232,9 @@ fn items<'a>(object: &'a mut Object, key: &str) -> impl Iterator<Item = &'a mut 
 }
 
 /// Makes a whole id of a resource name. One that a client sent stays as it is.
-fn whole_id(id: &mut Json, place: &Place) {
+fn whole_id(id: &mut Json, scope: &Scope) {
     if let Some(name) = id.as_str().filter(|name| name.starts_with("workspaces/")) {
-        *id = place.id(name).into();
+        *id = scope.id(name).into();
     }
 }
 
@@ -267,8 +267,8 @@ mod tests {
     use trainyard_proto::v1::file_server::Kind;
     use trainyard_proto::v1::{DataDisks, ManagedFileServer, MountSettings};
 
-    pub(super) fn place() -> Place {
-        Place {
+    pub(super) fn scope() -> Scope {
+        Scope {
             subscription: "s".to_owned(),
             group: "g".to_owned(),
         }
@@ -291,7 +291,7 @@ mod tests {
             ..Workspace::default()
         };
         assert_eq!(
-            workspace(&made, &place()),
+            workspace(&made, &scope()),
             json!({
                 "id": "/subscriptions/s/resourceGroups/g/providers/Microsoft.BatchAI/workspaces/w",
                 "name": "w",
@@ -344,7 +344,7 @@ mod tests {
             provisioning_state: ProvisioningState::Succeeded.into(),
             ..FileServer::default()
         };
-        let shown = file_server(&server, &place());
+        let shown = file_server(&server, &scope());
         assert_eq!(shown["type"], "Microsoft.BatchAI/workspaces/fileservers");
         assert_eq!(
             shown["properties"],

@@ -1,7 +1,8 @@
-//! Links to files of jobs, which programs fetch without a token.
+//! Download links for job files, which programs fetch without an Authorization header.
 //!
-//! A link holds the API token of whoever asked for it and the one file that it is for, sealed with a key that all schedulers have. So it ends
-//! with the token, no right is granted but that of its user, and any scheduler answers it. Nobody else can read or make one.
+//! A link contains the requesting user's API token and the name of one file, encrypted with a key that all schedulers have. The link
+//! therefore expires with the token, grants no more than the user's own rights, and works on any scheduler. No one else can read or forge
+//! its content.
 
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -38,15 +39,15 @@ pub(crate) enum Useless {
 }
 
 /// Seals and opens links.
-pub(crate) struct Sealer(Vec<LessSafeKey>);
+pub(crate) struct LinkCipher(Vec<LessSafeKey>);
 
-impl fmt::Debug for Sealer {
+impl fmt::Debug for LinkCipher {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Sealer").finish_non_exhaustive()
     }
 }
 
-impl Sealer {
+impl LinkCipher {
     /// With the keys of all schedulers. Where there is none, links are good at this scheduler, until it ends.
     pub(crate) fn new(keys: &[[u8; 32]]) -> Self {
         let mut own = [0; 32];
@@ -140,27 +141,27 @@ mod tests {
         };
         let (old, new) = ([1; 32], [2; 32]);
         let minute = Duration::from_secs(60);
-        let link = Sealer::new(&[old])
+        let link = LinkCipher::new(&[old])
             .seal("ty_secret", &file, minute)
             .unwrap();
         assert!(!link.contains("ty_"));
-        let other = Sealer::new(&[new, old]);
+        let other = LinkCipher::new(&[new, old]);
         assert_eq!(
             other.open(&link),
             Ok(("ty_secret".to_owned(), file.clone()))
         );
-        assert_eq!(Sealer::new(&[new]).open(&link), Err(Useless::Broken));
+        assert_eq!(LinkCipher::new(&[new]).open(&link), Err(Useless::Broken));
         let mut changed = link.into_bytes();
         changed[30] ^= 1;
         let changed = String::from_utf8(changed).unwrap();
         assert_eq!(other.open(&changed), Err(Useless::Broken));
-        let past = Sealer(vec![]);
+        let past = LinkCipher(vec![]);
         assert_eq!(past.seal("t", &file, minute), None);
     }
 
     #[test]
     fn without_a_key_links_are_good_at_one_scheduler() {
-        let (here, there) = (Sealer::new(&[]), Sealer::new(&[]));
+        let (here, there) = (LinkCipher::new(&[]), LinkCipher::new(&[]));
         let link = here
             .seal("t", &File::default(), Duration::from_secs(60))
             .unwrap();

@@ -1,4 +1,4 @@
-//! Answers in the form of Azure's storage: headers that its libraries insist on, and XML.
+//! Responses in the format of Azure Storage: XML bodies, and the headers that its libraries require.
 
 use axum::http::header::{CONTENT_TYPE, ETAG, LAST_MODIFIED, X_CONTENT_TYPE_OPTIONS};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
@@ -6,7 +6,7 @@ use axum::response::{IntoResponse as _, Response};
 use trainyard_proto::v1::FileInfo;
 use trainyard_shared::text::time;
 
-use super::{Ask, Service};
+use super::request::{FileRequest, Service};
 use crate::error::ApiError;
 
 /// Versions of the protocol differ in nothing that is answered here: the client's own is repeated.
@@ -59,9 +59,9 @@ pub(super) fn complete(mut response: Response, asked: &HeaderMap) -> Response {
 }
 
 /// The share or container is there already, as all of them are.
-pub(super) fn exists(ask: &Ask) -> ApiError {
-    let text = format!("the {} {} exists", ask.service.word(), ask.share);
-    let code = format!("{}AlreadyExists", ask.service.code());
+pub(super) fn exists(req: &FileRequest) -> ApiError {
+    let text = format!("the {} {} already exists", req.service.word(), req.share);
+    let code = format!("{}AlreadyExists", req.service.code());
     ApiError::new(StatusCode::CONFLICT, &code, text)
 }
 
@@ -95,17 +95,17 @@ fn xml(body: String) -> Response {
 }
 
 /// One page of a list, and the name with which the next begins.
-pub(super) fn list(ask: &Ask, files: &[FileInfo], next: &str) -> Response {
+pub(super) fn list(req: &FileRequest, files: &[FileInfo], next: &str) -> Response {
     let mut entries = String::new();
     for file in files {
-        entries.push_str(&entry(ask.service, file));
+        entries.push_str(&entry(req.service, file));
     }
-    let (share, next) = (escape(&ask.share), escape(next));
-    let body = match ask.service {
+    let (share, next) = (escape(&req.share), escape(next));
+    let body = match req.service {
         Service::Files => format!(
             "<EnumerationResults ShareName=\"{share}\" DirectoryPath=\"{}\"><Entries>{entries}</Entries><NextMarker>{next}</NextMarker>\
              </EnumerationResults>",
-            escape(&ask.path)
+            escape(&req.path)
         ),
         Service::Blobs => format!(
             "<EnumerationResults ContainerName=\"{share}\"><Blobs>{entries}</Blobs><NextMarker>{next}</NextMarker></EnumerationResults>"

@@ -1,4 +1,4 @@
-//! Repeats calls that failed for a reason which passes, such as a change of leader, so that clients of Batch AI never see one.
+//! Retries gRPC requests after transient failures, such as a leader change, so that Batch AI clients never see them.
 
 use std::time::Duration;
 
@@ -7,20 +7,20 @@ use tonic::{Code, Response, Status};
 use trainyard_shared::rpc::{overload, reason};
 
 /// Longest that a request waits for something that passes.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
+pub(crate) const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const LAST_PAUSE: Duration = Duration::from_secs(1);
 
 /// Makes a call until it has an answer, or patience is at its end. What it does must be the same when it is done twice.
-pub(crate) async fn patiently<T, F>(mut call: impl FnMut() -> F) -> Result<T, Status>
+pub(crate) async fn with_retries<T, F>(mut call: impl FnMut() -> F) -> Result<T, Status>
 where
     F: Future<Output = Result<Response<T>, Status>>,
 {
-    let mut pauses = Pauses::new(PATIENCE);
+    let mut pauses = Pauses::new(RETRY_TIMEOUT);
     loop {
         match call().await {
             Ok(answer) => return Ok(answer.into_inner()),
-            Err(status) if passes(&status) => {
+            Err(status) if is_transient(&status) => {
                 if !pauses.next().await {
                     return Err(status);
                 }
@@ -31,7 +31,7 @@ where
 }
 
 /// Whether a call is worth repeating: nobody has answered it, or somebody who could not.
-fn passes(status: &Status) -> bool {
+fn is_transient(status: &Status) -> bool {
     let is_answer = std::error::Error::source(status).is_none();
     match status.code() {
         _ if !is_answer => true,
@@ -55,9 +55,9 @@ pub(crate) struct Pauses {
 }
 
 impl Pauses {
-    pub(crate) fn new(patience: Duration) -> Self {
+    pub(crate) fn new(timeout: Duration) -> Self {
         Self {
-            end: Instant::now() + patience,
+            end: Instant::now() + timeout,
             pause: FIRST_PAUSE,
         }
     }
@@ -81,7 +81,7 @@ mod tests {
     #[tokio::test]
     async fn a_change_of_leader_is_waited_for() {
         let mut calls = 0;
-        let answer = patiently(|| {
+        let answer = with_retries(|| {
             calls += 1;
             let answer = if calls < 3 {
                 Err(Status::unavailable("no leader"))
@@ -97,7 +97,7 @@ mod tests {
     #[tokio::test]
     async fn an_answer_is_an_answer() {
         let mut calls = 0;
-        let answer: Result<(), _> = patiently(|| {
+        let answer: Result<(), _> = with_retries(|| {
             calls += 1;
             async { Err(Status::aborted("deleted since")) }
         })

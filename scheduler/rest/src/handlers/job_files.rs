@@ -1,7 +1,7 @@
-//! Files of jobs: lists with links, and the bytes behind the links.
+//! The files of jobs: listings with download links, and the downloads themselves.
 //!
-//! Programs follow a log by fetching what comes after the byte they have, each second, and print whatever a success brings. So a link
-//! honours ranges exactly, and waits for a moment at the end of a file that still grows.
+//! Programs follow a log by requesting the bytes after their current offset every second, and print the body of every successful
+//! response. A download therefore honours ranges exactly, and waits briefly at the end of a file that is still growing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,15 +24,15 @@ use trainyard_proto::v1::{FileInfo, Job, ListJobFilesRequest, StreamLogsRequest}
 use trainyard_shared::job::accessors::has_ended;
 use trainyard_shared::text::time;
 
-use crate::Front;
+use crate::context::Context;
+use crate::context::links::{File, Useless};
 use crate::error::ApiError;
-use crate::kinds::{Jobs, Kind as _};
-use crate::links::{File, Useless};
-use crate::operations::json_response;
-use crate::patience::patiently;
-use crate::request::{Ask, Pairs, escape};
-use crate::resources::find;
-use crate::wire::Place;
+use crate::grpc::kinds::{Jobs, Kind as _};
+use crate::grpc::retry::with_retries;
+use crate::handlers::operations::json_response;
+use crate::handlers::resources::find;
+use crate::request::{ApiRequest, Parameters, escape};
+use crate::wire::Scope;
 
 /// The directory of logs.
 const STDOUTERR: &str = "stdouterr";
@@ -42,10 +42,14 @@ const LINK_MINUTES: u64 = 60;
 const HOLD: Duration = Duration::from_secs(2);
 
 /// `listOutputFiles`.
-pub(crate) async fn list(ask: &Ask, place: &Place, name: String) -> Result<Response, ApiError> {
-    let job = find::<Jobs>(ask, place, &name).await?;
-    let most = ask.max_results()? as usize;
-    let life = match ask.query.get("linkexpiryinminutes") {
+pub(crate) async fn list(
+    req: &ApiRequest,
+    scope: &Scope,
+    name: String,
+) -> Result<Response, ApiError> {
+    let job = find::<Jobs>(req, scope, &name).await?;
+    let most = req.max_results()? as usize;
+    let life = match req.query.get("linkexpiryinminutes") {
         "" => LINK_MINUTES,
         minutes => minutes
             .parse()
@@ -53,7 +57,7 @@ pub(crate) async fn list(ask: &Ask, place: &Place, name: String) -> Result<Respo
             .filter(|minutes| (5..=600).contains(minutes))
             .ok_or_else(|| ApiError::field("linkexpiryinminutes", "must be from 5 to 600"))?,
     };
-    let id = match ask.query.get("outputdirectoryid") {
+    let id = match req.query.get("outputdirectoryid") {
         "" => STDOUTERR,
         // Programs write `stdOuterr`, too.
         id if id.eq_ignore_ascii_case(STDOUTERR) => STDOUTERR,
@@ -68,7 +72,7 @@ pub(crate) async fn list(ask: &Ask, place: &Place, name: String) -> Result<Respo
         );
         return Err(ApiError::field("outputdirectoryid", text));
     }
-    let directory = match ask.query.get("directory") {
+    let directory = match req.query.get("directory") {
         "." => "",
         directory => directory,
     };
@@ -81,19 +85,19 @@ pub(crate) async fn list(ask: &Ask, place: &Place, name: String) -> Result<Respo
         name: String::new(),
     };
     // In order of name: a page ends with one, and the next begins behind it.
-    let after = ask.page_token();
-    let mut files = listed(&ask.user, &file).await?;
+    let after = req.page_token();
+    let mut files = listed(&req.user, &file).await?;
     files.retain(|info| info.name.as_str() > after && !is_hidden(&file, info));
     let more = files.len() > most;
     files.truncate(most);
     let life = Duration::from_secs(life * 60);
     let shown: Vec<Json> = files
         .iter()
-        .map(|info| shown(ask, &file, info, life))
+        .map(|info| shown(req, &file, info, life))
         .collect();
     let mut body = json!({ "value": shown });
     if let Some(last) = files.last().filter(|_| more) {
-        body["nextLink"] = ask.next_link(&last.name).into();
+        body["nextLink"] = req.next_link(&last.name).into();
     }
     Ok(json_response(StatusCode::OK, &body))
 }
@@ -133,7 +137,7 @@ async fn listed(user: &User, file: &File) -> Result<Vec<FileInfo>, ApiError> {
         };
         async move { jobs.list_job_files(request).await }
     };
-    match patiently(list).await {
+    match with_retries(list).await {
         Ok(answer) => Ok(answer.files),
         Err(status) if status.code() == Code::NotFound => Ok(Vec::new()),
         Err(status) => Err(status.into()),
@@ -141,7 +145,7 @@ async fn listed(user: &User, file: &File) -> Result<Vec<FileInfo>, ApiError> {
 }
 
 /// A file with its link, or a directory without one.
-fn shown(ask: &Ask, directory: &File, info: &FileInfo, life: Duration) -> Json {
+fn shown(req: &ApiRequest, directory: &File, info: &FileInfo, life: Duration) -> Json {
     if info.is_directory {
         return json!({"name": info.name, "fileType": "directory"});
     }
@@ -149,10 +153,10 @@ fn shown(ask: &Ask, directory: &File, info: &FileInfo, life: Duration) -> Json {
         name: info.name.clone(),
         ..directory.clone()
     };
-    let sealed = ask.front.links.seal(&ask.token, &file, life);
+    let sealed = req.context.links.seal(&req.token, &file, life);
     let link = sealed.map(|sealed| {
         let name = escape(&info.name);
-        format!("{}/batchai/files/{name}?sig={sealed}", ask.origin.as_str())
+        format!("{}/batchai/files/{name}?sig={sealed}", req.origin.as_str())
     });
     let modified = Timestamp {
         seconds: info.modified_seconds,
@@ -168,16 +172,20 @@ fn shown(ask: &Ask, directory: &File, info: &FileInfo, life: Duration) -> Json {
 
 /// The bytes behind a link. The name in its path is for people alone.
 pub(crate) async fn download(
-    State(front): State<Arc<Front>>,
+    State(context): State<Arc<Context>>,
     Path(_): Path<String>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
-    let answer = fetch(&front, &Pairs::of(&uri), &headers).await;
+    let answer = fetch(&context, &Parameters::of(&uri), &headers).await;
     answer.unwrap_or_else(ApiError::into_response)
 }
 
-async fn fetch(front: &Front, query: &Pairs, headers: &HeaderMap) -> Result<Response, ApiError> {
+async fn fetch(
+    context: &Context,
+    query: &Parameters,
+    headers: &HeaderMap,
+) -> Result<Response, ApiError> {
     let refused = |text: &str| {
         ApiError::new(
             StatusCode::FORBIDDEN,
@@ -185,23 +193,24 @@ async fn fetch(front: &Front, query: &Pairs, headers: &HeaderMap) -> Result<Resp
             format!("{text}; list the files of the job again"),
         )
     };
-    let (token, file) = front.links.open(query.get("sig")).map_err(|why| {
+    let (token, file) = context.links.open(query.get("sig")).map_err(|why| {
         let text = match why {
             Useless::Expired => "the link has expired",
-            Useless::Broken => "this is no link of these schedulers",
+            Useless::Broken => "the link was not issued by this installation",
         };
-        front
+        context
             .site
             .refused("", "SignIn", &tonic::Status::unauthenticated(text));
         refused(text)
     })?;
-    let user = front.site.sign_in(&token).await;
-    let user = user.map_err(|_| refused("the API token behind the link is not valid any more"))?;
+    let user = context.site.sign_in(&token).await;
+    let user = user
+        .map_err(|_| refused("the API token that the link was created with is no longer valid"))?;
     let gone = || {
-        let text = format!("{} is gone", file.name);
+        let text = format!("{} no longer exists", file.name);
         ApiError::new(StatusCode::NOT_FOUND, "FileNotFound", text)
     };
-    let job = patiently(|| Jobs::get(user.calls(), file.job.clone())).await?;
+    let job = with_retries(|| Jobs::get(user.calls(), file.job.clone())).await?;
     if job.uid != file.uid {
         return Err(gone());
     }
@@ -300,7 +309,7 @@ async fn wait_for(user: &User, file: &File, start: u64) -> bool {
 
 /// The bytes from `start` to `end`, as they come.
 async fn read(user: &User, file: &File, start: u64, end: u64) -> Result<Body, ApiError> {
-    let stream = patiently(|| {
+    let stream = with_retries(|| {
         let mut jobs = JobServiceClient::new(user.calls());
         let request = request(file, start, false);
         async move { jobs.stream_logs(request).await }

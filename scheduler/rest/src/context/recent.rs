@@ -1,6 +1,7 @@
-//! What this scheduler remembers of each user's recent requests: facts that have no place in the replicated state.
+//! A per-user cache of facts from recent requests that have no place in the replicated state.
 //!
-//! Bounded, and lost on restart. It only adds to what the services answer, and must never grant or refuse anything.
+//! The cache is limited in size, local to this scheduler and lost on restart. It only adds to the services' responses, and must never be
+//! used to allow or deny anything.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, PoisonError};

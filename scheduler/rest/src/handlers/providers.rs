@@ -1,6 +1,7 @@
-//! What clients of Batch AI ask of other providers: subscriptions, resource groups and storage accounts.
+//! Other Azure providers that Batch AI clients use: subscriptions, resource groups and storage accounts.
 //!
-//! None of them has a counterpart here. Each subscription and each resource group exists; a group holds the workspaces that were made in it.
+//! Trainyard has no equivalent of these. Every subscription and every resource group is reported to exist, and a resource group contains
+//! the workspaces that were created in it.
 
 use std::collections::BTreeMap;
 
@@ -10,15 +11,15 @@ use serde_json::{Value as Json, json};
 use trainyard_http::User;
 use trainyard_proto::v1::{ProvisioningState, Workspace};
 
-use crate::accounts;
+use crate::context::recent::Topic;
 use crate::error::ApiError;
-use crate::kinds::{Clusters, FileServers, Jobs, Kind, Workspaces};
-use crate::operations::json_response;
-use crate::patience::patiently;
-use crate::recent::Topic;
-use crate::request::Ask;
-use crate::resources::{self, group_of};
-use crate::wire::{GROUP_TAG, LOCATION, Place};
+use crate::grpc::kinds::{Clusters, FileServers, Jobs, Kind, Workspaces, all_workspaces};
+use crate::grpc::retry::with_retries;
+use crate::handlers::accounts;
+use crate::handlers::operations::json_response;
+use crate::handlers::resources::{self, group_of};
+use crate::request::ApiRequest;
+use crate::wire::{GROUP_TAG, LOCATION, Scope};
 
 /// The subscription of who has not chosen one.
 const SUBSCRIPTION: &str = "00000000-0000-0000-0000-000000000000";
@@ -28,14 +29,14 @@ const TENANT: &str = "adfs";
 pub(crate) const STORAGE_GROUP: &str = "storage";
 
 /// Answers what no resource of Batch AI is.
-pub(crate) async fn answer(ask: &Ask) -> Result<Response, ApiError> {
-    let lower: Vec<String> = ask
+pub(crate) async fn answer(req: &ApiRequest) -> Result<Response, ApiError> {
+    let lower: Vec<String> = req
         .segments
         .iter()
         .map(|part| part.to_ascii_lowercase())
         .collect();
     let lower: Vec<&str> = lower.iter().map(String::as_str).collect();
-    let own = |index: usize| ask.segments.get(index).map_or("", String::as_str);
+    let own = |index: usize| req.segments.get(index).map_or("", String::as_str);
     let ok = |body: &Json| Ok(json_response(StatusCode::OK, body));
     match lower.as_slice() {
         ["tenants"] => ok(&json!({"value": [{"id": "/tenants/adfs", "tenantId": TENANT}]})),
@@ -46,27 +47,27 @@ pub(crate) async fn answer(ask: &Ask) -> Result<Response, ApiError> {
             ok(&json!({"value": [{"id": id, "name": LOCATION, "displayName": "Trainyard"}]}))
         }
         ["subscriptions", _, "resourcegroups"] => {
-            let workspaces = all_workspaces(&ask.user).await?;
-            let recent = ask.front.recent.keys(ask.user.name(), Topic::Group);
-            let names = recent.iter().chain([&ask.front.settings.resource_group]);
+            let workspaces = all_workspaces(&req.user).await?;
+            let recent = req.context.recent.keys(req.user.name(), Topic::Group);
+            let names = recent.iter().chain([&req.context.settings.resource_group]);
             let names = names
                 .map(String::as_str)
-                .chain(workspaces.iter().map(|w| group_of(ask, w)));
+                .chain(workspaces.iter().map(|w| group_of(req, w)));
             let names: BTreeMap<String, &str> = names
                 .filter(|name| !name.is_empty())
                 .map(|name| (name.to_ascii_lowercase(), name))
                 .collect();
-            let show = |name: &str| group(own(1), name, &location(ask, name, &workspaces));
+            let show = |name: &str| group(own(1), name, &location(req, name, &workspaces));
             let groups: Vec<Json> = names.into_values().map(show).collect();
             ok(&json!({ "value": groups }))
         }
-        ["subscriptions", _, "resourcegroups", _] => resource_group(ask, own(1), own(3)).await,
+        ["subscriptions", _, "resourcegroups", _] => resource_group(req, own(1), own(3)).await,
         ["subscriptions", _, "providers"] => ok(&json!({"value": [provider("Microsoft.BatchAI")]})),
         ["subscriptions", _, "providers", _] | ["subscriptions", _, "providers", _, "register"] => {
             ok(&provider(own(3)))
         }
         [.., "providers", "microsoft.storage", "storageaccounts"] => {
-            let accounts = accounts::list(ask).await?;
+            let accounts = accounts::list(req).await?;
             let accounts = accounts.iter().map(|name| account(own(1), name));
             ok(&json!({"value": accounts.collect::<Vec<_>>()}))
         }
@@ -85,7 +86,7 @@ pub(crate) async fn answer(ask: &Ask) -> Result<Response, ApiError> {
         _ => Err(ApiError::new(
             StatusCode::NOT_FOUND,
             "InvalidResourceType",
-            "the schedulers of Trainyard answer for Microsoft.BatchAI alone",
+            "Trainyard supports only the resource provider Microsoft.BatchAI",
         )),
     }
 }
@@ -106,12 +107,12 @@ fn provider(name: &str) -> Json {
 }
 
 /// The location that the user last gave a group, else that of its first workspace that has one.
-fn location(ask: &Ask, group: &str, workspaces: &[Workspace]) -> String {
-    let given = ask.front.recent.get(ask.user.name(), Topic::Group, group);
+fn location(req: &ApiRequest, group: &str, workspaces: &[Workspace]) -> String {
+    let given = req.context.recent.get(req.user.name(), Topic::Group, group);
     given.unwrap_or_else(|| {
         let inside = workspaces
             .iter()
-            .filter(|w| group_of(ask, w).eq_ignore_ascii_case(group));
+            .filter(|w| group_of(req, w).eq_ignore_ascii_case(group));
         let mut locations = inside.map(|w| w.location.as_str());
         let found = locations.find(|location| !["", LOCATION].contains(location));
         found.unwrap_or(LOCATION).to_owned()
@@ -128,15 +129,19 @@ fn group(subscription: &str, name: &str, location: &str) -> Json {
     })
 }
 
-async fn resource_group(ask: &Ask, subscription: &str, name: &str) -> Result<Response, ApiError> {
-    let (recent, user) = (&ask.front.recent, ask.user.name());
-    match ask.method {
+async fn resource_group(
+    req: &ApiRequest,
+    subscription: &str,
+    name: &str,
+) -> Result<Response, ApiError> {
+    let (recent, user) = (&req.context.recent, req.user.name());
+    match req.method {
         Method::HEAD => Ok(StatusCode::NO_CONTENT.into_response()),
         Method::GET | Method::PUT | Method::PATCH => {
-            let body = if ask.method == Method::GET {
+            let body = if req.method == Method::GET {
                 Json::Null
             } else {
-                ask.json()?
+                req.json()?
             };
             let location = match body.get("location").and_then(Json::as_str) {
                 Some(given) if !given.is_empty() => {
@@ -145,9 +150,9 @@ async fn resource_group(ask: &Ask, subscription: &str, name: &str) -> Result<Res
                 }
                 // A user without any role may list no workspaces, and the group exists for them too.
                 _ => location(
-                    ask,
+                    req,
                     name,
-                    &all_workspaces(&ask.user).await.unwrap_or_default(),
+                    &all_workspaces(&req.user).await.unwrap_or_default(),
                 ),
             };
             Ok(json_response(
@@ -156,40 +161,44 @@ async fn resource_group(ask: &Ask, subscription: &str, name: &str) -> Result<Res
             ))
         }
         Method::DELETE => {
-            let response = delete_group(ask, subscription, name).await?;
+            let response = delete_group(req, subscription, name).await?;
             recent.remove(user, Topic::Group, name);
             Ok(response)
         }
         _ => Err(ApiError::new(
             StatusCode::METHOD_NOT_ALLOWED,
             "MethodNotAllowed",
-            "a resource group can be made, read and deleted",
+            "a resource group can only be created, read and deleted",
         )),
     }
 }
 
 /// Deletes the workspaces that programs made in this group, if none of them holds anything any more.
-async fn delete_group(ask: &Ask, subscription: &str, name: &str) -> Result<Response, ApiError> {
-    let mut inside = all_workspaces(&ask.user).await?;
-    inside.retain(|w| group_of(ask, w).eq_ignore_ascii_case(name));
+async fn delete_group(
+    req: &ApiRequest,
+    subscription: &str,
+    name: &str,
+) -> Result<Response, ApiError> {
+    let mut inside = all_workspaces(&req.user).await?;
+    inside.retain(|w| group_of(req, w).eq_ignore_ascii_case(name));
     for workspace in &inside {
         let held = match workspace.tags.get(GROUP_TAG) {
-            Some(_) => content(&ask.user, &workspace.name).await?,
+            Some(_) => content(&req.user, &workspace.name).await?,
             // Somebody made it otherwise, and set it up.
             None => Some(workspace.name.clone()),
         };
         if let Some(held) = held {
             return Err(ApiError::conflict(format!(
-                "the resource group {name} still has {held}; delete it first"
+                "the resource group {name} still contains {held}; delete that resource first"
             )));
         }
     }
-    let place = Place {
+    let scope = Scope {
         subscription: subscription.to_owned(),
         group: name.to_owned(),
     };
     for workspace in inside {
-        resources::delete::<Workspaces>(ask, &place, workspace.name).await?;
+        resources::delete::<Workspaces>(req, &scope, workspace.name).await?;
     }
     Ok(StatusCode::OK.into_response())
 }
@@ -208,31 +217,11 @@ async fn content(user: &User, workspace: &str) -> Result<Option<String>, ApiErro
 
 async fn first<K: Kind>(user: &User, parent: &str) -> Result<Option<String>, ApiError> {
     let list = || K::list(user.calls(), parent.to_owned(), 1000, String::new());
-    let (page, next) = patiently(list).await?;
-    let mut there = page.iter().map(K::facts);
-    let held = there.find(|facts| facts.state != ProvisioningState::Deleting);
-    let held = held.map(|facts| facts.name.to_owned());
+    let (page, next) = with_retries(list).await?;
+    let mut there = page.iter().map(K::metadata);
+    let held = there.find(|metadata| metadata.state != ProvisioningState::Deleting);
+    let held = held.map(|metadata| metadata.name.to_owned());
     Ok(held.or_else(|| (!next.is_empty()).then(|| parent.to_owned())))
-}
-
-/// All that the user sees.
-pub(crate) async fn all_workspaces(user: &User) -> Result<Vec<Workspace>, ApiError> {
-    all::<Workspaces>(user, "").await
-}
-
-/// All pages of a list.
-pub(crate) async fn all<K: Kind>(user: &User, parent: &str) -> Result<Vec<K::Message>, ApiError> {
-    let mut all = Vec::new();
-    let mut token = String::new();
-    loop {
-        let list = || K::list(user.calls(), parent.to_owned(), 1000, token.clone());
-        let (page, next) = patiently(list).await?;
-        all.extend(page);
-        token = next;
-        if token.is_empty() {
-            return Ok(all);
-        }
-    }
 }
 
 fn account(subscription: &str, name: &str) -> Json {

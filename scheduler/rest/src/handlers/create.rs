@@ -1,11 +1,11 @@
-//! PUT: makes a resource, or finds that it is there already.
+//! PUT: creates a resource, or finds that it already exists.
 //!
-//! A PUT may come twice, because its answer was lost or because a program runs again. A keyed hash of what was asked for therefore is the request id of the
-//! create: the services answer the same request with the first result. Where they have forgotten it, or the resource was deleted and made
-//! again meanwhile, the two are compared.
+//! A PUT may be sent twice, because its response was lost or because a program runs again. The request ID of the create is therefore a
+//! keyed hash of the request, and the services answer a repeated request with the first result. If they no longer remember the ID, or the
+//! resource was deleted and created again in the meantime, the request is compared with the existing resource.
 
 use serde_json::Value as Json;
-use tonic::{Code, Response, Status};
+use tonic::Code;
 use trainyard_http::Calls;
 use trainyard_proto::v1::cluster_service_client::ClusterServiceClient;
 use trainyard_proto::v1::experiment_service_client::ExperimentServiceClient;
@@ -16,25 +16,31 @@ use trainyard_proto::v1::*;
 use trainyard_shared::names::last_segment;
 
 use crate::error::ApiError;
-use crate::kinds::{Clusters, Experiments, FileServers, Jobs, Kind, Workspaces};
-use crate::patience::{PATIENCE, Pauses, leadership_was_lost, patiently};
-use crate::request::Ask;
-use crate::wire::{self, Place};
+use crate::grpc::kinds::{CallResult, Clusters, Experiments, FileServers, Jobs, Kind, Workspaces};
+use crate::grpc::retry::{Pauses, RETRY_TIMEOUT, leadership_was_lost, with_retries};
+use crate::request::ApiRequest;
+use crate::wire::{self, Scope};
 
-/// What is to be made.
-pub(crate) trait Wanted: Sync {
+/// The fields that create requests have besides the resource itself.
+pub(crate) struct Target {
+    /// Resource name of the workspace or experiment that contains the new resource.
+    parent: String,
+    id: String,
+    request_id: String,
+}
+
+/// The specification of a resource that a PUT creates.
+pub(crate) trait Creatable: Sync {
     type Kind: Kind;
 
-    /// Creates it. `parent` is the name of what holds it.
+    /// Sends the create request.
     fn create(
         &self,
         calls: Calls,
-        parent: String,
-        id: String,
-        request_id: String,
-    ) -> impl Future<Output = Result<Response<Message<Self>>, Status>> + Send;
+        to: Target,
+    ) -> impl Future<Output = CallResult<Message<Self>>> + Send;
 
-    /// What is wanted, as if it had been made under this name.
+    /// The resource as it would be after its creation under this name.
     fn made(&self, name: &str) -> Message<Self>;
 
     /// Whether it has secrets, which no answer shows, so that they cannot be compared.
@@ -43,38 +49,47 @@ pub(crate) trait Wanted: Sync {
     }
 
     /// Whether what exists is what is wanted.
-    fn is_like(&self, existing: &Message<Self>, place: &Place) -> bool {
-        let name = Self::Kind::facts(existing).name;
-        let asked = |message| wire::asked(Self::Kind::to_wire(message, place));
+    fn is_like(&self, existing: &Message<Self>, scope: &Scope) -> bool {
+        let name = Self::Kind::metadata(existing).name;
+        let asked = |message| wire::asked(Self::Kind::to_wire(message, scope));
         asked(existing) == asked(&self.made(name))
     }
 }
 
 /// The message of what is wanted.
-pub(crate) type Message<W> = <<W as Wanted>::Kind as Kind>::Message;
+pub(crate) type Message<W> = <<W as Creatable>::Kind as Kind>::Message;
 
 /// Makes a resource.
-pub(crate) async fn create<W: Wanted>(
-    ask: &Ask,
-    place: &Place,
+pub(crate) async fn create<W: Creatable>(
+    req: &ApiRequest,
+    scope: &Scope,
     name: &str,
     wanted: &W,
 ) -> Result<Message<W>, ApiError> {
     let id = last_segment(name).to_owned();
     // `workspaces/w/clusters/c` is held by `workspaces/w`.
     let parent = name.rsplitn(3, '/').nth(2).unwrap_or_default().to_owned();
-    let site = &ask.front.site;
-    let content = site.request_id(&[name, &canonical(&ask.json()?)]);
-    let again = site.request_id(&[&content, &ask.client_request_id]);
+    let site = &req.context.site;
+    let content = site.request_id(&[name, &canonical(&req.json()?)]);
+    let again = site.request_id(&[&content, &req.client_request_id]);
     let mut request_ids = [again, String::new()].into_iter();
     let mut request_id = content;
     // Whether this very thing was made before.
     let mut is_known = false;
-    let mut pauses = Pauses::new(PATIENCE);
+    let mut pauses = Pauses::new(RETRY_TIMEOUT);
     loop {
-        let calls = || ask.user.calls();
-        let create = || wanted.create(calls(), parent.clone(), id.clone(), request_id.clone());
-        let refusal = match patiently(create).await {
+        let calls = || req.user.calls();
+        let create = || {
+            wanted.create(
+                calls(),
+                Target {
+                    parent: parent.clone(),
+                    id: id.clone(),
+                    request_id: request_id.clone(),
+                },
+            )
+        };
+        let refusal = match with_retries(create).await {
             Ok(made) if !is_deleting::<W::Kind>(&made) => return Ok(made),
             Ok(_) => None,
             Err(status) => Some(status),
@@ -90,10 +105,10 @@ pub(crate) async fn create<W: Wanted>(
             if !matches!(code, Code::AlreadyExists | Code::FailedPrecondition) {
                 return Err(status.into());
             }
-            match patiently(|| W::Kind::get(calls(), name.to_owned())).await {
+            match with_retries(|| W::Kind::get(calls(), name.to_owned())).await {
                 Ok(there) if is_deleting::<W::Kind>(&there) => {}
                 Ok(there)
-                    if (is_known || !wanted.has_secrets()) && wanted.is_like(&there, place) =>
+                    if (is_known || !wanted.has_secrets()) && wanted.is_like(&there, scope) =>
                 {
                     return Ok(there);
                 }
@@ -119,7 +134,7 @@ pub(crate) async fn create<W: Wanted>(
 pub(crate) fn exists(name: &str) -> ApiError {
     let id = last_segment(name);
     ApiError::conflict(format!(
-        "{id} exists with other settings; delete it first, or use another name"
+        "{id} already exists with different settings; delete it first, or use another name"
     ))
 }
 
@@ -131,7 +146,7 @@ fn locations_match(a: &str, b: &str) -> bool {
 }
 
 fn is_deleting<K: Kind>(message: &K::Message) -> bool {
-    K::facts(message).state == ProvisioningState::Deleting
+    K::metadata(message).state == ProvisioningState::Deleting
 }
 
 /// The same text for the same content, whatever the order of the keys.
@@ -157,20 +172,26 @@ fn canonical(value: &Json) -> String {
     }
 }
 
-impl Wanted for Workspace {
+/// Implements [`Creatable::made`] for a specification that is the resource's own message.
+macro_rules! made_from_self {
+    () => {
+        fn made(&self, name: &str) -> Self {
+            Self {
+                name: name.to_owned(),
+                ..self.clone()
+            }
+        }
+    };
+}
+
+impl Creatable for Workspace {
     type Kind = Workspaces;
 
-    async fn create(
-        &self,
-        calls: Calls,
-        _: String,
-        id: String,
-        request_id: String,
-    ) -> Result<Response<Workspace>, Status> {
+    async fn create(&self, calls: Calls, to: Target) -> CallResult<Workspace> {
         let request = CreateWorkspaceRequest {
-            workspace_id: id,
+            workspace_id: to.id,
             workspace: Some(self.clone()),
-            request_id,
+            request_id: to.request_id,
             ..CreateWorkspaceRequest::default()
         };
         WorkspaceServiceClient::new(calls)
@@ -178,15 +199,10 @@ impl Wanted for Workspace {
             .await
     }
 
-    fn made(&self, name: &str) -> Workspace {
-        Workspace {
-            name: name.to_owned(),
-            ..self.clone()
-        }
-    }
+    made_from_self!();
 
     /// Programs begin with the workspace, whoever made it. What they do not mention may be as it is.
-    fn is_like(&self, existing: &Workspace, _: &Place) -> bool {
+    fn is_like(&self, existing: &Workspace, _: &Scope) -> bool {
         let has = |tag: (&String, &String)| existing.tags.get(tag.0) == Some(tag.1);
         let group = wire::GROUP_TAG;
         self.tags.iter().all(|tag| tag.0 == group || has(tag))
@@ -194,21 +210,15 @@ impl Wanted for Workspace {
     }
 }
 
-impl Wanted for Cluster {
+impl Creatable for Cluster {
     type Kind = Clusters;
 
-    async fn create(
-        &self,
-        calls: Calls,
-        parent: String,
-        id: String,
-        request_id: String,
-    ) -> Result<Response<Cluster>, Status> {
+    async fn create(&self, calls: Calls, to: Target) -> CallResult<Cluster> {
         let request = CreateClusterRequest {
-            parent,
-            cluster_id: id,
+            parent: to.parent,
+            cluster_id: to.id,
             cluster: Some(self.clone()),
-            request_id,
+            request_id: to.request_id,
             ..CreateClusterRequest::default()
         };
         ClusterServiceClient::new(calls)
@@ -216,12 +226,7 @@ impl Wanted for Cluster {
             .await
     }
 
-    fn made(&self, name: &str) -> Cluster {
-        Cluster {
-            name: name.to_owned(),
-            ..self.clone()
-        }
-    }
+    made_from_self!();
 
     fn has_secrets(&self) -> bool {
         let setup = self.node_setup.as_ref();
@@ -230,21 +235,15 @@ impl Wanted for Cluster {
     }
 }
 
-impl Wanted for FileServer {
+impl Creatable for FileServer {
     type Kind = FileServers;
 
-    async fn create(
-        &self,
-        calls: Calls,
-        parent: String,
-        id: String,
-        request_id: String,
-    ) -> Result<Response<FileServer>, Status> {
+    async fn create(&self, calls: Calls, to: Target) -> CallResult<FileServer> {
         let request = CreateFileServerRequest {
-            parent,
-            file_server_id: id,
+            parent: to.parent,
+            file_server_id: to.id,
             file_server: Some(self.clone()),
-            request_id,
+            request_id: to.request_id,
             ..CreateFileServerRequest::default()
         };
         FileServerServiceClient::new(calls)
@@ -252,28 +251,17 @@ impl Wanted for FileServer {
             .await
     }
 
-    fn made(&self, name: &str) -> FileServer {
-        FileServer {
-            name: name.to_owned(),
-            ..self.clone()
-        }
-    }
+    made_from_self!();
 }
 
-impl Wanted for Experiment {
+impl Creatable for Experiment {
     type Kind = Experiments;
 
-    async fn create(
-        &self,
-        calls: Calls,
-        parent: String,
-        id: String,
-        _: String,
-    ) -> Result<Response<Experiment>, Status> {
+    async fn create(&self, calls: Calls, to: Target) -> CallResult<Experiment> {
         // One that exists is answered as it is.
         let request = CreateExperimentRequest {
-            parent,
-            experiment_id: id,
+            parent: to.parent,
+            experiment_id: to.id,
             ..CreateExperimentRequest::default()
         };
         ExperimentServiceClient::new(calls)
@@ -281,29 +269,18 @@ impl Wanted for Experiment {
             .await
     }
 
-    fn made(&self, name: &str) -> Experiment {
-        Experiment {
-            name: name.to_owned(),
-            ..self.clone()
-        }
-    }
+    made_from_self!();
 }
 
-impl Wanted for JobSpec {
+impl Creatable for JobSpec {
     type Kind = Jobs;
 
-    async fn create(
-        &self,
-        calls: Calls,
-        parent: String,
-        id: String,
-        request_id: String,
-    ) -> Result<Response<Job>, Status> {
+    async fn create(&self, calls: Calls, to: Target) -> CallResult<Job> {
         let request = CreateJobRequest {
-            parent,
-            job_id: id,
+            parent: to.parent,
+            job_id: to.id,
             job: Some(self.made("")),
-            request_id,
+            request_id: to.request_id,
             ..CreateJobRequest::default()
         };
         JobServiceClient::new(calls).create_job(request).await
@@ -341,7 +318,7 @@ mod tests {
 
     #[test]
     fn a_workspace_that_somebody_else_made_may_be_used() {
-        let place = Place {
+        let scope = Scope {
             subscription: "s".to_owned(),
             group: "g".to_owned(),
         };
@@ -359,11 +336,11 @@ mod tests {
             tags: tags(&[("team", "blue")]),
             ..Workspace::default()
         };
-        assert!(wanted.is_like(&existing, &place));
+        assert!(wanted.is_like(&existing, &scope));
         let other = Workspace {
             tags: tags(&[("team", "green")]),
             ..wanted
         };
-        assert!(!other.is_like(&existing, &place));
+        assert!(!other.is_like(&existing, &scope));
     }
 }

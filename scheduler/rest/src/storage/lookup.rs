@@ -1,7 +1,7 @@
-//! Finds the storage behind the name of a share or container. No workspace stands in the address, so the bindings of all that the user sees
-//! are asked, those that agree with the site first.
+//! Finds the storage that a share or container name is bound to. The URL names no workspace, so the bindings of all workspaces that the
+//! user can read are searched, starting with those that match the site's settings.
 //!
-//! Programs may send their files before they make a workspace. What the site binds is reached by a workspace of its own until then.
+//! Programs may upload files before they create a workspace. Until then, the site's bindings are reached through a dedicated workspace.
 
 use prost_types::FieldMask;
 use tonic::{Code, Status};
@@ -12,13 +12,14 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::job::bindings;
 
-use super::Ask;
-use super::calls::Storage;
-use crate::Front;
+use super::client::Storage;
+use super::request::FileRequest;
+use crate::context::Context;
 use crate::error::ApiError;
-use crate::kinds::{Kind as _, Workspaces};
-use crate::patience::patiently;
-use crate::providers::{STORAGE_GROUP, all_workspaces};
+use crate::grpc::kinds::all_workspaces;
+use crate::grpc::kinds::{Kind as _, Workspaces};
+use crate::grpc::retry::with_retries;
+use crate::handlers::providers::STORAGE_GROUP;
 use crate::wire::GROUP_TAG;
 
 /// Most workspaces by which the same storage is tried: the user may do more in one than in another.
@@ -26,19 +27,23 @@ const TRIES: usize = 10;
 /// The workspace for files that come before any other.
 const UPLOADS: &str = "uploads";
 
-pub(super) async fn find(front: &Front, user: User, ask: &Ask) -> Result<Storage, ApiError> {
+pub(super) async fn find(
+    context: &Context,
+    user: User,
+    req: &FileRequest,
+) -> Result<Storage, ApiError> {
     let workspaces = all_workspaces(&user).await?;
-    let site = front.settings.furnish(Workspace::default());
-    let site = bindings::bind(&site, &ask.account, &ask.share);
-    let bound = match choose(&workspaces, site, ask) {
+    let site = context.settings.furnish(Workspace::default());
+    let site = bindings::bind(&site, &req.account, &req.share);
+    let bound = match choose(&workspaces, site, req) {
         Err(error) if site.is_some() && error.is_not_found() => {
-            if ask.is_about_the_name() {
+            if req.is_about_the_name() {
                 Vec::new()
             } else {
-                let Ok(made) = uploads(front, &user).await else {
+                let Ok(made) = uploads(context, &user).await else {
                     return Err(error);
                 };
-                choose(&[made], site, ask)?
+                choose(&[made], site, req)?
             }
         }
         bound => bound?,
@@ -47,8 +52,8 @@ pub(super) async fn find(front: &Front, user: User, ask: &Ask) -> Result<Storage
 }
 
 /// Makes the workspace for uploads, or finds it. Only who may make workspaces gets one.
-async fn uploads(front: &Front, user: &User) -> Result<Workspace, Status> {
-    let wanted = front.settings.furnish(Workspace {
+async fn uploads(context: &Context, user: &User) -> Result<Workspace, Status> {
+    let wanted = context.settings.furnish(Workspace {
         tags: [(GROUP_TAG.to_owned(), STORAGE_GROUP.to_owned())].into(),
         ..Workspace::default()
     });
@@ -61,10 +66,10 @@ async fn uploads(front: &Front, user: &User) -> Result<Workspace, Status> {
         let mut workspaces = WorkspaceServiceClient::new(user.calls());
         async move { workspaces.create_workspace(request).await }
     };
-    match patiently(create).await {
+    match with_retries(create).await {
         Err(status) if status.code() == Code::AlreadyExists => {
             let name = format!("workspaces/{UPLOADS}");
-            let there = patiently(|| Workspaces::get(user.calls(), name.clone())).await?;
+            let there = with_retries(|| Workspaces::get(user.calls(), name.clone())).await?;
             follow(user, there, &wanted).await
         }
         made => made,
@@ -93,7 +98,7 @@ async fn follow(user: &User, there: Workspace, wanted: &Workspace) -> Result<Wor
         let request = request.clone();
         async move { workspaces.update_workspace(request).await }
     };
-    patiently(update).await
+    with_retries(update).await
 }
 
 /// Bindings whose names this workspace does not have.
@@ -109,13 +114,13 @@ fn missing(there: &Workspace, wanted: &Workspace) -> Vec<StorageBinding> {
 fn choose(
     workspaces: &[Workspace],
     site: Option<&StorageBinding>,
-    ask: &Ask,
+    req: &FileRequest,
 ) -> Result<Vec<(String, String)>, ApiError> {
-    let (word, share) = (ask.service.word(), &ask.share);
+    let (word, share) = (req.service.word(), &req.share);
     let bound: Vec<(&Workspace, &StorageBinding)> = workspaces
         .iter()
         .filter_map(|workspace| {
-            let binding = bindings::bind(workspace, &ask.account, share)?;
+            let binding = bindings::bind(workspace, &req.account, share)?;
             Some((workspace, binding))
         })
         .collect();
@@ -125,11 +130,11 @@ fn choose(
         None => {
             let Some((first, binding)) = bound.first() else {
                 let text = format!(
-                    "the {word} {share} stands for no storage in any workspace that you see: make the workspace first, and name the {word} in \
-                     [batchai] shares of scheduler.toml or by trainyard workspace update --bind-storage"
+                    "the {word} {share} is not bound to storage in any workspace that you can read; create the workspace first, and \
+                     bind the {word} in [batchai] shares of scheduler.toml or with `trainyard workspace update --bind-storage`"
                 );
                 return Err(ApiError::missing(
-                    &format!("{}NotFound", ask.service.code()),
+                    &format!("{}NotFound", req.service.code()),
                     text,
                 ));
             };
@@ -138,7 +143,7 @@ fn choose(
                 .find(|(_, other)| other.target != binding.target);
             if let Some((other, _)) = other {
                 let text = format!(
-                    "the {word} {share} stands for different storage in {} and {}: name it in [batchai] shares of scheduler.toml",
+                    "the {word} {share} is bound to different storage in {} and {}; bind it in [batchai] shares of scheduler.toml",
                     first.name, other.name
                 );
                 return Err(ApiError::conflict(text));
@@ -158,7 +163,7 @@ fn choose(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::request::Pairs;
+    use crate::request::Parameters;
     use crate::storage::Service;
     use axum::http::{HeaderMap, Method};
     use trainyard_proto::v1::storage_binding::Target;
@@ -188,14 +193,14 @@ mod tests {
 
     #[test]
     fn a_share_is_found_by_the_workspaces_that_bind_it() {
-        let ask = Ask {
+        let req = FileRequest {
             service: Service::Files,
             account: "me".to_owned(),
             share: "data".to_owned(),
             path: String::new(),
             method: Method::PUT,
             headers: HeaderMap::new(),
-            query: Pairs::default(),
+            query: Parameters::default(),
         };
         let none = workspace("a", &[("other", "/x")]);
         let one = workspace("b", &[("data", "/one")]);
@@ -203,7 +208,7 @@ mod tests {
         let found = |workspaces: &[&Workspace], site: Option<&str>| {
             let workspaces: Vec<Workspace> = workspaces.iter().map(|&w| w.clone()).collect();
             let site = site.map(|path| binding("data", path));
-            choose(&workspaces, site.as_ref(), &ask).map_err(|error| error.status().as_u16())
+            choose(&workspaces, site.as_ref(), &req).map_err(|error| error.status().as_u16())
         };
         let pair = |w: &str, s: &str| (format!("workspaces/{w}"), s.to_owned());
         assert_eq!(found(&[&none], None), Err(404));

@@ -1,7 +1,8 @@
-//! Signs clients in: by a bearer token, or as a service principal by the endpoints of OAuth 2 that clients find by themselves.
+//! Authenticates clients: with a bearer token, or as a service principal through the OAuth 2 endpoints that clients discover
+//! automatically.
 //!
-//! The API token is the access token, so that nothing need be kept. The endpoints follow ADFS: where the address of an authority ends in
-//! `/adfs`, clients do not ask Microsoft whether it is genuine.
+//! The API token is used as the access token, so nothing needs to be stored. The endpoints imitate ADFS, because clients do not ask
+//! Microsoft to verify an authority whose URL ends in `/adfs`.
 
 use std::sync::Arc;
 
@@ -14,10 +15,11 @@ use serde_json::{Value as Json, json};
 use tonic::Code;
 use trainyard_http::{Site, User};
 
+use crate::body;
+use crate::context::Context;
 use crate::error::ApiError;
-use crate::operations::json_response;
-use crate::request::{Origin, Pairs};
-use crate::{Front, body};
+use crate::handlers::operations::json_response;
+use crate::request::{Origin, Parameters};
 
 /// Seconds after which clients ask for a token again. The API token itself may end earlier or later.
 const LIFE: u64 = 3600;
@@ -36,13 +38,13 @@ pub(crate) async fn bearer(site: &Site, headers: &HeaderMap) -> Result<(User, St
 }
 
 /// Where clients find everything else, by which they also make a cloud of their own.
-pub(crate) async fn endpoints(State(front): State<Arc<Front>>, request: Request) -> Response {
+pub(crate) async fn endpoints(State(context): State<Arc<Context>>, request: Request) -> Response {
     let (parts, _) = request.into_parts();
-    let origin = match Origin::of(&parts, &front.settings) {
+    let origin = match Origin::of(&parts, &context.settings) {
         Ok(origin) => origin,
         Err(error) => return error.into_response(),
     };
-    let version = Pairs::of(&parts.uri);
+    let version = Parameters::of(&parts.uri);
     let shown = metadata(origin.as_str(), version.get("api-version"));
     json_response(StatusCode::OK, &shown)
 }
@@ -73,11 +75,11 @@ fn metadata(origin: &str, version: &str) -> Json {
 }
 
 /// Everything below `/adfs`.
-pub(crate) async fn answer(State(front): State<Arc<Front>>, request: Request) -> Response {
+pub(crate) async fn answer(State(context): State<Arc<Context>>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
     let path = parts.uri.path().to_ascii_lowercase();
     let answer = async {
-        let origin = Origin::of(&parts, &front.settings)?;
+        let origin = Origin::of(&parts, &context.settings)?;
         if parts.method == Method::GET && path.ends_with("/.well-known/openid-configuration") {
             let origin = origin.as_str();
             let shown = json!({
@@ -89,10 +91,10 @@ pub(crate) async fn answer(State(front): State<Arc<Front>>, request: Request) ->
         }
         if parts.method == Method::POST && path.ends_with("/oauth2/token") {
             let form = Bytes::from(body::read(body).await?);
-            let form = Pairs::parse(&String::from_utf8_lossy(&form));
-            return token(&front.site, &form).await;
+            let form = Parameters::parse(&String::from_utf8_lossy(&form));
+            return token(&context.site, &form).await;
         }
-        let text = "there is nothing at this address";
+        let text = "this URL does not exist";
         Err(ApiError::new(
             StatusCode::NOT_FOUND,
             "ResourceNotFound",
@@ -103,13 +105,13 @@ pub(crate) async fn answer(State(front): State<Arc<Front>>, request: Request) ->
 }
 
 /// Gives a service principal its access token: the name of a user, and an API token of that user as the secret.
-async fn token(site: &Site, form: &Pairs) -> Result<Response, ApiError> {
+async fn token(site: &Site, form: &Parameters) -> Result<Response, ApiError> {
     let refused = |status: StatusCode, error: &str, text: &str| {
         let body = json!({"error": error, "error_description": text});
         Ok(json_response(status, &body))
     };
     if form.get("grant_type") != "client_credentials" {
-        let text = "only service principals can sign in; use az login --service-principal";
+        let text = "only service principals can sign in; use `az login --service-principal`";
         return refused(StatusCode::BAD_REQUEST, "unsupported_grant_type", text);
     }
     let secret = form.get("client_secret");

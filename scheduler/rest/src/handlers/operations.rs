@@ -1,7 +1,7 @@
-//! Long-running operations: what takes time is answered by 202 and an address that says whether it has ended.
+//! Long-running operations: a slow request is answered with 202 and a URL that reports whether it has finished.
 //!
-//! The address says what it waits for: the resource and its UUID. So any scheduler answers it by a look at the resource, and none keeps a
-//! table.
+//! The URL contains the resource's name and UUID, so any scheduler can answer it by reading the resource, and no table of operations is
+//! kept.
 
 use axum::http::header::{CONTENT_TYPE, LOCATION, RETRY_AFTER};
 use axum::http::{HeaderName, HeaderValue, StatusCode};
@@ -16,10 +16,10 @@ use trainyard_shared::job::accessors::has_ended;
 use trainyard_shared::text::time;
 
 use crate::error::ApiError;
-use crate::kinds::{Clusters, Experiments, Facts, FileServers, Jobs, Kind, Workspaces};
-use crate::patience::patiently;
-use crate::request::{API_VERSION, Ask};
-use crate::wire::{self, Place};
+use crate::grpc::kinds::{Clusters, Experiments, FileServers, Jobs, Kind, Metadata, Workspaces};
+use crate::grpc::retry::with_retries;
+use crate::request::{API_VERSION, ApiRequest};
+use crate::wire::{self, Scope};
 
 /// What is waited for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,12 +53,12 @@ enum Progress {
 }
 
 impl Pending {
-    pub(crate) fn new(goal: Goal, facts: Facts<'_>, place: &Place) -> Self {
+    pub(crate) fn new(goal: Goal, metadata: Metadata<'_>, scope: &Scope) -> Self {
         Self {
             goal,
-            name: facts.name.to_owned(),
-            uid: facts.uid.to_owned(),
-            group: place.group.clone(),
+            name: metadata.name.to_owned(),
+            uid: metadata.uid.to_owned(),
+            group: scope.group.clone(),
             since: now().seconds,
         }
     }
@@ -95,7 +95,7 @@ impl Pending {
     }
 
     /// The answer to a request that takes time.
-    pub(crate) fn accepted(&self, ask: &Ask, place: &Place) -> Response {
+    pub(crate) fn accepted(&self, req: &ApiRequest, scope: &Scope) -> Response {
         let mut response = StatusCode::ACCEPTED.into_response();
         let headers = response.headers_mut();
         for (header, what) in [
@@ -105,52 +105,52 @@ impl Pending {
             ),
             (LOCATION, "operationstatuses"),
         ] {
-            if let Ok(address) = HeaderValue::from_str(&self.address(ask, place, what)) {
+            if let Ok(address) = HeaderValue::from_str(&self.address(req, scope, what)) {
                 headers.insert(header, address);
             }
         }
         with_pause(response)
     }
 
-    fn address(&self, ask: &Ask, place: &Place, what: &str) -> String {
+    fn address(&self, req: &ApiRequest, scope: &Scope, what: &str) -> String {
         format!(
             "{}/subscriptions/{}/providers/Microsoft.BatchAI/locations/{}/{what}/{}?api-version={API_VERSION}",
-            ask.origin.as_str(),
-            place.subscription,
+            req.origin.as_str(),
+            scope.subscription,
             wire::LOCATION,
             self.encode()
         )
     }
 
-    async fn progress(&self, ask: &Ask) -> Result<Progress, ApiError> {
+    async fn progress(&self, req: &ApiRequest) -> Result<Progress, ApiError> {
         match self.name.split('/').rev().nth(1) {
-            Some("workspaces") => self.look::<Workspaces>(ask, |_| false).await,
-            Some("clusters") => self.look::<Clusters>(ask, |_| false).await,
-            Some("fileServers") => self.look::<FileServers>(ask, |_| false).await,
-            Some("experiments") => self.look::<Experiments>(ask, |_| false).await,
-            Some("jobs") => self.look::<Jobs>(ask, has_ended).await,
+            Some("workspaces") => self.look::<Workspaces>(req, |_| false).await,
+            Some("clusters") => self.look::<Clusters>(req, |_| false).await,
+            Some("fileServers") => self.look::<FileServers>(req, |_| false).await,
+            Some("experiments") => self.look::<Experiments>(req, |_| false).await,
+            Some("jobs") => self.look::<Jobs>(req, has_ended).await,
             _ => Err(unknown()),
         }
     }
 
     async fn look<K: Kind>(
         &self,
-        ask: &Ask,
+        req: &ApiRequest,
         has_ended: fn(&K::Message) -> bool,
     ) -> Result<Progress, ApiError> {
-        let there = patiently(|| K::get(ask.user.calls(), self.name.clone())).await;
+        let there = with_retries(|| K::get(req.user.calls(), self.name.clone())).await;
         let there = match there {
             Ok(there) => there,
             // What is gone has ended, too.
             Err(status) if status.code() == Code::NotFound => return Ok(Progress::Done),
             Err(status) => return Err(status.into()),
         };
-        let facts = K::facts(&there);
+        let metadata = K::metadata(&there);
         Ok(match self.goal {
-            _ if facts.uid != self.uid => Progress::Done,
+            _ if metadata.uid != self.uid => Progress::Done,
             Goal::Ended if has_ended(&there) => Progress::Done,
-            Goal::Ready if facts.state == ProvisioningState::Succeeded => Progress::Done,
-            Goal::Ready if facts.state == ProvisioningState::Failed => {
+            Goal::Ready if metadata.state == ProvisioningState::Succeeded => Progress::Done,
+            Goal::Ready if metadata.state == ProvisioningState::Failed => {
                 let mut text = format!("{} could not be set up", self.name);
                 for (index, error) in K::errors(&there).iter().enumerate() {
                     text.push_str(if index == 0 { ": " } else { "; " });
@@ -177,32 +177,36 @@ pub(crate) fn json_response(status: StatusCode, body: &Json) -> Response {
 }
 
 fn unknown() -> ApiError {
-    let text = "there is no such operation";
+    let text = "the operation does not exist";
     ApiError::new(StatusCode::NOT_FOUND, "OperationNotFound", text)
 }
 
 /// What `Azure-AsyncOperation` names: the state of an operation.
-pub(crate) async fn result(ask: &Ask, place: &Place, id: &str) -> Result<Response, ApiError> {
+pub(crate) async fn result(
+    req: &ApiRequest,
+    scope: &Scope,
+    id: &str,
+) -> Result<Response, ApiError> {
     let pending = Pending::decode(id).ok_or_else(unknown)?;
     let since = Timestamp {
         seconds: pending.since,
         nanos: 0,
     };
     let mut shown = json!({
-        "id": pending.address(ask, place, "operationresults"),
+        "id": pending.address(req, scope, "operationresults"),
         "name": id,
         "status": "InProgress",
         "startTime": time::format(&since),
     });
-    match pending.progress(ask).await? {
+    match pending.progress(req).await? {
         Progress::Goes => return Ok(with_pause(json_response(StatusCode::OK, &shown))),
         Progress::Done => {
             shown["status"] = "Succeeded".into();
-            let place = Place {
+            let scope = Scope {
                 group: pending.group,
-                ..place.clone()
+                ..scope.clone()
             };
-            shown["properties"] = json!({"resourceId": place.id(&pending.name)});
+            shown["properties"] = json!({"resourceId": scope.id(&pending.name)});
         }
         Progress::Failed(why) => {
             shown["status"] = "Failed".into();
@@ -222,10 +226,14 @@ fn now() -> Timestamp {
 }
 
 /// What `Location` names: 202 until the operation has ended.
-pub(crate) async fn status(ask: &Ask, place: &Place, id: &str) -> Result<Response, ApiError> {
+pub(crate) async fn status(
+    req: &ApiRequest,
+    scope: &Scope,
+    id: &str,
+) -> Result<Response, ApiError> {
     let pending = Pending::decode(id).ok_or_else(unknown)?;
-    match pending.progress(ask).await? {
-        Progress::Goes => Ok(pending.accepted(ask, place)),
+    match pending.progress(req).await? {
+        Progress::Goes => Ok(pending.accepted(req, scope)),
         Progress::Done => Ok(StatusCode::OK.into_response()),
         Progress::Failed(why) => Err(ApiError::new(
             StatusCode::CONFLICT,

@@ -1,4 +1,4 @@
-//! Answers requests for workspaces, clusters, file servers, experiments and jobs.
+//! Handles requests for workspaces, clusters, file servers, experiments and jobs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,15 +17,15 @@ use trainyard_proto::v1::*;
 use trainyard_shared::job::accessors::has_ended;
 use trainyard_shared::names::{ClusterName, WorkspaceName, last_segment};
 
-use crate::accounts;
-use crate::create::{Wanted, create, exists};
 use crate::error::{ApiError, elsewhere};
-use crate::kinds::{Clusters, Experiments, FileServers, Jobs, Kind, Workspaces};
-use crate::operations::{Goal, Pending, json_response, with_pause};
-use crate::patience::{Pauses, patiently};
-use crate::request::Ask;
+use crate::grpc::kinds::{Clusters, Experiments, FileServers, Jobs, Kind, Workspaces};
+use crate::grpc::retry::{Pauses, with_retries};
+use crate::handlers::accounts;
+use crate::handlers::create::{Creatable, create, exists};
+use crate::handlers::operations::{Goal, Pending, json_response, with_pause};
+use crate::request::ApiRequest;
 use crate::translate::{self, Hosts};
-use crate::wire::{self, GROUP_TAG, OWN_TAGS, Place};
+use crate::wire::{self, GROUP_TAG, OWN_TAGS, Scope};
 
 /// How long a request waits for the end of what it began, so that most clients need not ask again.
 const HOLD: Duration = Duration::from_secs(2);
@@ -33,9 +33,9 @@ const HOLD: Duration = Duration::from_secs(2);
 const SSH: u32 = 22;
 
 /// A resource as an answer.
-fn shown<K: Kind>(message: &K::Message, place: &Place) -> Response {
-    let response = json_response(StatusCode::OK, &K::to_wire(message, place));
-    match K::facts(message).state {
+fn shown<K: Kind>(message: &K::Message, scope: &Scope) -> Response {
+    let response = json_response(StatusCode::OK, &K::to_wire(message, scope));
+    match K::metadata(message).state {
         // Clients ask again until it has another state.
         ProvisioningState::Updating | ProvisioningState::Creating | ProvisioningState::Deleting => {
             with_pause(response)
@@ -45,21 +45,21 @@ fn shown<K: Kind>(message: &K::Message, place: &Place) -> Response {
 }
 
 /// The resource group of a workspace.
-pub(crate) fn group_of<'a>(ask: &'a Ask, workspace: &'a Workspace) -> &'a str {
+pub(crate) fn group_of<'a>(req: &'a ApiRequest, workspace: &'a Workspace) -> &'a str {
     let group = workspace.tags.get(GROUP_TAG);
-    group.map_or(&ask.front.settings.resource_group, |group| group)
+    group.map_or(&req.context.settings.resource_group, |group| group)
 }
 
-fn is_in(ask: &Ask, workspace: &Workspace, place: &Place) -> bool {
-    group_of(ask, workspace).eq_ignore_ascii_case(&place.group)
+fn is_in(req: &ApiRequest, workspace: &Workspace, scope: &Scope) -> bool {
+    group_of(req, workspace).eq_ignore_ascii_case(&scope.group)
 }
 
 /// The workspace that holds a resource. One of another resource group is not there: clean-up scripts delete whatever they find.
-async fn workspace_of(ask: &Ask, place: &Place, name: &str) -> Result<Workspace, ApiError> {
+async fn workspace_of(req: &ApiRequest, scope: &Scope, name: &str) -> Result<Workspace, ApiError> {
     let id = name.split('/').nth(1).unwrap_or_default();
     let name = format!("workspaces/{id}");
-    let found = patiently(|| Workspaces::get(ask.user.calls(), name.clone())).await?;
-    if is_in(ask, &found, place) {
+    let found = with_retries(|| Workspaces::get(req.user.calls(), name.clone())).await?;
+    if is_in(req, &found, scope) {
         Ok(found)
     } else {
         Err(ApiError::not_found(&name))
@@ -68,73 +68,73 @@ async fn workspace_of(ask: &Ask, place: &Place, name: &str) -> Result<Workspace,
 
 /// A resource of the resource group.
 pub(crate) async fn find<K: Kind>(
-    ask: &Ask,
-    place: &Place,
+    req: &ApiRequest,
+    scope: &Scope,
     name: &str,
 ) -> Result<K::Message, ApiError> {
     let found = async {
-        let found = patiently(|| K::get(ask.user.calls(), name.to_owned())).await;
+        let found = with_retries(|| K::get(req.user.calls(), name.to_owned())).await;
         found.map_err(ApiError::from)
     };
-    let (_, found) = tokio::try_join!(workspace_of(ask, place, name), found)?;
-    accounts::remember::<K>(ask, &found);
+    let (_, found) = tokio::try_join!(workspace_of(req, scope, name), found)?;
+    accounts::remember::<K>(req, &found);
     Ok(found)
 }
 
 pub(crate) async fn get<K: Kind>(
-    ask: &Ask,
-    place: &Place,
+    req: &ApiRequest,
+    scope: &Scope,
     name: String,
 ) -> Result<Response, ApiError> {
-    Ok(shown::<K>(&find::<K>(ask, place, &name).await?, place))
+    Ok(shown::<K>(&find::<K>(req, scope, &name).await?, scope))
 }
 
 pub(crate) async fn list<K: Kind>(
-    ask: &Ask,
-    place: &Place,
+    req: &ApiRequest,
+    scope: &Scope,
     parent: String,
 ) -> Result<Response, ApiError> {
-    workspace_of(ask, place, &parent).await?;
-    page::<K>(ask, parent, |message| Some(K::to_wire(message, place))).await
+    workspace_of(req, scope, &parent).await?;
+    page::<K>(req, parent, |message| Some(K::to_wire(message, scope))).await
 }
 
 pub(crate) async fn list_jobs(
-    ask: &Ask,
-    place: &Place,
+    req: &ApiRequest,
+    scope: &Scope,
     experiment: String,
 ) -> Result<Response, ApiError> {
-    find::<Experiments>(ask, place, &experiment).await?;
-    list::<Jobs>(ask, place, experiment).await
+    find::<Experiments>(req, scope, &experiment).await?;
+    list::<Jobs>(req, scope, experiment).await
 }
 
 /// Workspaces of a resource group; of all, if the path names none.
-pub(crate) async fn list_workspaces(ask: &Ask, place: &Place) -> Result<Response, ApiError> {
+pub(crate) async fn list_workspaces(req: &ApiRequest, scope: &Scope) -> Result<Response, ApiError> {
     let show = |workspace: &Workspace| {
-        let own = Place {
-            group: group_of(ask, workspace).to_owned(),
-            ..place.clone()
+        let own = Scope {
+            group: group_of(req, workspace).to_owned(),
+            ..scope.clone()
         };
-        let wanted = place.group.is_empty() || is_in(ask, workspace, place);
+        let wanted = scope.group.is_empty() || is_in(req, workspace, scope);
         wanted.then(|| Workspaces::to_wire(workspace, &own))
     };
-    page::<Workspaces>(ask, String::new(), show).await
+    page::<Workspaces>(req, String::new(), show).await
 }
 
 /// One page of a list. `show` leaves out what does not belong to it.
 async fn page<K: Kind>(
-    ask: &Ask,
+    req: &ApiRequest,
     parent: String,
     show: impl Fn(&K::Message) -> Option<Json>,
 ) -> Result<Response, ApiError> {
-    let most = ask.max_results()? as usize;
-    let mut token = ask.page_token().to_owned();
+    let most = req.max_results()? as usize;
+    let mut token = req.page_token().to_owned();
     let mut items: Vec<Json> = Vec::new();
     loop {
         let size = u32::try_from(most - items.len()).unwrap_or(u32::MAX);
-        let call = || K::list(ask.user.calls(), parent.clone(), size, token.clone());
-        let (found, next) = patiently(call).await?;
+        let call = || K::list(req.user.calls(), parent.clone(), size, token.clone());
+        let (found, next) = with_retries(call).await?;
         for message in &found {
-            accounts::remember::<K>(ask, message);
+            accounts::remember::<K>(req, message);
         }
         let before = items.len();
         items.extend(found.iter().filter_map(&show));
@@ -148,34 +148,34 @@ async fn page<K: Kind>(
     let mut body = json!({ "value": items });
     // Absent on the last page: clients take an empty one for the first page.
     if !token.is_empty() {
-        body["nextLink"] = ask.next_link(&token).into();
+        body["nextLink"] = req.next_link(&token).into();
     }
     Ok(json_response(StatusCode::OK, &body))
 }
 
 /// Deletes a resource, and waits for a moment until it is gone.
 pub(crate) async fn delete<K: Kind>(
-    ask: &Ask,
-    place: &Place,
+    req: &ApiRequest,
+    scope: &Scope,
     name: String,
 ) -> Result<Response, ApiError> {
-    let there = match find::<K>(ask, place, &name).await {
+    let there = match find::<K>(req, scope, &name).await {
         Ok(there) => there,
         Err(error) if error.is_not_found() => return Ok(StatusCode::NO_CONTENT.into_response()),
         Err(error) => return Err(error),
     };
-    accounts::save::<K>(ask, &there).await;
-    let deleted = patiently(|| K::delete(ask.user.calls(), name.clone())).await;
+    accounts::save::<K>(req, &there).await;
+    let deleted = with_retries(|| K::delete(req.user.calls(), name.clone())).await;
     match deleted {
         Ok(()) => {}
         Err(status) if status.code() == Code::NotFound => {}
         Err(status) => return Err(status.into()),
     }
-    let uid = K::facts(&there).uid;
+    let uid = K::metadata(&there).uid;
     let mut pauses = Pauses::new(HOLD);
     loop {
-        match patiently(|| K::get(ask.user.calls(), name.clone())).await {
-            Ok(now) if K::facts(&now).uid == uid => {}
+        match with_retries(|| K::get(req.user.calls(), name.clone())).await {
+            Ok(now) if K::metadata(&now).uid == uid => {}
             Ok(_) => return Ok(StatusCode::OK.into_response()),
             Err(status) if status.code() == Code::NotFound => {
                 return Ok(StatusCode::OK.into_response());
@@ -183,69 +183,69 @@ pub(crate) async fn delete<K: Kind>(
             Err(status) => return Err(status.into()),
         }
         if !pauses.next().await {
-            let pending = Pending::new(Goal::Gone, K::facts(&there), place);
-            return Ok(pending.accepted(ask, place));
+            let pending = Pending::new(Goal::Gone, K::metadata(&there), scope);
+            return Ok(pending.accepted(req, scope));
         }
     }
 }
 
 /// Ends a job, and waits for a moment until it has ended.
 pub(crate) async fn terminate(
-    ask: &Ask,
-    place: &Place,
+    req: &ApiRequest,
+    scope: &Scope,
     name: String,
 ) -> Result<Response, ApiError> {
-    find::<Jobs>(ask, place, &name).await?;
+    find::<Jobs>(req, scope, &name).await?;
     let end = || {
         let request = TerminateJobRequest { name: name.clone() };
-        let mut jobs = JobServiceClient::new(ask.user.calls());
+        let mut jobs = JobServiceClient::new(req.user.calls());
         async move { jobs.terminate_job(request).await }
     };
-    let mut job = patiently(end).await?;
+    let mut job = with_retries(end).await?;
     let mut pauses = Pauses::new(HOLD);
     while !has_ended(&job) {
         if !pauses.next().await {
-            let pending = Pending::new(Goal::Ended, Jobs::facts(&job), place);
-            return Ok(pending.accepted(ask, place));
+            let pending = Pending::new(Goal::Ended, Jobs::metadata(&job), scope);
+            return Ok(pending.accepted(req, scope));
         }
-        job = patiently(|| Jobs::get(ask.user.calls(), name.clone())).await?;
+        job = with_retries(|| Jobs::get(req.user.calls(), name.clone())).await?;
     }
     Ok(StatusCode::OK.into_response())
 }
 
-async fn made<W: Wanted>(
-    ask: &Ask,
-    place: &Place,
+async fn made<W: Creatable>(
+    req: &ApiRequest,
+    scope: &Scope,
     name: &str,
     wanted: &W,
 ) -> Result<Response, ApiError> {
-    let made = create(ask, place, name, wanted).await?;
-    Ok(shown::<W::Kind>(&made, place))
+    let made = create(req, scope, name, wanted).await?;
+    Ok(shown::<W::Kind>(&made, scope))
 }
 
 pub(crate) async fn put_workspace(
-    ask: &Ask,
-    place: &Place,
+    req: &ApiRequest,
+    scope: &Scope,
     name: String,
 ) -> Result<Response, ApiError> {
-    let body = ask.json()?;
+    let body = req.json()?;
     let location = match body.get("location") {
         None | Some(Json::Null) => "",
         Some(Json::String(location)) => location,
         Some(_) => return Err(ApiError::field("location", "must be a string")),
     };
     let mut tags = tags(&body)?;
-    tags.insert(GROUP_TAG.to_owned(), place.group.clone());
-    let wanted = ask.front.settings.furnish(Workspace {
+    tags.insert(GROUP_TAG.to_owned(), scope.group.clone());
+    let wanted = req.context.settings.furnish(Workspace {
         tags,
         location: location.to_owned(),
         ..Workspace::default()
     });
-    let made = create(ask, place, &name, &wanted).await?;
-    if !is_in(ask, &made, place) {
-        return Err(elsewhere(&name, group_of(ask, &made)));
+    let made = create(req, scope, &name, &wanted).await?;
+    if !is_in(req, &made, scope) {
+        return Err(elsewhere(&name, group_of(req, &made)));
     }
-    Ok(shown::<Workspaces>(&made, place))
+    Ok(shown::<Workspaces>(&made, scope))
 }
 
 /// The tags in a body.
@@ -263,12 +263,12 @@ fn tags(body: &Json) -> Result<BTreeMap<String, String>, ApiError> {
 
 /// Replaces all tags.
 pub(crate) async fn patch_workspace(
-    ask: &Ask,
-    place: &Place,
+    req: &ApiRequest,
+    scope: &Scope,
     name: String,
 ) -> Result<Response, ApiError> {
-    let current = workspace_of(ask, place, &name).await?;
-    let mut tags = tags(&ask.json()?)?;
+    let current = workspace_of(req, scope, &name).await?;
+    let mut tags = tags(&req.json()?)?;
     let own = current.tags.into_iter();
     tags.extend(own.filter(|(key, _)| OWN_TAGS.contains(&key.as_str())));
     let request = UpdateWorkspaceRequest {
@@ -282,17 +282,17 @@ pub(crate) async fn patch_workspace(
         }),
     };
     let update = || {
-        let mut workspaces = WorkspaceServiceClient::new(ask.user.calls());
+        let mut workspaces = WorkspaceServiceClient::new(req.user.calls());
         let request = request.clone();
         async move { workspaces.update_workspace(request).await }
     };
-    Ok(shown::<Workspaces>(&patiently(update).await?, place))
+    Ok(shown::<Workspaces>(&with_retries(update).await?, scope))
 }
 
 /// What the nodes are, as far as the caller may know.
-async fn hosts(ask: &Ask) -> Hosts {
+async fn hosts(req: &ApiRequest) -> Hosts {
     let classes = || {
-        let mut nodes = NodeServiceClient::new(ask.user.calls());
+        let mut nodes = NodeServiceClient::new(req.user.calls());
         let request = ListNodeClassesRequest {
             page_size: 1000,
             ..ListNodeClassesRequest::default()
@@ -300,18 +300,21 @@ async fn hosts(ask: &Ask) -> Hosts {
         async move { nodes.list_node_classes(request).await }
     };
     Hosts {
-        nodes: nodes(ask, "").await.unwrap_or_default(),
-        classes: patiently(classes).await.ok().map(|page| page.node_classes),
+        nodes: nodes(req, "").await.unwrap_or_default(),
+        classes: with_retries(classes)
+            .await
+            .ok()
+            .map(|page| page.node_classes),
     }
 }
 
 /// All nodes that match the filter.
-async fn nodes(ask: &Ask, filter: &str) -> Result<Vec<Node>, ApiError> {
+async fn nodes(req: &ApiRequest, filter: &str) -> Result<Vec<Node>, ApiError> {
     let mut all = Vec::new();
     let mut token = String::new();
     loop {
         let list = || {
-            let mut nodes = NodeServiceClient::new(ask.user.calls());
+            let mut nodes = NodeServiceClient::new(req.user.calls());
             let request = ListNodesRequest {
                 page_size: 1000,
                 page_token: token.clone(),
@@ -320,7 +323,7 @@ async fn nodes(ask: &Ask, filter: &str) -> Result<Vec<Node>, ApiError> {
             };
             async move { nodes.list_nodes(request).await }
         };
-        let page = patiently(list).await?;
+        let page = with_retries(list).await?;
         all.extend(page.nodes);
         token = page.next_page_token;
         if token.is_empty() {
@@ -330,27 +333,27 @@ async fn nodes(ask: &Ask, filter: &str) -> Result<Vec<Node>, ApiError> {
 }
 
 pub(crate) async fn put_cluster(
-    ask: &Ask,
-    place: &Place,
+    req: &ApiRequest,
+    scope: &Scope,
     name: String,
 ) -> Result<Response, ApiError> {
-    workspace_of(ask, place, &name).await?;
-    match translate::cluster(ask.json()?, &ask.front.settings, &hosts(ask).await) {
-        Ok(wanted) => made(ask, place, &name, &wanted).await,
+    workspace_of(req, scope, &name).await?;
+    match translate::cluster(req.json()?, &req.context.settings, &hosts(req).await) {
+        Ok(wanted) => made(req, scope, &name, &wanted).await,
         // What exists cannot be changed, and that is all there is to say.
-        Err(_) if find::<Clusters>(ask, place, &name).await.is_ok() => Err(exists(&name)),
+        Err(_) if find::<Clusters>(req, scope, &name).await.is_ok() => Err(exists(&name)),
         Err(error) => Err(error),
     }
 }
 
 /// Changes the number of nodes.
 pub(crate) async fn patch_cluster(
-    ask: &Ask,
-    place: &Place,
+    req: &ApiRequest,
+    scope: &Scope,
     name: String,
 ) -> Result<Response, ApiError> {
-    workspace_of(ask, place, &name).await?;
-    let wanted = translate::scale_settings(ask.json()?)?;
+    workspace_of(req, scope, &name).await?;
+    let wanted = translate::scale_settings(req.json()?)?;
     let request = UpdateClusterRequest {
         cluster: Some(Cluster {
             name,
@@ -362,40 +365,44 @@ pub(crate) async fn patch_cluster(
         }),
     };
     let update = || {
-        let mut clusters = ClusterServiceClient::new(ask.user.calls());
+        let mut clusters = ClusterServiceClient::new(req.user.calls());
         let request = request.clone();
         async move { clusters.update_cluster(request).await }
     };
-    Ok(shown::<Clusters>(&patiently(update).await?, place))
+    Ok(shown::<Clusters>(&with_retries(update).await?, scope))
 }
 
 pub(crate) async fn put_file_server(
-    ask: &Ask,
-    place: &Place,
+    req: &ApiRequest,
+    scope: &Scope,
     name: String,
 ) -> Result<Response, ApiError> {
-    workspace_of(ask, place, &name).await?;
-    let wanted = translate::file_server(ask.json()?, &ask.front.settings, &hosts(ask).await)?;
-    let made = create(ask, place, &name, &wanted).await?;
+    workspace_of(req, scope, &name).await?;
+    let wanted = translate::file_server(req.json()?, &req.context.settings, &hosts(req).await)?;
+    let made = create(req, scope, &name, &wanted).await?;
     if made.provisioning_state() == ProvisioningState::Succeeded {
-        return Ok(shown::<FileServers>(&made, place));
+        return Ok(shown::<FileServers>(&made, scope));
     }
-    let pending = Pending::new(Goal::Ready, FileServers::facts(&made), place);
-    Ok(pending.accepted(ask, place))
+    let pending = Pending::new(Goal::Ready, FileServers::metadata(&made), scope);
+    Ok(pending.accepted(req, scope))
 }
 
 pub(crate) async fn put_experiment(
-    ask: &Ask,
-    place: &Place,
+    req: &ApiRequest,
+    scope: &Scope,
     name: String,
 ) -> Result<Response, ApiError> {
-    workspace_of(ask, place, &name).await?;
-    made(ask, place, &name, &Experiment::default()).await
+    workspace_of(req, scope, &name).await?;
+    made(req, scope, &name, &Experiment::default()).await
 }
 
-pub(crate) async fn put_job(ask: &Ask, place: &Place, name: String) -> Result<Response, ApiError> {
-    let workspace = workspace_of(ask, place, &name).await?;
-    let mut wanted = translate::job(ask.json()?)?;
+pub(crate) async fn put_job(
+    req: &ApiRequest,
+    scope: &Scope,
+    name: String,
+) -> Result<Response, ApiError> {
+    let workspace = workspace_of(req, scope, &name).await?;
+    let mut wanted = translate::job(req.json()?)?;
     if let Some(cluster) = &mut wanted.cluster {
         // As the schedulers keep it, so that a repeated request can be compared.
         let of: Result<WorkspaceName, _> = workspace.name.parse();
@@ -404,7 +411,7 @@ pub(crate) async fn put_job(ask: &Ask, place: &Place, name: String) -> Result<Re
             resolved.map_err(|error| ApiError::field("cluster.id", error.to_string()))?;
         cluster.id = resolved.to_string();
     }
-    made(ask, place, &name, &wanted).await
+    made(req, scope, &name, &wanted).await
 }
 
 /// One node as programs show it, or open SSH to it.
@@ -415,13 +422,13 @@ fn login(node: &str, address: &str) -> Json {
 }
 
 pub(crate) async fn nodes_of_cluster(
-    ask: &Ask,
-    place: &Place,
+    req: &ApiRequest,
+    scope: &Scope,
     name: String,
 ) -> Result<Response, ApiError> {
-    let cluster = find::<Clusters>(ask, place, &name).await?;
+    let cluster = find::<Clusters>(req, scope, &name).await?;
     // Who may not see nodes still sees how many there are.
-    let known = nodes(ask, &format!("cluster = {name:?}")).await;
+    let known = nodes(req, &format!("cluster = {name:?}")).await;
     let known = known.unwrap_or_default();
     let logins = cluster.nodes.iter().map(|name| {
         let node = known.iter().find(|node| node.name == *name);
@@ -433,11 +440,11 @@ pub(crate) async fn nodes_of_cluster(
 }
 
 pub(crate) async fn nodes_of_job(
-    ask: &Ask,
-    place: &Place,
+    req: &ApiRequest,
+    scope: &Scope,
     name: String,
 ) -> Result<Response, ApiError> {
-    let job = find::<Jobs>(ask, place, &name).await?;
+    let job = find::<Jobs>(req, scope, &name).await?;
     let nodes = job.attempts.last().map(|attempt| attempt.nodes.iter());
     let logins: Vec<Json> = nodes
         .into_iter()
@@ -449,12 +456,12 @@ pub(crate) async fn nodes_of_job(
 }
 
 /// What is used of the site, and its limits.
-pub(crate) async fn usages(ask: &Ask) -> Result<Response, ApiError> {
+pub(crate) async fn usages(req: &ApiRequest) -> Result<Response, ApiError> {
     let list = || {
-        let mut usages = UsageServiceClient::new(ask.user.calls());
+        let mut usages = UsageServiceClient::new(req.user.calls());
         async move { usages.list_usages(ListUsagesRequest::default()).await }
     };
-    let usages = patiently(list).await?.usages;
+    let usages = with_retries(list).await?.usages;
     let counts = usages.iter().filter(|usage| usage.unit == "Count");
     let shown: Vec<Json> = counts.map(wire::usage).collect();
     Ok(json_response(StatusCode::OK, &json!({ "value": shown })))

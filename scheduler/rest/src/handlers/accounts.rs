@@ -1,7 +1,7 @@
-//! The storage accounts of a subscription: those that bindings, clusters and jobs name.
+//! The storage accounts of a subscription: all accounts that bindings, clusters and jobs refer to.
 //!
-//! Batch AI's utilities resubmit a job by deleting it, looking up its accounts and creating it again. An account that is missing from the list
-//! loses the job, so accounts stay listed after their job is deleted.
+//! Batch AI's utilities resubmit a job by deleting it, looking up its accounts and creating it again. If an account is missing from the
+//! list, the job is lost, so accounts stay listed after their job is deleted.
 
 use std::collections::BTreeSet;
 
@@ -12,12 +12,12 @@ use trainyard_proto::v1::workspace_service_client::WorkspaceServiceClient;
 use trainyard_proto::v1::{ListJobsRequest, MountVolumes, UpdateWorkspaceRequest, Workspace};
 use trainyard_shared::job::bindings;
 
+use crate::context::recent::Topic;
 use crate::error::ApiError;
-use crate::kinds::{Clusters, Jobs, Kind, Workspaces};
-use crate::patience::patiently;
-use crate::providers::{all, all_workspaces};
-use crate::recent::Topic;
-use crate::request::Ask;
+use crate::grpc::kinds::{Clusters, Jobs, Kind, Workspaces};
+use crate::grpc::kinds::{all, all_workspaces};
+use crate::grpc::retry::with_retries;
+use crate::request::ApiRequest;
 use crate::wire::{ACCOUNTS_TAG, DEFAULT_ACCOUNT};
 
 /// How many of the newest jobs are searched. Clients ask for the list once per mount, so it must not cost a scan of all jobs.
@@ -48,7 +48,7 @@ fn saved(workspace: &Workspace) -> impl Iterator<Item = &str> {
 }
 
 /// All accounts that the user may know of.
-pub(crate) async fn list(ask: &Ask) -> Result<BTreeSet<String>, ApiError> {
+pub(crate) async fn list(req: &ApiRequest) -> Result<BTreeSet<String>, ApiError> {
     let newest_jobs = || {
         let request = ListJobsRequest {
             parent: "workspaces/-/experiments/-".to_owned(),
@@ -56,16 +56,16 @@ pub(crate) async fn list(ask: &Ask) -> Result<BTreeSet<String>, ApiError> {
             order_by: "creation_time desc".to_owned(),
             ..ListJobsRequest::default()
         };
-        let mut jobs = JobServiceClient::new(ask.user.calls());
+        let mut jobs = JobServiceClient::new(req.user.calls());
         async move { jobs.list_jobs(request).await }
     };
-    let workspaces = all_workspaces(&ask.user).await?;
-    let clusters = all::<Clusters>(&ask.user, "workspaces/-").await?;
-    let jobs = patiently(newest_jobs).await?.jobs;
-    let recent = ask.front.recent.keys(ask.user.name(), Topic::Account);
+    let workspaces = all_workspaces(&req.user).await?;
+    let clusters = all::<Clusters>(&req.user, "workspaces/-").await?;
+    let jobs = with_retries(newest_jobs).await?.jobs;
+    let recent = req.context.recent.keys(req.user.name(), Topic::Account);
 
     let bindings = workspaces.iter().flat_map(|w| &w.storage_bindings);
-    let bindings = ask.front.settings.shares.iter().chain(bindings);
+    let bindings = req.context.settings.shares.iter().chain(bindings);
     let accounts = bindings
         .filter_map(|binding| Some(binding.share.split_once('/')?.0))
         .chain(workspaces.iter().flat_map(saved))
@@ -75,33 +75,41 @@ pub(crate) async fn list(ask: &Ask) -> Result<BTreeSet<String>, ApiError> {
 }
 
 /// Keeps the accounts of a resource that the user has read in this scheduler's list, regardless of its age or later deletion.
-pub(crate) fn remember<K: Kind>(ask: &Ask, message: &K::Message) {
-    let recent = &ask.front.recent;
+pub(crate) fn remember<K: Kind>(req: &ApiRequest, message: &K::Message) {
+    let recent = &req.context.recent;
     for account in named(K::volumes(message)) {
-        recent.set(ask.user.name(), Topic::Account, account, "");
+        recent.set(req.user.name(), Topic::Account, account, "");
     }
 }
 
 /// Saves the accounts of a resource that is about to be deleted in a tag of its workspace, where every scheduler finds them.
 ///
 /// Only owners may update a workspace. A failure does not prevent the deletion: [`remember`] still covers this scheduler.
-pub(crate) async fn save<K: Kind>(ask: &Ask, message: &K::Message) {
+pub(crate) async fn save<K: Kind>(req: &ApiRequest, message: &K::Message) {
     let accounts: BTreeSet<&str> = named(K::volumes(message)).collect();
-    let id = K::facts(message).name.split('/').nth(1).unwrap_or_default();
+    let id = K::metadata(message)
+        .name
+        .split('/')
+        .nth(1)
+        .unwrap_or_default();
     if accounts.is_empty() {
         return;
     }
     for _ in 0..UPDATE_ATTEMPTS {
-        match add_to_tag(ask, format!("workspaces/{id}"), &accounts).await {
+        match add_to_tag(req, format!("workspaces/{id}"), &accounts).await {
             Ok(()) => return,
             Err(status) => tracing::debug!(%status, "cannot save storage accounts in {id}"),
         }
     }
 }
 
-async fn add_to_tag(ask: &Ask, name: String, accounts: &BTreeSet<&str>) -> Result<(), Status> {
-    let (recent, user) = (&ask.front.recent, ask.user.name());
-    let mut workspace = patiently(|| Workspaces::get(ask.user.calls(), name.clone())).await?;
+async fn add_to_tag(
+    req: &ApiRequest,
+    name: String,
+    accounts: &BTreeSet<&str>,
+) -> Result<(), Status> {
+    let (recent, user) = (&req.context.recent, req.user.name());
+    let mut workspace = with_retries(|| Workspaces::get(req.user.calls(), name.clone())).await?;
     let uid = workspace.uid.clone();
     // Otherwise each deletion would add a denied call to the audit trail.
     if recent.get(user, Topic::ReadOnlyWorkspace, &uid).is_some() {
@@ -119,11 +127,11 @@ async fn add_to_tag(ask: &Ask, name: String, accounts: &BTreeSet<&str>) -> Resul
         }),
     };
     let update = || {
-        let mut workspaces = WorkspaceServiceClient::new(ask.user.calls());
+        let mut workspaces = WorkspaceServiceClient::new(req.user.calls());
         let request = request.clone();
         async move { workspaces.update_workspace(request).await }
     };
-    match patiently(update).await {
+    match with_retries(update).await {
         Err(status) if status.code() == Code::PermissionDenied => {
             recent.set(user, Topic::ReadOnlyWorkspace, &uid, "");
             Ok(())

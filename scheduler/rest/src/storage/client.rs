@@ -1,4 +1,4 @@
-//! Calls of the storage service for one storage, in the name of the user.
+//! A client of the gRPC storage service for one storage, acting as the signed-in user.
 
 use axum::body::{Body, Bytes};
 use axum::http::StatusCode;
@@ -16,9 +16,9 @@ use trainyard_proto::v1::{
     storage_request, storage_response::Kind, storage_start::Operation,
 };
 
-use super::MAX_BYTES;
+use super::request::MAX_BYTES;
 use crate::error::ApiError;
-use crate::patience::patiently;
+use crate::grpc::retry::with_retries;
 
 /// Bytes of a message at most.
 const PIECE: usize = 64 * 1024;
@@ -47,7 +47,7 @@ impl Storage {
     }
 
     async fn call(&self, path: &str, operation: &Operation) -> Result<(To, Answers), Status> {
-        let mut refused = Status::internal("no workspace was found (a bug)");
+        let mut refused = Status::internal("no workspace was found; report this as a bug");
         for (workspace, storage) in &self.bound {
             let start = StorageStart {
                 workspace: workspace.clone(),
@@ -62,7 +62,7 @@ impl Storage {
                 tries += 1;
                 self.start(start.clone(), tries > 1)
             };
-            match patiently(try_it).await {
+            match with_retries(try_it).await {
                 Err(status) if status.code() == Code::PermissionDenied => refused = status,
                 done => return done,
             }
@@ -134,7 +134,7 @@ impl Storage {
         }
         let files = self.list(above, false).await?;
         let found = files.into_iter().find(|file| file.name == name);
-        found.ok_or_else(|| Status::not_found(format!("{path} is not there")))
+        found.ok_or_else(|| Status::not_found(format!("{path} does not exist")))
     }
 
     /// Does what needs no bytes.
@@ -152,7 +152,8 @@ impl Storage {
         body: &mut Body,
     ) -> Result<(), ApiError> {
         if length > MAX_BYTES as u64 {
-            let text = format!("a request has at most {MAX_BYTES} bytes; send the file in parts");
+            let text =
+                format!("a request can have at most {MAX_BYTES} bytes; send the file in parts");
             let status = StatusCode::PAYLOAD_TOO_LARGE;
             return Err(ApiError::new(status, "RequestBodyTooLarge", text));
         }
@@ -205,7 +206,7 @@ async fn ended(answers: &mut Answers) -> Result<(), Status> {
 /// Passes a body on, which must be as long as it was announced.
 async fn pour(body: &mut Body, length: u64, to: &To) -> Result<(), ApiError> {
     let wrong = || {
-        let text = format!("the body does not have the {length} bytes that were announced");
+        let text = format!("the request body does not have the declared length of {length} bytes");
         ApiError::bad("InvalidHeaderValue", text)
     };
     // Why nobody takes it comes as an answer.

@@ -1,4 +1,4 @@
-// Draws the log of a job as a terminal would, and curves of what it uses.
+// Renders a job's log like a terminal, and draws curves of its resource usage.
 "use strict";
 
 const MOST_LINES = 5000;
@@ -327,7 +327,7 @@ if (metrics) {
       if (points.length > MOST) points.splice(0, points.length - MOST);
     }
     if (series.length) draw(series);
-    else place.textContent = problems[0] ?? "Its nodes have no numbers yet.";
+    else place.textContent = problems[0] ?? "No usage data yet.";
     try {
       sessionStorage.setItem(key, JSON.stringify(known));
     } catch {

@@ -1,4 +1,4 @@
-// Keeps an open page as the schedulers have it, and helps with forms. Every page works without it, but for the log.
+// Keeps an open page up to date, and helps with forms. Everything except the live log works without JavaScript.
 "use strict";
 
 const main = document.querySelector("main");
@@ -36,7 +36,7 @@ const replace = (text) => {
 
 // What went wrong, if anything; then the page tries again by itself.
 const say = (text) => {
-  lost.textContent = text && `${text} This page is as it was; it goes on by itself.`;
+  lost.textContent = text && `${text} This page may be out of date. Retrying automatically.`;
   lost.hidden = !text;
   if (text) setTimeout(refresh, 3000);
 };
@@ -61,7 +61,7 @@ const refresh = async () => {
       return;
     }
     if (answer.ok) replace(await answer.text());
-    say(answer.ok || answer.status < 500 ? "" : "The schedulers do not answer just now.");
+    say(answer.ok || answer.status < 500 ? "" : "The schedulers are not responding.");
   } catch {
     say("No connection to this scheduler.");
   } finally {
@@ -121,7 +121,7 @@ for (const place of document.querySelectorAll("[data-load]")) {
   const load = async () => {
     const answer = await fetch(place.dataset.load, { headers: { "X-Part": "1" } });
     if (answer.ok) place.innerHTML = await answer.text();
-    else if (!place.querySelector("svg")) place.textContent = "This cannot be had just now.";
+    else if (!place.querySelector("svg")) place.textContent = "This data is temporarily unavailable.";
   };
   const quietly = () => load().catch(() => {});
   // A job that has ended prints nothing more, and other jobs may be the best now.

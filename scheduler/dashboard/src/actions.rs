@@ -1,4 +1,4 @@
-//! What people can do from a page: each action is one call in their name, and leads back to the page of what it was done to.
+//! Actions that a page offers. Each is one gRPC request as the signed-in user, followed by a redirect to the resource's page.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +16,11 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::health::effective_start;
 
+use crate::auth::session::{check_form, denied};
+use crate::auth::visitor::Visitor;
 use crate::failure::Failure;
-use crate::job::{self, Ids};
-use crate::session::{Visitor, check_form, denied};
-use crate::text::href;
+use crate::pages::job::{self, Ids};
+use crate::view::text::href;
 
 /// Largest form: a job file of a MiB, in which each byte may take three.
 const MAX_FORM: usize = 3 * (1 << 20) + 64 * 1024;
@@ -48,7 +49,8 @@ impl FromRequest<Site> for Action {
         let (mut parts, body) = request.into_parts();
         let visitor = Visitor::from_request_parts(&mut parts, site).await?;
         let Some(form) = read(body).await else {
-            let text = "This is too large: a job file may have 1 MiB. Nothing was changed.";
+            let text =
+                "The form is too large: a job file can have at most 1 MiB. Nothing was changed.";
             return Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, text).into_response());
         };
         let fields = form_urlencoded::parse(&form).into_owned().collect();

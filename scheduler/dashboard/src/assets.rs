@@ -1,4 +1,4 @@
-//! Style, scripts and icon, which are parts of the program. Nothing is loaded from elsewhere.
+//! The style sheet, scripts and icon. They are compiled into the program, and nothing is loaded from other hosts.
 
 use std::sync::LazyLock;
 
@@ -7,7 +7,7 @@ use axum::response::{IntoResponse, Response};
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 
 use crate::failure::Failure;
-use crate::text::hex;
+use crate::view::text::hex;
 
 const FILES: [(&str, &str, &str); 4] = [
     (

@@ -1,4 +1,4 @@
-//! What went wrong, as a page with the status that programs understand.
+//! Error pages, with the matching HTTP status.
 
 use std::time::Duration;
 
@@ -12,9 +12,9 @@ use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 use trainyard_http::Site;
 
-use crate::frame::{self, Page};
-use crate::session::{self, Visitor};
-use crate::text::sentence;
+use crate::auth::visitor::{self, Visitor};
+use crate::view::layout::{self, Page};
+use crate::view::text::sentence;
 
 /// Seconds after which a page is loaded again while the schedulers do not answer.
 const RELOAD_S: u16 = 5;
@@ -46,8 +46,8 @@ impl Failure {
     /// Somebody may see nothing at all.
     pub(crate) fn no_role(user: &str) -> Self {
         let text = format!(
-            "{user} has no role yet, so there is nothing to see here. An owner of a workspace or an administrator gives one: \
-             trainyard user update -n {user} --grant reader:WORKSPACE"
+            "{user} has no role yet, so there is nothing to show. Ask a workspace owner or an administrator to run \
+             `trainyard user update -n {user} --grant reader:WORKSPACE`."
         );
         Self {
             leads_back: false,
@@ -57,7 +57,7 @@ impl Failure {
 
     /// There is no page at this address.
     pub(crate) fn no_page() -> Self {
-        Self::new(StatusCode::NOT_FOUND, "There is no such page.")
+        Self::new(StatusCode::NOT_FOUND, "This page does not exist.")
     }
 
     fn title(&self) -> &'static str {
@@ -65,9 +65,11 @@ impl Failure {
             StatusCode::NOT_FOUND => "Not found",
             StatusCode::FORBIDDEN => "Not allowed",
             StatusCode::UNAUTHORIZED => "Not signed in",
-            StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => "No answer just now",
-            StatusCode::TOO_MANY_REQUESTS => "Too much at a time",
-            _ => "This did not work",
+            StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => {
+                "Temporarily unavailable"
+            }
+            StatusCode::TOO_MANY_REQUESTS => "Too many requests",
+            _ => "Request failed",
         }
     }
 
@@ -77,7 +79,7 @@ impl Failure {
                 h1 { (self.title()) }
                 p role="alert" { (sentence(&self.text)) }
                 @if self.status == StatusCode::UNAUTHORIZED { p { a.button href="/ui/sign-in" { "Sign in" } } }
-                @else if self.leads_back { p { a.button href="/ui" { "To the overview" } } }
+                @else if self.leads_back { p { a.button href="/ui" { "Go to the overview" } } }
             }
         }
     }
@@ -112,7 +114,7 @@ impl Failure {
 pub(crate) async fn draw(State(site): State<Site>, request: Request, next: Next) -> Response {
     // What a script of ours asks for is no page.
     let is_page = !request.headers().contains_key("x-part");
-    let token = session::token(request.headers()).map(str::to_owned);
+    let token = visitor::token(request.headers()).map(str::to_owned);
     let is_get = request.method() == Method::GET;
     let mut response = next.run(request).await;
     let mut failure = response.extensions_mut().remove::<Failure>();
@@ -152,7 +154,7 @@ impl From<Status> for Failure {
         // The library's words for a connection that broke help nobody.
         let text = match status.code() {
             Code::Unknown => {
-                "The leader was lost while it answered. Load the page again to see what was done."
+                "The leader changed during the request. Reload the page to see whether the change was applied."
             }
             _ => status.message(),
         };
@@ -172,7 +174,7 @@ impl From<Status> for Failure {
 
 impl IntoResponse for Failure {
     fn into_response(self) -> Response {
-        let mut response = self.answer(frame::bare(self.title(), &self.body()));
+        let mut response = self.answer(layout::bare(self.title(), &self.body()));
         response.extensions_mut().insert(self);
         response
     }

@@ -1,36 +1,27 @@
-//! Pages in which people see their cluster in a browser, below `/ui` on the HTTP port of every scheduler.
+//! The web dashboard, served under `/ui` on the HTTP port of every scheduler.
 //!
-//! Each page is drawn here from what the ordinary gRPC services answer to its visitor, and each action is one call of theirs: nothing is
-//! decided here, and nothing kept but answers that open pages share for some seconds ([`kept`]), so that any member answers. What a user
-//! has written is text and never markup: only [`maud`] writes pages. An open page learns by a stream that something has changed ([`live`])
-//! and fetches itself anew.
+//! Each page is rendered from the responses of the ordinary gRPC services to the signed-in user, and each action is one gRPC request. The
+//! dashboard makes no decisions and keeps no state except a cache of a few seconds, so any scheduler can serve it. Text from users is
+//! never treated as markup, because only [`maud`] writes HTML.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `pages` | One module for each page |
+//! | `actions` | Form posts, such as terminating a job or draining a node |
+//! | `auth` | Sign-in, the session cookie and permissions |
+//! | `data` | gRPC requests and caches that several pages share |
+//! | `view` | The page layout, charts and other shared markup |
+//! | `live` | The event stream that tells an open page to reload |
+//! | `assets`, `failure` | Static files and error pages |
 
 mod actions;
 mod assets;
-mod calls;
-mod chart;
-mod clusters;
-mod compare;
-mod condition;
-mod events;
+pub mod auth;
+pub mod data;
 mod failure;
-mod findings;
-mod frame;
-mod job;
-mod jobs;
-mod kept;
-mod lists;
 mod live;
-mod nodes;
-mod overview;
-mod parameters;
-mod rights;
-mod session;
-mod state;
-mod submit;
-mod text;
-mod waiting;
-mod widgets;
+pub mod pages;
+pub mod view;
 
 use axum::middleware::{from_fn_with_state, map_response};
 use axum::response::Redirect;
@@ -47,40 +38,49 @@ pub fn router(site: Site) -> Router {
     let of_node = |what: &str| format!("{NODE}/{what}");
     Router::new()
         .route("/", get(async || Redirect::temporary("/ui")))
-        .route("/ui", get(overview::page))
+        .route("/ui", get(pages::overview::page))
         .route("/ui/", get(async || Redirect::permanent("/ui")))
-        .route("/ui/sign-in", get(session::form).post(session::sign_in))
-        .route("/ui/sign-out", post(session::sign_out))
+        .route(
+            "/ui/sign-in",
+            get(auth::session::form).post(auth::session::sign_in),
+        )
+        .route("/ui/sign-out", post(auth::session::sign_out))
         .route("/ui/assets/{name}", get(assets::file))
         .route("/ui/live", get(live::stream))
-        .route("/ui/jobs", get(jobs::page))
-        .route(JOB, get(job::page))
-        .route(&of_job("follow"), get(job::follow))
-        .route(&of_job("file"), get(job::download))
-        .route(&of_job("metrics"), get(job::metrics))
-        .route(&of_job("curves"), get(job::printed::curves))
+        .route("/ui/jobs", get(pages::job_list::page))
+        .route(JOB, get(pages::job::page))
+        .route(&of_job("follow"), get(pages::job::follow))
+        .route(&of_job("file"), get(pages::job::download))
+        .route(&of_job("metrics"), get(pages::job::metrics))
+        .route(&of_job("curves"), get(pages::job::log_metrics::curves))
         .route(&of_job("terminate"), post(actions::terminate))
         .route(&of_job("retry"), post(actions::retry))
-        .route(COMPARE, get(compare::page))
-        .route(&format!("{COMPARE}/curves"), get(compare::curves))
-        .route(&format!("{COMPARE}/use"), get(compare::usage))
-        .route("/ui/submit", get(submit::form).post(submit::submit))
-        .route("/ui/nodes", get(nodes::page))
-        .route(NODE, get(nodes::one))
-        .route(&of_node("metrics"), get(nodes::metrics))
+        .route(COMPARE, get(pages::compare::page))
+        .route(&format!("{COMPARE}/curves"), get(pages::compare::curves))
+        .route(&format!("{COMPARE}/use"), get(pages::compare::usage))
+        .route(
+            "/ui/submit",
+            get(pages::submit::form).post(pages::submit::submit),
+        )
+        .route("/ui/nodes", get(pages::nodes::page))
+        .route(NODE, get(pages::nodes::one))
+        .route(&of_node("metrics"), get(pages::nodes::metrics))
         .route(&of_node("drain"), post(actions::drain))
         .route(&of_node("undrain"), post(actions::undrain))
         .route(&of_node("retry"), post(actions::retry_node))
-        .route("/ui/clusters", get(clusters::page))
-        .route("/ui/clusters/{workspace}/{cluster}", get(clusters::one))
-        .route("/ui/storage", get(lists::storage))
-        .route("/ui/usage", get(lists::usage))
-        .route("/ui/events", get(events::page))
-        .route("/ui/members", get(lists::members))
+        .route("/ui/clusters", get(pages::clusters::page))
+        .route(
+            "/ui/clusters/{workspace}/{cluster}",
+            get(pages::clusters::one),
+        )
+        .route("/ui/storage", get(pages::storage::page))
+        .route("/ui/usage", get(pages::usage::page))
+        .route("/ui/events", get(pages::events::page))
+        .route("/ui/members", get(pages::schedulers::page))
         .route("/ui/{*other}", get(async || failure::Failure::no_page()))
-        .layer(Extension(waiting::labels()))
-        .layer(Extension(job::curves::known()))
+        .layer(Extension(data::waiting::labels()))
+        .layer(Extension(pages::job::curves::known()))
         .layer(from_fn_with_state(site.clone(), failure::draw))
-        .layer(map_response(frame::harden))
+        .layer(map_response(view::layout::harden))
         .with_state(site)
 }

@@ -1,6 +1,6 @@
-//! Tells an open page that something on it has changed. The page then fetches itself anew, so that there is one way to draw it.
+//! Notifies an open page that its resources have changed. The page then fetches itself again, so there is only one way to render it.
 //!
-//! A stream holds one watch and at most one event of it. However much changes, a page is told once in a while.
+//! A stream holds one watch and buffers at most one event. Notifications are rate-limited, however many changes there are.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use trainyard_proto::v1::watch_service_client::WatchServiceClient;
 use trainyard_proto::v1::{WatchEvent, WatchEventType, WatchRequest};
 use trainyard_shared::daemon::spawn;
 
-use crate::session::Visitor;
+use crate::auth::visitor::Visitor;
 
 /// Seconds between two signs, at least and at most.
 const PAUSE: (u64, u64) = (2, 60);

@@ -191,7 +191,7 @@ async fn what_scripts_print_becomes_curves_and_the_best_jobs_come_first() {
         page.text
     );
     assert!(
-        page.text.contains("308 of 1,000 jobs have printed"),
+        page.text.contains("308 of 1,000 jobs printed"),
         "{}",
         page.text
     );
@@ -230,7 +230,9 @@ async fn nobody_without_a_token_sees_anything() {
     );
     let wrong = pages.post("", "/ui/sign-in", "token=ty_revoked").await;
     assert_eq!(wrong.status, StatusCode::UNAUTHORIZED);
-    assert!(wrong.text.contains("No such token") && !wrong.headers.contains_key(SET_COOKIE));
+    assert!(
+        wrong.text.contains("This token is not valid") && !wrong.headers.contains_key(SET_COOKIE)
+    );
     let right = pages
         .post("", "/ui/sign-in", "token=+ty_alice+&next=%2Fui%2Fjobs")
         .await;
@@ -287,11 +289,11 @@ async fn a_site_without_anything_says_how_to_begin() {
     let pages = Pages::open().await;
     for (address, said) in [
         ("/ui", "trainyard-agent join"),
-        ("/ui/jobs", "There is no job yet."),
+        ("/ui/jobs", "There are no jobs yet."),
         ("/ui/nodes", "trainyard-agent join"),
         ("/ui/clusters", "trainyard cluster create"),
         ("/ui/storage", "trainyard file-server create"),
-        ("/ui/usage", "Nothing was used."),
+        ("/ui/usage", "No usage in this period."),
     ] {
         let page = pages.get("ty_new", address).await;
         assert!(
@@ -409,7 +411,7 @@ async fn a_job_file_is_refused_at_its_line_and_taken_when_it_is_right() {
         .await;
     assert_eq!(wrong.status, StatusCode::UNPROCESSABLE_ENTITY);
     assert!(
-        wrong.text.contains("1 mistake") && wrong.text.contains("Line 1</a>: nodeCount: "),
+        wrong.text.contains("1 error") && wrong.text.contains("Line 1</a>: nodeCount: "),
         "{}",
         wrong.text
     );
@@ -441,9 +443,9 @@ async fn what_is_gone_has_a_page_that_says_so() {
     for (address, said) in [
         ("/ui/jobs/vision/resnet/gone", "does not exist"),
         ("/ui/jobs/vision/resnet/gone?file=x", "does not exist"),
-        ("/ui/jobs/vision/.../x", "no such page"),
+        ("/ui/jobs/vision/.../x", "page does not exist"),
         ("/ui/nodes/gone", "does not exist"),
-        ("/ui/odd/page", "no such page"),
+        ("/ui/odd/page", "page does not exist"),
     ] {
         let page = pages.get("ty_alice", address).await;
         assert_eq!(page.status, StatusCode::NOT_FOUND, "{address}");
@@ -462,8 +464,8 @@ async fn the_overview_names_what_status_names_and_the_schedulers_page_is_live() 
     let pages = Pages::open().await;
     let overview = pages.get("ty_alice", "/ui").await.text;
     for words in [
-        "scheduler 3 at yard3.example.org:7443 does not answer",
-        "2 nodes (gpu0017, gpu0401): no job starts there: DiskFull",
+        "scheduler 3 at yard3.example.org:7443 does not respond",
+        "2 nodes (gpu0017, gpu0401): accepts no jobs: DiskFull",
         "node gpu0002: GpuNotOffered: GPU 8 has fallen off the bus",
     ] {
         assert!(overview.contains(words), "{words}: {overview}");

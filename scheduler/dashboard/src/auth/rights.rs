@@ -1,0 +1,145 @@
+//! The signed-in user's permissions, so that a page offers no action that would be denied. The schedulers still authorise every request.
+
+use std::collections::BTreeSet;
+
+use tonic::Request;
+use tonic::metadata::MetadataValue;
+use trainyard_http::User;
+use trainyard_proto::v1::access_service_client::AccessServiceClient;
+use trainyard_proto::v1::{Job, Role, RoleGrant, WhoAmIRequest};
+
+/// Metadata by which a call takes an answer that may be stale.
+const CONSISTENCY: &str = "trainyard-consistency";
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Rights {
+    user: String,
+    /// `None`: everything.
+    grants: Option<Vec<RoleGrant>>,
+}
+
+impl Rights {
+    /// Those of the user, as this member knows them: no page waits for a leader because of them. If they cannot be had, everything is
+    /// offered.
+    pub(crate) async fn of(user: &User) -> Self {
+        let mut request = Request::new(WhoAmIRequest {});
+        let stale = MetadataValue::from_static("stale");
+        request.metadata_mut().insert(CONSISTENCY, stale);
+        let mut client = AccessServiceClient::new(user.calls());
+        let answer = client.who_am_i(request).await.ok();
+        let known = answer.map(tonic::Response::into_inner);
+        Self {
+            user: user.name().to_owned(),
+            grants: known
+                .filter(|known| !known.unrestricted)
+                .map(|known| known.user.unwrap_or_default().grants),
+        }
+    }
+
+    fn include(&self, role: Role, workspace: &str) -> bool {
+        self.grants.as_ref().is_none_or(|grants| {
+            grants.iter().any(|grant| {
+                let counts = grant.workspace.is_empty() || grant.workspace == workspace;
+                counts && grant.role() >= role
+            })
+        })
+    }
+
+    /// To see anything.
+    pub(crate) fn any(&self) -> bool {
+        self.grants.as_ref().is_none_or(|grants| !grants.is_empty())
+    }
+
+    /// To make jobs in this workspace, and on its clusters.
+    pub(crate) fn submit(&self, workspace: &str) -> bool {
+        self.include(Role::Contributor, workspace)
+    }
+
+    /// To make jobs somewhere.
+    pub(crate) fn submit_somewhere(&self) -> bool {
+        self.grants
+            .as_ref()
+            .is_none_or(|grants| grants.iter().any(|grant| grant.role() >= Role::Contributor))
+    }
+
+    /// The workspaces that the visitor may read; `None`: all there are.
+    pub(crate) fn workspaces(&self) -> Option<Vec<&str>> {
+        let grants = self.grants.as_ref().filter(|_| !self.read_site())?;
+        let workspaces: BTreeSet<&str> = grants.iter().map(|it| it.workspace.as_str()).collect();
+        Some(workspaces.into_iter().collect())
+    }
+
+    /// To end a job.
+    pub(crate) fn end(&self, job: &Job) -> bool {
+        job.user == self.user || self.include(Role::Owner, workspace(job))
+    }
+
+    /// To retry a job.
+    pub(crate) fn retry(&self, job: &Job) -> bool {
+        job.user == self.user && self.submit(workspace(job)) || self.operate()
+    }
+
+    /// To drain nodes and to set them up anew.
+    pub(crate) fn operate(&self) -> bool {
+        self.include(Role::Operator, "")
+    }
+
+    /// To read what belongs to no workspace, such as the schedulers.
+    pub(crate) fn read_site(&self) -> bool {
+        self.include(Role::Reader, "")
+    }
+}
+
+fn workspace(job: &Job) -> &str {
+    workspace_of(&job.name)
+}
+
+/// `workspaces/w` for the name of anything in it.
+pub(crate) fn workspace_of(name: &str) -> &str {
+    let end = name.match_indices('/').nth(1);
+    end.and_then(|(end, _)| name.get(..end)).unwrap_or(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn owners_end_the_jobs_of_others_and_operators_retry_them() {
+        let rights = |role: Role, workspace: &str| Rights {
+            user: "bob".to_owned(),
+            grants: Some(vec![RoleGrant {
+                role: role.into(),
+                workspace: workspace.to_owned(),
+            }]),
+        };
+        let job = |user: &str| Job {
+            name: "workspaces/w/experiments/e/jobs/j".to_owned(),
+            user: user.to_owned(),
+            ..Job::default()
+        };
+        assert!(rights(Role::Contributor, "workspaces/w").retry(&job("bob")));
+        assert!(!rights(Role::Contributor, "workspaces/w").end(&job("alice")));
+        assert!(rights(Role::Reader, "workspaces/w").end(&job("bob")));
+        assert!(!rights(Role::Reader, "workspaces/w").retry(&job("bob")));
+        assert!(rights(Role::Owner, "workspaces/w").end(&job("alice")));
+        assert!(!rights(Role::Owner, "workspaces/w").retry(&job("alice")));
+        assert!(rights(Role::Operator, "").retry(&job("alice")));
+        assert!(!rights(Role::Owner, "workspaces/v").end(&job("alice")));
+        assert!(!rights(Role::Owner, "workspaces/w").read_site());
+        assert!(!rights(Role::Reader, "").submit_somewhere());
+        assert!(rights(Role::Contributor, "workspaces/w").submit_somewhere());
+        assert!(!rights(Role::Contributor, "workspaces/w").submit("workspaces/v"));
+        assert_eq!(
+            rights(Role::Owner, "workspaces/w").workspaces(),
+            Some(vec!["workspaces/w"])
+        );
+        assert_eq!(rights(Role::Reader, "").workspaces(), None);
+        assert_eq!(workspace_of("workspaces/w/clusters/c"), "workspaces/w");
+        assert_eq!(workspace_of("workspaces/w"), "workspaces/w");
+        assert!(rights(Role::Reader, "").read_site());
+        assert!(!rights(Role::Owner, "workspaces/w").operate());
+        assert!(rights(Role::Operator, "").operate());
+    }
+}

@@ -1,0 +1,280 @@
+//! Sign-in with an API token, sign-out, and protection of forms against cross-site requests.
+//!
+//! The cookie contains the token itself. An encrypted cookie would give a thief the same access, and every scheduler would need the key.
+//! The cookie is instead hidden from scripts (`HttpOnly`), from other sites (`SameSite=Strict`) and from unencrypted connections
+//! (`Secure`). Revoking the token ends the session. Schedulers store no sessions.
+
+use std::collections::BTreeMap;
+
+use axum::Form;
+use axum::extract::{FromRequestParts, Query, State};
+use axum::response::{IntoResponse, Redirect, Response};
+use http::header::{CACHE_CONTROL, HOST, ORIGIN, SET_COOKIE};
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use maud::html;
+use tonic::{Code, Status};
+use trainyard_http::Site;
+
+use crate::auth::visitor::{MAX_TOKEN, NAME, SECRET, Visitor, fits, secret, token};
+use crate::failure::Failure;
+use crate::view::layout;
+use crate::view::text::sentence;
+
+impl FromRequestParts<Site> for Visitor {
+    type Rejection = Response;
+
+    async fn from_request_parts(parts: &mut Parts, site: &Site) -> Result<Self, Response> {
+        let Some(token) = token(&parts.headers) else {
+            return Err(ask(parts, false));
+        };
+        match Self::of(site, token).await {
+            Ok(visitor) if visitor.rights().any() => Ok(visitor),
+            Ok(visitor) => {
+                denied(site, visitor.name(), "the user has no role");
+                Err(Failure::no_role(visitor.name()).into_response())
+            }
+            Err(status) if status.code() == Code::Unauthenticated => Err(ask(parts, true)),
+            Err(status) => Err(Failure::from(status).into_response()),
+        }
+    }
+}
+
+/// Records in the audit trail that the dashboard itself has refused a request.
+pub(crate) fn denied(site: &Site, user: &str, why: &str) {
+    site.refused(user, "Dashboard", &Status::permission_denied(why));
+}
+
+/// Refuses what no page of ours has sent: a form without the visitor's secret, or one of another site.
+pub(crate) fn check_form(
+    secret: &str,
+    headers: &HeaderMap,
+    fields: &BTreeMap<String, String>,
+) -> Result<(), Failure> {
+    let sent = fields.get(SECRET).map_or("", String::as_str);
+    let same = ring::digest::digest(&ring::digest::SHA256, sent.as_bytes()).as_ref()
+        == ring::digest::digest(&ring::digest::SHA256, secret.as_bytes()).as_ref();
+    if same && is_ours(headers) {
+        return Ok(());
+    }
+    Err(Failure::new(
+        StatusCode::FORBIDDEN,
+        "This form is from another session. Nothing was changed. Reload the page and try again.",
+    ))
+}
+
+/// Whether the browser says that the request comes from a page of this address, or says nothing.
+fn is_ours(headers: &HeaderMap) -> bool {
+    let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
+    match (text(ORIGIN), text(HOST)) {
+        (None, _) => true,
+        (Some(origin), Some(host)) => origin
+            .split_once("://")
+            .is_some_and(|(_, origin)| origin.eq_ignore_ascii_case(host)),
+        (Some(_), None) => false,
+    }
+}
+
+/// Sends somebody who is unknown to the form, and programs of a page an answer that they understand.
+fn ask(parts: &Parts, expired: bool) -> Response {
+    let wants_page = parts.method == Method::GET && !parts.headers.contains_key("x-part");
+    let is_stream = parts
+        .headers
+        .get(http::header::ACCEPT)
+        .is_some_and(|accept| accept.as_bytes().starts_with(b"text/event-stream"));
+    if !wants_page || is_stream {
+        return Failure::new(
+            StatusCode::UNAUTHORIZED,
+            "You are no longer signed in. Nothing was changed. Sign in and try again.",
+        )
+        .into_response();
+    }
+    let address = parts
+        .uri
+        .path_and_query()
+        .map_or("/ui", |path| path.as_str());
+    let mut query = form_urlencoded::Serializer::new(String::new());
+    if address != "/ui" {
+        query.append_pair("next", address);
+    }
+    if expired {
+        query.append_pair("why", "token");
+    }
+    let query = query.finish();
+    let separator = if query.is_empty() { "" } else { "?" };
+    Redirect::to(&format!("/ui/sign-in{separator}{query}")).into_response()
+}
+
+/// The form.
+pub(crate) async fn form(Query(query): Query<BTreeMap<String, String>>) -> Response {
+    let why = query
+        .contains_key("why")
+        .then_some("Your token is no longer valid. Sign in with another token.");
+    let next = query.get("next").map_or("", String::as_str);
+    page(StatusCode::OK, next, why)
+}
+
+/// Takes the form.
+pub(crate) async fn sign_in(
+    State(site): State<Site>,
+    headers: HeaderMap,
+    Form(form): Form<BTreeMap<String, String>>,
+) -> Response {
+    let field = |name: &str| {
+        form.get(name)
+            .map_or("", |value| trainyard_shared::text::token::trim(value))
+    };
+    let (token, next) = (field("token"), field("next"));
+    if !is_ours(&headers) {
+        let why = "This form was sent by another site. Sign in here.";
+        denied(&site, "", "the sign-in form came from another site");
+        return page(StatusCode::FORBIDDEN, next, Some(why));
+    }
+    let refused = if fits(token) {
+        site.sign_in(token).await.err()
+    } else {
+        let status = Status::unauthenticated("the sign-in form has no API token");
+        site.refused("", "SignIn", &status);
+        Some(status)
+    };
+    if let Some(status) = refused {
+        if status.code() != Code::Unauthenticated {
+            return Failure::from(status).into_response();
+        }
+        let why = "This token is not valid. API tokens begin with ty_. Create one with `trainyard token create`.";
+        return page(StatusCode::UNAUTHORIZED, next, Some(why));
+    }
+    let mut response = Redirect::to(inside(next)).into_response();
+    set_cookie(&mut response, &headers, token, "");
+    response
+}
+
+/// Forgets the visitor. The schedulers are not asked, so that people also get rid of a token that is not valid any more.
+pub(crate) async fn sign_out(
+    headers: HeaderMap,
+    Form(form): Form<BTreeMap<String, String>>,
+) -> Result<Response, Failure> {
+    let mut response = Redirect::to("/ui/sign-in").into_response();
+    if let Some(token) = token(&headers) {
+        check_form(&secret(token), &headers, &form)?;
+        set_cookie(&mut response, &headers, "", "; Max-Age=0");
+    }
+    Ok(response)
+}
+
+/// The address if it is one of our pages, else the first page.
+fn inside(next: &str) -> &str {
+    let is_page = next
+        .strip_prefix("/ui")
+        .is_some_and(|rest| rest.is_empty() || rest.starts_with(['/', '?']));
+    let is_plain = next.bytes().all(|byte| (0x21..0x7f).contains(&byte)) && !next.contains('\\');
+    if is_page && is_plain { next } else { "/ui" }
+}
+
+/// A browser names the origin of each form. Only where that is plain http the cookie must do without `Secure`.
+fn set_cookie(response: &mut Response, headers: &HeaderMap, token: &str, more: &str) {
+    let origin = headers.get(ORIGIN).map_or(&b""[..], HeaderValue::as_bytes);
+    let secure = if origin.starts_with(b"http://") {
+        ""
+    } else {
+        "; Secure"
+    };
+    let cookie = format!("{NAME}={token}; Path=/ui; HttpOnly; SameSite=Strict{secure}{more}");
+    if let Ok(cookie) = HeaderValue::from_str(&cookie) {
+        response.headers_mut().insert(SET_COOKIE, cookie);
+    }
+}
+
+fn page(status: StatusCode, next: &str, why: Option<&str>) -> Response {
+    let body = html! {
+        form.sign-in method="post" action="/ui/sign-in" {
+            h1 { "Trainyard" }
+            @if let Some(why) = why { p.problem role="alert" { (sentence(why)) } }
+            label for="token" { "API token" }
+            input #token name="token" type="password" required autofocus autocomplete="current-password" spellcheck="false"
+                maxlength=(MAX_TOKEN) placeholder="ty_…";
+            input type="hidden" name="next" value=(next);
+            button.main type="submit" { "Sign in" }
+            p.quiet { "Create a token with " code { "trainyard token create" } ". You get the permissions of the token's user." }
+        }
+    };
+    let mut response = (status, layout::bare("Sign in", &body)).into_response();
+    response
+        .headers_mut()
+        .insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use http::header::COOKIE;
+
+    use super::*;
+
+    fn headers(pairs: &[(http::HeaderName, &'static str)]) -> HeaderMap {
+        let pairs = pairs.iter().cloned();
+        pairs
+            .map(|(name, value)| (name, HeaderValue::from_static(value)))
+            .collect()
+    }
+
+    #[test]
+    fn the_token_is_found_among_other_cookies() {
+        let found = |text| token(&headers(&[(COOKIE, text)])).map(str::to_owned);
+        assert_eq!(found("a=b; trainyard=ty_1_x; c=d"), Some("ty_1_x".into()));
+        for none in [
+            "",
+            "trainyard=",
+            "xtrainyard=ty_1",
+            "trainyard=a b",
+            "trainyard=\"ty\"",
+        ] {
+            assert_eq!(found(none), None, "{none}");
+        }
+    }
+
+    #[test]
+    fn after_signing_in_people_stay_here() {
+        for good in ["/ui", "/ui/jobs?state=running", "/ui?x"] {
+            assert_eq!(inside(good), good);
+        }
+        for bad in [
+            "",
+            "//evil.example",
+            "/uix",
+            "https://evil.example/ui",
+            "/ui/\r\nx",
+            "/ui\\x",
+        ] {
+            assert_eq!(inside(bad), "/ui", "{bad}");
+        }
+    }
+
+    #[test]
+    fn forms_of_other_sites_are_refused() {
+        assert!(is_ours(&headers(&[(HOST, "a:1")])));
+        assert!(is_ours(&headers(&[(HOST, "a:1"), (ORIGIN, "https://a:1")])));
+        for other in ["https://b:1", "null", "https://a", ""] {
+            assert!(
+                !is_ours(&headers(&[(HOST, "a:1"), (ORIGIN, other)])),
+                "{other}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_cookie_is_for_secure_connections_unless_there_is_none() {
+        let cookie = |origin| {
+            let mut response = Response::default();
+            set_cookie(&mut response, &headers(&[(ORIGIN, origin)]), "ty_1", "");
+            response.headers()[SET_COOKIE].to_str().unwrap().to_owned()
+        };
+        let secure = cookie("https://a");
+        assert_eq!(
+            secure,
+            "trainyard=ty_1; Path=/ui; HttpOnly; SameSite=Strict; Secure"
+        );
+        assert!(!cookie("http://a").contains("Secure"));
+        assert!(cookie("null").contains("Secure"));
+    }
+}

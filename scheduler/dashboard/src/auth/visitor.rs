@@ -1,0 +1,92 @@
+//! The signed-in user of a request: the token in the session cookie, the user's rights, and the secret that protects forms against
+//! cross-site requests.
+
+use http::HeaderMap;
+use http::header::COOKIE;
+use maud::{Markup, html};
+use ring::hmac;
+use tonic::Status;
+use trainyard_http::{Calls, Site, User};
+
+use crate::auth::rights::Rights;
+use crate::view::text::hex;
+
+/// Name of the cookie.
+pub(crate) const NAME: &str = "trainyard";
+
+/// Longest token that is looked at.
+pub(crate) const MAX_TOKEN: usize = 512;
+
+/// Name of the field that other sites cannot fill.
+pub(crate) const SECRET: &str = "secret";
+
+/// What a form's secret is made for.
+const PURPOSE: &[u8] = b"an action of the dashboard";
+
+/// Somebody who has signed in.
+#[derive(Debug)]
+pub(crate) struct Visitor {
+    user: User,
+    rights: Rights,
+    secret: String,
+}
+
+impl Visitor {
+    /// Whose token it is.
+    pub(crate) async fn of(site: &Site, token: &str) -> Result<Self, Status> {
+        let user = site.sign_in(token).await?;
+        Ok(Self {
+            rights: Rights::of(&user).await,
+            secret: secret(token),
+            user,
+        })
+    }
+
+    /// The user's name.
+    pub(crate) fn name(&self) -> &str {
+        self.user.name()
+    }
+
+    /// The schedulers, called in the visitor's name.
+    pub(crate) fn calls(&self) -> Calls {
+        self.user.calls()
+    }
+
+    /// What the visitor may do.
+    pub(crate) fn rights(&self) -> &Rights {
+        &self.rights
+    }
+
+    /// What each form of this visitor has to send back.
+    pub(crate) fn secret(&self) -> &str {
+        &self.secret
+    }
+}
+
+/// The token in the cookie.
+pub(crate) fn token(headers: &HeaderMap) -> Option<&str> {
+    let cookies = headers.get_all(COOKIE).iter();
+    cookies
+        .filter_map(|cookies| cookies.to_str().ok())
+        .flat_map(|cookies| cookies.split(';'))
+        .filter_map(|cookie| cookie.trim().split_once('='))
+        .find(|(name, token)| *name == NAME && fits(token))
+        .map(|(_, token)| token)
+}
+
+/// Whether a text could be a token, and stand in a cookie.
+pub(crate) fn fits(token: &str) -> bool {
+    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
+    (1..=MAX_TOKEN).contains(&token.len()) && token.bytes().all(allowed)
+}
+
+/// Only who knows the token can make it: no other site can.
+pub(crate) fn secret(token: &str) -> String {
+    let key = hmac::Key::new(hmac::HMAC_SHA256, token.as_bytes());
+    hex(hmac::sign(&key, PURPOSE).as_ref())
+}
+
+/// The hidden field of each form.
+pub(crate) fn hidden(visitor: &Visitor) -> Markup {
+    html! { input type="hidden" name=(SECRET) value=(visitor.secret()); }
+}

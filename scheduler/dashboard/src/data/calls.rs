@@ -1,0 +1,129 @@
+//! gRPC requests that several pages send as the signed-in user.
+
+use tonic::{Code, Status};
+use trainyard_http::Calls;
+use trainyard_proto::v1::cluster_service_client::ClusterServiceClient;
+use trainyard_proto::v1::job_service_client::JobServiceClient;
+use trainyard_proto::v1::member_service_client::MemberServiceClient;
+use trainyard_proto::v1::node_service_client::NodeServiceClient;
+use trainyard_proto::v1::usage_service_client::UsageServiceClient;
+use trainyard_proto::v1::workspace_service_client::WorkspaceServiceClient;
+use trainyard_proto::v1::{
+    Cluster, Job, ListClustersRequest, ListJobsRequest, ListJobsResponse, ListMembersRequest,
+    ListMembersResponse, ListNodesRequest, ListUsagesRequest, ListWorkspacesRequest, Node, Usage,
+    Workspace,
+};
+
+/// Most that the schedulers put on a page.
+pub(crate) const MOST: u32 = 1_000;
+/// Pages after which a list of everything ends.
+const PAGES: usize = 10;
+
+/// Any experiment of any workspace.
+pub(crate) const ANYWHERE: &str = "workspaces/-/experiments/-";
+
+/// Whether a stream broke off and can go on: a scheduler was lost, or leads no more. Anything else is an answer.
+pub(crate) fn is_broken(status: &Status) -> bool {
+    matches!(
+        status.code(),
+        Code::Unavailable | Code::Aborted | Code::Cancelled | Code::Unknown | Code::Internal
+    )
+}
+
+/// All nodes that match, by name: ten thousand at most.
+pub(crate) async fn nodes(calls: &Calls, filter: &str) -> Result<Vec<Node>, Status> {
+    let mut client = NodeServiceClient::new(calls.clone());
+    let mut nodes = Vec::new();
+    let mut page_token = String::new();
+    for _ in 0..PAGES {
+        let request = ListNodesRequest {
+            page_size: MOST,
+            page_token,
+            filter: filter.to_owned(),
+            ..ListNodesRequest::default()
+        };
+        let page = client.list_nodes(request).await?.into_inner();
+        nodes.extend(page.nodes);
+        page_token = page.next_page_token;
+        if page_token.is_empty() {
+            break;
+        }
+    }
+    Ok(nodes)
+}
+
+/// The schedulers.
+pub(crate) async fn members(calls: &Calls) -> Result<ListMembersResponse, Status> {
+    let mut client = MemberServiceClient::new(calls.clone());
+    Ok(client
+        .list_members(ListMembersRequest {})
+        .await?
+        .into_inner())
+}
+
+/// All clusters that the visitor may see, by name: a thousand at most.
+pub(crate) async fn clusters(calls: &Calls) -> Result<Vec<Cluster>, Status> {
+    let request = ListClustersRequest {
+        parent: "workspaces/-".to_owned(),
+        page_size: MOST,
+        ..ListClustersRequest::default()
+    };
+    let mut client = ClusterServiceClient::new(calls.clone());
+    Ok(client.list_clusters(request).await?.into_inner().clusters)
+}
+
+/// All workspaces that the visitor may see, by name: a thousand at most.
+pub(crate) async fn workspaces(calls: &Calls) -> Result<Vec<Workspace>, Status> {
+    let request = ListWorkspacesRequest {
+        page_size: MOST,
+        ..ListWorkspacesRequest::default()
+    };
+    let mut client = WorkspaceServiceClient::new(calls.clone());
+    Ok(client
+        .list_workspaces(request)
+        .await?
+        .into_inner()
+        .workspaces)
+}
+
+/// One page of jobs.
+pub(crate) async fn jobs(
+    calls: &Calls,
+    request: ListJobsRequest,
+) -> Result<ListJobsResponse, Status> {
+    let mut client = JobServiceClient::new(calls.clone());
+    Ok(client.list_jobs(request).await?.into_inner())
+}
+
+/// Jobs that hold nodes: four thousand at most.
+pub(crate) async fn running(calls: &Calls) -> Result<Vec<Job>, Status> {
+    let mut found = Vec::new();
+    for state in ["running", "terminating"] {
+        let mut page_token = String::new();
+        for _ in 0..4 {
+            let request = ListJobsRequest {
+                parent: ANYWHERE.to_owned(),
+                page_size: MOST,
+                page_token,
+                filter: format!("state = {state}"),
+                ..ListJobsRequest::default()
+            };
+            let page = jobs(calls, request).await?;
+            found.extend(page.jobs);
+            page_token = page.next_page_token;
+            if page_token.is_empty() {
+                break;
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// What is used and allowed: of a workspace, of each (`workspaces/-`), or in total (empty).
+pub(crate) async fn usages(calls: &Calls, parent: &str) -> Result<Vec<Usage>, Status> {
+    let mut client = UsageServiceClient::new(calls.clone());
+    let request = ListUsagesRequest {
+        parent: parent.to_owned(),
+    };
+    Ok(client.list_usages(request).await?.into_inner().usages)
+}

@@ -1,0 +1,34 @@
+//! Finds the job that a URL refers to.
+
+use tonic::Status;
+use trainyard_http::Calls;
+use trainyard_proto::v1::job_service_client::JobServiceClient;
+use trainyard_proto::v1::{GetJobRequest, Job};
+use trainyard_shared::job::accessors::has_ended;
+use trainyard_shared::names::JobName;
+
+use crate::failure::Failure;
+
+/// Workspace, experiment and job in an address.
+pub(crate) type Ids = (String, String, String);
+
+/// The resource name; an address that cannot be one has no page.
+pub(crate) fn name((workspace, experiment, job): &Ids) -> Result<String, Failure> {
+    let name = format!("workspaces/{workspace}/experiments/{experiment}/jobs/{job}");
+    match name.parse::<JobName>() {
+        Ok(_) => Ok(name),
+        Err(_) => Err(Failure::no_page()),
+    }
+}
+
+/// Reads one job.
+pub(crate) async fn get(calls: &Calls, name: &str) -> Result<Job, Status> {
+    let mut client = JobServiceClient::new(calls.clone());
+    let name = name.to_owned();
+    Ok(client.get_job(GetJobRequest { name }).await?.into_inner())
+}
+
+/// Whether its latest attempt still writes.
+pub(super) fn is_live(job: &Job) -> bool {
+    !has_ended(job)
+}

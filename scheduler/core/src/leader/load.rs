@@ -1,6 +1,6 @@
 //! Fair queue and retry schedule of a scheduler that gets more calls than it can do.
 //!
-//! Who is refused at all is [`FreeCapacity`](trainyard_shared::rpc::fair_limit::FairLimit)'s to say. [`FairQueue`] lets a few calls work at a time and goes
+//! Who is refused at all is [`FairLimit`](trainyard_shared::rpc::fair_limit::FairLimit)'s to say. [`FairQueue`] lets a few calls work at a time and goes
 //! round the callers, not the calls: a caller with a thousand calls waiting delays another one by one call. [`RetrySchedule`]
 //! gives each refused caller a moment of its own, so that they return as fast as work gets done and not all at once. Time is an
 //! argument. Nothing here may depend on what a call is about.

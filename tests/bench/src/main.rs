@@ -2,7 +2,7 @@
 //!
 //! Each benchmark but `quotas`, `placement` and `trace` starts an installation of its own on loopback. Each prints one JSON object on
 //! standard output and its progress on standard error, and leaves nothing behind, not even when it is interrupted. It must never print a
-//! number that it did not measure in this run. What each one means is in `docs/benchmarks.md`.
+//! number that it did not measure in this run. What each one means is in `docs/dev/benchmarks.md`.
 
 mod agents;
 mod calls;
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn documented_calls_parse() {
-        let document = include_str!("../../../docs/benchmarks.md");
+        let document = include_str!("../../../docs/dev/benchmarks.md");
         let calls: Vec<&str> = document
             .lines()
             .filter(|line| line.starts_with("target/release/trainyard-bench "))

@@ -1,4 +1,4 @@
-//! The guarantees of the queue in `docs/placement.md`, each tried on seeded workloads with and without time limits.
+//! The guarantees of the queue in `docs/reference/scheduling-rules.md`, each tried on seeded workloads with and without time limits.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -182,16 +182,16 @@ async fn rules_and_metrics_pass_promtool() {
     let file = folder.path().join("metrics");
     fs::write(&file, page.split_once("\r\n\r\n").unwrap().1).unwrap();
     check(&["check", "metrics"], Some(&file)).await;
-    let manual = fs::read_to_string(shipped("../../docs/monitoring.md")).unwrap();
+    let manual = fs::read_to_string(shipped("../../docs/reference/metrics.md")).unwrap();
     let metrics = page.lines().filter_map(|line| line.strip_prefix("# TYPE "));
     for metric in metrics.filter_map(|line| line.split(' ').next()) {
         assert!(
             manual.contains(&format!("`{metric}`")),
-            "docs/monitoring.md lacks {metric}"
+            "docs/reference/metrics.md lacks {metric}"
         );
     }
     // Each alert leads to a part of the page that there is.
-    let pages = shipped("../../docs/troubleshooting.md");
+    let pages = shipped("../../docs/admin/troubleshooting.md");
     let pages = fs::read_to_string(pages)
         .unwrap()
         .to_lowercase()

@@ -23,15 +23,28 @@ fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
+/// The Markdown files in a directory and in all directories below it.
+fn markdown_files(directory: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(directory).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            found.extend(markdown_files(&path));
+        } else if path.extension().is_some_and(|extension| extension == "md") {
+            found.push(path);
+        }
+    }
+    found
+}
+
 /// Every page, with its path.
 fn pages() -> Vec<(PathBuf, String)> {
     let root = repository();
     let mut paths = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md"]
         .map(|page| root.join(page))
         .to_vec();
-    let docs = fs::read_dir(root.join("docs")).unwrap();
-    paths.extend(docs.map(|entry| entry.unwrap().path()));
-    assert!(paths.len() > 10, "{paths:?}");
+    paths.extend(markdown_files(&root.join("docs")));
+    assert!(paths.len() > 50, "{paths:?}");
     let read = |path: PathBuf| {
         let text = fs::read_to_string(&path).unwrap();
         (path, text)
@@ -96,6 +109,20 @@ fn every_link_leads_to_a_page_and_a_heading() {
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn every_page_is_in_the_index() {
+    let docs = repository().join("docs");
+    let index = fs::read_to_string(docs.join("README.md")).unwrap();
+    let mut missing = Vec::new();
+    for path in markdown_files(&docs) {
+        let page = path.strip_prefix(&docs).unwrap().display().to_string();
+        if page != "README.md" && !index.contains(&format!("]({page})")) {
+            missing.push(page);
+        }
+    }
+    assert!(missing.is_empty(), "not in docs/README.md: {missing:?}");
 }
 
 #[test]

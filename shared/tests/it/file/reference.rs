@@ -12,7 +12,13 @@ use super::batchai::types;
 /// What the column on Batch AI says.
 const VERDICTS: [&str; 4] = ["same", "mapped", "refused", "new"];
 /// The pages that the reference is made of.
-const PAGES: [&str; 3] = ["docs/job-files.md", "docs/resources.md", "docs/batch-ai.md"];
+const PAGES: [&str; 5] = [
+    "docs/reference/job-files.md",
+    "docs/reference/job-environment.md",
+    "docs/reference/resources.md",
+    "docs/reference/error-codes.md",
+    "docs/reference/batch-ai.md",
+];
 const ROOTS: [&str; 6] = [
     "Workspace",
     "Experiment",
@@ -40,7 +46,7 @@ fn sections(page: &str) -> BTreeMap<&str, BTreeSet<&str>> {
             sections.entry(section).or_default();
         }
         let cells: Vec<&str> = line.trim_matches('|').split('|').map(str::trim).collect();
-        if !line.starts_with("| ") || matches!(cells.get(1), Some(&("Batch AI" | "here"))) {
+        if !line.starts_with("| ") || cells.get(1) == Some(&"Batch AI") {
             continue;
         }
         rows += 1;

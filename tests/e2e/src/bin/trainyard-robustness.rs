@@ -1,5 +1,5 @@
 //! `trainyard-robustness`: tries faults against clusters of real daemons, as often as it is told, and prints what came of it as the rows
-//! of a table. `docs/robustness.md` says what each fault is.
+//! of a table. `docs/dev/robustness.md` says what each fault is.
 //!
 //! Needs root and a dev build of everything: `cargo build --workspace`. Ends with 1 if anything did not hold.
 

@@ -1,6 +1,6 @@
 //! A node with its own kernel: an agent inside user-mode-linux. Its data lies in the machine's memory and goes with its power.
 //!
-//! Where systemd runs the machine the agent is installed as `docs/operations.md` says, unit, program and configuration each in its place.
+//! Where systemd runs the machine the agent is installed as `docs/admin/manual-installation.md` says, unit, program and configuration each in its place.
 
 use std::fs;
 use std::path::{Path, PathBuf};

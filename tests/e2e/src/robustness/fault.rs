@@ -37,7 +37,7 @@ pub enum Action {
     Wait,
 }
 
-/// A fault. Its text is what the command line and the table of `docs/robustness.md` say.
+/// A fault. Its text is what the command line and the table of `docs/dev/robustness.md` say.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     /// SIGKILL of the leader.

@@ -1,17 +1,28 @@
-//! `docs/admin.md` as its readers use it: the commands below a title, and the lines that a command prints for other hosts.
+//! Reads the procedures in `docs/admin/`: the commands below a heading, and the lines that a command prints for other hosts.
 
 use std::fs;
 use std::path::Path;
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/admin.md");
+const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/admin");
+/// The pages whose commands the tests run. Each heading that a test looks up is unique among them.
+const PAGES: [&str; 7] = [
+    "install.md",
+    "schedulers.md",
+    "backup-restore.md",
+    "drain.md",
+    "upgrade.md",
+    "manual-installation.md",
+    "uninstall.md",
+];
 const PACKAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/package");
 
-/// The page.
+/// The text of all [`PAGES`].
 pub(crate) struct Page(String);
 
 impl Page {
     pub(crate) fn read() -> Self {
-        Self(fs::read_to_string(PAGE).unwrap())
+        let read = |page: &str| fs::read_to_string(Path::new(DIRECTORY).join(page)).unwrap();
+        Self(PAGES.map(read).concat())
     }
 
     fn block(&self, title: &str, language: &str) -> &str {

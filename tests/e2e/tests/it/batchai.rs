@@ -1,4 +1,4 @@
-//! Clients of Azure Batch AI against a group that `trainyard dev` runs, by the commands and programs of `docs/batchai-clients.md` as they
+//! Clients of Azure Batch AI against a group that `trainyard dev` runs, by the commands and programs of `docs/user/batch-ai.md` as they
 //! are printed.
 
 mod az;
@@ -39,7 +39,7 @@ fn installed(environment: &str, program: &str) -> PathBuf {
 }
 
 fn page() -> String {
-    fs::read_to_string(repository().join("docs/batchai-clients.md")).unwrap()
+    fs::read_to_string(repository().join("docs/user/batch-ai.md")).unwrap()
 }
 
 /// The fenced blocks of that language behind a heading.

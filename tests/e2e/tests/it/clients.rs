@@ -1,4 +1,4 @@
-//! Programs that use the schedulers: the one of `docs/clients.md`, run as it is printed, the package for Python, and shells that complete names.
+//! Programs that use the schedulers: the one of `docs/user/clients.md`, run as it is printed, the package for Python, and shells that complete names.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -21,7 +21,7 @@ fn block(page: &str, heading: &str, language: &str) -> String {
 
 #[test]
 fn the_program_in_python_connects_as_it_is_printed() {
-    let page = fs::read_to_string(repository().join("docs/clients.md")).unwrap();
+    let page = fs::read_to_string(repository().join("docs/user/clients.md")).unwrap();
     let cluster = Cluster::builder().start().unwrap();
     cluster.open_workspace(1).unwrap();
     let logs = cluster.open_folder("python").unwrap();

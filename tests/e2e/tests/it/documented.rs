@@ -1,4 +1,4 @@
-//! What the documentation prints is true: the first job of the README, every job file of `docs/frameworks.md` with the output that is
+//! What the documentation prints is true: the first job of the README, every job file of `docs/user/frameworks.md` with the output that is
 //! printed below it, and every command of Trainyard's programs.
 
 use std::fs::{self, Permissions};
@@ -85,7 +85,9 @@ fn said(cluster: &Cluster, name: &str, stream: &str) -> String {
 
 #[test]
 fn every_job_file_on_frameworks_runs_as_it_is_printed() {
-    let page = fs::read_to_string(repository("docs/frameworks.md")).unwrap();
+    let page = ["docs/user/frameworks.md", "docs/user/containers.md"]
+        .map(|path| fs::read_to_string(repository(path)).unwrap())
+        .concat();
     // Commands for people stand between the job files.
     let blocks = blocks(&page).into_iter();
     let mut blocks = blocks.filter(|block| block.language != "sh");
@@ -215,11 +217,10 @@ fn is_printed(line: &str, printed: &str) -> bool {
     }
 }
 
-/// Runs commands of the user guide's day in their order, and compares what a terminal shows with what the page prints below them.
+/// Runs commands of the tutorial in their order, and compares what a terminal shows with what the page prints below them.
 fn run_the_day(is_meant: fn(usize) -> bool) {
-    let page = fs::read_to_string(repository("docs/guide.md")).unwrap();
-    let (_, section) = page.split_once("\n## A day's work\n").unwrap();
-    let blocks = blocks(section.split_once("\n## ").unwrap().0);
+    let page = fs::read_to_string(repository("docs/user/tutorial.md")).unwrap();
+    let blocks = blocks(&page);
     let cluster = Cluster::builder().start().unwrap();
     let project = cluster.open_folder("project").unwrap();
     let files = cluster.open_folder("files").unwrap().display().to_string();
@@ -309,17 +310,42 @@ fn commands(line: &str) -> Vec<Vec<String>> {
     commands
 }
 
+/// The Markdown files in a directory and in all directories below it.
+fn markdown_files(directory: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(directory).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            found.extend(markdown_files(&path));
+        } else if path.extension().is_some_and(|extension| extension == "md") {
+            found.push(path);
+        }
+    }
+    found
+}
+
+/// The `trainyard` commands that a page has between backticks, one per line.
+fn inline_commands(page: &str) -> String {
+    let quoted = page.split('`').skip(1).step_by(2);
+    let lines: Vec<&str> = quoted
+        .filter(|text| text.starts_with("trainyard "))
+        .collect();
+    lines.join("\n")
+}
+
 #[test]
 fn every_printed_command_is_one() {
     let mut pages = vec![repository("README.md")];
-    let docs = fs::read_dir(repository("docs")).unwrap();
-    pages.extend(docs.map(|entry| entry.unwrap().path()));
+    pages.extend(markdown_files(&repository("docs")));
     let mut count = 0;
     for path in pages {
         let page = fs::read_to_string(&path).unwrap();
         let blocks = blocks(&page).into_iter();
         let shell = blocks.filter(|block| matches!(&*block.language, "sh" | ""));
-        let text: String = shell.map(|block| block.text).collect();
+        let mut text: String = shell.map(|block| block.text).collect();
+        if path.ends_with("cheat-sheet.md") {
+            text.push_str(&inline_commands(&page));
+        }
         for words in text.replace("\\\n", "").lines().flat_map(commands) {
             let program = match words.first().map(String::as_str) {
                 Some("trainyard") => Binary::Command,

@@ -1,4 +1,4 @@
-//! Hosts that were installed a minute ago become a site by the commands of `docs/admin.md`, as they are printed.
+//! Hosts that were installed a minute ago become a site by the commands of `docs/admin/`, as they are printed.
 //!
 //! Each has a root of its own, with Debian's essential packages and Trainyard's. No systemd runs there: the test starts the command lines of the
 //! units. `packages.rs` goes on with systemd.
@@ -120,13 +120,13 @@ fn fresh_hosts_become_a_site_in_three_commands_and_a_dead_scheduler_is_replaced(
     let started = Instant::now();
     // All hosts do this at the same time, and with the same files as a result.
     let mut install = Command::new("chroot");
-    let commands = format!("cd; {}", page.commands("Install"));
+    let commands = format!("cd; {}", page.commands("Install the packages"));
     shell(&mut install, &base, &commands);
     output(&mut install).unwrap();
     let (mut s1, mut gpu01) = (host("s1"), host("gpu01"));
-    let lines = s1.run(page.commands("Begin"));
+    let lines = s1.run(page.commands("Start the first scheduler and join nodes"));
     s1.start(SCHEDULER);
-    gpu01.run(page.line_of("Begin", &lines));
+    gpu01.run(page.line_of("Start the first scheduler and join nodes", &lines));
     gpu01.start(AGENT);
     let said = s1.run(page.commands("Run a first job"));
     println!(
@@ -135,7 +135,7 @@ fn fresh_hosts_become_a_site_in_three_commands_and_a_dead_scheduler_is_replaced(
     );
     assert!(said.contains("hello from gpu01\n"), "{said}");
 
-    let join = page.line_of("Have three schedulers", &lines);
+    let join = page.line_of("Add schedulers", &lines);
     let mut others = ["s2", "s3"].map(|name| {
         let mut other = host(name);
         // The second one waits by itself until the first has caught up.

@@ -1,4 +1,4 @@
-//! The packages on hosts as Debian installs them, with a real systemd: `docs/admin.md` as it is printed, from the installation to the last file that
+//! The packages on hosts as Debian installs them, with a real systemd: `docs/admin/` as it is printed, from the installation to the last file that
 //! a purge leaves.
 
 use std::fs;
@@ -59,26 +59,26 @@ fn the_life_of_a_site_with_its_own_kernel_goes_as_it_is_printed() {
     let mut s1 = Machine::boot(&net, "s1", folder.path());
     let mut gpu01 = Machine::boot(&net, "gpu01", folder.path());
 
-    s1.run(page.commands("Install"));
-    gpu01.run(page.commands("Install"));
+    s1.run(page.commands("Install the packages"));
+    gpu01.run(page.commands("Install the packages"));
     the_programs_are_there_with_manual_and_completion(&mut s1);
-    let lines = s1.run(page.commands("Begin"));
-    let said = gpu01.run(page.line_of("Begin", &lines));
+    let lines = s1.run(page.commands("Start the first scheduler and join nodes"));
+    let said = gpu01.run(page.line_of("Start the first scheduler and join nodes", &lines));
     assert!(said.contains("trainyard-agent runs"), "{said}");
     let said = s1.run(page.commands("Run a first job"));
     assert!(said.contains("hello from gpu01\n"), "{said}");
 
-    let commands = page.commands("Save a backup, and see how the site is");
+    let commands = page.commands("Save a backup and check the site");
     // There may well be something to look after on a machine in memory.
     let said = s1.run(&commands.replace(STATUS, &format!("{STATUS} || [ $? = 3 ]")));
     for words in ["Z.backup\n", "1 timers listed", "1 of 1 answer"] {
         assert!(said.contains(words), "{words:?} is not in\n{said}");
     }
-    let said = s1.run(page.commands("Take a node out for work on its host"));
+    let said = s1.run(page.commands("Drain a node for maintenance"));
     assert!(said.contains("new disks"), "{said}");
     a_job_outlives_an_upgrade(&page, &mut s1, &mut gpu01);
 
-    s1.run(page.commands("Keep what a recovery needs"));
+    s1.run(page.commands("Keep the files that a recovery needs"));
     s1.run(
         "systemctl disable --now trainyard-scheduler\n\
          rm -r /etc/trainyard/scheduler /var/lib/trainyard-scheduler/* /root/.config/trainyard",
@@ -129,10 +129,10 @@ fn a_site_that_was_started_by_hand_takes_the_packages_with_its_own_kernel() {
 
     let mut s1 = Machine::boot(&net, "s1", folder.path());
     s1.run(BY_HAND);
-    s1.run(page.commands("Install"));
+    s1.run(page.commands("Install the packages"));
     s1.run("kill $(cat /root/pids); for pid in $(cat /root/pids); do while kill -0 $pid 2>/dev/null; do sleep 0.1; done; done");
     s1.run("rm /usr/local/bin/trainyard*");
-    s1.run(page.commands("Put a site that was started by hand under the packages"));
+    s1.run(page.commands("Move a manual installation to the packages"));
     let said = s1.run(
         "touch /run/go-on; trainyard job wait -w demo -e first -n long; trainyard job logs -w demo -e first -n long\n\
          trainyard job show -w demo -e first -n long; trainyard node token create",
@@ -164,8 +164,8 @@ fn a_job_outlives_an_upgrade(page: &Page, s1: &mut Machine, gpu01: &mut Machine)
     );
     let before = (s1.run(PIDS), gpu01.run(PIDS));
     // For dpkg an installation over itself is an upgrade like any other.
-    s1.run(page.commands("Upgrade, or go back"));
-    gpu01.run(page.commands("Install"));
+    s1.run(page.commands("Upgrade or downgrade"));
+    gpu01.run(page.commands("Install the packages"));
     let after = (s1.run(PIDS), gpu01.run(PIDS));
     assert!(before.0 != after.0 && before.1 != after.1, "{after:?}");
     gpu01.run("touch /run/go-on");
@@ -196,7 +196,7 @@ fn a_removal_leaves_data_and_names_it(page: &Page, s1: &mut Machine, gpu01: &mut
             "",
         ),
     ] {
-        let said = machine.run(page.commands("Remove everything"));
+        let said = machine.run(page.commands("Remove the packages"));
         for words in named {
             assert!(said.contains(words), "{said}");
         }

@@ -15,7 +15,7 @@ use trainyard_proto::store::v1::LostNode;
 use trainyard_proto::v1::Node;
 
 use crate::state::State;
-use crate::state::nodes::is_live;
+pub use crate::state::nodes::is_live;
 
 /// Heartbeats that a node may miss before it counts as silent.
 const SILENT_BEATS: u64 = 5;

@@ -87,7 +87,7 @@ pub(crate) fn is_lost_by_shutdown(node: &Node) -> bool {
 }
 
 /// Whether tasks may run on the node, as far as the log knows.
-pub(crate) fn is_live(node: &Node) -> bool {
+pub fn is_live(node: &Node) -> bool {
     match node.state() {
         NodeState::Ready | NodeState::Cleaning | NodeState::Preparing => true,
         // One that did not come up was lost before, and its reason must stay.

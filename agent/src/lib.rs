@@ -1,56 +1,39 @@
-//! The agent: one daemon per host that takes assignments from the schedulers and carries them out.
+//! The agent: the daemon on each host that receives assignments from the schedulers and runs them.
 //!
-//! Shape: [`reconcile`] decides purely what to do from the desired view and what the node holds; [`supervisor`]
-//! does it with one [`attempt`] runner per attempt; [`session`] carries both views over the wire and renews the
-//! [`lease`]. Everything that can hang (mounts, the directories of a job, drivers, the user database) is touched by
-//! helper processes with a deadline, never by the agent itself.
+//! | directory | contents |
+//! |---|---|
+//! | [`daemon`] | startup, recovery, reload and shutdown; the `join` and `check-config` commands |
+//! | [`config`] | `agent.toml` |
+//! | [`session`] | the connection to the schedulers: the lease, and the desired and observed state |
+//! | [`supervisor`] | decides which attempts to start and stop, and owns their runners |
+//! | [`attempt`] | the steps of one attempt, from mounts to cleanup, and its record on disk |
+//! | [`layout`] | the paths and environment variables of an attempt |
+//! | [`launch`] | the command lines of each toolkit |
+//! | [`storage`] | mounting volumes, the NFS server, working directories and disk space |
+//! | [`container`] | podman, docker, apptainer and enroot |
+//! | [`isolation`] | the users of jobs, their sandboxes, and safe access to paths that users supply |
+//! | [`node`] | inventory, health checks, prolog and epilog, metrics and cluster setup |
+//! | [`rpc`] | the gRPC services: logs, `job exec`, workspace storage and `trainyard-run` |
+//! | [`process`] | the agent's child processes: shims and helpers |
+//! | [`os`] | system calls, cgroups, clocks, users and the mount table |
 //!
-//! The agent never decides the outcome of a job, never keeps a task running without a valid lease, and never
-//! depends on the scheduler's crates.
+//! Everything that can hang (mounts, job directories, drivers, the user database) is accessed by a helper process with a deadline, never
+//! by the agent itself.
+//!
+//! The agent never decides the outcome of a job, never keeps a task running without a valid lease, and never depends on the scheduler's
+//! crates.
 
 pub mod attempt;
-mod callers;
-mod condition;
 pub mod config;
 pub mod container;
 pub mod daemon;
-pub mod disk;
-pub mod environment;
-pub mod exports;
-pub mod files;
-pub mod health;
-pub mod helper;
-pub mod hooks;
-pub mod host;
-pub mod inside;
-pub mod inventory;
 pub mod isolation;
-pub mod job_users;
-pub mod join;
 pub mod launch;
 pub mod layout;
-pub mod metrics;
-pub mod observed;
+pub mod node;
 pub mod os;
-pub mod paths;
-mod permits;
-pub mod program;
-pub mod reconcile;
-pub mod record;
-pub mod reload;
-pub mod remote;
-pub mod sandbox;
+pub mod process;
+pub mod rpc;
 pub mod session;
-pub mod setup;
-pub mod share;
-pub mod shim;
-pub mod store;
-pub mod subprocess;
+pub mod storage;
 pub mod supervisor;
-mod task_users;
-pub mod tools;
-pub mod traces;
-pub mod trust;
-mod visit;
-pub mod volumes;
-pub mod workdir;

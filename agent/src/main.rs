@@ -1,7 +1,7 @@
-//! `trainyard-agent`: the daemon of a GPU host, and the helper processes it starts of itself.
+//! `trainyard-agent`: the daemon of a GPU host, and the entry points of its helper processes.
 //!
-//! Helpers are dispatched before anything else is set up: they must start in a millisecond and stay small, so no
-//! argument parser, logger or runtime of the daemon may come before them.
+//! Helpers are dispatched first. They must start within a millisecond and stay small, so the daemon's argument parser, logger and runtime
+//! must not be initialised before them.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -10,9 +10,9 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
 use trainyard_agent::config::{
     Config, ConfigError, ContainerSettings, FileServerSettings, Settings,
 };
+use trainyard_agent::daemon::{self, join};
 use trainyard_agent::os::systemd;
-use trainyard_agent::program::{Role, fork_server};
-use trainyard_agent::{daemon, join};
+use trainyard_agent::process::program::{Role, fork_server};
 use trainyard_shared::daemon::logging;
 use trainyard_shared::daemon::man_pages::{DAEMONS, ManualArgs};
 
@@ -35,29 +35,29 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run the agent until SIGTERM, SIGINT or SIGHUP; tasks outlive it and are taken over by the next one.
+    /// Run the agent until it receives SIGTERM, SIGINT or SIGHUP. Tasks keep running, and the next agent reattaches to them.
     ///
-    /// SIGHUP comes when the terminal is closed; started by `nohup`, it runs on. With TRAINYARD_ON_HANGUP=reload, as in its systemd unit,
-    /// SIGHUP has it read certificates and some settings again.
+    /// Closing the terminal sends SIGHUP; start the agent with `nohup` to keep it running. With TRAINYARD_ON_HANGUP=reload, which the
+    /// systemd unit sets, SIGHUP reloads the certificates and some settings instead.
     Run(Options),
-    /// Let this host run jobs of a group of schedulers: get a certificate, write the settings, start the agent.
+    /// Add this host to an installation: get a certificate, write the settings and start the agent.
     Join(join::JoinArgs),
-    /// Check settings, certificate, task users, data directory and the way to the schedulers, then print the settings.
+    /// Check the settings, certificate, task users, data directory and route to the schedulers, then print the settings.
     CheckConfig(Options),
-    /// Write the manual pages and completion scripts, for packages.
+    /// Write the manual pages and completion scripts, for packaging.
     #[command(hide = true)]
     Manual(ManualArgs),
 }
 
 #[derive(Args, Clone)]
 struct Options {
-    /// Settings. Flags and variables win over them.
+    /// Settings file. Flags and environment variables override it.
     #[arg(long, env = "TRAINYARD_AGENT_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Name of the node. Default: the host's name.
+    /// Name of the node. Default: the host name.
     #[arg(long, env = "TRAINYARD_AGENT_NODE", value_name = "NAME")]
     node: Option<String>,
-    /// A scheduler; give several.
+    /// Address of a scheduler. Can be repeated.
     #[arg(
         long = "scheduler",
         env = "TRAINYARD_AGENT_SCHEDULER",
@@ -65,25 +65,25 @@ struct Options {
         value_delimiter = ','
     )]
     schedulers: Vec<String>,
-    /// Directory of ca.pem, cert.pem and key.pem.
+    /// Directory that contains ca.pem, cert.pem and key.pem.
     #[arg(long, env = "TRAINYARD_AGENT_TLS_DIR", value_name = "DIR")]
     tls_dir: Option<PathBuf>,
-    /// Directory for everything the agent keeps.
+    /// Directory for all of the agent's data.
     #[arg(long, env = "TRAINYARD_AGENT_DATA_DIR", value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Where the agent serves files to schedulers; port 0: any free one.
+    /// Address on which the agent serves files to schedulers. Port 0 selects any free port.
     #[arg(long, env = "TRAINYARD_AGENT_LISTEN", value_name = "ADDRESS:PORT")]
     listen: Option<String>,
-    /// Address under which schedulers and other nodes reach this host.
+    /// Address that schedulers and other nodes use to reach this host.
     #[arg(long, env = "TRAINYARD_AGENT_ADDRESS", value_name = "HOST")]
     address: Option<String>,
-    /// Declare GPUs instead of asking NVML; for tests.
+    /// Declare this number of GPUs instead of querying NVML. For tests.
     #[arg(long, env = "TRAINYARD_AGENT_GPUS", value_name = "N")]
     gpus: Option<u32>,
-    /// Class of the node. Default: derived from the inventory.
+    /// Node class. Default: derived from the hardware inventory.
     #[arg(long, env = "TRAINYARD_AGENT_NODE_CLASS", value_name = "CLASS")]
     node_class: Option<String>,
-    /// Where the node is in the network, from the widest part to the narrowest, such as row1/rack3/switch7.
+    /// Position of the node in the network, from the widest part to the narrowest, such as row1/rack3/switch7.
     #[arg(long, env = "TRAINYARD_AGENT_TOPOLOGY", value_name = "ROW/RACK/SWITCH")]
     topology: Option<String>,
     /// Labels that jobs can require, such as nvlink,infiniband.
@@ -97,7 +97,7 @@ struct Options {
     /// User that tasks run as. Default: `trainyard`, or `nobody`.
     #[arg(long, env = "TRAINYARD_AGENT_TASK_USER", value_name = "NAME")]
     task_user: Option<String>,
-    /// A further user that clusters may choose to run their tasks as; give several.
+    /// An additional user that clusters may run their tasks as. Can be repeated.
     #[arg(
         long = "also-task-user",
         env = "TRAINYARD_AGENT_TASK_USERS",
@@ -105,33 +105,34 @@ struct Options {
         value_delimiter = ','
     )]
     task_users: Vec<String>,
-    /// The system as an image, for clusters that demand one. Default: made from /etc/os-release.
+    /// Image reference that describes this system, for clusters that require an image. Default: derived from /etc/os-release.
     #[arg(
         long,
         env = "TRAINYARD_AGENT_IMAGE",
         value_name = "PUBLISHER:OFFER:SKU[:VERSION]"
     )]
     image: Option<String>,
-    /// Program that makes the containers of jobs: podman, docker, apptainer, enroot or its path. Default: the first of them that there is.
+    /// Container runtime for jobs: podman, docker, apptainer, enroot, or the path of one of them. Default: the first one that is
+    /// installed.
     #[arg(
         long,
         env = "TRAINYARD_AGENT_CONTAINER_RUNTIME",
         value_name = "PROGRAM"
     )]
     container_runtime: Option<String>,
-    /// Longest that one mount may take.
+    /// Timeout for one mount.
     #[arg(long, env = "TRAINYARD_AGENT_MOUNT_DEADLINE_S", value_name = "SECONDS")]
     mount_deadline_s: Option<u64>,
-    /// PATH of tasks.
+    /// PATH environment variable of tasks.
     #[arg(long, env = "TRAINYARD_AGENT_PATH", value_name = "PATH")]
     path: Option<String>,
-    /// Logs of ended attempts to keep.
+    /// Disk space for keeping the logs of finished attempts.
     #[arg(long, env = "TRAINYARD_AGENT_SPOOL_KEEP_MIB", value_name = "MIB")]
     spool_keep_mib: Option<u64>,
-    /// What jobs left in their working directories to keep.
+    /// Disk space for keeping the files that jobs leave in their working directories.
     #[arg(long, env = "TRAINYARD_AGENT_WORK_KEEP_MIB", value_name = "MIB")]
     work_keep_mib: Option<u64>,
-    /// Form of the agent's own log: text or json.
+    /// Format of the agent's log: text or json.
     #[arg(long, env = "TRAINYARD_AGENT_LOG_FORMAT", default_value = "text")]
     log_format: logging::Format,
 }
@@ -146,9 +147,13 @@ fn main() -> ExitCode {
         Some("mount") => return perform(Role::Helper),
         Some("share") => return perform(Role::Share),
         Some(fork_server::SUBCOMMAND) => return fork_server::main(perform),
-        Some("store") => return trainyard_agent::store::main(std::env::args_os().skip(2)),
+        Some("store") => {
+            return trainyard_agent::process::workspace_files::main(std::env::args_os().skip(2));
+        }
         Some("hold") => return trainyard_agent::container::hold(),
-        Some("call") => return trainyard_agent::remote::call::main(std::env::args_os().skip(2)),
+        Some("call") => {
+            return trainyard_agent::rpc::remote_run::call::main(std::env::args_os().skip(2));
+        }
         _ => {}
     }
     let (run, options) = match Cli::parse().command {
@@ -309,8 +314,8 @@ impl Options {
 /// What a process does that the agent has started, by an exec or by its fork server.
 fn perform(role: Role) -> ExitCode {
     match role {
-        Role::Shim => trainyard_agent::shim::main(),
-        Role::Helper => trainyard_agent::subprocess::main(),
-        Role::Share => trainyard_agent::share::main(),
+        Role::Shim => trainyard_agent::process::shim::main(),
+        Role::Helper => trainyard_agent::process::helper::dispatch::main(),
+        Role::Share => trainyard_agent::process::job_files::main(),
     }
 }

@@ -1,11 +1,11 @@
-//! Finds out why a task failed, where its exit status does not say it.
+//! Determines why a task failed when its exit status does not explain the failure.
 //!
-//! | what is looked at | what comes of it |
+//! | source | result |
 //! |---|---|
-//! | the kernel's reports of the job's GPUs while it ran | a GPU is to blame, and the job is not; or a hint at the program's mistake |
-//! | the job's volumes | one that is of no use any more is to blame, and the job is not |
-//! | the end of the task's stderr | a hint, and nothing else: a program may print anything |
-//! | as the job's user, the files that a shell names there | a hint |
+//! | the kernel's reports on the job's GPUs during the run | a GPU is at fault rather than the job, or a hint about an error in the program |
+//! | the job's volumes | a failed volume is at fault rather than the job |
+//! | the end of the task's stderr | only a hint, because a program can print anything |
+//! | the files that a shell error in stderr names, read as the job's user | a hint |
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -14,13 +14,13 @@ use std::path::Path;
 use tokio::io::AsyncReadExt;
 
 use super::problem::Problem;
-use super::runner::Runner;
-use crate::environment::on_one_line;
-use crate::health;
-use crate::inventory::kernel_log::{Culprit, Report};
+use super::runner::{Runner, task_user};
+use crate::isolation::paths::UserPath;
 use crate::layout::Layout;
-use crate::paths::UserPath;
-use crate::share::Root;
+use crate::layout::environment::on_one_line;
+use crate::node::health;
+use crate::node::inventory::kernel_log::{Culprit, Report};
+use crate::process::job_files::Root;
 
 /// Exit statuses of a shell that cannot run a program.
 const NOT_RUN: [i32; 2] = [126, 127];
@@ -33,19 +33,19 @@ const LINE_MAX: usize = 200;
 const KNOWN: &[(&str, &str)] = &[
     (
         "uncorrectable ecc",
-        "the memory of a GPU failed; `trainyard node list` shows whether the node has found it too",
+        "a GPU had a memory error; run `trainyard node list` to see whether the node detected it too",
     ),
     (
         "no cuda-capable device",
-        "the program found no GPU: does `resourcesPerNode.gpus` give it one, and does the image fit the driver?",
+        "the program found no GPU; check that `resourcesPerNode.gpus` requests a GPU and that the image is compatible with the driver",
     ),
     (
         "python: command not found",
-        "the node has no `python`: write `python3`, or the whole path of the one in your environment",
+        "the node has no `python`; use `python3`, or the full path of the interpreter in your environment",
     ),
     (
         "stale file handle",
-        "a file or its server was replaced while the job used it",
+        "a file or its server was replaced while the job was using it",
     ),
     (
         "no space left on device",
@@ -61,15 +61,15 @@ const KNOWN: &[(&str, &str)] = &[
     ),
     (
         "could not resolve hostname",
-        "one of the job's nodes could not be reached by its name",
+        "the host name of one of the job's nodes could not be resolved",
     ),
     (
         "watchdog caught collective operation timeout",
-        "the ranks waited in vain for one of them, which failed, hangs, or took another way through the program; look at its own output",
+        "the ranks timed out waiting for a rank that failed, hung, or took a different code path; check the output of that rank",
     ),
     (
         "unhandled system error",
-        "NCCL could not use the network or shared memory; NCCL_DEBUG=INFO in environmentVariables says which",
+        "NCCL could not use the network or shared memory; set NCCL_DEBUG=INFO in environmentVariables for details",
     ),
 ];
 /// Longest first line of a script.
@@ -142,7 +142,7 @@ impl Runner {
         for path in files_in(&said, &layout.job_root) {
             if self.has_windows_line_ends(&path).await {
                 return format!(
-                    " {0} has Windows line ends, so that its interpreter is not found: remove them with sed -i 's/\\r$//' {0}",
+                    " {0} has Windows line endings, so its interpreter cannot be found. Remove them with `sed -i 's/\\r$//' {0}`.",
                     path
                 );
             }
@@ -159,7 +159,7 @@ impl Runner {
             path: &directory,
             known_as: &directory,
         };
-        let user = &super::user(&self.facts, &self.assignment).credentials;
+        let user = &task_user(&self.facts, &self.assignment).credentials;
         let reading = self.host.share.read(user, root, Path::new(name), 0, false);
         let Ok(file) = reading.await else {
             return false;
@@ -193,7 +193,7 @@ fn printed(said: &str) -> Option<String> {
         let known = KNOWN.iter().find(|(words, _)| small.contains(words))?;
         let line: String = on_one_line(line.trim()).chars().take(LINE_MAX).collect();
         Some(format!(
-            " It printed `{line}`, which mostly means: {}.",
+            " It printed `{line}`, which usually means: {}.",
             known.1
         ))
     };
@@ -227,8 +227,8 @@ mod tests {
         let said = "Traceback\nOSError: [Errno 116] Stale file handle: '/mnt/x'\nexiting\n";
         assert_eq!(
             printed(said).unwrap(),
-            " It printed `OSError: [Errno 116] Stale file handle: '/mnt/x'`, which mostly means: \
-             a file or its server was replaced while the job used it."
+            " It printed `OSError: [Errno 116] Stale file handle: '/mnt/x'`, which usually means: \
+             a file or its server was replaced while the job was using it."
         );
         assert_eq!(printed("RuntimeError: shapes differ\n"), None);
         for line in [

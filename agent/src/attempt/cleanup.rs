@@ -1,8 +1,8 @@
-//! Ends an attempt: its tasks, its mounts, its directories.
+//! Cleans up an attempt: stops its tasks, unmounts its volumes and removes its directories.
 //!
-//! It goes on until nothing is left but the logs: a node that is not clean takes no other work, and says so. Only what the
-//! attempt's record names is ended, unmounted and removed. What somebody else mounted in its directories stays, with the
-//! directories that lead to it, and the log says so.
+//! Cleanup is retried until only the logs remain. Until then the node accepts no other jobs and reports the reason. Only what the
+//! attempt's record names is stopped, unmounted and removed. A foreign mount in the attempt's directories is kept, together with its
+//! parent directories, and is reported in the log.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,22 +10,21 @@ use std::time::{Duration, Instant};
 
 use tracing::warn;
 use trainyard_proto::v1::AttemptNodePhase;
+use trainyard_shared::text::plural;
 
 use super::problem::Problem;
 use super::runner::Runner;
 use super::stuck;
-use crate::disk;
-use crate::isolation::Private;
+use crate::attempt::record::Directory;
+use crate::attempt::traces;
+use crate::isolation::PrivateDirs;
+use crate::isolation::paths::UserPath;
 use crate::launch::{self, Purpose, TaskPlan};
 use crate::os::removal::remove_tree;
 use crate::os::user::Credentials;
-use crate::paths::UserPath;
-use crate::record::Directory;
-use crate::sandbox;
-use crate::shim::{self, Leftover};
-use crate::traces;
-use crate::volumes::{self, Interrupted, Unmounted};
-use crate::workdir;
+use crate::process::shim::{self, Leftover};
+use crate::storage::volumes::{self, Interrupted, Unmounted};
+use crate::storage::{disk, workdir};
 
 /// Pauses between tries of something that does not end: a task in an uninterruptible call, a busy mount.
 const RETRY_MIN: Duration = Duration::from_millis(200);
@@ -57,8 +56,9 @@ impl Runner {
         if self.host.boot_id == self.progress.boot_id
             && let Err(error) = self.log.finish().await
         {
-            self.log
-                .line(&format!("the log ends here on the share: {error}"));
+            self.log.line(&format!(
+                "the rest of this log cannot be copied to the share: {error}"
+            ));
         }
         stuck::reported(&host, &key, &job, self.remove_all()).await;
         self.log
@@ -67,7 +67,7 @@ impl Runner {
         let job_root = self.host.dirs.scratch_dir(&self.key.uid, self.key.attempt);
         if let Some(left) = &left {
             self.log.line(&format!(
-                "kept of the working directory: {}; `job file list -d {}` lists it, and on this node it lies in {}",
+                "kept from the working directory: {}; list the files with `job file list -d {}`, or find them on this node in {}",
                 left.describe(),
                 workdir::ID,
                 job_root.display()
@@ -89,7 +89,8 @@ impl Runner {
     async fn remove_all(&mut self) {
         let mut pause = RETRY_MIN;
         while let Err(message) = self.remove(false).await {
-            self.log.line(&format!("not clean yet: {message}"));
+            self.log
+                .line(&format!("cleanup is not finished: {message}"));
             // The job must not wait for a repair. The node's condition keeps other jobs away.
             if disk::probe(&self.host).await {
                 let _ = self.remove(true).await;
@@ -118,8 +119,10 @@ impl Runner {
             self.tasks.stop();
         }
         if self.tasks.len() > 0 {
-            self.log
-                .line(&format!("ending {} task(s)", self.tasks.len()));
+            self.log.line(&format!(
+                "stopping {}",
+                plural::count(self.tasks.len() as u64, "task")
+            ));
         }
         let plans = self.plans();
         loop {
@@ -202,7 +205,7 @@ impl Runner {
         let mut plans: Vec<TaskPlan> = launch::preparation(&self.assignment, layout)
             .into_iter()
             .collect();
-        plans.extend(launch::foreseen(&self.assignment, layout, &self.facts));
+        plans.extend(launch::preview_tasks(&self.assignment, layout, &self.facts));
         plans
     }
 
@@ -218,7 +221,7 @@ impl Runner {
             let pids: Vec<i32> = left.iter().map(|process| process.pid).collect();
             if !std::mem::replace(&mut said, true) {
                 self.log.line(&format!(
-                    "processes {pids:?} are killed but hang in the kernel, often on a file server; waiting for them"
+                    "processes {pids:?} were killed but are stuck in the kernel, often on a file server; waiting for them to exit"
                 ));
             }
             // Not past the moment at which their writes are given up.
@@ -248,7 +251,7 @@ impl Runner {
     /// whether more of it helps.
     async fn give_up_writes(&self, pids: Vec<i32>) -> (String, bool) {
         let Some(layout) = &self.layout else {
-            return ("the job's processes still hang".to_owned(), false);
+            return ("the job's processes are still stuck".to_owned(), false);
         };
         let (host, mut shared, mut done) = (&self.host, Vec::new(), Vec::new());
         let own = layout.job_mounts(&self.assignment);
@@ -272,15 +275,17 @@ impl Runner {
         }
         let outcome = match (done.join(", "), shared.join(", ")) {
             (done, shared) if done.is_empty() && shared.is_empty() => String::new(),
-            (done, shared) if shared.is_empty() => format!("; giving up what they write to {done}"),
+            (done, shared) if shared.is_empty() => {
+                format!("; discarding their pending writes to {done}")
+            }
             (_, shared) => {
                 format!(
-                    "; they wait for the server of {shared}, where others on this node may write"
+                    "; they are waiting for the server of {shared}, which other processes on this node may also write to"
                 )
             }
         };
         (
-            format!("the job's processes still hang{outcome}"),
+            format!("the job's processes are still stuck{outcome}"),
             !done.is_empty(),
         )
     }
@@ -307,14 +312,14 @@ impl Runner {
                     self.progress.left = (left.files > 0).then_some(left);
                 }
                 // It counts as kept, so that it is removed later.
-                Err(_) if skips => self.progress.left = Some(workdir::Left::default()),
+                Err(_) if skips => self.progress.left = Some(workdir::KeptFiles::default()),
                 Err(error) => return Err(error.to_string()),
             }
         }
         self.host.unlink_temp(&self.key.uid, self.key.attempt);
         let state_dir = self.host.dirs.state_dir(&self.key.uid, self.key.attempt);
-        if self.progress.private != Private::default() {
-            let released = sandbox::release(&self.host.helper, &state_dir).await;
+        if self.progress.private != PrivateDirs::default() {
+            let released = workdir::remove_private_dirs(&self.host.helper, &state_dir).await;
             step(released.map_err(|error| error.to_string()))?;
         }
         let tasks = state_dir.join("tasks");
@@ -332,7 +337,7 @@ impl Runner {
     fn tell_left(&mut self, left: &[PathBuf]) {
         for mounted in left {
             let line = format!(
-                "{} stays: somebody mounted something there that is not the job's; unmount it and remove the directory",
+                "{} was not removed because it contains a mount that does not belong to the job; unmount it and remove the directory",
                 mounted.display()
             );
             self.log.line(&line);
@@ -363,8 +368,8 @@ impl Runner {
                 return Ok(());
             }
             Unmounted::Clean => "",
-            Unmounted::Lazy => " lazily, since it was busy or hung",
-            Unmounted::Unanswered => " though its server does not answer",
+            Unmounted::Lazy => " lazily, because it was busy or hung",
+            Unmounted::Unanswered => " although its server is not responding",
         };
         self.log.line(&format!(
             "unmounted {}{how} in {} ms",

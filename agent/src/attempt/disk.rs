@@ -11,9 +11,9 @@ use trainyard_shared::job::accessors::detail;
 
 use super::problem::{Problem, node_name};
 use super::runner::Runner;
-use crate::disk::{self, Amount, Space};
 use crate::os::clock;
-use crate::reconcile::AttemptKey;
+use crate::storage::disk::{self, Amount, Space};
+use crate::supervisor::reconcile::AttemptKey;
 
 /// Code of the warning, and value of the detail `cause` where the job filled the disk.
 const DISK_FULL: &str = "DiskFull";
@@ -84,7 +84,7 @@ impl Runner {
 
     /// Warns a job that ran on a full disk, unless its error says so. To be called before its directories are removed.
     pub(super) async fn say_disk_full(&mut self) {
-        disk::glance(&self.host);
+        disk::check_space(&self.host);
         let is_told = || is_expendable(&self.progress.status.to_proto());
         let Some(space) = self
             .refusing_disk(0)
@@ -98,7 +98,7 @@ impl Runner {
                 details.push(detail("cause", DISK_FULL));
                 sentence
             }
-            None => format!("{} while the job ran.", self.disk_fault(&space)),
+            None => format!("{} while the job was running.", self.disk_fault(&space)),
         };
         let warning = BatchAiError {
             code: DISK_FULL.to_owned(),
@@ -177,8 +177,8 @@ impl Runner {
         let node = node_name(&self.assignment);
         evidence.is_against_job().then(|| {
             format!(
-                "The job filled the disk of {node} by writing {amount}, so its working directory is removed if the node needs the space; \
-                 write large outputs to an output directory on a share."
+                "The job filled the disk of {node} by writing {amount}, so its working directory will be removed if the node needs the \
+                 space. Write large outputs to an output directory on a share."
             )
         })
     }

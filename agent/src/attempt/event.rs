@@ -3,14 +3,14 @@
 use tokio::sync::mpsc;
 
 use super::tasks::{End, Tasks};
-use crate::remote::Order;
+use crate::rpc::remote_run::RunnerRequest;
 
 /// What can happen while tasks run.
 pub(super) enum Event {
     /// A task has ended.
     Ended(String, End),
     /// A process of the job asks for something.
-    Ordered(Order),
+    Ordered(RunnerRequest),
     /// The scheduler said something new.
     GoalChanged,
     /// The time of the workers that follow the master is over.
@@ -20,7 +20,7 @@ pub(super) enum Event {
 /// The next end or order. Cancelling it loses nothing.
 pub(super) async fn next(
     tasks: &mut Tasks,
-    orders: &mut Option<mpsc::Receiver<Box<Order>>>,
+    orders: &mut Option<mpsc::Receiver<Box<RunnerRequest>>>,
 ) -> Event {
     let asked = async {
         match orders {

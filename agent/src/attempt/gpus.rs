@@ -5,12 +5,12 @@ use trainyard_proto::v1::Assignment;
 use super::problem::Problem;
 use super::runner::Runner;
 use super::step::Step;
-use crate::container::OwnGpus;
-use crate::environment::Environment;
-use crate::host::Host;
-use crate::inventory::filter::JobGpus;
+use crate::container::AllowedGpus;
 use crate::layout::Layout;
-use crate::os::controllers::Bound;
+use crate::layout::environment::Environment;
+use crate::node::host::Host;
+use crate::node::inventory::filter::JobGpus;
+use crate::os::controllers::LimitGroup;
 
 /// Indexes of the GPUs that the attempt holds on this node.
 pub(super) fn held(assignment: &Assignment) -> &[u32] {
@@ -36,17 +36,18 @@ impl Runner {
         let Some(index) = held.find(|index| !allowed.contains(index)) else {
             return Ok(());
         };
-        let error = std::io::Error::other("it is no longer offered; see `trainyard node show`");
+        let error =
+            std::io::Error::other("the node no longer offers this GPU; see `trainyard node show`");
         Err(Problem::node(&self.assignment, &format!("GPU {index}"), &error).into())
     }
 
     /// The cgroup with the attempt's device filter, if it has one.
-    pub(super) fn gpu_bound(&self, layout: &Layout) -> Option<Bound> {
+    pub(super) fn gpu_bound(&self, layout: &Layout) -> Option<LimitGroup> {
         Some(self.progress.gpus.as_ref()?.bound(&layout.group_name()))
     }
 
     /// Installs the filter for the first process of a container, which no shim starts.
-    pub(super) fn gpus_for_container(&self, layout: &Layout) -> Step<Option<OwnGpus>> {
+    pub(super) fn gpus_for_container(&self, layout: &Layout) -> Step<Option<AllowedGpus>> {
         let Some(gpus) = &self.progress.gpus else {
             return Ok(None);
         };
@@ -55,7 +56,7 @@ impl Runner {
             .make()
             .map_err(|error| Problem::node(&self.assignment, "the job's cgroup", &error))?;
         let uuids = gpus.uuids();
-        Ok(Some(OwnGpus { bound, uuids }))
+        Ok(Some(AllowedGpus { bound, uuids }))
     }
 
     /// Without a filter `CUDA_VISIBLE_DEVICES` has the node's indexes, which may have to become UUIDs.

@@ -1,4 +1,4 @@
-//! The steps of an attempt that the node's administrator sets: required mounts, prolog and epilog. See [`crate::hooks`].
+//! The steps of an attempt that the node's administrator configures: required mounts, prolog and epilog. See [`crate::node::hooks`].
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -7,9 +7,9 @@ use super::problem::Problem;
 use super::runner::Runner;
 use super::step::{Step, interruptible, took};
 use super::timing::limit_s;
-use crate::environment::{Environment, visible_devices};
-use crate::hooks;
 use crate::layout::Layout;
+use crate::layout::environment::{Environment, visible_devices};
+use crate::node::hooks;
 
 impl Runner {
     /// Checks that the node may start an attempt, and runs the prolog.
@@ -18,8 +18,10 @@ impl Runner {
         if self.progress.admitted || self.progress.prepared {
             return Ok(());
         }
-        if let Some(obstacle) = interruptible(&mut self.goal, hooks::obstacle(&self.host)).await? {
-            let error = io::Error::other(format!("{obstacle}."));
+        if let Some(blocking_reason) =
+            interruptible(&mut self.goal, hooks::blocking_reason(&self.host)).await?
+        {
+            let error = io::Error::other(format!("{blocking_reason}."));
             return Err(Problem::node(&self.assignment, "the job was not started", &error).into());
         }
         if self.host.hooks.config().programs().next().is_some() {
@@ -35,7 +37,7 @@ impl Runner {
     async fn run_prolog(&mut self, layout: &Layout) -> Step<()> {
         let (started, variables) = (Instant::now(), self.hook_variables(layout));
         hooks::register(&self.host, &self.key, &self.assignment.job, &variables)
-            .map_err(|error| Problem::node(&self.assignment, "the record of its hooks", &error))?;
+            .map_err(|error| Problem::node(&self.assignment, "the job's hook record", &error))?;
         if !self.host.hooks.config().prolog.is_empty() {
             self.log.line("prolog: started");
         }

@@ -1,8 +1,7 @@
-//! The execution log of an attempt or of a set-up: one line per step, with its time.
+//! The execution log of an attempt or a setup: one timestamped line per step.
 //!
-//! Written to the spool first, on the agent's own disk; from there brought to the stdouterr directory in the
-//! background, so that a share that hangs delays no step. It must never hold values of variables or command lines:
-//! they may be secret.
+//! The log is written to the spool on the agent's disk and copied to the stdouterr directory in the background, so a hung share delays no
+//! step. It must never contain command lines or the values of environment variables, which may be secret.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -18,9 +17,9 @@ use tracing::{debug, warn};
 use trainyard_shared::daemon::spawn;
 use trainyard_shared::text::{escape, shorten};
 
+use crate::isolation::paths::UserPath;
 use crate::os::clock;
-use crate::paths::UserPath;
-use crate::share::{Share, ShareError};
+use crate::process::job_files::{JobFiles, JobFilesError};
 
 /// Most bytes of a message, before it is escaped.
 const MAX_LINE: usize = 16 << 10;
@@ -43,7 +42,7 @@ struct Publisher {
 
 #[derive(Debug)]
 struct Copy {
-    share: Arc<Share>,
+    share: Arc<JobFiles>,
     from: PathBuf,
     to: UserPath,
     attempt: u32,
@@ -52,7 +51,7 @@ struct Copy {
 }
 
 impl Copy {
-    async fn run(&self) -> Result<(), ShareError> {
+    async fn run(&self) -> Result<(), JobFilesError> {
         let begun = self.begun.load(Ordering::Relaxed);
         let set_aside = (!begun && self.attempt > 1).then(|| self.attempt - 1);
         self.share.copy(&self.from, &self.to, set_aside).await?;
@@ -77,7 +76,9 @@ impl ExecutionLog {
                     .mode(0o600)
                     .open(&spool)
             })
-            .inspect_err(|error| warn!(path = %spool.display(), %error, "no execution log"))
+            .inspect_err(
+                |error| warn!(path = %spool.display(), %error, "cannot create the execution log"),
+            )
             .ok();
         ExecutionLog {
             name,
@@ -102,7 +103,7 @@ impl ExecutionLog {
         if let Some(file) = &mut self.file
             && let Err(error) = file.write_all(format!("{time} {text}\n").as_bytes())
         {
-            warn!(path = %self.spool.display(), %error, "the execution log cannot be written");
+            warn!(path = %self.spool.display(), %error, "cannot write the execution log");
             self.file = None;
         }
         if let Some(publisher) = &self.publisher {
@@ -113,7 +114,7 @@ impl ExecutionLog {
     /// From now on lines are brought to the stdouterr directory, too, those written already included.
     pub(crate) fn publish(
         &mut self,
-        share: &Arc<Share>,
+        share: &Arc<JobFiles>,
         directory: &UserPath,
         attempt: u32,
         begun: bool,
@@ -143,7 +144,7 @@ impl ExecutionLog {
     }
 
     /// Brings the last lines to the stdouterr directory; what is written later stays in the spool.
-    pub(crate) async fn finish(&mut self) -> Result<(), ShareError> {
+    pub(crate) async fn finish(&mut self) -> Result<(), JobFilesError> {
         let Some(publisher) = self.publisher.take() else {
             return Ok(());
         };
@@ -168,7 +169,7 @@ async fn copy_each(copy: Arc<Copy>, written: Arc<Notify>) {
         written.notified().await;
         tokio::time::sleep(DEBOUNCE).await;
         if let Err(error) = copy.run().await {
-            warn!(to = %copy.to, %error, "the execution log is not on the share");
+            warn!(to = %copy.to, %error, "cannot copy the execution log to the share");
         }
     }
 }

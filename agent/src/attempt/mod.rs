@@ -1,4 +1,4 @@
-//! One attempt on this node, from its mounts to its clean-up.
+//! One attempt on this node, from mounting its volumes to its cleanup.
 //!
 //! ```text
 //! mount ─► directories ─► preparation ─► PREPARED ═barrier═► launch ─► RUNNING ─► EXITED ─┐
@@ -7,19 +7,18 @@
 //!                           CLEANED ◄─ remove ◄─ unmount ◄─ last bytes of the log ◄─ end tasks
 //! ```
 //!
-//! The node's prolog runs before the mounts, and its epilog when the tasks have ended.
+//! The node's prolog runs before the mounts, and its epilog after the tasks have exited.
 //!
-//! A runner attends to one attempt until nothing is left of it but its logs. What it knows is on the disk
-//! ([`crate::record`]), so that the next life of the agent resumes at the same step; tasks live on under their shims.
-//! A runner never decides whether an attempt should exist: it is told so through its [`Goal`].
+//! A runner handles one attempt until only its logs remain. The runner's state is on disk ([`record`]), so a restarted agent resumes at
+//! the same step while the tasks keep running under their shims. A runner never decides whether an attempt should exist; it follows its
+//! [`Goal`].
 
 mod cause;
 mod cleanup;
-pub(crate) mod contain;
+pub(crate) mod container;
 pub(crate) mod disk;
-mod enter;
 mod event;
-mod execute;
+mod exec;
 mod gpus;
 mod hooks;
 pub(crate) mod log;
@@ -27,13 +26,16 @@ mod mounts;
 mod peers;
 mod prepare;
 pub(crate) mod problem;
+pub mod record;
 mod runner;
+mod running;
 mod signals;
 mod step;
 mod storage;
 mod stuck;
 mod tasks;
 mod timing;
+pub mod traces;
 
 use std::sync::Arc;
 
@@ -42,12 +44,13 @@ use tokio::task::JoinHandle;
 use trainyard_proto::v1::{Assignment, AttemptNodeStatus, ObservedAttempt};
 use trainyard_shared::daemon::spawn;
 
-use crate::host::Host;
-use crate::layout::{Facts, Layout};
-use crate::observed::AttemptFiles;
-use crate::os::user::TaskUser;
-use crate::reconcile::{AttemptKey, Goal};
-use crate::record::{Progress, Status};
+use crate::attempt::record::{Progress, Status};
+use crate::layout::Layout;
+use crate::node::host::Host;
+use crate::session::observed::AttemptFiles;
+use crate::supervisor::reconcile::{AttemptKey, Goal};
+
+use runner::{register_mounts, task_user};
 
 /// A runner at work. Dropping it leaves the tasks running.
 #[derive(Debug)]
@@ -118,13 +121,6 @@ pub fn register(host: &Host, assignment: &Assignment) {
     }
 }
 
-fn register_mounts(host: &Host, assignment: &Assignment, layout: &Layout) {
-    let key = AttemptKey::of(assignment);
-    for mount in layout.cluster_mounts(assignment) {
-        host.cluster_mounts.register(&mount.target, &key);
-    }
-}
-
 /// Shows an attempt in the observed state as its record has it.
 pub fn show(host: &Host, assignment: &Assignment, found: Option<&Progress>, reported: bool) {
     let status = found.map_or_else(Status::default, |progress| progress.status.clone());
@@ -135,7 +131,7 @@ pub fn show(host: &Host, assignment: &Assignment, found: Option<&Progress>, repo
         directories: found.map(|p| p.directories.clone()).unwrap_or_default(),
         credentials: Some(
             started_as
-                .unwrap_or_else(|| user(&host.facts, assignment))
+                .unwrap_or_else(|| task_user(&host.facts, assignment))
                 .credentials,
         ),
         closed: found
@@ -163,13 +159,6 @@ pub fn show(host: &Host, assignment: &Assignment, found: Option<&Progress>, repo
         }),
     };
     host.observed.put(observed, reported, files);
-}
-
-/// The user of a job.
-fn user(facts: &Facts, assignment: &Assignment) -> TaskUser {
-    // An attempt whose user this node does not allow fails before it touches anything.
-    let user = facts.user_of(assignment);
-    user.unwrap_or_else(|_| facts.task_user.clone())
 }
 
 fn cleaned_phase() -> &'static str {

@@ -1,4 +1,5 @@
-//! Mounts the volumes of an attempt. A mount command of the job runs as one of its tasks, and what it leaves behind ends after the unmount.
+//! Mounts the volumes of an attempt. A job's mount command runs as one of its tasks, and the processes that it leaves running are stopped
+//! after the unmount.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -8,12 +9,12 @@ use trainyard_proto::v1::volume;
 use super::problem::Problem;
 use super::runner::Runner;
 use super::step::{Step, interruptible, took};
-use crate::health::storage::{self, Storage};
+use crate::isolation::sandbox::Sandbox;
 use crate::launch::{Purpose, SpecOptions, TaskPlan};
 use crate::layout::{Layout, MountPoint};
-use crate::sandbox::Sandbox;
-use crate::shim::{self, Adopted, TaskSpec};
-use crate::volumes;
+use crate::node::health::storage::{self, Storage};
+use crate::process::shim::{self, Adopted, TaskSpec};
+use crate::storage::volumes;
 
 /// How the names of the tasks of mount commands start.
 pub(super) const TASK_PREFIX: &str = "mount-";
@@ -88,7 +89,7 @@ impl Runner {
             name: format!("{TASK_PREFIX}{index}"),
             node_index: layout.node_index,
             argv: volumes::command_line(command, &mount.target),
-            env: crate::program::environment(),
+            env: crate::process::program::environment(),
             cwd: "/".into(),
             purpose: Purpose::Service,
             input: false,

@@ -1,4 +1,4 @@
-//! What a node checks of the other nodes of its attempt: that they can reach it, and whether one of them failed first.
+//! Checks that involve the other nodes of an attempt: whether they can reach this node, and whether one of them failed first.
 
 use std::net::IpAddr;
 use std::time::Duration;

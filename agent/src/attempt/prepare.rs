@@ -1,24 +1,25 @@
-//! Takes the steps before the barrier: volumes, directories, the job preparation, and the barrier itself.
+//! The steps up to the barrier: volumes, directories, the job preparation, and the barrier itself.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::time::timeout;
 use trainyard_proto::v1::{Assignment, AttemptNodePhase, AttemptPhase, volume};
+use trainyard_shared::text::plural;
 
 use super::problem::{DIRECTORY_ERROR, LAUNCH_ERROR, Problem};
 use super::runner::Runner;
 use super::step::{Interrupt, Step, interruptible, took};
-use crate::helper::Helper;
+use crate::attempt::record::Directory;
+use crate::attempt::traces;
+use crate::isolation::paths::UserPath;
+use crate::isolation::paths::job_dirs::JobDirectory;
 use crate::launch::{self, Preflight};
 use crate::layout::Layout;
 use crate::os::network::free_ports;
-use crate::paths::UserPath;
-use crate::paths::job_dirs::JobDirectory;
-use crate::record::Directory;
-use crate::share::ShareError;
-use crate::traces;
-use crate::workdir;
+use crate::process::helper::Helper;
+use crate::process::job_files::JobFilesError;
+use crate::storage::workdir;
 
 /// Longest search for a free port.
 const PORT_MAX: Duration = Duration::from_secs(10);
@@ -26,14 +27,14 @@ const PORT_MAX: Duration = Duration::from_secs(10);
 impl Runner {
     /// Mounts and directories.
     pub(super) async fn make_ready(&mut self, layout: &Layout) -> Step<()> {
-        layout.make_local().map_err(|error| {
+        layout.create_local_dirs().map_err(|error| {
             Problem::node(&self.assignment, "the directories of the job", &error)
         })?;
         if !self.progress.prepared {
             self.check_working_directory(layout, false).await?;
             self.mount(layout).await?;
             self.check_working_directory(layout, true).await?;
-            self.make_directories(layout).await?;
+            self.create_directories(layout).await?;
         }
         self.log.publish(
             &self.share,
@@ -84,7 +85,7 @@ impl Runner {
         };
         let usual = self.host.share.deadline;
         let error = match self.on_storage(LAUNCH_ERROR, &paths, usual, enter).await? {
-            Ok(()) | Err(ShareError::Missing(_)) => return Ok(()),
+            Ok(()) | Err(JobFilesError::Missing(_)) => return Ok(()),
             Err(error) => error,
         };
         let path = &layout.work_dir;
@@ -105,14 +106,14 @@ impl Runner {
         &mut self,
         wanted: Vec<JobDirectory>,
         creates: bool,
-    ) -> Step<Result<(), ShareError>> {
+    ) -> Step<Result<(), JobFilesError>> {
         let paths: Vec<UserPath> = wanted.iter().map(JobDirectory::path).collect();
         let share = Arc::clone(&self.share);
         let call = move |deadline| {
             let (share, wanted) = (share.within(deadline), wanted.clone());
             async move {
                 match creates {
-                    true => share.make_directories(wanted).await,
+                    true => share.create_directories(wanted).await,
                     false => share.check_directories(wanted).await,
                 }
             }
@@ -121,22 +122,22 @@ impl Runner {
         self.on_storage(DIRECTORY_ERROR, &paths, usual, call).await
     }
 
-    async fn make_directories(&mut self, layout: &Layout) -> Step<()> {
+    async fn create_directories(&mut self, layout: &Layout) -> Step<()> {
         let started = Instant::now();
         let made = self.use_directories(layout.directories.clone(), true).await;
         if made.is_err() {
-            self.host.cluster_mounts.doubt();
+            self.host.cluster_mounts.mark_suspect();
         }
         if let Err(error) = made? {
             self.log
-                .line(&format!("making directories failed: {error}"));
-            self.host.cluster_mounts.doubt();
+                .line(&format!("creating directories failed: {error}"));
+            self.host.cluster_mounts.mark_suspect();
             return Err(Problem::directory(&self.assignment, &error).into());
         }
         self.log.line(&format!(
-            "made {} and {} output directories in {}",
+            "created {} and {} in {}",
             layout.stdouterr_dir,
-            layout.outputs.len(),
+            plural::count(layout.outputs.len() as u64, "output directory"),
             took(started)
         ));
         self.progress.directories = directories(&self.assignment, layout);
@@ -243,7 +244,7 @@ impl Runner {
     fn no_port(&self, error: &std::io::Error) -> Interrupt {
         Problem::node(
             &self.assignment,
-            "no free ports for the tasks to meet at",
+            "no free ports for the rendezvous of the tasks",
             error,
         )
         .into()

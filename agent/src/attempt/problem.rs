@@ -1,20 +1,20 @@
-//! Problems of an attempt on a node, as the scheduler and the user are told.
+//! The errors of an attempt on a node, as reported to the scheduler and the user.
 //!
-//! Codes are stable: people match on them. Messages name the file, volume or node and what to do next.
+//! Error codes are stable, because users match on them. Messages name the file, volume or node and the next step.
 
 use std::time::Duration;
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{Assignment, BatchAiError, NameValuePair};
 
+use crate::attempt::record::Problem as Recorded;
 use crate::container::ContainerError;
 use crate::launch::LaunchError;
 use crate::layout::{LayoutError, USER};
 use crate::os::clock;
-use crate::record::Problem as Recorded;
-use crate::share::ShareError;
-use crate::shim::TaskLost;
-use crate::volumes::MountError;
+use crate::process::job_files::JobFilesError;
+use crate::process::shim::TaskLost;
+use crate::storage::volumes::MountError;
 
 /// What is said of SIGKILL while nobody knows where it came from.
 const KILLED: &str = " (SIGKILL: killed from outside, often for lack of memory)";
@@ -97,8 +97,8 @@ impl Problem {
         let spec = assignment.spec.as_ref();
         let part = spec.and_then(|spec| spec.resources_per_node);
         let why = match part.unwrap_or_default().memory_gb {
-            0 => "the node had no memory left for it; `resourcesPerNode.memoryGB` reserves what a job needs".to_owned(),
-            most => format!("it used all of its {most} GB; ask for more by `resourcesPerNode.memoryGB`"),
+            0 => "the node ran out of memory; reserve memory for the job with `resourcesPerNode.memoryGB`".to_owned(),
+            most => format!("it used all of its {most} GB of memory; request more with `resourcesPerNode.memoryGB`"),
         };
         let said = &mut self.error.message;
         *said = said.replace(KILLED, "");
@@ -184,7 +184,7 @@ impl Problem {
         let node = node_name(assignment);
         Problem::new(
             "TaskLost",
-            format!("Task {task} ended on {node} without leaving an exit status: {lost}."),
+            format!("Task {task} ended on {node} without an exit status: {lost}."),
             vec![detail("node", node), detail("task", task)],
         )
     }
@@ -197,8 +197,8 @@ impl Problem {
         Problem::new(
             "TasksKilled",
             format!(
-                "Task {task} still ran on {node} {grace_s} s after SIGTERM ({}) and was killed; what it was saving may be \
-                 incomplete. constraints.stopGraceTime gives it longer.",
+                "Task {task} was still running on {node} {grace_s} s after SIGTERM ({}) and was killed, so files that it was saving \
+                 may be incomplete. Raise constraints.stopGraceTime to give it more time.",
                 processes.join(", ")
             ),
             vec![detail("node", node), detail("task", task.as_str())],
@@ -220,7 +220,7 @@ impl Problem {
         let (node, image) = (node_name(assignment), &assignment.image);
         Problem::new(
             "FailedStartingContainer",
-            format!("{node}: no container of {image}: {error}"),
+            format!("{node}: cannot run a container of {image}: {error}"),
             vec![detail("node", node), detail("imageName", image.as_str())],
         )
     }
@@ -261,7 +261,7 @@ impl Problem {
     ) -> Problem {
         let (node, seconds) = (node_name(assignment), waited.as_secs());
         let message = format!(
-            "{node}: {storage} did not answer within {seconds} s; check its server and the network."
+            "{node}: {storage} did not respond within {seconds} s; check its server and the network."
         );
         let details = vec![detail("node", node), detail("cause", STORAGE_TIMEOUT)];
         Problem::new(code, message, details)
@@ -273,9 +273,9 @@ impl Problem {
     }
 
     /// A directory of the job cannot be made.
-    pub(super) fn directory(assignment: &Assignment, error: &ShareError) -> Problem {
+    pub(super) fn directory(assignment: &Assignment, error: &JobFilesError) -> Problem {
         let node = node_name(assignment);
-        let message = format!("{node}: an output directory cannot be made: {error}.");
+        let message = format!("{node}: cannot create an output directory: {error}.");
         Problem::new(DIRECTORY_ERROR, message, vec![detail("node", node)])
     }
 

@@ -1,7 +1,7 @@
-//! Takes an attempt through its steps, up to its end; [`super::cleanup`] does the rest.
+//! Runs the steps of an attempt until it ends; [`super::cleanup`] does the rest.
 //!
-//! Every wait can be interrupted by a goal to stop or to fence; starting a task cannot, so that no task is ever
-//! started that the runner does not know of.
+//! A goal to stop or fence interrupts every wait. It does not interrupt the start of a task, so the runner knows every task that was
+//! started.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,24 +14,26 @@ use super::log::ExecutionLog;
 use super::problem::{Killed, Problem, node_name};
 use super::step::{Interrupt, Step};
 use super::tasks::{End, Tasks};
+use crate::attempt::record::{self, Progress};
+use crate::attempt::traces;
 use crate::container::Container;
-use crate::disk::Space;
-use crate::host::Host;
-use crate::inventory::filter::JobGpus;
 use crate::launch::{self, Purpose, TaskPlan};
-use crate::layout::{Facts, Layout, LayoutError, last_segment};
+use crate::layout::{Layout, LayoutError, NodeFacts, last_segment};
+use crate::node::host::Host;
+use crate::node::inventory::filter::JobGpus;
 use crate::os::clock;
-use crate::reconcile::{AttemptKey, Goal};
-use crate::record::{self, Progress};
-use crate::remote::{Order, RunSocket};
-use crate::share::Share;
-use crate::shim::{Leftover, SignalFile};
-use crate::traces;
-use crate::workdir;
+use crate::os::user::TaskUser;
+use crate::process::job_files::JobFiles;
+use crate::process::shim::{Leftover, SignalFile};
+use crate::rpc::remote_run::RunnerRequest;
+use crate::rpc::remote_run::socket::RunSocket;
+use crate::storage::disk::Space;
+use crate::storage::workdir;
+use crate::supervisor::reconcile::{AttemptKey, Goal};
 
 /// What a runner remembers of a command that somebody runs in the job.
 #[derive(Debug)]
-pub(super) struct Visit {
+pub(super) struct ExecRecord {
     pub(super) user: String,
     pub(super) ended: tokio::sync::oneshot::Sender<End>,
 }
@@ -46,13 +48,13 @@ pub(super) struct Runner {
     pub(super) resumed: bool,
     pub(super) log: ExecutionLog,
     pub(super) tasks: Tasks,
-    pub(super) share: Arc<Share>,
+    pub(super) share: Arc<JobFiles>,
     /// As the assignment has it at the beginning.
     first_layout: Result<Arc<Layout>, LayoutError>,
     /// As it is used, once a step needs it.
     pub(super) layout: Option<Arc<Layout>>,
     /// What tasks find: on the host, or in the job's container.
-    pub(super) facts: Facts,
+    pub(super) facts: NodeFacts,
     /// Processes of ended tasks that SIGKILL has not ended.
     pub(super) left: Vec<Leftover>,
     /// Tasks that did not end in time.
@@ -60,9 +62,9 @@ pub(super) struct Runner {
     /// Keeps the ports of the tasks from others until the launch.
     pub(super) held_ports: Vec<std::net::TcpListener>,
     /// What processes of the job ask for, from the launch to the end.
-    pub(super) orders: Option<mpsc::Receiver<Box<Order>>>,
+    pub(super) orders: Option<mpsc::Receiver<Box<RunnerRequest>>>,
     /// Commands that people run in the job, by task.
-    pub(super) visits: BTreeMap<String, Visit>,
+    pub(super) visits: BTreeMap<String, ExecRecord>,
     /// Where they ask on this node.
     pub(super) socket: Option<RunSocket>,
     /// What this runner last wrote to the signal file.
@@ -91,12 +93,12 @@ impl Runner {
             ..Progress::default()
         });
         let facts = facts_of(&host, &progress);
-        let credentials = super::user(&facts, &assignment).credentials;
-        let share = Arc::new(Share::new(host.share.clone(), credentials));
+        let credentials = task_user(&facts, &assignment).credentials;
+        let share = Arc::new(JobFiles::new(host.share.clone(), credentials));
         let first_layout = Layout::new(&host.dirs, &assignment, &facts).map(Arc::new);
         // An attempt without a usable layout fails before it mounts anything.
         if let Ok(layout) = &first_layout {
-            super::register_mounts(&host, &assignment, layout);
+            register_mounts(&host, &assignment, layout);
         }
         Runner {
             host,
@@ -132,7 +134,7 @@ impl Runner {
             Err(Interrupt::Stop) => {}
             Err(Interrupt::Fence) => {
                 self.tasks.kill();
-                let why = "the node was cut off from the schedulers for longer than its lease, so it ended its tasks";
+                let why = "the node was cut off from the schedulers for longer than its lease, so it killed its tasks";
                 let problem = Problem::node_lost(&self.assignment, why);
                 self.fail(problem);
             }
@@ -214,7 +216,7 @@ impl Runner {
         if self.resumed {
             self.log.line("agent restarted; resuming");
             if self.progress.boot_id != self.host.boot_id {
-                let why = "the host was restarted while the job ran";
+                let why = "the host was restarted while the job was running";
                 return Err(Problem::node_lost(&self.assignment, why).into());
             }
             let phase = self.progress.status.to_proto().phase();
@@ -231,7 +233,7 @@ impl Runner {
                 .map_err(|error| Problem::node(&self.assignment, "its state directory", &error))?;
             // Of an earlier part of this node in the same attempt.
             let before = self.host.dirs.scratch_dir(&self.key.uid, self.key.attempt);
-            let user = &super::user(&self.facts, &self.assignment).credentials;
+            let user = &task_user(&self.facts, &self.assignment).credentials;
             if before.symlink_metadata().is_ok()
                 && let Err(error) = workdir::remove(&self.host.helper, &before, Some(user)).await
             {
@@ -271,7 +273,7 @@ impl Runner {
     /// What the toolkit will write is known early, so that readers can wait for it.
     fn name_foreseen_files(&mut self, layout: &Layout) {
         let preparation = launch::preparation(&self.assignment, layout);
-        let tasks = launch::foreseen(&self.assignment, layout, &self.facts);
+        let tasks = launch::preview_tasks(&self.assignment, layout, &self.facts);
         self.name_files(preparation.iter().chain(&tasks));
     }
 
@@ -294,7 +296,7 @@ impl Runner {
         self.use_first_layout();
         if let Some(layout) = self.layout.clone() {
             // The release that began the attempt may have made less.
-            if let Err(error) = layout.make_local() {
+            if let Err(error) = layout.create_local_dirs() {
                 self.log.line(&error.to_string());
             }
             self.take_over_the_rest().await;
@@ -363,7 +365,7 @@ impl Runner {
         self.progress.log_on_share |= self.log.is_on_share();
         let dir = self.host.dirs.state_dir(&self.key.uid, self.key.attempt);
         if let Err(error) = record::store(&dir, &self.progress) {
-            tracing::warn!(dir = %dir.display(), %error, "progress cannot be stored");
+            tracing::warn!(dir = %dir.display(), %error, "cannot save the attempt's progress");
         }
     }
 }
@@ -379,8 +381,8 @@ fn log_name(assignment: &Assignment) -> String {
 }
 
 /// The facts of a node for an attempt: with the user that it started with, and those of its container if that runs already.
-fn facts_of(host: &Host, progress: &Progress) -> Facts {
-    let facts = Facts {
+fn facts_of(host: &Host, progress: &Progress) -> NodeFacts {
+    let facts = NodeFacts {
         attempt_user: progress.user.clone(),
         filtered_gpus: progress.gpus.as_ref().map(JobGpus::indexes),
         ..host.facts.clone()
@@ -390,4 +392,18 @@ fn facts_of(host: &Host, progress: &Progress) -> Facts {
         .filter(Container::is_running)
         .and_then(|container| facts.inside(&container).ok());
     inside.unwrap_or(facts)
+}
+
+pub(super) fn register_mounts(host: &Host, assignment: &Assignment, layout: &Layout) {
+    let key = AttemptKey::of(assignment);
+    for mount in layout.cluster_mounts(assignment) {
+        host.cluster_mounts.register(&mount.target, &key);
+    }
+}
+
+/// The user of a job.
+pub(super) fn task_user(facts: &NodeFacts, assignment: &Assignment) -> TaskUser {
+    // An attempt whose user this node does not allow fails before it touches anything.
+    let user = facts.user_of(assignment);
+    user.unwrap_or_else(|_| facts.task_user.clone())
 }

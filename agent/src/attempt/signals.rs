@@ -1,4 +1,4 @@
-//! Passes a moved warning and the signals of users on to the shims of an attempt.
+//! Forwards a rescheduled time-limit warning, and signals sent by users, to the shims of an attempt.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use trainyard_shared::text::signals;
 
 use super::runner::Runner;
 use super::timing::limit_s;
-use crate::shim::{SignalFile, Warning};
+use crate::process::shim::{SignalFile, Warning};
 
 impl Runner {
     pub(super) fn signal_path(&self) -> PathBuf {
@@ -30,9 +30,8 @@ impl Runner {
             return;
         }
         if let Err(error) = wanted.write(&self.signal_path()) {
-            self.log.line(&format!(
-                "signals cannot be passed on to the tasks: {error}"
-            ));
+            self.log
+                .line(&format!("cannot forward signals to the tasks: {error}"));
             return;
         }
         self.signals = wanted;

@@ -6,7 +6,7 @@ use std::time::Instant;
 use tokio::sync::watch;
 
 use super::problem::Problem;
-use crate::reconcile::Goal;
+use crate::supervisor::reconcile::Goal;
 
 /// Why a step did not end by itself.
 pub(super) enum Interrupt {

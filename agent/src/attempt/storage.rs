@@ -1,7 +1,7 @@
-//! Waits for storage that does not answer before the tasks start.
+//! Waits for unresponsive storage before the tasks start.
 //!
-//! The first attempt of a job gives up after one deadline, since another node may reach the storage. Each further attempt waits twice as
-//! long. The schedulers queue the job again however often this happens.
+//! The first attempt of a job fails after one deadline, because another node may be able to reach the storage. Each further attempt waits
+//! twice as long. The schedulers requeue the job however often this happens.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,14 +10,14 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 use super::problem::Problem;
-use super::runner::Runner;
+use super::runner::{Runner, task_user};
 use super::step::{Step, interruptible};
-use crate::health::storage::{self, Storage};
-use crate::helper::HelperError;
-use crate::host::Host;
-use crate::paths::UserPath;
-use crate::share::ShareError;
-use crate::volumes;
+use crate::isolation::paths::UserPath;
+use crate::node::health::storage::{self, Storage};
+use crate::node::host::Host;
+use crate::process::helper::HelperError;
+use crate::process::job_files::JobFilesError;
+use crate::storage::volumes;
 
 /// Longest wait of one attempt.
 const LONGEST: Duration = Duration::from_secs(60);
@@ -29,9 +29,9 @@ pub(super) trait CallError: Send + 'static {
     fn is_timeout(&self) -> bool;
 }
 
-impl CallError for ShareError {
+impl CallError for JobFilesError {
     fn is_timeout(&self) -> bool {
-        matches!(self, ShareError::Deadline { .. })
+        matches!(self, JobFilesError::Deadline { .. })
     }
 }
 
@@ -57,7 +57,7 @@ impl Runner {
     {
         let (host, started) = (Arc::clone(&self.host), Instant::now());
         let end = started + self.longest_wait(usual);
-        let uid = super::user(&self.facts, &self.assignment).credentials.uid;
+        let uid = task_user(&self.facts, &self.assignment).credentials.uid;
         let storage = || Storage {
             name: mounts_of(&host, paths),
             uid,
@@ -76,7 +76,7 @@ impl Runner {
                 });
             }
             let hung = storage();
-            self.log.line(&format!("{} does not answer", hung.name));
+            self.log.line(&format!("{} is not responding", hung.name));
             let answered = timeout_at(end, host.hung_storage.answered(&hung));
             let answered = interruptible(&mut self.goal, answered).await?;
             if answered.is_err() || Instant::now() >= end {

@@ -3,9 +3,9 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use crate::condition::warning;
-use crate::host::Host;
-use crate::reconcile::AttemptKey;
+use crate::node::condition::warning;
+use crate::node::host::Host;
+use crate::supervisor::reconcile::AttemptKey;
 
 /// A step that takes longer is reported.
 const STUCK: Duration = Duration::from_secs(45);
@@ -22,7 +22,7 @@ pub(super) async fn reported(
         return;
     }
     let message = format!(
-        "attempt {} of {job} has ended but cannot be cleaned up, and still holds its part of the node: its execution.log says why",
+        "attempt {} of {job} has finished but cannot be cleaned up, and still holds its resources on the node; see its execution.log for the reason",
         key.attempt
     );
     let (finder, condition) = (format!("cleanup {key}"), warning("CleanupStuck", message));

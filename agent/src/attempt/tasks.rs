@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use tokio::task::JoinSet;
 
 use crate::launch::Purpose;
-use crate::shim::{Adopted, Control, ExitRecord, Handle, TaskLost};
+use crate::process::shim::{Adopted, Control, ExitRecord, Handle, TaskLost};
 
 /// How a task ended.
 pub(super) type End = Result<ExitRecord, TaskLost>;
@@ -73,7 +73,7 @@ impl Tasks {
 
     /// Whether anything runs but commands of people.
     pub(super) fn any_of_the_job(&self) -> bool {
-        self.running.values().any(|(p, _)| *p != Purpose::Visit)
+        self.running.values().any(|(p, _)| *p != Purpose::Exec)
     }
 
     /// Whether there ever was a task whose end counts.

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use super::values::{has_parent, value};
-use super::{ConfigError, Settings};
+use super::Settings;
+use super::error::{ConfigError, value};
+use super::values::has_parent;
 
 /// Default of `hook_deadline_s`.
 const DEADLINE_S: u64 = 300;
@@ -87,11 +88,14 @@ impl HookConfig {
             wrong.push(value("hook_deadline_s", "must be 1 to 3600 seconds"));
         }
         if self.required_mounts.len() > MOUNTS_MAX {
-            wrong.push(value("required_mounts", format!("more than {MOUNTS_MAX}")));
+            wrong.push(value(
+                "required_mounts",
+                format!("at most {MOUNTS_MAX} mounts are allowed"),
+            ));
         }
         for mount in &self.required_mounts {
             if !mount.is_absolute() || has_parent(mount) {
-                let message = format!("{mount:?} is not an absolute path without `..`");
+                let message = format!("{mount:?} must be an absolute path without `..`");
                 wrong.push(value("required_mounts", message));
             }
         }

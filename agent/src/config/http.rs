@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 use trainyard_shared::daemon::web::{Settings, Token};
 
-use super::{ConfigError, value};
+use super::error::{ConfigError, value};
 
 /// The port for monitoring.
 #[derive(Debug, Clone, PartialEq, Eq)]

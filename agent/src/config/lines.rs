@@ -1,4 +1,4 @@
-//! Finds the places of keys in the text of `agent.toml`, for messages about mistakes.
+//! Finds the positions of keys in `agent.toml`, for error messages.
 
 use trainyard_shared::daemon::settings::key_on;
 

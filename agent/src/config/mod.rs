@@ -1,14 +1,15 @@
 //! The agent's settings: `agent.toml`, overridden by `TRAINYARD_AGENT_*`, overridden by flags.
 //!
-//! Reading decides nothing about the host: names are checked, users are not looked up and directories not made,
-//! so that `check-config` can run anywhere. Every error names file, line and key.
+//! Reading the settings does not depend on the host: names are validated, but users are not looked up and directories are not created, so
+//! `check-config` can run anywhere. Every error names the file, line and key.
 
+pub(crate) mod checks;
+mod error;
 mod hooks;
 mod http;
 mod lines;
 mod values;
 
-use std::fmt;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -18,13 +19,16 @@ use trainyard_proto::v1::ImageReference;
 use trainyard_shared::daemon::settings::{self, key_on, place};
 use trainyard_shared::daemon::traces;
 
-use crate::health::program::Check;
-use crate::inventory::image;
-use crate::job_users::JobUsers;
+use crate::isolation::job_users::JobUsers;
+use crate::node::inventory::image;
+
+pub use checks::Check;
+pub use error::ConfigError;
+use error::value;
 pub use hooks::{HookCommand, HookConfig};
 pub use http::{HttpPort, HttpSettings};
 use lines::line_of;
-use values::{check_node, directory_mode, listen_address, value};
+use values::{check_node, directory_mode, listen_address};
 
 /// PATH of tasks where none is set.
 pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -39,9 +43,9 @@ pub struct Config {
     pub node: String,
     /// `HOST:PORT` of schedulers, tried in rotation.
     pub schedulers: Vec<String>,
-    /// Directory of ca.pem, cert.pem and key.pem.
+    /// Directory that contains ca.pem, cert.pem and key.pem.
     pub tls_dir: PathBuf,
-    /// Directory for everything the agent keeps.
+    /// Directory for all of the agent's data.
     pub data_dir: PathBuf,
     /// Where NodeFileService listens. Port 0: any free one.
     pub listen: SocketAddr,
@@ -88,7 +92,7 @@ pub struct Config {
     pub allow_node_exec: bool,
     /// Longest that one mount or unmount may take.
     pub mount_deadline: Duration,
-    /// PATH of tasks.
+    /// PATH environment variable of tasks.
     pub path: String,
     /// Bytes of spooled logs of ended attempts to keep.
     pub spool_keep_bytes: u64,
@@ -224,76 +228,6 @@ pub struct Settings {
     pub log: Option<String>,
 }
 
-/// What is wrong with the settings.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ConfigError {
-    /// The file cannot be read.
-    #[error("{}: cannot read: {reason}", path.display())]
-    Unreadable {
-        /// The file.
-        path: PathBuf,
-        /// The system's words.
-        reason: String,
-    },
-    /// The file is not what it should be.
-    #[error("{}:{line}:{column}: {}{message}", path.display(), KeyPrefix(key))]
-    Invalid {
-        /// The file.
-        path: PathBuf,
-        /// From 1.
-        line: usize,
-        /// From 1.
-        column: usize,
-        /// The key on that line, where there is one.
-        key: String,
-        /// What is wrong.
-        message: String,
-    },
-    /// A value is unusable, whichever source gave it.
-    #[error("{key}: {message}")]
-    Value {
-        /// The key.
-        key: &'static str,
-        /// What is wrong and what to write instead.
-        message: String,
-    },
-    /// Several mistakes, in order.
-    #[error("{}", Lines(.0))]
-    Several(Vec<ConfigError>),
-}
-
-struct Lines<'a>(&'a [ConfigError]);
-
-impl fmt::Display for Lines<'_> {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let lines: Vec<String> = self.0.iter().map(ToString::to_string).collect();
-        out.write_str(&lines.join("\n"))
-    }
-}
-
-impl ConfigError {
-    /// Nothing, the one mistake, or all of them.
-    fn of(mut wrong: Vec<ConfigError>) -> Result<(), ConfigError> {
-        match wrong.len() {
-            0 => Ok(()),
-            1 => Err(wrong.remove(0)),
-            _ => Err(ConfigError::Several(wrong)),
-        }
-    }
-}
-
-struct KeyPrefix<'a>(&'a str);
-
-impl fmt::Display for KeyPrefix<'_> {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.0.is_empty() {
-            Ok(())
-        } else {
-            write!(out, "{}: ", self.0)
-        }
-    }
-}
-
 impl Settings {
     /// Reads `agent.toml`. Relative directories become relative to the file's own.
     ///
@@ -424,7 +358,7 @@ impl Settings {
         if self.schedulers.is_empty() {
             return Err(value(
                 "schedulers",
-                "none given; write schedulers = [\"HOST:PORT\", ...] or pass --scheduler HOST:PORT",
+                "no scheduler is set; write schedulers = [\"HOST:PORT\", ...] or pass --scheduler HOST:PORT",
             ));
         }
         let listen = self.listen.unwrap_or_else(|| "0.0.0.0:7422".to_owned());
@@ -493,7 +427,12 @@ pub(crate) fn host_name() -> Result<String, ConfigError> {
     let name = nix::unistd::gethostname().ok();
     name.and_then(|name| name.into_string().ok())
         .filter(|name| !name.is_empty())
-        .ok_or_else(|| value("node", "the host has no usable name; set node"))
+        .ok_or_else(|| {
+            value(
+                "node",
+                "the host name cannot be used as the node name; set `node`",
+            )
+        })
 }
 
 #[cfg(test)]

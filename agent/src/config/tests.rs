@@ -47,16 +47,19 @@ fn errors_name_file_line_and_key() {
         ),
         (
             "required_mounts = [\"home\"]\n",
-            "agent.toml:1:1: required_mounts: \"home\" is not an absolute path",
+            "agent.toml:1:1: required_mounts: \"home\" must be an absolute path",
         ),
-        ("node = \"a/b\"\n", "agent.toml:1:1: node: \"a/b\" is not"),
+        (
+            "node = \"a/b\"\n",
+            "agent.toml:1:1: node: \"a/b\" must consist",
+        ),
         (
             "task_users = [\"a b\"]\n",
-            "agent.toml:1:1: task_users: \"a b\" is not the name of a user",
+            "agent.toml:1:1: task_users: \"a b\" is not a valid user name",
         ),
         (
             "topology = \"row1//switch7\"\n",
-            "agent.toml:1:1: topology: \"row1//switch7\" is not a list of names",
+            "agent.toml:1:1: topology: \"row1//switch7\" must be a list of names",
         ),
         (
             "labels = [\"ib\", \"a b\"]\n",
@@ -64,11 +67,11 @@ fn errors_name_file_line_and_key() {
         ),
         (
             "topology = \"\"\n",
-            "agent.toml:1:1: topology: \"\" is not a list of names",
+            "agent.toml:1:1: topology: \"\" must be a list of names",
         ),
         (
             "topology = \"row 1/rack3\"\n",
-            "agent.toml:1:1: topology: \"row 1/rack3\" is not a list of names",
+            "agent.toml:1:1: topology: \"row 1/rack3\" must be a list of names",
         ),
         (
             "image = \"Debian\"\n",
@@ -76,15 +79,15 @@ fn errors_name_file_line_and_key() {
         ),
         (
             "[file_server]\nport = 0\n",
-            "agent.toml:2:1: file_server.port: 0 is no port",
+            "agent.toml:2:1: file_server.port: clients cannot mount from port 0",
         ),
         (
             "[file_server]\nroots = [\"/\"]\n",
-            "agent.toml:2:1: file_server.roots: \"/\" is not an absolute directory below /",
+            "agent.toml:2:1: file_server.roots: \"/\" must be an absolute directory below /",
         ),
         (
             "[file_server]\nroots = [\"/srv/../etc\"]\n",
-            "agent.toml:2:1: file_server.roots: \"/srv/../etc\" is not",
+            "agent.toml:2:1: file_server.roots: \"/srv/../etc\" must be",
         ),
         (
             "[file_server]\nprot = 1\n",
@@ -114,11 +117,11 @@ fn every_mistake_is_named_in_order() {
     let text = "node = \"a/b\"\ncolour = 1\ngpus = \"four\"\n[sky]\nheight = 1\n[file_server]\nport = 0\nprot = 1\n";
     let lines: Vec<String> = error(text).lines().map(str::to_owned).collect();
     let beginnings = [
-        "agent.toml:1:1: node: \"a/b\" is not",
+        "agent.toml:1:1: node: \"a/b\" must consist",
         "agent.toml:2:1: colour: unknown field",
         "agent.toml:3:8: gpus: invalid type",
         "agent.toml:4:",
-        "agent.toml:7:1: file_server.port: 0 is no port",
+        "agent.toml:7:1: file_server.port: clients cannot mount from port 0",
         "agent.toml:8:1: prot: unknown field",
     ];
     assert_eq!(lines.len(), beginnings.len(), "{lines:#?}");
@@ -152,7 +155,10 @@ fn flags_win_over_the_file_and_directories_are_relative_to_it() {
 #[test]
 fn schedulers_are_required() {
     let message = Settings::default().finish().unwrap_err().to_string();
-    assert!(message.starts_with("schedulers: none given"), "{message}");
+    assert!(
+        message.starts_with("schedulers: no scheduler is set"),
+        "{message}"
+    );
 }
 
 #[test]

@@ -6,10 +6,11 @@ use std::path::Path;
 use trainyard_shared::daemon::{logging, traces};
 use trainyard_shared::job::hardware::{LABEL_RULE, MAX_LABELS, is_label};
 
-use super::{ConfigError, HttpSettings, Settings};
-use crate::health::program;
-use crate::inventory::image;
-use crate::job_users::JobUsers;
+use super::error::{ConfigError, value};
+use super::http::HttpSettings;
+use super::{Settings, checks};
+use crate::isolation::job_users::JobUsers;
+use crate::node::inventory::image;
 
 /// Longest place in the network.
 const TOPOLOGY_MAX_BYTES: usize = 128;
@@ -37,15 +38,18 @@ impl Settings {
             if address.matches(':').count() == 1 {
                 wrong.push(value(
                     "address",
-                    format!("{address:?} has a port; give host name or IP address alone"),
+                    format!("{address:?} has a port; give only a host name or IP address"),
                 ));
             }
         }
         if self.gpus.is_some_and(|gpus| gpus > 64) {
-            wrong.push(value("gpus", "more than 64 on one node"));
+            wrong.push(value("gpus", "a node can have at most 64"));
         }
         if self.node_class.as_deref() == Some("") {
-            wrong.push(value("node_class", "empty; leave it out to derive it"));
+            wrong.push(value(
+                "node_class",
+                "must not be empty; omit it to derive it from the hardware",
+            ));
         }
         if let Some(topology) = &self.topology {
             wrong.extend(check_topology(topology).err());
@@ -56,7 +60,7 @@ impl Settings {
         if self.labels.len() > MAX_LABELS {
             wrong.push(value(
                 "labels",
-                format!("more than {MAX_LABELS} on one node"),
+                format!("a node can have at most {MAX_LABELS} labels"),
             ));
         }
         if let Some(user) = self.task_users.iter().find(|user| {
@@ -64,7 +68,7 @@ impl Settings {
         }) {
             wrong.push(value(
                 "task_users",
-                format!("{user:?} is not the name of a user"),
+                format!("{user:?} is not a valid user name"),
             ));
         }
         if let Some(log) = &self.log {
@@ -77,7 +81,7 @@ impl Settings {
         if self.file_server.port == Some(0) {
             wrong.push(value(
                 "file_server.port",
-                "0 is no port that others can mount from; the usual one is 2049",
+                "clients cannot mount from port 0; the default is 2049",
             ));
         }
         for root in &self.file_server.roots {
@@ -85,7 +89,7 @@ impl Settings {
             if !root.is_absolute() || root.components().count() < 2 || has_parent(root) {
                 wrong.push(value(
                     "file_server.roots",
-                    format!("{root:?} is not an absolute directory below /, without `..`"),
+                    format!("{root:?} must be an absolute directory below /, without `..`"),
                 ));
             }
         }
@@ -96,7 +100,7 @@ impl Settings {
         wrong.extend(job_users.map(|why| value("job_users", why)));
         let mode = self.job_directory_mode.as_deref().map(directory_mode);
         wrong.extend(mode.and_then(Result::err));
-        wrong.extend(program::mistake(&self.checks).map(|why| value("checks", why)));
+        wrong.extend(checks::mistake(&self.checks).map(|why| value("checks", why)));
         wrong.extend(self.hooks().mistakes());
         if let Some(seconds) = self.mount_deadline_s
             && !(1..=3_600).contains(&seconds)
@@ -106,7 +110,10 @@ impl Settings {
         if let Some(path) = &self.path
             && path.is_empty()
         {
-            wrong.push(value("path", "empty; leave it out for the usual one"));
+            wrong.push(value(
+                "path",
+                "must not be empty; omit it to use the default",
+            ));
         }
         wrong
     }
@@ -119,7 +126,7 @@ pub(super) fn directory_mode(text: &str) -> Result<u32, ConfigError> {
         _ => Err(value(
             "job_directory_mode",
             format!(
-                "{text:?} is not a mode that only the job's user can write to; write \"0700\", \"0750\" or \"0755\""
+                "{text:?} must be a mode that lets only the job's user write; use \"0700\", \"0750\" or \"0755\""
             ),
         )),
     }
@@ -130,13 +137,6 @@ pub(super) fn has_parent(path: &Path) -> bool {
         .any(|part| part == std::path::Component::ParentDir)
 }
 
-pub(super) fn value(key: &'static str, message: impl Into<String>) -> ConfigError {
-    ConfigError::Value {
-        key,
-        message: message.into(),
-    }
-}
-
 pub(super) fn check_node(node: &str) -> Result<(), ConfigError> {
     let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     if (1..=253).contains(&node.len()) && node.chars().all(allowed) {
@@ -144,7 +144,7 @@ pub(super) fn check_node(node: &str) -> Result<(), ConfigError> {
     } else {
         Err(value(
             "node",
-            format!("{node:?} is not 1 to 253 letters, digits, '-', '_' and '.'"),
+            format!("{node:?} must consist of 1 to 253 letters, digits, '-', '_' and '.'"),
         ))
     }
 }
@@ -159,8 +159,9 @@ fn check_topology(topology: &str) -> Result<(), ConfigError> {
         Err(value(
             "topology",
             format!(
-                "{topology:?} is not a list of names with `/` between them, from the widest part of the network to the narrowest, such \
-                 as row1/rack3/switch7; a name has letters, digits, '-', '_' and '.', and all have {TOPOLOGY_MAX_BYTES} bytes at most"
+                "{topology:?} must be a list of names separated by `/`, from the widest part of the network to the narrowest, such as \
+                 row1/rack3/switch7. Names consist of letters, digits, '-', '_' and '.', with at most {TOPOLOGY_MAX_BYTES} bytes in \
+                 total"
             ),
         ))
     }

@@ -1,22 +1,22 @@
-//! Commands by which apptainer gets an image and starts a container, see [`super::unpack`].
+//! The apptainer commands that pull an image and start a container. See [`super::unpack`].
 
-use std::fs;
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 use tokio::process::Command;
 
+use super::ATTENDED;
 use super::command::{as_user, give, text};
 use super::login::LoginFile;
-use super::runtime::{Runtime, Wanted, first_process, is_source};
-use super::{ATTENDED, PREFIXES_OF_THE_RUNTIME};
+use super::running::PREFIXES_OF_THE_RUNTIME;
+use super::runtime::{ContainerSpec, Runtime, first_process, is_source};
 use crate::os::user::TaskUser;
 
 /// Host directories that apptainer would show by itself. Its `/tmp` is the container's own, as with other runtimes.
 const HIDDEN: &str = "home,tmp,cwd,hostfs";
 /// Who gets images. apptainer adds files to what it unpacks, and follows links in there that lead to files of the host. So it must never be
 /// root, nor the job's user, who could read the password. Every host has this user, and nothing is his.
-const GETTER: &str = "bin";
+const DOWNLOAD_USER: &str = "bin";
 /// Where root's logins at registries are.
 const LOGINS: [&str; 2] = [
     "/root/.apptainer/docker-config.json",
@@ -36,10 +36,10 @@ impl Runtime {
     pub(super) fn apptainer_pull(
         &self,
         scratch: &Path,
-        wanted: &Wanted,
+        wanted: &ContainerSpec,
         image: &Path,
     ) -> io::Result<Command> {
-        let getter = TaskUser::resolve(Some(GETTER)).map_err(io::Error::other)?;
+        let getter = TaskUser::resolve(Some(DOWNLOAD_USER)).map_err(io::Error::other)?;
         let getter = getter.credentials;
         let mut command = as_user(&getter, "");
         command
@@ -68,7 +68,7 @@ impl Runtime {
     pub(super) fn apptainer_build(
         &self,
         files: &Path,
-        wanted: &Wanted,
+        wanted: &ContainerSpec,
         image: &Path,
     ) -> Vec<Command> {
         let root = files.join(ROOT);
@@ -90,11 +90,11 @@ impl Runtime {
     }
 
     /// The command that becomes the parent of the first process.
-    pub(super) fn apptainer_exec(&self, files: &Path, wanted: &Wanted) -> Command {
+    pub(super) fn apptainer_exec(&self, files: &Path, wanted: &ContainerSpec) -> Command {
         self.apptainer(files, wanted, &exec_arguments(wanted, &files.join(ROOT)))
     }
 
-    fn apptainer(&self, files: &Path, wanted: &Wanted, words: &[String]) -> Command {
+    fn apptainer(&self, files: &Path, wanted: &ContainerSpec, words: &[String]) -> Command {
         let mut command = as_user(&wanted.user, &wanted.shm_size);
         command
             .arg(&self.program)
@@ -134,14 +134,14 @@ fn uri(image: &str) -> String {
 }
 
 /// Directories of the host that the container sees, and how. apptainer resolves them as the job's user.
-fn seen(wanted: &Wanted) -> impl Iterator<Item = (String, &'static str)> {
+fn seen(wanted: &ContainerSpec) -> impl Iterator<Item = (String, &'static str)> {
     let directories = wanted.directories.iter();
     let directories = directories.map(|directory| (directory.to_string(), ""));
     directories.chain([(text(&wanted.tools.dir), ",ro")])
 }
 
 /// The arguments that start a container.
-fn exec_arguments(wanted: &Wanted, root: &Path) -> Vec<String> {
+fn exec_arguments(wanted: &ContainerSpec, root: &Path) -> Vec<String> {
     let mut words: Vec<String> = [
         "exec",
         "--writable",
@@ -173,10 +173,10 @@ fn exec_arguments(wanted: &Wanted, root: &Path) -> Vec<String> {
 pub(super) mod tests {
     use super::*;
     use crate::os::user::Credentials;
-    use crate::tools::Tools;
+    use crate::process::tools::Tools;
 
-    pub(in super::super) fn wanted(image: &str) -> Wanted {
-        Wanted {
+    pub(in super::super) fn wanted(image: &str) -> ContainerSpec {
+        ContainerSpec {
             name: "trainyard-n-1-u-1".into(),
             image: image.into(),
             login: None,

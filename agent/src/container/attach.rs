@@ -15,12 +15,13 @@ use nix::mount::{MsFlags, mount};
 use nix::sys::stat::{Mode, fstat};
 use serde::{Deserialize, Serialize};
 
-use super::{Container, Wanted};
-use crate::helper::{Failure, Request};
+use super::running::Container;
+use super::runtime::ContainerSpec;
+use crate::isolation::paths::attach::Binds;
+use crate::isolation::paths::{UserPath, beneath};
+use crate::os::mountinfo::parse_table;
 use crate::os::user::Credentials;
-use crate::paths::attach::Binds;
-use crate::paths::{UserPath, beneath};
-use crate::volumes::unescape_path;
+use crate::process::helper::{Failure, Request};
 
 /// File systems that hold nothing of an image. The runtime puts the container's devices there.
 const OF_THE_KERNEL: [&str; 8] = [
@@ -37,7 +38,7 @@ pub(crate) struct AttachRequest {
 }
 
 impl AttachRequest {
-    pub(crate) fn new(container: Container, wanted: &Wanted, hides_processes: bool) -> Self {
+    pub(crate) fn new(container: Container, wanted: &ContainerSpec, hides_processes: bool) -> Self {
         Self {
             container,
             user: wanted.user.clone(),
@@ -83,7 +84,7 @@ impl Request for AttachRequest {
     fn perform(self) -> Result<(), Failure> {
         self.attach().map_err(|error| {
             Failure::new(format!(
-                "cannot mount a directory of the job in it: {error}"
+                "cannot mount a job directory in the container: {error}"
             ))
         })
     }
@@ -96,7 +97,7 @@ fn disable_devices(proc: &OwnedFd) -> io::Result<()> {
         let flags = OFlag::O_RDONLY | OFlag::O_CLOEXEC;
         File::from(openat(proc, "self/mountinfo", flags, Mode::empty())?)
             .read_to_end(&mut table)?;
-        Ok::<_, io::Error>(mounts_with_devices(&String::from_utf8_lossy(&table)))
+        Ok::<_, io::Error>(mounts_with_devices(table))
     };
     let none = None::<&str>;
     for (target, flags) in with_devices()? {
@@ -113,23 +114,17 @@ fn disable_devices(proc: &OwnedFd) -> io::Result<()> {
 }
 
 /// The mounts that may hold files of the image and honour device files, each with the flags that a remount must keep.
-fn mounts_with_devices(table: &str) -> Vec<(PathBuf, MsFlags)> {
+fn mounts_with_devices(table: impl AsRef<[u8]>) -> Vec<(PathBuf, MsFlags)> {
     let kept = [
         ("ro", MsFlags::MS_RDONLY),
         ("nosuid", MsFlags::MS_NOSUID),
         ("noexec", MsFlags::MS_NOEXEC),
     ];
-    let mounts = table.lines().filter_map(|line| {
-        let (left, right) = line.split_once(" - ")?;
-        let mut fields = left.split(' ').skip(4);
-        let (target, options) = (fields.next()?, fields.next()?);
-        let has = |option: &str| options.split(',').any(|found| found == option);
-        let flags = kept
-            .iter()
-            .filter(|(name, _)| has(name))
-            .map(|(_, flag)| *flag);
-        let is_open = !has("nodev") && !OF_THE_KERNEL.contains(&right.split(' ').next()?);
-        is_open.then(|| (unescape_path(target), flags.collect()))
+    let mounts = parse_table(table).into_iter().filter_map(|mount| {
+        let flags = kept.iter().filter(|(name, _)| mount.has_option(name));
+        let flags = flags.map(|(_, flag)| *flag).collect();
+        let is_open = !mount.has_option("nodev") && !OF_THE_KERNEL.contains(&mount.kind.as_str());
+        is_open.then_some((mount.target, flags))
     });
     mounts.collect()
 }

@@ -1,4 +1,4 @@
-//! Commands by which enroot gets an image and starts a container, see [`super::unpack`].
+//! The enroot commands that pull an image and start a container. See [`super::unpack`].
 
 use std::fs;
 use std::io;
@@ -10,10 +10,10 @@ use tokio::process::Command;
 
 use super::ATTENDED;
 use super::command::{as_user, plain, text};
-use super::runtime::{Runtime, Wanted, first_process, is_source};
+use super::runtime::{ContainerSpec, Runtime, first_process, is_source};
 use crate::os::user::Credentials;
 
-/// The container's name for enroot, which knows no other in the same folder.
+/// The container's name for enroot, which knows no other in the same directory.
 const NAME: &str = "root";
 /// Where Docker Hub answers.
 const DOCKER_HUB: &str = "registry-1.docker.io";
@@ -26,7 +26,7 @@ impl Runtime {
     pub(super) fn enroot_import(
         &self,
         scratch: &Path,
-        wanted: &Wanted,
+        wanted: &ContainerSpec,
         image: &Path,
     ) -> io::Result<Command> {
         let mut command = plain(Path::new("unshare"));
@@ -51,17 +51,22 @@ impl Runtime {
     }
 
     /// The command that copies the files of an image.
-    pub(super) fn enroot_create(&self, files: &Path, wanted: &Wanted, image: &Path) -> Command {
+    pub(super) fn enroot_create(
+        &self,
+        files: &Path,
+        wanted: &ContainerSpec,
+        image: &Path,
+    ) -> Command {
         let words = ["create", "--name", NAME, &text(image)].map(str::to_owned);
         self.enroot(files, wanted, &words)
     }
 
     /// The command that becomes the first process.
-    pub(super) fn enroot_start(&self, files: &Path, wanted: &Wanted) -> Command {
+    pub(super) fn enroot_start(&self, files: &Path, wanted: &ContainerSpec) -> Command {
         self.enroot(files, wanted, &start_arguments(wanted, &files.join(SCRIPT)))
     }
 
-    fn enroot(&self, files: &Path, wanted: &Wanted, words: &[String]) -> Command {
+    fn enroot(&self, files: &Path, wanted: &ContainerSpec, words: &[String]) -> Command {
         let mut command = as_user(&wanted.user, &wanted.shm_size);
         command
             .arg(&self.program)
@@ -81,7 +86,7 @@ pub(super) fn write_script(files: &Path, user: &Credentials) -> io::Result<()> {
 }
 
 /// What must not depend on the host's `enroot.conf`. `dir`: where it may write.
-fn settings(dir: &Path, wanted: &Wanted) -> Vec<(&'static str, String)> {
+fn settings(dir: &Path, wanted: &ContainerSpec) -> Vec<(&'static str, String)> {
     // Of the image's own wishes for devices none counts: a host without them would refuse to start it.
     let gpus = if wanted.gpus { "all" } else { "void" };
     let mut settings = vec![
@@ -133,7 +138,7 @@ fn uri(image: &str) -> String {
 }
 
 /// The arguments that start a container.
-fn start_arguments(wanted: &Wanted, script: &Path) -> Vec<String> {
+fn start_arguments(wanted: &ContainerSpec, script: &Path) -> Vec<String> {
     let mut words = ["start", "--root", "--rw", "--rc"]
         .map(str::to_owned)
         .to_vec();
@@ -195,7 +200,7 @@ mod tests {
     #[test]
     fn an_image_gets_no_devices_that_the_job_has_not() {
         let mut wanted = wanted("docker.io/library/ubuntu");
-        let gpus = |wanted: &Wanted| {
+        let gpus = |wanted: &ContainerSpec| {
             let settings = settings(Path::new("/d/c"), wanted);
             let mut found = settings
                 .into_iter()

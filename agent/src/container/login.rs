@@ -1,7 +1,7 @@
-//! Credentials of a registry, for the pull of one image.
+//! Registry credentials for pulling one image.
 //!
-//! The password must never be on a disk, in an argument or in a log. Runtimes want it in a file: that lies in memory, and only the
-//! runtime's process, which inherits it, has a name for it.
+//! The password must never be on a disk, in an argument or in a log. Runtimes require a file, so the file is in memory, and only the
+//! runtime's process, which inherits it, has a path to it.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -15,7 +15,7 @@ use nix::sys::memfd::{MFdFlags, memfd_create};
 use tokio::process::Command;
 use trainyard_proto::v1::ImageSourceRegistry;
 
-use super::qualified;
+use super::runtime::qualified;
 
 /// What docker calls Docker Hub in its file.
 const HUB_OF_DOCKER: &str = "https://index.docker.io/v1/";
@@ -64,7 +64,7 @@ impl Login {
             .any(|it| it.contains(char::is_whitespace))
         {
             return Err(io::Error::other(
-                "enroot takes no user or password with spaces",
+                "enroot does not accept a user name or password that contains spaces",
             ));
         }
         let host = registry.split(':').next().unwrap_or_default();
@@ -126,9 +126,14 @@ impl LoginFile {
     }
 
     /// As [`LoginFile::pass_to`], for programs that look for a file of this name in a directory.
-    pub(super) fn link(self, command: &mut Command, folder: &Path, name: &str) -> io::Result<()> {
-        std::fs::create_dir_all(folder)?;
-        let link = folder.join(name);
+    pub(super) fn link(
+        self,
+        command: &mut Command,
+        directory: &Path,
+        name: &str,
+    ) -> io::Result<()> {
+        std::fs::create_dir_all(directory)?;
+        let link = directory.join(name);
         match std::fs::remove_file(&link) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => std::os::unix::fs::symlink(self.pass_to(command), link),
@@ -182,16 +187,16 @@ mod tests {
             r#"{"auths":{"docker.io":{"auth":"dTpnZWhlaW0="},"https://index.docker.io/v1/":{"auth":"dTpnZWhlaW0="}}}"#
         );
 
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         for _ in 0..2 {
             let mut command = Command::new("/bin/cat");
             let file = login("host:5000/x", "host:5000/x")
                 .unwrap()
                 .netrc("host:5000")
                 .unwrap();
-            file.link(&mut command, folder.path(), "there").unwrap();
+            file.link(&mut command, directory.path(), "there").unwrap();
             assert_eq!(
-                read(command, &folder.path().join("there")).await,
+                read(command, &directory.path().join("there")).await,
                 "machine host login u \npassword geheim\ndefault login u password geheim\n"
             );
         }

@@ -1,169 +1,32 @@
-//! Containers of jobs: one for each attempt on a node, in which all that the job starts there runs.
+//! Job containers. Each attempt has one container per node, in which all of the job's processes on that node run.
 //!
 //! ```text
 //! podman, docker, apptainer or enroot ──► first process: does nothing, and so holds the container open
 //! agent ──► shim ──► task: enters the file system and shared memory of the container, then becomes the job's user
 //! ```
 //!
-//! So a task is what it is on a host: a child of its shim, in its own group, with its lease, its logs and its end, whatever the
-//! runtime is; and what the job preparation installs is there for the tasks. Networks and process ids are the host's. Directories of
-//! the job have the same paths inside.
+//! With every runtime, a task is therefore the same as on the host: a child of its shim, with its own cgroup, lease, logs and exit
+//! record. Software that the job preparation installs is available to the tasks. The network and process IDs are the host's. The job's
+//! directories have the same paths inside the container.
 //!
-//! A task must never gain privileges by what lies in an image: where it is not root, it cannot become root in there.
+//! A task must never gain privileges from the contents of an image: a task that is not root cannot become root in the container.
 
 mod apptainer;
 mod attach;
-mod attended;
-mod choice;
 mod command;
+mod daemonless;
 mod enroot;
 mod login;
+mod running;
 mod runtime;
+mod selection;
 mod unpack;
-
-use std::fs::File;
-use std::io;
-use std::os::fd::AsRawFd;
-use std::path::{Path, PathBuf};
-
-use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
-use serde::{Deserialize, Serialize};
-
-use crate::environment::Environment;
-use crate::os::processes;
-use crate::paths::beneath;
 
 pub(crate) use attach::AttachRequest;
 pub use login::Login;
-pub use runtime::{ContainerError, OwnGpus, Runtime, Wanted, qualified};
-
-/// Variables of a container's first process that say nothing of the image.
-const OF_THE_RUNTIME: &[&str] = &[
-    "HOME",
-    "HOSTNAME",
-    "TERM",
-    "container",
-    "PS1",
-    "PROMPT_COMMAND",
-    "USER_PATH",
-    // Those of the shell that enroot starts it with.
-    "PWD",
-    "OLDPWD",
-    "SHLVL",
-    "_",
-];
-/// How others begin.
-const PREFIXES_OF_THE_RUNTIME: [&str; 2] = ["APPTAINER_", "SINGULARITY_"];
-
-/// A container that runs: its first process. The number may belong to another process later; the start time tells.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Container {
-    pid: i32,
-    start: u64,
-}
-
-impl Container {
-    /// The container of this process.
-    ///
-    /// # Errors
-    /// It has ended.
-    pub fn of(pid: i32) -> io::Result<Container> {
-        let found = processes::get(pid).ok_or(io::ErrorKind::NotFound)?;
-        Ok(Container {
-            pid,
-            start: found.start,
-        })
-    }
-
-    /// Whether it still runs.
-    #[must_use]
-    pub fn is_running(&self) -> bool {
-        processes::is_alive(self.pid, self.start)
-    }
-
-    /// Kills its first process, if that still runs.
-    pub(crate) fn kill(&self) {
-        let process = processes::get(self.pid).filter(|found| found.start == self.start);
-        processes::signal_all(process.as_slice(), nix::sys::signal::Signal::SIGKILL);
-    }
-
-    /// Where its files are found from outside.
-    #[must_use]
-    pub fn root(&self) -> PathBuf {
-        PathBuf::from(format!("/proc/{}/root", self.pid))
-    }
-
-    /// The variables that the image sets.
-    ///
-    /// # Errors
-    /// It has ended.
-    pub fn environment(&self) -> io::Result<Environment> {
-        let bytes = std::fs::read(format!("/proc/{}/environ", self.pid))?;
-        let text = String::from_utf8_lossy(&bytes);
-        let variables = text.split('\0').filter_map(|entry| entry.split_once('='));
-        Ok(variables
-            .filter(|(name, _)| !is_of_the_runtime(name))
-            .map(|(name, value)| (name.to_owned(), value.to_owned()))
-            .collect())
-    }
-
-    /// Opens what a process needs to go in.
-    ///
-    /// # Errors
-    /// It has ended.
-    pub(crate) fn namespaces(&self) -> io::Result<Namespaces> {
-        let open = |what: &str| File::open(format!("/proc/{}/ns/{what}", self.pid));
-        let namespaces = Namespaces {
-            memory: open("ipc")?,
-            files: open("mnt")?,
-        };
-        // Only now is it certain whose they are.
-        if self.is_running() {
-            Ok(namespaces)
-        } else {
-            Err(io::Error::new(
-                io::ErrorKind::NotFound,
-                "the job's container has ended",
-            ))
-        }
-    }
-}
-
-fn is_of_the_runtime(variable: &str) -> bool {
-    OF_THE_RUNTIME.contains(&variable)
-        || PREFIXES_OF_THE_RUNTIME
-            .iter()
-            .any(|prefix| variable.starts_with(prefix))
-}
-
-/// The namespaces of a container that a process enters.
-#[derive(Debug)]
-pub(crate) struct Namespaces {
-    memory: File,
-    files: File,
-}
-
-impl Namespaces {
-    /// Takes the calling process inside; its working directory is then the container's root. Makes system calls alone, so that it
-    /// may be called between fork and exec.
-    ///
-    /// # Errors
-    /// The process may not.
-    pub(crate) fn enter(&self) -> io::Result<()> {
-        for (namespace, kind) in [
-            (&self.memory, libc::CLONE_NEWIPC),
-            (&self.files, libc::CLONE_NEWNS),
-        ] {
-            // SAFETY: a plain system call on a descriptor that we hold.
-            #[allow(unsafe_code)]
-            let result = unsafe { libc::setns(namespace.as_raw_fd(), kind) };
-            if result < 0 {
-                return Err(io::Error::last_os_error());
-            }
-        }
-        Ok(())
-    }
-}
+pub use running::Container;
+pub(crate) use running::{Namespaces, has_program};
+pub use runtime::{AllowedGpus, ContainerError, ContainerSpec, Runtime, qualified};
 
 /// Argument of a first process that the agent itself keeps.
 const ATTENDED: &str = "attended";
@@ -172,26 +35,9 @@ const ATTENDED: &str = "attended";
 #[must_use]
 pub fn hold() -> std::process::ExitCode {
     if std::env::args().nth(2).as_deref() == Some(ATTENDED) {
-        return attended::attend();
+        return daemonless::attend();
     }
     loop {
         nix::unistd::pause();
     }
-}
-
-/// Looks a program up below another root, as a shell in there would.
-pub(crate) fn has_program(root: &Path, path: &str, name: &str) -> bool {
-    let Ok(root) = beneath::open_root(root) else {
-        return false;
-    };
-    // The image chose `path`. Its links stay in the container, and nothing that may hang is entered.
-    let how = OpenHow::new()
-        .flags(OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC)
-        .resolve(
-            ResolveFlag::RESOLVE_IN_ROOT
-                | ResolveFlag::RESOLVE_NO_MAGICLINKS
-                | ResolveFlag::RESOLVE_NO_XDEV,
-        );
-    path.split(':')
-        .any(|directory| openat2(&root, &Path::new(directory).join(name), how).is_ok())
 }

@@ -1,4 +1,4 @@
-//! The program that makes containers: podman, docker, apptainer or enroot, whichever the host has.
+//! The container runtime: podman, docker, apptainer or enroot.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -8,18 +8,18 @@ use std::time::Duration;
 use nix::sys::resource::{Resource, getrlimit};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio::process::Command;
-
 use trainyard_shared::job::image::Reference;
 
 use super::command::{PATH, plain};
-use super::{Container, Login};
-use crate::inventory::memory_bytes;
-use crate::os::controllers::Bound;
+use super::login::Login;
+use super::running::Container;
+use crate::isolation::paths::UserPath;
+use crate::node::inventory::memory_bytes;
+use crate::os::controllers::LimitGroup;
 use crate::os::device_filter;
 use crate::os::removal::remove_tree;
 use crate::os::user::Credentials;
-use crate::paths::UserPath;
-use crate::tools::Tools;
+use crate::process::tools::Tools;
 
 /// Programs that are known; before docker the one that needs no daemon.
 const KNOWN: [&str; 5] = ["podman", "docker", "apptainer", "singularity", "enroot"];
@@ -48,7 +48,7 @@ pub struct Runtime {
 
 /// A container to start.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wanted {
+pub struct ContainerSpec {
     /// Unique on the host.
     pub name: String,
     /// As the runtime knows it.
@@ -66,16 +66,16 @@ pub struct Wanted {
     /// Whether it gets the host's GPUs and their driver.
     pub gpus: bool,
     /// The only GPUs that its first process may open; `None`: the job has no device filter.
-    pub own_gpus: Option<OwnGpus>,
+    pub own_gpus: Option<AllowedGpus>,
     /// Whether it gets the devices for RDMA.
     pub fabric: bool,
 }
 
 /// The GPUs of a job that has a device filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OwnGpus {
+pub struct AllowedGpus {
     /// The job's cgroup with the filter, which exists.
-    pub bound: Bound,
+    pub bound: LimitGroup,
     /// Their UUIDs.
     pub uuids: Vec<String>,
 }
@@ -148,7 +148,7 @@ impl Runtime {
         self.is_enroot() || matches!(self.name().as_str(), "apptainer" | "singularity")
     }
 
-    /// Whether it starts containers as root. The agent then mounts the job's directories itself, by [`super::AttachRequest`].
+    /// Whether it starts containers as root. The agent then mounts the job's directories itself, by [`super::attach::AttachRequest`].
     pub(crate) fn runs_as_root(&self) -> bool {
         !self.keeps_none()
     }
@@ -171,7 +171,7 @@ impl Runtime {
     /// The runtime's own words.
     pub async fn start(
         &self,
-        wanted: &Wanted,
+        wanted: &ContainerSpec,
         mut said: impl FnMut(&str),
     ) -> Result<Container, ContainerError> {
         self.remove(&wanted.name).await?;
@@ -199,36 +199,44 @@ impl Runtime {
     }
 
     /// Asks for the container's first process.
-    async fn inspect(&self, wanted: &Wanted) -> Result<Container, ContainerError> {
+    async fn inspect(&self, wanted: &ContainerSpec) -> Result<Container, ContainerError> {
         let asked = ["inspect", "--format", "{{.State.Pid}}", &wanted.name];
         let answer = self.ask(&asked, |_| ()).await?;
         let pid = answer.trim().parse().unwrap_or(0);
-        Container::of(pid)
-            .map_err(|_| ContainerError(format!("the container of {} ended at once", wanted.image)))
+        Container::of(pid).map_err(|_| {
+            ContainerError(format!(
+                "the container of {} exited immediately",
+                wanted.image
+            ))
+        })
     }
 
     /// An image may take as long as the job may.
-    async fn pull(&self, wanted: &Wanted, said: impl FnMut(&str)) -> Result<(), ContainerError> {
+    async fn pull(
+        &self,
+        wanted: &ContainerSpec,
+        said: impl FnMut(&str),
+    ) -> Result<(), ContainerError> {
         // With the transport named, podman cannot take any part of a reference for one.
         let is_reference = self.name() == "podman" && Reference::parse(&wanted.image).is_ok();
         let transport = if is_reference { "docker://" } else { "" };
         let mut command = self.command(&["pull", &format!("{transport}{}", wanted.image)]);
         // There for docker only, and without a secret.
-        let folder = self.state.join(format!("{}.login", wanted.name));
+        let directory = self.state.join(format!("{}.login", wanted.name));
         if let Some(login) = &wanted.login {
             let no_login = |error| ContainerError(format!("cannot log in: {error}"));
             let file = login.file().map_err(no_login)?;
             if self.name() == "docker" {
-                file.link(&mut command, &folder, "config.json")
+                file.link(&mut command, &directory, "config.json")
                     .map_err(no_login)?;
-                command.env("DOCKER_CONFIG", &folder);
+                command.env("DOCKER_CONFIG", &directory);
             } else {
                 let path = file.pass_to(&mut command);
                 command.env("REGISTRY_AUTH_FILE", path);
             }
         }
         let pulled = self.run(command, said).await.map(drop);
-        let _ = remove_tree(&folder);
+        let _ = remove_tree(&directory);
         pulled
     }
 
@@ -272,7 +280,7 @@ impl Runtime {
             let names = entries
                 .flatten()
                 .map(|entry| entry.file_name().to_string_lossy().into_owned());
-            return Ok(names.filter(|name| self.folder(name).is_own()).collect());
+            return Ok(names.filter(|name| self.dir(name).is_own()).collect());
         }
         let filter = format!("label={}", self.label());
         let words = ["ps", "--all", "--filter", &filter, "--format", "{{.Names}}"];
@@ -283,7 +291,7 @@ impl Runtime {
     /// Runs `ps` with these arguments.
     async fn list(&self, words: &[&str], most: Duration) -> Result<String, ContainerError> {
         let asked = tokio::time::timeout(most, self.ask(words, |_| ())).await;
-        asked.unwrap_or_else(|_| Err(ContainerError(format!("{} ps: no answer", self.name()))))
+        asked.unwrap_or_else(|_| Err(ContainerError(format!("{} ps: no response", self.name()))))
     }
 
     /// Tells this agent's containers from those of others.
@@ -304,7 +312,7 @@ impl Runtime {
 
     pub(super) fn no_answer(&self, command: &str) -> ContainerError {
         ContainerError(format!(
-            "{} {command}: no answer within {} s",
+            "{} {command}: no response within {} s",
             self.name(),
             ANSWER_MAX.as_secs()
         ))
@@ -401,13 +409,18 @@ fn limits() -> Vec<String> {
 /// The filter that must be added to a container between its creation and its start, because the first process runs code of the image
 /// (`LD_PRELOAD`). podman gets all GPUs: the names of single GPUs in a CDI file depend on how and when it was generated. docker resolves UUIDs
 /// when the container starts, and gets only the job's.
-fn filtered_before_start<'w>(wanted: &'w Wanted, runtime: &str) -> Option<&'w OwnGpus> {
+fn filtered_before_start<'w>(wanted: &'w ContainerSpec, runtime: &str) -> Option<&'w AllowedGpus> {
     let own = wanted.own_gpus.as_ref();
     own.filter(|_| wanted.gpus && runtime != "docker")
 }
 
 /// The arguments that start a container, or only create it: see [`filtered_before_start`].
-fn run_arguments(wanted: &Wanted, runtime: &str, label: &str, limits: &[String]) -> Vec<String> {
+fn run_arguments(
+    wanted: &ContainerSpec,
+    runtime: &str,
+    label: &str,
+    limits: &[String],
+) -> Vec<String> {
     let dir = wanted.tools.dir.to_string_lossy();
     let user = format!("{}:{}", wanted.user.uid, wanted.user.gid);
     let command: &[&str] = match filtered_before_start(wanted, runtime) {

@@ -1,23 +1,23 @@
-//! Unpacks images for apptainer and enroot, which keep no files of containers themselves.
+//! Unpacks images for apptainer and enroot, which do not manage the files of containers themselves.
 //!
-//! An image is got once and kept, as a file that others never see half written. Each container has a copy of what is in it.
+//! An image is pulled once and cached as a file that appears atomically. Each container gets a copy of its contents.
 //!
-//! To start a container, apptainer and enroot run programs of its image before anything else. So they must never do that as root, unless
-//! the job is root's: they run as the job's user, whose the container's files are then. Root must not write among those, nor follow a
-//! link there: the user could lead it elsewhere.
+//! apptainer and enroot run programs from the image when they start a container, so they must not run as root unless the job does. They
+//! run as the job's user, who then owns the container's files. Root must neither write among those files nor follow a link there, because
+//! the user could redirect it.
 //!
-//! The files of a container are removed with all that is seen below them. So nothing that is mounted there may ever be seen on the host:
-//! the programs run in a mount namespace that gives nothing back.
+//! Removing a container's files removes everything visible below them, so nothing that is mounted there may be visible on the host. The
+//! runtimes therefore run in a mount namespace that does not propagate mounts to the host.
 
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
-use super::attended::{Folder, discard};
 use super::command::{give, set_mode};
+use super::daemonless::{ContainerDir, discard};
 use super::enroot::write_script;
-use super::runtime::{ContainerError, IMAGES, Runtime, Wanted};
+use super::runtime::{ContainerError, ContainerSpec, IMAGES, Runtime};
 
 /// An image's name for who gets it, and for the job's user.
 const IMAGE: &str = "image";
@@ -25,22 +25,22 @@ impl Runtime {
     /// Gets the image, if there is none yet, and copies its files for the container.
     pub(super) async fn unpack(
         &self,
-        folder: &Folder,
-        wanted: &Wanted,
+        directory: &ContainerDir,
+        wanted: &ContainerSpec,
         said: &mut impl FnMut(&str),
     ) -> Result<(), ContainerError> {
-        let cannot = |error: io::Error| folder.refuses(&error);
+        let cannot = |error: io::Error| directory.refuses(&error);
         // Other lines of enroot are statistics of the programs that it calls.
         let mut said = |line: &str| {
             if !self.is_enroot() || line.starts_with('[') {
                 said(line);
             }
         };
-        let files = folder.files();
+        let files = directory.files();
         let image = if wanted.image.starts_with('/') {
             PathBuf::from(&wanted.image)
         } else {
-            self.get(folder, wanted, &mut said).await?;
+            self.get(directory, wanted, &mut said).await?;
             files.join(IMAGE)
         };
         self.hand_over(&files, wanted).map_err(cannot)?;
@@ -50,13 +50,13 @@ impl Runtime {
             self.apptainer_build(&files, wanted, &image)
         };
         for command in commands {
-            self.perform(folder, command, &mut said).await?;
+            self.perform(directory, command, &mut said).await?;
         }
         Ok(())
     }
 
     /// Makes the directory that is the user's.
-    fn hand_over(&self, files: &Path, wanted: &Wanted) -> io::Result<()> {
+    fn hand_over(&self, files: &Path, wanted: &ContainerSpec) -> io::Result<()> {
         fs::create_dir(files)?;
         if !wanted.image.starts_with('/') {
             // The user may read this image, and no other.
@@ -69,7 +69,7 @@ impl Runtime {
     }
 
     /// The file of an image that was got.
-    fn image(&self, wanted: &Wanted) -> PathBuf {
+    fn image(&self, wanted: &ContainerSpec) -> PathBuf {
         let form = if self.is_enroot() { "sqsh" } else { "sif" };
         let name = format!("{}.{form}", wanted.image.replace('/', "+"));
         self.state.join(IMAGES).join(name)
@@ -78,16 +78,16 @@ impl Runtime {
     /// Sees to it that the image is there as a file.
     async fn get(
         &self,
-        folder: &Folder,
-        wanted: &Wanted,
+        directory: &ContainerDir,
+        wanted: &ContainerSpec,
         said: &mut impl FnMut(&str),
     ) -> Result<(), ContainerError> {
-        let cannot = |error: io::Error| folder.refuses(&error);
+        let cannot = |error: io::Error| directory.refuses(&error);
         let image = self.image(wanted);
         if image.exists() {
             return Ok(());
         }
-        let scratch = folder.0.join("scratch");
+        let scratch = directory.0.join("scratch");
         fs::create_dir(&scratch).map_err(cannot)?;
         let beside = scratch.join(IMAGE);
         let command = if self.is_enroot() {
@@ -95,7 +95,8 @@ impl Runtime {
         } else {
             self.apptainer_pull(&scratch, wanted, &beside)
         };
-        self.perform(folder, command.map_err(cannot)?, said).await?;
+        self.perform(directory, command.map_err(cannot)?, said)
+            .await?;
         take(&beside).map_err(cannot)?;
         let images = self.state.join(IMAGES);
         fs::create_dir_all(&images).map_err(cannot)?;

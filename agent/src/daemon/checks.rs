@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use nix::unistd::{AccessFlags, access};
 use trainyard_shared::tls::{Identity, Role};
 
+use super::data_dir;
 use super::error::{DaemonError, data};
-use super::owner;
 use crate::config::Config;
 use crate::os::user::{self, TaskUser};
 use crate::os::{network, sys};
@@ -24,7 +24,7 @@ pub fn mistakes(config: &Config) -> Vec<DaemonError> {
         Ok(data) => {
             wrong.extend(users.filter_map(|user| closed(&data, user)).next());
             wrong.extend(
-                owner::check(&data, &config.node)
+                data_dir::check(&data, &config.node)
                     .err()
                     .map(DaemonError::Owner),
             );

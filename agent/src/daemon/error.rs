@@ -1,20 +1,20 @@
-//! Reasons why the daemon cannot run, with what to do about each.
+//! Errors that prevent the daemon from running, each with its fix.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use trainyard_shared::tls::{Role, TlsError};
 
-use super::owner::OwnerError;
-use crate::helper::HelperError;
+use super::data_dir::OwnerError;
 use crate::os::user::UserError;
+use crate::process::helper::HelperError;
 
 /// Why the daemon cannot run.
 #[derive(Debug, thiserror::Error)]
 pub enum DaemonError {
     /// The kernel is too old, or forbids it.
     #[error(
-        "this host's kernel cannot watch processes (pidfd_open: {0}), so that no job could run: Linux 5.3 or newer is needed"
+        "this host's kernel cannot watch processes (pidfd_open: {0}), so no job could run; Linux 5.3 or newer is required"
     )]
     Kernel(io::Error),
     /// The identity is missing or wrong.
@@ -22,8 +22,7 @@ pub enum DaemonError {
     Tls(#[from] TlsError),
     /// The certificate is not this node's.
     #[error(
-        "tls_dir: {}: the certificate is of {role}, but this is node {node}; issue one with \
-         `trainyard-scheduler issue --node {node}`", dir.display()
+        "tls_dir: {}: the certificate belongs to {role}, but this is node {node}; issue a certificate with `trainyard-scheduler issue --node {node}`", dir.display()
     )]
     NotThisNode {
         /// Where the certificate lies.
@@ -37,15 +36,17 @@ pub enum DaemonError {
     #[error(transparent)]
     User(#[from] UserError),
     /// Nobody said whether the user is there.
-    #[error("{0}; `id` with the name of task_user shows whether this host's user database answers")]
+    #[error(
+        "{0}; run `id` with the name of task_user to check whether this host's user database responds"
+    )]
     UserLookup(HelperError),
     /// The directory is somebody else's.
     #[error(transparent)]
     Owner(#[from] OwnerError),
     /// The users of tasks cannot reach the directories of jobs.
     #[error(
-        "data_dir: tasks run as `{user}`, who may not pass through {}, so that no job could use its directories and volumes; move \
-         data_dir elsewhere, such as /var/lib/trainyard-agent, or open the way: chmod o+x {}", closed.display(), closed.display()
+        "data_dir: tasks run as `{user}`, who may not enter {}, so no job could use its directories and volumes; move data_dir \
+         elsewhere, such as /var/lib/trainyard-agent, or run `chmod o+x {}`", closed.display(), closed.display()
     )]
     Closed {
         /// Who.
@@ -55,7 +56,7 @@ pub enum DaemonError {
     },
     /// The program of the prolog or the epilog cannot run.
     #[error(
-        "{key}: {program} is not an executable file; install it, or correct the path (arguments are further items of the list)"
+        "{key}: {program} is not an executable file; install it, or correct the path (arguments must be separate list items)"
     )]
     Hook {
         /// The setting.
@@ -65,8 +66,8 @@ pub enum DaemonError {
     },
     /// There is no way to the schedulers.
     #[error(
-        "address: none of the schedulers ({0}) can be reached from this host, so that its address is not known: check their names and the \
-         network, or set address"
+        "address: cannot determine this host's address because none of the schedulers ({0}) is reachable; check their names and the \
+         network, or set `address`"
     )]
     NoAddress(String),
     /// Another agent uses the directory.
@@ -82,7 +83,7 @@ pub enum DaemonError {
     },
     /// The port cannot be listened on.
     #[error(
-        "listen: cannot listen on {address}: {error}; stop what listens there, or give another address with --listen"
+        "listen: cannot listen on {address}: {error}; stop the process that uses this address, or choose another address with --listen"
     )]
     Listen {
         /// The address.
@@ -92,7 +93,7 @@ pub enum DaemonError {
     },
     /// The port for monitoring cannot be listened on.
     #[error(
-        "http.listen: cannot listen on {address}: {error}; stop what listens there, or write another address"
+        "http.listen: cannot listen on {address}: {error}; stop the process that uses this address, or choose another address"
     )]
     ListenHttp {
         /// The address.

@@ -1,8 +1,8 @@
-//! Ends and removes processes, containers and mounts that no record accounts for: after a power cut, or when a record is damaged.
+//! Removes the processes, containers and mounts that no running attempt accounts for, after a power cut or when a record is damaged.
 //!
-//! Runs once, before the first session. It touches only what a record names that the agent wrote before it made the thing:
-//! the state directory of an attempt names its tasks, scratch directory and container, [`crate::volumes::MountRecord`] what
-//! was mounted. Whatever else lies in the data directory is somebody else's; a warning names it.
+//! Runs once, before the first session. It touches only what the agent recorded before creating it: an attempt's state directory names
+//! its tasks, scratch directory and container, and [`crate::storage::volumes::MountRecord`] names the mounts. Anything else in the data
+//! directory is left in place and named in a warning.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -10,17 +10,15 @@ use std::time::Duration;
 
 use tracing::warn;
 
-use super::owner;
-use crate::attempt::contain::name_of as container_name;
-use crate::hooks;
-use crate::host::Host;
+use super::data_dir;
+use crate::attempt::container::name_of as container_name;
+use crate::attempt::record::Scan;
 use crate::layout::{Layout, attempt_of, cluster_volumes};
-use crate::reconcile::AttemptKey;
-use crate::record::Scan;
-use crate::setup;
-use crate::shim::{self, Adopted};
-use crate::volumes;
-use crate::workdir;
+use crate::node::host::Host;
+use crate::node::{hooks, setup};
+use crate::process::shim::{self, Adopted};
+use crate::storage::{volumes, workdir};
+use crate::supervisor::reconcile::AttemptKey;
 
 /// Longest wait for one killed task.
 const KILL_MAX: Duration = Duration::from_secs(10);
@@ -44,7 +42,7 @@ pub async fn discard(host: &Host, dir: &Path) {
     if let (Some(runtime), true) = (&host.containers, host.dirs.containers().exists()) {
         let name = container_name(&host.node, &scratch);
         if let Err(error) = runtime.remove(&name).await {
-            warn!(name, %error, "a leftover container stays");
+            warn!(name, %error, "cannot remove a leftover container");
         }
     }
     for target in host.mounted.targets() {
@@ -53,8 +51,8 @@ pub async fn discard(host: &Host, dir: &Path) {
         }
     }
     host.unlink_temp(uid, attempt);
-    if let Err(error) = crate::sandbox::release(&host.helper, dir).await {
-        warn!(dir = %dir.display(), %error, "the attempt's /dev/shm or /tmp stays");
+    if let Err(error) = crate::storage::workdir::remove_private_dirs(&host.helper, dir).await {
+        warn!(dir = %dir.display(), %error, "cannot remove the attempt's /dev/shm or /tmp");
     }
     let uid = uid.to_owned();
     hooks::abandon(host, &AttemptKey { uid, attempt });
@@ -75,7 +73,7 @@ async fn kill(task: &Path) -> bool {
     if let Ok(Adopted::Running(mut handle)) = shim::adopt(task).await {
         handle.kill();
         if tokio::time::timeout(KILL_MAX, handle.wait()).await.is_err() {
-            warn!(task = %task.display(), "a leftover task does not end");
+            warn!(task = %task.display(), "a leftover task does not exit");
             return false;
         }
     }
@@ -121,25 +119,25 @@ pub async fn sweep(host: &Host, scan: &Scan, set_up: Option<&setup::record::Reco
     // Before the mounts, which they may use.
     if let Some(runtime) = &host.containers {
         let left = runtime.left().await.unwrap_or_else(|error| {
-            warn!(%error, "containers of earlier attempts cannot be looked for");
+            warn!(%error, "cannot list the containers of earlier attempts");
             Vec::new()
         });
         for name in left.iter().filter(|name| !containers.contains(*name)) {
             warn!(name, "removing a container that no attempt uses");
             if let Err(error) = runtime.remove(name).await {
-                warn!(name, %error, "a leftover container stays");
+                warn!(name, %error, "cannot remove a leftover container");
             }
         }
     }
     for target in host.mounted.targets() {
         if !in_use.iter().any(|path| target.starts_with(path)) {
-            warn!(target = %target.display(), "unmounting what no attempt uses");
+            warn!(target = %target.display(), "unmounting a volume that no attempt uses");
             unmount(host, &target).await;
         }
     }
     let mut foreign = scan.foreign.clone();
-    foreign.retain(|path| !path.file_name().is_some_and(owner::is_of_file_system));
-    let jobs = owner::entries(&host.dirs.jobs()).unwrap_or_default();
+    foreign.retain(|path| !path.file_name().is_some_and(data_dir::is_of_file_system));
+    let jobs = data_dir::entries(&host.dirs.jobs()).unwrap_or_default();
     let jobs = jobs.into_iter().map(|name| host.dirs.jobs().join(name));
     foreign.extend(jobs.filter(|path| !scratches.contains(path)));
     if !foreign.is_empty() {
@@ -147,7 +145,7 @@ pub async fn sweep(host: &Host, scan: &Scan, set_up: Option<&setup::record::Reco
         let named: Vec<String> = named.map(|path| path.display().to_string()).collect();
         warn!(
             count = foreign.len(),
-            "the data directory holds what this agent did not make, and it stays: {}",
+            "the data directory contains entries that this agent did not create and will not remove: {}",
             named.join(", ")
         );
     }
@@ -155,17 +153,17 @@ pub async fn sweep(host: &Host, scan: &Scan, set_up: Option<&setup::record::Reco
 
 fn take_over(host: &Host, mounts: &[crate::layout::MountPoint]) {
     if let Err(error) = host.mounted.take_over(mounts) {
-        warn!(%error, "what an earlier release mounted cannot be recorded, and may stay");
+        warn!(%error, "cannot record the mounts of an earlier release; they may stay mounted");
     }
 }
 
 async fn unmount(host: &Host, target: &Path) {
     match volumes::unmount(&host.helper, &host.mounted, target, None).await {
         Ok(volumes::Unmounted::Kept(other)) => {
-            warn!(target = %target.display(), other = %other.display(), "stays mounted, since others use it");
+            warn!(target = %target.display(), other = %other.display(), "not unmounted, because it is still in use");
         }
         Ok(_) => {}
-        Err(error) => warn!(target = %target.display(), %error, "a leftover mount stays"),
+        Err(error) => warn!(target = %target.display(), %error, "cannot remove a leftover mount"),
     }
 }
 
@@ -173,7 +171,7 @@ async fn remove(host: &Host, dir: &Path) {
     match workdir::remove(&host.helper, dir, None).await {
         Ok(left) if left.is_empty() => {}
         Ok(left) => {
-            warn!(dir = %dir.display(), mounted = ?left, "stays, since somebody mounted something there")
+            warn!(dir = %dir.display(), mounted = ?left, "not removed, because it contains a mount that the agent did not create")
         }
         Err(error) => warn!(dir = %dir.display(), %error, "cannot be removed"),
     }

@@ -1,16 +1,17 @@
-//! The daemon: prepares the node, recovers what an earlier life of the agent left, then serves the schedulers until a signal ends it.
+//! The daemon: prepares the node, recovers the state of the previous agent process, and serves the schedulers until a signal stops it.
 //!
-//! The order matters: the lease of an earlier boot is void before anything else happens, and nothing is started
-//! before what an earlier life left behind is known. Nothing on the way to the session may wait longer than the lease of tasks
-//! that run.
+//! The order matters. The lease of an earlier boot is invalidated first, and nothing is started before recovery has finished. No step
+//! before the session may wait longer than the lease of running tasks.
 
 mod checks;
+mod data_dir;
 mod error;
+pub mod join;
 pub mod leftovers;
 pub mod monitoring;
-mod owner;
 mod prepare;
 mod registration;
+pub mod reload;
 mod shutdown;
 
 use std::io;
@@ -34,22 +35,20 @@ use trainyard_shared::daemon::stop_signals::{Reload, Stop, StopSignal};
 use trainyard_shared::rpc::{http2, status_size};
 use trainyard_shared::tls::Guarded;
 
+use crate::attempt::record;
 use crate::config::Config;
-use crate::exports::{self, Exports};
-use crate::files::Files;
-use crate::health;
-use crate::hooks;
-use crate::host::Host;
-use crate::inside::Inside;
-use crate::metrics;
+use crate::node::host::Host;
+use crate::node::setup::{self, Setup};
+use crate::node::{health, hooks, metrics};
 use crate::os::{clock, network, systemd};
-use crate::record;
-use crate::reload;
-use crate::remote::TaskService;
+use crate::rpc::exec::InsideService;
+use crate::rpc::logs::Files;
+use crate::rpc::remote_run::service::TaskService;
 use crate::session::lease::Lease;
 use crate::session::{self, Context, TermFile};
-use crate::setup::{self, Setup};
+use crate::storage::nfs_server::{self, Exports};
 use crate::supervisor::{Limits, Supervisor};
+
 pub use checks::mistakes;
 pub use error::DaemonError;
 use error::data;
@@ -95,7 +94,7 @@ async fn recover(config: &Config, node: &Prepared) -> Result<Recovered, DaemonEr
     let host = &node.host;
     let scan = record::scan(&host.dirs).map_err(data(&host.dirs.attempts()))?;
     for (dir, error) in &scan.unreadable {
-        warn!(dir = %dir.display(), %error, "the record of an attempt is damaged; ending what it left");
+        warn!(dir = %dir.display(), %error, "the record of an attempt is damaged; cleaning up after the attempt");
         leftovers::discard(host, dir).await;
     }
     let has_tasks = scan
@@ -107,7 +106,7 @@ async fn recover(config: &Config, node: &Prepared) -> Result<Recovered, DaemonEr
     let setup = Setup::start(host, set_up);
     let exports = Exports::start(
         host,
-        exports::Settings {
+        nfs_server::Settings {
             program: node.export_program.clone(),
             bind: ip_of(&node.address),
             port: config.file_server.port,
@@ -132,7 +131,7 @@ async fn found_set_up(host: &Host) -> Option<setup::record::Record> {
     match setup::record::read(&dir) {
         Ok(found) => found,
         Err(error) => {
-            warn!(dir = %dir.display(), %error, "not the record of a set-up; ending what it left");
+            warn!(dir = %dir.display(), %error, "the setup record is invalid; cleaning up after the setup");
             leftovers::discard_setup(host).await;
             None
         }
@@ -220,7 +219,7 @@ async fn serve(
             shutdown::leave(host, events).await;
         }
         _ => info!(
-            "{}: stopping; tasks run on under their supervisors",
+            "{}: stopping; tasks keep running under their supervisors",
             asked.name()
         ),
     }
@@ -262,7 +261,7 @@ async fn start_services(
         Err(_) => true,
     });
     let cluster_id = identity.cluster_id().to_owned();
-    let inside = Inside::new(Arc::clone(host), cluster_id, config.allow_node_exec);
+    let inside = InsideService::new(Arc::clone(host), cluster_id, config.allow_node_exec);
     let serving = spawn::spawn(
         http2::server(tonic::transport::Server::builder())
             // A scheduler that vanished must not keep its readers alive.

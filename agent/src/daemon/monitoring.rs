@@ -1,6 +1,6 @@
-//! The HTTP port of an agent: metrics of the host and its tasks, and whether the agent lives and has a session.
+//! The agent's HTTP port: metrics of the host and its tasks, and whether the agent is alive and has a session.
 //!
-//! It is off unless `agent.toml` has `[http]`. A page is made of what the agent knows anyway: nobody is asked for it, and no job is named.
+//! The port is closed unless `agent.toml` has `[http]`. Responses are built from data that the agent already has, and name no job.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use trainyard_shared::daemon::web::{Answer, Certificate, Settings, serve_pages, 
 
 use super::error::DaemonError;
 use crate::config::HttpPort;
-use crate::host::Host;
+use crate::node::host::Host;
 use crate::os::clock;
 use crate::supervisor::spooled_bytes;
 
@@ -69,7 +69,7 @@ pub async fn serve(port: Port, host: Arc<Host>, lease: watch::Receiver<u64>) {
             Answer::Metrics(page(&host, *lease.borrow()))
         }
         "/metrics" => Answer::Closed(
-            "metrics are for this host alone, or for who shows http.metrics_token of agent.toml as a bearer token\n",
+            "metrics are available only from this host, or with http.metrics_token from agent.toml as a bearer token\n",
         ),
         _ => Answer::Unknown,
     })
@@ -78,7 +78,7 @@ pub async fn serve(port: Port, host: Arc<Host>, lease: watch::Receiver<u64>) {
 
 fn page(host: &Host, lease_ns: u64) -> String {
     let mut page = Page::default();
-    page.gauge("trainyard_agent_build_info", "Release of this agent.")
+    page.gauge("trainyard_agent_build_info", "Version of this agent.")
         .with(&[("version", env!("CARGO_PKG_VERSION"))], true);
     write_process(&mut page);
     page.gauge(
@@ -89,7 +89,7 @@ fn page(host: &Host, lease_ns: u64) -> String {
     let left_ns = lease_ns.saturating_sub(clock::boottime_ns());
     page.gauge(
         "trainyard_agent_lease_seconds",
-        "How long tasks may go on if no scheduler is heard any more.",
+        "Time that tasks may keep running without contact to a scheduler.",
     )
     .is(left_ns as f64 / 1e9);
     attempts(&mut page, host);
@@ -110,7 +110,7 @@ fn attempts(page: &mut Page, host: &Host) {
     };
     let mut counted = page.gauge(
         "trainyard_agent_attempts",
-        "Attempts of jobs on this node, by phase.",
+        "Job attempts on this node, by phase.",
     );
     for (name, phase) in PHASES {
         counted.with(&[("phase", name)], in_phase(phase));
@@ -123,12 +123,12 @@ fn attempts(page: &mut Page, host: &Host) {
     .is(processes);
     page.gauge(
         "trainyard_agent_tasks_cpus",
-        "Processors that the jobs on this node kept busy of late.",
+        "CPUs recently used by the jobs on this node.",
     )
     .is(cpus);
     page.gauge(
         "trainyard_agent_tasks_memory_bytes",
-        "Memory of the jobs on this node.",
+        "Memory used by the jobs on this node.",
     )
     .is(memory_bytes);
 }
@@ -136,7 +136,7 @@ fn attempts(page: &mut Page, host: &Host) {
 fn health(page: &mut Page, host: &Host) {
     let mut conditions = page.gauge(
         "trainyard_agent_condition",
-        "What is wrong with this host. An error keeps jobs away, a warning does not.",
+        "Problems of this host. An error keeps new jobs off the node; a warning does not.",
     );
     let mut found: Vec<(String, &str)> = host
         .observed
@@ -176,28 +176,31 @@ fn gpus(page: &mut Page, host: &Host) {
             Some((gpu.index.to_string(), gpu, load))
         })
         .collect();
-    page.gauge("trainyard_agent_gpus", "GPUs that jobs can get here.")
-        .is(offered.gpus.len());
+    page.gauge(
+        "trainyard_agent_gpus",
+        "GPUs available to jobs on this node.",
+    )
+    .is(offered.gpus.len());
     page.gauge(
         "trainyard_agent_gpus_broken",
-        "GPUs of this host that jobs do not get, since they do not work or are split.",
+        "GPUs that are not available to jobs because they are faulty or split into MIG devices.",
     )
     .is(offered.withheld.len());
     let mut busy = page.gauge(
         "trainyard_agent_gpu_busy_ratio",
-        "Part of the time in which a GPU had work, of 1. Measured every minute, as all of GPUs.",
+        "Fraction of time that a GPU was busy, from 0 to 1. Like all GPU metrics, it is sampled every minute.",
     );
     for (index, _, load) in &known {
         busy.with(&[("gpu", index)], f64::from(load.busy_percent) / 100.0);
     }
     let mut memory = page.gauge(
         "trainyard_agent_gpu_memory_used_bytes",
-        "Memory of a GPU in use.",
+        "Used memory of a GPU.",
     );
     for (index, _, load) in &known {
         memory.with(&[("gpu", index)], load.memory_bytes);
     }
-    let mut memory = page.gauge("trainyard_agent_gpu_memory_bytes", "Memory of a GPU.");
+    let mut memory = page.gauge("trainyard_agent_gpu_memory_bytes", "Total memory of a GPU.");
     for (index, gpu, _) in &known {
         memory.with(&[("gpu", index)], gpu.memory_bytes);
     }
@@ -219,14 +222,17 @@ fn disk(page: &mut Page, host: &Host) {
     let unit = disk.fragment_size();
     page.gauge(
         "trainyard_agent_disk_free_bytes",
-        "Free room for logs and working directories of jobs.",
+        "Free disk space for the logs and working directories of jobs.",
     )
     .is(disk.blocks_available() * unit);
-    page.gauge("trainyard_agent_disk_size_bytes", "Size of that disk.")
-        .is(disk.blocks() * unit);
+    page.gauge(
+        "trainyard_agent_disk_size_bytes",
+        "Size of the disk that holds the logs and working directories of jobs.",
+    )
+    .is(disk.blocks() * unit);
     page.gauge(
         "trainyard_agent_spool_bytes",
-        "Logs of jobs that are kept on that disk.",
+        "Size of the job logs that are kept on the node's disk.",
     )
     .is(spooled(&host.dirs.spools()));
 }

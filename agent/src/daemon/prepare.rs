@@ -1,4 +1,4 @@
-//! Prepares the daemon: takes the data directory, finds out what the host is like, and puts the parts together that all work shares.
+//! Prepares the daemon: locks the data directory, inspects the host, and assembles the shared parts.
 
 use std::fs::File;
 use std::io;
@@ -14,38 +14,41 @@ use trainyard_shared::daemon::spawn;
 use trainyard_shared::tls::{Identity, Live};
 
 use super::checks::{absolute, closed, identity, kernel};
+use super::data_dir;
 use super::error::{DaemonError, data};
-use super::owner;
+use crate::attempt::traces;
 use crate::config::Config;
 use crate::container::Runtime;
-use crate::disk::Disk;
-use crate::files::Watcher;
-use crate::health::storage::HungStorage;
-use crate::helper::Helper;
-use crate::hooks::Hooks;
-use crate::host::Host;
-use crate::inventory::{self, driver::Driver, filter::GpuFilter};
-use crate::isolation::{self, Support};
-use crate::job_users::Owners;
-use crate::layout::{Dirs, Facts, link_dir};
-use crate::metrics::Metrics;
-use crate::observed::ObservedState;
+use crate::isolation::job_users::JobOwners;
+use crate::isolation::sandbox::ProbeRequest;
+use crate::isolation::task_users::{TaskUsers, TaskUsersRequest};
+use crate::isolation::{self, HostSupport};
+use crate::launch;
+use crate::layout::{Dirs, NodeFacts, link_dir};
+use crate::node::health::storage::HungStorage;
+use crate::node::hooks::Hooks;
+use crate::node::host::Host;
+use crate::node::inventory;
+use crate::node::inventory::driver::Driver;
+use crate::node::inventory::filter::GpuFilter;
+use crate::node::metrics::Metrics;
 use crate::os::confinement::Confinement;
 use crate::os::controllers::Controllers;
 use crate::os::file::replace_line;
 use crate::os::user::{Credentials, TaskUser};
 use crate::os::{clock, network, sys, systemd};
-use crate::program::Program;
-use crate::remote::Remote;
-use crate::sandbox::ProbeRequest;
+use crate::process::helper::Helper;
+use crate::process::job_files::JobFilesHelper;
+use crate::process::program::Program;
+use crate::process::tools::Tools;
+use crate::rpc::logs::Watcher;
+use crate::rpc::remote_run::Remote;
 use crate::session::lease::LeaseFile;
-use crate::share::ShareProgram;
-use crate::task_users::{TaskUsers, TaskUsersRequest};
-use crate::tools::Tools;
-use crate::traces;
-use crate::trust::Trusted;
-use crate::volumes::{ClusterMounts, MountRecord};
-use crate::{exports, launch};
+use crate::session::observed::ObservedState;
+use crate::session::trust::TrustState;
+use crate::storage::disk::Disk;
+use crate::storage::nfs_server;
+use crate::storage::volumes::{ClusterMounts, MountRecord};
 
 /// This program, whatever an upgrade does to its file.
 pub(crate) const SELF: &str = "/proc/self/exe";
@@ -61,7 +64,7 @@ pub(super) struct Prepared {
     /// The same, as it is renewed.
     pub(super) tls: Live,
     /// Whose certificates count.
-    pub(super) trusted: Arc<Trusted>,
+    pub(super) trusted: Arc<TrustState>,
     /// Under which the others reach this host.
     pub(super) address: String,
     /// Without GPUs.
@@ -85,10 +88,10 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
     if let Some(error) = all.filter_map(|user| closed(&dirs.data, user)).next() {
         return Err(error);
     }
-    owner::check(&dirs.data, &config.node)?;
+    data_dir::check(&dirs.data, &config.node)?;
     dirs.prepare().map_err(data(&dirs.data))?;
     let lock = lock(&dirs)?;
-    owner::note(&dirs.data, &config.node).map_err(data(&dirs.data))?;
+    data_dir::note(&dirs.data, &config.node).map_err(data(&dirs.data))?;
     let lease_file = Arc::new(LeaseFile::open(&dirs.lease_file()).map_err(data(&dirs.data))?);
     let boot_id = clock::boot_id();
     forget_other_boot(&dirs, &boot_id, &lease_file).map_err(data(&dirs.data))?;
@@ -108,9 +111,9 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
     let (isolation, isolation_gaps) =
         isolation::decide(config, &support(&dirs, &helper, &users.default).await);
     for gap in &isolation_gaps {
-        warn!("{}; to change that, {}", gap.problem, gap.fix);
+        warn!("{}; to fix this, {}", gap.problem, gap.fix);
     }
-    let facts = Facts {
+    let facts = NodeFacts {
         owners: owners(config, &dirs, &users.default),
         attempt_user: None,
         isolation,
@@ -130,7 +133,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         link_dir: link_dir(),
         traces: traces.ratio(),
     };
-    let export_program = exports::find_program().filter(|_| config.file_server.enabled);
+    let export_program = nfs_server::find_program().filter(|_| config.file_server.enabled);
     let mut inventory = inventory::collect(&inventory::Options {
         address: address.clone(),
         confinement: confinement.name(),
@@ -164,7 +167,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
     .await;
     let watcher = Watcher::start()?;
     let heard = dirs.data.join("trust");
-    let trusted = Trusted::open(heard, tls.clone(), config.tls_dir.clone());
+    let trusted = TrustState::open(heard, tls.clone(), config.tls_dir.clone());
     let host = Arc::new(Host {
         node: config.node.clone(),
         lease_file: dirs.lease_file(),
@@ -172,7 +175,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         confinement,
         controllers,
         helper,
-        share: ShareProgram::new(program, SHARE_MAX.min(config.mount_deadline)),
+        share: JobFilesHelper::new(program, SHARE_MAX.min(config.mount_deadline)),
         observed,
         containers,
         mounted: MountRecord::open(dirs.mounted(), &boot_id),
@@ -214,21 +217,21 @@ async fn task_users(config: &Config) -> Result<TaskUsers, DaemonError> {
 }
 
 /// Users of single clients, which only root can be.
-fn owners(config: &Config, dirs: &Dirs, task_user: &TaskUser) -> Owners {
+fn owners(config: &Config, dirs: &Dirs, task_user: &TaskUser) -> JobOwners {
     match &config.job_users {
         Some(rule) if Credentials::own().is_root() => {
-            Owners::open(rule.clone(), dirs.users_file(), task_user.credentials.uid)
+            JobOwners::open(rule.clone(), dirs.users_file(), task_user.credentials.uid)
         }
-        _ => Owners::default(),
+        _ => JobOwners::default(),
     }
 }
 
 /// What this host can do to keep jobs apart.
-async fn support(dirs: &Dirs, helper: &Helper, task_user: &TaskUser) -> Support {
+async fn support(dirs: &Dirs, helper: &Helper, task_user: &TaskUser) -> HostSupport {
     let probe = ProbeRequest {
         data_dir: dirs.data.clone(),
     };
-    Support {
+    HostSupport {
         is_root: Credentials::own().is_root(),
         shared_uid: task_user.credentials.uid,
         sandbox: helper.ask(probe).await.map_err(|error| error.to_string()),
@@ -251,7 +254,7 @@ async fn own_address(config: &Config) -> Result<String, DaemonError> {
         }
         if !std::mem::replace(&mut said, true) {
             let error = DaemonError::NoAddress(config.schedulers.join(", "));
-            warn!("{error}; looking again every second");
+            warn!("{error}; retrying every second");
         }
         tokio::time::sleep(ADDRESS_PAUSE).await;
     }

@@ -1,4 +1,4 @@
-//! Describes the node to the schedulers, and again when its GPU driver says something else.
+//! Describes the node to the schedulers, and does so again when the GPU driver reports a change.
 
 use std::time::Duration;
 
@@ -7,9 +7,9 @@ use tracing::warn;
 use trainyard_proto::v1::{Hello, Inventory};
 use trainyard_shared::daemon::spawn;
 
-use crate::inventory::filter::GpuFilter;
-use crate::inventory::gpus::{self, Offer};
-use crate::inventory::{self, Gpus};
+use crate::node::inventory::filter::GpuFilter;
+use crate::node::inventory::gpus::{self, Offer};
+use crate::node::inventory::{self, Gpus};
 
 /// What the node offers of its GPUs; `None` until something is known.
 type Offered = watch::Receiver<Option<Offer>>;
@@ -44,7 +44,7 @@ impl Registration {
             .await
             .is_err()
         {
-            warn!("the GPU driver has not answered yet; the node takes no work until it does");
+            warn!("the GPU driver has not responded yet; the node accepts no jobs until it does");
         }
         let now = |offered: &mut Offered| {
             let offer = offered.borrow_and_update();

@@ -1,10 +1,10 @@
-//! Stops the tasks of all attempts before the host shuts down, and tells the schedulers.
+//! Stops the tasks of all attempts before the host shuts down, and notifies the schedulers.
 //!
-//! An agent that stops leaves its tasks running, but here they would hear of it only once the network and all mounts have gone: too
-//! late to save anything, and the shutdown would wait for them. So the agent asks them to end first.
+//! A stopping agent normally leaves its tasks running. During a shutdown they would be signalled only after the network and all mounts
+//! are gone, which is too late to save anything and delays the shutdown. The agent therefore stops them first.
 //!
-//! The schedulers then queue the jobs again at once, so they are told only if every task is known to be dead. Otherwise the lease or the next
-//! boot id proves it. The supervisor has stopped by now, and nothing here touches a record.
+//! The schedulers requeue the jobs as soon as they are notified, so they are notified only if every task is known to be dead. Otherwise
+//! the lease or the next boot ID proves it. The supervisor has stopped by now, and this module changes no record.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,11 +15,11 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 use trainyard_shared::daemon::spawn;
 
-use crate::condition::error;
-use crate::host::Host;
 use crate::layout::Dirs;
+use crate::node::condition::error;
+use crate::node::host::Host;
+use crate::process::shim::{self, Adopted, ExitRecord, Handle, Leftover};
 use crate::session::Event;
-use crate::shim::{self, Adopted, ExitRecord, Handle, Leftover};
 
 /// Longest waits for tasks to stop, for them to be killed, and for the schedulers. The unit's `TimeoutStopSec` is more than their sum.
 const STOP_MAX: Duration = Duration::from_secs(40);
@@ -44,14 +44,14 @@ pub(super) async fn leave(host: &Host, mut events: mpsc::Receiver<Event>) {
     let _ = timeout(STOP_MAX, end_tasks(&host.dirs, Handle::stop)).await;
     if timeout(KILL_MAX, end_tasks(&host.dirs, Handle::kill)).await != Ok(true) {
         warn!(
-            "some tasks may still be running; their jobs are queued again after the lease or the next boot"
+            "some tasks may still be running; their jobs will be queued again when the lease expires or the host has rebooted"
         );
         return;
     }
     host.observed.set_shut_down();
     let told = timeout(TELL_MAX, is_lost.wait_for(|lost| *lost)).await;
     match told.is_ok_and(|told| told.is_ok()) {
-        true => info!("the schedulers know that the host is shutting down"),
+        true => info!("the schedulers were notified that the host is shutting down"),
         false => info!("no scheduler confirmed the shutdown"),
     }
 }

@@ -2,7 +2,10 @@
 
 use trainyard_proto::v1::Caffe2Settings;
 
-use super::{Context, LaunchError, LaunchPlan, shell};
+use super::context::Context;
+use super::error::LaunchError;
+use super::shell;
+use super::task_plan::LaunchPlan;
 
 pub(super) fn plan(
     context: &Context<'_>,

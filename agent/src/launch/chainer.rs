@@ -2,8 +2,9 @@
 
 use trainyard_proto::v1::ChainerSettings;
 
+use super::context::Context;
+use super::error::LaunchError;
 use super::mpi::Ranks;
-use super::{Context, LaunchError};
 
 pub(super) fn ranks(
     context: &Context<'_>,

@@ -2,8 +2,9 @@
 
 use trainyard_proto::v1::CntkSettings;
 
+use super::context::Context;
+use super::error::LaunchError;
 use super::mpi::Ranks;
-use super::{Context, LaunchError};
 
 const KEY: &str = "cntkSettings";
 

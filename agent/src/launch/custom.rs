@@ -1,9 +1,12 @@
-//! The custom toolkit: a command for bash on the first node alone. The other nodes are held and prepared; the command
-//! finds them in `AZ_BATCH_HOST_LIST` and `AZ_BATCHAI_MPI_HOST_FILE`.
+//! The custom toolkit: a bash command on the first node only. The other nodes are allocated and prepared; the command finds them in
+//! `AZ_BATCH_HOST_LIST` and `AZ_BATCHAI_MPI_HOST_FILE`.
 
 use trainyard_proto::v1::CustomToolkitSettings;
 
-use super::{Context, LaunchError, LaunchPlan, Preflight};
+use super::context::Context;
+use super::error::LaunchError;
+use super::preflight::Preflight;
+use super::task_plan::LaunchPlan;
 
 pub(super) fn plan(
     context: &Context<'_>,
@@ -12,7 +15,7 @@ pub(super) fn plan(
     if settings.command_line.trim().is_empty() {
         return Err(LaunchError::new(
             "customToolkitSettings.commandLine",
-            "is empty; write what to run",
+            "is empty; specify the command to run",
         ));
     }
     if context.layout.node_index != 0 {

@@ -2,14 +2,15 @@
 
 use trainyard_proto::v1::CustomMpiSettings;
 
+use super::error::LaunchError;
 use super::mpi::Ranks;
-use super::{LaunchError, Preflight};
+use super::preflight::Preflight;
 
 pub(super) fn ranks(settings: &CustomMpiSettings) -> Result<Ranks, LaunchError> {
     if settings.command_line.trim().is_empty() {
         return Err(LaunchError::new(
             "customMpiSettings.commandLine",
-            "is empty; write what each rank runs",
+            "is empty; specify the command that each rank runs",
         ));
     }
     Ok(Ranks {

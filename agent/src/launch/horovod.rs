@@ -1,14 +1,17 @@
-//! Horovod: a Python script in every rank of `mpirun`, or of Horovod's own launcher where the job asks for gloo.
+//! Horovod: a Python script in every rank of `mpirun`, or of Horovod's own launcher if the job selects gloo with
+//! `HOROVOD_CONTROLLER=gloo`.
 //!
-//! `HOROVOD_CONTROLLER=gloo` is Horovod's own variable for that. Its launcher reaches the other nodes by `ssh`, which goes by the agents.
-//! It gives every rank the variables of the first node, all but exported functions of bash: by one of these a rank gets its own
-//! node's variables back.
+//! That launcher reaches the other nodes with `ssh`, which is routed through the agents. It gives every rank the environment variables of
+//! the first node, except for exported bash functions. Each rank uses such a function to restore the variables of its own node.
 
 use trainyard_proto::v1::HorovodSettings;
 
+use super::context::Context;
+use super::error::LaunchError;
 use super::mpi::{self, Ranks};
-use super::{Context, LaunchError, LaunchPlan, shell};
-use crate::environment::{Environment, quote};
+use super::shell;
+use super::task_plan::LaunchPlan;
+use crate::layout::environment::{Environment, quote};
 
 /// What each rank does first, as under `mpirun`.
 const PRELUDE: &str = "! declare -F trainyard_node >/dev/null || trainyard_node; cd \"$AZ_BATCHAI_JOB_TEMP\" || exit; \

@@ -1,13 +1,18 @@
-//! Plans everything that runs under `mpirun`: how many processes, on which nodes, and what each of them does.
+//! Plans everything that runs under `mpirun`: the number of processes, their nodes and their commands.
 //!
-//! `mpirun` runs on the first node. Its daemons come to the other nodes by `trainyard-run` (see [`crate::remote`]), which the
-//! variables of [`Layout::environment`] name to every MPI that we know, also for a job that calls `mpirun` itself. Such a daemon has its own
-//! node's variables, and hands them to its ranks: `$AZ_BATCHAI_...` says in each rank what is true on its node. Therefore the
-//! command of a rank is read by a shell there, and not before `mpirun` starts.
+//! `mpirun` runs on the first node and starts its daemons on the other nodes with `trainyard-run` (see [`crate::rpc::remote_run`]). The
+//! variables of [`Layout::environment`] configure this for every supported MPI, even if the job calls `mpirun` itself. Each daemon has
+//! the environment variables of its own node and passes them to its ranks, so `$AZ_BATCHAI_...` is correct in every rank. A rank's
+//! command is therefore interpreted by a shell on its node, not before `mpirun` starts.
 
 use trainyard_proto::v1::{Assignment, JobSpec};
 
-use super::{Context, LaunchError, LaunchPlan, Preflight, Purpose, TaskPlan, shell, spread};
+use super::context::Context;
+use super::distribution::spread;
+use super::error::LaunchError;
+use super::preflight::Preflight;
+use super::shell;
+use super::task_plan::{LaunchPlan, Purpose, TaskPlan};
 use crate::layout::{Layout, Mpi};
 
 /// Variable by which a user says which MPI it is.
@@ -90,11 +95,14 @@ pub(super) fn plan(context: &Context<'_>, ranks: Ranks) -> Result<LaunchPlan, La
     let command = if uses_mpirun(context.assignment) {
         let mpi = match env.get(OVERRIDE) {
             Some(name) => Mpi::named(name).ok_or_else(|| {
-                let message = format!("{OVERRIDE} is `{name}`; write openmpi, mpich or intel");
+                let message = format!("{OVERRIDE} is `{name}`; use openmpi, mpich or intel");
                 LaunchError::new("environmentVariables", message)
             }),
             None => context.facts.mpi.ok_or_else(|| {
-                LaunchError::new("mpirun", "who wrote it must be known before the launch")
+                LaunchError::new(
+                    "mpirun",
+                    "the MPI implementation must be known before the launch",
+                )
             }),
         }?;
         let (count, hosts) = hosts(context, count);
@@ -219,8 +227,8 @@ pub(crate) fn answered(
         return Err(LaunchError::new(
             "mpirun",
             format!(
-                "there is no mpirun on the PATH of the job ({path}); install Open MPI, MPICH or Intel MPI on the nodes or in \
-                 the image, or set PATH in environmentVariables"
+                "there is no mpirun on the job's PATH ({path}); install Open MPI, MPICH or Intel MPI on the nodes or in the image, or \
+                 set PATH in environmentVariables"
             ),
         ));
     }
@@ -229,7 +237,7 @@ pub(crate) fn answered(
         LaunchError::new(
             "mpirun",
             format!(
-                "`mpirun --version` exited with status {exit_code} and said `{said}`, which is no MPI that is known here; set \
+                "`mpirun --version` exited with status {exit_code} and printed `{said}`, which is not a known MPI implementation; set \
                  {OVERRIDE} to openmpi, mpich or intel in environmentVariables"
             ),
         )

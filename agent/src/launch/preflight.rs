@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use super::shm;
 use crate::container::Container;
-use crate::helper::{Failure, Helper, HelperError, Request};
+use crate::isolation::paths::{AsUser, UserPath};
+use crate::isolation::sandbox::Sandbox;
 use crate::os::user::Credentials;
-use crate::paths::{AsUser, UserPath};
-use crate::sandbox::Sandbox;
+use crate::process::helper::{Failure, Helper, HelperError, Request};
 
 /// What must be true of the disk before tasks start. Checked as the job's user, in a helper
 /// process, since the paths may lie on volumes.
@@ -74,7 +74,7 @@ impl Request for PreflightRequest {
     const KIND: &'static str = "preflight";
 
     fn what(&self) -> String {
-        "looking for the job's script and interpreter".to_owned()
+        "checking the job's script and interpreter".to_owned()
     }
 
     fn perform(self) -> Result<(), Failure> {
@@ -90,7 +90,7 @@ impl Request for PreflightRequest {
             })?;
         }
         let user = AsUser::permanently(&self.user)
-            .map_err(|error| Failure::new(format!("cannot become the job's user: {error}")))?;
+            .map_err(|error| Failure::new(format!("cannot switch to the job's user: {error}")))?;
         let hides_tmp = self.sandbox.private_tmp && self.container.is_none();
         look(&user, &self.preflight).map_err(|why| match hides_tmp && why.contains(" /tmp/") {
             true => Failure::new(format!(
@@ -122,7 +122,7 @@ fn look(user: &AsUser<'_>, preflight: &Preflight) -> Result<(), String> {
         std::fs::metadata(user.path(directory).join(".")).map_err(|error| {
             match error.kind() {
                 io::ErrorKind::NotFound => format!(
-                    "workingDirectory: there is no {directory} on this node; it must be the same directory on every node, as on a share"
+                    "workingDirectory: {directory} does not exist on this node; it must be the same directory on every node, for example on a share"
                 ),
                 _ => format!("workingDirectory: the job's user cannot enter {directory}: {error}"),
             }
@@ -155,7 +155,7 @@ fn look(user: &AsUser<'_>, preflight: &Preflight) -> Result<(), String> {
                 format!(" on the PATH ({})", preflight.path)
             };
             return Err(format!(
-                "{field}: there is no program `{program}`{place} on this node; install it or name another one"
+                "{field}: there is no program `{program}`{place} on this node; install it or specify another program"
             ));
         }
     }
@@ -202,7 +202,7 @@ mod tests {
         };
         let error = look(&user, &preflight).unwrap_err();
         assert!(
-            error.starts_with("workingDirectory: there is no "),
+            error.starts_with("workingDirectory: ") && error.contains("gone does not exist"),
             "{error}"
         );
         preflight.directory = Some(dir.path().into());

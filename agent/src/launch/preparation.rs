@@ -2,7 +2,8 @@
 
 use trainyard_proto::v1::Assignment;
 
-use super::{Purpose, TaskPlan, shell};
+use super::shell;
+use super::task_plan::{Purpose, TaskPlan};
 use crate::layout::Layout;
 
 /// The preparation of this node, if the job has one.

@@ -7,9 +7,14 @@
 
 use trainyard_proto::v1::PyTorchSettings;
 
+use super::context::Context;
+use super::distribution::{share_of, spread};
+use super::error::LaunchError;
 use super::mpi::Ranks;
-use super::{Context, LaunchError, LaunchPlan, Preflight, share_of, shell, spread};
-use crate::environment::visible_devices;
+use super::preflight::Preflight;
+use super::shell;
+use super::task_plan::LaunchPlan;
+use crate::layout::environment::visible_devices;
 use crate::os::network::host_port;
 
 const KEY: &str = "pyTorchSettings";

@@ -1,6 +1,6 @@
 //! Command lines for bash.
 
-use crate::environment::quote;
+use crate::layout::environment::quote;
 
 /// The shell of command lines.
 pub(super) const BASH: &str = "/bin/bash";

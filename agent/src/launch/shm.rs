@@ -4,7 +4,7 @@
 
 use trainyard_proto::v1::JobSpec;
 
-use super::LaunchError;
+use super::error::LaunchError;
 
 const FIELD: &str = "containerSettings.shmSize";
 
@@ -20,7 +20,7 @@ pub(crate) fn wanted(spec: &JobSpec) -> Result<Option<u64>, LaunchError> {
     bytes(text).map(Some).ok_or_else(|| {
         LaunchError::new(
             FIELD,
-            format!("`{text}` is no size; write one such as 512m or 16gb"),
+            format!("`{text}` is not a size; use a value such as 512m or 16gb"),
         )
     })
 }
@@ -48,8 +48,8 @@ pub(super) fn check(wanted: u64) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "{FIELD}: the job wants {wanted} bytes, and this node's /dev/shm has {size}; ask for less, or, where jobs share \
-         the host's /dev/shm, enlarge it (mount -o remount,size={wanted} /dev/shm)"
+        "{FIELD}: the job requests {wanted} bytes, but this node's /dev/shm has {size}; request less or, if jobs share the host's \
+         /dev/shm, enlarge it with `mount -o remount,size={wanted} /dev/shm`"
     ))
 }
 

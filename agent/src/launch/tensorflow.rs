@@ -1,21 +1,28 @@
-//! TensorFlow: a master, further workers and parameter servers, each a process that knows where all of them listen.
+//! TensorFlow: a master, further workers and parameter servers. Every process knows the addresses of all others.
 //!
-//! Worker 0 is the master and runs on the first node. Workers go round the nodes; server *i* shares node *i* with them, unless the job
-//! asks for nodes of their own: then the last nodes hold servers alone. Each process gets a port that was free on its node.
+//! Worker 0 is the master and runs on the first node. Workers are assigned to nodes round-robin. Server *i* shares node *i* with them,
+//! unless the job requests dedicated nodes, in which case the last nodes run only servers. Each process gets a port that was free on its
+//! node.
 //!
-//! An evaluator, if there is one, is no part of the cluster: it watches for checkpoints, and nobody calls it.
+//! An evaluator is not part of the cluster: it watches for checkpoints, and no process connects to it.
 //!
-//! Servers never end by themselves, nor do the workers of today's `ParameterServerStrategy`. So a job has ended when master and
-//! workers have; workers beside servers that still run a while after the master count as done. `TF_CONFIG` is what TensorFlow 2
-//! reads (`chief`, `worker`, `ps`, `evaluator`); `AZ_BATCHAI_PS_HOSTS` and `AZ_BATCHAI_WORKER_HOSTS` are as in Batch AI.
+//! Servers never exit on their own, nor do the workers of the current `ParameterServerStrategy`. A job is therefore finished when its
+//! master and workers have exited. In a job with servers, workers that are still running some time after the master count as finished.
+//! TensorFlow 2 reads `TF_CONFIG` (`chief`, `worker`, `ps`, `evaluator`); `AZ_BATCHAI_PS_HOSTS` and `AZ_BATCHAI_WORKER_HOSTS` are as in
+//! Batch AI.
 
 use std::collections::BTreeMap;
 
 use serde_json::json;
 use trainyard_proto::v1::{Assignment, TensorFlowSettings};
 
-use super::{Context, LaunchError, LaunchPlan, Preflight, Purpose, share_of, shell};
-use crate::environment::visible_devices;
+use super::context::Context;
+use super::distribution::share_of;
+use super::error::LaunchError;
+use super::preflight::Preflight;
+use super::shell;
+use super::task_plan::{LaunchPlan, Purpose};
+use crate::layout::environment::visible_devices;
 use crate::os::network::host_port;
 
 const KEY: &str = "tensorFlowSettings";

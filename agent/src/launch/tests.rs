@@ -8,8 +8,11 @@ mod mpirun;
 mod servers;
 
 use super::*;
-use crate::environment::quote;
+use crate::isolation::paths::UserPath;
+use crate::isolation::sandbox::Sandbox;
+use crate::layout::environment::quote;
 use crate::layout::tests::{assignment, facts, layout, spec, variable};
+use crate::os::confinement::Confinement;
 
 const ONE: &[(&str, &str, &[u32])] = &[("n-1", "10.0.0.4", &[0, 1, 2, 3])];
 const TWO: &[(&str, &str, &[u32])] = &[("n-1", "10.0.0.4", &[0, 1]), ("n-2", "10.0.0.5", &[0, 1])];
@@ -348,7 +351,7 @@ fn what_cannot_be_launched_names_its_field() {
         assert_eq!(planned(&assignment(ONE, 0, spec)).unwrap_err().field, field);
     }
     let portless = assignment(TWO, 0, torchrun(TorchrunSettings::default()));
-    let facts = Facts {
+    let facts = NodeFacts {
         rendezvous_port: 0,
         ..facts()
     };

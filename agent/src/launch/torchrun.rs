@@ -8,7 +8,10 @@
 
 use trainyard_proto::v1::TorchrunSettings;
 
-use super::{Context, LaunchError, LaunchPlan, Purpose, shell};
+use super::context::Context;
+use super::error::LaunchError;
+use super::shell;
+use super::task_plan::{LaunchPlan, Purpose};
 use crate::os::network::host_port;
 
 const KEY: &str = "torchrunSettings";

@@ -1,4 +1,4 @@
-//! Facts of a node, or of a container on it, on which the tasks of an attempt depend. Looks at nothing but a container that runs.
+//! The facts about a node, or a container on it, that the tasks of an attempt depend on. Inspects nothing except a running container.
 
 use std::io;
 use std::path::PathBuf;
@@ -6,20 +6,21 @@ use std::path::PathBuf;
 use trainyard_proto::v1::Assignment;
 use trainyard_shared::daemon::traces::Ratio;
 
-use super::{LayoutError, Mpi};
+use super::error::LayoutError;
+use super::mpi::Mpi;
 use crate::container::{self, Container};
-use crate::environment::Environment;
 use crate::isolation::Isolation;
-use crate::job_users::Owners;
+use crate::isolation::job_users::JobOwners;
+use crate::layout::environment::Environment;
 use crate::os::user::TaskUser;
-use crate::tools::Tools;
+use crate::process::tools::Tools;
 
 /// What an error is about where the host does not have the owner of a job.
 pub(crate) const USER: &str = "user";
 
 /// What the node knows and the assignment does not say.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Facts {
+pub struct NodeFacts {
     /// Network interface that holds the node's address.
     pub interface: Option<String>,
     /// All of its network interfaces.
@@ -33,7 +34,7 @@ pub struct Facts {
     /// User of tasks where the workspace allows root.
     pub root_user: TaskUser,
     /// Users that run the jobs of single clients.
-    pub owners: Owners,
+    pub owners: JobOwners,
     /// The user that an attempt was started with, which it keeps whatever happens to the settings and accounts.
     pub attempt_user: Option<TaskUser>,
     /// How jobs are kept apart.
@@ -52,18 +53,18 @@ pub struct Facts {
     pub filtered_gpus: Option<Vec<u32>>,
     /// This program for processes of jobs; `None`: they cannot reach other nodes through the agent.
     pub tools: Option<Tools>,
-    /// Where a `TMPDIR` with a long path gets a short name; see [`super::Temp`].
+    /// Where a `TMPDIR` with a long path gets a short name; see [`super::temp::JobTemp`].
     pub link_dir: Option<PathBuf>,
     /// Which traces are sent to a collector, so that tasks can add to them; `None`: none.
     pub traces: Option<Ratio>,
 }
 
-impl Facts {
+impl NodeFacts {
     /// The same for tasks that run in a container.
     ///
     /// # Errors
     /// It has ended.
-    pub fn inside(&self, container: &Container) -> io::Result<Facts> {
+    pub fn inside(&self, container: &Container) -> io::Result<NodeFacts> {
         let image = container.environment()?;
         let path = image.get("PATH").unwrap_or(&self.path).clone();
         let has = |name: &str| container::has_program(&container.root(), &path, name);
@@ -72,7 +73,7 @@ impl Facts {
         } else {
             "python"
         };
-        Ok(Facts {
+        Ok(NodeFacts {
             default_python: python.to_owned(),
             image: Some(image),
             path,
@@ -112,7 +113,7 @@ impl Facts {
     /// The same, by what the assignment says of its user.
     ///
     /// # Errors
-    /// As [`Facts::user_of`].
+    /// As [`NodeFacts::user_of`].
     pub fn user(&self, as_root: bool, wanted: &str, client: &str) -> Result<TaskUser, LayoutError> {
         if as_root {
             return Ok(self.root_user.clone());
@@ -131,8 +132,8 @@ impl Facts {
                 LayoutError::new(
                     "userAccountSettings.adminUserName",
                     format!(
-                        "this node's agent does not run tasks as `{wanted}`; add it to task_users of its agent.toml, or \
-                         name another user for the cluster"
+                        "this node's agent does not run tasks as `{wanted}`; add the user to task_users in its agent.toml, or choose \
+                         another user for the cluster"
                     ),
                 )
             })

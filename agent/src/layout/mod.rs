@@ -1,43 +1,44 @@
-//! Lays an attempt out on its node: roots, mount points, output tree and file names.
+//! Computes the paths of an attempt on its node: roots, mount points, output directories and file names.
 //!
-//! [`Layout::new`] is pure, so that a restarted agent finds the same paths again from the stored assignment. Only
-//! [`Dirs::prepare`], [`Layout::make_local`] and [`Temp`] change the disk: below the agent's data directory, and by the link of a
-//! `TMPDIR`. Nothing here may touch a path on a job's volume, which can hang.
+//! [`Layout::new`] is pure, so a restarted agent derives the same paths from the stored assignment. Only [`Dirs::prepare`],
+//! [`Layout::create_local_dirs`] and [`JobTemp`] change the disk: below the agent's data directory, and for the link of a `TMPDIR`.
+//! Nothing here may touch a path on a job's volume, which can hang.
 //!
 //! ```text
-//! DATA/owner                           whose all this is, see crate::daemon
+//! DATA/owner                           marker of the owning agent, see crate::daemon
 //! DATA/mounted.json                    what the agent has mounted
 //! DATA/lease                           deadline of the node's lease
 //! DATA/mounts/W/C/...                  volumes of a cluster            $AZ_BATCHAI_MOUNT_ROOT
 //! DATA/tools/                          this program for processes of jobs
 //! DATA/containers/                     containers of apptainer and enroot, and their images
-//! DATA/setup/                          set-up for a cluster, see crate::setup
-//! DATA/visits/                         commands that people run on the node itself
+//! DATA/setup/                          setup for a cluster, see crate::node::setup
+//! DATA/visits/                         commands that administrators run on the node itself
 //! DATA/caches/UID/                     caches of a user without a home  $XDG_CACHE_HOME
 //! DATA/jobs/UID12-N/                   scratch of an attempt           $AZ_BATCHAI_JOB_TEMP
 //! DATA/jobs/UID12-N/tmp/               temporary files                 $TMPDIR
-//! DATA/jobs/UID12-N/bin/               trainyard-run, where there are several nodes
-//! DATA/jobs/UID12-N/run.sock           by which it reaches the agent
+//! DATA/jobs/UID12-N/bin/               trainyard-run, if there are several nodes
+//! DATA/jobs/UID12-N/run.sock           socket from trainyard-run to the agent
 //! DATA/jobs/UID12-N/mounts/...         volumes of the job              $AZ_BATCHAI_JOB_MOUNT_ROOT
 //! DATA/jobs/UID12-N/shared             directory or link to the next   $AZ_BATCHAI_SHARED_JOB_TEMP
 //! PREFIX/SEGMENT/shared[-N]/           the same, common to all nodes; N from the second attempt on
-//! DATA/attempts/UID-N/tasks/NAME/      pid file and exit record of a task
-//! DATA/attempts/UID-N/{shm,tmp}/       its own /dev/shm and /tmp, see crate::sandbox
+//! DATA/attempts/UID-N/tasks/NAME/      PID file and exit record of a task
+//! DATA/attempts/UID-N/{shm,tmp}/       private /dev/shm and /tmp, see crate::isolation::sandbox
 //! DATA/spool/UID-N/                    local copy of the stdouterr files
 //! PREFIX/SEGMENT/stdouterr/            the same on the job's volume
 //! PREFIX/SEGMENT/outputs[/SUFFIX]      an output directory
 //! ```
 //!
-//! The scratch directory has a short name because Open MPI keeps sockets below it, whose paths end at 108 bytes.
+//! The scratch directory has a short name because Open MPI keeps sockets below it, whose paths are limited to 108 bytes.
 //!
-//! The shared directory lies beside stdouterr where a job of several nodes keeps that on a volume, and in the scratch
-//! directory otherwise. The scratch directory goes with the attempt but for what the user left in it, since it is the tasks' working
-//! directory too: see [`crate::workdir`]. What lies on a volume stays, for whoever owns
-//! the volume to remove: no node knows whether another still uses it. That holds for a host path too, since the agent
-//! cannot tell a disk of the node from a share that the host has mounted. The next attempt has a directory of its own: a
-//! file by which the ranks of this one found each other would mislead it.
+//! The shared directory is next to stdouterr if a multi-node job keeps that on a volume, and in the scratch directory otherwise. The
+//! scratch directory is also the tasks' working directory, so it is removed with the attempt except for the user's files: see
+//! [`crate::storage::workdir`]. Files on a volume are left for the volume's owner to remove, because no node knows whether another node
+//! still uses them. The same holds for a host path, because the agent cannot distinguish a local disk from a share that the host has
+//! mounted. Each attempt has its own shared directory, because the rendezvous files of the previous attempt would mislead its ranks.
 
 mod dirs;
+pub mod environment;
+mod error;
 mod facts;
 mod mounts;
 mod mpi;
@@ -50,20 +51,21 @@ use std::path::{Path, PathBuf};
 
 use trainyard_proto::v1::{Assignment, volume};
 
-use crate::environment::{Environment, Packed, expand, quote, verbatim};
+use crate::isolation::paths::UserPath;
+use crate::isolation::paths::job_dirs::{JobDirectory, Sharing};
+use crate::layout::environment::{Environment, PackedEnvironment, expand, quote, verbatim};
 use crate::os::user::TaskUser;
-use crate::paths::UserPath;
-use crate::paths::job_dirs::{JobDirectory, Sharing};
-use crate::tools::Tools;
+use crate::process::tools::Tools;
 
 pub use dirs::{Dirs, attempt_of};
-pub use facts::Facts;
+pub use error::LayoutError;
+pub use facts::NodeFacts;
 pub(crate) use facts::USER;
 pub use mounts::{MountPoint, cluster_volumes};
 use mounts::{check_relative, check_separate, mount_points};
 pub use mpi::Mpi;
 pub(crate) use paths::{absolute, cluster_ids, file_name, last_segment, relative};
-pub use temp::{Temp, link_dir};
+pub use temp::{JobTemp, link_dir};
 
 /// Name of the socket by which it reaches the agent.
 const RUN_SOCKET: &str = "run.sock";
@@ -106,7 +108,7 @@ pub struct Layout {
     /// nodes; it is never removed. Else `shared_temp` is local and goes with the attempt.
     pub shared_target: Option<UserPath>,
     /// `TMPDIR`.
-    pub temp: Option<Temp>,
+    pub temp: Option<JobTemp>,
     /// `XDG_CACHE_HOME` of a user who has no home: what is compiled or downloaded for one job is there for the next. A container has its own.
     pub cache: Option<PathBuf>,
     /// Open MPI's host file.
@@ -136,7 +138,7 @@ pub struct Layout {
     /// The GPUs of the attempt on this node, as its tasks number them.
     pub gpus: Vec<u32>,
     /// See [`Self::environment`].
-    environment: Packed,
+    environment: PackedEnvironment,
     /// The user's variables as written, in order.
     user_variables: Vec<(String, String)>,
     /// Mount points of both levels, for [`Self::volume_of`].
@@ -152,16 +154,19 @@ impl Layout {
     ///
     /// # Errors
     /// A path of the job is not absolute after expansion, leaves its root, or a name cannot be a file name.
-    pub fn new(dirs: &Dirs, assignment: &Assignment, facts: &Facts) -> Result<Self, LayoutError> {
+    pub fn new(
+        dirs: &Dirs,
+        assignment: &Assignment,
+        facts: &NodeFacts,
+    ) -> Result<Self, LayoutError> {
         let spec = assignment
             .spec
             .as_ref()
             .ok_or_else(|| LayoutError::new("spec", "is missing"))?;
         let node_index = assignment.node_index as usize;
-        let node = assignment
-            .nodes
-            .get(node_index)
-            .ok_or_else(|| LayoutError::new("nodeIndex", "names no node of the attempt"))?;
+        let node = assignment.nodes.get(node_index).ok_or_else(|| {
+            LayoutError::new("nodeIndex", "does not refer to a node of the attempt")
+        })?;
         let node_name = file_name("nodes", last_segment(&node.node))?;
         let uid = file_name("uid", &assignment.uid)?;
         let attempt = assignment.attempt;
@@ -181,7 +186,7 @@ impl Layout {
             job_mounts: job_root.join("mounts"),
             shared_temp: job_root.join("shared"),
             shared_target: None,
-            temp: Temp::of(&job_root, facts.link_dir.as_deref()),
+            temp: JobTemp::of(&job_root, facts.link_dir.as_deref()),
             cache: (facts.image.is_none() && user.home.is_none())
                 .then(|| dirs.caches().join(user.credentials.uid.to_string())),
             hostfile: job_root.join("hostfile"),
@@ -200,7 +205,7 @@ impl Layout {
             outputs: Vec::new(),
             inputs: Vec::new(),
             user,
-            environment: Packed::default(),
+            environment: PackedEnvironment::default(),
             user_variables: spec
                 .environment_variables
                 .iter()
@@ -226,7 +231,7 @@ impl Layout {
         layout.chosen_mounts = chosen.map(|mount| mount.target).collect();
         let mut environment = layout.base_environment(assignment, facts);
         layout.resolve_paths(assignment, facts.isolation.sharing, &mut environment)?;
-        layout.environment = Packed::new(&environment);
+        layout.environment = PackedEnvironment::new(&environment);
         Ok(layout)
     }
 
@@ -474,25 +479,6 @@ impl Layout {
     #[must_use]
     pub fn task_dir(&self, task: &str) -> PathBuf {
         self.state_dir.join("tasks").join(task)
-    }
-}
-
-/// A path of the job that cannot be used.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{field}: {message}")]
-pub struct LayoutError {
-    /// Field of the job file.
-    pub field: String,
-    /// What is wrong with it.
-    pub message: String,
-}
-
-impl LayoutError {
-    pub(crate) fn new(field: &str, message: impl Into<String>) -> Self {
-        Self {
-            field: field.to_owned(),
-            message: message.into(),
-        }
     }
 }
 

@@ -4,7 +4,9 @@ use std::path::{Component, Path, PathBuf};
 
 use trainyard_proto::v1::{Volume, volume};
 
-use super::{Dirs, LayoutError, cluster_ids, relative};
+use super::dirs::Dirs;
+use super::error::LayoutError;
+use super::paths::{cluster_ids, relative};
 
 /// A volume and where it appears.
 #[derive(Debug, Clone, PartialEq)]
@@ -50,7 +52,7 @@ pub(super) fn check_relative(volumes: &[Volume]) -> Result<(), LayoutError> {
         if path.as_os_str().is_empty() {
             return Err(LayoutError::new(
                 "relativeMountPath",
-                "is empty; name a directory below the mount root",
+                "is empty; specify a directory below the mount root",
             ));
         }
     }
@@ -73,7 +75,7 @@ pub(super) fn check_separate(targets: &[PathBuf], roots: &[&PathBuf]) -> Result<
             return Err(LayoutError::new(
                 "relativeMountPath",
                 format!(
-                    "`{path}` is the same as or lies below another volume's; give each a directory of its own"
+                    "`{path}` is the same as or below the path of another volume; give each volume a separate directory"
                 ),
             ));
         }

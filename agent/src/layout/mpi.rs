@@ -1,4 +1,4 @@
-//! Kinds of MPI, and the variables by which each of them finds the way to the other nodes of a job.
+//! The supported MPI implementations, and the environment variables that let each one reach the other nodes of a job.
 
 use std::net::Ipv4Addr;
 

@@ -1,10 +1,10 @@
-//! Checks names and paths that come from outside: nothing may leave the place it is meant for.
+//! Validates names and paths from outside the agent, so that none can escape its intended directory.
 
 use std::path::{Component, Path, PathBuf};
 
-use super::LayoutError;
-use crate::environment::{Environment, expand};
-use crate::paths::UserPath;
+use super::error::LayoutError;
+use crate::isolation::paths::UserPath;
+use crate::layout::environment::{Environment, expand};
 
 /// Last part of a resource name.
 pub(crate) fn last_segment(name: &str) -> &str {
@@ -49,7 +49,7 @@ pub(crate) fn absolute(
         return Err(LayoutError::new(
             field,
             format!(
-                "`{text}` becomes `{expanded}`, which is not an absolute path; begin it with $AZ_BATCHAI_MOUNT_ROOT, \
+                "`{text}` expands to `{expanded}`, which is not an absolute path; start it with $AZ_BATCHAI_MOUNT_ROOT, \
                  $AZ_BATCHAI_JOB_MOUNT_ROOT or /"
             ),
         ));

@@ -16,15 +16,15 @@ use nix::unistd::{Gid, Uid, fchown, symlinkat};
 
 use super::dirs::make_directory;
 use super::{Layout, RUN_PROGRAM, temp};
+use crate::isolation::paths::{UserPath, beneath};
 use crate::os::sys;
-use crate::paths::{UserPath, beneath};
 
 impl Layout {
     /// Creates the local directories and the host file. What exists already stays as it is.
     ///
     /// # Errors
     /// Those of the file system, with the path.
-    pub fn make_local(&self) -> io::Result<()> {
+    pub fn create_local_dirs(&self) -> io::Result<()> {
         let named = |path: &Path, error: io::Error| UserPath::from(path).error(error);
         for (path, mode) in [
             (&self.state_dir, 0o700),

@@ -1,7 +1,7 @@
-//! The `TMPDIR` of an attempt: a directory in its scratch, under a name that leaves room for sockets below it.
+//! The `TMPDIR` of an attempt: a directory in its scratch directory, with a path that is short enough for Unix sockets below it.
 //!
-//! Jobs must not share `/tmp`: Open MPI keeps one directory there for all runs of a user, and a run that begins while another one
-//! removes it fails. Where the data directory has a long path, `TMPDIR` is a short link to the attempt's directory.
+//! Jobs must not share `/tmp`: Open MPI keeps one directory there for all runs of a user, and a run fails if it starts while another run
+//! removes that directory. If the data directory has a long path, `TMPDIR` is a short link to the attempt's directory.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd::{AccessFlags, Uid, access};
 use ring::digest::{SHA256, digest};
+use trainyard_shared::text::hex;
 
 /// Name of the directory in the scratch directory.
 pub(super) const NAME: &str = "tmp";
@@ -26,29 +27,26 @@ pub fn link_dir() -> Option<PathBuf> {
 
 /// The temporary directory of one attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Temp {
+pub struct JobTemp {
     /// Where the files lie.
     pub(super) dir: PathBuf,
     /// Its short name, if it needs one.
     link: Option<PathBuf>,
 }
 
-impl Temp {
+impl JobTemp {
     /// That of the attempt with this scratch directory. `None`: its path is too long, and there is no place for a link.
     #[must_use]
-    pub fn of(scratch: &Path, link_dir: Option<&Path>) -> Option<Temp> {
+    pub fn of(scratch: &Path, link_dir: Option<&Path>) -> Option<JobTemp> {
         let dir = scratch.join(NAME);
         if dir.as_os_str().len() <= PATH_MAX {
-            return Some(Temp { dir, link: None });
+            return Some(JobTemp { dir, link: None });
         }
         // By the whole path: several agents of one host may have parts of the same attempt.
         let hash = digest(&SHA256, dir.as_os_str().as_encoded_bytes());
-        let name: String = hash.as_ref()[..8]
-            .iter()
-            .map(|byte| format!("{byte:02x}"))
-            .collect();
+        let name = hex::encode(&hash.as_ref()[..8]);
         let link = Some(link_dir?.join(format!("trainyard-tmp-{name}")));
-        Some(Temp { dir, link })
+        Some(JobTemp { dir, link })
     }
 
     /// The value of `TMPDIR`.
@@ -63,9 +61,10 @@ impl Temp {
             return Ok(());
         };
         std::os::unix::fs::symlink(&self.dir, link).map_err(|error| match error.kind() {
-            io::ErrorKind::AlreadyExists => {
-                io::Error::new(error.kind(), "somebody else has taken this name; remove it")
-            }
+            io::ErrorKind::AlreadyExists => io::Error::new(
+                error.kind(),
+                "this name is taken by a file that the agent did not create; remove that file",
+            ),
             _ => error,
         })
     }
@@ -100,7 +99,7 @@ mod tests {
     #[test]
     fn only_a_long_path_gets_a_link_and_each_its_own() {
         let links = Some(Path::new("/run"));
-        let path = |scratch: &Path, links| Temp::of(scratch, links).map(|t| t.path().to_owned());
+        let path = |scratch: &Path, links| JobTemp::of(scratch, links).map(|t| t.path().to_owned());
         let fits = PathBuf::from(format!("/{}", "x".repeat(PATH_MAX - "//tmp".len())));
         assert_eq!(path(&fits, links), Some(fits.join("tmp")));
         assert_eq!(path(&fits, None), Some(fits.join("tmp")));
@@ -113,7 +112,7 @@ mod tests {
     #[test]
     fn a_link_is_made_and_removed_twice_without_harm() {
         let links = tempfile::tempdir().unwrap();
-        let temp = Temp::of(&long("n1"), Some(links.path())).unwrap();
+        let temp = JobTemp::of(&long("n1"), Some(links.path())).unwrap();
         temp.link().unwrap();
         temp.link().unwrap();
         assert_eq!(temp.path().read_link().unwrap(), long("n1").join("tmp"));
@@ -125,10 +124,13 @@ mod tests {
     #[test]
     fn what_another_has_put_in_its_place_is_neither_used_nor_removed() {
         let links = tempfile::tempdir().unwrap();
-        let temp = Temp::of(&long("n1"), Some(links.path())).unwrap();
+        let temp = JobTemp::of(&long("n1"), Some(links.path())).unwrap();
         let refused = || {
             let error = temp.link().unwrap_err();
-            assert!(error.to_string().contains("somebody else"), "{error}");
+            assert!(
+                error.to_string().contains("the agent did not create"),
+                "{error}"
+            );
             temp.unlink().unwrap();
             std::fs::remove_file(temp.path()).unwrap();
         };

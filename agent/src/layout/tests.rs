@@ -6,7 +6,7 @@ use trainyard_proto::v1::{
 };
 
 use super::*;
-use crate::job_users::Owners;
+use crate::isolation::job_users::JobOwners;
 use crate::os::user::Credentials;
 
 /// An attempt of a job on some nodes, seen by the node of that index.
@@ -61,7 +61,7 @@ pub(crate) fn variable(name: &str, value: &str) -> EnvironmentVariable {
     }
 }
 
-pub(crate) fn facts() -> Facts {
+pub(crate) fn facts() -> NodeFacts {
     let user = |name: &str, id| TaskUser {
         name: name.into(),
         home: Some(format!("/home/{name}").into()),
@@ -72,13 +72,13 @@ pub(crate) fn facts() -> Facts {
             groups: vec![id],
         },
     };
-    Facts {
+    NodeFacts {
         interface: Some("eth0".into()),
         interfaces: Vec::new(),
         has_fabric: false,
         task_user: user("trainyard", 990),
         further_users: Vec::new(),
-        owners: Owners::default(),
+        owners: JobOwners::default(),
         root_user: user("root", 0),
         attempt_user: None,
         isolation: Default::default(),
@@ -297,7 +297,7 @@ fn under_a_filter_gpus_are_numbered_from_zero_and_keep_the_order_of_their_links(
         ..spec()
     };
     let assignment = assignment(&[("n-1", "10.0.0.4", &[6, 2, 5])], 0, spec);
-    let facts = Facts {
+    let facts = NodeFacts {
         filtered_gpus: Some(vec![2, 5, 6]),
         ..facts()
     };
@@ -369,10 +369,10 @@ fn local_directories_can_be_made_twice_and_keep_their_modes() {
     let dirs = Dirs::new(data.path().join("data"));
     dirs.prepare().unwrap();
     let own = TaskUser::root_or_self().unwrap();
-    let facts = Facts {
+    let facts = NodeFacts {
         task_user: own.clone(),
         further_users: Vec::new(),
-        owners: Owners::default(),
+        owners: JobOwners::default(),
         root_user: own,
         ..facts()
     };
@@ -381,10 +381,10 @@ fn local_directories_can_be_made_twice_and_keep_their_modes() {
         assignment.attempt = u32::from(shared_is_link) + 1;
         let mut layout = Layout::new(&dirs, &assignment, &facts).unwrap();
         layout.run_program = Some("#!/bin/sh\n".to_owned());
-        layout.make_local().unwrap();
+        layout.create_local_dirs().unwrap();
         let program = std::fs::File::open(layout.programs.join(RUN_PROGRAM)).unwrap();
         program.set_modified(std::time::UNIX_EPOCH).unwrap();
-        layout.make_local().unwrap();
+        layout.create_local_dirs().unwrap();
         assert_eq!(program.metadata().unwrap().mtime(), 0, "written again");
         let mode = |path: &Path| path.symlink_metadata().unwrap().mode() & 0o7777;
         assert_eq!(mode(&layout.job_root), 0o1700);
@@ -446,7 +446,7 @@ fn the_cluster_may_choose_the_network_between_its_nodes() {
             interconnect,
             ..assignment(TWO, 0, spec())
         };
-        let facts = Facts {
+        let facts = NodeFacts {
             has_fabric,
             ..facts()
         };

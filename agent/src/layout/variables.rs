@@ -1,16 +1,17 @@
-//! The variables of an attempt on its node.
+//! The environment variables of an attempt on its node.
 
 use std::path::Path;
 
 use trainyard_proto::v1::{Assignment, Interconnect};
 
+use super::facts::NodeFacts;
 use super::paths::last_segment;
-use super::{Facts, Layout, RUN_PROGRAM, mpi};
-use crate::environment::{Environment, TooLarge, add_user_variables, visible_devices};
-use crate::traces;
+use super::{Layout, RUN_PROGRAM, mpi};
+use crate::attempt::traces;
+use crate::layout::environment::{Environment, TooLarge, add_user_variables, visible_devices};
 
 /// What frameworks read to find the network between the nodes.
-fn network(wanted: Option<&Interconnect>, facts: &Facts) -> Vec<(&'static str, String)> {
+fn network(wanted: Option<&Interconnect>, facts: &NodeFacts) -> Vec<(&'static str, String)> {
     let mut found = Vec::new();
     let chosen = wanted.map(|wanted| wanted.interface.clone());
     let interface = chosen
@@ -39,7 +40,11 @@ fn network(wanted: Option<&Interconnect>, facts: &Facts) -> Vec<(&'static str, S
 
 impl Layout {
     /// Variables that need nothing but the roots and the allocation.
-    pub(super) fn base_environment(&self, assignment: &Assignment, facts: &Facts) -> Environment {
+    pub(super) fn base_environment(
+        &self,
+        assignment: &Assignment,
+        facts: &NodeFacts,
+    ) -> Environment {
         let address = |index: usize| {
             assignment
                 .nodes

@@ -1,6 +1,6 @@
-//! Clocks of the host: that of leases, which begins anew at each boot, and the wall clock for what people read.
+//! The host's clocks: the boot clock for leases, which restarts at each boot, and the wall clock for display.
 //!
-//! Leases must never be measured by the wall clock, which jumps.
+//! Leases must never be measured with the wall clock, which can jump.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

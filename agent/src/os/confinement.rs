@@ -1,9 +1,11 @@
-//! Keeps the processes of a task together, so that all of them are found again: cgroup v2 groups where the host has them.
+//! Keeps the processes of a task together so that all of them can be found, in a cgroup v2 group if the host supports that.
 //!
-//! Must never move a process of somebody else, nor change a group that Trainyard did not make: the base group is a
-//! directory of our own, and only empty groups below it are removed.
+//! Must never move a foreign process or change a cgroup that Trainyard did not create. The base group is Trainyard's own, and only empty
+//! groups below it are removed.
 
 use std::path::{Path, PathBuf};
+
+use super::mountinfo::{self, MountEntry, cgroup_root};
 
 /// Name of the directory that holds the groups of tasks.
 pub(super) const BASE_GROUP: &str = "trainyard.tasks";
@@ -25,7 +27,7 @@ impl Confinement {
     #[must_use]
     pub fn detect() -> Self {
         let (Ok(mounts), Ok(own)) = (
-            std::fs::read_to_string("/proc/self/mountinfo"),
+            mountinfo::table(),
             std::fs::read_to_string("/proc/self/cgroup"),
         ) else {
             return Self::ProcessGroup;
@@ -67,19 +69,11 @@ impl Confinement {
 }
 
 /// The directory for our groups: below the agent's own group, which systemd delegates to it.
-fn base_group(mountinfo: &str, own: &str) -> Option<PathBuf> {
-    let mount = mountinfo.lines().find_map(|line| {
-        let (left, right) = line.split_once(" - ")?;
-        let mut right = right.split(' ');
-        if right.next()? != "cgroup2" {
-            return None;
-        }
-        let mut left = left.split(' ');
-        // A mount of a part of the tree (a container without its own namespace) hides the path of our own group.
-        (left.nth(3)? == "/").then(|| left.next().map(str::to_owned))?
-    })?;
+fn base_group(mounts: &[MountEntry], own: &str) -> Option<PathBuf> {
+    // A mount of a part of the tree (a container without its own namespace) hides the path of our own group.
+    let mount = cgroup_root(mounts, "cgroup2", "")?;
     let path = own.lines().find_map(|line| line.strip_prefix("0::"))?;
-    let group = Path::new(&mount).join(path.trim_start_matches('/'));
+    let group = mount.join(path.trim_start_matches('/'));
     Some(group.join(BASE_GROUP))
 }
 
@@ -108,13 +102,13 @@ mod tests {
     fn the_base_lies_below_the_agents_own_group() {
         let own = "9:name=systemd:/x\n0::/system.slice/trainyard-agent.service\n";
         assert_eq!(
-            base_group(HYBRID, own),
+            base_group(&mountinfo::parse_table(HYBRID), own),
             Some(PathBuf::from(
                 "/sys/fs/cgroup/unified/system.slice/trainyard-agent.service/trainyard.tasks"
             ))
         );
         assert_eq!(
-            base_group(HYBRID, "0::/\n"),
+            base_group(&mountinfo::parse_table(HYBRID), "0::/\n"),
             Some(PathBuf::from("/sys/fs/cgroup/unified/trainyard.tasks"))
         );
     }
@@ -123,11 +117,14 @@ mod tests {
     fn a_host_without_cgroup_v2_has_no_base() {
         assert_eq!(
             base_group(
-                "30 24 0:26 / /sys/fs/cgroup rw - cgroup cgroup rw\n",
+                &mountinfo::parse_table("30 24 0:26 / /sys/fs/cgroup rw - cgroup cgroup rw\n"),
                 "0::/\n"
             ),
             None
         );
-        assert_eq!(base_group(HYBRID, "3:cpu:/\n"), None);
+        assert_eq!(
+            base_group(&mountinfo::parse_table(HYBRID), "3:cpu:/\n"),
+            None
+        );
     }
 }

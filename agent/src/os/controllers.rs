@@ -1,8 +1,9 @@
-//! Holds a job to its share of a host: a group for each job in the kernel's controllers of memory, processors and processes.
+//! Enforces a job's resource limits, with one cgroup per job in the memory, CPU and PID controllers.
 //!
-//! With cgroup v2 that is the group in which the job's tasks are anyway, below a top-level slice of our own: the agent's own group holds
-//! the agent, and the kernel bounds nothing below a group that has processes itself. With v1 each controller has a hierarchy, and tasks join
-//! a group in each. Must never change a group that Trainyard did not make, beside asking the root of v2 for the controllers.
+//! With cgroup v2 this is the group that already contains the job's tasks, below Trainyard's own top-level slice. It cannot be below the
+//! agent's group, because the kernel applies no limits below a group that contains processes. With v1 each controller has its own
+//! hierarchy, and tasks join a group in each. Must never change a cgroup that Trainyard did not create, except for enabling the
+//! controllers in the v2 root.
 
 use std::fs;
 use std::io::{self, Write};
@@ -13,6 +14,7 @@ use trainyard_proto::v1::ResourcesPerNode;
 
 use super::confinement::BASE_GROUP;
 use super::device_filter;
+use super::mountinfo::{self, MountEntry, cgroup_root};
 use super::user::Credentials;
 
 /// Top-level group of all jobs with cgroup v2.
@@ -42,7 +44,7 @@ pub enum Controllers {
 
 /// A group that bounds a job, with its settings.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Bound {
+pub struct LimitGroup {
     /// Its directory.
     pub group: PathBuf,
     /// Names and values of files. Only the swap limits may be missing from the kernel.
@@ -61,8 +63,8 @@ impl Controllers {
         if !Credentials::own().is_root() {
             return None;
         }
-        let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
-        let unified = mounted(&mounts, "cgroup2", "");
+        let mounts = mountinfo::table().ok()?;
+        let unified = cgroup_root(&mounts, "cgroup2", "");
         if let Some(root) = unified
             && let Some(base) = prepare(&root)
         {
@@ -94,7 +96,7 @@ impl Controllers {
 
     /// The groups of a job, whose name is fit for a file name and unique on the host.
     #[must_use]
-    pub fn bounds(&self, job: &str, part: &ResourcesPerNode, processes: u64) -> Vec<Bound> {
+    pub fn bounds(&self, job: &str, part: &ResourcesPerNode, processes: u64) -> Vec<LimitGroup> {
         let bytes = u64::from(part.memory_gb) * GB;
         let quota = u64::from(part.cpus) * PERIOD_US;
         let set = |name: &str, value: u64| (name.to_owned(), value.to_string());
@@ -107,7 +109,7 @@ impl Controllers {
                 if quota > 0 {
                     settings.push(("cpu.max".to_owned(), format!("{quota} {PERIOD_US}")));
                 }
-                vec![Bound {
+                vec![LimitGroup {
                     group: base.join(job),
                     settings,
                     joined: false,
@@ -130,7 +132,7 @@ impl Controllers {
                 ];
                 let wanted = all.into_iter().filter(|(_, most, _)| *most > 0);
                 let bound = |(base, _, settings): (&Option<PathBuf>, u64, _)| {
-                    Some(Bound {
+                    Some(LimitGroup {
                         group: base.as_ref()?.join(job),
                         settings,
                         joined: true,
@@ -154,7 +156,7 @@ pub fn most_processes() -> u64 {
     (all.unwrap_or(32_768) / 2).max(1)
 }
 
-impl Bound {
+impl LimitGroup {
     /// Makes the group, its settings and its device filter. No process may enter the group before this has succeeded.
     pub(crate) fn make(&self) -> io::Result<()> {
         let named = |path: &Path, error: io::Error| {
@@ -184,7 +186,7 @@ impl Bound {
     }
 
     /// Adds this group to those of a job. It takes over the settings of an entry for the same directory.
-    pub fn add_to(mut self, bounds: &mut Vec<Bound>) {
+    pub fn add_to(mut self, bounds: &mut Vec<LimitGroup>) {
         if let Some(same) = bounds.iter().position(|other| other.group == self.group) {
             self.settings.extend(bounds.remove(same).settings);
         }
@@ -223,22 +225,9 @@ fn set(path: &Path, value: &str) -> io::Result<()> {
     file.write_all(value.as_bytes())
 }
 
-/// Where a hierarchy is mounted as a whole: one of this type, and with this option where one is named.
-pub(super) fn mounted(mountinfo: &str, kind: &str, option: &str) -> Option<PathBuf> {
-    mountinfo.lines().find_map(|line| {
-        let (left, right) = line.split_once(" - ")?;
-        let mut right = right.split(' ');
-        let same = right.next()? == kind;
-        let options = right.nth(1)?;
-        let has = option.is_empty() || options.split(',').any(|other| other == option);
-        let mut left = left.split(' ').skip(3);
-        (same && has && left.next()? == "/").then(|| left.next().map(PathBuf::from))?
-    })
-}
-
 /// The group of a process in a controller of v1. `own` is the text of its `/proc/PID/cgroup`.
-pub(super) fn own_group(mountinfo: &str, own: &str, controller: &str) -> Option<PathBuf> {
-    let root = mounted(mountinfo, "cgroup", controller)?;
+pub(super) fn own_group(mounts: &[MountEntry], own: &str, controller: &str) -> Option<PathBuf> {
+    let root = cgroup_root(mounts, "cgroup", controller)?;
     let path = own.lines().find_map(|line| {
         let mut parts = line.splitn(3, ':').skip(1);
         let controllers = parts.next()?;
@@ -286,16 +275,16 @@ mod tests {
     fn the_groups_of_v1_lie_below_the_agents_own() {
         let own = "4:memory:/system.slice/trainyard-agent.service\n3:cpu,cpuacct:/\n0::/x\n";
         assert_eq!(
-            own_group(V1, own, "memory"),
+            own_group(&mountinfo::parse_table(V1), own, "memory"),
             Some("/sys/fs/cgroup/memory/system.slice/trainyard-agent.service".into())
         );
         assert_eq!(
-            own_group(V1, own, "cpu"),
+            own_group(&mountinfo::parse_table(V1), own, "cpu"),
             Some("/sys/fs/cgroup/cpu,cpuacct/".into())
         );
-        assert_eq!(own_group(V1, own, "pids"), None);
+        assert_eq!(own_group(&mountinfo::parse_table(V1), own, "pids"), None);
         assert_eq!(
-            mounted(V1, "cgroup2", ""),
+            cgroup_root(&mountinfo::parse_table(V1), "cgroup2", ""),
             Some("/sys/fs/cgroup/unified".into())
         );
     }
@@ -321,7 +310,7 @@ mod tests {
     fn a_job_has_the_bounds_that_it_asked_for() {
         let unified = Controllers::Unified("/g".into());
         let bounds = unified.bounds("n.u-1", &PART, 100);
-        let settings = |bound: &Bound| {
+        let settings = |bound: &LimitGroup| {
             let each = bound.settings.iter();
             each.map(|(name, value)| format!("{name}={value}"))
                 .collect::<Vec<_>>()

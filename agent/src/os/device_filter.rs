@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::bpf;
 use super::confinement::{BASE_GROUP, Confinement};
-use super::controllers::{Bound, Controllers, mounted, own_group};
+use super::controllers::{Controllers, LimitGroup, own_group};
+use super::mountinfo::{self, cgroup_root};
 use super::user::Credentials;
 
 /// Major number of `/dev/nvidiaN`.
@@ -39,7 +40,7 @@ impl Hierarchy {
         confinement: &Confinement,
     ) -> Result<Self, String> {
         if !Credentials::own().is_root() {
-            return Err("the agent does not run as root".to_owned());
+            return Err("the agent is not running as root".to_owned());
         }
         let candidates = match (controllers, confinement) {
             // A process is in only one v2 cgroup, so the filter goes where the job's limits are.
@@ -79,9 +80,9 @@ impl Hierarchy {
 
     /// The cgroup of a job that may open only the GPUs with these minor numbers.
     #[must_use]
-    pub fn bound(&self, job: &str, minors: &[u32]) -> Bound {
+    pub fn bound(&self, job: &str, minors: &[u32]) -> LimitGroup {
         let (Self::Unified(base) | Self::Devices(base)) = self;
-        Bound {
+        LimitGroup {
             group: base.join(job),
             settings: Vec::new(),
             joined: matches!(self, Self::Devices(_)),
@@ -109,13 +110,13 @@ pub(super) fn ensure(group: &Path, is_v1: bool, allowed: &[u32]) -> io::Result<(
 ///
 /// # Errors
 /// The kernel refuses, or the cgroup is not named after the container and may therefore hold other processes.
-pub(crate) fn add_to_container(job: &Bound, pid: i32, container_id: &str) -> io::Result<()> {
+pub(crate) fn add_to_container(job: &LimitGroup, pid: i32, container_id: &str) -> io::Result<()> {
     let Some(allowed) = &job.gpus else {
         return Ok(());
     };
     let group = group_of(&pid.to_string(), job.joined)?;
     if container_id.is_empty() || !group.to_string_lossy().contains(container_id) {
-        let shared = "the container has no cgroup of its own; enable cgroups in containers.conf";
+        let shared = "the container has no separate cgroup; enable cgroups in containers.conf";
         return Err(failed(&group, &io::Error::other(shared)));
     }
     install(&group, job.joined, allowed)
@@ -123,13 +124,13 @@ pub(crate) fn add_to_container(job: &Bound, pid: i32, container_id: &str) -> io:
 
 /// The cgroup of a process, in the v1 `devices` controller or in the v2 tree.
 fn group_of(process: &str, is_v1: bool) -> io::Result<PathBuf> {
-    let mounts = fs::read_to_string("/proc/self/mountinfo")?;
+    let mounts = mountinfo::table()?;
     let groups = fs::read_to_string(format!("/proc/{process}/cgroup"))?;
     let group = if is_v1 {
         own_group(&mounts, &groups, "devices")
     } else {
         let path = groups.lines().find_map(|line| line.strip_prefix("0::/"));
-        let root = mounted(&mounts, "cgroup2", "");
+        let root = cgroup_root(&mounts, "cgroup2", "");
         root.zip(path).map(|(root, path)| root.join(path))
     };
     group.ok_or_else(|| io::Error::other(format!("cannot find the cgroup of process {process}")))
@@ -194,7 +195,7 @@ mod tests {
     fn a_cgroup_that_is_not_named_after_the_container_is_left_alone() {
         let pid = std::process::id().cast_signed();
         for joined in [false, true] {
-            let job = Bound {
+            let job = LimitGroup {
                 group: PathBuf::new(),
                 settings: Vec::new(),
                 joined,
@@ -203,7 +204,7 @@ mod tests {
             };
             for id in ["", "0123456789abcdef0123"] {
                 let error = add_to_container(&job, pid, id).unwrap_err().to_string();
-                let is_refused = error.contains("no cgroup of its own");
+                let is_refused = error.contains("no separate cgroup");
                 assert!(is_refused || error.starts_with("cannot find"), "{error}");
             }
         }

@@ -1,4 +1,4 @@
-//! Replaces files of the agent as a whole.
+//! Replaces the agent's files atomically.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

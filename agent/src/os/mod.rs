@@ -1,6 +1,6 @@
-//! Access to the operating system: clocks, users, processes, cgroups, network, files and the service manager.
+//! Access to the operating system: clocks, users, processes, cgroups, mounts, network, files and the service manager.
 //!
-//! Knows nothing of jobs and attempts.
+//! Knows nothing about jobs and attempts.
 
 mod bpf;
 pub mod clock;
@@ -8,6 +8,7 @@ pub mod confinement;
 pub mod controllers;
 pub mod device_filter;
 pub(crate) mod file;
+pub(crate) mod mountinfo;
 pub mod network;
 pub mod processes;
 pub mod removal;

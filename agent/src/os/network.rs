@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddr
 
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::InterfaceFlags;
+use trainyard_shared::text::hex;
 
 /// Most places where a run of free ports is looked for.
 const PORT_TRIES: usize = 100;
@@ -98,7 +99,7 @@ pub fn hardware_address(interface: &str) -> Option<String> {
     of_interface
         .filter_map(|entry| entry.address?.as_link_addr()?.addr())
         .find(|bytes| bytes.iter().any(|byte| *byte != 0))
-        .map(|bytes| bytes.map(|byte| format!("{byte:02x}")).join(":"))
+        .map(|bytes| bytes.map(|byte| hex::encode(&[byte])).join(":"))
 }
 
 /// The address from which this host reaches its schedulers (`HOST:PORT`), and so the one under which they and the other nodes reach it.
@@ -168,7 +169,7 @@ pub fn free_ports(address: &str, count: u16) -> io::Result<(u16, Vec<TcpListener
         }
     }
     Err(io::Error::other(format!(
-        "no {count} ports in a row are free"
+        "cannot find {count} consecutive free ports"
     )))
 }
 

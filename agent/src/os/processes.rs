@@ -1,7 +1,7 @@
-//! Reads processes from `/proc`: parents, sessions, start times.
+//! Reads the parents, sessions and start times of processes from `/proc`.
 //!
-//! Reads `/proc/PID/stat` alone, which never waits for the process; never `cmdline` or `environ`, which wait for the
-//! memory of a process that hangs in the kernel.
+//! Reads only `/proc/PID/stat`, which never waits for the process. Never reads `cmdline` or `environ`, which wait for the memory of a
+//! process that is stuck in the kernel.
 
 use std::collections::{BTreeMap, BTreeSet};
 

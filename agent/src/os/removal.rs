@@ -1,10 +1,10 @@
-//! Removes directories that the agent made, and never a file of somebody else that can be reached from them.
+//! Removes directories that the agent created, but never a foreign file that is reachable from them.
 //!
-//! No link is followed, and no other file system is entered: where somebody mounted one, it stays with the directories that
-//! lead to it, and the caller is told. The kernel itself refuses the way in, so that a mount which comes in the middle is
-//! safe, and one whose server hangs is not touched.
+//! No link is followed and no other file system is entered. A mount is kept together with its parent directories, and is reported to the
+//! caller. The kernel itself refuses to cross the mount point, so a mount that appears during the removal is safe, and a mount whose
+//! server hangs is not touched.
 //!
-//! Whose a directory is must be known before: nothing here asks.
+//! The caller must have checked who owns the directory.
 
 use std::ffi::{CStr, CString, OsStr};
 use std::io;

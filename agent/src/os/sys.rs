@@ -1,26 +1,32 @@
-//! System calls that neither the standard library nor nix wraps.
+//! System calls that neither the standard library nor nix wraps. They go through rustix where it has a safe wrapper.
 #![allow(unsafe_code)] // Raw system calls on descriptors that we own; each says why it is sound.
 
+use std::ffi::CStr;
 use std::io::{self, IoSliceMut};
-use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::mem::MaybeUninit;
+use std::os::fd::{BorrowedFd, OwnedFd};
 use std::sync::Arc;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
+use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
+use rustix::io::Errno;
+use rustix::mount::{self, MoveMountFlags, OpenTreeFlags};
+use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, ReturnFlags, recvmsg};
+use rustix::process::{self, Pid, PidfdFlags, Signal, WaitId, WaitIdOptions};
+use rustix::thread;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
+/// The extended attribute that holds the access control list of a file.
+const ACCESS_ACL: &CStr = c"system.posix_acl_access";
+
 /// A descriptor of a process, which stays that process's whatever becomes of its number.
 pub(crate) fn pidfd_open(pid: i32) -> io::Result<OwnedFd> {
-    // SAFETY: no pointers.
-    let fd = unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) };
-    let fd =
-        i32::try_from(fd).map_err(|_| io::Error::other("pidfd_open returned no descriptor"))?;
-    if fd < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // SAFETY: the kernel has just made it for us (close-on-exec).
-    Ok(unsafe { OwnedFd::from_raw_fd(fd) })
+    let pid = Some(pid).filter(|pid| *pid > 0).and_then(Pid::from_raw);
+    Ok(process::pidfd_open(
+        pid.ok_or(Errno::INVAL)?,
+        PidfdFlags::empty(),
+    )?)
 }
 
 /// Gives the host back what is free amid the heap; by itself glibc only shortens its end.
@@ -38,46 +44,22 @@ pub(crate) fn pidfd_has_ended(pidfd: BorrowedFd<'_>) -> bool {
     !matches!(poll(&mut fds, PollTimeout::ZERO), Ok(0))
 }
 
-/// Sends a signal to the process behind a pidfd.
+/// Sends a named (not real-time) signal to the process behind a pidfd.
 pub(crate) fn pidfd_send_signal(pidfd: BorrowedFd<'_>, signal: i32) -> io::Result<()> {
-    let none = std::ptr::null::<libc::siginfo_t>();
-    // SAFETY: the kernel takes a null siginfo as "like kill(2)".
-    let result = unsafe {
-        libc::syscall(
-            libc::SYS_pidfd_send_signal,
-            pidfd.as_raw_fd(),
-            signal,
-            none,
-            0,
-        )
-    };
-    if result < 0 {
-        Err(io::Error::last_os_error())
-    } else {
-        Ok(())
-    }
+    let signal = Signal::from_named_raw(signal).ok_or(Errno::INVAL)?;
+    Ok(process::pidfd_send_signal(pidfd, signal)?)
 }
 
 /// Takes the zombie behind a pidfd away, if it is our child and has ended. Anything else is no error: a restarted agent
 /// is not the parent.
 pub(crate) fn reap(pidfd: BorrowedFd<'_>) {
-    wait(pidfd, libc::WNOHANG);
+    let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG;
+    let _ = process::waitid(WaitId::PidFd(pidfd), options);
 }
 
 /// The same, once it has ended: waits for that.
 pub(crate) fn collect(pidfd: BorrowedFd<'_>) {
-    wait(pidfd, 0);
-}
-
-fn wait(pidfd: BorrowedFd<'_>, how: i32) {
-    let Ok(id) = libc::id_t::try_from(pidfd.as_raw_fd()) else {
-        return;
-    };
-    // SAFETY: an all-zero siginfo_t is valid, and waitid only writes to it.
-    unsafe {
-        let mut info: libc::siginfo_t = std::mem::zeroed();
-        libc::waitid(libc::P_PIDFD, id, &raw mut info, libc::WEXITED | how);
-    }
+    let _ = process::waitid(WaitId::PidFd(pidfd), WaitIdOptions::EXITED);
 }
 
 /// Lets tokio wait until a descriptor can be read: a pidfd can once its process has ended.
@@ -125,17 +107,9 @@ pub(crate) fn act_as(uid: u32, gid: u32) -> io::Result<()> {
 
 /// Undoes [`act_as`].
 pub(crate) fn regain_root(gid: u32) -> io::Result<()> {
-    // Version 3 of linux/capability.h, for this thread; then two sets of effective, permitted and inheritable bits.
-    let (mut header, mut sets) = ([0x2008_0522_u32, 0], [[0_u32; 3]; 2]);
-    // SAFETY: both arrays have the layout and size that this version asks for.
-    nix::Error::result(unsafe { libc::syscall(libc::SYS_capget, &raw mut header, &raw mut sets) })?;
-    for set in &mut sets {
-        set[0] = set[1];
-    }
-    // SAFETY: as above.
-    nix::Error::result(unsafe {
-        libc::syscall(libc::SYS_capset, &raw mut header, &raw const sets)
-    })?;
+    let mut sets = thread::capabilities(None)?;
+    sets.effective = sets.permitted;
+    thread::set_capabilities(None, sets)?;
     set_ids(libc::SYS_setresuid, 0).and_then(|()| set_ids(libc::SYS_setresgid, gid))
 }
 
@@ -147,31 +121,15 @@ fn set_ids(call: libc::c_long, id: u32) -> io::Result<()> {
 
 /// A detached copy of the mounts at and below an open directory (`open_tree`).
 pub(crate) fn clone_tree(directory: BorrowedFd<'_>) -> io::Result<OwnedFd> {
-    let at = (libc::AT_EMPTY_PATH | libc::AT_RECURSIVE).cast_unsigned();
-    let flags = libc::OPEN_TREE_CLONE | libc::OPEN_TREE_CLOEXEC | at;
-    // SAFETY: the path is a NUL-terminated literal.
-    let fd = unsafe {
-        libc::syscall(
-            libc::SYS_open_tree,
-            directory.as_raw_fd(),
-            c"".as_ptr(),
-            flags,
-        )
-    };
-    match i32::try_from(fd) {
-        // SAFETY: the kernel has just made it for us.
-        Ok(fd) if fd >= 0 => Ok(unsafe { OwnedFd::from_raw_fd(fd) }),
-        _ => Err(io::Error::last_os_error()),
-    }
+    let at = OpenTreeFlags::AT_EMPTY_PATH | OpenTreeFlags::AT_RECURSIVE;
+    let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | at;
+    Ok(mount::open_tree(directory, c"", flags)?)
 }
 
 /// Attaches what [`clone_tree`] returned onto an open directory.
 pub(crate) fn move_mount(tree: BorrowedFd<'_>, target: BorrowedFd<'_>) -> io::Result<()> {
-    let flags = libc::MOVE_MOUNT_F_EMPTY_PATH | libc::MOVE_MOUNT_T_EMPTY_PATH;
-    let (from, to, empty) = (tree.as_raw_fd(), target.as_raw_fd(), c"".as_ptr());
-    // SAFETY: the paths are NUL-terminated literals.
-    let result = unsafe { libc::syscall(libc::SYS_move_mount, from, empty, to, empty, flags) };
-    Ok(nix::Error::result(result).map(drop)?)
+    let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH;
+    Ok(mount::move_mount(tree, c"", target, c"", flags)?)
 }
 
 /// Sets the access control list of an open directory: full access for its owner and for one more user, none for others.
@@ -190,26 +148,17 @@ pub(crate) fn admit_user(directory: BorrowedFd<'_>, uid: u32) -> io::Result<()> 
         value.extend(permissions.to_le_bytes());
         value.extend(id.to_le_bytes());
     }
-    let name = c"system.posix_acl_access".as_ptr();
-    // SAFETY: the name is a NUL-terminated literal, and pointer and length are those of `value`.
-    let result = unsafe {
-        libc::fsetxattr(
-            directory.as_raw_fd(),
-            name,
-            value.as_ptr().cast(),
-            value.len(),
-            0,
-        )
-    };
-    Ok(nix::Error::result(result).map(drop)?)
+    Ok(fsetxattr(
+        directory,
+        ACCESS_ACL,
+        &value,
+        XattrFlags::empty(),
+    )?)
 }
 
 /// Whether the file system of an open directory has access control lists.
 pub(crate) fn has_acls(directory: BorrowedFd<'_>) -> bool {
-    let name = c"system.posix_acl_access".as_ptr();
-    // SAFETY: the name is a NUL-terminated literal, and a buffer of no length is not written to.
-    let result = unsafe { libc::fgetxattr(directory.as_raw_fd(), name, std::ptr::null_mut(), 0) };
-    nix::Error::result(result) != Err(nix::Error::EOPNOTSUPP)
+    fgetxattr(directory, ACCESS_ACL, &mut [0_u8; 0]) != Err(Errno::OPNOTSUPP)
 }
 
 /// Takes a message with the files that came with it. No bytes: the other end is closed.
@@ -217,23 +166,17 @@ pub(crate) fn receive_files(
     socket: BorrowedFd<'_>,
     bytes: &mut IoSliceMut<'_>,
 ) -> io::Result<(usize, Vec<OwnedFd>)> {
-    let mut space = nix::cmsg_space!([RawFd; 4]);
-    let flags = MsgFlags::MSG_CMSG_CLOEXEC;
-    let message = recvmsg::<()>(
-        socket.as_raw_fd(),
-        std::slice::from_mut(bytes),
-        Some(&mut space),
-        flags,
-    )?;
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(4))];
+    let mut control = RecvAncillaryBuffer::new(&mut space);
+    let bytes = std::slice::from_mut(bytes);
+    let message = recvmsg(socket, bytes, &mut control, RecvFlags::CMSG_CLOEXEC)?;
+    if message.flags.contains(ReturnFlags::CTRUNC) {
+        return Err(Errno::NOBUFS.into());
+    }
     let mut files = Vec::new();
-    for part in message.cmsgs()? {
-        if let ControlMessageOwned::ScmRights(numbers) = part {
-            // SAFETY: the kernel has just made them for us.
-            files.extend(
-                numbers
-                    .into_iter()
-                    .map(|number| unsafe { OwnedFd::from_raw_fd(number) }),
-            );
+    for part in control.drain() {
+        if let RecvAncillaryMessage::ScmRights(received) = part {
+            files.extend(received);
         }
     }
     Ok((message.bytes, files))

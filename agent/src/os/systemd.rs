@@ -1,7 +1,7 @@
-//! Asks systemd what it does to the tasks of this host: when it stops the agent, and when it stops the host.
+//! Asks systemd what happens to this host's tasks when it stops the agent or the host.
 //!
-//! Tasks run in the agent's own unit. By its defaults systemd ends everything in a unit that is stopped or of which one process is
-//! killed for lack of memory. The unit that comes with Trainyard says otherwise; one that somebody wrote may not. Nothing here changes a unit.
+//! Tasks run in the agent's unit. By default systemd kills everything in a unit when the unit is stopped, or when one of its processes is
+//! killed for lack of memory. Trainyard's own unit overrides these defaults, but a custom unit may not. Nothing here changes a unit.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -97,19 +97,19 @@ fn lacks(unit: &str, shown: &str) -> Vec<String> {
             "KillMode",
             "process",
             &["process", "none"],
-            "stopping or restarting it ends every task of this host",
+            "stopping or restarting the unit kills every task on this host",
         ),
         (
             "OOMPolicy",
             "continue",
             &["continue"],
-            "one task that is killed for lack of memory stops the agent and may end all others",
+            "one task that is killed for lack of memory stops the agent and may kill all other tasks",
         ),
         (
             "Delegate",
             "yes",
             &["yes"],
-            "systemd may change the groups of tasks",
+            "systemd may change the cgroups of tasks",
         ),
     ];
     let wanting = needs.iter().filter(|(key, _, good, _)| {
@@ -120,7 +120,7 @@ fn lacks(unit: &str, shown: &str) -> Vec<String> {
     wanting
         .map(|(key, right, _, harm)| {
             format!(
-                "{unit} lacks the line {key}={right} below [Service], so {harm}; add it by `systemctl edit {unit}`"
+                "{unit} is missing the line {key}={right} in its [Service] section, so {harm}; add the line with `systemctl edit {unit}`"
             )
         })
         .collect()

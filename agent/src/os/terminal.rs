@@ -27,7 +27,7 @@ pub(crate) struct Terminal {
 
 /// The other side.
 #[derive(Debug)]
-pub(crate) struct OtherSide {
+pub(crate) struct TerminalPeer {
     /// By which a process opens it.
     pub(crate) path: PathBuf,
     /// Holds it open: with nobody there the terminal looks hung up.
@@ -39,7 +39,7 @@ impl Terminal {
     ///
     /// # Errors
     /// The system has no more of them.
-    pub(crate) fn open(size: Size, user: &Credentials) -> io::Result<(Terminal, OtherSide)> {
+    pub(crate) fn open(size: Size, user: &Credentials) -> io::Result<(Terminal, TerminalPeer)> {
         let flags = libc::O_RDWR | libc::O_NOCTTY | libc::O_CLOEXEC | libc::O_NONBLOCK;
         // SAFETY: no pointers.
         let side = checked(unsafe { libc::posix_openpt(flags) })?;
@@ -67,7 +67,7 @@ impl Terminal {
         }
         // SAFETY: nobody can close or replace the descriptor while the registration owns it.
         let side = unsafe { AsyncFd::register(side) }.map_err(io::Error::from)?;
-        Ok((Terminal { side }, OtherSide { path, _held: held }))
+        Ok((Terminal { side }, TerminalPeer { path, _held: held }))
     }
 
     /// The next bytes that were written; none once nobody has the other side.

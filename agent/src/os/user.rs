@@ -199,12 +199,12 @@ fn may_enter(directory: &Path, user: &Credentials) -> bool {
 pub enum UserError {
     /// The host does not know it.
     #[error(
-        "task_user: this host has no user `{0}`; create it (`useradd --system {0}`) or name another"
+        "task_user: this host has no user `{0}`; create it (`useradd --system {0}`) or choose another user"
     )]
     NoUser(String),
     /// The agent cannot become it.
     #[error(
-        "task_user: the agent runs as `{own}` and cannot start tasks as `{wanted}`; run it as root or drop task_user"
+        "task_user: the agent runs as `{own}` and cannot start tasks as `{wanted}`; run the agent as root or remove task_user"
     )]
     NotRoot {
         /// As configured.
@@ -214,7 +214,7 @@ pub enum UserError {
     },
     /// Root is no user to choose.
     #[error(
-        "task_users: `{0}` is root; tasks run as root only where the workspace allows it (allowRoot), so leave it out"
+        "task_users: `{0}` is root; remove it, because tasks run as root only in workspaces that allow it (allowRoot)"
     )]
     Root(String),
     /// The user database cannot be read.

@@ -1,9 +1,9 @@
-//! The lease of the node, its right to run tasks: when it was renewed and until when it lasts.
+//! The node's lease, which is its right to run tasks: when it was renewed and when it expires.
 //!
-//! Who owns what: the scheduler grants the lease by acknowledging Hello and heartbeats; the agent counts it from
-//! the moment it *sent* what was acknowledged, so that the agent's deadline is always the earlier of the two; the
-//! file carries the deadline to the shims, which keep it alone should the agent be dead. [`Lease`] is pure: the
-//! time is a parameter. A deadline never moves backwards, whatever order acknowledgements come in.
+//! The scheduler grants the lease by acknowledging Hello and heartbeats. The agent counts the lease from the time at which it *sent* the
+//! acknowledged message, so the agent's deadline is always the earlier of the two. A file carries the deadline to the shims, which
+//! enforce it even if the agent is dead. [`Lease`] is pure: the time is a parameter. A deadline never moves backwards, whatever the order
+//! of acknowledgements.
 
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};

@@ -1,13 +1,15 @@
-//! The session with the schedulers: connects, renews the lease, carries the two views.
+//! The session with the schedulers: connects, renews the lease, and carries the desired and observed views.
 //!
-//! What it promises: exactly one session at a time; the observed view is sent whole after each change, several
-//! changes in quick succession as one, and changes on which nobody waits a moment later; a leader of a term below the
-//! highest ever seen is refused; when anything goes wrong it asks whom [`search`] names, when it says so. It decides
-//! nothing about attempts and never ends by itself.
+//! There is exactly one session at a time. The complete observed view is sent after each change; changes in quick succession are
+//! combined, and changes that are not urgent are sent a moment later. A leader whose term is below the highest term ever seen is refused.
+//! After any failure, [`search`] decides which scheduler to try and when. The session makes no decisions about attempts and never stops
+//! on its own.
 
 pub mod lease;
+pub mod observed;
 pub mod search;
 mod term;
+pub mod trust;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,10 +30,10 @@ use trainyard_shared::rpc::overload;
 use trainyard_shared::rpc::reason::{IDENTITY_IN_USE, NODE_DELETED};
 use trainyard_shared::tls::{self, Live, Server};
 
-use crate::health::clock::ClockWatch;
-use crate::observed::ObservedState;
+use crate::node::health::clock::ClockWatch;
 use crate::os::clock;
-use crate::trust::Trusted;
+use crate::session::observed::ObservedState;
+use crate::session::trust::TrustState;
 use lease::{Lease, LeaseFile};
 use search::{Outcome, Search};
 pub use term::TermFile;
@@ -87,7 +89,7 @@ pub struct Context {
     /// The highest term.
     pub term: TermFile,
     /// Takes what the leader says of certificates and schedulers.
-    pub trusted: Option<Arc<Trusted>>,
+    pub trusted: Option<Arc<TrustState>>,
 }
 
 /// Why a session ended.
@@ -99,27 +101,27 @@ enum Ended {
     Refused(Box<Status>),
     #[error("not the leader; the leader is {leader}")]
     Redirected { leader: String, after: Duration },
-    #[error("asked to come back in {} ms: {why}", after.as_millis())]
+    #[error("asked to retry in {} ms: {why}", after.as_millis())]
     Busy { after: Duration, why: String },
     #[error("{0}")]
     Copied(String),
     #[error("{0}")]
     Deleted(String),
-    #[error("no answer to Hello within {} s", WELCOME_MAX.as_secs())]
+    #[error("no response to Hello within {} s", WELCOME_MAX.as_secs())]
     NoWelcome,
-    #[error("the first message is no Welcome")]
+    #[error("the first message is not a Welcome")]
     NotWelcome,
     #[error(transparent)]
     Term(#[from] OldTerm),
     #[error("no heartbeat was acknowledged for {} ms", .0.as_millis())]
     Silent(Duration),
-    #[error("the connection takes no messages")]
+    #[error("the connection is not accepting messages")]
     Stuck,
     #[error("the scheduler closed the session")]
     Finished,
-    #[error("the node has changed and registers again")]
+    #[error("the node has changed and is registering again")]
     Changed,
-    #[error("the agent stops")]
+    #[error("the agent is stopping")]
     Stopping,
 }
 
@@ -171,13 +173,13 @@ pub async fn run(mut context: Context, mut lease: Lease) {
             complained = None;
         } else if matches!(ended, Ended::Copied(_)) {
             // It asks seldom, and the way out is in these words.
-            warn!(server, reason = %ended, "refused; trying on");
+            warn!(server, reason = %ended, "refused; retrying");
         } else if matches!(ended, Ended::Redirected { .. })
             || complained.is_some_and(|at| at.elapsed() < COMPLAINT_INTERVAL)
         {
             debug!(server, reason = %ended, "no session");
         } else {
-            warn!(server, reason = %ended, "no session; trying on");
+            warn!(server, reason = %ended, "no session; retrying");
             complained = Some(Instant::now());
         }
         let outcome = match ended {
@@ -298,7 +300,7 @@ async fn connect(context: &Context, server: &str) -> Result<Channel, Ended> {
     let connector = context.tls.connector(Server::Member, CONNECT_MAX);
     timeout(CONNECT_MAX * 2, endpoint.connect_with_connector(connector))
         .await
-        .map_err(|_| Ended::Connect("no answer".to_owned()))?
+        .map_err(|_| Ended::Connect("no response".to_owned()))?
         .map_err(error)
 }
 
@@ -336,7 +338,7 @@ impl Context {
     fn publish(&self, deadline_ns: u64) {
         // The file first: the shims' deadline must not be the earlier one for longer than it takes.
         if let Err(error) = self.lease_file.write(deadline_ns) {
-            warn!(%error, "the lease cannot be written; tasks will end at the last deadline written");
+            warn!(%error, "cannot write the lease file; tasks will be killed at the last deadline that was written");
         }
         self.deadline.send_replace(deadline_ns);
     }

@@ -1,9 +1,9 @@
 //! Decides which scheduler to ask for a session next, and when.
 //!
-//! When a leader is lost, every agent of the group loses it at the same moment. The rules here keep them from coming back at the
-//! same moment too: they spread over the time that the leader named beforehand, those who waited for an election together do
-//! not leave together, and whoever is told to come later comes later. Pure: chance and time are arguments, and [`super`]
-//! does what this says.
+//! When a leader fails, all agents lose their sessions at the same moment. These rules keep them from also reconnecting at the same
+//! moment: they spread out over a period that the leader announced beforehand, agents that waited for the same election do not retry
+//! together, and an agent that is asked to retry later does so. Pure: randomness and time are arguments, and [`super`] acts on the
+//! result.
 
 use std::time::Duration;
 

@@ -28,7 +28,7 @@ impl TermFile {
             Ok(text) => match text.trim_end().rsplit_once(' ') {
                 Some((id, term)) if id == cluster_id => term.parse().map_err(|_| {
                     let message = format!(
-                        "{}: {text:?} is no term; remove the file if no scheduler was ever set back",
+                        "{}: {text:?} is not a valid term; remove the file if no scheduler was ever rolled back",
                         path.display()
                     );
                     io::Error::new(io::ErrorKind::InvalidData, message)
@@ -67,7 +67,7 @@ impl TermFile {
             match replace_line(&self.path, &format!("{} {term}", self.cluster_id)) {
                 Ok(()) => self.stored = term,
                 // Such a disk starts no task either, and without a session the node could not report it.
-                Err(error) => tracing::warn!(%error, "the term cannot be stored"),
+                Err(error) => tracing::warn!(%error, "cannot save the term"),
             }
         }
         Ok(())

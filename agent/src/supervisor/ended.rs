@@ -1,10 +1,10 @@
-//! The attempts that have ended on this node, with what is left of each. It keeps sums and epochs, so that one more costs the same however
-//! many there are.
+//! The finished attempts on this node, and the files that each has left. Totals and epochs are kept up to date, so adding an attempt
+//! costs the same however many there are.
 
 use std::collections::BTreeMap;
 
-use super::retention::{Ended, LEFT_MAX, LOGS_MAX, Limits, Moment, RECORDS_MAX};
-use crate::reconcile::AttemptKey;
+use super::retention::{Ended, LEFT_MAX, LOGS_MAX, Limits, RECORDS_MAX, Trigger};
+use crate::supervisor::reconcile::AttemptKey;
 
 /// How many attempts may be too many until somebody looks which: a look sorts all of them.
 const SLACK: usize = 50;
@@ -91,8 +91,8 @@ impl EndedAttempts {
     }
 
     /// Whether something may have to go.
-    pub(super) fn may_exceed(&self, limits: Limits, moment: Moment) -> bool {
-        let is_short = matches!(moment, Moment::Begin { short: true });
+    pub(super) fn may_exceed(&self, limits: Limits, moment: Trigger) -> bool {
+        let is_short = matches!(moment, Trigger::Begin { short: true });
         self.by_key.len() > RECORDS_MAX + SLACK
             || self.logs.count > LOGS_MAX + SLACK
             || self.logs.bytes > limits.log_bytes
@@ -141,13 +141,13 @@ mod tests {
         }
         let epochs = |all: &EndedAttempts| all.epochs().values().copied().collect::<Vec<_>>();
         assert_eq!(epochs(&all), [9, 7]);
-        assert!(!all.may_exceed(limits, Moment::End));
-        assert!(all.may_exceed(limits, Moment::Begin { short: true }));
+        assert!(!all.may_exceed(limits, Trigger::End));
+        assert!(all.may_exceed(limits, Trigger::Begin { short: true }));
         all.insert(ended("c", 1, 8, None));
-        assert!(all.may_exceed(limits, Moment::End), "40 bytes of logs");
+        assert!(all.may_exceed(limits, Trigger::End), "40 bytes of logs");
         let second = ended("a", 2, 9, None).key;
         all.forget_logs(&second);
-        assert!(!all.may_exceed(limits, Moment::End));
+        assert!(!all.may_exceed(limits, Trigger::End));
         assert!(all.forget_left(&second) && !all.forget_left(&second));
         all.remove(&second);
         assert_eq!(epochs(&all), [5, 7, 8]);

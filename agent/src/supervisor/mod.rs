@@ -1,10 +1,11 @@
-//! Carries out what [`crate::reconcile`] orders: owns the runners, the found attempts and the retained logs.
+//! Carries out the actions of [`reconcile`]. Owns the runners, the recovered attempts and the retained logs.
 //!
-//! One loop, woken by the session, by the runners' progress and by the end of the lease; it never waits for any of
-//! the work itself. When it returns, tasks run on under their shims: the next life of the agent takes them over.
+//! One loop is woken by the session, by the runners' progress and by the expiry of the lease; it never waits for the work itself. When it
+//! returns, tasks keep running under their shims, and the next agent reattaches to them.
 
 mod ended;
 mod reclaim;
+pub mod reconcile;
 mod retention;
 
 use std::collections::BTreeMap;
@@ -19,19 +20,19 @@ use trainyard_proto::v1::{
     Assignment, AttemptNodePhase, AttemptNodeStatus, Desired, ObservedAttempt,
 };
 
+use crate::attempt::record::Found;
 use crate::attempt::{self, Attempt};
-use crate::exports::Exports;
-use crate::host::Host;
-use crate::observed::AttemptFiles;
+use crate::node::host::Host;
+use crate::node::setup::Setup;
 use crate::os::clock;
-use crate::reconcile::{Action, AttemptKey, Held, Holding, Node, Reason, reconcile};
-use crate::record::Found;
 use crate::session::Event;
-use crate::setup::Setup;
+use crate::session::observed::AttemptFiles;
+use crate::storage::nfs_server::Exports;
+use crate::supervisor::reconcile::{Action, AttemptKey, Held, Holding, Node, Reason, reconcile};
 use ended::EndedAttempts;
 pub use retention::Limits;
 pub(crate) use retention::spooled_bytes;
-use retention::{Ended, Moment};
+use retention::{Ended, Trigger};
 
 /// Runs attempts.
 pub struct Supervisor {
@@ -127,7 +128,7 @@ impl Supervisor {
                 supervisor.slots.insert(key, slot);
             }
         }
-        supervisor.drop_surplus(Moment::End);
+        supervisor.drop_surplus(Trigger::End);
         supervisor
     }
 
@@ -201,7 +202,7 @@ impl Supervisor {
             debug!(
                 revision = desired.revision,
                 newest = self.revision,
-                "an overtaken view is ignored"
+                "ignoring an outdated view"
             );
             return false;
         }
@@ -271,12 +272,12 @@ impl Supervisor {
             job = assignment.job,
             attempt = assignment.attempt,
             epoch = assignment.epoch,
-            "attempt begins"
+            "starting attempt"
         );
         // Its logs are in use again, if the node was in this attempt before.
         self.ended.remove(&AttemptKey::of(assignment));
         let short = retention::is_short(&self.host.dirs.data, self.keep);
-        self.drop_surplus(Moment::Begin { short });
+        self.drop_surplus(Trigger::Begin { short });
         let attempt = Attempt::begin(&self.host, assignment.clone(), None);
         self.activate(assignment, attempt);
     }
@@ -293,7 +294,7 @@ impl Supervisor {
         info!(
             job = assignment.job,
             attempt = assignment.attempt,
-            "attempt is taken over again"
+            "resuming attempt"
         );
         let attempt = Attempt::begin(&self.host, assignment.clone(), Some(found.progress));
         self.activate(assignment, attempt);
@@ -340,7 +341,7 @@ impl Supervisor {
             ..
         }) = self.slots.get_mut(key)
         {
-            warn!(%job, attempt = key.attempt, "the lease is over: ending the tasks");
+            warn!(%job, attempt = key.attempt, "the lease has expired: killing the tasks");
             attempt.fence();
             *fenced = true;
         }
@@ -353,7 +354,7 @@ impl Supervisor {
         let Slot { job, epoch, state } = slot;
         let state = match state {
             State::Found(found) => {
-                info!(%job, attempt = key.attempt, "a leftover attempt is ended");
+                info!(%job, attempt = key.attempt, "stopping a leftover attempt");
                 let Found {
                     assignment,
                     progress,
@@ -370,7 +371,7 @@ impl Supervisor {
             State::Active {
                 attempt, fenced, ..
             } => {
-                info!(%job, attempt = key.attempt, "attempt is no longer wanted and is ended");
+                info!(%job, attempt = key.attempt, "stopping an attempt that is no longer assigned");
                 attempt.stop();
                 State::Active {
                     attempt,
@@ -412,10 +413,10 @@ impl Supervisor {
 
     fn forget(&mut self, key: AttemptKey) {
         if let Some(slot) = self.slots.remove(&key) {
-            info!(job = slot.job, attempt = key.attempt, "attempt ended");
+            info!(job = slot.job, attempt = key.attempt, "attempt finished");
             self.host.observed.retain(&key);
             self.retain(key, slot.epoch);
-            self.drop_surplus(Moment::End);
+            self.drop_surplus(Trigger::End);
         }
     }
 

@@ -1,4 +1,4 @@
-//! Removes what [`retention`] picks of ended attempts: at the start and the end of each attempt, and while the disk is full.
+//! Removes the files of finished attempts that [`retention`] selects: at the start and end of each attempt, and while the disk is full.
 
 use std::path::PathBuf;
 
@@ -6,23 +6,23 @@ use tracing::{info, warn};
 use trainyard_proto::v1::KeptResults;
 use trainyard_shared::daemon::spawn;
 
-use super::retention::{self, Moment, Surplus};
+use super::retention::{self, Surplus, Trigger};
 use super::{Slot, State, Supervisor};
 use crate::attempt::disk::is_expendable;
-use crate::disk::{Amount, Kept};
-use crate::observed::AttemptFiles;
 use crate::os::removal::remove_tree;
-use crate::reconcile::AttemptKey;
-use crate::workdir;
+use crate::session::observed::AttemptFiles;
+use crate::storage::disk::{Amount, KeptWorkdir};
+use crate::storage::workdir;
+use crate::supervisor::reconcile::AttemptKey;
 
 impl Supervisor {
     /// Removes what is too old or too much of ended attempts.
-    pub(super) fn drop_surplus(&mut self, moment: Moment) {
+    pub(super) fn drop_surplus(&mut self, moment: Trigger) {
         let surplus = match self.ended.may_exceed(self.keep, moment) {
             true => retention::surplus(&self.ended.all(), self.keep, moment),
             false => Surplus::default(),
         };
-        let caches = moment == Moment::End
+        let caches = moment == Trigger::End
             && self.is_idle()
             && retention::is_short(&self.host.dirs.data, self.keep);
         self.remove(&surplus, caches);
@@ -67,7 +67,7 @@ impl Supervisor {
                 job: job.clone(),
                 uid: ended.key.uid,
             };
-            Some((Kept { job, size }, asked))
+            Some((KeptWorkdir { job, size }, asked))
         });
         let (named, asked) = kept.unzip();
         self.host.disk.set_kept(named);
@@ -105,9 +105,9 @@ impl Supervisor {
             let helper = self.host.helper.clone();
             self.removals.push(spawn::spawn(async move {
                 for directory in left {
-                    info!(dir = %directory.display(), "making room");
+                    info!(dir = %directory.display(), "freeing disk space");
                     if let Err(error) = workdir::remove(&helper, &directory, None).await {
-                        warn!(dir = %directory.display(), %error, "it cannot be removed");
+                        warn!(dir = %directory.display(), %error, "cannot remove it");
                     }
                 }
             }));
@@ -134,8 +134,10 @@ fn remove_logs(directories: &[PathBuf]) {
     for directory in directories {
         match remove_tree(directory) {
             Ok(left) if left.is_empty() => {}
-            Ok(left) => warn!(mounted = ?left, "old logs stay, since something is mounted there"),
-            Err(error) => warn!(%error, "old logs cannot be removed"),
+            Ok(left) => {
+                warn!(mounted = ?left, "old logs were not removed, because their directory contains a mount")
+            }
+            Err(error) => warn!(%error, "cannot remove old logs"),
         }
     }
 }

@@ -1,15 +1,16 @@
-//! Picks what of ended attempts is removed from the node to make room: logs, working directories, and the records by which either is
-//! found.
+//! Selects the files of finished attempts to remove in order to free disk space: logs, working directories, and the records that locate
+//! them.
 //!
-//! Each has its own bound; a log that is gone here is still read where the job wrote it, for as long as there is the record.
+//! Each kind has its own limit. A log that was removed here can still be read from the job's stdouterr directory for as long as the
+//! record exists.
 //!
-//! Pure but for two looks at the agent's own disk: [`surplus`] picks, the supervisor deletes. It never picks an attempt that has not
-//! ended.
+//! Pure except for two reads of the agent's own disk: [`surplus`] selects, and the supervisor deletes. An unfinished attempt is never
+//! selected.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use crate::reconcile::AttemptKey;
+use crate::supervisor::reconcile::AttemptKey;
 
 /// Ended attempts whose logs are kept at most, whatever their size.
 pub(super) const LOGS_MAX: usize = 1_000;
@@ -44,7 +45,7 @@ pub struct Limits {
 
 /// When the choice is made.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Moment {
+pub(super) enum Trigger {
     /// An attempt has ended: what it left stays until the next begins, however large it is.
     End,
     /// An attempt begins. `short`: the disk has little room, so that nothing but logs stays.
@@ -67,13 +68,13 @@ pub(super) struct Surplus {
 
 /// Picks the oldest that are too many or too much. One that alone is larger than the limit goes alone: others need not suffer for it.
 #[must_use]
-pub(super) fn surplus(ended: &[Ended], limits: Limits, moment: Moment) -> Surplus {
+pub(super) fn surplus(ended: &[Ended], limits: Limits, moment: Trigger) -> Surplus {
     let mut newest_first: Vec<&Ended> = ended.iter().collect();
     newest_first.sort_by(|a, b| b.epoch.cmp(&a.epoch).then_with(|| b.key.cmp(&a.key)));
-    let mut logs = Room::new(limits.log_bytes, LOGS_MAX);
+    let mut logs = Budget::new(limits.log_bytes, LOGS_MAX);
     let mut left = match moment {
-        Moment::Begin { short: true } => Room::new(0, 0),
-        Moment::Begin { short: false } | Moment::End => Room::new(limits.left_bytes, LEFT_MAX),
+        Trigger::Begin { short: true } => Budget::new(0, 0),
+        Trigger::Begin { short: false } | Trigger::End => Budget::new(limits.left_bytes, LEFT_MAX),
     };
     let mut surplus = Surplus::default();
     for (position, attempt) in newest_first.into_iter().enumerate() {
@@ -85,7 +86,7 @@ pub(super) fn surplus(ended: &[Ended], limits: Limits, moment: Moment) -> Surplu
             surplus.logs.push(attempt.key.clone());
         }
         let fits = attempt.left_bytes.is_none_or(|bytes| left.take(bytes));
-        let is_last = position == 0 && moment == Moment::End;
+        let is_last = position == 0 && moment == Trigger::End;
         if !fits && !is_last {
             surplus.left.push(attempt.key.clone());
         }
@@ -102,7 +103,7 @@ pub(super) fn for_full_disk(
     lacking_bytes: u64,
     is_expendable: impl Fn(&AttemptKey) -> bool,
 ) -> Surplus {
-    let mut picked = surplus(ended, limits, Moment::Begin { short: false });
+    let mut picked = surplus(ended, limits, Trigger::Begin { short: false });
     let kept = ended.iter().filter(|attempt| attempt.left_bytes.is_some());
     let expendable = kept
         .map(|attempt| &attempt.key)
@@ -126,15 +127,15 @@ pub(super) fn for_full_disk(
 }
 
 /// What still fits a limit.
-struct Room {
+struct Budget {
     most_bytes: u64,
     bytes: u64,
     places: usize,
 }
 
-impl Room {
-    fn new(bytes: u64, places: usize) -> Room {
-        Room {
+impl Budget {
+    fn new(bytes: u64, places: usize) -> Budget {
+        Budget {
             most_bytes: bytes,
             bytes,
             places,
@@ -205,7 +206,7 @@ mod tests {
         keys.into_iter().map(|key| key.uid).collect()
     }
 
-    fn picked(attempts: &[Ended], bytes: u64, moment: Moment) -> Surplus {
+    fn picked(attempts: &[Ended], bytes: u64, moment: Trigger) -> Surplus {
         let limits = Limits {
             log_bytes: bytes,
             left_bytes: bytes,
@@ -218,7 +219,7 @@ mod tests {
     fn the_oldest_logs_go_first_and_one_that_is_too_large_goes_alone() {
         let logs = |attempts: &[(u64, u64)], bytes: u64| {
             let attempts: Vec<_> = attempts.iter().map(|(e, b)| (*e, *b, None)).collect();
-            names(picked(&ended(&attempts), bytes, Moment::End).logs)
+            names(picked(&ended(&attempts), bytes, Trigger::End).logs)
         };
         assert_eq!(
             logs(&[(3, 40), (1, 40), (2, 40)], 120),
@@ -234,7 +235,7 @@ mod tests {
         let many: Vec<_> = (1..=RECORDS_MAX as u64 + 2)
             .map(|epoch| (epoch, 0, None))
             .collect();
-        let surplus = picked(&ended(&many), 1, Moment::End);
+        let surplus = picked(&ended(&many), 1, Trigger::End);
         assert_eq!(names(surplus.records), ["job2", "job1"]);
         assert_eq!(surplus.logs.len(), RECORDS_MAX - LOGS_MAX);
     }
@@ -261,10 +262,10 @@ mod tests {
     fn what_the_last_job_left_stays_until_the_next_begins() {
         let attempts = ended(&[(3, 0, Some(500)), (2, 0, Some(60)), (1, 0, Some(60))]);
         let left = |moment| names(picked(&attempts, 100, moment).left);
-        assert_eq!(left(Moment::End), ["job1"]);
-        assert_eq!(left(Moment::Begin { short: false }), ["job3", "job1"]);
+        assert_eq!(left(Trigger::End), ["job1"]);
+        assert_eq!(left(Trigger::Begin { short: false }), ["job3", "job1"]);
         assert_eq!(
-            left(Moment::Begin { short: true }),
+            left(Trigger::Begin { short: true }),
             ["job3", "job2", "job1"]
         );
     }

@@ -11,8 +11,8 @@ use trainyard_proto::v1::{
 };
 
 use trainyard_agent::daemon::leftovers;
-use trainyard_agent::job_users::{JobUsers, Owners};
-use trainyard_agent::layout::{Dirs, Temp, link_dir};
+use trainyard_agent::isolation::job_users::{JobOwners, JobUsers};
+use trainyard_agent::layout::{Dirs, JobTemp, link_dir};
 use trainyard_agent::os::user::TaskUser;
 
 use crate::node::{Agent, Change, Place, host, key, until_file};
@@ -274,14 +274,15 @@ async fn a_share_that_hangs_ends_the_attempt_and_not_the_agent() {
     fs::write(&hung, "#!/bin/sh\nexec sleep 1000\n").unwrap();
     fs::set_permissions(&hung, fs::Permissions::from_mode(0o755)).unwrap();
     let mut slow = host(&place);
-    slow.share = trainyard_agent::share::ShareProgram::new(hung, Duration::from_millis(200));
+    slow.share =
+        trainyard_agent::process::job_files::JobFilesHelper::new(hung, Duration::from_millis(200));
     let mut agent = Agent::start_as(slow, 1 << 30);
     let job = place.job("true");
     agent.desire(&[&job]).await;
     let status = agent.until(&job, Phase::Failed).await;
     assert_eq!(status.errors[0].code, "OutputDirectoryError");
     let error = &status.errors[0];
-    assert!(error.message.contains("did not answer"), "{error:?}");
+    assert!(error.message.contains("did not respond"), "{error:?}");
     assert!(error.details.iter().any(|it| it.value == "StorageTimeout"));
     agent.finish(&job).await;
 }
@@ -352,14 +353,14 @@ async fn what_a_job_leaves_in_its_working_directory_is_kept_and_nothing_else() {
     let log = fs::read_to_string(agent.host.dirs.spool_dir(&job.uid, 1).join("execution.log"));
     let log = log.unwrap();
     assert!(
-        log.contains("kept of the working directory: 1 file, "),
+        log.contains("kept from the working directory: 1 file, "),
         "{log}"
     );
 
     // The next life of the agent still has it; a job that leaves nothing keeps nothing.
     agent.die().await;
     let host = host(&place);
-    let scan = trainyard_agent::record::scan(&host.dirs).unwrap();
+    let scan = trainyard_agent::attempt::record::scan(&host.dirs).unwrap();
     leftovers::sweep(&host, &scan, None).await;
     assert!(kept.join("model.pt").exists());
     let mut agent = Agent::start_as(host, 1 << 30);
@@ -430,7 +431,7 @@ async fn a_long_data_directory_leaves_a_job_its_own_tmpdir_with_room_for_sockets
     agent.desire(&[&job]).await;
     agent.until(&job, Phase::Exited).await;
     let scratch = agent.host.dirs.scratch_dir(&job.uid, 2);
-    let temp = Temp::of(&scratch, link_dir().as_deref()).unwrap();
+    let temp = JobTemp::of(&scratch, link_dir().as_deref()).unwrap();
     agent.die().await;
     fs::remove_file(temp.path()).unwrap();
     let mut agent = Agent::start_as(host(), 1 << 30);
@@ -461,7 +462,7 @@ async fn tasks_and_their_directories_are_the_users_or_roots_where_it_is_allowed(
     other.facts.task_user = user;
     let games = TaskUser::resolve(Some("games")).unwrap().credentials.uid;
     let table = [("alice".to_owned(), "games".to_owned())].into();
-    other.facts.owners = Owners::open(JobUsers::Table(table), other.dirs.users_file(), 0);
+    other.facts.owners = JobOwners::open(JobUsers::Table(table), other.dirs.users_file(), 0);
     let mut agent = Agent::start_as(other, 1 << 30);
     for (client, run_as_root, uid) in [
         ("bob", false, uid),

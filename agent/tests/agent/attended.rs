@@ -6,9 +6,9 @@ use std::path::Path;
 
 use tempfile::TempDir;
 use tokio::sync::oneshot;
-use trainyard_agent::container::{OwnGpus, Runtime, Wanted};
+use trainyard_agent::container::{AllowedGpus, ContainerSpec, Runtime};
 use trainyard_agent::os::user::Credentials;
-use trainyard_agent::tools::Tools;
+use trainyard_agent::process::tools::Tools;
 
 const APPTAINER: &str = r#"#!/bin/sh
 [ "$1" != --silent ] || shift
@@ -73,8 +73,8 @@ impl Host {
         Host { folder, runtime }
     }
 
-    fn wanted(&self, image: &str) -> Wanted {
-        Wanted {
+    fn wanted(&self, image: &str) -> ContainerSpec {
+        ContainerSpec {
             name: "c-1".into(),
             image: image.into(),
             login: None,
@@ -109,7 +109,7 @@ async fn the_first_process_is_in_the_cgroup_with_the_gpu_filter() {
             let group = bound.group.clone();
             fs::create_dir(&group).unwrap();
             let mut wanted = host.wanted("good");
-            wanted.own_gpus = Some(OwnGpus {
+            wanted.own_gpus = Some(AllowedGpus {
                 bound,
                 uuids: Vec::new(),
             });

@@ -2,8 +2,8 @@
 
 use std::time::Instant;
 
-use trainyard_agent::os::controllers::{Bound, Controllers};
-use trainyard_agent::shim::ExitRecord;
+use trainyard_agent::os::controllers::{Controllers, LimitGroup};
+use trainyard_agent::process::shim::ExitRecord;
 use trainyard_proto::v1::ResourcesPerNode;
 
 use super::shim::{Scene, wait};
@@ -13,7 +13,7 @@ async fn run(
     name: &str,
     command: &str,
     part: ResourcesPerNode,
-    change: impl Fn(&mut Bound),
+    change: impl Fn(&mut LimitGroup),
 ) -> (Scene, ExitRecord) {
     let controllers = Controllers::detect().expect("needs cgroup controllers");
     let job = format!("test-{name}-{}", std::process::id());
@@ -38,7 +38,7 @@ async fn a_task_that_wants_more_memory_than_its_job_has_is_ended_and_says_so() {
         ..ResourcesPerNode::default()
     };
     // A fortieth, so that the test needs little itself.
-    let smaller = |bound: &mut Bound| {
+    let smaller = |bound: &mut LimitGroup| {
         for (_, value) in &mut bound.settings {
             if value == "1000000000" {
                 *value = "25000000".to_owned();
@@ -78,7 +78,7 @@ async fn a_task_has_the_processor_time_that_its_job_asked_for() {
         ..ResourcesPerNode::default()
     };
     // A tenth of a processor.
-    let tenth = |bound: &mut Bound| {
+    let tenth = |bound: &mut LimitGroup| {
         for (name, value) in &mut bound.settings {
             match name.as_str() {
                 "cpu.max" => *value = "10000 100000".to_owned(),

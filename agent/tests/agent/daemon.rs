@@ -172,7 +172,7 @@ async fn a_port_in_use_is_refused_with_the_way_out() {
     let message = refused(&place, &["--listen", &address], 2).await;
     for wanted in [
         &format!("listen: cannot listen on {address}: "),
-        "; stop what listens there, or give another address with --listen",
+        "; stop the process that uses this address, or choose another address with --listen",
     ] {
         assert!(message.contains(wanted), "{message}");
     }
@@ -209,14 +209,14 @@ async fn bad_settings_are_refused_with_place_and_reason() {
     let output = run(&["--scheduler", "127.0.0.1:1"]).await.unwrap();
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     for (arguments, wanted) in [
-        (vec![], "schedulers: none given"),
+        (vec![], "schedulers: no scheduler is set"),
         (
             vec!["--scheduler", "x"],
             "schedulers: \"x\" is not HOST:PORT",
         ),
         (
             vec!["--scheduler", "h:1", "--node", "n2"],
-            "the certificate is of node/n1, but this is node n2",
+            "the certificate belongs to node/n1, but this is node n2",
         ),
         (
             vec!["--scheduler", "h:1", "--task-user", "nobody-of-that-name"],

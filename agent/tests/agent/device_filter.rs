@@ -4,7 +4,7 @@ use std::path::Path;
 
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
 use trainyard_agent::os::confinement::Confinement;
-use trainyard_agent::os::controllers::{Bound, Controllers};
+use trainyard_agent::os::controllers::{Controllers, LimitGroup};
 use trainyard_agent::os::device_filter::Hierarchy;
 
 use super::shim::{Scene, wait};
@@ -25,7 +25,7 @@ pub(super) fn hierarchies() -> Vec<Hierarchy> {
     }
 }
 
-fn task(name: &str, command: &str, bound: &Bound, nodes: &Path) -> Scene {
+fn task(name: &str, command: &str, bound: &LimitGroup, nodes: &Path) -> Scene {
     let mut scene = Scene::new(command);
     scene.spec.cwd = nodes.into();
     scene.spec.group = (!bound.joined).then(|| bound.group.join(name));
@@ -33,7 +33,7 @@ fn task(name: &str, command: &str, bound: &Bound, nodes: &Path) -> Scene {
     scene
 }
 
-async fn opened(bound: &Bound, nodes: &Path) -> String {
+async fn opened(bound: &LimitGroup, nodes: &Path) -> String {
     let scene = task("open", OPEN, bound, nodes);
     assert_eq!(wait(&mut scene.spawn().await).await.exit_code, 0);
     scene.read("spool/stdout.txt")

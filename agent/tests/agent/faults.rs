@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use trainyard_agent::volumes::is_mounted;
+use trainyard_agent::storage::volumes::is_mounted;
 use trainyard_proto::v1::{AttemptNodePhase as Phase, Volume, volume};
 
 use crate::node::{Agent, Place, until_file};
@@ -44,7 +44,7 @@ async fn a_volume_that_breaks_under_a_job_is_to_blame_for_its_failure() {
     assert_eq!(error.code, "MountError", "{error:?}");
     let words = [
         "volume data: ",
-        "failed while the job ran (Transport endpoint is not connected)",
+        "failed while the job was running (Transport endpoint is not connected)",
         "exited with status 2",
     ];
     assert!(

@@ -11,12 +11,12 @@ use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Endpoint;
 use tonic::{Code, Status, Streaming};
-use trainyard_agent::files::{CHUNK_MAX, Files, Watcher};
-use trainyard_agent::observed::{AttemptFiles, ObservedState};
+use trainyard_agent::attempt::record::Directory;
 use trainyard_agent::os::user::Credentials;
-use trainyard_agent::reconcile::AttemptKey;
-use trainyard_agent::record::Directory;
-use trainyard_agent::share::ShareProgram;
+use trainyard_agent::process::job_files::JobFilesHelper;
+use trainyard_agent::rpc::logs::{CHUNK_MAX, Files, Watcher};
+use trainyard_agent::session::observed::{AttemptFiles, ObservedState};
+use trainyard_agent::supervisor::reconcile::AttemptKey;
 use trainyard_proto::v1::node_file_service_client::NodeFileServiceClient;
 use trainyard_proto::v1::node_file_service_server::NodeFileServiceServer;
 use trainyard_proto::v1::{
@@ -77,7 +77,7 @@ impl Node {
             "nodes/n1".to_owned(),
             "c1".to_owned(),
             observed.clone(),
-            ShareProgram::new(PathBuf::from(PROGRAM), Duration::from_secs(20)),
+            JobFilesHelper::new(PathBuf::from(PROGRAM), Duration::from_secs(20)),
             Watcher::start().unwrap(),
         );
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

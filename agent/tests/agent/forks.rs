@@ -6,13 +6,14 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
-use trainyard_agent::helper::Helper;
+use trainyard_agent::isolation::paths::job_dirs::JobDirectory;
 use trainyard_agent::os::processes;
 use trainyard_agent::os::user::Credentials;
-use trainyard_agent::paths::job_dirs::JobDirectory;
-use trainyard_agent::program::Program;
-use trainyard_agent::share::{Share, ShareProgram};
-use trainyard_agent::{shim, workdir};
+use trainyard_agent::process::helper::Helper;
+use trainyard_agent::process::job_files::{JobFiles, JobFilesHelper};
+use trainyard_agent::process::program::Program;
+use trainyard_agent::process::shim;
+use trainyard_agent::storage::workdir;
 
 use super::shim::{Scene, wait};
 
@@ -46,7 +47,7 @@ async fn a_fork_server_starts_shims_and_helpers_and_may_be_killed() {
 async fn one_helper_serves_job_after_job_and_may_be_killed_between_them() {
     let own = i32::try_from(std::process::id()).unwrap();
     let program = Program::with_fork_server(PathBuf::from(env!("CARGO_BIN_EXE_trainyard-agent")));
-    let helpers = ShareProgram::new(program, Duration::from_secs(20));
+    let helpers = JobFilesHelper::new(program, Duration::from_secs(20));
     let place = tempfile::tempdir().unwrap();
     let make = async |name: &str| {
         let path = place.path().join(name);
@@ -59,8 +60,8 @@ async fn one_helper_serves_job_after_job_and_may_be_killed_between_them() {
             rest: Default::default(),
             sharing: Default::default(),
         };
-        let share = Share::new(helpers.clone(), Credentials::own());
-        share.make_directories(vec![wanted]).await.unwrap();
+        let share = JobFiles::new(helpers.clone(), Credentials::own());
+        share.create_directories(vec![wanted]).await.unwrap();
         assert!(path.is_dir());
         let mut living = processes::all();
         living.retain(|it| it.parent == own && it.state != 'Z');

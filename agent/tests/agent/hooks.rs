@@ -7,8 +7,8 @@ use std::time::Duration;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::signal::Signal;
 use trainyard_agent::config::HookConfig;
-use trainyard_agent::helper::Helper;
-use trainyard_agent::hooks::{self, Hooks};
+use trainyard_agent::node::hooks::{self, Hooks};
+use trainyard_agent::process::helper::Helper;
 use trainyard_proto::v1::{Assignment, AttemptNodePhase as Phase, AttemptPhase, NodeCondition};
 
 use crate::daemon::{Daemon, configure, phase, view};
@@ -294,7 +294,10 @@ async fn a_required_mount_that_hangs_is_reported_until_it_is_replaced() {
     let agent = Agent::start_as(host, 1 << 30);
     hooks::start(&agent.host);
     let found = condition(&agent).await;
-    assert!(found.message.contains("/home does not answer"), "{found:?}");
+    assert!(
+        found.message.contains("/home is not responding"),
+        "{found:?}"
+    );
 
     umount2(&home, MntFlags::MNT_DETACH).unwrap();
     tmpfs(&home).unwrap();

@@ -7,28 +7,28 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 use tokio::sync::{mpsc, oneshot, watch};
-use trainyard_agent::exports::{self, Exports};
-use trainyard_agent::files::Watcher;
-use trainyard_agent::helper::Helper;
-use trainyard_agent::hooks::Hooks;
-use trainyard_agent::host::Host;
-use trainyard_agent::inventory::driver::Driver;
-use trainyard_agent::job_users::Owners;
-use trainyard_agent::layout::{Dirs, Facts};
-use trainyard_agent::metrics::Metrics;
-use trainyard_agent::observed::ObservedState;
+use trainyard_agent::attempt::record;
+use trainyard_agent::isolation::job_users::JobOwners;
+use trainyard_agent::layout::{Dirs, NodeFacts};
+use trainyard_agent::node::hooks::Hooks;
+use trainyard_agent::node::host::Host;
+use trainyard_agent::node::inventory::driver::Driver;
+use trainyard_agent::node::metrics::Metrics;
+use trainyard_agent::node::setup::{self, Setup};
 use trainyard_agent::os::clock;
 use trainyard_agent::os::confinement::Confinement;
 use trainyard_agent::os::user::TaskUser;
-use trainyard_agent::reconcile::AttemptKey;
-use trainyard_agent::record;
-use trainyard_agent::remote::Remote;
+use trainyard_agent::process::helper::Helper;
+use trainyard_agent::process::job_files::JobFilesHelper;
+use trainyard_agent::rpc::logs::Watcher;
+use trainyard_agent::rpc::remote_run::Remote;
 use trainyard_agent::session::Event;
 use trainyard_agent::session::lease::LeaseFile;
-use trainyard_agent::setup::{self, Setup};
-use trainyard_agent::share::ShareProgram;
+use trainyard_agent::session::observed::ObservedState;
+use trainyard_agent::storage::nfs_server::{self, Exports};
+use trainyard_agent::storage::volumes::{ClusterMounts, MountRecord};
+use trainyard_agent::supervisor::reconcile::AttemptKey;
 use trainyard_agent::supervisor::{Limits, Supervisor};
-use trainyard_agent::volumes::{ClusterMounts, MountRecord};
 use trainyard_proto::v1::{
     Assignment, AttemptNode, AttemptNodePhase, AttemptNodeStatus, AttemptPhase,
     CustomToolkitSettings, Desired, JobPreparation, JobSpec, ObservedAttempt, OutputDirectory,
@@ -157,13 +157,13 @@ pub(crate) fn host(place: &Place) -> Host {
     Host {
         node: "n1".to_owned(),
         lease_file: dirs.lease_file(),
-        facts: Facts {
+        facts: NodeFacts {
             interface: None,
             interfaces: Vec::new(),
             has_fabric: false,
             task_user: user.clone(),
             further_users: Vec::new(),
-            owners: Owners::default(),
+            owners: JobOwners::default(),
             root_user: user,
             attempt_user: None,
             isolation: Default::default(),
@@ -182,17 +182,17 @@ pub(crate) fn host(place: &Place) -> Host {
         controllers: None,
         boot_id: clock::boot_id(),
         helper: Helper::new(PathBuf::from(PROGRAM), Duration::from_secs(20)),
-        share: ShareProgram::new(PathBuf::from(PROGRAM), Duration::from_secs(20)),
+        share: JobFilesHelper::new(PathBuf::from(PROGRAM), Duration::from_secs(20)),
         observed: ObservedState::default(),
         containers: None,
         remote: Remote::new(Watcher::start().unwrap(), None),
         cluster_mounts: ClusterMounts::default(),
         mounted,
         driver: Driver::default(),
-        gpu_filter: trainyard_agent::inventory::filter::GpuFilter::default(),
+        gpu_filter: trainyard_agent::node::inventory::filter::GpuFilter::default(),
         hooks: Hooks::default(),
         disk: Default::default(),
-        hung_storage: trainyard_agent::health::storage::HungStorage::default(),
+        hung_storage: trainyard_agent::node::health::storage::HungStorage::default(),
         metrics: Metrics::default(),
         traces: trainyard_shared::daemon::traces::Traces::default(),
     }
@@ -217,7 +217,7 @@ impl Agent {
 
     /// The same, on a particular host, keeping so many bytes of logs.
     pub(crate) fn start_as(host: Host, spool_keep_bytes: u64) -> Agent {
-        let nothing = exports::Settings {
+        let nothing = nfs_server::Settings {
             program: None,
             bind: None,
             port: 2049,
@@ -227,7 +227,7 @@ impl Agent {
     }
 
     /// The same, allowed to export.
-    pub(crate) fn start_with(host: Host, log_bytes: u64, settings: exports::Settings) -> Agent {
+    pub(crate) fn start_with(host: Host, log_bytes: u64, settings: nfs_server::Settings) -> Agent {
         let host = Arc::new(host);
         let scan = record::scan(&host.dirs).unwrap();
         assert!(scan.unreadable.is_empty(), "{:?}", scan.unreadable);

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use trainyard_agent::attempt::record;
 use trainyard_agent::daemon::leftovers;
-use trainyard_agent::record;
-use trainyard_agent::volumes::mounts_below;
+use trainyard_agent::storage::volumes::mounts_below;
 use trainyard_proto::v1::AttemptNodePhase as Phase;
 
 use crate::daemon::{Daemon, configure, phase, view};
@@ -102,7 +102,7 @@ async fn a_directory_with_files_of_others_is_refused_and_stays_as_it_is() {
         assert_eq!(output.status.code(), Some(2), "{message}");
         let data = place.data().display().to_string();
         for wanted in [
-            format!("data_dir: {data} holds attempts/2026, which no agent made"),
+            format!("data_dir: {data} contains attempts/2026, which no agent created"),
             format!("choose an empty directory, such as {data}/trainyard-agent"),
         ] {
             assert!(message.contains(&wanted), "{message}");
@@ -220,7 +220,10 @@ async fn what_somebody_put_into_the_directories_of_a_job_outlives_it() {
     let left: Vec<_> = left.map(|entry| entry.unwrap().file_name()).collect();
     assert_eq!(left, ["deep"]);
     let log = agent_log(&place, &job.uid);
-    assert!(log.contains("deep/er stays: somebody mounted"), "{log}");
+    assert!(
+        log.contains("deep/er was not removed because it contains a mount"),
+        "{log}"
+    );
 
     // The next life removes the rest, once nothing is mounted there.
     let host = host(&place);

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
-use trainyard_agent::observed::{AttemptFiles, ObservedState};
 use trainyard_agent::os::clock;
 use trainyard_agent::session::lease::{Lease, LeaseFile};
+use trainyard_agent::session::observed::{AttemptFiles, ObservedState};
 use trainyard_agent::session::{self, Context, Event, TermFile};
 use trainyard_proto::v1::{Hello, ObservedAttempt};
 use trainyard_shared::tls::{Authority, Live, Role};

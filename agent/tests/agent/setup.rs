@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use trainyard_agent::host::Host;
+use trainyard_agent::node::host::Host;
 use trainyard_agent::os::user::Credentials;
 use trainyard_proto::v1::{
     AttemptNodePhase, AttemptPhase, Desired, EnvironmentVariable, NodeSetupOrder, NodeSetupPhase,

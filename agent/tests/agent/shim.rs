@@ -10,7 +10,7 @@ use nix::unistd::Pid;
 use trainyard_agent::os::confinement::Confinement;
 use trainyard_agent::os::user::Credentials;
 use trainyard_agent::os::{clock, processes};
-use trainyard_agent::shim::{
+use trainyard_agent::process::shim::{
     self, Adopted, ExitReason, ExitRecord, Handle, Stream, TaskSpec, Warning,
 };
 
@@ -181,7 +181,7 @@ async fn a_task_may_lock_memory_and_open_many_files_as_far_as_its_shim_may_allow
 async fn a_signal_counts_as_128_and_its_number() {
     let record = Scene::new("kill -SEGV $$").run().await;
     assert_eq!((record.exit_code, record.signal), (139, Some(11)));
-    assert_eq!(record.message, "ended by SIGSEGV");
+    assert_eq!(record.message, "terminated by SIGSEGV");
 }
 
 #[tokio::test]
@@ -380,7 +380,7 @@ async fn a_share_that_hangs_delays_only_the_record_and_only_to_its_deadline() {
         record
             .share_error
             .unwrap()
-            .contains("did not take the last bytes within 500 ms")
+            .contains("did not accept the last bytes within 500 ms")
     );
     assert!(start.elapsed() < Duration::from_secs(4));
     assert_eq!(scene.read("spool/stdout.txt").lines().count(), 100_000);
@@ -480,7 +480,7 @@ async fn a_directory_that_was_given_up_starts_no_task_any_more() {
         .await
         .unwrap_err();
     assert!(
-        error.to_string().contains("given up by the agent"),
+        error.to_string().contains("abandoned by the agent"),
         "{error}"
     );
     assert!(!scene.path("work/ran").exists());

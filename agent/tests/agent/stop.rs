@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use trainyard_agent::shim::ExitReason;
+use trainyard_agent::process::shim::ExitReason;
 
 use super::shim::{Scene, wait};
 

@@ -3,8 +3,8 @@
 use std::fs;
 use std::time::Duration;
 
+use trainyard_agent::attempt::record;
 use trainyard_agent::daemon::leftovers;
-use trainyard_agent::record;
 use trainyard_proto::v1::{AttemptNodePhase as Phase, AttemptPhase};
 
 use crate::node::{Agent, Change, Place, host, key, until_file};
@@ -36,7 +36,7 @@ async fn a_task_survives_the_agent_and_is_taken_over() {
     assert_eq!(status.exit_code, Some(5));
     assert_eq!(fs::read_to_string(&begun).unwrap(), "once\n");
     agent.finish(&job).await;
-    assert!(place.read("execution.log").contains("taken over again"));
+    assert!(place.read("execution.log").contains(": reattached"));
 }
 
 #[tokio::test]

@@ -5,13 +5,13 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use trainyard_agent::job_users::Owners;
+use trainyard_agent::isolation::job_users::JobOwners;
 use trainyard_agent::launch::{self, SpecOptions};
-use trainyard_agent::layout::{Dirs, Facts, Layout};
+use trainyard_agent::layout::{Dirs, Layout, NodeFacts};
 use trainyard_agent::os::confinement::Confinement;
 use trainyard_agent::os::network::free_ports;
 use trainyard_agent::os::user::TaskUser;
-use trainyard_agent::shim;
+use trainyard_agent::process::shim;
 use trainyard_proto::v1::{
     Assignment, AttemptNode, EnvironmentVariable, JobSpec, PyTorchSettings, TorchrunSettings,
 };
@@ -69,13 +69,13 @@ async fn run(make: impl Fn(&Path) -> JobSpec) -> Vec<String> {
     std::fs::write(&script, SCRIPT).unwrap();
     let (port, listeners) = free_ports("127.0.0.1", 1).unwrap();
     let own = TaskUser::root_or_self().unwrap();
-    let facts = Facts {
+    let facts = NodeFacts {
         interface: Some("lo".into()),
         interfaces: Vec::new(),
         has_fabric: false,
         task_user: own.clone(),
         further_users: Vec::new(),
-        owners: Owners::default(),
+        owners: JobOwners::default(),
         attempt_user: None,
         isolation: Default::default(),
         root_user: own,
@@ -97,7 +97,7 @@ async fn run(make: impl Fn(&Path) -> JobSpec) -> Vec<String> {
         dirs.prepare().unwrap();
         let assignment = assignment(make(&script), node_index, port);
         let layout = Layout::new(&dirs, &assignment, &facts).unwrap();
-        layout.make_local().unwrap();
+        layout.create_local_dirs().unwrap();
         let logs = std::path::PathBuf::from(layout.stdouterr_dir.to_string());
         std::fs::create_dir_all(&logs).unwrap();
         let plan = launch::plan(&assignment, &layout, &facts).unwrap();

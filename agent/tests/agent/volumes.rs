@@ -4,12 +4,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use trainyard_agent::helper::{Helper, HelperError};
 use trainyard_agent::launch::Preflight;
 use trainyard_agent::layout::MountPoint;
 use trainyard_agent::os::user::Credentials;
-use trainyard_agent::volumes::{self, Interrupted, MountRecord, Unmounted};
-use trainyard_agent::workdir;
+use trainyard_agent::process::helper::{Helper, HelperError};
+use trainyard_agent::storage::volumes::{self, Interrupted, MountRecord, Unmounted};
+use trainyard_agent::storage::workdir;
 use trainyard_proto::v1::{NfsVolume, Volume, volume};
 
 fn helper(deadline: Duration) -> Helper {
@@ -202,7 +202,7 @@ async fn what_somebody_else_mounted_is_never_unmounted() {
     bind(&theirs.target);
     let refused = volumes::mount(&helper, &record, &theirs, &Credentials::own()).await;
     let refused = refused.unwrap_err().to_string();
-    assert!(refused.contains("is taken"), "{refused}");
+    assert!(refused.contains("is in use"), "{refused}");
     let unmounted = volumes::unmount(&helper, &record, &theirs.target, None).await;
     assert_eq!(unmounted.unwrap(), Unmounted::Absent);
 
@@ -301,7 +301,9 @@ async fn a_mount_command_that_fails_or_mounts_nothing_says_so() {
         .await
         .unwrap_err();
     assert!(
-        error.to_string().contains("nothing is mounted there"),
+        error
+            .to_string()
+            .contains("nothing is mounted at the mount point"),
         "{error}"
     );
 }
@@ -322,7 +324,7 @@ async fn a_mount_that_hangs_is_given_up_with_all_that_it_started() {
     .await
     .unwrap_err();
     assert!(
-        error.to_string().contains("no answer within 1500 ms"),
+        error.to_string().contains("no response within 1500 ms"),
         "{error}"
     );
     assert!(start.elapsed() < Duration::from_secs(10));

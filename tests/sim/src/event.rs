@@ -1,7 +1,7 @@
 //! Everything that can happen. `life` says for which start of a process something is meant: what was meant for an earlier one is lost.
 
 use bytes::Bytes;
-use trainyard_agent::reconcile::AttemptKey;
+use trainyard_agent::supervisor::reconcile::AttemptKey;
 use trainyard_proto::v1::{
     AgentMessage, Hello, Observed, SchedulerMessage, agent_message, scheduler_message,
 };

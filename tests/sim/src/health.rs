@@ -1,6 +1,6 @@
 //! Hosts that cannot run jobs for a while, because their disk is full or something is missing: what their agents say of it.
 
-use trainyard_agent::reconcile::AttemptKey;
+use trainyard_agent::supervisor::reconcile::AttemptKey;
 use trainyard_proto::v1::{
     AttemptNodePhase, BatchAiError, Job, NameValuePair, NodeCondition, NodeConditionSeverity,
 };

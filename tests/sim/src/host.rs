@@ -6,8 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use trainyard_agent::reconcile::{Action, AttemptKey, Held, Holding, Node, Reason, reconcile};
 use trainyard_agent::session::lease::Lease;
+use trainyard_agent::supervisor::reconcile::{
+    Action, AttemptKey, Held, Holding, Node, Reason, reconcile,
+};
 use trainyard_proto::v1::{
     Assignment, AttemptNodePhase, AttemptNodeStatus, AttemptPhase, Desired, Observed,
     ObservedAttempt,

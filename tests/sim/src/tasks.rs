@@ -1,6 +1,6 @@
 //! Tasks under their shims: they need no agent, and end by themselves when the lease that they read from the disk is over.
 
-use trainyard_agent::reconcile::AttemptKey;
+use trainyard_agent::supervisor::reconcile::AttemptKey;
 #[cfg(feature = "planted")]
 use trainyard_planted::{Fault, is_planted};
 use trainyard_proto::v1::{Assignment, AttemptNodePhase, BatchAiError, Job};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use prost_types::Timestamp;
-use trainyard_agent::reconcile::AttemptKey;
+use trainyard_agent::supervisor::reconcile::AttemptKey;
 use trainyard_core::levels::Level;
 use trainyard_proto::v1::{AttemptNodePhase, AttemptPhase, Job, JobSpec};
 

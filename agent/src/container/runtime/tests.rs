@@ -48,7 +48,7 @@ fn the_reason_is_what_stands_before_the_hint() {
 
 #[test]
 fn a_runtime_that_is_root_gets_no_directory_of_the_job() {
-    let wanted = Wanted {
+    let wanted = ContainerSpec {
         name: "trainyard-n-1-u-1".into(),
         image: "pytorch/pytorch:2".into(),
         login: None,
@@ -80,7 +80,7 @@ fn a_runtime_that_is_root_gets_no_directory_of_the_job() {
     let docker = line("docker");
     assert!(docker.contains(" --gpus all "), "{docker}");
     let mut filtered = wanted.clone();
-    filtered.own_gpus = Some(OwnGpus {
+    filtered.own_gpus = Some(AllowedGpus {
         bound: device_filter::Hierarchy::Devices("/d".into()).bound("j", &[3, 1]),
         uuids: vec!["GPU-a".into(), "GPU-b".into()],
     });
@@ -96,7 +96,7 @@ fn a_runtime_that_is_root_gets_no_directory_of_the_job() {
         none.contains(" --env NVIDIA_VISIBLE_DEVICES=void "),
         "{none}"
     );
-    let large = Wanted {
+    let large = ContainerSpec {
         shm_size: String::new(),
         ..wanted
     };

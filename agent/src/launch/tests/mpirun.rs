@@ -1,11 +1,11 @@
-//! What `mpirun` is told, by each MPI and for each toolkit that it starts.
+//! Tests of the `mpirun` command line, for each MPI and each toolkit.
 
 use super::*;
 
 /// The command of the first node, on nodes whose `mpirun` is that of `mpi`.
 fn under(mpi: Mpi, nodes: &[(&str, &str, &[u32])], spec: JobSpec) -> String {
     let first = assignment(nodes, 0, spec);
-    let facts = Facts {
+    let facts = NodeFacts {
         mpi: Some(mpi),
         ..facts()
     };
@@ -179,8 +179,8 @@ fn pytorch_ranks_may_meet_by_mpi() {
 #[test]
 fn every_mpi_finds_the_way_to_the_other_nodes() {
     let first = assignment(TWO, 0, custom());
-    let facts = Facts {
-        tools: Some(crate::tools::Tools {
+    let facts = NodeFacts {
+        tools: Some(crate::process::tools::Tools {
             dir: "/d/tools".into(),
             loader: Some("ld.so".into()),
         }),

@@ -1,4 +1,4 @@
-//! The servers of TensorFlow: who they are, and where they listen.
+//! Tests of the roles and addresses of TensorFlow's processes.
 
 use super::*;
 
@@ -118,7 +118,7 @@ fn tensorflow_alone_is_an_ordinary_script() {
 fn what_a_node_will_write_is_known_before_the_ports_are() {
     let first = assignment(TWO, 0, tensorflow(TensorFlowSettings::default()));
     assert!(planned(&first).is_err());
-    let tasks = foreseen(&first, &layout(&first).unwrap(), &facts());
+    let tasks = preview_tasks(&first, &layout(&first).unwrap(), &facts());
     let names: Vec<&str> = tasks.iter().map(|task| task.name.as_str()).collect();
     assert_eq!(names, ["ps-0", "wk-0"]);
 }

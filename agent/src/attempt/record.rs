@@ -1,0 +1,516 @@
+//! The on-disk record from which a restarted agent resumes an attempt: `assignment.pb` and `attempt.json` in its state directory.
+//!
+//! The attempt's runner writes the record, and a starting agent reads it. It survives a crash of the agent but not a power cut. A power
+//! cut also kills the tasks, so nothing is fsynced. The record never contains secret values.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use prost::Message;
+use prost_types::Timestamp;
+use serde::{Deserialize, Serialize};
+use trainyard_proto::v1::{
+    Assignment, AttemptNodePhase, AttemptNodeStatus, BatchAiError, NameValuePair, PrintedMetric,
+};
+
+use crate::container::Container;
+use crate::isolation::PrivateDirs;
+use crate::isolation::paths::UserPath;
+use crate::layout::{Dirs, attempt_of};
+use crate::node::inventory::filter::JobGpus;
+use crate::os::file::replace;
+use crate::os::removal::remove_tree;
+use crate::os::user::TaskUser;
+use crate::storage::disk::space::Amount;
+use crate::storage::workdir::KeptFiles;
+use crate::supervisor::reconcile::AttemptKey;
+
+const ASSIGNMENT: &str = "assignment.pb";
+const PROGRESS: &str = "attempt.json";
+/// Bytes that one call writes as a whole, also for a process that is killed meanwhile: those of one page.
+const WHOLE: usize = 4096;
+
+/// How far an attempt is, beyond what the scheduler is told.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    /// Boot of the host in which the attempt was begun: its mounts and tasks live in no other.
+    pub boot_id: String,
+    /// The required mounts were there and the prolog succeeded, or the node has neither.
+    #[serde(default)]
+    pub admitted: bool,
+    /// The job preparation ended with 0, or there is none.
+    pub prepared: bool,
+    /// Tasks may have been started.
+    pub launched: bool,
+    /// The execution log was copied to the share at least once.
+    pub log_on_share: bool,
+    /// Files of the stdouterr directory to which nothing more will be written.
+    pub closed_files: Vec<String>,
+    /// Where output directories lie, for serving their files: id and path. Those on mounts vanish with the mount;
+    /// those on the node's own directories are found for as long as this record.
+    pub directories: Vec<Directory>,
+    /// The container that the tasks run in, once it runs.
+    pub container: Option<Container>,
+    /// Whose `mpirun` the job has, once it was asked.
+    pub mpi: Option<String>,
+    /// What is kept of its working directory.
+    #[serde(default)]
+    pub left: Option<KeptFiles>,
+    /// When it was begun, by the clock of [`crate::os::clock::boottime_ns`]; `None`: by an earlier release.
+    #[serde(default)]
+    pub begun_ns: Option<u64>,
+    /// Its shims can move the warning and deliver signals; false if an earlier release started it.
+    #[serde(default)]
+    pub adjustable: bool,
+    /// When its steps began, for its trace; `None`: nobody gets one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub times: Option<Times>,
+    /// Its GPU device filter; `None`: the node had none when the attempt started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gpus: Option<JobGpus>,
+    /// The user of its tasks and files; `None`: an earlier release started it, or there is no such user.
+    #[serde(default)]
+    pub user: Option<TaskUser>,
+    /// What it has to itself.
+    #[serde(default)]
+    pub private: PrivateDirs,
+    /// Free space of the node's disk when the attempt started.
+    #[serde(default)]
+    pub free: Option<Amount>,
+    /// What the scheduler is told.
+    pub status: Status,
+}
+
+/// An output directory by id.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Directory {
+    /// `stdouterr` or the id of an output directory.
+    pub id: String,
+    /// Its path while the attempt lives.
+    pub path: UserPath,
+    /// Its path without the mounts of the attempt, where there is one.
+    pub lasting: Option<UserPath>,
+    /// The cluster's volume that it lies on: while that is mounted its path is good after the attempt too.
+    #[serde(default)]
+    pub mount: Option<PathBuf>,
+}
+
+/// [`AttemptNodeStatus`] in a form that people can read on the disk.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Status {
+    /// `ATTEMPT_NODE_PHASE_...`.
+    pub phase: String,
+    /// See the protocol.
+    pub exit_code: Option<i32>,
+    /// See the protocol.
+    pub errors: Vec<Problem>,
+    /// See the protocol.
+    pub files: Vec<String>,
+    /// See the protocol.
+    pub rendezvous_port: u32,
+    /// Seconds since 1970 and nanoseconds.
+    pub failure_time: Option<(i64, i32)>,
+    /// See the protocol.
+    #[serde(default)]
+    pub peak_memory_bytes: u64,
+    /// Printed metrics: name; last, lowest and highest value, which are texts since numbers with a point are not equal to themselves.
+    #[serde(default)]
+    pub metrics: Vec<(String, [String; 3])>,
+    /// See the protocol.
+    #[serde(default)]
+    pub run_time: Option<Duration>,
+}
+
+/// [`BatchAiError`] on the disk.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Problem {
+    /// See the protocol.
+    pub code: String,
+    /// See the protocol.
+    pub message: String,
+    /// Names and values.
+    pub details: Vec<(String, String)>,
+}
+
+impl From<&BatchAiError> for Problem {
+    fn from(error: &BatchAiError) -> Problem {
+        Problem {
+            code: error.code.clone(),
+            message: error.message.clone(),
+            details: error
+                .details
+                .iter()
+                .map(|detail| (detail.name.clone(), detail.value.clone()))
+                .collect(),
+        }
+    }
+}
+
+impl Status {
+    /// From the protocol's form.
+    #[must_use]
+    pub fn of(status: &AttemptNodeStatus) -> Status {
+        Status {
+            phase: status.phase().as_str_name().to_owned(),
+            exit_code: status.exit_code,
+            errors: status.errors.iter().map(Problem::from).collect(),
+            files: status.files.clone(),
+            rendezvous_port: status.rendezvous_port,
+            failure_time: status.failure_time.as_ref().map(|t| (t.seconds, t.nanos)),
+            peak_memory_bytes: status.peak_memory_bytes,
+            metrics: as_texts(&status.metrics),
+            run_time: status.run_time.and_then(|time| time.try_into().ok()),
+        }
+    }
+
+    /// The metrics that its tasks have printed.
+    #[must_use]
+    pub fn metrics(&self) -> Vec<PrintedMetric> {
+        let number = |text: &String| text.parse().unwrap_or_default();
+        let metrics = self.metrics.iter().map(|(name, values)| {
+            let [last, lowest, highest] = values.each_ref().map(number);
+            PrintedMetric {
+                name: name.clone(),
+                last,
+                lowest,
+                highest,
+            }
+        });
+        metrics.collect()
+    }
+
+    /// Takes note of them.
+    pub fn set_metrics(&mut self, metrics: &[PrintedMetric]) {
+        self.metrics = as_texts(metrics);
+    }
+
+    /// To the protocol's form. A phase that this version does not know counts as preparing.
+    #[must_use]
+    pub fn to_proto(&self) -> AttemptNodeStatus {
+        let phase =
+            AttemptNodePhase::from_str_name(&self.phase).unwrap_or(AttemptNodePhase::Preparing);
+        AttemptNodeStatus {
+            phase: phase.into(),
+            exit_code: self.exit_code,
+            errors: self
+                .errors
+                .iter()
+                .map(|problem| BatchAiError {
+                    code: problem.code.clone(),
+                    message: problem.message.clone(),
+                    details: problem
+                        .details
+                        .iter()
+                        .map(|(name, value)| NameValuePair {
+                            name: name.clone(),
+                            value: value.clone(),
+                        })
+                        .collect(),
+                })
+                .collect(),
+            files: self.files.clone(),
+            rendezvous_port: self.rendezvous_port,
+            failure_time: self
+                .failure_time
+                .map(|(seconds, nanos)| Timestamp { seconds, nanos }),
+            peak_memory_bytes: self.peak_memory_bytes,
+            metrics: self.metrics(),
+            run_time: self.run_time.and_then(|time| time.try_into().ok()),
+            // Not stored: the runner measures it again after a restart.
+            time_limit_reached: None,
+            time_limit_seconds: None,
+        }
+    }
+}
+
+fn as_texts(metrics: &[PrintedMetric]) -> Vec<(String, [String; 3])> {
+    let text = |it: &PrintedMetric| {
+        let values = [it.last, it.lowest, it.highest];
+        (it.name.clone(), values.map(|value| value.to_string()))
+    };
+    metrics.iter().map(text).collect()
+}
+
+/// An attempt as found on the disk.
+#[derive(Debug, Clone)]
+pub struct Found {
+    /// Its state directory.
+    pub dir: PathBuf,
+    /// What it was assigned, without secrets.
+    pub assignment: Assignment,
+    /// How far it was.
+    pub progress: Progress,
+}
+
+impl Found {
+    /// Whether nothing but logs is left of it.
+    #[must_use]
+    pub fn is_cleaned(&self) -> bool {
+        self.progress.status.phase == AttemptNodePhase::Cleaned.as_str_name()
+    }
+}
+
+/// Begins the record of an attempt: makes its directory and stores the assignment. What is there is of an earlier part in the same
+/// attempt, from which the node was lost.
+///
+/// # Errors
+/// When the agent's own disk refuses, or the directory is not the agent's.
+pub fn begin(dir: &Path, assignment: &Assignment) -> io::Result<()> {
+    if is_record(dir) {
+        remove_tree(dir)?;
+    } else if fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some()) {
+        let message = format!(
+            "{} contains files that do not belong to the agent; move them elsewhere",
+            dir.display()
+        );
+        return Err(io::Error::other(message));
+    }
+    fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(dir)?;
+    let mut stored = assignment.clone();
+    if let Some(spec) = &mut stored.spec {
+        spec.secrets.clear();
+        let container = spec.container_settings.as_mut();
+        if let Some(registry) = container.and_then(|it| it.image_source_registry.as_mut()) {
+            registry.credentials = None;
+        }
+    }
+    replace(&dir.join(ASSIGNMENT), &stored.encode_to_vec())
+}
+
+/// Stores how far an attempt is. A short record is written over the last one, with spaces where that was longer: an attempt is stored
+/// several times within milliseconds, and each new file would be work for the disk's journal.
+///
+/// # Errors
+/// When the agent's own disk refuses.
+pub fn store(dir: &Path, progress: &Progress) -> io::Result<()> {
+    let path = dir.join(PROGRESS);
+    let mut record = serde_json::to_vec(progress)?;
+    let file = fs::OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600)
+        .open(&path)?;
+    let before = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
+    let length = record.len().max(before);
+    if length > WHOLE {
+        return replace(&path, &record);
+    }
+    record.resize(length, b' ');
+    file.write_all_at(&record, 0)
+}
+
+/// Whether the agent made a directory for an attempt, however little a power cut left of its record: it begins with the
+/// assignment, under a name that says which attempt.
+#[must_use]
+pub fn is_record(dir: &Path) -> bool {
+    let name = dir.file_name().and_then(|name| name.to_str());
+    let begun = [ASSIGNMENT.to_owned(), format!("{ASSIGNMENT}.new")];
+    name.and_then(attempt_of).is_some()
+        && !dir.is_symlink()
+        && begun.iter().any(|file| dir.join(file).is_file())
+}
+
+/// Reads one attempt.
+///
+/// # Errors
+/// When a file is missing or damaged, as a power cut can leave it.
+pub fn read(dir: &Path) -> io::Result<Found> {
+    let assignment = Assignment::decode(fs::read(dir.join(ASSIGNMENT))?.as_slice())
+        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+    let progress = serde_json::from_slice(&fs::read(dir.join(PROGRESS))?)?;
+    Ok(Found {
+        dir: dir.to_owned(),
+        assignment,
+        progress,
+    })
+}
+
+/// What lies on the disk.
+#[derive(Debug, Default)]
+pub struct Scan {
+    /// The attempts, oldest first.
+    pub found: Vec<Found>,
+    /// Directories of attempts whose record is damaged, and how.
+    pub unreadable: Vec<(PathBuf, io::Error)>,
+    /// What the agent did not make.
+    pub foreign: Vec<PathBuf>,
+}
+
+/// Reads every attempt on the node. What cannot be read, and what is no attempt, comes back by its path.
+///
+/// # Errors
+/// When the directory of attempts itself cannot be read. A missing one holds nothing.
+pub fn scan(dirs: &Dirs) -> io::Result<Scan> {
+    let mut scan = Scan::default();
+    let attempts = match fs::read_dir(dirs.attempts()) {
+        Ok(attempts) => attempts,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(scan),
+        Err(error) => return Err(error),
+    };
+    for attempt in attempts {
+        let dir = attempt?.path();
+        if !is_record(&dir) {
+            scan.foreign.push(dir);
+            continue;
+        }
+        match read(&dir) {
+            Ok(attempt) => {
+                let key = AttemptKey::of(&attempt.assignment);
+                if dirs.state_dir(&key.uid, key.attempt) == dir {
+                    scan.found.push(attempt);
+                } else {
+                    // A copy, whose tasks are those of the original.
+                    scan.foreign.push(dir);
+                }
+            }
+            Err(error) => scan.unreadable.push((dir, error)),
+        }
+    }
+    scan.found.sort_by_key(|attempt| attempt.assignment.epoch);
+    Ok(scan)
+}
+
+/// What a node does for an attempt, in order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Step {
+    /// Mounts volumes and makes directories.
+    Mount,
+    /// Fetches the image and starts the container.
+    Container,
+    /// Runs the job preparation.
+    Prepare,
+    /// Waits until all nodes are prepared.
+    Barrier,
+    /// Runs the tasks.
+    Run,
+    /// Ends what runs, unmounts and removes.
+    CleanUp,
+}
+
+/// When the steps of an attempt began, in nanoseconds since 1970.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Times {
+    pub(crate) begun: u64,
+    /// The last step that was begun.
+    pub(crate) step: Step,
+    /// `None`: it is over.
+    pub(crate) since: Option<u64>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use trainyard_proto::v1::{EnvironmentVariableWithSecretValue, JobSpec};
+
+    fn assignment() -> Assignment {
+        Assignment {
+            job: "workspaces/w/experiments/e/jobs/j".to_owned(),
+            uid: "u-1".to_owned(),
+            attempt: 2,
+            epoch: 7,
+            spec: Some(JobSpec {
+                secrets: vec![EnvironmentVariableWithSecretValue {
+                    name: "TOKEN".to_owned(),
+                    value: "hush".to_owned(),
+                    value_secret_reference: None,
+                }],
+                ..JobSpec::default()
+            }),
+            ..Assignment::default()
+        }
+    }
+
+    #[test]
+    fn an_attempt_is_found_again_without_its_secrets() {
+        let root = tempfile::tempdir().unwrap();
+        let dirs = Dirs::new(root.path().to_owned());
+        let dir = dirs.state_dir("u-1", 2);
+        begin(&dir, &assignment()).unwrap();
+        let status = AttemptNodeStatus {
+            phase: AttemptNodePhase::Exited.into(),
+            exit_code: Some(3),
+            errors: vec![BatchAiError {
+                code: "JobFailed".to_owned(),
+                message: "no".to_owned(),
+                details: vec![NameValuePair {
+                    name: "a".to_owned(),
+                    value: "b".to_owned(),
+                }],
+            }],
+            files: vec!["stdout.txt".to_owned()],
+            rendezvous_port: 5,
+            failure_time: Some(Timestamp {
+                seconds: 1,
+                nanos: 2,
+            }),
+            peak_memory_bytes: 7,
+            run_time: Duration::from_millis(1_500).try_into().ok(),
+            time_limit_reached: None,
+            time_limit_seconds: None,
+            metrics: vec![PrintedMetric {
+                name: "loss".to_owned(),
+                last: 0.1,
+                lowest: 1e-9,
+                highest: 3.0,
+            }],
+        };
+        let progress = Progress {
+            boot_id: "b".to_owned(),
+            launched: true,
+            status: Status::of(&status),
+            ..Progress::default()
+        };
+        store(&dir, &progress).unwrap();
+
+        let Scan {
+            found, unreadable, ..
+        } = scan(&dirs).unwrap();
+        assert!(unreadable.is_empty());
+        assert_eq!(found.len(), 1);
+        assert_eq!(found[0].progress, progress);
+        assert_eq!(found[0].progress.status.to_proto(), status);
+        assert_eq!(found[0].assignment.epoch, 7);
+        let bytes = fs::read(dir.join(ASSIGNMENT)).unwrap();
+        assert!(!bytes.windows(4).any(|w| w == b"hush"));
+
+        for files in [0, 1_000, 3] {
+            let mut progress = progress.clone();
+            progress.closed_files = vec!["stdout.txt".to_owned(); files];
+            store(&dir, &progress).unwrap();
+            assert_eq!(read(&dir).unwrap().progress, progress, "{files} files");
+        }
+    }
+
+    #[test]
+    fn damaged_and_misplaced_records_are_told_apart() {
+        let root = tempfile::tempdir().unwrap();
+        let dirs = Dirs::new(root.path().to_owned());
+        begin(&dirs.state_dir("u-1", 2), &assignment()).unwrap();
+        let copy = dirs.state_dir("other", 2);
+        begin(&copy, &assignment()).unwrap();
+        store(&copy, &Progress::default()).unwrap();
+        let theirs = dirs.attempts().join("run-1");
+        fs::create_dir(&theirs).unwrap();
+        fs::write(theirs.join("results"), "").unwrap();
+        let mut scanned = scan(&dirs).unwrap();
+        assert!(scanned.found.is_empty());
+        assert_eq!(scanned.unreadable.len(), 1);
+        scanned.foreign.sort();
+        assert_eq!(scanned.foreign, [copy, theirs.clone()]);
+        let refused = begin(&theirs, &assignment()).unwrap_err();
+        assert!(
+            refused.to_string().contains("move them elsewhere"),
+            "{refused}"
+        );
+        assert!(theirs.join("results").exists());
+        let nothing = scan(&Dirs::new(root.path().join("nothing"))).unwrap();
+        assert!(nothing.found.is_empty());
+    }
+}

@@ -1,0 +1,561 @@
+//! Launches the tasks on this node, monitors them and evaluates their exits.
+//!
+//! Starting a task is never cancelled midway, so the runner knows every task that was started.
+
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use prost_types::Timestamp;
+use tokio::sync::watch;
+use trainyard_proto::v1::AttemptNodePhase;
+use trainyard_shared::text::signals;
+
+use super::event::{self, Event};
+use super::problem::{Killed, Problem};
+use super::runner::Runner;
+use super::step::{Interrupt, Step, interruptible, took};
+use super::tasks::End;
+use crate::isolation::paths::UserPath;
+use crate::isolation::sandbox::{self, Sandbox};
+use crate::launch::{self, Purpose, TaskPlan};
+use crate::layout::environment::on_one_line;
+use crate::layout::{Layout, Mpi, NodeFacts};
+use crate::node::inventory::memory_bytes;
+use crate::os::clock;
+use crate::os::controllers::{LimitGroup, most_processes};
+use crate::os::file::replace;
+use crate::os::removal::remove_tree;
+use crate::process::shim::{self, ExitReason};
+use crate::rpc::remote_run::socket::RunSocket;
+use crate::rpc::remote_run::{self, COMMANDS_MAX, RunnerRequest};
+use crate::supervisor::reconcile::Goal;
+
+/// How long workers have after the master before they are ended.
+const FOLLOWERS_GRACE: Duration = Duration::from_secs(10);
+/// How long the failure of such a worker waits for the news that the master has ended: it often fails because of that.
+const MASTER_NEWS_MAX: Duration = Duration::from_secs(3);
+/// Most bytes of an answer to `mpirun --version`.
+const VERSION_MAX: usize = 4_096;
+
+impl Runner {
+    /// Starts the tasks of this node, or finds them running. Returns their plans without variables, which are large, and which the
+    /// end of a task does not need.
+    pub(super) async fn launch(&mut self, layout: &Layout) -> Step<Vec<TaskPlan>> {
+        let mut facts = self.launch_facts();
+        facts.mpi = self.which_mpi(layout).await?;
+        let mut plan = launch::plan(&self.assignment, layout, &facts)
+            .map_err(|error| Problem::plan(&self.assignment, &error))?;
+        // Named before on the assumption of a port; from here on by what is launched.
+        let preparation = launch::preparation(&self.assignment, layout);
+        self.name_files(preparation.iter().chain(&plan.tasks));
+        if !self.progress.launched {
+            self.preflight(layout, &plan.preflight).await?;
+            self.progress.launched = true;
+            self.store();
+        }
+        self.held_ports.clear();
+        self.open_to_nodes(layout);
+        let started = Instant::now();
+        let mut outcome = Ok(());
+        for task in &plan.tasks {
+            outcome = self.start(layout, task).await;
+            if outcome.is_err() {
+                break;
+            }
+        }
+        // Also of a task that could not be started.
+        self.show_environment(layout, plan.tasks.first());
+        outcome?;
+        if !plan.tasks.is_empty() {
+            self.set_phase(AttemptNodePhase::Running);
+            let names: Vec<&str> = plan.tasks.iter().map(|task| task.name.as_str()).collect();
+            self.log.line(&format!(
+                "launched {} in {}",
+                names.join(", "),
+                took(started)
+            ));
+        }
+        plan.tasks.iter_mut().for_each(|task| task.env.clear());
+        Ok(plan.tasks)
+    }
+
+    /// What the plan of the tasks depends on, as far as it is known by now.
+    pub(super) fn launch_facts(&self) -> NodeFacts {
+        let mut facts = self.facts.clone();
+        if facts.image.is_none() {
+            facts.default_python = launch::default_python(&facts.path);
+        }
+        facts.rendezvous_port =
+            u16::try_from(self.progress.status.rendezvous_port).unwrap_or_default();
+        facts.mpi = self.progress.mpi.as_deref().and_then(Mpi::named);
+        facts
+    }
+
+    /// Starts one task, unless an earlier life of the agent did.
+    pub(super) async fn start(&mut self, layout: &Layout, plan: &TaskPlan) -> Step<()> {
+        let dir = layout.task_dir(&plan.name);
+        if self.resumed && dir.exists() {
+            let adopted = shim::adopt(&dir).await.map_err(|error| {
+                Problem::launch(&self.assignment, format!("task {}: {error}", plan.name))
+            })?;
+            if self.tasks.adopt(&plan.name, plan.purpose, adopted) {
+                self.log.line(&format!("task {}: reattached", plan.name));
+                return Ok(());
+            }
+            remove_tree(&dir)
+                .map_err(|error| Problem::node(&self.assignment, "the state of a task", &error))?;
+        }
+        self.forward_signals();
+        let options = self.spec_options(layout);
+        let mut spec = plan.spec(layout, &self.host.confinement, &options);
+        self.name_devices(&mut spec.env);
+        let job = self.assignment.spec.as_ref();
+        let constraints = job.and_then(|job| job.constraints.as_ref());
+        if let Some(constraints) = constraints {
+            spec.stop_signal = signals::number(&constraints.stop_signal);
+        }
+        spec.warning =
+            super::signals::warning(&self.goal.borrow().assignment, self.progress.begun_ns);
+        spec.signal_file = Some(self.signal_path());
+        spec.has_ranks = job.is_some_and(|job| job.torchrun_settings.is_some())
+            && matches!(plan.purpose, Purpose::Work | Purpose::Follower);
+        match shim::spawn(self.host.helper.program(), &spec).await {
+            Ok(handle) => {
+                self.tasks.add(&plan.name, plan.purpose, handle);
+                Ok(())
+            }
+            Err(error) => {
+                self.log
+                    .line(&format!("task {} cannot be started: {error}", plan.name));
+                if let shim::SpawnError::Node(message) = error {
+                    let (task, error) = (
+                        format!("task {}", plan.name),
+                        std::io::Error::other(message),
+                    );
+                    return Err(Problem::node(&self.assignment, &task, &error).into());
+                }
+                let message = format!("task {}: {error}", plan.name);
+                Err(Problem::launch(&self.assignment, message).into())
+            }
+        }
+    }
+
+    /// The limits and the sandbox of every process of the job.
+    pub(super) fn spec_options(&self, layout: &Layout) -> launch::SpecOptions {
+        launch::SpecOptions {
+            lease_file: Some(self.host.lease_file.clone()),
+            stop_grace_ms: self.assignment.stop_grace_ms,
+            container: self.progress.container,
+            bounds: self.bounds(layout),
+            sandbox: self.sandbox(layout),
+        }
+    }
+
+    /// What the job has to itself on the host.
+    pub(super) fn sandbox(&self, layout: &Layout) -> Sandbox {
+        let private = self.progress.private;
+        let mut visible = layout.visible_directories(&self.assignment);
+        visible.extend(
+            self.facts
+                .tools
+                .iter()
+                .map(|tools| UserPath::from(&tools.dir)),
+        );
+        // A job that names one of these directories itself means its own.
+        let is_below = |path: &UserPath, place: &str| {
+            path.starts_with(place) && *path != UserPath::from(place)
+        };
+        visible.retain(|path| {
+            private.shm && is_below(path, sandbox::SHM)
+                || private.tmp && is_below(path, sandbox::TMP)
+        });
+        let shm_bytes = || {
+            let spec = self.assignment.spec.as_ref();
+            let wanted = spec.and_then(|spec| launch::wanted_shm(spec).ok()?);
+            let memory = memory_bytes();
+            wanted.unwrap_or(0).clamp(memory / 2, memory)
+        };
+        Sandbox {
+            state_dir: layout.state_dir.clone(),
+            hides_processes: self.facts.isolation.hides_processes,
+            shm_bytes: private.shm.then(shm_bytes),
+            private_tmp: private.tmp,
+            visible,
+        }
+    }
+
+    /// What holds the job to its share of this node.
+    pub(super) fn bounds(&self, layout: &Layout) -> Vec<LimitGroup> {
+        let spec = self.assignment.spec.as_ref();
+        let part = spec.and_then(|spec| spec.resources_per_node);
+        let mut bounds = match &self.host.controllers {
+            Some(controllers) => controllers.bounds(
+                &layout.group_name(),
+                &part.unwrap_or_default(),
+                most_processes(),
+            ),
+            None => Vec::new(),
+        };
+        if let Some(filter) = self.gpu_bound(layout) {
+            filter.add_to(&mut bounds);
+        }
+        bounds
+    }
+
+    /// Leaves the variables of the node's first task where `job show --env` finds them. Without secrets.
+    fn show_environment(&mut self, layout: &Layout, first: Option<&TaskPlan>) {
+        let common = || layout.task_environment(&[]);
+        let mut variables = first.map_or_else(common, |task| task.env.clone());
+        self.name_devices(&mut variables);
+        let spec = self.assignment.spec.as_ref();
+        let is_secret = |name: &str| spec.is_some_and(|s| s.secrets.iter().any(|x| x.name == name));
+        let text: String = variables
+            .iter()
+            .filter(|(name, _)| !is_secret(name))
+            .map(|(name, value)| format!("{}={}\n", on_one_line(name), on_one_line(value)))
+            .collect();
+        let path = layout.spool(&layout.environment_file());
+        if let Err(error) = replace(&path, text.as_bytes()) {
+            self.log.line(&format!("{}: {error}", path.display()));
+        }
+    }
+
+    /// Asks the job's own `mpirun` who wrote it, where the launch depends on that.
+    async fn which_mpi(&mut self, layout: &Layout) -> Step<Option<Mpi>> {
+        let known = self.progress.mpi.as_deref().and_then(Mpi::named);
+        let question = launch::mpi::question(&self.assignment, layout);
+        let Some(question) = question.filter(|_| known.is_none()) else {
+            return Ok(known);
+        };
+        self.start(layout, &question).await?;
+        let Some((_, end)) = self.interruptible_end().await? else {
+            return Ok(None);
+        };
+        let exit_code = end.map_or(-1, |record| record.exit_code);
+        let dir = layout.task_dir(&question.name);
+        let said = std::fs::read(dir.join(launch::PRIVATE_STDOUT)).unwrap_or_default();
+        let said = String::from_utf8_lossy(&said[..said.len().min(VERSION_MAX)]).into_owned();
+        let mpi = launch::mpi::answered(&question, exit_code, &said)
+            .map_err(|error| Problem::plan(&self.assignment, &error))?;
+        self.log.line(&format!("mpirun is from {}", mpi.name()));
+        self.progress.mpi = Some(mpi.name().to_owned());
+        self.store();
+        Ok(Some(mpi))
+    }
+
+    /// From now on people can run commands in the job, and its processes on its other nodes, and those here.
+    pub(super) fn open_to_nodes(&mut self, layout: &Layout) {
+        let (remote, tasks) = (self.host.remote.clone(), layout.state_dir.join("tasks"));
+        self.orders = Some(remote.open(&self.assignment, tasks));
+        if !layout.several_nodes {
+            return;
+        }
+        let user = &layout.user.credentials;
+        match RunSocket::open(&layout.run_socket, user, remote, self.goal.clone()) {
+            Ok(socket) => self.socket = Some(socket),
+            Err(error) => self.log.line(&format!(
+                "trainyard-run will not work on this node: {}: {error}",
+                layout.run_socket.display()
+            )),
+        }
+    }
+
+    /// Waits for the tasks whose ends count. The first that fails ends the others and is the cause.
+    pub(super) async fn collect(&mut self, plans: &[TaskPlan]) -> Step<()> {
+        let mut views = self.goal.clone();
+        let mut dismissal = None;
+        let mut dismissed = false;
+        let mut time_limit = Box::pin(self.watch_time_limit());
+        while self.tasks.any(Purpose::Work) || self.tasks.any(Purpose::Follower) {
+            let master_ended = views.borrow_and_update().assignment.master_ended;
+            self.forward_signals();
+            // On the master's node the master is the only work beside followers.
+            let alone = !self.tasks.any(Purpose::Work);
+            if alone && dismissal.is_none() && (master_ended || self.assignment.node_index == 0) {
+                dismissal = Some(tokio::time::Instant::now() + FOLLOWERS_GRACE);
+            }
+            let event = async {
+                tokio::select! {
+                    // An exit counts before the time limit.
+                    biased;
+                    event = event::next(&mut self.tasks, &mut self.orders) => event,
+                    Ok(()) = views.changed() => Event::GoalChanged,
+                    () = until(dismissal), if !dismissed => Event::FollowersOverdue,
+                    never = &mut time_limit => match never {},
+                }
+            };
+            match interruptible(&mut self.goal, event).await? {
+                Event::GoalChanged => {}
+                Event::Ordered(order) => Box::pin(self.carry_out(order)).await,
+                Event::FollowersOverdue => {
+                    self.log.line(
+                        "the master has finished; stopping the workers that are still running",
+                    );
+                    self.tasks
+                        .stop_if(|_, purpose| purpose == Purpose::Follower);
+                    dismissed = true;
+                }
+                Event::Ended(name, end) => {
+                    let purpose = self.tasks.purpose(&name);
+                    let ended = Box::pin(self.ended(plans, &name, end)).await;
+                    let Some((exit_code, problem)) = ended else {
+                        continue;
+                    };
+                    let Some(problem) = problem else { continue };
+                    if purpose == Some(Purpose::Follower) {
+                        // The master of this node has ended well, or its failure would have come first.
+                        let master_here = self.assignment.node_index == 0;
+                        let over = dismissed || (master_here && !self.tasks.any(Purpose::Work));
+                        if over || self.hears_of_the_masters_end(&mut views).await? {
+                            continue;
+                        }
+                    }
+                    if self.tasks.any_of_the_job() {
+                        self.log.line("stopping the other tasks on this node");
+                        return Err(problem.into());
+                    }
+                    return self.exited(Some(exit_code), Some(problem));
+                }
+            }
+        }
+        // A node without a part of its own has no exit status: should it be lost, the job was not done with it.
+        self.exited(self.tasks.had_work().then_some(0), None)
+    }
+
+    /// Whether the scheduler tells within a moment that the master has ended.
+    async fn hears_of_the_masters_end(&mut self, views: &mut watch::Receiver<Goal>) -> Step<bool> {
+        let told = views.wait_for(|goal| goal.assignment.master_ended);
+        let told = async { tokio::time::timeout(MASTER_NEWS_MAX, told).await.is_ok() };
+        interruptible(&mut self.goal, told).await
+    }
+
+    /// Looks at the end of a task: its status, and the problem if there is one. `None`: the end concerns whoever asked for it.
+    pub(super) async fn ended(
+        &mut self,
+        plans: &[TaskPlan],
+        name: &str,
+        end: End,
+    ) -> Option<(i32, Option<Problem>)> {
+        let Some(plan) = plans.iter().find(|plan| plan.name == name) else {
+            if self.visits.contains_key(name) {
+                self.visit_ended(name, end);
+                return None;
+            }
+            match end {
+                Ok(record) => self.left.extend(&record.leftover),
+                Err(lost) => {
+                    // Whoever follows it waits for a record.
+                    let dir = self.host.dirs.state_dir(&self.key.uid, self.key.attempt);
+                    shim::write_lost(&dir.join("tasks").join(name), &lost);
+                }
+            }
+            return None;
+        };
+        let (exit_code, problem) = self.judge(plan, name, end).await;
+        self.log
+            .line(&format!("task {name} exited with status {exit_code}"));
+        Some((exit_code, problem))
+    }
+
+    /// Does what a process of the job asked for.
+    pub(super) async fn carry_out(&mut self, order: RunnerRequest) {
+        match order {
+            RunnerRequest::End { id } => {
+                let name = remote_run::task_name(&id);
+                self.tasks.stop_if(|task, _| task == name);
+            }
+            RunnerRequest::EndInput { id } => self.tasks.end_input(&remote_run::task_name(&id)),
+            RunnerRequest::Enter { entry, entered } => {
+                let answer = self.enter(*entry).await;
+                // One who has left ends what was begun.
+                if let Err(Ok(unheard)) = entered.send(answer) {
+                    unheard.control.stop();
+                }
+            }
+            RunnerRequest::Run {
+                id,
+                command,
+                input,
+                started,
+            } => {
+                let name = remote_run::task_name(&id);
+                let answer = match self.layout.clone() {
+                    _ if self.tasks.contains(&name) => Ok(()),
+                    _ if self.tasks.count(Purpose::Remote) >= COMMANDS_MAX => Err(format!(
+                        "the job is already running {COMMANDS_MAX} commands on this node; wait for some of them to finish"
+                    )),
+                    Some(layout) if self.progress.status.errors.is_empty() => {
+                        let plan = launch::remote(&self.assignment, &layout, name, command, input);
+                        self.start(&layout, &plan)
+                            .await
+                            .map_err(|error| match error {
+                                Interrupt::Failed(problem) => problem.error.message,
+                                Interrupt::Stop | Interrupt::Fence => {
+                                    "the job is stopping".to_owned()
+                                }
+                            })
+                    }
+                    _ => Err("the job has failed on this node".to_owned()),
+                };
+                // Who gave up waiting needs no answer.
+                let _ = started.send(answer);
+            }
+        }
+    }
+
+    fn exited(&mut self, exit_code: Option<i32>, problem: Option<Problem>) -> Step<()> {
+        match problem {
+            // Not the task's own doing: no exit status of the job.
+            Some(problem) if problem.exit_code.is_none() => return Err(problem.into()),
+            Some(problem) => {
+                self.progress.status.errors = vec![(&problem.error).into()];
+                self.progress.status.failure_time =
+                    Some((problem.time.seconds, problem.time.nanos));
+            }
+            None => {}
+        }
+        self.progress.status.exit_code = exit_code;
+        self.set_phase(AttemptNodePhase::Exited);
+        Ok(())
+    }
+
+    /// The next end of a task; interruptible.
+    pub(super) async fn interruptible_end(&mut self) -> Step<Option<(String, End)>> {
+        let mut views = self.goal.clone();
+        loop {
+            self.forward_signals();
+            let end = async {
+                tokio::select! {
+                    end = self.tasks.next() => Some(end),
+                    Ok(()) = views.changed() => None,
+                }
+            };
+            if let Some(end) = interruptible(&mut self.goal, end).await? {
+                return Ok(end);
+            }
+        }
+    }
+
+    /// What an end means: the exit status, and the problem unless it was 0.
+    pub(super) async fn judge(
+        &mut self,
+        plan: &TaskPlan,
+        name: &str,
+        end: End,
+    ) -> (i32, Option<Problem>) {
+        if self.progress.launched {
+            self.count_run_time(end.as_ref().ok().and_then(|record| record.end_ns));
+        }
+        self.close_files(plan, &end).await;
+        let record = match end {
+            Ok(record) => record.of_ranks(),
+            Err(lost) => {
+                return (-1, Some(Problem::task_lost(&self.assignment, name, &lost)));
+            }
+        };
+        self.left.extend(&record.leftover);
+        // A server has no work of its own to finish.
+        if !record.overdue.is_empty() && matches!(plan.purpose, Purpose::Work) {
+            self.killed.push(Killed {
+                task: name.to_owned(),
+                processes: record.overdue,
+            });
+        }
+        let time = millis(record.failed_ms.unwrap_or(record.time_ms));
+        let problem = match record.reason {
+            ExitReason::Lease => Some(Problem::node_lost(
+                &self.assignment,
+                "the node was cut off from the schedulers for longer than its lease, so its tasks were killed",
+            )),
+            ExitReason::NotStarted => Some(Problem::launch(
+                &self.assignment,
+                format!("task {name}: {}", record.message),
+            )),
+            // Nobody asks this for a task whose end still counts: a service manager does that ends the agent's whole unit.
+            ExitReason::Stopped | ExitReason::Killed => Some(Problem::node_lost(
+                &self.assignment,
+                &format!(
+                    "task {name} was killed by something other than Trainyard on its host; run `trainyard-agent check-config` to see \
+                     whether stopping the agent's systemd unit kills tasks"
+                ),
+            )),
+            ExitReason::Exited => {
+                if record.exit_code == 0 {
+                    None
+                } else {
+                    let mut problem = if self.progress.prepared {
+                        Problem::job_failed(
+                            &self.assignment,
+                            name,
+                            &plan.stderr,
+                            record.exit_code,
+                            time,
+                        )
+                    } else {
+                        Problem::preparation_failed(
+                            &self.assignment,
+                            &plan.stderr,
+                            record.exit_code,
+                            time,
+                        )
+                    };
+                    if record.out_of_memory {
+                        problem.blame_memory(&self.assignment);
+                    } else if !self.blame_disk(&mut problem, record.written_bytes).await {
+                        self.explain(&mut problem, &plan.stderr).await;
+                        self.wait_for_first_cause(&mut problem, &plan.stderr).await;
+                    }
+                    Some(problem)
+                }
+            }
+        };
+        (record.exit_code, problem)
+    }
+
+    /// Tells the readers of a task's files that nothing more comes, and brings to the share what its shim could not.
+    async fn close_files(&mut self, plan: &TaskPlan, end: &End) {
+        let names = [&plan.stdout, &plan.stderr];
+        if names.iter().any(|name| name.is_empty()) {
+            return;
+        }
+        for name in names {
+            if !self.progress.closed_files.contains(name) {
+                self.progress.closed_files.push(name.clone());
+            }
+        }
+        self.host.observed.set_files(&self.key, |files| {
+            files.closed.extend(names.into_iter().cloned());
+        });
+        let missing = match end {
+            Ok(record) => record.share_error.clone(),
+            Err(_) => Some("the task's supervisor process has exited".to_owned()),
+        };
+        let (Some(missing), Some(layout)) = (missing, &self.layout) else {
+            return;
+        };
+        self.log.line(&format!(
+            "task {}: output on the share: {missing}",
+            plan.name
+        ));
+        for name in names {
+            let (from, to) = (layout.spool(name), layout.stdouterr_dir.join(name));
+            if let Err(error) = self.share.copy(&from, &to, None).await {
+                self.log
+                    .line(&format!("{name} is incomplete on the share: {error}"));
+                // A share that hangs would cost the deadline for each file.
+                return;
+            }
+        }
+    }
+}
+
+fn millis(time_ms: u64) -> Timestamp {
+    clock::wall_at(UNIX_EPOCH + Duration::from_millis(time_ms))
+}
+
+/// Never, without a time.
+async fn until(time: Option<tokio::time::Instant>) {
+    match time {
+        Some(time) => tokio::time::sleep_until(time).await,
+        None => std::future::pending().await,
+    }
+}

@@ -1,0 +1,90 @@
+//! `trainyard-agent join`: adds a host to an installation.
+//!
+//! Gets a certificate with a join token, writes the settings and starts the systemd unit. Existing settings are kept.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use trainyard_proto::v1::JoinGroupRequest;
+use trainyard_shared::client::join::{self, agent_toml};
+use trainyard_shared::daemon::atomic_file;
+use trainyard_shared::outln;
+use trainyard_shared::tls::JoinToken;
+
+use crate::config::host_name;
+use crate::daemon::PROGRAM;
+use crate::node::inventory;
+use crate::process::helper::Helper;
+
+/// Where the unit expects the files of the agent.
+const DIR: &str = "/etc/trainyard/agent";
+const UNIT: &str = "trainyard-agent";
+
+/// Arguments of `join`.
+#[derive(Debug, Args)]
+pub struct JoinArgs {
+    /// Address of a scheduler. Can be repeated.
+    #[arg(long = "scheduler", value_name = "HOST:PORT", required = true)]
+    schedulers: Vec<String>,
+    /// Join token, as printed by `trainyard-scheduler init` or `trainyard node token create`.
+    #[arg(
+        long,
+        value_name = "TOKEN",
+        env = "TRAINYARD_JOIN_TOKEN",
+        hide_env_values = true
+    )]
+    token: JoinToken,
+    /// Name of the node. Default: the host name.
+    #[arg(long, value_name = "NAME")]
+    node: Option<String>,
+    /// Directory for the settings and the certificate.
+    #[arg(long, value_name = "DIR", default_value = DIR)]
+    dir: PathBuf,
+}
+
+/// Does it, and tells what the host offers.
+///
+/// # Errors
+/// One sentence with the way out.
+pub async fn run(args: &JoinArgs) -> Result<(), String> {
+    let node = match &args.node {
+        Some(node) => node.clone(),
+        None => host_name().map_err(|error| error.to_string())?,
+    };
+    let request = JoinGroupRequest {
+        node: node.clone(),
+        ..JoinGroupRequest::default()
+    };
+    let tls = args.dir.join("tls");
+    let joined = join::join(&args.schedulers, &args.token, &tls, request).await;
+    let (_, answer) = joined.map_err(|error| error.to_string())?;
+    let file = args.dir.join("agent.toml");
+    if file.exists() {
+        outln!(
+            "{} already exists and was not changed: it must contain node = \"{node}\" and schedulers = {}",
+            file.display(),
+            join::list(&answer.schedulers)
+        );
+    } else {
+        let text = agent_toml(&node, &answer.schedulers);
+        atomic_file::replace_durably(&file, text.as_bytes(), 0o644)
+            .map_err(|error| format!("cannot write {}: {error}", file.display()))?;
+    }
+    let helper = Helper::new(PathBuf::from(PROGRAM), Duration::from_secs(30));
+    outln!(
+        "this host is node {node} and offers {}",
+        inventory::summary(&helper).await
+    );
+    if args.dir == Path::new(DIR) && join::start_unit(UNIT) {
+        outln!(
+            "{UNIT} is running and will start at boot; check the node with `trainyard node list`"
+        );
+    } else {
+        outln!(
+            "start the agent with: trainyard-agent run --config {}",
+            file.display()
+        );
+    }
+    Ok(())
+}

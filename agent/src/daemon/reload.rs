@@ -1,0 +1,113 @@
+//! Reloads the settings on SIGHUP (`systemctl reload`). Applies what it can, and logs which changes need a restart. A restart does not
+//! affect running jobs.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use tracing::{error, info};
+use trainyard_shared::client::renewal::take_new;
+use trainyard_shared::daemon::logging;
+use trainyard_shared::daemon::stop_signals::Reload;
+use trainyard_shared::tls::{Live, TlsError};
+
+use crate::config::{Config, ConfigError};
+use crate::node::host::Host;
+
+/// Reads the settings from where they came from at the start.
+pub type Read = Box<dyn Fn() -> Result<Config, ConfigError> + Send>;
+
+/// Waits for the signal for ever. `old`: what the daemon runs with.
+pub(crate) async fn follow(mut asked: Reload, old: Config, read: Read, tls: Live, host: Arc<Host>) {
+    loop {
+        asked.asked().await;
+        match read() {
+            Ok(new) => take(
+                &host,
+                &old,
+                &new,
+                certificate(&tls, old.tls_dir.clone()).await,
+            ),
+            Err(error) => error!("the settings were not reloaded: {error}"),
+        }
+    }
+}
+
+/// Takes another certificate from the directory, and says whether there was one. Apart from the tasks, which a slow disk must not hold up.
+async fn certificate(tls: &Live, dir: PathBuf) -> Result<bool, TlsError> {
+    let (before, live) = (tls.identity(), tls.clone());
+    let taken = tokio::task::spawn_blocking(move || take_new(&live, &dir)).await;
+    // The runtime ends, and the daemon with it.
+    taken.unwrap_or(Ok(()))?;
+    Ok(tls.identity() != before)
+}
+
+fn take(host: &Host, old: &Config, new: &Config, certificate: Result<bool, TlsError>) {
+    let mut taken = Vec::new();
+    match certificate {
+        Ok(true) => taken.push("certificate"),
+        Ok(false) => {}
+        Err(error) => error!("the certificate was not reloaded: {error}"),
+    }
+    match logging::set_level(&new.log) {
+        Ok(true) => taken.push("log"),
+        Ok(false) => {}
+        Err(error) => error!("log: {error}"),
+    }
+    let (before, now) = (host.hooks.reload(new.hooks.clone()), &new.hooks);
+    let hooks = [
+        (before.prolog != now.prolog).then_some("prolog"),
+        (before.epilog != now.epilog).then_some("epilog"),
+        (before.deadline != now.deadline).then_some("hook_deadline_s"),
+        (before.required_mounts != now.required_mounts).then_some("required_mounts"),
+    ];
+    taken.extend(hooks.into_iter().flatten());
+    let list = |names: &[&str]| match names {
+        [] => "nothing".to_owned(),
+        names => names.join(", "),
+    };
+    info!(
+        "settings reloaded; applied: {}; changed but require a restart: {}",
+        list(&taken),
+        list(&waiting(old, new))
+    );
+}
+
+/// Settings that differ and count from the next start on.
+fn waiting(old: &Config, new: &Config) -> Vec<&'static str> {
+    macro_rules! differing {
+        ($($name:literal: $field:ident,)*) => {
+            [$((old.$field != new.$field).then_some($name)),*]
+        };
+    }
+    let differing = differing! {
+        "node": node,
+        "schedulers": schedulers,
+        "tls_dir": tls_dir,
+        "data_dir": data_dir,
+        "listen": listen,
+        "address": address,
+        "gpus": gpus,
+        "gpu_filter": gpu_filter,
+        "node_class": node_class,
+        "topology": topology,
+        "labels": labels,
+        "task_user": task_user,
+        "task_users": task_users,
+        "job_users": job_users,
+        "private_shm": private_shm,
+        "private_tmp": private_tmp,
+        "job_directory_mode": job_directory_mode,
+        "image": image,
+        "file_server": file_server,
+        "container": container,
+        "http": http,
+        "traces": traces,
+        "checks": checks,
+        "allow_node_exec": allow_node_exec,
+        "mount_deadline_s": mount_deadline,
+        "path": path,
+        "spool_keep_mib": spool_keep_bytes,
+        "work_keep_mib": work_keep_bytes,
+    };
+    differing.into_iter().flatten().collect()
+}

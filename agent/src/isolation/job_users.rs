@@ -1,0 +1,375 @@
+//! Maps each client to the host account that runs its jobs, if the administrator has set `job_users`.
+//!
+//! Accounts may come from a directory service, which can hang, so a helper process looks them up. The results are cached on disk, so
+//! tasks keep running after a restart of the agent even if the service is down.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+use tracing::warn;
+
+use crate::os::file::replace;
+use crate::os::user::TaskUser;
+use crate::process::helper::{Failure, Helper, Request};
+
+/// The word for the user whose name the client has.
+const SAME: &str = "same";
+/// The same where the host has such a personal account, else the usual user.
+const AUTO: &str = "auto";
+/// Everybody whom the table does not name.
+const OTHERS: &str = "*";
+/// Users below are the system's own. Only the table may name them.
+const FIRST_REGULAR_UID: u32 = 1_000;
+/// Debian's packages and systemd take accounts from this range, but so do directory services for people.
+const RESERVED: RangeInclusive<u32> = 60_000..=65_533;
+/// `nobody` in its forms.
+const NOBODY: [u32; 3] = [65_534, 65_535, u32::MAX - 1];
+/// With `auto`, an account that the host does not have is looked up again after this time.
+const FRESH_ABSENCE: Duration = Duration::from_secs(5);
+/// Groups change: a new job asks again after this time.
+const FRESH: Duration = Duration::from_secs(300);
+/// Longest that jobs wait for the directory service.
+const ANSWER_MAX: Duration = Duration::from_secs(10);
+
+/// The setting `job_users`.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(untagged)]
+pub enum JobUsers {
+    /// `same`: the user whose name the client has. `auto`: the same where the host has such an account.
+    Word(String),
+    /// By client; `*` is for all others.
+    Table(BTreeMap<String, String>),
+}
+
+impl JobUsers {
+    /// `auto`.
+    #[must_use]
+    pub fn auto() -> Self {
+        JobUsers::Word(AUTO.to_owned())
+    }
+
+    fn is_auto(&self) -> bool {
+        matches!(self, JobUsers::Word(word) if word == AUTO)
+    }
+
+    /// What is wrong with the setting, if anything is.
+    #[must_use]
+    pub fn mistake(&self) -> Option<String> {
+        match self {
+            JobUsers::Word(word) if word == SAME || word == AUTO => None,
+            JobUsers::Word(word) => Some(format!(
+                "{word:?} is not \"{AUTO}\", \"{SAME}\" or a table such as {{ alice = \"a.smith\", \"*\" = \"guest\" }}"
+            )),
+            JobUsers::Table(table) => {
+                let root = table.iter().find(|(_, user)| *user == "root");
+                root.map(|(client, _)| {
+                    format!(
+                        "{client} would run as root, which only workspaces with allowRoot permit"
+                    )
+                })
+            }
+        }
+    }
+
+    /// Name of the user that runs the jobs of this client, and whether the administrator wrote it; `None`: the usual one.
+    fn of(&self, client: &str) -> Option<(String, bool)> {
+        match self {
+            _ if client.is_empty() => None,
+            JobUsers::Word(_) => Some((client.to_owned(), false)),
+            JobUsers::Table(table) => {
+                let user = table.get(client).or_else(|| table.get(OTHERS))?;
+                Some((user.clone(), true))
+            }
+        }
+    }
+}
+
+/// Users by their names, as the host knew them last.
+type Known = BTreeMap<String, Account>;
+
+/// What the host said of a name.
+#[derive(Debug, Clone)]
+enum Account {
+    Found(TaskUser),
+    /// It has never had it.
+    Absent,
+    /// It had it before. A directory service that is down looks like this too, so the user's jobs must not fall back to the shared account.
+    Gone(TaskUser),
+}
+
+/// See the head of this file. Cheap to share. The default gives all jobs to the agent's task user.
+#[derive(Debug, Clone, Default)]
+pub struct JobOwners(Option<Arc<Inner>>);
+
+#[derive(Debug)]
+struct Inner {
+    rule: JobUsers,
+    file: PathBuf,
+    known: Mutex<Known>,
+    /// Until when each name need not be looked up again.
+    fresh: Mutex<BTreeMap<String, Instant>>,
+    /// Id of the agent's task user.
+    shared_uid: u32,
+}
+
+/// Two are the same if they share what they know.
+impl PartialEq for JobOwners {
+    fn eq(&self, other: &Self) -> bool {
+        match (&self.0, &other.0) {
+            (Some(one), Some(other)) => Arc::ptr_eq(one, other),
+            (None, None) => true,
+            (Some(_), None) | (None, Some(_)) => false,
+        }
+    }
+}
+
+impl Eq for JobOwners {}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl JobOwners {
+    /// By this rule. `file`: what an earlier life of the agent knew. `shared_uid`: id of the agent's task user.
+    #[must_use]
+    pub fn open(rule: JobUsers, file: PathBuf, shared_uid: u32) -> Self {
+        let text = std::fs::read(&file).unwrap_or_default();
+        let known: BTreeMap<String, TaskUser> = serde_json::from_slice(&text).unwrap_or_default();
+        let known = known
+            .into_iter()
+            .map(|(name, user)| (name, Account::Found(user)));
+        Self(Some(Arc::new(Inner {
+            rule,
+            file,
+            known: Mutex::new(known.collect()),
+            fresh: Mutex::default(),
+            shared_uid,
+        })))
+    }
+
+    /// The user that runs the jobs of a client. `None`: the usual one.
+    #[must_use]
+    pub fn of(&self, client: &str) -> Option<Result<TaskUser, String>> {
+        let inner = self.0.as_ref()?;
+        let (name, written) = inner.rule.of(client)?;
+        let is_auto = inner.rule.is_auto();
+        let known = lock(&inner.known).get(&name).cloned();
+        match known {
+            Some(Account::Found(user))
+                if !user.credentials.is_root() && (written || inner.is_personal(&user)) =>
+            {
+                Some(Ok(user))
+            }
+            Some(Account::Found(_) | Account::Absent) if is_auto => None,
+            Some(Account::Found(_)) => Some(Err(format!(
+                "`{name}` is a system account and cannot run jobs: map this client to another account in the job_users table"
+            ))),
+            Some(Account::Absent | Account::Gone(_)) => Some(Err(unknown(&name))),
+            None => Some(Err(format!(
+                "looking up the user `{name}` timed out on this host; check its directory service with `getent passwd {name}`"
+            ))),
+        }
+    }
+
+    /// Asks the host for the users of these clients, if it was not asked lately.
+    pub(crate) async fn learn(&self, helper: &Helper, clients: impl Iterator<Item = &str>) {
+        let Some(inner) = &self.0 else {
+            return;
+        };
+        let names = clients.filter_map(|client| inner.rule.of(client));
+        let mut names: Vec<String> = names.map(|(name, _)| name).collect();
+        names.sort_unstable();
+        names.dedup();
+        names.retain(|name| {
+            lock(&inner.fresh)
+                .get(name)
+                .is_none_or(|until| *until <= Instant::now())
+        });
+        if names.is_empty() {
+            return;
+        }
+        let request = UsersRequest {
+            names: names.clone(),
+        };
+        match helper.ask_within(request, ANSWER_MAX).await {
+            Ok(found) => inner.take(names, found),
+            Err(error) => {
+                warn!(%error, "cannot look up the users of jobs; using the cached users");
+            }
+        }
+    }
+}
+
+impl Inner {
+    /// Whether a client of the same name may use an account without the administrator having said so.
+    fn is_personal(&self, user: &TaskUser) -> bool {
+        let uid = user.credentials.uid;
+        let is_service = RESERVED.contains(&uid) && user.is_locked;
+        uid >= FIRST_REGULAR_UID && uid != self.shared_uid && !NOBODY.contains(&uid) && !is_service
+    }
+
+    fn take(&self, names: Vec<String>, mut found: BTreeMap<String, TaskUser>) {
+        let mut known = lock(&self.known);
+        for name in names {
+            let (account, fresh) = match (found.remove(&name), known.remove(&name)) {
+                (Some(user), _) => (Account::Found(user), FRESH),
+                (None, Some(Account::Found(user) | Account::Gone(user))) => {
+                    (Account::Gone(user), Duration::ZERO)
+                }
+                (None, _) if self.rule.is_auto() => (Account::Absent, FRESH_ABSENCE),
+                // It may be created at any time.
+                (None, _) => (Account::Absent, Duration::ZERO),
+            };
+            lock(&self.fresh).insert(name.clone(), Instant::now() + fresh);
+            known.insert(name, account);
+        }
+        let kept = known.iter().filter_map(|(name, account)| match account {
+            Account::Found(user) | Account::Gone(user) => Some((name, user)),
+            Account::Absent => None,
+        });
+        let kept: BTreeMap<&String, &TaskUser> = kept.collect();
+        let stored = serde_json::to_vec(&kept).map_err(std::io::Error::other);
+        if let Err(error) = stored.and_then(|text| replace(&self.file, &text)) {
+            warn!(file = %self.file.display(), %error, "cannot save the users of jobs");
+        }
+    }
+}
+
+fn unknown(name: &str) -> String {
+    format!(
+        "this host has no user `{name}`, which job_users in its agent.toml selects for the job: create that user, or map the client to another user"
+    )
+}
+
+/// Looks users up.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct UsersRequest {
+    names: Vec<String>,
+}
+
+impl Request for UsersRequest {
+    /// Those that exist.
+    type Answer = BTreeMap<String, TaskUser>;
+    const KIND: &'static str = "users";
+
+    fn what(&self) -> String {
+        format!("looking up {}", self.names.join(", "))
+    }
+
+    fn perform(self) -> Result<Self::Answer, Failure> {
+        let mut found = BTreeMap::new();
+        for name in self.names {
+            let user = TaskUser::named(&name).map_err(|error| Failure::new(error.to_string()))?;
+            found.extend(user.map(|user| (name, user)));
+        }
+        Ok(found)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::os::user::Credentials;
+
+    fn user(name: &str, uid: u32) -> TaskUser {
+        TaskUser {
+            name: name.to_owned(),
+            home: None,
+            is_locked: name.starts_with("slurm"),
+            credentials: Credentials {
+                uid,
+                gid: uid,
+                groups: Vec::new(),
+            },
+        }
+    }
+
+    fn owners(rule: JobUsers, users: &[(&str, u32)]) -> (tempfile::TempDir, JobOwners) {
+        let dir = tempfile::tempdir().unwrap();
+        let owners = JobOwners::open(rule, dir.path().join("users"), 61_000);
+        let found = users.iter();
+        let found = found.map(|(name, uid)| ((*name).to_owned(), user(name, *uid)));
+        let names = users.iter().map(|(name, _)| *name).chain(["nobody-here"]);
+        let names = names.map(str::to_owned).collect();
+        owners.0.as_ref().unwrap().take(names, found.collect());
+        (dir, owners)
+    }
+
+    const USERS: [(&str, u32); 8] = [
+        ("alice", 1_001),
+        ("bob", 62_000),
+        ("daemon", 2),
+        ("guest", 990),
+        ("nobody", 65_534),
+        ("root", 0),
+        ("slurm", 64_030),
+        ("trainyard", 61_000),
+    ];
+    const SYSTEM: [&str; 5] = ["daemon", "nobody", "root", "slurm", "trainyard"];
+
+    fn name(found: Option<Result<TaskUser, String>>) -> String {
+        found.unwrap().map_or_else(|error| error, |user| user.name)
+    }
+
+    #[test]
+    fn a_client_runs_as_the_person_of_its_name_and_never_as_the_system() {
+        let (_dir, owners) = owners(JobUsers::Word("same".to_owned()), &USERS);
+        assert_eq!(name(owners.of("alice")), "alice");
+        assert_eq!(name(owners.of("bob")), "bob");
+        for system in SYSTEM {
+            assert!(name(owners.of(system)).contains("is a system account"));
+        }
+        assert!(name(owners.of("nobody-here")).contains("has no user `nobody-here`"));
+        assert!(
+            owners.of("").is_none(),
+            "an older scheduler names no client"
+        );
+        assert!(JobOwners::default().of("alice").is_none());
+    }
+
+    #[test]
+    fn auto_falls_back_to_the_shared_account_only_where_there_never_was_a_personal_one() {
+        let (_dir, owners) = owners(JobUsers::auto(), &USERS);
+        assert_eq!(name(owners.of("alice")), "alice");
+        assert!(SYSTEM.iter().all(|system| owners.of(system).is_none()));
+        assert!(owners.of("nobody-here").is_none());
+        assert!(name(owners.of("never-asked")).contains("timed out on this host"));
+        let inner = owners.0.as_ref().unwrap();
+        inner.take(vec!["alice".to_owned()], BTreeMap::new());
+        assert!(name(owners.of("alice")).contains("has no user `alice`"));
+    }
+
+    #[test]
+    fn a_table_names_users_and_leaves_the_others_to_the_usual_one() {
+        let table = |rows: &[(&str, &str)]| {
+            let rows = rows.iter();
+            JobUsers::Table(
+                rows.map(|(a, b)| ((*a).to_owned(), (*b).to_owned()))
+                    .collect(),
+            )
+        };
+        let (_dir, some) = owners(table(&[("bob", "alice")]), &USERS);
+        assert_eq!(name(some.of("bob")), "alice");
+        assert!(some.of("carol").is_none());
+        let (dir, all) = owners(table(&[("*", "guest")]), &USERS);
+        assert_eq!(
+            name(all.of("carol")),
+            "guest",
+            "written by the administrator"
+        );
+        // The next life of the agent knows them without asking.
+        let again = JobOwners::open(table(&[("*", "guest")]), dir.path().join("users"), 61_000);
+        assert_eq!(name(again.of("carol")), "guest");
+        assert!(
+            table(&[("x", "root")])
+                .mistake()
+                .unwrap()
+                .contains("allowRoot")
+        );
+        assert!(JobUsers::Word("names".to_owned()).mistake().is_some());
+    }
+}

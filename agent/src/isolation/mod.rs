@@ -1,0 +1,178 @@
+//! Isolation between jobs: their accounts ([`job_users`]), their [`sandbox`], and safe access to the [`paths`] that users supply.
+//!
+//! This file decides how a node isolates jobs, from its settings and the host's capabilities, and lists what remains shared. Pure.
+
+pub mod job_users;
+pub mod paths;
+pub mod sandbox;
+pub(crate) mod task_users;
+
+use serde::{Deserialize, Serialize};
+use trainyard_proto::v1::IsolationGap;
+
+use crate::config::Config;
+use crate::isolation::paths::job_dirs::Sharing;
+use crate::isolation::sandbox::SandboxSupport;
+
+/// How jobs are kept apart on this node. The default is not at all.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Isolation {
+    /// What each attempt has to itself.
+    pub private: PrivateDirs,
+    /// Whether jobs see no processes of other users.
+    pub hides_processes: bool,
+    /// Whether the host sees what a task in a sandbox mounts.
+    pub shares_mounts: bool,
+    /// Who owns the directories of jobs, and their mode.
+    pub sharing: Sharing,
+}
+
+/// The directories that an attempt has to itself.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PrivateDirs {
+    /// `/dev/shm`.
+    pub shm: bool,
+    /// `/tmp`.
+    pub tmp: bool,
+}
+
+/// What the host can do.
+#[derive(Debug, Clone)]
+pub(crate) struct HostSupport {
+    pub(crate) is_root: bool,
+    /// Id of the agent's task user.
+    pub(crate) shared_uid: u32,
+    /// Or why the agent cannot create mount namespaces.
+    pub(crate) sandbox: Result<SandboxSupport, String>,
+    /// Whether the file system of the data directory has POSIX access control lists.
+    pub(crate) has_acls: bool,
+}
+
+/// The isolation of a node, and its gaps.
+pub(crate) fn decide(config: &Config, host: &HostSupport) -> (Isolation, Vec<IsolationGap>) {
+    if !host.is_root {
+        let problem = "the agent is not root, so all jobs share its account, /dev/shm and /tmp";
+        return (
+            Isolation::default(),
+            vec![gap(problem, "run the agent as root")],
+        );
+    }
+    let per_user = config.job_users.is_some();
+    let abilities = host.sandbox.as_ref().ok();
+    let private = PrivateDirs {
+        shm: config.private_shm && abilities.is_some(),
+        tmp: config.private_tmp && abilities.is_some(),
+    };
+    let has_namespaces = private.shm || private.tmp;
+    let shares_mounts = abilities.is_some_and(|can| can.shares_mounts);
+    let can_hide = abilities.is_some_and(|can| can.hides_processes);
+    let isolation = Isolation {
+        private,
+        hides_processes: per_user && can_hide && (shares_mounts || has_namespaces),
+        shares_mounts,
+        sharing: Sharing {
+            several_accounts: per_user || !config.task_users.is_empty(),
+            mode: config.job_directory_mode,
+            shared_uid: per_user.then_some(host.shared_uid),
+        },
+    };
+    let mut gaps = Vec::new();
+    if !per_user {
+        gaps.push(gap(
+            "jobs of all users share one account, and can read each other's files and secrets (change all nodes of a cluster together)",
+            "set this in agent.toml: job_users = \"auto\"",
+        ));
+    }
+    if !config.private_shm {
+        gaps.push(gap(
+            "jobs share /dev/shm, and files that they leave there are not removed",
+            "set this in agent.toml: private_shm = true",
+        ));
+    }
+    if per_user && config.job_directory_mode & 0o007 != 0 {
+        gaps.push(gap(
+            "every user of the host can read the logs and outputs of jobs",
+            "set this in agent.toml: job_directory_mode = \"0700\"",
+        ));
+    }
+    if let (Err(why), true) = (&host.sandbox, config.private_shm || config.private_tmp) {
+        gaps.push(gap(
+            &format!("jobs share /dev/shm and /tmp, because the agent cannot create mount namespaces ({why})"),
+            "give the agent the capability CAP_SYS_ADMIN",
+        ));
+    }
+    if per_user && !isolation.hides_processes {
+        gaps.push(gap(
+            "jobs can see the processes of other users, including their arguments",
+            "use Linux 5.8 or later with shared mounts (mount --make-rshared /), or mount /proc with hidepid=2",
+        ));
+    }
+    if isolation.sharing.several_accounts && !host.has_acls {
+        gaps.push(gap(
+            "users with the same primary group can write to each other's working directories",
+            "put data_dir on a file system with POSIX ACLs",
+        ));
+    }
+    (isolation, gaps)
+}
+
+fn gap(problem: &str, fix: &str) -> IsolationGap {
+    IsolationGap {
+        problem: problem.to_owned(),
+        fix: fix.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Settings;
+
+    fn decided(lines: &str, change: impl FnOnce(&mut HostSupport)) -> (Isolation, String) {
+        let text = format!("node = \"n\"\nschedulers = [\"s:1\"]\n{lines}");
+        let config = toml::from_str::<Settings>(&text).unwrap().finish().unwrap();
+        let mut host = HostSupport {
+            is_root: true,
+            shared_uid: 990,
+            sandbox: Ok(SandboxSupport {
+                shares_mounts: true,
+                hides_processes: true,
+            }),
+            has_acls: true,
+        };
+        change(&mut host);
+        let (isolation, gaps) = decide(&config, &host);
+        let fixes: Vec<String> = gaps.into_iter().map(|gap| gap.fix).collect();
+        (isolation, fixes.join("\n"))
+    }
+
+    #[test]
+    fn an_existing_node_keeps_its_settings_and_the_named_lines_close_all_gaps() {
+        let (isolation, fixes) = decided("", |_| ());
+        assert_eq!(isolation.private, PrivateDirs::default());
+        assert_eq!(isolation.sharing, Sharing::default());
+        assert_eq!(fixes.lines().count(), 2);
+        let tightened = decided(&fixes.replace("set this in agent.toml: ", ""), |_| ());
+        assert_eq!(tightened.1, "");
+        assert_eq!(tightened, decided("isolate_jobs = true", |_| ()));
+        assert!(tightened.0.private.shm && tightened.0.hides_processes);
+        assert_eq!(tightened.0.sharing.mode, 0o700);
+    }
+
+    #[test]
+    fn what_the_host_cannot_do_is_named() {
+        let new = "isolate_jobs = true";
+        let (isolation, fixes) = decided(new, |host| host.sandbox = Err("refused".to_owned()));
+        assert!(!isolation.private.shm && !isolation.hides_processes);
+        assert!(fixes.contains("CAP_SYS_ADMIN") && fixes.contains("hidepid"));
+        assert!(
+            decided(new, |host| host.has_acls = false)
+                .1
+                .contains("ACLs")
+        );
+        assert_eq!(
+            decided(new, |host| host.is_root = false).1,
+            "run the agent as root"
+        );
+    }
+}

@@ -1,0 +1,137 @@
+//! The result of planning: the tasks that a node starts, and their conversion to what a shim runs.
+
+use std::path::PathBuf;
+
+use super::preflight::Preflight;
+use crate::container::Container;
+use crate::isolation::paths::UserPath;
+use crate::isolation::sandbox::Sandbox;
+use crate::layout::Layout;
+use crate::layout::environment::Environment;
+use crate::os::confinement::Confinement;
+use crate::os::controllers::LimitGroup;
+use crate::process::shim::{COPY_DEADLINE_MS, KILL_DEADLINE_MS, Stream, TaskSpec};
+
+/// File of a task's stdout in its own directory, if it is not for the stdouterr directory.
+pub(crate) const PRIVATE_STDOUT: &str = "stdout";
+
+/// See [`PRIVATE_STDOUT`].
+pub(crate) const PRIVATE_STDERR: &str = "stderr";
+
+/// What the end of a task means.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Purpose {
+    /// The node's part of the job has ended when all such tasks have. The first that fails, fails the job.
+    Work,
+    /// As work; but once the master has ended it only gets a while to finish, and is then ended without blame.
+    Follower,
+    /// Runs for as long as the job: a parameter server. If it fails, the job fails.
+    Service,
+    /// Asked for by a process of the job, on this or another node: its end is that one's business.
+    Remote,
+    /// Run by a person, and of no account for the job.
+    Exec,
+}
+
+/// One process to start on this node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TaskPlan {
+    /// Unique on the node, and the same whenever it is planned again.
+    pub name: String,
+    /// Which of the attempt's nodes it runs on.
+    pub node_index: usize,
+    /// Program, absolute, and its arguments.
+    pub argv: Vec<String>,
+    /// The whole environment.
+    pub env: Environment,
+    /// Working directory: the scratch directory of the job, unless it names another.
+    pub cwd: UserPath,
+    /// What its end means.
+    pub purpose: Purpose,
+    /// Whether somebody writes its stdin.
+    pub input: bool,
+    /// Name of the file of its stdout in the stdouterr directory. Empty: what it writes is not for the user and lies in the
+    /// task's own directory.
+    pub stdout: String,
+    /// Name of the file of its stderr, likewise.
+    pub stderr: String,
+}
+
+/// All that this node runs once every node is prepared.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LaunchPlan {
+    /// The tasks; none: this node has nothing to run.
+    pub tasks: Vec<TaskPlan>,
+    /// What must be true before they start.
+    pub preflight: Preflight,
+}
+
+/// What a [`TaskSpec`] needs beyond the plan.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SpecOptions {
+    /// See [`TaskSpec::lease_file`].
+    pub lease_file: Option<PathBuf>,
+    /// See [`TaskSpec::stop_grace_ms`].
+    pub stop_grace_ms: u64,
+    /// See [`TaskSpec::container`].
+    pub container: Option<Container>,
+    /// See [`TaskSpec::bounds`].
+    pub bounds: Vec<LimitGroup>,
+    /// See [`TaskSpec::sandbox`].
+    pub sandbox: Sandbox,
+}
+
+impl TaskPlan {
+    /// What the shim gets.
+    #[must_use]
+    pub fn spec(
+        &self,
+        layout: &Layout,
+        confinement: &Confinement,
+        options: &SpecOptions,
+    ) -> TaskSpec {
+        let stream = |name: &str, private: &str| match name {
+            "" => Stream {
+                spool: layout.task_dir(&self.name).join(private),
+                share: None,
+            },
+            name => Stream {
+                spool: layout.spool(name),
+                share: Some(layout.stdouterr_dir.join(name)),
+            },
+        };
+        let job = options.bounds.iter().find(|bound| !bound.joined);
+        let group = match job {
+            Some(job) => Some(job.group.join(&self.name)),
+            None => confinement.task_group(&layout.node, &layout.uid, layout.attempt, &self.name),
+        };
+        TaskSpec {
+            name: self.name.clone(),
+            dir: layout.task_dir(&self.name),
+            argv: self.argv.clone(),
+            env: self.env.clone(),
+            cwd: self.cwd.clone(),
+            container: options.container,
+            input: self.input,
+            user: layout.user.credentials.clone(),
+            copy_as: layout.user.credentials.clone(),
+            stdout: stream(&self.stdout, PRIVATE_STDOUT),
+            stderr: stream(&self.stderr, PRIVATE_STDERR),
+            group,
+            bounds: options.bounds.clone(),
+            lease_file: options.lease_file.clone(),
+            attempt: layout.attempt,
+            stop_grace_ms: options.stop_grace_ms,
+            stop_signal: None,
+            warning: None,
+            signal_file: None,
+            copy_deadline_ms: COPY_DEADLINE_MS,
+            sandbox: options.sandbox.clone(),
+            lingers: false,
+            has_ranks: false,
+            terminal: None,
+            attendant: None,
+            kill_deadline_ms: KILL_DEADLINE_MS,
+        }
+    }
+}

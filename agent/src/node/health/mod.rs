@@ -1,0 +1,47 @@
+//! Health checks of the host, so that no job starts where it cannot run.
+//!
+//! Each file checks one thing. [`custom_checks`] runs the administrator's checks, and [`crate::node::inventory::driver`] checks the GPUs.
+//! Findings become node conditions. A condition of severity *error* keeps new jobs off the node until it clears; running jobs are not
+//! affected.
+
+mod certificate;
+pub(crate) mod clock;
+pub mod custom_checks;
+mod processes;
+pub mod storage;
+mod volumes;
+
+use std::sync::Arc;
+
+use trainyard_shared::daemon::spawn;
+use trainyard_shared::tls::Live;
+
+use crate::config::Check;
+use crate::container::Runtime;
+use crate::node::condition::warning;
+use crate::node::host::Host;
+use crate::storage::disk;
+
+pub(crate) use volumes::{VolumeRequest, broken as broken_volume};
+
+/// Begins to look, and goes on for as long as the runtime lives. What is wrong with the disk is known when this returns.
+pub fn start(host: &Arc<Host>, checks: &[Check], tls: Live) {
+    disk::check_space(host);
+    spawn::spawn(disk::watch(Arc::clone(host)));
+    let lacks = host.containers.as_ref().and_then(Runtime::shortcoming);
+    let lacks = lacks.map(|lacks| {
+        let message = format!("containers may get no GPU: {lacks}; then restart the agent");
+        warning("ContainersLackGpus", message)
+    });
+    host.observed
+        .set_conditions("containers", lacks.into_iter().collect());
+    let observed = || host.observed.clone();
+    spawn::spawn(volumes::watch(Arc::clone(host)));
+    let program = host.helper.program().path().to_owned();
+    spawn::spawn(processes::watch(program, observed()));
+    let node = host.node.clone();
+    spawn::spawn(certificate::watch(node, tls, observed()));
+    for check in checks {
+        spawn::spawn(custom_checks::watch(check.clone(), host.observed.clone()));
+    }
+}

@@ -1,0 +1,291 @@
+//! Checks that the node's volumes respond, and that its cluster's volumes have free space.
+//!
+//! Each volume is checked by a separate helper process, because the check hangs if the server is down. A hung helper is left waiting and
+//! no second one is started, so helpers do not pile up. The volume is healthy again when that helper responds.
+//!
+//! A failed cluster volume keeps new jobs off the node. A failed volume of a single job is only reported, because other jobs do not need
+//! it.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use nix::errno::Errno;
+use nix::sys::statvfs::statvfs;
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+use trainyard_proto::v1::{NodeCondition, NodeConditionSeverity};
+
+use crate::layout::MountPoint;
+use crate::node::condition::{error, warning};
+use crate::node::host::Host;
+use crate::process::helper::{Failure, HelperError, Request};
+use crate::storage::volumes::{self, MountError, MountOrigin};
+
+/// Between two looks.
+const INTERVAL: Duration = Duration::from_secs(60);
+/// While a volume fails.
+const SOON: Duration = Duration::from_secs(10);
+/// A volume that takes longer is of no use to jobs.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+/// After this a helper is given up and another one sent.
+const HELPER_MAX: Duration = Duration::from_secs(3_600);
+/// A volume is full when it has less room than this, and less than one part in so many.
+const MIN_FREE_BYTES: u64 = 20 << 30;
+const MIN_FREE_PART: u64 = 20;
+
+/// Looks at one volume.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct VolumeRequest {
+    path: PathBuf,
+}
+
+/// What a volume says.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Volume {
+    /// How much it can hold, and how much more; 0 and 0: it does not tell.
+    Works { size: u64, free: u64 },
+    /// The system's words.
+    Fails(String),
+    /// Its server knows it no more by the handle that the mount has. It never will again, but may know another mount.
+    Stale,
+}
+
+type Answer = Result<Volume, HelperError>;
+
+impl Request for VolumeRequest {
+    type Answer = Volume;
+    const KIND: &'static str = "volume";
+
+    fn what(&self) -> String {
+        format!("checking {}", self.path.display())
+    }
+
+    fn perform(self) -> Result<Volume, Failure> {
+        Ok(match statvfs(&self.path) {
+            Ok(found) => Volume::Works {
+                size: found.blocks().saturating_mul(found.fragment_size()),
+                free: found
+                    .blocks_available()
+                    .saturating_mul(found.fragment_size()),
+            },
+            Err(Errno::ESTALE) => Volume::Stale,
+            // Such a volume works for nobody. Others may only be closed to the agent.
+            Err(errno @ (Errno::EIO | Errno::ENOTCONN | Errno::ETIMEDOUT | Errno::EHOSTDOWN)) => {
+                Volume::Fails(errno.desc().to_owned())
+            }
+            Err(_) => Volume::Works { size: 0, free: 0 },
+        })
+    }
+}
+
+/// Looks for ever.
+pub(super) async fn watch(host: Arc<Host>) {
+    let mut looks: JoinSet<(PathBuf, Answer)> = JoinSet::new();
+    // Since when each look is under way.
+    let mut asked: BTreeMap<PathBuf, Instant> = BTreeMap::new();
+    let mut found: BTreeMap<PathBuf, NodeCondition> = BTreeMap::new();
+    loop {
+        let (begun, volumes) = (Instant::now(), watched(&host));
+        found.retain(|path, _| volumes.contains(path));
+        for path in volumes {
+            if let Entry::Vacant(entry) = asked.entry(path.clone()) {
+                entry.insert(begun);
+                let helper = host.helper.clone();
+                // One that waits would keep a job's volume from being unmounted.
+                let most = match path.starts_with(host.dirs.mounts()) {
+                    true => HELPER_MAX,
+                    false => RESPONSE_TIMEOUT,
+                };
+                looks.spawn(async move {
+                    let request = VolumeRequest { path: path.clone() };
+                    (path, helper.ask_within(request, most).await)
+                });
+            }
+        }
+        let mut is_over = false;
+        while !is_over {
+            let pause = match found.values().any(is_error) {
+                true => SOON,
+                false => INTERVAL,
+            };
+            let late = asked.values().map(|since| *since + RESPONSE_TIMEOUT);
+            let late = late.filter(|late| *late > Instant::now()).min();
+            let next = begun + pause;
+            tokio::select! {
+                Some(Ok((path, answer))) = looks.join_next() => {
+                    asked.remove(&path);
+                    let is_clusters = path.starts_with(host.dirs.mounts());
+                    if is_clusters && matches!(answer, Ok(Volume::Stale)) {
+                        host.cluster_mounts.say_stale(&path);
+                    }
+                    let before = found.remove(&path);
+                    let now = judge(&path, answer, before);
+                    found.extend(now.and_then(|now| told(&host, path, now)));
+                }
+                () = host.cluster_mounts.suspects() => is_over = true,
+                () = tokio::time::sleep_until(late.map_or(next, |late| late.min(next))) => {
+                    is_over = Instant::now() >= next;
+                }
+            }
+            for (path, since) in &asked {
+                let known = found.get(path).map_or("", |known| &known.name);
+                if since.elapsed() >= RESPONSE_TIMEOUT && matches!(known, "" | "VolumeFull") {
+                    let silent = fails(path, "is not responding");
+                    found.extend(told(&host, path.clone(), silent));
+                }
+            }
+            let conditions = found.values().cloned().collect();
+            host.observed.set_conditions("volumes", conditions);
+        }
+    }
+}
+
+/// The volumes of the cluster that the node is set up for, or whose jobs run there; and what single jobs have mounted by NFS, each export
+/// once. (A helper that waits for another file system may not even die.)
+fn watched(host: &Host) -> BTreeSet<PathBuf> {
+    let (of_clusters, of_jobs) = (host.dirs.mounts(), host.dirs.jobs());
+    let mut seen = BTreeSet::new();
+    let mut is_watched = |path: &PathBuf| match host.mounted.get(path) {
+        None | Some(MountOrigin::Directory) => false,
+        Some(_) if path.starts_with(&of_clusters) => true,
+        Some(MountOrigin::Mount(_)) if path.starts_with(&of_jobs) => {
+            let device = volumes::device_at(path);
+            device.is_some_and(|device| device.is_nfs && seen.insert(device))
+        }
+        Some(_) => false,
+    };
+    let mut targets = host.mounted.targets();
+    targets.retain(|path| is_watched(path));
+    targets.into_iter().collect()
+}
+
+/// Looks at the volumes of a job whose task has failed. The first that is of no use, if any is.
+pub(crate) async fn broken(host: &Host, points: Vec<MountPoint>) -> Option<MountError> {
+    let mut looks = JoinSet::new();
+    for point in points {
+        let helper = host.helper.clone();
+        let request = VolumeRequest {
+            path: point.target.clone(),
+        };
+        looks.spawn(async move { (point, helper.ask_within(request, RESPONSE_TIMEOUT).await) });
+    }
+    while let Some(looked) = looks.join_next().await {
+        let Ok((point, answer)) = looked else {
+            continue;
+        };
+        if let Some(why) = failure(&answer) {
+            host.cluster_mounts.mark_suspect();
+            return Some(MountError::broken(&point, &why));
+        }
+    }
+    None
+}
+
+/// Why a volume is of no use.
+fn failure(answer: &Answer) -> Option<String> {
+    match answer {
+        Ok(Volume::Works { .. }) => None,
+        Ok(Volume::Fails(why)) => Some(why.clone()),
+        Ok(Volume::Stale) => Some(Errno::ESTALE.desc().to_owned()),
+        Err(HelperError::Deadline { .. }) => Some("no response".to_owned()),
+        // The host itself is ill, and says so elsewhere.
+        Err(_) => None,
+    }
+}
+
+fn fails(path: &Path, how: &str) -> NodeCondition {
+    let device = volumes::device_at(path).map(|device| format!(" ({})", device.name));
+    let message = format!(
+        "the volume at {}{} {how}: check its server and the network",
+        path.display(),
+        device.unwrap_or_default()
+    );
+    error("VolumeFails", message)
+}
+
+fn is_error(found: &NodeCondition) -> bool {
+    found.severity() == NodeConditionSeverity::Error
+}
+
+/// A volume with what is told of it.
+fn told(host: &Host, path: PathBuf, found: NodeCondition) -> Option<(PathBuf, NodeCondition)> {
+    let found = match path.starts_with(host.dirs.mounts()) {
+        true => Some(found),
+        false => of_a_job(found),
+    };
+    found.map(|found| (path, found))
+}
+
+/// What is wrong with a volume that a single job has mounted.
+fn of_a_job(found: NodeCondition) -> Option<NodeCondition> {
+    is_error(&found).then(|| warning("JobVolumeFails", found.message))
+}
+
+/// What an answer means. A full volume is told in the same words until there is twice the room.
+fn judge(path: &Path, answer: Answer, before: Option<NodeCondition>) -> Option<NodeCondition> {
+    match answer {
+        Ok(Volume::Works { size, free }) => {
+            let before = before.filter(|before| before.name == "VolumeFull");
+            let factor = if before.is_some() { 2 } else { 1 };
+            let is_full = free < MIN_FREE_BYTES * factor && free < size / MIN_FREE_PART * factor;
+            let message = || {
+                let (path, gib) = (path.display(), free >> 30);
+                format!("the volume at {path} is nearly full, with {gib} GiB left: free some space")
+            };
+            is_full.then(|| before.unwrap_or_else(|| warning("VolumeFull", message())))
+        }
+        Err(HelperError::Deadline { .. }) => Some(fails(path, "is not responding")),
+        answer => failure(&answer).map(|why| fails(path, &format!("fails ({why})"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_volume_is_full_until_there_is_twice_the_room() {
+        let path = Path::new("/m/logs");
+        let look = |free_gib: u64, before| {
+            let (size, free) = (1_000 << 30, free_gib << 30);
+            judge(path, Ok(Volume::Works { size, free }), before)
+        };
+        assert_eq!(look(20, None), None);
+        let full = look(19, None).unwrap();
+        assert_eq!(
+            full.message,
+            "the volume at /m/logs is nearly full, with 19 GiB left: free some"
+        );
+        assert_eq!(look(39, Some(full.clone())).as_ref(), Some(&full));
+        assert_eq!(look(40, Some(full)), None);
+        let small = Volume::Works {
+            size: 10 << 30,
+            free: 1 << 30,
+        };
+        assert_eq!(judge(path, Ok(small), None), None, "a tenth is left");
+        let silent = Volume::Works { size: 0, free: 0 };
+        assert_eq!(judge(path, Ok(silent), None), None);
+    }
+
+    #[test]
+    fn one_that_fails_says_how() {
+        let stale = Ok(Volume::Fails("Stale file handle".to_owned()));
+        let found = judge(Path::new("/m/logs"), stale, None).unwrap();
+        assert!(
+            found.message.contains("fails (Stale file handle)"),
+            "{found:?}"
+        );
+        assert_eq!(
+            judge(Path::new("/m/logs"), Ok(Volume::Stale), None),
+            Some(found.clone())
+        );
+        let told = of_a_job(found).unwrap();
+        assert_eq!(told.severity(), NodeConditionSeverity::Warning);
+        let there = VolumeRequest { path: "/".into() }.perform().ok().unwrap();
+        assert!(matches!(there, Volume::Works { size: 1.., .. }));
+    }
+}

@@ -1,0 +1,81 @@
+//! The parts of the agent that all attempts, the setup and the exports of a node share.
+
+use std::path::PathBuf;
+
+use tracing::warn;
+use trainyard_shared::daemon::traces::Traces;
+
+use crate::container::Runtime;
+use crate::layout::{Dirs, JobTemp, NodeFacts};
+use crate::node::health::storage::HungStorage;
+use crate::node::hooks::state::Hooks;
+use crate::node::inventory::driver::Driver;
+use crate::node::inventory::filter::GpuFilter;
+use crate::node::metrics::Metrics;
+use crate::os::confinement::Confinement;
+use crate::os::controllers::Controllers;
+use crate::process::helper::Helper;
+use crate::process::job_files::JobFilesHelper;
+use crate::rpc::remote_run::Remote;
+use crate::session::observed::ObservedState;
+use crate::storage::disk::state::Disk;
+use crate::storage::volumes::{ClusterMounts, MountRecord};
+
+/// Everything that work on this node needs. Made once, when the agent starts.
+#[derive(Debug)]
+pub struct Host {
+    /// Name of the node, without `nodes/`.
+    pub node: String,
+    /// The agent's directories.
+    pub dirs: Dirs,
+    /// What the node knows.
+    pub facts: NodeFacts,
+    /// How tasks are kept together.
+    pub confinement: Confinement,
+    /// What holds jobs to their share; `None`: nothing does.
+    pub controllers: Option<Controllers>,
+    /// Changes at each boot.
+    pub boot_id: String,
+    /// Mounts, unmounts, removes.
+    pub helper: Helper,
+    /// Touches the directories of jobs.
+    pub share: JobFilesHelper,
+    /// Deadline of the lease, for the shims.
+    pub lease_file: PathBuf,
+    /// Where progress is shown.
+    pub observed: ObservedState,
+    /// What makes containers; `None`: the host has nothing that does.
+    pub containers: Option<Runtime>,
+    /// Commands that nodes of one job start on each other.
+    pub remote: Remote,
+    /// Who uses which volume of a cluster.
+    pub cluster_mounts: ClusterMounts,
+    /// What the agent has mounted.
+    pub mounted: MountRecord,
+    /// The GPUs as they are now.
+    pub driver: Driver,
+    /// Restricts jobs to their own GPUs.
+    pub gpu_filter: GpuFilter,
+    /// Prolog, epilog and required mounts.
+    pub hooks: Hooks,
+    /// The disk of the data directory.
+    pub disk: Disk,
+    /// Storage that does not answer.
+    pub hung_storage: HungStorage,
+    /// What jobs use.
+    pub metrics: Metrics,
+    /// Takes spans of jobs to a collector.
+    pub traces: Traces,
+}
+
+impl Host {
+    /// Removes the short name of an attempt's `TMPDIR`, if it has one. One that stays leads nowhere and hinders no job.
+    pub(crate) fn unlink_temp(&self, uid: &str, attempt: u32) {
+        let scratch = self.dirs.scratch_dir(uid, attempt);
+        if let Some(temp) = JobTemp::of(&scratch, self.facts.link_dir.as_deref())
+            && let Err(error) = temp.unlink()
+        {
+            warn!(link = %temp.path().display(), %error, "cannot be removed");
+        }
+    }
+}

@@ -1,0 +1,484 @@
+//! Decides which GPUs the node offers, from the driver's previous and current responses. [`super::driver`] queries the driver and saves
+//! the result.
+//!
+//! A driver may need seconds per GPU, which can be longer than a lease. The GPUs of this boot are therefore saved, and a restarted agent
+//! offers them immediately while its tasks keep running. After a boot there are no tasks, and the agent waits for the first response.
+//!
+//! GPUs are identified by UUID, because the driver may renumber them, which would give a job another job's GPUs. A GPU keeps its index
+//! until the host reboots, even while it is faulty.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use trainyard_proto::v1::NodeCondition;
+
+use crate::node::condition::{error, warning};
+
+/// Longest that the first session after a boot waits for the driver: sixteen GPUs without persistence mode need a minute.
+pub const FIRST_ANSWER_MAX: Duration = Duration::from_secs(120);
+
+/// Condition of a node whose driver is of no use.
+const DRIVER_FAULT: &str = "GpuDriverFails";
+/// Condition of a node that does not offer one of its GPUs.
+const GPU_WITHHELD: &str = "GpuNotOffered";
+/// Condition of a node with a GPU that is slower than it should be.
+const GPU_SLOW: &str = "GpuSlow";
+
+/// A GPU as the driver describes it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FoundGpu {
+    /// Index on the node. In an answer of the driver its own count.
+    pub index: u32,
+    /// The driver's own count. Earlier releases did not store it, and took it for the index.
+    #[serde(default)]
+    pub number: Option<u32>,
+    /// Minor number of its device, the N of `/dev/nvidiaN`; `None`: unknown.
+    #[serde(default)]
+    pub minor: Option<u32>,
+    /// The driver's.
+    pub uuid: String,
+    /// Model.
+    pub model: String,
+    /// 0: unknown.
+    pub memory_bytes: u64,
+    /// PCI address without the function, such as `0000:3b:00`; empty: unknown.
+    #[serde(default)]
+    pub address: String,
+    /// Why it runs slower than it could, in words; empty: it does not.
+    #[serde(default)]
+    pub slowed: String,
+    /// How it reaches the others.
+    #[serde(default)]
+    pub links: Links,
+}
+
+/// How a GPU reaches the others of the host. What the driver does not tell is left out.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Links {
+    /// Indexes of those that it reaches by NVLink.
+    pub nvlinks: Vec<u32>,
+    /// Lowest index of those that it reaches by PCIe switches alone, itself included.
+    pub pcie_switch: Option<u32>,
+    /// NUMA node of the host.
+    pub numa_node: Option<u32>,
+}
+
+/// A GPU that the host has and the node does not offer.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WithheldGpu {
+    /// As for those that are offered; `None`: the driver does not count it.
+    pub index: Option<u32>,
+    /// Empty: the driver cannot tell.
+    pub uuid: String,
+    /// Model; may be empty.
+    pub model: String,
+    /// As for those that are offered.
+    #[serde(default)]
+    pub address: String,
+    /// Why, with the way out.
+    pub reason: String,
+}
+
+impl FoundGpu {
+    /// As people are told of it.
+    pub(super) fn title(&self) -> String {
+        title(self.index, &self.model, &self.uuid)
+    }
+}
+
+impl fmt::Display for WithheldGpu {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(index) = self.index {
+            write!(f, "{}: ", title(index, &self.model, &self.uuid))?;
+        }
+        f.write_str(&self.reason)
+    }
+}
+
+/// How busy a GPU is.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GpuLoad {
+    /// As for [`FoundGpu`].
+    pub uuid: String,
+    /// Part of the last second or so in which it had work.
+    pub busy_percent: u32,
+    /// Memory that is in use.
+    pub memory_bytes: u64,
+    /// Degrees Celsius, if it tells.
+    #[serde(default)]
+    pub temperature: Option<u32>,
+}
+
+fn title(index: u32, model: &str, uuid: &str) -> String {
+    match (model, uuid) {
+        ("", "") => format!("GPU {index}"),
+        _ => format!("GPU {index} ({model}, {uuid})"),
+    }
+}
+
+/// What the driver says.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Answer {
+    /// GPUs that work.
+    pub gpus: Vec<FoundGpu>,
+    /// GPUs that do not, or that no job can use as a whole.
+    pub withheld: Vec<WithheldGpu>,
+    /// Why the driver cannot be asked at all; empty: it can.
+    pub fault: String,
+    /// How busy those are that work, as far as it tells.
+    #[serde(default)]
+    pub loads: Vec<GpuLoad>,
+}
+
+impl Answer {
+    pub(super) fn fault(why: impl Into<String>) -> Self {
+        Self {
+            fault: why.into(),
+            ..Self::default()
+        }
+    }
+}
+
+/// What the node says of its GPUs.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Offer {
+    /// Those that jobs get.
+    pub gpus: Vec<FoundGpu>,
+    /// Those that they do not get.
+    #[serde(default)]
+    pub withheld: Vec<WithheldGpu>,
+    /// Why the node takes no work; empty: it does.
+    #[serde(skip)]
+    pub fault: String,
+}
+
+/// The last answer, as it is stored.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastAnswer {
+    /// The boot in which it was given. Another boot may bring other GPUs, or the same in another order.
+    pub boot_id: String,
+    /// All of them.
+    #[serde(flatten)]
+    pub offer: Offer,
+}
+
+impl LastAnswer {
+    /// The GPUs of this boot, if the stored text knows any answer of it. What cannot be understood is no answer.
+    #[must_use]
+    pub fn recall(text: &[u8], boot_id: &str) -> Option<Offer> {
+        let last: LastAnswer = serde_json::from_slice(text).ok()?;
+        (last.boot_id == boot_id).then_some(last.offer)
+    }
+}
+
+/// How long a session may wait for the driver. `lease_left`: what tasks of this boot have left of their lease, if there are any.
+#[must_use]
+pub fn patience(known: Option<&Offer>, lease_left: Option<Duration>) -> Duration {
+    match (known, lease_left) {
+        (Some(_), _) => Duration::ZERO,
+        // An earlier release stored nothing. The other half is for finding the leader.
+        (None, Some(left)) => FIRST_ANSWER_MAX.min(left / 2),
+        (None, None) => FIRST_ANSWER_MAX,
+    }
+}
+
+impl Offer {
+    /// What is offered after an answer, if this was offered before in the same boot.
+    #[must_use]
+    pub fn after(&self, answer: Answer) -> Offer {
+        if !answer.fault.is_empty() {
+            // Jobs hold these GPUs and may well be using them.
+            return Offer {
+                fault: answer.fault,
+                ..self.clone()
+            };
+        }
+        let indexes = self.indexes(&answer);
+        let by_number = |number: &u32| {
+            let gpu = answer.gpus.iter().find(|gpu| gpu.index == *number)?;
+            indexes.get(&gpu.uuid).copied()
+        };
+        let mut gpus: Vec<FoundGpu> = answer
+            .gpus
+            .iter()
+            .map(|gpu| FoundGpu {
+                index: indexes.get(&gpu.uuid).copied().unwrap_or(gpu.index),
+                number: Some(gpu.index),
+                links: Links {
+                    nvlinks: gpu.links.nvlinks.iter().filter_map(by_number).collect(),
+                    pcie_switch: gpu.links.pcie_switch.as_ref().and_then(by_number),
+                    numa_node: gpu.links.numa_node,
+                },
+                ..gpu.clone()
+            })
+            .collect();
+        gpus.sort_by_key(|gpu| gpu.index);
+        let withheld = self.withheld(&answer, &gpus);
+        // A job that takes whole nodes would run there without a GPU.
+        let lacking = withheld.iter().find(|gpu| gpu.index.is_some());
+        let fault = lacking.filter(|_| gpus.is_empty()).map(|gpu| {
+            let reason = &gpu.reason;
+            format!("none of the node's GPUs can be used; for the first GPU, {reason}")
+        });
+        Offer {
+            gpus,
+            withheld,
+            fault: fault.unwrap_or_default(),
+        }
+    }
+
+    /// The index of each GPU: as before, or a free one.
+    fn indexes(&self, answer: &Answer) -> BTreeMap<String, u32> {
+        let before = self.gpus.iter().map(|gpu| (&gpu.uuid, Some(gpu.index)));
+        let withheld = self.withheld.iter().map(|gpu| (&gpu.uuid, gpu.index));
+        let known = before.chain(withheld).filter(|(uuid, _)| !uuid.is_empty());
+        let mut indexes: BTreeMap<String, u32> = known
+            .filter_map(|(uuid, index)| Some((uuid.clone(), index?)))
+            .collect();
+        for gpu in &answer.gpus {
+            if !indexes.contains_key(&gpu.uuid) {
+                let is_free = |index: &u32| !indexes.values().any(|taken| taken == index);
+                let index = std::iter::once(gpu.index).chain(0..).find(is_free);
+                indexes.insert(gpu.uuid.clone(), index.unwrap_or(gpu.index));
+            }
+        }
+        indexes
+    }
+
+    /// GPUs that are not offered: those that the driver names, and those of this boot that it does not list any more.
+    fn withheld(&self, answer: &Answer, offered: &[FoundGpu]) -> Vec<WithheldGpu> {
+        let is_offered = |uuid: &str| offered.iter().any(|gpu| gpu.uuid == uuid);
+        let before = self.gpus.iter().map(|gpu| {
+            let known = WithheldGpu {
+                index: Some(gpu.index),
+                uuid: gpu.uuid.clone(),
+                model: gpu.model.clone(),
+                address: gpu.address.clone(),
+                reason: String::new(),
+            };
+            (Some(gpu.number.unwrap_or(gpu.index)), known)
+        });
+        let withheld = self.withheld.iter().map(|gpu| (gpu.index, gpu.clone()));
+        let mut missing: Vec<(Option<u32>, WithheldGpu)> = before
+            .chain(withheld)
+            .filter(|(_, gpu)| {
+                gpu.index.is_some() && !gpu.uuid.is_empty() && !is_offered(&gpu.uuid)
+            })
+            .collect();
+        let mut found: Vec<WithheldGpu> = Vec::new();
+        for gpu in &answer.withheld {
+            let mut gpu = gpu.clone();
+            // One that is lost does not tell its UUID any more.
+            let known = missing.iter().position(|(number, known)| match &gpu.uuid {
+                own if own.is_empty() => gpu.index.is_some() && *number == gpu.index,
+                own => *own == known.uuid,
+            });
+            if let Some(known) = known {
+                let (_, known) = missing.remove(known);
+                let reason = gpu.reason;
+                gpu = WithheldGpu { reason, ..known };
+            }
+            found.push(gpu);
+        }
+        let unlisted = "the NVIDIA driver no longer lists it; reboot the host";
+        found.extend(missing.into_iter().map(|(_, known)| WithheldGpu {
+            reason: unlisted.to_owned(),
+            ..known
+        }));
+        found
+    }
+
+    /// What is wrong, as the schedulers are told.
+    #[must_use]
+    pub fn conditions(&self) -> Vec<NodeCondition> {
+        let fault = (!self.fault.is_empty()).then(|| {
+            let message = format!("{}; the agent retries automatically", self.fault);
+            error(DRIVER_FAULT, message)
+        });
+        let withheld = self
+            .withheld
+            .iter()
+            .map(|gpu| warning(GPU_WITHHELD, gpu.to_string()));
+        let slowed = self.gpus.iter().filter(|gpu| !gpu.slowed.is_empty());
+        let slowed = slowed.map(|gpu| {
+            let message = format!("{} is throttled: {}", gpu.title(), gpu.slowed);
+            warning(GPU_SLOW, message)
+        });
+        fault.into_iter().chain(withheld).chain(slowed).collect()
+    }
+
+    /// Index of the GPU at this address, whether it is offered or not.
+    #[must_use]
+    pub fn at(&self, address: &str) -> Option<u32> {
+        let offered = self.gpus.iter().map(|gpu| (Some(gpu.index), &gpu.address));
+        let withheld = self.withheld.iter().map(|gpu| (gpu.index, &gpu.address));
+        let mut all = offered.chain(withheld);
+        all.find(|(_, known)| *known == address)?.0
+    }
+
+    /// UUIDs by index, for programs: `None` while the driver counts the GPUs as the node does. Numbers are what all programs understand.
+    #[must_use]
+    pub fn names(&self) -> Option<BTreeMap<u32, String>> {
+        let is_counted = self.withheld.iter().any(|gpu| gpu.index.is_some());
+        let is_moved = |gpu: &FoundGpu| gpu.number.is_some_and(|number| number != gpu.index);
+        let uuids = self.gpus.iter().map(|gpu| (gpu.index, gpu.uuid.clone()));
+        (is_counted || self.gpus.iter().any(is_moved)).then(|| uuids.collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use trainyard_proto::v1::NodeConditionSeverity;
+
+    /// As the driver counts them.
+    fn gpus(uuids: &[&str]) -> Vec<FoundGpu> {
+        let gpu = |(index, uuid): (usize, &&str)| FoundGpu {
+            index: u32::try_from(index).unwrap(),
+            number: Some(u32::try_from(index).unwrap()),
+            minor: None,
+            uuid: (*uuid).to_owned(),
+            model: "H100".to_owned(),
+            memory_bytes: 1,
+            address: format!("0000:0{index}:00"),
+            slowed: String::new(),
+            links: Links::default(),
+        };
+        uuids.iter().enumerate().map(gpu).collect()
+    }
+
+    fn answer(uuids: &[&str]) -> Answer {
+        Answer {
+            gpus: gpus(uuids),
+            ..Answer::default()
+        }
+    }
+
+    fn offer(uuids: &[&str]) -> Offer {
+        Offer::default().after(answer(uuids))
+    }
+
+    fn held(offer: &Offer) -> Vec<(u32, &str)> {
+        let gpus = offer.gpus.iter();
+        gpus.map(|gpu| (gpu.index, gpu.uuid.as_str())).collect()
+    }
+
+    #[test]
+    fn only_an_answer_of_this_boot_is_recalled() {
+        let last = LastAnswer {
+            boot_id: "b1".to_owned(),
+            offer: offer(&["x", "y"]),
+        };
+        let text = serde_json::to_vec(&last).unwrap();
+        assert_eq!(LastAnswer::recall(&text, "b1"), Some(last.offer));
+        assert_eq!(LastAnswer::recall(&text, "b2"), None);
+        assert_eq!(LastAnswer::recall(b"{\"boot_id\": \"b1\"", "b1"), None);
+        assert_eq!(LastAnswer::recall(b"", "b1"), None);
+        let earlier = br#"{"boot_id": "b1", "gpus": [{"index": 0, "uuid": "x", "model": "H100", "memory_bytes": 1}]}"#;
+        let recalled = LastAnswer::recall(earlier, "b1").unwrap();
+        assert_eq!(
+            held(&recalled),
+            [(0, "x")],
+            "as an earlier release stored it"
+        );
+    }
+
+    #[test]
+    fn a_session_waits_for_the_driver_only_where_no_task_can_die_of_it() {
+        let seconds = Duration::from_secs;
+        let known = offer(&["x"]);
+        assert_eq!(patience(Some(&known), Some(seconds(20))), Duration::ZERO);
+        assert_eq!(patience(Some(&Offer::default()), None), Duration::ZERO);
+        assert_eq!(patience(None, None), FIRST_ANSWER_MAX);
+        assert_eq!(patience(None, Some(seconds(20))), seconds(10));
+        assert_eq!(patience(None, Some(seconds(900))), FIRST_ANSWER_MAX);
+    }
+
+    #[test]
+    fn a_driver_that_says_nothing_takes_no_gpu_away() {
+        let known = offer(&["x", "y"]);
+        let after = known.after(Answer::fault("it hangs"));
+        assert_eq!(
+            (held(&after), after.fault.as_str()),
+            (held(&known), "it hangs")
+        );
+        let found = after.conditions();
+        assert_eq!(found[0].severity(), NodeConditionSeverity::Error);
+        assert!(found[0].message.starts_with("it hangs; "), "{found:?}");
+        assert_eq!(after.after(answer(&["x", "y"])), known, "and is forgiven");
+        assert_eq!(known.conditions(), []);
+    }
+
+    #[test]
+    fn a_lost_gpu_is_withheld_by_its_name_and_comes_back_to_its_place() {
+        let known = offer(&["x", "y", "z"]);
+        let lost = Answer {
+            gpus: vec![gpus(&["x"]).remove(0), gpus(&["", "", "z"]).remove(2)],
+            withheld: vec![WithheldGpu {
+                index: Some(1),
+                reason: "lost".to_owned(),
+                ..WithheldGpu::default()
+            }],
+            ..Answer::default()
+        };
+        let after = known.after(lost.clone());
+        assert_eq!(held(&after), [(0, "x"), (2, "z")]);
+        assert_eq!(after.withheld.len(), 1);
+        assert_eq!(
+            (
+                after.withheld[0].uuid.as_str(),
+                after.withheld[0].model.as_str()
+            ),
+            ("y", "H100")
+        );
+        let found = after.conditions();
+        assert_eq!(found[0].severity(), NodeConditionSeverity::Warning);
+        assert_eq!(found[0].message, "GPU 1 (H100, y): lost");
+        assert_eq!(after.after(lost), after, "nothing new");
+        assert_eq!(after.after(answer(&["x", "y", "z"])), known);
+        // At the start of a boot nobody knows its name.
+        let names = after.names().unwrap();
+        assert_eq!(names[&2], "z", "programs may count the rest in any way");
+    }
+
+    #[test]
+    fn a_host_that_has_lost_all_gpus_is_no_host_without_gpus() {
+        let after = offer(&["x", "y"]).after(Answer::default());
+        assert!(
+            after
+                .fault
+                .starts_with("none of the node's GPUs can be used")
+        );
+        assert_eq!(Offer::default().after(Answer::default()).fault, "");
+    }
+
+    #[test]
+    fn a_gpu_keeps_its_index_whatever_the_driver_counts() {
+        let known = offer(&["x", "y", "z"]);
+        assert_eq!(known.names(), None);
+        let after = known.after(answer(&["y", "z"]));
+        assert_eq!(held(&after), [(1, "y"), (2, "z")]);
+        assert_eq!(after.withheld[0].uuid, "x");
+        let moved = known.after(answer(&["z", "x", "y"]));
+        assert_eq!(held(&moved), held(&known));
+        assert_eq!(moved.names().unwrap()[&0], "x");
+        let new = after.after(answer(&["y", "z", "new"]));
+        assert_eq!(held(&new), [(1, "y"), (2, "z"), (3, "new")]);
+    }
+
+    #[test]
+    fn links_follow_the_indexes() {
+        let known = offer(&["x", "y"]);
+        let mut swapped = answer(&["y", "x", "z"]);
+        swapped.gpus[0].links.nvlinks = vec![2];
+        swapped.gpus[2].links.nvlinks = vec![0];
+        swapped.gpus[2].links.pcie_switch = Some(0);
+        let after = known.after(swapped);
+        assert_eq!(held(&after), [(0, "x"), (1, "y"), (2, "z")]);
+        assert_eq!(after.gpus[1].links.nvlinks, [2]);
+        assert_eq!(after.gpus[2].links.nvlinks, [1]);
+        assert_eq!(after.gpus[2].links.pcie_switch, Some(1));
+    }
+}

@@ -1,0 +1,247 @@
+//! Reads the NVIDIA driver's reports from the kernel log: Xid errors, and GPUs that fell off the bus.
+//!
+//! Only messages from the kernel itself count, because a program can forge any other. NVIDIA's catalogue attributes each Xid to the GPU
+//! or to the program that ran on it; Xids that can be caused by either are ignored.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io::{ErrorKind, Read};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use crate::os::clock;
+
+/// The log, a record for each read. Only root may see it on most hosts.
+pub(super) const KERNEL_LOG: &str = "/dev/kmsg";
+/// Longest record.
+const RECORD_MAX: usize = 8_192;
+/// Reports that are kept.
+const REPORTS_MAX: usize = 256;
+/// Xid of a GPU that has gone.
+const OFF_THE_BUS: u32 = 79;
+
+/// Who an Xid tells of.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Culprit {
+    /// The GPU, its links or its firmware.
+    Gpu,
+    /// The program.
+    Program,
+}
+
+/// Xids that leave no doubt, and what they mean.
+const XIDS: &[(u32, Culprit, &str)] = &[
+    (
+        13,
+        Culprit::Program,
+        "an illegal instruction or access by the program",
+    ),
+    (
+        31,
+        Culprit::Program,
+        "an illegal memory access by the program",
+    ),
+    (43, Culprit::Program, "an error in the program"),
+    (
+        45,
+        Culprit::Program,
+        "its work was aborted, usually because the program had failed",
+    ),
+    (48, Culprit::Gpu, "an uncorrectable memory error"),
+    (62, Culprit::Gpu, "its firmware stopped"),
+    (
+        63,
+        Culprit::Gpu,
+        "a faulty memory row will be remapped at the next reset",
+    ),
+    (64, Culprit::Gpu, "a faulty memory row cannot be remapped"),
+    (74, Culprit::Gpu, "an NVLink error"),
+    (OFF_THE_BUS, Culprit::Gpu, "it fell off the bus"),
+    (
+        94,
+        Culprit::Gpu,
+        "an uncorrectable memory error that affected one program",
+    ),
+    (95, Culprit::Gpu, "an uncorrectable memory error"),
+    (119, Culprit::Gpu, "its firmware is not responding"),
+    (120, Culprit::Gpu, "a firmware error"),
+    (140, Culprit::Gpu, "an uncorrectable memory error"),
+];
+
+/// One Xid.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Report {
+    /// PCI address of the GPU, such as `0000:3b:00`.
+    pub address: String,
+    /// Its number.
+    pub xid: u32,
+    /// When, by the clock of [`clock::boottime_ns`].
+    pub time_ns: u64,
+}
+
+impl Report {
+    /// Whose fault it is, and what it means; `None`: it may be anybody's.
+    #[must_use]
+    pub fn meaning(&self) -> Option<(Culprit, &'static str)> {
+        let known = XIDS.iter().find(|(xid, _, _)| *xid == self.xid)?;
+        Some((known.1, known.2))
+    }
+}
+
+/// The log, as far as it was read.
+#[derive(Debug)]
+pub(super) struct KernelLog {
+    file: Option<File>,
+    read_ns: u64,
+    reports: VecDeque<Report>,
+}
+
+impl KernelLog {
+    /// Begins with the oldest record that there is. A log that may not be read is empty.
+    pub(super) fn open(path: &Path) -> KernelLog {
+        let mut options = File::options();
+        let file = options.read(true).custom_flags(libc::O_NONBLOCK).open(path);
+        KernelLog {
+            file: file.ok(),
+            read_ns: 0,
+            reports: VecDeque::new(),
+        }
+    }
+
+    /// Everything that is known, after a look at what is new. Never waits.
+    pub(super) fn reports(&mut self) -> &VecDeque<Report> {
+        let now = clock::boottime_ns();
+        let mut record = [0; RECORD_MAX];
+        while let Some(file) = &mut self.file {
+            match file.read(&mut record) {
+                Ok(0) => break,
+                Ok(length) => {
+                    let text = String::from_utf8_lossy(&record[..length]).into_owned();
+                    let found = text.lines().filter_map(report);
+                    // The kernel's clock goes a little wrong over months.
+                    let found = found.map(|report| Report {
+                        time_ns: report.time_ns.clamp(self.read_ns, now),
+                        ..report
+                    });
+                    self.reports.extend(found);
+                }
+                // Older records were overwritten; the next read goes on behind them.
+                Err(error) if error.raw_os_error() == Some(libc::EPIPE) => {}
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(_) => break,
+            }
+        }
+        self.read_ns = now;
+        let surplus = self.reports.len().saturating_sub(REPORTS_MAX);
+        self.reports.drain(..surplus);
+        &self.reports
+    }
+}
+
+/// What a record such as `4,1234,98765432,-;NVRM: Xid (PCI:0000:3b:00): 79, pid=7, GPU has fallen off the bus.` reports.
+fn report(record: &str) -> Option<Report> {
+    let (head, message) = record.split_once(';')?;
+    let mut head = head.split(',').map(|number| number.parse::<u64>().ok());
+    let priority = head.next()??;
+    let time_us = head.nth(1)??;
+    // Above are the facilities of programs.
+    let message = message.strip_prefix("NVRM: ").filter(|_| priority < 8)?;
+    let (address, xid) = match message.strip_prefix("Xid (") {
+        Some(rest) => {
+            let (address, rest) = rest.split_once("): ")?;
+            let digits = rest.split(|c: char| !c.is_ascii_digit()).next()?;
+            (address, digits.parse().ok()?)
+        }
+        None if message.contains("fallen off the bus") => {
+            let mut words = message.split([' ', '(', ')']);
+            (words.find(|word| is_address(word))?, OFF_THE_BUS)
+        }
+        None => return None,
+    };
+    // A part of a split GPU has a name of its own behind.
+    let address = address.split(' ').next()?.trim_start_matches("PCI:");
+    is_address(address).then(|| Report {
+        // Without the function of the device.
+        address: address
+            .split('.')
+            .next()
+            .unwrap_or_default()
+            .to_ascii_lowercase(),
+        xid,
+        time_ns: time_us.saturating_mul(1_000),
+    })
+}
+
+/// `0000:3b:00`, with or without `.0` behind and `PCI:` before it.
+fn is_address(word: &str) -> bool {
+    let word = word.trim_start_matches("PCI:");
+    let word = word.split('.').next().unwrap_or_default();
+    let parts: Vec<&str> = word.split(':').collect();
+    let is_hex = |part: &&str| !part.is_empty() && part.chars().all(|c| c.is_ascii_hexdigit());
+    parts.len() == 3 && parts.iter().all(is_hex)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn found(message: &str) -> Option<(String, u32)> {
+        let report = report(&format!("4,1234,98765432,-;{message}"))?;
+        assert_eq!(report.time_ns, 98_765_432_000);
+        Some((report.address, report.xid))
+    }
+
+    #[test]
+    fn the_drivers_words_name_gpu_and_error() {
+        let of = |address: &str, xid| Some((address.to_owned(), xid));
+        for (message, expected) in [
+            (
+                "NVRM: Xid (PCI:0000:3b:00): 94, pid=7, name=python, Contained: SM (0x1).",
+                of("0000:3b:00", 94),
+            ),
+            (
+                "NVRM: Xid (0000:01:00): 13, 0005 00000000",
+                of("0000:01:00", 13),
+            ),
+            (
+                "NVRM: GPU 0000:AF:00.0: GPU has fallen off the bus.",
+                of("0000:af:00", 79),
+            ),
+            ("NVRM: GPU at PCI:0000:3b:00: GPU-0bd4", None),
+            // Names of programs stand in other messages.
+            ("NVRM: Xid (PCI:[12]: segfault at 0 ip 0 sp 0 error 4", None),
+            ("python[12]: NVRM: Xid (PCI:0000:3b:00): 79, x", None),
+        ] {
+            assert_eq!(found(message), expected, "{message}");
+        }
+    }
+
+    #[test]
+    fn what_a_program_wrote_into_the_log_does_not_count() {
+        let message = "NVRM: Xid (PCI:0000:3b:00): 79, GPU has fallen off the bus.";
+        assert!(report(&format!("12,1,1,-;{message}")).is_none());
+        assert!(report(&format!("3,1,1,-;{message}")).is_some());
+        assert!(report(" SUBSYSTEM=pci").is_none());
+    }
+
+    #[test]
+    fn what_is_new_is_read_once() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("kmsg");
+        std::fs::write(
+            &path,
+            "6,1,5,-;boot\n4,2,6,-;NVRM: Xid (PCI:0000:3b:00): 48, x\n",
+        )
+        .unwrap();
+        let mut log = KernelLog::open(&path);
+        assert_eq!(log.reports().len(), 1);
+        assert_eq!(log.reports().len(), 1);
+        assert_eq!(log.reports()[0].time_ns, 6_000);
+        assert_eq!(log.reports()[0].meaning().unwrap().0, Culprit::Gpu);
+        assert!(
+            KernelLog::open(&directory.path().join("none"))
+                .reports()
+                .is_empty()
+        );
+    }
+}

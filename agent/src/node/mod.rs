@@ -1,0 +1,9 @@
+//! The node as a whole: its inventory, health, hooks, metrics and cluster setup. [`host::Host`] holds the parts that all attempts share.
+
+pub(crate) mod condition;
+pub mod health;
+pub mod hooks;
+pub mod host;
+pub mod inventory;
+pub mod metrics;
+pub mod setup;

@@ -1,0 +1,169 @@
+//! The client of the one-shot helper processes, which do work that can hang.
+//!
+//! Mounting, unmounting, accessing a job's paths and querying the GPU driver can block in the kernel indefinitely. Each such request is
+//! sent as JSON to a child process (this same program, see [`dispatch`]), which responds with one line. A child that misses its deadline
+//! is killed and abandoned. The agent must never wait for it, because a process that is stuck in the kernel does not die.
+
+pub mod dispatch;
+
+use std::io;
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
+
+use crate::process::program::{HelperProcess, Program, Role};
+
+/// Most bytes of an answer.
+const ANSWER_MAX_BYTES: u64 = 1024 * 1024;
+
+/// Starts helpers.
+#[derive(Debug, Clone)]
+pub struct Helper {
+    program: Program,
+    deadline: Duration,
+}
+
+/// Work for a helper process. Whoever sends it also says how it is done.
+pub(crate) trait Request: Serialize + DeserializeOwned {
+    /// What comes of it.
+    type Answer: Serialize + DeserializeOwned;
+    /// Its name on the way to the helper.
+    const KIND: &'static str;
+
+    /// For messages, such as `mounting /mnt/x`.
+    fn what(&self) -> String;
+
+    /// Does it, in the helper process.
+    fn perform(self) -> Result<Self::Answer, Failure>;
+}
+
+/// A request on its way.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Envelope<R> {
+    /// See [`Request::KIND`].
+    pub(crate) kind: String,
+    /// The request itself.
+    pub(crate) request: R,
+}
+
+/// Why a helper failed.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Failure {
+    /// For people.
+    pub(crate) message: String,
+    /// What a program that it ran said.
+    pub(crate) output: String,
+}
+
+impl Failure {
+    pub(crate) fn new(message: impl Into<String>) -> Self {
+        Self {
+            message: message.into(),
+            output: String::new(),
+        }
+    }
+}
+
+impl Helper {
+    /// `program` is this program; `deadline` is the time for one request.
+    #[must_use]
+    pub fn new(program: impl Into<Program>, deadline: Duration) -> Self {
+        let program = program.into();
+        Self { program, deadline }
+    }
+
+    /// The program, which is also the shim's.
+    #[must_use]
+    pub fn program(&self) -> &Program {
+        &self.program
+    }
+
+    /// Time for one request.
+    #[must_use]
+    pub fn deadline(&self) -> Duration {
+        self.deadline
+    }
+
+    /// Has a request done within the usual time.
+    pub(crate) async fn ask<R: Request>(&self, request: R) -> Result<R::Answer, HelperError> {
+        self.ask_within(request, self.deadline).await
+    }
+
+    /// Has a request done that may take longer.
+    pub(crate) async fn ask_within<R: Request>(
+        &self,
+        request: R,
+        deadline: Duration,
+    ) -> Result<R::Answer, HelperError> {
+        let what = request.what();
+        let envelope = Envelope {
+            kind: R::KIND.to_owned(),
+            request,
+        };
+        let text =
+            serde_json::to_vec(&envelope).map_err(|error| HelperError::Start(error.into()))?;
+        let HelperProcess {
+            process,
+            mut input,
+            output,
+        } = self
+            .program
+            .start_helper(Role::Helper)
+            .map_err(HelperError::Start)?;
+        let talk = async {
+            // A helper that is gone says so by its missing answer.
+            let _ = input.write_all(&text).await;
+            drop(input);
+            let mut line = String::new();
+            // One line and not all until the end: a daemon that a mount command started may hold the pipe.
+            output.take(ANSWER_MAX_BYTES).read_line(&mut line).await?;
+            Ok::<_, io::Error>(line)
+        };
+        let line = match tokio::time::timeout(deadline, talk).await {
+            Ok(line) => line.map_err(HelperError::Start)?,
+            // Dropping `process` kills it.
+            Err(_) => {
+                return Err(HelperError::Deadline {
+                    what,
+                    deadline_ms: deadline.as_millis(),
+                });
+            }
+        };
+        process.leave();
+        let answer: Result<R::Answer, Failure> =
+            serde_json::from_str(&line).map_err(|_| HelperError::Answer(what))?;
+        answer.map_err(|failure| HelperError::Failed {
+            message: failure.message,
+            output: failure.output,
+        })
+    }
+}
+
+/// Why a request was not done.
+#[derive(Debug, thiserror::Error)]
+pub enum HelperError {
+    /// It hung.
+    #[error("{what} timed out after {deadline_ms} ms")]
+    Deadline {
+        /// What was being done.
+        what: String,
+        /// The time it had.
+        deadline_ms: u128,
+    },
+    /// It was refused.
+    #[error("{message}")]
+    Failed {
+        /// For people.
+        message: String,
+        /// What a program that was run said; may be empty.
+        output: String,
+    },
+    /// The helper did not start.
+    #[error("cannot start a helper process: {0}")]
+    Start(io::Error),
+    /// The helper died.
+    #[error("{0}: the helper process exited without a response")]
+    Answer(String),
+}

@@ -1,0 +1,357 @@
+//! The helper process for job directories (hidden subcommand `share`). It accesses them as the job's user, so a hung file server blocks
+//! only this process, and no link can make the agent read or write what the job may not.
+//!
+//! It exchanges lines of JSON on stdin and stdout, is single-threaded and has no async runtime. It exits when its stdin closes, so
+//! helpers exit with their agent. It opens paths according to the rule in [`crate::isolation::paths`].
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{self, BufRead, Read, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use nix::fcntl::{OFlag, openat};
+use nix::sys::stat::{Mode, SFlag};
+use serde::{Deserialize, Serialize};
+
+use super::{follow, set_log_aside};
+use crate::isolation::paths::job_dirs::{self, JobDirectory};
+use crate::isolation::paths::{AsUser, UserPath, beneath};
+use crate::os::user::Credentials;
+use crate::process::program::write_line;
+
+/// Longest request line, in bytes.
+const REQUEST_MAX: u64 = 1 << 20;
+/// Entries of one listing at most; the rest is left out.
+const ENTRIES_MAX: usize = 10_000;
+/// Bytes per read.
+const BLOCK: usize = 256 * 1024;
+/// Bytes by which a log is known again.
+const BEGINNING: usize = 256;
+
+/// One request: what to do, and as whom.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Request {
+    /// The job's user.
+    pub credentials: Credentials,
+    /// What to do.
+    pub operation: Operation,
+}
+
+/// What to do.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Operation {
+    /// Check that the user may enter a directory.
+    Enter {
+        /// The directory.
+        path: UserPath,
+    },
+    /// Check that directories of a job could be created.
+    Check {
+        /// The directories.
+        directories: Vec<JobDirectory>,
+    },
+    /// Create directories of a job.
+    Make {
+        /// In order.
+        directories: Vec<JobDirectory>,
+    },
+    /// Append to a file of the share what the agent's own file has beyond it.
+    Copy {
+        /// On the agent's disk.
+        from: PathBuf,
+        /// On the share.
+        to: UserPath,
+        /// Set when the file of the share cannot be ours yet: number of the attempt whose name an older file gets.
+        set_aside: Option<u32>,
+    },
+    /// List a directory, not recursively.
+    List {
+        /// The output directory.
+        root: UserPath,
+        /// The path by which the job knows it.
+        known_as: UserPath,
+        /// Below it.
+        directory: PathBuf,
+    },
+    /// Send a file: after the answer its bytes follow on stdout, and the process ends.
+    Read {
+        /// The output directory.
+        root: UserPath,
+        /// The path by which the job knows it.
+        known_as: UserPath,
+        /// Below it.
+        path: PathBuf,
+        /// First byte.
+        offset: u64,
+        /// Go on until stdin ends, then send the rest.
+        follow: bool,
+    },
+}
+
+/// The answer to a request, one line.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Answer {
+    /// Done; for `List` the entries.
+    Done {
+        /// In order of name.
+        entries: Vec<Entry>,
+    },
+    /// The file or directory is not there.
+    Missing {
+        /// For a person.
+        message: String,
+    },
+    /// It could not be done.
+    Failed {
+        /// For a person; names the path.
+        message: String,
+    },
+}
+
+/// One file or directory of a listing.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Entry {
+    /// Without directory.
+    pub name: String,
+    /// Whether it is a directory.
+    pub is_directory: bool,
+    /// 0 for a directory.
+    pub size_bytes: u64,
+    /// Seconds since 1970.
+    pub modified_seconds: i64,
+}
+
+/// Body of the hidden subcommand.
+#[must_use]
+pub fn main() -> ExitCode {
+    match serve(&mut io::stdin().lock(), &mut io::stdout().lock()) {
+        Ok(()) => ExitCode::SUCCESS,
+        // The agent is gone or no longer listens: there is nobody to tell.
+        Err(_) => ExitCode::FAILURE,
+    }
+}
+
+fn serve(input: &mut impl BufRead, output: &mut impl Write) -> io::Result<()> {
+    loop {
+        let mut line = String::new();
+        if input.by_ref().take(REQUEST_MAX).read_line(&mut line)? == 0 {
+            return Ok(());
+        }
+        let request: Request = serde_json::from_str(&line)?;
+        let credentials = &request.credentials;
+        let nothing = |done: io::Result<()>| answer(done.map(|()| Vec::new()));
+        let answer = match request.operation {
+            Operation::Enter { path } => {
+                let entered = AsUser::during(credentials, |user| user.open_directory(&path));
+                nothing(entered.map(drop))
+            }
+            Operation::Check { directories } => nothing(AsUser::during(credentials, |user| {
+                job_dirs::check(user, &directories)
+            })),
+            Operation::Make { directories } => nothing(AsUser::during(credentials, |user| {
+                job_dirs::create(user, &directories)
+            })),
+            Operation::Copy {
+                from,
+                to,
+                set_aside,
+            } => {
+                // The agent's own file is opened with the agent's rights.
+                let from = File::open(&from).map_err(|error| UserPath::from(&from).error(error));
+                nothing(from.and_then(|from| {
+                    AsUser::during(credentials, |user| copy(user, &from, &to, set_aside))
+                        .map_err(|error| to.error(error))
+                }))
+            }
+            Operation::List {
+                root,
+                known_as,
+                directory,
+            } => {
+                let listed = AsUser::during(credentials, |user| {
+                    let names = [user.path(&root), user.path(&known_as)];
+                    list_at(&user.open_directory(&root)?, &names, &directory)
+                });
+                answer(listed.map_err(|error| root.join(&directory).error(error)))
+            }
+            Operation::Read {
+                root,
+                known_as,
+                path,
+                offset,
+                follow,
+            } => {
+                // Nothing after this request needs the agent's rights.
+                let user = AsUser::permanently(credentials)?;
+                return send(&user, [&root, &known_as], &path, offset, follow, output);
+            }
+        };
+        write_line(output, &answer)?;
+    }
+}
+
+fn answer(result: io::Result<Vec<Entry>>) -> Answer {
+    match result {
+        Ok(entries) => Answer::Done { entries },
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Answer::Missing {
+            message: error.to_string(),
+        },
+        Err(error) => Answer::Failed {
+            message: error.to_string(),
+        },
+    }
+}
+
+fn send(
+    user: &AsUser<'_>,
+    names @ [root, _]: [&UserPath; 2],
+    path: &Path,
+    offset: u64,
+    follow: bool,
+    output: &mut impl Write,
+) -> io::Result<()> {
+    let opened = user
+        .open_directory(root)
+        .and_then(|directory| {
+            let inside = beneath::inside(&directory, &names.map(|name| user.path(name)), path);
+            follow::Follower::open(directory, &inside, follow)
+        })
+        .map_err(|error| root.join(path).error(error));
+    let mut follower = match opened {
+        Ok(follower) => follower,
+        Err(error) => return write_line(output, &answer(Err(error))),
+    };
+    write_line(
+        output,
+        &Answer::Done {
+            entries: Vec::new(),
+        },
+    )?;
+    let mut offset = offset;
+    let mut block = vec![0; BLOCK];
+    loop {
+        let last = follower.writer_ended();
+        while let Some(file) = follower.file()? {
+            let count = file.read_at(&mut block, offset)?;
+            if count == 0 {
+                break;
+            }
+            output.write_all(&block[..count])?;
+            offset += count as u64;
+        }
+        output.flush()?;
+        if last {
+            return Ok(());
+        }
+        follower.wait()?;
+    }
+}
+
+fn copy(user: &AsUser<'_>, from: &File, to: &UserPath, set_aside: Option<u32>) -> io::Result<()> {
+    let (directory, name) = to.split().ok_or(io::ErrorKind::InvalidInput)?;
+    let directory = user.open_directory(&directory)?;
+    if let Some(attempt) = set_aside
+        && !is_begun(from, &directory, name).unwrap_or(false)
+    {
+        set_log_aside(&directory, name, attempt)?;
+    }
+    let target = user.open_log(&directory, name)?;
+    let mut offset = target.metadata()?.len();
+    let mut block = vec![0; BLOCK.min(64 * 1024)];
+    loop {
+        let count = from.read_at(&mut block, offset)?;
+        if count == 0 {
+            return Ok(());
+        }
+        target.write_all_at(&block[..count], offset)?;
+        offset += count as u64;
+    }
+}
+
+/// Whether the file of the share is ours after all, which an agent that was killed could not note any more: it begins with the same line, and
+/// that has a time. Another one set aside would replace the file of the attempt before.
+fn is_begun(from: &File, directory: &OwnedFd, name: &OsStr) -> io::Result<bool> {
+    let flags = OFlag::O_RDONLY | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
+    let there = File::from(openat(directory, name, flags, Mode::empty())?);
+    if !there.metadata()?.is_file() {
+        return Ok(false);
+    }
+    let (mut own, mut found) = ([0; BEGINNING], [0; BEGINNING]);
+    let length = there.read_at(&mut found, 0)?;
+    let known = from.read_at(&mut own[..length], 0)?;
+    Ok(own[..known] == found[..length])
+}
+
+/// Lists a directory below an open one, which the job knows by `names`. What vanishes meanwhile, or leads outside, is left out.
+///
+/// # Errors
+/// The system's.
+pub fn list_at(root: &OwnedFd, names: &[&Path], directory: &Path) -> io::Result<Vec<Entry>> {
+    let path = beneath::inside(root, names, directory);
+    let directory = beneath::open(root, &path, OFlag::O_RDONLY | OFlag::O_DIRECTORY)?;
+    let mut listing = nix::dir::Dir::from_fd(directory.try_clone()?)?;
+    let mut entries = Vec::new();
+    for entry in listing.iter().take(ENTRIES_MAX + 2) {
+        let Ok(name) = entry?.file_name().to_str().map(str::to_owned) else {
+            // A name that is no text cannot be asked for either.
+            continue;
+        };
+        if name == "." || name == ".." {
+            continue;
+        }
+        let entry = path.join(&name);
+        let status = beneath::open(root, &entry, OFlag::O_PATH)
+            .or_else(|_| {
+                let entry = beneath::inside(root, names, &entry);
+                beneath::open(root, &entry, OFlag::O_PATH)
+            })
+            .and_then(|file| Ok(nix::sys::stat::fstat(&file)?));
+        let Ok(status) = status else { continue };
+        let is_directory = match beneath::kind(&status) {
+            SFlag::S_IFDIR => true,
+            SFlag::S_IFREG => false,
+            _ => continue,
+        };
+        entries.push(Entry {
+            name,
+            is_directory,
+            size_bytes: if is_directory {
+                0
+            } else {
+                u64::try_from(status.st_size).unwrap_or(0)
+            },
+            modified_seconds: status.st_mtime,
+        });
+    }
+    entries.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(entries)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn a_log_that_was_begun_is_not_set_aside_over_that_of_the_attempt_before() {
+        let temporary = tempfile::tempdir().unwrap();
+        let path = |name: &str| temporary.path().join(name);
+        let read = |name: &str| fs::read_to_string(path(name)).unwrap();
+        fs::write(path("log"), "10:00 attempt 1\n").unwrap();
+        for text in ["10:05 attempt 2\n", "10:05 attempt 2\n10:06 resuming\n"] {
+            fs::write(path("spool"), text).unwrap();
+            let spool = File::open(path("spool")).unwrap();
+            let own = Credentials::own();
+            let user = AsUser::permanently(&own).unwrap();
+            copy(&user, &spool, &path("log").into(), Some(1)).unwrap();
+            assert_eq!(read("log"), text);
+            assert_eq!(read("log.attempt-1"), "10:00 attempt 1\n");
+        }
+    }
+}

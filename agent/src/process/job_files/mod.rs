@@ -1,0 +1,323 @@
+//! The client of the helper processes that read and write a job's directories as the job's user.
+//!
+//! Each request has a deadline. A helper that does not respond is killed and abandoned, never waited for. A helper that has responded is
+//! reused for the next request, whichever job that is for.
+//!
+//! The agent itself must never touch a job's paths. [`helper`] is the other side.
+
+mod follow;
+pub mod helper;
+
+use std::ffi::OsStr;
+use std::os::fd::OwnedFd;
+use std::path::Path;
+use std::sync::{Arc, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::unix::pipe;
+use tokio::sync::Mutex;
+
+use crate::isolation::paths::UserPath;
+use crate::isolation::paths::job_dirs::JobDirectory;
+use crate::os::user::Credentials;
+use crate::process::program::{ChildGuard, HelperProcess, Program, Role};
+
+use helper::{Answer, Operation, Request};
+pub use helper::{Entry, main};
+
+/// Helpers that are kept for later calls. To start one costs more than most calls do.
+const IDLE_MAX: usize = 2;
+
+/// Why the share could not be used.
+#[derive(Debug, thiserror::Error)]
+pub enum JobFilesError {
+    /// It did not answer.
+    #[error("{what}: no response within {} s; the storage is hung", deadline.as_secs())]
+    Deadline {
+        /// What was asked, with the path.
+        what: String,
+        /// How long the agent waited.
+        deadline: Duration,
+    },
+    /// It is not there.
+    #[error("{0}")]
+    Missing(String),
+    /// It refused.
+    #[error("{0}")]
+    Failed(String),
+    /// The helper itself failed.
+    #[error("cannot run the helper process: {0}")]
+    Helper(#[from] std::io::Error),
+}
+
+/// A directory of a job.
+#[derive(Debug, Clone, Copy)]
+pub struct Root<'a> {
+    /// Where it lies now.
+    pub path: &'a UserPath,
+    /// The path by which the job knew it, and which its links may name.
+    pub known_as: &'a UserPath,
+}
+
+/// Starts helpers.
+#[derive(Debug, Clone)]
+pub struct JobFilesHelper {
+    pub(crate) program: Program,
+    pub(crate) deadline: Duration,
+    /// Helpers that have answered and wait for the next call, whoever makes it. They hold nothing of the last one.
+    idle: Arc<std::sync::Mutex<Vec<HelperProcess>>>,
+}
+
+/// What one attempt writes to its directories. Calls are answered one after the other.
+#[derive(Debug)]
+pub struct JobFiles {
+    program: JobFilesHelper,
+    credentials: Credentials,
+    turn: Mutex<()>,
+}
+
+/// A file that a helper sends.
+#[derive(Debug)]
+pub struct FileStream {
+    // Kills the helper when dropped.
+    _process: ChildGuard,
+    input: Option<pipe::Sender>,
+    /// The bytes.
+    pub output: BufReader<pipe::Receiver>,
+}
+
+impl FileStream {
+    /// Tells the helper that the writer has ended: it sends the rest and ends.
+    pub fn writer_ended(&mut self) {
+        self.input = None;
+    }
+}
+
+impl JobFiles {
+    /// For the user of a job.
+    #[must_use]
+    pub fn new(program: JobFilesHelper, credentials: Credentials) -> JobFiles {
+        JobFiles {
+            program,
+            credentials,
+            turn: Mutex::new(()),
+        }
+    }
+
+    /// The same with another deadline for each call.
+    #[must_use]
+    pub fn within(&self, deadline: Duration) -> JobFiles {
+        let program = JobFilesHelper {
+            deadline,
+            ..self.program.clone()
+        };
+        JobFiles::new(program, self.credentials.clone())
+    }
+
+    /// Checks that the user may enter a directory.
+    ///
+    /// # Errors
+    /// See [`JobFilesError`].
+    pub async fn enter(&self, path: &UserPath) -> Result<(), JobFilesError> {
+        let operation = Operation::Enter { path: path.clone() };
+        self.call(format!("entering {path}"), operation).await
+    }
+
+    /// Checks that directories could be created, and changes nothing.
+    ///
+    /// # Errors
+    /// See [`JobFilesError`].
+    pub async fn check_directories(
+        &self,
+        directories: Vec<JobDirectory>,
+    ) -> Result<(), JobFilesError> {
+        let Some(first) = directories.first() else {
+            return Ok(());
+        };
+        let what = format!("checking {}", first.path());
+        self.call(what, Operation::Check { directories }).await
+    }
+
+    /// Creates directories. If one of them is refused by the check, none is created.
+    ///
+    /// # Errors
+    /// See [`JobFilesError`].
+    pub async fn create_directories(
+        &self,
+        directories: Vec<JobDirectory>,
+    ) -> Result<(), JobFilesError> {
+        let Some(first) = directories.first() else {
+            return Ok(());
+        };
+        let what = format!("making {}", first.path());
+        self.call(what, Operation::Make { directories }).await
+    }
+
+    /// Appends to `to` what `from`, on the agent's disk, has beyond it.
+    ///
+    /// # Errors
+    /// See [`JobFilesError`].
+    pub async fn copy(
+        &self,
+        from: &Path,
+        to: &UserPath,
+        set_aside: Option<u32>,
+    ) -> Result<(), JobFilesError> {
+        let what = format!("writing {to}");
+        let operation = Operation::Copy {
+            from: from.to_owned(),
+            to: to.to_owned(),
+            set_aside,
+        };
+        self.call(what, operation).await
+    }
+
+    async fn call(&self, what: String, operation: Operation) -> Result<(), JobFilesError> {
+        let _turn = self.turn.lock().await;
+        let (conversation, answer) = self.program.ask(&self.credentials, operation, what).await?;
+        self.program.keep(conversation);
+        done(answer).map(|_| ())
+    }
+}
+
+impl JobFilesHelper {
+    /// `program`: `/proc/self/exe`, which stays the right one while an upgrade replaces the file. `deadline`: longest that one call may take.
+    #[must_use]
+    pub fn new(program: impl Into<Program>, deadline: Duration) -> JobFilesHelper {
+        JobFilesHelper {
+            program: program.into(),
+            deadline,
+            idle: Arc::default(),
+        }
+    }
+
+    /// Lists a directory of a job.
+    ///
+    /// # Errors
+    /// See [`JobFilesError`].
+    pub async fn list(
+        &self,
+        credentials: &Credentials,
+        root: Root<'_>,
+        directory: &Path,
+    ) -> Result<Vec<Entry>, JobFilesError> {
+        let operation = Operation::List {
+            root: root.path.to_owned(),
+            known_as: root.known_as.to_owned(),
+            directory: directory.to_owned(),
+        };
+        let what = format!("listing {}", root.path.join(directory));
+        let (conversation, answer) = self.ask(credentials, operation, what).await?;
+        self.keep(conversation);
+        done(answer)
+    }
+
+    /// Opens a file of a job for reading.
+    ///
+    /// # Errors
+    /// See [`JobFilesError`].
+    pub async fn read(
+        &self,
+        credentials: &Credentials,
+        root: Root<'_>,
+        path: &Path,
+        offset: u64,
+        follow: bool,
+    ) -> Result<FileStream, JobFilesError> {
+        let operation = Operation::Read {
+            root: root.path.to_owned(),
+            known_as: root.known_as.to_owned(),
+            path: path.to_owned(),
+            offset,
+            follow,
+        };
+        let what = format!("reading {}", root.path.join(path));
+        let (conversation, answer) = self.ask(credentials, operation, what).await?;
+        done(answer)?;
+        Ok(FileStream {
+            _process: conversation.process,
+            input: Some(conversation.input),
+            output: conversation.output,
+        })
+    }
+
+    /// A call that fails or is cancelled midway takes its helper with it: the answer would be taken for that of the next call.
+    async fn ask(
+        &self,
+        credentials: &Credentials,
+        operation: Operation,
+        what: String,
+    ) -> Result<(HelperProcess, Answer), JobFilesError> {
+        let request = Request {
+            credentials: credentials.clone(),
+            operation,
+        };
+        let mut conversation = self.start()?;
+        match tokio::time::timeout(self.deadline, exchange(&mut conversation, &request)).await {
+            Ok(answer) => Ok((conversation, answer?)),
+            Err(_) => Err(JobFilesError::Deadline {
+                what,
+                deadline: self.deadline,
+            }),
+        }
+    }
+
+    fn idle(&self) -> MutexGuard<'_, Vec<HelperProcess>> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn keep(&self, conversation: HelperProcess) {
+        let mut idle = self.idle();
+        if idle.len() < IDLE_MAX {
+            idle.push(conversation);
+        }
+    }
+
+    /// An idle helper, or a new one.
+    fn start(&self) -> Result<HelperProcess, JobFilesError> {
+        while let Some(kept) = self.idle().pop() {
+            if !kept.process.has_ended() {
+                return Ok(kept);
+            }
+        }
+        Ok(self.program.start_helper(Role::Share)?)
+    }
+}
+
+/// Sends one request and reads its response.
+async fn exchange(conversation: &mut HelperProcess, request: &Request) -> std::io::Result<Answer> {
+    let mut line = serde_json::to_vec(request)?;
+    line.push(b'\n');
+    conversation.input.write_all(&line).await?;
+    let mut answer = String::new();
+    if conversation.output.read_line(&mut answer).await? == 0 {
+        return Err(std::io::Error::new(
+            std::io::ErrorKind::UnexpectedEof,
+            "it exited without a response",
+        ));
+    }
+    Ok(serde_json::from_str(&answer)?)
+}
+
+/// Renames the log that attempt number `attempt` left to `NAME.attempt-N`, if there is one.
+pub(crate) fn set_log_aside(
+    directory: &OwnedFd,
+    name: &OsStr,
+    attempt: u32,
+) -> std::io::Result<()> {
+    let mut kept = name.to_owned();
+    kept.push(format!(".attempt-{attempt}"));
+    match nix::fcntl::renameat(directory, name, directory, kept.as_os_str()) {
+        Ok(()) | Err(nix::Error::ENOENT) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn done(answer: Answer) -> Result<Vec<Entry>, JobFilesError> {
+    match answer {
+        Answer::Done { entries } => Ok(entries),
+        Answer::Missing { message } => Err(JobFilesError::Missing(message)),
+        Answer::Failed { message } => Err(JobFilesError::Failed(message)),
+    }
+}

@@ -1,0 +1,243 @@
+//! Starts this program as a shim or a helper, and provides the connection to a helper.
+//!
+//! Executing the agent again costs milliseconds of CPU time, and every task needs such a process, so a small copy of the daemon, the
+//! [`fork_server`], forks them. They are still the agent's own children. The fork server may exit or be killed at any time: one process
+//! is then started with exec, and a new fork server is started for the next.
+
+pub mod fork_server;
+
+use std::io::{self, PipeReader, PipeWriter, Write};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
+use serde::Serialize;
+use tokio::io::BufReader;
+use tokio::net::unix::pipe;
+
+use crate::layout::environment::Environment;
+use crate::os::sys;
+
+use fork_server::ForkServer;
+
+/// Where helpers find `mount`, `umount` and the programs of mount commands.
+const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// What such a process does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// See [`crate::process::shim`].
+    Shim,
+    /// See [`crate::process::helper`].
+    Helper,
+    /// See [`crate::process::job_files`].
+    Share,
+}
+
+impl Role {
+    const ALL: [Role; 3] = [Role::Shim, Role::Helper, Role::Share];
+
+    /// Its hidden subcommand.
+    fn name(self) -> &'static str {
+        match self {
+            Role::Shim => "shim",
+            Role::Helper => "mount",
+            Role::Share => "share",
+        }
+    }
+}
+
+/// This program, as it is started again.
+#[derive(Debug, Clone)]
+pub struct Program {
+    path: PathBuf,
+    server: Option<Arc<ForkServer>>,
+}
+
+impl From<&Path> for Program {
+    fn from(path: &Path) -> Program {
+        path.to_owned().into()
+    }
+}
+
+impl From<PathBuf> for Program {
+    fn from(path: PathBuf) -> Program {
+        Program { path, server: None }
+    }
+}
+
+impl From<&Program> for Program {
+    fn from(program: &Program) -> Program {
+        program.clone()
+    }
+}
+
+/// A process that was just started, with the agent's ends of its streams.
+pub(crate) struct Started {
+    pub(crate) pid: i32,
+    pub(crate) pidfd: OwnedFd,
+    pub(crate) input: PipeWriter,
+    pub(crate) output: PipeReader,
+}
+
+impl Program {
+    /// With a fork server of its own.
+    #[must_use]
+    pub fn with_fork_server(path: PathBuf) -> Program {
+        let server = Some(Arc::new(ForkServer::start(path.clone())));
+        Program { path, server }
+    }
+
+    /// Its file.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Starts a process. Whoever does must collect it once it has ended.
+    pub(crate) fn start(&self, role: Role) -> io::Result<Started> {
+        if let Some(server) = &self.server {
+            match begin(|streams| server.fork(role, streams)) {
+                Ok(started) => return Ok(started),
+                Err(error) => {
+                    tracing::debug!(%error, "the fork server is not responding; starting the process with exec instead");
+                }
+            }
+        }
+        begin(|streams| self.exec(role, streams))
+    }
+
+    /// Starts a helper, to talk to it without blocking.
+    pub(crate) fn start_helper(&self, role: Role) -> io::Result<HelperProcess> {
+        let started = self.start(role)?;
+        let process = ChildGuard {
+            pid: started.pid,
+            pidfd: Some(started.pidfd),
+            is_done: false,
+        };
+        Ok(HelperProcess {
+            process,
+            input: pipe::Sender::from_owned_fd(started.input.into())?,
+            output: BufReader::with_capacity(
+                64 * 1024,
+                pipe::Receiver::from_owned_fd(started.output.into())?,
+            ),
+        })
+    }
+
+    fn exec(&self, role: Role, [input, output]: [BorrowedFd<'_>; 2]) -> io::Result<i32> {
+        let mut command = command(&self.path, role.name());
+        command
+            .stdin(input.try_clone_to_owned()?)
+            .stdout(output.try_clone_to_owned()?);
+        if role != Role::Shim {
+            command.process_group(0);
+        }
+        let child = command.spawn()?;
+        i32::try_from(child.id()).map_err(io::Error::other)
+    }
+}
+
+/// Starts a process in one way, with streams that no other try has had: two processes would share what is written to one.
+fn begin(start: impl FnOnce([BorrowedFd<'_>; 2]) -> io::Result<i32>) -> io::Result<Started> {
+    let (its_input, input) = io::pipe()?;
+    let (output, its_output) = io::pipe()?;
+    let pid = start([its_input.as_fd(), its_output.as_fd()])?;
+    // Nobody else collects it, so that the number is its own.
+    let pidfd = sys::pidfd_open(pid)?;
+    Ok(Started {
+        pid,
+        pidfd,
+        input,
+        output,
+    })
+}
+
+/// The environment of helpers and of mount commands.
+pub(crate) fn environment() -> Environment {
+    let variables = [("PATH", PATH), ("LC_ALL", "C.UTF-8")];
+    variables
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .into()
+}
+
+/// Writes a response to the agent as one line of JSON. Called in a shim or helper.
+pub(crate) fn write_line(output: &mut impl Write, response: &impl Serialize) -> io::Result<()> {
+    let mut line = serde_json::to_vec(response)?;
+    line.push(b'\n');
+    output.write_all(&line)?;
+    output.flush()
+}
+
+fn command(program: &Path, subcommand: &str) -> Command {
+    let mut command = Command::new(program);
+    command
+        .arg0("trainyard-agent")
+        .arg(subcommand)
+        .env_clear()
+        .envs(environment())
+        .current_dir("/")
+        .stderr(Stdio::null());
+    command
+}
+
+/// A helper at work, with its streams.
+#[derive(Debug)]
+pub(crate) struct HelperProcess {
+    pub(crate) process: ChildGuard,
+    pub(crate) input: pipe::Sender,
+    pub(crate) output: BufReader<pipe::Receiver>,
+}
+
+/// A helper process. Dropping it kills it and what it has started, unless it was done. Nobody ever waits for it: one that hangs in the kernel
+/// does not even die.
+#[derive(Debug)]
+pub(crate) struct ChildGuard {
+    pid: i32,
+    pidfd: Option<OwnedFd>,
+    is_done: bool,
+}
+
+impl ChildGuard {
+    /// Whether it has ended, as when somebody killed it.
+    pub(crate) fn has_ended(&self) -> bool {
+        let pidfd = self.pidfd.as_ref();
+        pidfd.is_none_or(|pidfd| sys::pidfd_has_ended(pidfd.as_fd()))
+    }
+
+    /// It has answered and ends by itself.
+    pub(crate) fn leave(mut self) {
+        self.is_done = true;
+    }
+}
+
+impl Drop for ChildGuard {
+    fn drop(&mut self) {
+        let Some(pidfd) = self.pidfd.take() else {
+            return;
+        };
+        if !self.is_done {
+            // One that was forked a moment ago may have no group yet.
+            let _ = killpg(Pid::from_raw(self.pid), Signal::SIGKILL);
+            let _ = sys::pidfd_send_signal(pidfd.as_fd(), Signal::SIGKILL as i32);
+        }
+        // Without a runtime the agent is at its end, and whoever takes over its children collects this one.
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn(async move {
+                if let Ok(pidfd) = sys::watch(pidfd) {
+                    let _ = pidfd.readable().await;
+                    sys::reap(pidfd.get_ref().as_fd());
+                }
+            });
+        }
+    }
+}
+
+/// Descriptors as the kernel takes them.
+fn numbers<const N: usize>(files: [BorrowedFd<'_>; N]) -> [i32; N] {
+    files.map(|file| file.as_raw_fd())
+}

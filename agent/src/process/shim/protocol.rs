@@ -1,0 +1,133 @@
+//! What the agent sends to a new shim, and the one line that the shim returns.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use crate::container::Container;
+use crate::isolation::paths::UserPath;
+use crate::isolation::sandbox::Sandbox;
+use crate::os::controllers::LimitGroup;
+use crate::os::user::Credentials;
+use crate::process::program::write_line;
+
+/// Name of the link to the pipe from which a task with input reads its stdin.
+pub(crate) const INPUT: &str = "input";
+
+/// See [`TaskSpec::lingers`].
+pub(crate) const READY: &str = "ready";
+
+/// What a process that runs a command on another node is called.
+pub(crate) const CALL_NAME: &str = "trainyard-run";
+
+/// Milliseconds that the copier has for the last bytes once the task has ended.
+pub const COPY_DEADLINE_MS: u64 = 5_000;
+
+/// Milliseconds after SIGKILL until a process that does not end (it hangs in the kernel) is given up and reported.
+pub const KILL_DEADLINE_MS: u64 = 10_000;
+
+/// What a shim runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskSpec {
+    /// Name of the task, for messages.
+    pub name: String,
+    /// Directory for the pid file and the exit record, of this task alone.
+    pub dir: PathBuf,
+    /// Program, absolute, and its arguments.
+    pub argv: Vec<String>,
+    /// The whole environment.
+    pub env: BTreeMap<String, String>,
+    /// Working directory.
+    pub cwd: UserPath,
+    /// The container that it runs in, where program and working directory lie; `None`: the host.
+    #[serde(default)]
+    pub container: Option<Container>,
+    /// Who to run as. Ignored if the agent is not root.
+    pub user: Credentials,
+    /// Who brings the output to the job's volume. Never root where others can write there: it would follow their
+    /// links. Ignored if the agent is not root.
+    pub copy_as: Credentials,
+    /// Whether its stdin is the pipe to which [`INPUT`] in `dir` leads, until [`super::Control::end_input`]. Else there is none.
+    #[serde(default)]
+    pub input: bool,
+    /// The terminal that it gets instead of all three streams.
+    #[serde(default)]
+    pub terminal: Option<PathBuf>,
+    /// The process that starts the shim, if the task is to end with it.
+    #[serde(default)]
+    pub attendant: Option<i32>,
+    /// Whether it is a launcher whose first rank that fails is the cause: see [`super::ExitRecord::failed_ms`].
+    #[serde(default)]
+    pub has_ranks: bool,
+    /// What it has to itself on the host. Has no effect in a container.
+    #[serde(default)]
+    pub sandbox: Sandbox,
+    /// Whether what its first process leaves behind keeps running after exit status 0, as the daemon of a FUSE mount must. The shim then
+    /// creates [`READY`] in `dir`.
+    #[serde(default)]
+    pub lingers: bool,
+    /// Where stdout goes.
+    pub stdout: Stream,
+    /// Where stderr goes.
+    pub stderr: Stream,
+    /// cgroup v2 group to make for the task.
+    pub group: Option<PathBuf>,
+    /// Groups that hold its job to what it asked for.
+    #[serde(default)]
+    pub bounds: Vec<LimitGroup>,
+    /// Deadline of the node's lease: nanoseconds of `CLOCK_BOOTTIME`, u64 little-endian. Absent: no lease.
+    pub lease_file: Option<PathBuf>,
+    /// Number of the attempt: from the second on, older files on the share are kept under another name.
+    pub attempt: u32,
+    /// Milliseconds between SIGTERM and SIGKILL.
+    pub stop_grace_ms: u64,
+    /// Signal that asks it to end instead of SIGTERM.
+    #[serde(default)]
+    pub stop_signal: Option<i32>,
+    /// What its processes are told before their time is over.
+    #[serde(default)]
+    pub warning: Option<Warning>,
+    /// File with a changed warning and the signals of users; see [`super::Control::reload_signals`].
+    #[serde(default)]
+    pub signal_file: Option<PathBuf>,
+    /// See [`COPY_DEADLINE_MS`].
+    pub copy_deadline_ms: u64,
+    /// See [`KILL_DEADLINE_MS`].
+    pub kill_deadline_ms: u64,
+}
+
+/// A signal for the processes that catch it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Warning {
+    /// Number of the signal.
+    pub signal: i32,
+    /// When, by the clock of [`crate::os::clock::boottime_ns`].
+    pub at_ns: u64,
+}
+
+/// Where an output stream goes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stream {
+    /// Local file; appended to.
+    pub spool: PathBuf,
+    /// File on the job's volume that follows it.
+    pub share: Option<UserPath>,
+}
+
+/// What the shim answers on stdout.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Answer {
+    /// The task runs.
+    Started { task_pid: i32 },
+    /// It does not.
+    Failed { message: String },
+    /// It does not, and the node is at fault.
+    NodeFailed { message: String },
+}
+
+/// Writes the one line on stdout. Nobody may be there to read it.
+pub(super) fn answer(answer: &Answer) {
+    let _ = write_line(&mut std::io::stdout().lock(), answer);
+}

@@ -1,0 +1,384 @@
+//! Chooses which processes of a task a graceful stop signals, and in which order. Pure.
+//!
+//! The program that catches SIGTERM writes a checkpoint with the help of other processes: a trainer keeps reading from its data loaders,
+//! its output goes through `tee`, and `mpirun` keeps its peers alive. Those other processes must outlive it.
+//!
+//! ```text
+//! bash ─┬─ torchrun* ─── python* ─── python (data loader)      1. torchrun: it signals its workers itself
+//!       └─ tee                                                 2. bash; tee exits at the end of its input
+//! mpirun ── orted ─┬─ bash ── python*                          1. both pythons
+//!                  └─ bash ── python*                          2. bash, bash; the others exit with their ranks
+//! ```
+//!
+//! (`*`: catches SIGTERM, or the stop signal that the job specifies.) Each round starts when all processes of the previous round have
+//! exited. If no process catches the signal, all are signalled in one round. The caller kills the remaining processes when the grace
+//! period expires.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use nix::sys::signal::Signal;
+
+use crate::os::processes::Process;
+
+/// Hand SIGTERM on to all that they started, data loaders included, or end it soon after. Their programs are asked instead.
+const LAUNCHERS: &[&str] = &[
+    "dumb-init",
+    "horovodrun",
+    "mpiexec",
+    "mpirun",
+    "orterun",
+    "prterun",
+    "prun",
+    "srun",
+    "timeout",
+];
+/// Their parts on each node, and the way to other nodes. MPI ends a job that loses one.
+const DAEMONS: &[&str] = &[
+    "hydra_bstrap_pr",
+    "hydra_pmi_proxy",
+    "orted",
+    "pmi_proxy",
+    "prted",
+    super::protocol::CALL_NAME,
+];
+/// End with their input, and hold the last lines of those before them.
+const FILTERS: &[&str] = &[
+    "awk", "cat", "gawk", "grep", "logger", "mawk", "sed", "tee", "tr", "ts",
+];
+const SHELLS: &[&str] = &["ash", "bash", "dash", "ksh", "sh", "zsh"];
+
+/// Those to ask next by this signal, of the living processes of a task. `open`: whether one was there when the stop began and has not been asked
+/// yet. `reads_pipe`: whether its stdin is a pipe. Empty: only those are left that were asked, or that end with others.
+pub(super) fn next(
+    task: &[Process],
+    signal: Signal,
+    open: impl Fn(&Process) -> bool,
+    reads_pipe: impl Fn(&Process) -> bool,
+) -> Vec<Process> {
+    let tree = Tree::new(task, signal);
+    let first = tree.savers(&open);
+    if !first.is_empty() {
+        return first;
+    }
+    let kept = tree.kept();
+    let ends_with_others = |process: &Process| {
+        kept.contains(&process.pid) || is(process, FILTERS) && reads_pipe(process)
+    };
+    let rest = task.iter().filter(|process| !ends_with_others(process));
+    rest.copied().collect()
+}
+
+/// Whether a signal that is no request to end is for this process: it catches it, and is none of those that hand it on.
+pub(super) fn heeds(process: &Process, signal: Signal) -> bool {
+    has(process.caught, signal)
+        && !is(process, LAUNCHERS)
+        && !is(process, DAEMONS)
+        && !is_data_loader(process)
+}
+
+struct Tree<'a> {
+    /// By which they are asked.
+    signal: Signal,
+    by_pid: BTreeMap<i32, &'a Process>,
+    children: BTreeMap<i32, Vec<&'a Process>>,
+    /// Their parents are not of the task.
+    roots: Vec<&'a Process>,
+}
+
+impl<'a> Tree<'a> {
+    fn new(task: &'a [Process], signal: Signal) -> Tree<'a> {
+        let by_pid: BTreeMap<i32, &Process> =
+            task.iter().map(|process| (process.pid, process)).collect();
+        let mut children: BTreeMap<i32, Vec<&Process>> = BTreeMap::new();
+        let mut roots = Vec::new();
+        for process in task {
+            if by_pid.contains_key(&process.parent) {
+                children.entry(process.parent).or_default().push(process);
+            } else {
+                roots.push(process);
+            }
+        }
+        Tree {
+            signal,
+            by_pid,
+            children,
+            roots,
+        }
+    }
+
+    fn children(&self, process: &Process) -> impl Iterator<Item = &'a Process> {
+        let children = self.children.get(&process.pid);
+        children.into_iter().flatten().copied()
+    }
+
+    /// The process and all below it.
+    fn below(&self, process: &'a Process) -> Vec<&'a Process> {
+        let mut found = vec![process];
+        let mut next = 0;
+        while let Some(process) = found.get(next) {
+            found.extend(self.children(process));
+            next += 1;
+        }
+        found
+    }
+
+    /// The topmost programs that catch the signal. What they started is theirs to end.
+    fn savers(&self, open: &impl Fn(&Process) -> bool) -> Vec<Process> {
+        let catches = |process: &Process| has(process.caught, self.signal);
+        let is_saver = |process: &Process| catches(process) && !is_helper(process);
+        // Programs in the foreground of a shell: it waits for them, whatever it catches itself.
+        let mut busy: BTreeSet<i32> = BTreeSet::new();
+        for saver in self.by_pid.values().filter(|p| is_saver(p)) {
+            let mut child: &Process = saver;
+            while let Some(parent) = self.by_pid.get(&child.parent) {
+                if is_background(child, parent) || !busy.insert(parent.pid) {
+                    break;
+                }
+                child = parent;
+            }
+        }
+        let mut found = Vec::new();
+        let mut queue = self.roots.clone();
+        while let Some(process) = queue.pop() {
+            if is(process, SHELLS) && catches(process) {
+                let children = self.children(process);
+                let waited = children.filter(|child| !is_background(child, process));
+                if busy.contains(&process.pid) {
+                    queue.extend(waited);
+                } else if open(process) {
+                    // Its trap runs when what it waits for has ended, and sees to what is in the background.
+                    found.push(process);
+                    found.extend(waited.flat_map(|child| self.below(child)));
+                }
+            } else if is_saver(process) {
+                found.extend(open(process).then_some(process));
+            } else {
+                queue.extend(self.children(process));
+            }
+        }
+        found.into_iter().copied().collect()
+    }
+
+    /// Launchers and their daemons that end by themselves once all their processes have, here and on other nodes.
+    fn kept(&self) -> BTreeSet<i32> {
+        let mut kept = BTreeSet::new();
+        let mut seen = BTreeSet::new();
+        // From the top, so that a launcher is known before what lies below it.
+        let mut queue: Vec<(&Process, Option<i32>)> =
+            self.roots.iter().map(|root| (*root, None)).collect();
+        while let Some((process, launcher)) = queue.pop() {
+            if is(process, DAEMONS) {
+                // What reaches another node for a script alone may end with that.
+                if launcher.is_some() || process.name.as_str() != super::protocol::CALL_NAME {
+                    kept.insert(process.pid);
+                }
+                // Several launchers may stand above each other.
+                let mut above = launcher.and_then(|pid| self.by_pid.get(&pid));
+                while let Some(process) = above.filter(|process| seen.insert(process.pid)) {
+                    if is(process, LAUNCHERS) {
+                        kept.insert(process.pid);
+                    }
+                    above = self.by_pid.get(&process.parent);
+                }
+            }
+            let launcher = match is(process, LAUNCHERS) {
+                true => Some(process.pid),
+                false => launcher,
+            };
+            queue.extend(self.children(process).map(|child| (child, launcher)));
+        }
+        kept
+    }
+}
+
+fn is(process: &Process, names: &[&str]) -> bool {
+    let name = process.name.as_str();
+    // `mpirun.openmpi`, `mpiexec.hydra`.
+    let stem = name.split_once('.').map_or(name, |(stem, _)| stem);
+    names.contains(&name) || names.contains(&stem)
+}
+
+fn has(signals: u32, signal: Signal) -> bool {
+    signals & (1 << (signal as u32 - 1)) != 0
+}
+
+/// Whether it catches the signal for another purpose than to finish its work.
+fn is_helper(process: &Process) -> bool {
+    is(process, LAUNCHERS) || is(process, DAEMONS) || is(process, SHELLS) || is_data_loader(process)
+}
+
+/// A worker of PyTorch's `DataLoader` says by its handlers why it died; without them its trainer would not know. Asked first it would only
+/// fail a trainer that does not catch the signal.
+fn is_data_loader(process: &Process) -> bool {
+    let caught = |signal| has(process.caught, signal);
+    let says_why = caught(Signal::SIGBUS) && caught(Signal::SIGSEGV) && caught(Signal::SIGFPE);
+    process.name.as_str() == "pt_data_worker"
+        || says_why && !caught(Signal::SIGABRT) && !caught(Signal::SIGILL)
+}
+
+/// Whether a shell started it with `&`: then it ignores SIGINT and SIGQUIT. Not to be told of a shell that is itself in the background.
+fn is_background(child: &Process, parent: &Process) -> bool {
+    is(parent, SHELLS)
+        && has(child.ignored, Signal::SIGQUIT)
+        && !has(parent.ignored, Signal::SIGINT)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::os::processes::Name;
+
+    const TERM: u32 = 1 << 14;
+    const LOADER: u32 = TERM | 1 << 6 | 1 << 7 | 1 << 10;
+    const BACKGROUND: u32 = 1 << 1 | 1 << 2;
+
+    /// A tree as text, one process a line: depth by two spaces each, then the name; `*` catches SIGTERM, `%` is a data loader, `&` is in
+    /// the background. Pids count from 10.
+    fn tree(text: &str) -> Vec<Process> {
+        let mut path: Vec<(usize, i32)> = Vec::new();
+        let mut found = Vec::new();
+        for (pid, line) in (10..).zip(text.lines().filter(|line| !line.trim().is_empty())) {
+            let depth = line.len() - line.trim_start().len();
+            path.retain(|(above, _)| *above < depth);
+            let word = line.trim();
+            let name = word.trim_end_matches(['*', '%', '&']);
+            let marks = &word[name.len()..];
+            found.push(Process {
+                pid,
+                state: 'S',
+                parent: path.last().map_or(1, |(_, pid)| *pid),
+                session: 1,
+                start: 0,
+                ticks: 0,
+                name: Name::new(name),
+                ignored: if marks.contains('&') { BACKGROUND } else { 0 },
+                caught: match marks {
+                    marks if marks.contains('*') => TERM,
+                    marks if marks.contains('%') => LOADER,
+                    _ => 0,
+                },
+            });
+            path.push((depth, pid));
+        }
+        found
+    }
+
+    /// The turns of a stop in which everyone who is asked ends, and a filter once nobody writes to it.
+    fn turns(text: &str) -> Vec<Vec<String>> {
+        let mut task = tree(text);
+        let mut asked = BTreeSet::new();
+        let mut turns = Vec::new();
+        loop {
+            let turn = next(
+                &task,
+                Signal::SIGTERM,
+                |p| !asked.contains(&p.pid),
+                |_| true,
+            );
+            if turn.is_empty() {
+                return turns;
+            }
+            let mut names: Vec<String> = turn.iter().map(|p| p.name.as_str().to_owned()).collect();
+            names.sort();
+            turns.push(names);
+            asked.extend(turn.iter().map(|p| p.pid));
+            task.retain(|p| !asked.contains(&p.pid));
+            let living: BTreeSet<i32> = task.iter().map(|p| p.pid).collect();
+            for process in &mut task {
+                if !living.contains(&process.parent) {
+                    process.parent = 1;
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn who_saves_is_asked_first_and_keeps_what_it_needs() {
+        let cases: [(&str, &str, &[&[&str]]); 14] = [
+            (
+                "nobody catches it",
+                "bash\n  python\n    python",
+                &[&["bash", "python", "python"]],
+            ),
+            (
+                "data loaders end with their trainer",
+                "bash\n  python*\n    python%\n    python%",
+                &[&["python"], &["bash", "python", "python"]],
+            ),
+            (
+                "data loaders of a trainer that does not catch it are nobody to ask",
+                "python\n  python%",
+                &[&["python", "python"]],
+            ),
+            (
+                "a log through tee",
+                "bash\n  python*\n  tee",
+                &[&["python"], &["bash"]],
+            ),
+            (
+                "tee is left its last lines",
+                "bash\n  sleep\n  tee",
+                &[&["bash", "sleep"]],
+            ),
+            (
+                "torchrun tells its workers",
+                "bash\n  torchrun*\n    python*\n      python%\n    python*",
+                &[&["torchrun"], &["python", "python"], &["bash", "python"]],
+            ),
+            (
+                "mpirun and its daemons end with their ranks",
+                "bash\n  mpirun.openmpi*\n    trainyard-run\n    bash\n      python*\n    bash\n      python*",
+                &[&["python", "python"], &["bash", "bash", "bash"]],
+            ),
+            (
+                "the ranks of another node",
+                "orted*\n  bash\n    python*",
+                &[&["python"], &["bash"]],
+            ),
+            (
+                "mpirun of one node without daemons",
+                "mpirun*\n  a.out\n  a.out",
+                &[&["a.out", "a.out", "mpirun"]],
+            ),
+            (
+                "a wrapper that tells all",
+                "timeout*\n  python*\n    python%",
+                &[&["python"], &["python", "timeout"]],
+            ),
+            (
+                "a trap waits for what is in the foreground",
+                "bash*\n  sleep",
+                &[&["bash", "sleep"]],
+            ),
+            (
+                "a trap after a program that saves",
+                "bash*\n  python*",
+                &[&["python"], &["bash"]],
+            ),
+            (
+                "a trap that hands it on",
+                "bash*\n  python*&\n    python%",
+                &[&["bash"], &["python"], &["python"]],
+            ),
+            (
+                "two programs, one beside the other",
+                "bash\n  tensorboard*&\n  python*",
+                &[&["python", "tensorboard"], &["bash"]],
+            ),
+        ];
+        for (what, text, expected) in cases {
+            assert_eq!(turns(text), expected, "{what}");
+        }
+    }
+
+    #[test]
+    fn one_that_came_after_the_stop_began_gets_no_turn_of_its_own() {
+        let task = tree("bash\n  python*");
+        let pids = |turn: Vec<Process>| turn.iter().map(|p| p.pid).collect::<Vec<_>>();
+        assert_eq!(pids(next(&task, Signal::SIGTERM, |_| true, |_| true)), [11]);
+        assert_eq!(
+            pids(next(&task, Signal::SIGTERM, |p| p.pid != 11, |_| true)),
+            [10, 11]
+        );
+    }
+}

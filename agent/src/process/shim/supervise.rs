@@ -1,0 +1,589 @@
+//! The shim's main loop: starts the task, monitors it, stops it and records its exit.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::time::{Duration, Instant};
+
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::signal::{SigSet, Signal};
+use nix::sys::signalfd::{SfdFlags, SignalFd};
+use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
+use nix::unistd::{Pid, getpid, getppid, getsid, setsid};
+
+use super::copier::{Copier, timeout_until};
+use super::exit::{ExitFile, ExitReason, ExitRecord, Leftover};
+use super::guard::Guard;
+use super::lease::Lease;
+use super::pid_file::{PidFile, claim};
+use super::protocol::{Answer, READY, TaskSpec, answer};
+use super::ranks::{LOOK_AGAIN, Ranks, children};
+use super::signals::Delivery;
+use super::{limits, stop, task};
+use crate::os::controllers::LimitGroup;
+use crate::os::processes::{self, Process, descendants, signal_all};
+use crate::os::{clock, sys};
+
+/// Time between two looks for processes that were forked while the others were killed.
+const KILL_AGAIN: Duration = Duration::from_millis(20);
+/// Most names of killed processes in a record.
+const OVERDUE_MAX: usize = 8;
+
+/// Runs a task to its end.
+///
+/// # Errors
+/// The task did not start. Once it has started nothing is an error: the exit record says what there is to say.
+pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
+    if getsid(None) != Ok(getpid()) {
+        setsid().map_err(RunError::Setup)?;
+    }
+    nix::sys::prctl::set_child_subreaper(true).map_err(RunError::Setup)?;
+    let _ = nix::sys::prctl::set_name(c"trainyard-shim");
+    let signals = take_signals().map_err(RunError::Setup)?;
+
+    let shim_pid = getpid().as_raw();
+    let claimed = claim(
+        &spec.dir,
+        &PidFile {
+            shim_pid,
+            shim_start: processes::get(shim_pid).map_or(0, |own| own.start),
+            boot_id: clock::boot_id(),
+            uid: spec.user.uid,
+            group: spec.group.clone(),
+            bounds: spec
+                .bounds
+                .iter()
+                .map(|bound| bound.group.clone())
+                .collect(),
+        },
+    );
+    match claimed {
+        Ok(true) => {}
+        Ok(false) => return Err(RunError::Taken(spec.dir.display().to_string())),
+        Err(error) => return Err(RunError::Claim(spec.dir.display().to_string(), error)),
+    }
+    let exit = ExitFile::reserve(&spec.dir).map_err(RunError::Record)?;
+    let not_started = |error| not_started(spec, &exit, error);
+    let lease = spec.lease_file.as_deref().map(Lease::open).transpose();
+    let lease = lease.map_err(|error| not_started(RunError::Lease(error)))?;
+    if lease.as_ref().is_some_and(Lease::has_passed) {
+        return Err(not_started(RunError::LeasePassed));
+    }
+    let attendant = spec.attendant.map(attendant).transpose();
+    let attendant = attendant.map_err(|error| not_started(RunError::Alone(error)))?;
+    let guard = Guard::start(spec).map_err(|error| not_started(RunError::Guard(error)))?;
+    limits::raise();
+    let delivery = Delivery::new(spec);
+    let killed_before = killed_for_memory(spec);
+    let (main, input) = match task::start(spec) {
+        Ok(started) => started,
+        Err(error) => {
+            guard.dismiss();
+            return Err(not_started(RunError::Start(error)));
+        }
+    };
+    answer(&Answer::Started { task_pid: main });
+    let _ = leave_pipes();
+
+    let (copier, mut share_error) = match Copier::start(spec, guard.pipe()) {
+        Ok(copier) => (copier, None),
+        Err(error) => (
+            None,
+            Some(format!("cannot start copying to the share: {error}")),
+        ),
+    };
+    let mut supervisor = Supervisor {
+        spec,
+        main: Pid::from_raw(main),
+        signals,
+        input,
+        lease,
+        attendant,
+        guard: Some(guard),
+        copier: copier.as_ref().map(Copier::pid),
+        ending: None,
+        stop: None,
+        overdue: Vec::new(),
+        ranks: Ranks::default(),
+        delivery,
+        kill_until: None,
+        status: None,
+        killed_before,
+    };
+    let leftover = supervisor.watch();
+    supervisor.dismiss_guard();
+    // Nothing is left to fence, and the copier may outlast the lease.
+    supervisor.lease = None;
+    let mut record = supervisor.record(leftover);
+    if let Some(copier) = copier {
+        let finished = copier.finish(Duration::from_millis(spec.copy_deadline_ms));
+        share_error = finished.err();
+    }
+    record.share_error = share_error;
+    if let Some(group) = &spec.group {
+        let _ = std::fs::remove_dir(group);
+    }
+    exit.write(&record).map_err(RunError::Record)
+}
+
+/// The parent, unless that has ended already.
+fn attendant(pid: i32) -> io::Result<OwnedFd> {
+    let attendant = sys::pidfd_open(pid)?;
+    match getppid().as_raw() == pid {
+        true => Ok(attendant),
+        false => Err(io::ErrorKind::NotFound.into()),
+    }
+}
+
+fn killed_for_memory(spec: &TaskSpec) -> u64 {
+    spec.bounds.iter().map(LimitGroup::killed_for_memory).sum()
+}
+
+fn take_signals() -> nix::Result<SignalFd> {
+    let mut taken = SigSet::empty();
+    for signal in [
+        Signal::SIGCHLD,
+        Signal::SIGTERM,
+        Signal::SIGINT,
+        Signal::SIGQUIT,
+        Signal::SIGUSR1,
+        Signal::SIGHUP,
+    ] {
+        taken.add(signal);
+    }
+    taken.thread_block()?;
+    SignalFd::with_flags(&taken, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)
+}
+
+/// Lets go of the agent's pipes.
+fn leave_pipes() -> io::Result<()> {
+    let null = File::options().read(true).write(true).open("/dev/null")?;
+    nix::unistd::dup2_stdin(&null)?;
+    nix::unistd::dup2_stdout(&null)?;
+    Ok(())
+}
+
+fn not_started(spec: &TaskSpec, exit: &ExitFile, error: RunError) -> RunError {
+    let reason = if matches!(error, RunError::LeasePassed) {
+        ExitReason::Lease
+    } else {
+        ExitReason::NotStarted
+    };
+    let record = ExitRecord {
+        exit_code: -1,
+        signal: None,
+        reason,
+        message: error.to_string(),
+        time_ms: clock::unix_ms(),
+        end_ns: Some(clock::boottime_ns()),
+        share_error: None,
+        leftover: Vec::new(),
+        overdue: Vec::new(),
+        failed_ms: None,
+        out_of_memory: false,
+        written_bytes: 0,
+    };
+    if let Some(group) = &spec.group {
+        let _ = std::fs::remove_dir(group);
+    }
+    match exit.write(&record) {
+        Ok(()) => error,
+        Err(error) => RunError::Record(error),
+    }
+}
+
+/// How the first process of the task ended.
+#[derive(Clone, Copy)]
+struct Status {
+    code: i32,
+    signal: Option<i32>,
+    time_ms: u64,
+}
+
+/// A graceful stop.
+struct Stop {
+    /// Then SIGKILL.
+    until: Instant,
+    /// What the task was when it began: pids and start times. Those that were asked are taken out.
+    open: BTreeSet<(i32, u64)>,
+    /// Those that were asked last and have not ended yet.
+    asked: Vec<OwnedFd>,
+}
+
+struct Supervisor<'a> {
+    spec: &'a TaskSpec,
+    /// First process of the task.
+    main: Pid,
+    signals: SignalFd,
+    /// Keeps the task's stdin open.
+    input: Option<File>,
+    lease: Option<Lease>,
+    /// The process with which the task ends.
+    attendant: Option<OwnedFd>,
+    /// Not part of the task.
+    guard: Option<Guard>,
+    /// Not part of the task either.
+    copier: Option<i32>,
+    /// Why we end the task; none while it runs or when it ended by itself.
+    ending: Option<ExitReason>,
+    /// A graceful stop is under way.
+    stop: Option<Stop>,
+    /// Names of those that were killed when its grace was over.
+    overdue: Vec<String>,
+    /// Of a launcher.
+    ranks: Ranks,
+    /// What the task is still to be told.
+    delivery: Delivery,
+    /// SIGKILL was sent; then what is left is given up.
+    kill_until: Option<Instant>,
+    /// Set when the first process has ended.
+    status: Option<Status>,
+    /// Processes of the job that had been killed for lack of memory when this task began.
+    killed_before: u64,
+}
+
+impl Supervisor<'_> {
+    /// Returns when nothing of the task is left, with what could not be ended.
+    fn watch(&mut self) -> Vec<Process> {
+        self.check_lease();
+        loop {
+            if self.spec.has_ranks {
+                self.ranks.look(self.main.as_raw(), self.ending.is_some());
+            }
+            let mut empty = self.reap();
+            if self.status.is_some() && self.is_only_guard_left() {
+                self.dismiss_guard();
+                empty = self.reap();
+            }
+            if self.status.is_some() && empty {
+                return Vec::new();
+            }
+            let now = Instant::now();
+            // What the first process left behind gets the rest of a graceful stop, else nothing.
+            let stop_over = self.stop.as_ref().is_none_or(|stop| stop.until <= now);
+            let must_kill = match self.ending {
+                None | Some(ExitReason::Exited | ExitReason::NotStarted) => self.is_over(),
+                Some(ExitReason::Stopped) => stop_over,
+                Some(ExitReason::Killed | ExitReason::Lease) => true,
+            };
+            if must_kill {
+                if self.kill_until.is_some_and(|until| until <= now) {
+                    return self.living();
+                }
+                self.kill(now);
+            } else {
+                self.ask_next();
+            }
+            let until = match (self.kill_until, &self.stop) {
+                (Some(_), _) => Some(now + KILL_AGAIN),
+                (None, Some(stop)) => Some(stop.until),
+                (None, None) if self.spec.has_ranks => Some(now + LOOK_AGAIN),
+                (None, None) => None,
+            };
+            let until = until.into_iter().chain(self.deliver(now)).min();
+            self.sleep(until.map_or(PollTimeout::NONE, timeout_until));
+            self.obey();
+            self.check_lease();
+            self.check_attendant();
+        }
+    }
+
+    /// Sends the signals that are due, and says when the next one is.
+    fn deliver(&mut self, now: Instant) -> Option<Instant> {
+        if self.ending.is_some() {
+            return None;
+        }
+        let processes = || living(self.copier, self.guard.as_ref());
+        self.delivery.deliver(processes).map(|left| now + left)
+    }
+
+    /// Collects the dead. True: no child is left.
+    fn reap(&mut self) -> bool {
+        loop {
+            match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
+                Ok(WaitStatus::Exited(pid, code)) => self.ended(pid, code, None),
+                Ok(WaitStatus::Signaled(pid, signal, _)) => {
+                    self.ended(pid, 128 + signal as i32, Some(signal as i32));
+                }
+                Ok(WaitStatus::StillAlive) => return false,
+                Err(Errno::ECHILD) => return true,
+                // A real-time signal has no name in nix, but the child is gone; look on.
+                Ok(_) | Err(Errno::EINTR | Errno::EINVAL) => {}
+                Err(_) => return true,
+            }
+        }
+    }
+
+    fn is_only_guard_left(&self) -> bool {
+        let Some(guard) = self.guard.as_ref().map(Guard::pid) else {
+            return false;
+        };
+        let children = children(getpid().as_raw());
+        // Some kernels do not list children.
+        match children.contains(&guard) {
+            true => children
+                .iter()
+                .all(|pid| *pid == guard || Some(*pid) == self.copier),
+            false => self.living().is_empty(),
+        }
+    }
+
+    fn dismiss_guard(&mut self) {
+        if let Some(guard) = self.guard.take() {
+            guard.dismiss();
+        }
+    }
+
+    fn ended(&mut self, pid: Pid, code: i32, signal: Option<i32>) {
+        let guard = self.guard.take_if(|guard| guard.pid() == pid.as_raw());
+        // A shell that fails would fail again at once.
+        if guard.is_some() && signal == Some(Signal::SIGKILL as i32) {
+            self.guard = Guard::start(self.spec).ok();
+        }
+        if pid == self.main {
+            self.status = Some(Status {
+                code,
+                signal,
+                time_ms: clock::unix_ms(),
+            });
+            if !self.is_over() {
+                // Without the file the agent gives the task up at its deadline.
+                let _ = File::create(self.spec.dir.join(READY));
+            }
+        }
+    }
+
+    /// Whether the first process has ended, and the rest of the task must end with it.
+    fn is_over(&self) -> bool {
+        self.status
+            .is_some_and(|status| !self.spec.lingers || status.code != 0)
+    }
+
+    /// Waits for a signal, the lease's deadline or the time.
+    fn sleep(&self, timeout: PollTimeout) {
+        let mut fds = vec![PollFd::new(self.signals.as_fd(), PollFlags::POLLIN)];
+        if let Some(lease) = &self.lease {
+            fds.push(PollFd::new(lease.alarm(), PollFlags::POLLIN));
+        }
+        let attendant = self.attendant.iter();
+        fds.extend(attendant.map(|process| PollFd::new(process.as_fd(), PollFlags::POLLIN)));
+        let asked = self.stop.iter().flat_map(|stop| &stop.asked);
+        let watched = asked.chain(self.ranks.living());
+        fds.extend(watched.map(|process| PollFd::new(process.as_fd(), PollFlags::POLLIN)));
+        // An interruption only means to look again.
+        let _ = poll(&mut fds, timeout);
+    }
+
+    /// Takes the requests that came as signals.
+    fn obey(&mut self) {
+        while let Ok(Some(info)) = self.signals.read_signal() {
+            if info.ssi_signo == Signal::SIGUSR1 as u32 {
+                self.input = None;
+                continue;
+            }
+            if self.is_over() && self.ending.is_none() {
+                continue;
+            }
+            match Signal::try_from(info.ssi_signo as i32) {
+                Ok(Signal::SIGTERM) if self.ending.is_none() => {
+                    self.ending = Some(ExitReason::Stopped);
+                    let task = self.living();
+                    self.stop = Some(Stop {
+                        until: Instant::now() + Duration::from_millis(self.spec.stop_grace_ms),
+                        open: task.iter().map(identity).collect(),
+                        asked: Vec::new(),
+                    });
+                }
+                Ok(Signal::SIGHUP) => self.delivery.reload(self.spec),
+                Ok(Signal::SIGINT | Signal::SIGQUIT) if self.ending != Some(ExitReason::Lease) => {
+                    self.ending = Some(ExitReason::Killed);
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// In a graceful stop: once all who were asked have ended, asks those whose turn it is.
+    fn ask_next(&mut self) {
+        let Some(stop) = &mut self.stop else { return };
+        stop.asked
+            .retain(|process| !sys::pidfd_has_ended(process.as_fd()));
+        if !stop.asked.is_empty() {
+            return;
+        }
+        let task = living(self.copier, self.guard.as_ref());
+        let is_open = |process: &Process| stop.open.contains(&identity(process));
+        let signal = self.spec.stop_signal.and_then(|n| Signal::try_from(n).ok());
+        let signal = signal.unwrap_or(Signal::SIGTERM);
+        let turn = stop::next(&task, signal, is_open, processes::reads_pipe);
+        for process in &turn {
+            stop.open.remove(&identity(process));
+            // The descriptor first: afterwards the start time proves whose it is.
+            if let Ok(descriptor) = sys::pidfd_open(process.pid)
+                && processes::is_alive(process.pid, process.start)
+                && sys::pidfd_send_signal(descriptor.as_fd(), signal as i32).is_ok()
+            {
+                stop.asked.push(descriptor);
+            }
+        }
+        // One that was halted could not end. The others need not hear of it: mpirun would speak of it.
+        let halted = task.iter().filter(|process| process.state == 'T');
+        let halted: Vec<Process> = halted.copied().collect();
+        signal_all(&halted, Signal::SIGCONT);
+    }
+
+    fn check_lease(&mut self) {
+        if let Some(lease) = &mut self.lease
+            && self.ending != Some(ExitReason::Lease)
+            && !lease.keep()
+        {
+            self.ending = Some(ExitReason::Lease);
+            self.lease = None;
+        }
+    }
+
+    fn check_attendant(&mut self) {
+        let has_ended = |attendant: &OwnedFd| sys::pidfd_has_ended(attendant.as_fd());
+        if self
+            .attendant
+            .take_if(|attendant| has_ended(attendant))
+            .is_some()
+        {
+            self.ending.get_or_insert(ExitReason::Killed);
+        }
+    }
+
+    /// Kills all of the task; called again until nothing is left.
+    fn kill(&mut self, now: Instant) {
+        let living = self.living();
+        if self.kill_until.is_none() {
+            if self.ending == Some(ExitReason::Stopped) {
+                let names = living
+                    .iter()
+                    .map(|process| process.name.as_str().to_owned());
+                self.overdue = names.take(OVERDUE_MAX).collect();
+            }
+            self.kill_until = Some(now + Duration::from_millis(self.spec.kill_deadline_ms));
+            // Nobody looks after them any more.
+            self.stop = None;
+        }
+        if let Some(group) = &self.spec.group {
+            let _ = std::fs::write(group.join("cgroup.kill"), "1");
+        }
+        signal_all(&living, Signal::SIGKILL);
+    }
+
+    fn living(&self) -> Vec<Process> {
+        living(self.copier, self.guard.as_ref())
+    }
+
+    fn record(&self, leftover: Vec<Process>) -> ExitRecord {
+        let status = self.status.unwrap_or(Status {
+            code: 128 + Signal::SIGKILL as i32,
+            signal: Some(Signal::SIGKILL as i32),
+            time_ms: clock::unix_ms(),
+        });
+        let reason = self.ending.unwrap_or(ExitReason::Exited);
+        let mut message = match (reason, status.signal) {
+            (ExitReason::Stopped, _) if !self.overdue.is_empty() => format!(
+                "killed: still running {} s after it was asked to stop",
+                self.spec.stop_grace_ms.div_ceil(1_000)
+            ),
+            (ExitReason::Stopped, _) => "stopped on request".to_owned(),
+            (ExitReason::Killed, _) => "killed on request".to_owned(),
+            (ExitReason::Lease, _) => {
+                "killed because this host lost contact with the schedulers for longer than its lease".to_owned()
+            }
+            (ExitReason::Exited | ExitReason::NotStarted, Some(signal)) => format!("terminated by {}", signal_name(signal)),
+            (ExitReason::Exited | ExitReason::NotStarted, None) => String::new(),
+        };
+        if !leftover.is_empty() {
+            let pids: Vec<String> = leftover
+                .iter()
+                .map(|process| process.pid.to_string())
+                .collect();
+            message = format!(
+                "{message}; processes that survived SIGKILL: {}",
+                pids.join(", ")
+            );
+        }
+        ExitRecord {
+            exit_code: status.code,
+            signal: status.signal,
+            reason,
+            message,
+            time_ms: status.time_ms,
+            end_ns: Some(clock::boottime_ns()),
+            share_error: None,
+            leftover: leftover
+                .iter()
+                .map(|process| Leftover {
+                    pid: process.pid,
+                    start: process.start,
+                })
+                .collect(),
+            overdue: self.overdue.clone(),
+            failed_ms: self.ranks.failed_ms(),
+            out_of_memory: killed_for_memory(self.spec) > self.killed_before,
+            written_bytes: processes::written_bytes(),
+        }
+    }
+}
+
+/// What lives of the task.
+fn living(copier: Option<i32>, guard: Option<&Guard>) -> Vec<Process> {
+    let mut task = descendants(&processes::all(), getpid().as_raw(), copier);
+    task.retain(|process| Some(process.pid) != guard.map(Guard::pid));
+    task
+}
+
+fn identity(process: &Process) -> (i32, u64) {
+    (process.pid, process.start)
+}
+
+fn signal_name(signal: i32) -> String {
+    Signal::try_from(signal).map_or_else(
+        |_| format!("signal {signal}"),
+        |signal| signal.as_str().to_owned(),
+    )
+}
+
+/// Why a task did not start.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RunError {
+    #[error("cannot set up the shim: {0}")]
+    Setup(nix::Error),
+    #[error("cannot write the pid file in {0}: {1}")]
+    Claim(String, io::Error),
+    #[error("{0} belongs to another shim, or was abandoned by the agent")]
+    Taken(String),
+    #[error("cannot read the node's lease: {0}")]
+    Lease(io::Error),
+    #[error("the node's lease has expired: the node lost contact with the schedulers")]
+    LeasePassed,
+    #[error("the process that requested the task has exited: {0}")]
+    Alone(io::Error),
+    #[error("cannot start /bin/sh as the guard of the task: {0}")]
+    Guard(io::Error),
+    #[error(transparent)]
+    Start(task::StartError),
+    #[error("cannot write the exit record: {0}")]
+    Record(io::Error),
+}
+
+impl RunError {
+    /// Whether the node is at fault, whatever the job is.
+    pub(super) fn is_of_node(&self) -> bool {
+        match self {
+            Self::Setup(_)
+            | Self::Claim(..)
+            | Self::Lease(_)
+            | Self::Guard(_)
+            | Self::Record(_) => true,
+            Self::Taken(_) | Self::LeasePassed | Self::Alone(_) => false,
+            Self::Start(error) => error.is_of_node(),
+        }
+    }
+}

@@ -1,0 +1,392 @@
+//! Starts the task's first process inside its cgroup, so that no process of the task can escape.
+//!
+//! `clone3` creates the child in the cgroup. Writing its PID to `cgroup.procs` instead waits for the kernel, often for ten milliseconds.
+//! Kernels before 5.7, and hosts whose seccomp filter refuses the call, use that slower method.
+#![allow(unsafe_code)] // The shim has one thread, so its child may allocate between clone and exec.
+
+use std::ffi::CString;
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::os::fd::{AsRawFd, RawFd};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::ptr;
+
+use nix::fcntl::OFlag;
+
+use super::protocol::{INPUT, TaskSpec};
+use crate::container::Namespaces;
+use crate::isolation::paths::AsUser;
+use crate::os::terminal::open_other;
+use crate::os::user::Credentials;
+
+/// `linux/sched.h`; does not fit the type that libc has for it.
+const CLONE_INTO_CGROUP: u64 = 0x2_0000_0000;
+
+/// Starts the child's report of an error for which the node is at fault.
+const OF_NODE: &str = "\0";
+
+/// Everything that the child needs, made before it is.
+struct Image<'a> {
+    spec: &'a TaskSpec,
+    program: CString,
+    argv: Vec<CString>,
+    env: Vec<CString>,
+    container: Option<Namespaces>,
+    stdin: File,
+    stdout: File,
+    stderr: File,
+    shim: libc::pid_t,
+    /// Whether the streams are a terminal, which becomes its own.
+    has_terminal: bool,
+    /// Further groups that it joins.
+    joined: Vec<CString>,
+    /// Where the child says why it could not exec.
+    report: File,
+}
+
+/// Starts the task in a process group of its own, as its user, in its group, to die with the shim. Returns its pid, and what keeps its
+/// stdin open.
+pub(super) fn start(spec: &TaskSpec) -> Result<(i32, Option<File>), StartError> {
+    let program = spec.argv.first().ok_or(StartError::NoProgram)?;
+    let stdout = open_output(spec, &spec.stdout.spool)?;
+    let stderr = open_output(spec, &spec.stderr.spool)?;
+    for bound in &spec.bounds {
+        bound.make().map_err(StartError::Bound)?;
+    }
+    let group = match &spec.group {
+        Some(group) => Some(make_group(group)?),
+        None => None,
+    };
+    let exec = |error: io::Error| StartError::Exec(program.clone(), error);
+    let (mut failure, report) = match nix::unistd::pipe2(OFlag::O_CLOEXEC).map_err(io::Error::from)
+    {
+        Ok((read, write)) => (File::from(read), File::from(write)),
+        Err(error) => return Err(exec(error)),
+    };
+    let words = |words: &mut dyn Iterator<Item = String>| {
+        words
+            .map(|word| CString::new(word).map_err(io::Error::from))
+            .collect::<io::Result<Vec<_>>>()
+    };
+    let (stdin, input) = open_stdin(spec).map_err(exec)?;
+    let image = Image {
+        spec,
+        program: CString::new(program.as_str()).map_err(|error| exec(error.into()))?,
+        argv: words(&mut spec.argv.iter().cloned()).map_err(exec)?,
+        env: words(
+            &mut spec
+                .env
+                .iter()
+                .map(|(name, value)| format!("{name}={value}")),
+        )
+        .map_err(exec)?,
+        container: match &spec.container {
+            Some(container) => Some(container.namespaces().map_err(exec)?),
+            None => None,
+        },
+        stdin,
+        stdout,
+        stderr,
+        shim: nix::unistd::getpid().as_raw(),
+        has_terminal: spec.terminal.is_some(),
+        joined: joined(spec).map_err(exec)?,
+        report,
+    };
+    let pid = launch(&image, group.as_ref()).map_err(exec)?;
+    drop(image);
+    // Closed without a word by a successful exec.
+    let mut why = String::new();
+    if !failure
+        .read_to_string(&mut why)
+        .is_ok_and(|length| length > 0)
+    {
+        return Ok((pid, input));
+    }
+    let _ = nix::sys::wait::waitpid(nix::unistd::Pid::from_raw(pid), None);
+    Err(match why.strip_prefix(OF_NODE) {
+        Some(why) => StartError::ChildOfNode(why.to_owned()),
+        None => StartError::Child(why),
+    })
+}
+
+/// The group of a task.
+struct Group {
+    dir: File,
+    procs: CString,
+}
+
+fn launch(image: &Image<'_>, group: Option<&Group>) -> io::Result<i32> {
+    // Pointers for exec, made while memory may still be had.
+    let argv = pointers(&image.argv);
+    let env = pointers(&image.env);
+    if let Some(group) = group {
+        // SAFETY: as below.
+        match unsafe { clone(Some(group.dir.as_raw_fd())) } {
+            Ok(0) => become_task(image, &argv, &env, None),
+            Ok(pid) => return Ok(pid),
+            // The kernel or its filter has it not: join the group by hand.
+            Err(_) => {}
+        }
+    }
+    // SAFETY: the shim has one thread, so that no lock is held while it forks; the child execs or exits.
+    match unsafe { clone(None) }? {
+        0 => become_task(image, &argv, &env, group.map(|group| &group.procs)),
+        pid => Ok(pid),
+    }
+}
+
+fn pointers(words: &[CString]) -> Vec<*const libc::c_char> {
+    words
+        .iter()
+        .map(|word| word.as_ptr())
+        .chain([ptr::null()])
+        .collect()
+}
+
+/// A fork, into a cgroup if one is given. 0: this is the child.
+///
+/// # Safety
+/// The process has one thread; the child execs or exits.
+unsafe fn clone(cgroup: Option<RawFd>) -> io::Result<i32> {
+    let result = match cgroup.map(u64::try_from) {
+        Some(Ok(fd)) => {
+            // SAFETY: all-zero is a valid clone_args: a plain fork.
+            let mut arguments: libc::clone_args = unsafe { std::mem::zeroed() };
+            arguments.flags = CLONE_INTO_CGROUP;
+            arguments.exit_signal = libc::SIGCHLD as u64;
+            arguments.cgroup = fd;
+            // SAFETY: the pointer and the size are those of a live struct.
+            unsafe {
+                libc::syscall(
+                    libc::SYS_clone3,
+                    &raw const arguments,
+                    size_of::<libc::clone_args>(),
+                )
+            }
+        }
+        // SAFETY: by contract.
+        Some(Err(_)) | None => i64::from(unsafe { libc::fork() }),
+    };
+    match i32::try_from(result) {
+        Ok(pid) if pid >= 0 => Ok(pid),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
+/// In the child: never returns.
+fn become_task(
+    image: &Image<'_>,
+    argv: &[*const libc::c_char],
+    env: &[*const libc::c_char],
+    procs: Option<&CString>,
+) -> ! {
+    let failed = match enter(image, procs) {
+        Ok(()) => {
+            // SAFETY: NUL-terminated arrays of NUL-terminated words, alive in `image`.
+            unsafe { libc::execve(image.program.as_ptr(), argv.as_ptr(), env.as_ptr()) };
+            let (error, program) = (io::Error::last_os_error(), image.program.to_string_lossy());
+            match image.container {
+                Some(_) => StartError::Inside(program.into_owned(), error),
+                None => StartError::Exec(program.into_owned(), error),
+            }
+        }
+        Err(error) => error,
+    };
+    let mark = if failed.is_of_node() { OF_NODE } else { "" };
+    let _ = (&image.report).write_all(format!("{mark}{failed}").as_bytes());
+    // SAFETY: ends the child without running anything of the shim's.
+    unsafe { libc::_exit(127) }
+}
+
+/// In the child, before exec: joins the groups, enters container or sandbox, drops to the user, asks to die with the shim.
+fn enter(image: &Image<'_>, procs: Option<&CString>) -> Result<(), StartError> {
+    let spec = image.spec;
+    let is_root = Credentials::own().is_root();
+    let check = |result: i32| {
+        if result < 0 {
+            Err(io::Error::last_os_error())
+        } else {
+            Ok(())
+        }
+    };
+    // SAFETY: plain system calls; the pointers are to live, NUL-terminated or sized data of the parent's memory image.
+    unsafe {
+        for procs in procs.into_iter().chain(&image.joined) {
+            write_file(procs.as_ptr(), b"0")
+                .map_err(|error| StartError::Join(procs.to_string_lossy().into_owned(), error))?;
+        }
+        for (from, to) in [(&image.stdin, 0), (&image.stdout, 1), (&image.stderr, 2)] {
+            check(libc::dup2(from.as_raw_fd(), to))?;
+        }
+        // The agent may be protected from the OOM killer; its tasks are not. Where this is not allowed there is
+        // nothing to undo.
+        let _ = write_file(c"/proc/self/oom_score_adj".as_ptr(), b"0");
+        if let Some(container) = &image.container {
+            container.enter()?;
+        } else if is_root {
+            spec.sandbox
+                .enter(&spec.user)
+                .map_err(StartError::Sandbox)?;
+        }
+        // The shim reads its signals from a descriptor and has them blocked, and ignores a broken pipe; the task gets
+        // them as usual.
+        let mut none: libc::sigset_t = std::mem::zeroed();
+        libc::sigemptyset(&raw mut none);
+        check(libc::sigprocmask(
+            libc::SIG_SETMASK,
+            &raw const none,
+            ptr::null_mut(),
+        ))?;
+        // What the agent's own starter ignored (`&` and `nohup` do) is no business of the job either.
+        for signal in 1..32 {
+            libc::signal(signal, libc::SIG_DFL);
+        }
+        if image.has_terminal {
+            check(libc::setsid())?;
+            check(libc::ioctl(0, libc::TIOCSCTTY, 0))?;
+        } else {
+            check(libc::setpgid(0, 0))?;
+        }
+        libc::umask(0o022);
+        let user = AsUser::permanently(&spec.user)?;
+        std::env::set_current_dir(user.path(&spec.cwd))
+            .map_err(|error| StartError::Cwd(spec.cwd.to_string(), error))?;
+        if image.container.is_some() && is_root && !spec.user.is_root() {
+            // Whoever made the image must not become root by it: this root would be the host's.
+            check(libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0))?;
+        }
+        // After the change of user, which clears it.
+        check(libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL))?;
+        if libc::getppid() != image.shim {
+            // The shim died before the line above: nobody would ever end this task.
+            libc::_exit(1);
+        }
+    }
+    Ok(())
+}
+
+/// # Safety
+/// `path` is NUL-terminated.
+unsafe fn write_file(path: *const libc::c_char, bytes: &[u8]) -> io::Result<()> {
+    // SAFETY: `path` by contract, `bytes` by its type.
+    unsafe {
+        let fd = libc::open(path, libc::O_WRONLY | libc::O_CLOEXEC);
+        if fd < 0 {
+            return Err(io::Error::last_os_error());
+        }
+        let written = libc::write(fd, bytes.as_ptr().cast(), bytes.len());
+        let result = if written < 0 {
+            Err(io::Error::last_os_error())
+        } else {
+            Ok(())
+        };
+        libc::close(fd);
+        result
+    }
+}
+
+/// The task's end of its stdin, and the one for writing: while the shim has that open the input has no end, even if the agent that
+/// writes dies. The agent finds it by a link. (A named pipe could not be opened again by the task once nobody writes.)
+fn open_stdin(spec: &TaskSpec) -> io::Result<(File, Option<File>)> {
+    if let Some(terminal) = &spec.terminal {
+        return Ok((open_other(terminal)?, None));
+    }
+    if !spec.input {
+        return Ok((File::open("/dev/null")?, None));
+    }
+    let (read, write) = nix::unistd::pipe2(OFlag::O_CLOEXEC)?;
+    if Credentials::own().is_root() {
+        // Programs may open /dev/stdin again.
+        std::os::unix::fs::fchown(&read, Some(spec.user.uid), Some(spec.user.gid))?;
+    }
+    let path = format!("/proc/{}/fd/{}", std::process::id(), write.as_raw_fd());
+    std::os::unix::fs::symlink(path, spec.dir.join(INPUT))?;
+    Ok((File::from(read), Some(File::from(write))))
+}
+
+fn open_output(spec: &TaskSpec, spool: &Path) -> Result<File, StartError> {
+    let terminal = spec.terminal.as_ref();
+    terminal.map_or_else(
+        || open_spool(spool),
+        |path| {
+            open_other(path).map_err(|error| StartError::Spool(path.display().to_string(), error))
+        },
+    )
+}
+
+fn open_spool(path: &Path) -> Result<File, StartError> {
+    File::options()
+        .append(true)
+        .create(true)
+        .mode(0o600)
+        .open(path)
+        .map_err(|error| StartError::Spool(path.display().to_string(), error))
+}
+
+/// Where the task says that it joins the groups of its job, which are of cgroup v1. One thread that moves itself by `tasks` waits for
+/// nobody; `cgroup.procs` would stop all forks and exits of the host first, which takes tens of milliseconds.
+fn joined(spec: &TaskSpec) -> io::Result<Vec<CString>> {
+    let joined = spec.bounds.iter().filter(|bound| bound.joined);
+    let files = joined.map(|bound| bound.group.join("tasks"));
+    files
+        .map(|file| Ok(CString::new(file.as_os_str().as_bytes())?))
+        .collect()
+}
+
+fn make_group(group: &Path) -> Result<Group, StartError> {
+    let named = |error| StartError::Group(group.display().to_string(), error);
+    std::fs::create_dir_all(group).map_err(named)?;
+    let procs = CString::new(group.join("cgroup.procs").as_os_str().as_bytes())
+        .map_err(|_| named(io::ErrorKind::InvalidInput.into()))?;
+    Ok(Group {
+        dir: File::open(group).map_err(named)?,
+        procs,
+    })
+}
+
+/// Why a task did not start.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum StartError {
+    #[error("the task has no program")]
+    NoProgram,
+    #[error("cannot open the log {0}: {1}")]
+    Spool(String, io::Error),
+    #[error("cannot create the cgroup {0}: {1}")]
+    Group(String, io::Error),
+    #[error("cannot join the cgroup {0}: {1}")]
+    Join(String, io::Error),
+    #[error("cannot apply the job's resource limits: {0}")]
+    Bound(io::Error),
+    #[error("cannot give the job its own /dev/shm, /tmp or /proc: {0}")]
+    Sandbox(io::Error),
+    #[error("cannot set up the task's process: {0}")]
+    Setup(#[from] io::Error),
+    /// One of the others, as the child reported it.
+    #[error("{0}")]
+    Child(String),
+    /// The same, where the node is at fault.
+    #[error("{0}")]
+    ChildOfNode(String),
+    #[error("cannot enter the working directory {0}: {1}")]
+    Cwd(String, io::Error),
+    #[error("cannot run {0}: {1}")]
+    Exec(String, io::Error),
+    #[error("cannot run {0} in the job's container: {1}; the image must contain this program")]
+    Inside(String, io::Error),
+}
+
+impl StartError {
+    /// Whether the node is at fault, whatever the job is.
+    pub(super) fn is_of_node(&self) -> bool {
+        matches!(
+            self,
+            Self::Spool(..)
+                | Self::Group(..)
+                | Self::Join(..)
+                | Self::Bound(_)
+                | Self::ChildOfNode(_)
+        )
+    }
+}

@@ -1,0 +1,90 @@
+//! Removes the remains of abandoned uploads from a directory: incomplete files, and pieces that were never joined.
+//!
+//! Listings omit these files, and an upload with different content does not reuse them, so they would otherwise stay forever. Must never
+//! touch a file that is being written, or any other file.
+
+use std::ffi::CStr;
+use std::fs::File;
+use std::os::fd::OwnedFd;
+use std::time::{Duration, SystemTime};
+
+use nix::dir::Dir;
+use nix::fcntl::{Flock, FlockArg, OFlag, openat};
+use nix::sys::stat::Mode;
+use nix::unistd::{UnlinkatFlags, unlinkat};
+
+/// How long an upload may rest before it begins anew. Azure keeps pieces as long.
+const KEPT: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// Does so in one directory, as far as this user may. What cannot be removed disturbs nobody.
+pub(super) fn remove(directory: &OwnedFd) {
+    let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
+    // The one that is given may be good for paths only.
+    let Ok(mut entries) = Dir::openat(directory, ".", flags, Mode::empty()) else {
+        return;
+    };
+    for entry in entries.iter().filter_map(Result::ok) {
+        let name = entry.file_name();
+        if name.to_str().is_ok_and(is_part)
+            && let Some(_locked) = stale(directory, name)
+        {
+            let _ = unlinkat(directory, name, UnlinkatFlags::NoRemoveDir);
+        }
+    }
+}
+
+/// The file, if it has rested for so long. Whoever writes one has it locked.
+fn stale(directory: &OwnedFd, name: &CStr) -> Option<Flock<File>> {
+    let flags = OFlag::O_RDONLY | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
+    let file = File::from(openat(directory, name, flags, Mode::empty()).ok()?);
+    let changed = file.metadata().ok()?.modified().ok()?;
+    let rested = SystemTime::now().duration_since(changed).ok()?;
+    let is_stale = rested > KEPT;
+    is_stale.then(|| Flock::lock(file, FlockArg::LockSharedNonblock).ok())?
+}
+
+/// How the names of incomplete files begin and end.
+pub(super) const PART: (&str, &str) = (".trainyard-", ".part");
+
+/// Whether this is the name of an incomplete file.
+pub(super) fn is_part(name: &str) -> bool {
+    name.starts_with(PART.0) && name.ends_with(PART.1)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn an_upload_that_nobody_goes_on_with_is_gone_after_a_week() {
+        let temporary = tempfile::tempdir().unwrap();
+        let old = SystemTime::now() - KEPT - Duration::from_secs(60);
+        let make = |name: &str, at: SystemTime| {
+            let file = File::create(temporary.path().join(name)).unwrap();
+            file.set_modified(at).unwrap();
+            file
+        };
+        make(".trainyard-1-2.part", old);
+        make(".trainyard-1-3.part", SystemTime::now());
+        make("model.part", old);
+        make(".trainyard", old);
+        let written = make(".trainyard-1-4.part", old);
+        let written = Flock::lock(written, FlockArg::LockExclusive).unwrap();
+        let directory = OwnedFd::from(File::open(temporary.path()).unwrap());
+        remove(&directory);
+        let left = || {
+            let entries = fs::read_dir(temporary.path()).unwrap();
+            let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+            let mut names = names.collect::<Vec<_>>();
+            names.sort();
+            names
+        };
+        let kept = [".trainyard", ".trainyard-1-3.part", "model.part"];
+        assert_eq!(left(), [kept[0], kept[1], ".trainyard-1-4.part", kept[2]]);
+        drop(written);
+        remove(&directory);
+        assert_eq!(left(), kept);
+    }
+}

@@ -1,0 +1,122 @@
+//! Receives a file for the storage. The file gets its name once it is complete, verified and on disk. Until then it has a temporary name
+//! that is derived from its content, so that a retry resumes where the upload stopped.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use nix::errno::Errno;
+use nix::fcntl::{Flock, FlockArg, OFlag, openat, renameat};
+use nix::sys::stat::{Mode, SFlag, fchmod, fstat};
+use nix::unistd::{UnlinkatFlags, unlinkat};
+use ring::digest::{SHA256, digest};
+use tonic::Code;
+use trainyard_proto::v1::storage_response::Kind;
+use trainyard_proto::v1::{StorageBegin, StorageEnd, StorageWrite};
+use trainyard_shared::text::hex;
+
+use super::channel::{Abort, AgentChannel, Failure};
+use super::common::{digest_of, parent};
+use super::stale::{self, PART};
+
+/// Where a file with this content lies until it is complete.
+pub(super) fn part_of(name: &Path, sha256: &[u8]) -> PathBuf {
+    let short = |bytes: &[u8]| hex::encode(bytes.get(..8).unwrap_or(bytes));
+    let of_name = digest(&SHA256, name.as_os_str().as_encoded_bytes());
+    let (of_name, of_content) = (short(of_name.as_ref()), short(sha256));
+    PathBuf::from(format!("{}{of_name}-{of_content}{}", PART.0, PART.1))
+}
+
+/// Opens an incomplete file for one writer at a time. `path` is that of the whole one.
+pub(super) fn open_part(
+    directory: &OwnedFd,
+    part: &Path,
+    mode: Mode,
+    path: &Path,
+) -> Result<Flock<File>, Abort> {
+    let flags =
+        OFlag::O_RDWR | OFlag::O_CREAT | OFlag::O_CLOEXEC | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
+    let file = openat(directory, part, flags, mode);
+    let file = file.map_err(|error| Failure::at(path, &error.into()))?;
+    match Flock::lock(File::from(file), FlockArg::LockExclusiveNonblock) {
+        Ok(file) => Ok(file),
+        Err((_, Errno::EWOULDBLOCK)) => {
+            let text = format!(
+                "{} is being written by another request; try again when that request has finished",
+                path.display()
+            );
+            Err(Failure::new(Code::Aborted, text).into())
+        }
+        Err((_, error)) => Err(Failure::at(path, &error.into()).into()),
+    }
+}
+
+pub(super) fn write(
+    storage: &OwnedFd,
+    path: &Path,
+    asked: &StorageWrite,
+    channel: &mut AgentChannel,
+) -> Result<(), Abort> {
+    let failed = |error: io::Error| Failure::at(path, &error);
+    let sha256 = &asked.sha256;
+    if sha256.len() != 32 {
+        return Err(Failure::new(Code::InvalidArgument, "sha256: must have 32 bytes").into());
+    }
+    let end = || {
+        Kind::End(StorageEnd {
+            sha256: sha256.clone(),
+        })
+    };
+    let (directory, name) = parent(storage, path, true)?;
+    let mode = Mode::from_bits_truncate(if asked.executable { 0o755 } else { 0o644 });
+    let flags = OFlag::O_CLOEXEC | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
+    // What cannot be read may still be replaced.
+    if let Ok(there) = openat(&directory, &name, OFlag::O_RDONLY | flags, Mode::empty()) {
+        let status = fstat(&there).map_err(|error| failed(error.into()))?;
+        match crate::isolation::paths::beneath::kind(&status) {
+            SFlag::S_IFDIR => {
+                let text = format!("{} is a directory", path.display());
+                return Err(Failure::new(Code::FailedPrecondition, text).into());
+            }
+            SFlag::S_IFREG if u64::try_from(status.st_size) == Ok(asked.size) => {
+                let (known, _) = digest_of(&File::from(there), asked.size, path, channel)?;
+                if known.finish().as_ref() == sha256 {
+                    return channel.send(end());
+                }
+            }
+            _ => {}
+        }
+    }
+    let part = part_of(&name, sha256);
+    let file = open_part(&directory, &part, mode, path)?;
+    stale::remove(&directory);
+    let length = file.metadata().map_err(failed)?.len();
+    let length = if length > asked.size { 0 } else { length };
+    file.set_len(length).map_err(failed)?;
+    let (mut digest, mut offset) = digest_of(&file, length, path, channel)?;
+    channel.send(Kind::Begin(StorageBegin {
+        offset,
+        size: asked.size,
+        executable: asked.executable,
+    }))?;
+    while offset < asked.size {
+        let data = channel.data()?;
+        file.write_all_at(&data, offset).map_err(failed)?;
+        digest.update(&data);
+        offset += data.len() as u64;
+    }
+    if offset > asked.size || digest.finish().as_ref() != sha256 {
+        let _ = unlinkat(&directory, &part, UnlinkatFlags::NoRemoveDir);
+        let text = format!(
+            "{} does not match its announced checksum, because it was changed during the upload; send it again",
+            path.display()
+        );
+        return Err(Failure::new(Code::DataLoss, text).into());
+    }
+    fchmod(&*file, mode).map_err(|error| failed(error.into()))?;
+    file.sync_all().map_err(failed)?;
+    renameat(&directory, &part, &directory, &name).map_err(|error| failed(error.into()))?;
+    channel.send(end())
+}

@@ -1,0 +1,224 @@
+//! Finds the job's process that listens on a port, on the host's network or in a network namespace of the job.
+//!
+//! A service of the host or of another job never matches, because users would send it input that is meant for their own job.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::Path;
+
+use crate::os::processes;
+use crate::process::shim;
+
+/// Network namespaces of a job that are looked into.
+const NAMESPACES_MAX: usize = 8;
+/// State of a socket that listens, as the kernel writes it.
+const LISTENS: &str = "0A";
+
+/// Where to connect to.
+#[derive(Debug)]
+pub(super) struct Listener {
+    /// Tried in this order.
+    pub(super) addresses: Vec<SocketAddr>,
+    /// `None`: that of this host.
+    pub(super) namespace: Option<File>,
+}
+
+/// What listens at a port.
+#[derive(Debug)]
+pub(super) enum Found {
+    /// The job; those in namespaces of its own first.
+    Job(Vec<Listener>),
+    /// Somebody else on this host.
+    Other,
+    /// Nobody.
+    Nobody,
+}
+
+/// Looks for it. `tasks`: the records of the job's tasks.
+pub(super) fn find(tasks: &Path, port: u16) -> Found {
+    let all = processes::all();
+    let shims = shim::supervised(tasks).into_iter();
+    let pids: Vec<i32> = shims
+        .flat_map(|task| processes::descendants(&all, task.shim, None))
+        .map(|process| process.pid)
+        .collect();
+    let mut found: Vec<Listener> = own_namespaces(&pids)
+        .into_iter()
+        .filter_map(|pid| {
+            let addresses = listening(&format!("/proc/{pid}/net"), port);
+            let addresses = addresses.iter().flat_map(|socket| reached(socket.address));
+            let addresses: Vec<_> = addresses.collect();
+            let namespace = File::open(format!("/proc/{pid}/ns/net")).ok()?;
+            (!addresses.is_empty()).then_some(Listener {
+                addresses,
+                namespace: Some(namespace),
+            })
+        })
+        .collect();
+    let here = listening("/proc/self/net", port);
+    let is_served = !here.is_empty();
+    if is_served {
+        let held = held(&pids);
+        let of_job = here.iter().filter(|socket| match &held {
+            Some(held) => held.contains(&socket.inode),
+            // An agent that may not look cannot tell.
+            None => true,
+        });
+        let addresses: Vec<_> = of_job.flat_map(|socket| reached(socket.address)).collect();
+        if !addresses.is_empty() {
+            found.push(Listener {
+                addresses,
+                namespace: None,
+            });
+        }
+    }
+    match (found.is_empty(), is_served) {
+        (false, _) => Found::Job(found),
+        (true, true) => Found::Other,
+        (true, false) => Found::Nobody,
+    }
+}
+
+/// One process of each network namespace that these have, but for the agent's own.
+fn own_namespaces(pids: &[i32]) -> Vec<i32> {
+    let name = |pid: &str| std::fs::read_link(format!("/proc/{pid}/ns/net")).ok();
+    let own = name("self");
+    let mut seen = BTreeSet::new();
+    let first = pids.iter().copied().filter(|pid| {
+        let found = name(&pid.to_string()).filter(|found| Some(found) != own.as_ref());
+        found.is_some_and(|found| seen.insert(found))
+    });
+    first.take(NAMESPACES_MAX).collect()
+}
+
+/// A socket that listens.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Socket {
+    address: SocketAddr,
+    inode: u64,
+}
+
+/// Those at a port, by the kernel's tables in this directory.
+fn listening(tables: &str, port: u16) -> Vec<Socket> {
+    let read = |name: &str| std::fs::read_to_string(format!("{tables}/{name}")).unwrap_or_default();
+    let tables = [read("tcp"), read("tcp6")];
+    let lines = tables.iter().flat_map(|table| table.lines().skip(1));
+    let sockets = lines.filter_map(socket);
+    sockets
+        .filter(|socket| socket.address.port() == port)
+        .collect()
+}
+
+/// A line such as `0: 0100007F:22B8 00000000:0000 0A 00000000:00000000 00:00000000 00000000 0 0 4711 1 ...`.
+fn socket(line: &str) -> Option<Socket> {
+    let mut fields = line.split_ascii_whitespace().skip(1);
+    let (address, port) = fields.next()?.split_once(':')?;
+    if fields.nth(1)? != LISTENS {
+        return None;
+    }
+    let inode = fields.nth(5)?.parse().ok()?;
+    // Words of four bytes, each as a number of this machine.
+    let mut bytes = Vec::new();
+    for at in (0..address.len()).step_by(8) {
+        let word = u32::from_str_radix(address.get(at..at + 8)?, 16).ok()?;
+        bytes.extend(word.to_ne_bytes());
+    }
+    let address: IpAddr = match <[u8; 4]>::try_from(bytes.as_slice()) {
+        Ok(bytes) => bytes.into(),
+        Err(_) => <[u8; 16]>::try_from(bytes.as_slice()).ok()?.into(),
+    };
+    let port = u16::from_str_radix(port, 16).ok()?;
+    Some(Socket {
+        address: (address.to_canonical(), port).into(),
+        inode,
+    })
+}
+
+/// How to reach a socket that listens there.
+fn reached(address: SocketAddr) -> Vec<SocketAddr> {
+    let (v4, v6) = (Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into());
+    let all: &[IpAddr] = match address.ip() {
+        IpAddr::V4(ip) if ip.is_unspecified() => &[v4],
+        // Mostly reached by both, but a host may have no addresses of IPv6.
+        IpAddr::V6(ip) if ip.is_unspecified() => &[v6, v4],
+        ip => &[ip],
+    };
+    let port = address.port();
+    all.iter().map(|ip| (*ip, port).into()).collect()
+}
+
+/// The sockets that these processes have open. `None`: one of them does not let this agent look.
+fn held(pids: &[i32]) -> Option<BTreeSet<u64>> {
+    let mut held = BTreeSet::new();
+    for pid in pids {
+        let files = match std::fs::read_dir(format!("/proc/{pid}/fd")) {
+            Ok(files) => files,
+            Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => return None,
+            // It has ended.
+            Err(_) => continue,
+        };
+        for file in files.flatten() {
+            let target = std::fs::read_link(file.path()).unwrap_or_default();
+            let target = target.to_string_lossy();
+            let inode = target
+                .strip_prefix("socket:[")
+                .and_then(|rest| rest.strip_suffix(']'));
+            held.extend(inode.and_then(|inode| inode.parse::<u64>().ok()));
+        }
+    }
+    Some(held)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn a_socket_that_listens_is_found_with_its_process() {
+        for address in ["127.0.0.1:0", "0.0.0.0:0"] {
+            let listener = TcpListener::bind(address).unwrap();
+            let address = listener.local_addr().unwrap();
+            let found = listening("/proc/self/net", address.port());
+            let [socket] = &found[..] else {
+                panic!("{found:?}")
+            };
+            assert_eq!(socket.address, address);
+            let own = i32::try_from(std::process::id()).unwrap();
+            assert!(held(&[own]).unwrap().contains(&socket.inode));
+            assert_eq!(held(&[]), Some(BTreeSet::new()));
+            assert_eq!(
+                reached(address),
+                [(Ipv4Addr::LOCALHOST, address.port()).into()]
+            );
+            // Of no job: the directory has no tasks.
+            let tasks = tempfile::tempdir().unwrap();
+            assert!(matches!(find(tasks.path(), address.port()), Found::Other));
+            drop(listener);
+            assert!(matches!(find(tasks.path(), address.port()), Found::Nobody));
+        }
+    }
+
+    #[test]
+    fn addresses_of_both_kinds_are_read() {
+        let line = |address: &str, state: &str| {
+            format!(
+                "   0: {address}:1F90 00000000:0000 {state} 00000000:00000000 00:00000000 00000000  0  0 4711 1 0"
+            )
+        };
+        let seen = |address: &str| socket(&line(address, LISTENS)).map(|socket| socket.address);
+        let word = |bytes: [u8; 4]| format!("{:08X}", u32::from_ne_bytes(bytes));
+        let v4 = word([10, 0, 0, 1]);
+        assert_eq!(seen(&v4), Some("10.0.0.1:8080".parse().unwrap()));
+        let none = word([0; 4]);
+        let last = word([0, 0, 0, 1]);
+        let v6 = format!("{none}{none}{none}{last}");
+        assert_eq!(seen(&v6), Some("[::1]:8080".parse().unwrap()));
+        let mapped = format!("{none}{none}{}{v4}", word([0, 0, 255, 255]));
+        assert_eq!(seen(&mapped), Some("10.0.0.1:8080".parse().unwrap()));
+        assert_eq!(socket(&line(&v4, "01")), None, "it is connected");
+        assert_eq!(seen("xyz"), None);
+    }
+}

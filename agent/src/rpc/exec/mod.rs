@@ -1,0 +1,198 @@
+//! Serves NodeInsideService: commands in jobs, connections to their ports, commands on the node itself if the agent allows them, and
+//! files on the storage of workspaces.
+//!
+//! ```text
+//! trainyard job exec ─► a scheduler ─► this service ─► the attempt's runner ─► shim ─► command
+//!                   ◄── stdout, stderr, exit status ──── pipes or a terminal ───────────┘
+//! ```
+//!
+//! Nothing is persisted: a command stops with its stream, with its job, and with the agent. The scheduler has already authorised the
+//! request, and this service trusts the user name that the scheduler sends.
+
+pub(crate) mod command;
+mod listener;
+mod node;
+mod port_forward;
+mod session;
+mod storage;
+mod streams;
+
+use std::sync::Arc;
+
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+use trainyard_proto::v1::node_inside_service_server::NodeInsideService;
+use trainyard_proto::v1::{
+    ExecResponse, ExecStart, ForwardResponse, ForwardStart, InsideTarget, NodeExecRequest,
+    NodeForwardRequest, NodeStorageRequest, StorageResponse, exec_request, forward_request,
+};
+use trainyard_shared::daemon::spawn;
+
+use crate::node::host::Host;
+use crate::rpc::callers::admit_member;
+use crate::rpc::permits::Permits;
+use crate::supervisor::reconcile::AttemptKey;
+
+/// As errors call it.
+const SERVICE: &str = "NodeInsideService";
+/// Commands of people at a time on this node.
+const COMMANDS_MAX: usize = 128;
+/// Connections to ports at a time on this node: a browser opens a dozen.
+const CONNECTIONS_MAX: usize = 1_024;
+/// Helpers that read and write files for people at a time on this node.
+const STORAGE_HELPERS_MAX: usize = 128;
+/// Messages on their way to the one who asked.
+const QUEUED: usize = 4;
+/// Bytes of a message at most.
+const PIECE: usize = 64 * 1024;
+/// Longest command: the kernel takes no longer argument.
+const COMMAND_MAX: usize = 120 * 1024;
+
+type ResponseStream<T> = ReceiverStream<Result<T, Status>>;
+
+/// The service.
+#[derive(Debug)]
+pub struct InsideService {
+    host: Arc<Host>,
+    cluster_id: String,
+    allow_node_exec: bool,
+    commands: Permits,
+    connections: Permits,
+    storage_helpers: Permits,
+}
+
+impl InsideService {
+    /// `cluster_id`: the group of schedulers whose members may call. `allow_node_exec`: whether commands may run on the host itself.
+    #[must_use]
+    pub fn new(host: Arc<Host>, cluster_id: String, allow_node_exec: bool) -> InsideService {
+        node::remove_left(&host);
+        InsideService {
+            host,
+            cluster_id,
+            allow_node_exec,
+            commands: Permits::new(
+                COMMANDS_MAX,
+                "too many interactive commands are running on this node, in total or for your user; stop some of them",
+            ),
+            storage_helpers: Permits::new(
+                STORAGE_HELPERS_MAX,
+                "this node is copying too many files, in total or for your user; try again later",
+            ),
+            connections: Permits::new(
+                CONNECTIONS_MAX,
+                "too many port connections are open on this node, in total or for your user; close some of them",
+            ),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl NodeInsideService for InsideService {
+    type ExecHereStream = ResponseStream<ExecResponse>;
+    type ForwardHereStream = ResponseStream<ForwardResponse>;
+    type StoreHereStream = ResponseStream<StorageResponse>;
+
+    async fn exec_here(
+        &self,
+        request: Request<Streaming<NodeExecRequest>>,
+    ) -> Result<Response<Self::ExecHereStream>, Status> {
+        admit_member(&request, &self.cluster_id, SERVICE)?;
+        let mut requests = request.into_inner();
+        let first = requests.message().await?.ok_or_else(no_begin)?;
+        let (target, start) = exec_start(first)?;
+        let bytes = start.command.iter().map(String::len).sum::<usize>();
+        if bytes > COMMAND_MAX || start.command.iter().any(|word| word.contains('\0')) {
+            let text = format!(
+                "command: must have at most {COMMAND_MAX} bytes and no NUL byte; put a long command into a file"
+            );
+            return Err(Status::invalid_argument(text));
+        }
+        let permit = self.commands.take(&target.user)?;
+        if target.job.is_empty() && !self.allow_node_exec {
+            return Err(Status::failed_precondition(
+                "this node's agent does not allow commands on its host; an administrator can set `allow_node_exec = true` in agent.toml",
+            ));
+        }
+        let session = session::begin(&self.host, &target, start).await?;
+        let (sender, answers) = mpsc::channel(QUEUED);
+        let node = format!("nodes/{}", self.host.node);
+        spawn::spawn(async move {
+            session.run(node, requests, sender).await;
+            drop(permit);
+        });
+        Ok(Response::new(ReceiverStream::new(answers)))
+    }
+
+    async fn forward_here(
+        &self,
+        request: Request<Streaming<NodeForwardRequest>>,
+    ) -> Result<Response<Self::ForwardHereStream>, Status> {
+        admit_member(&request, &self.cluster_id, SERVICE)?;
+        let mut requests = request.into_inner();
+        let first = requests.message().await?.ok_or_else(no_begin)?;
+        let (target, start) = forward_start(first)?;
+        let permit = self.connections.take(&target.user)?;
+        let connection = port_forward::connect(&self.host, &target, &start).await?;
+        let (sender, answers) = mpsc::channel(QUEUED);
+        let node = format!("nodes/{}", self.host.node);
+        spawn::spawn(async move {
+            connection.run(node, requests, sender).await;
+            drop(permit);
+        });
+        Ok(Response::new(ReceiverStream::new(answers)))
+    }
+
+    async fn store_here(
+        &self,
+        request: Request<Streaming<NodeStorageRequest>>,
+    ) -> Result<Response<Self::StoreHereStream>, Status> {
+        admit_member(&request, &self.cluster_id, SERVICE)?;
+        let mut requests = request.into_inner();
+        let first = requests.message().await?.ok_or_else(no_begin)?;
+        let (Some(place), Some(request)) = (first.place, first.request) else {
+            return Err(no_begin());
+        };
+        let permit = self.storage_helpers.take(&place.user)?;
+        let helper = storage::begin(&self.host, &place, &request).await?;
+        let (sender, answers) = mpsc::channel(QUEUED);
+        spawn::spawn(async move {
+            helper.run(requests, sender).await;
+            drop(permit);
+        });
+        Ok(Response::new(ReceiverStream::new(answers)))
+    }
+}
+
+fn no_begin() -> Status {
+    Status::invalid_argument("the first message must be a start message")
+}
+
+fn exec_start(first: NodeExecRequest) -> Result<(InsideTarget, ExecStart), Status> {
+    match (first.target, first.request.and_then(|request| request.kind)) {
+        (Some(target), Some(exec_request::Kind::Start(start))) => Ok((target, start)),
+        _ => Err(no_begin()),
+    }
+}
+
+fn forward_start(first: NodeForwardRequest) -> Result<(InsideTarget, ForwardStart), Status> {
+    match (first.target, first.request.and_then(|request| request.kind)) {
+        (Some(target), Some(forward_request::Kind::Start(start))) => Ok((target, start)),
+        _ => Err(no_begin()),
+    }
+}
+
+fn key(target: &InsideTarget) -> AttemptKey {
+    AttemptKey {
+        uid: target.uid.clone(),
+        attempt: target.attempt,
+    }
+}
+
+/// The attempt has not begun here, or is over.
+fn not_running(target: &InsideTarget) -> Status {
+    Status::failed_precondition(format!(
+        "{} is not running on this node: it is being prepared or has finished",
+        target.job
+    ))
+}

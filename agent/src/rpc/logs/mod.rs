@@ -1,0 +1,422 @@
+//! Serves NodeFileService: schedulers read a job's logs and output files from this node on behalf of users.
+//!
+//! Files that tasks write to the stdouterr directory are read from the agent's spool, which no file server can block. Other files, and
+//! logs that have left the spool, are read by helper processes ([`crate::process::job_files`]). Only schedulers may call this service. A
+//! task never waits for a reader, because they share only the file. Nothing outside the directories of the requested attempt is ever
+//! read.
+
+mod shared_storage;
+mod spool;
+mod watch;
+
+use std::path::{Path, PathBuf};
+
+use prost::bytes::{Bytes, BytesMut};
+use tokio::io::AsyncReadExt;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+use trainyard_proto::v1::node_file_service_server::NodeFileService;
+use trainyard_proto::v1::{
+    FileChunk, FileInfo, ListNodeFilesRequest, ListNodeFilesResponse, ReadNodeFileRequest,
+    SharedDirectory,
+};
+use trainyard_shared::daemon::spawn;
+
+use crate::isolation::paths::beneath;
+use crate::layout::{Dirs, NodeFacts};
+use crate::process::helper::Helper;
+use crate::process::job_files::{Entry, FileStream, JobFilesError, JobFilesHelper, Root, helper};
+use crate::rpc::callers::admit_member;
+use crate::rpc::permits::{Permit, Permits};
+use crate::session::observed::{AttemptFiles, ObservedState};
+use crate::storage::volumes;
+use crate::supervisor::reconcile::AttemptKey;
+#[cfg(test)]
+pub(crate) use spool::is_freed;
+pub use watch::Watcher;
+
+/// Bytes of a chunk at most.
+pub const CHUNK_MAX: usize = 64 * 1024;
+/// Chunks on their way to one reader; the file itself is the queue behind them.
+const CHUNKS_QUEUED: usize = 4;
+/// How long a list of logs waits for the other files on the share. The schedulers must get it before their own deadline.
+const OTHER_FILES_MAX: std::time::Duration = std::time::Duration::from_secs(3);
+/// Readers at a time, over all files.
+const READERS_MAX: usize = 512;
+/// Helper processes at a time.
+const HELPERS_MAX: usize = 32;
+/// When there are too many of either.
+const BUSY: &str = "too many files are being read from this node; try again later";
+/// The reserved id of the directory of logs.
+const STDOUTERR: &str = "stdouterr";
+
+/// The service.
+pub struct Files {
+    node: String,
+    cluster_id: String,
+    observed: ObservedState,
+    share: JobFilesHelper,
+    watcher: Watcher,
+    readers: Permits,
+    helpers: Permits,
+    shared: Option<shared_storage::SharedStorage>,
+}
+
+type Chunks = ReceiverStream<Result<FileChunk, Status>>;
+
+impl Files {
+    /// `node`: `nodes/NAME`. `cluster_id`: the group of schedulers whose members may call.
+    #[must_use]
+    pub fn new(
+        node: String,
+        cluster_id: String,
+        observed: ObservedState,
+        share: JobFilesHelper,
+        watcher: Watcher,
+    ) -> Files {
+        Files {
+            node,
+            cluster_id,
+            observed,
+            share,
+            watcher,
+            readers: Permits::new(READERS_MAX, BUSY),
+            helpers: Permits::new(HELPERS_MAX, BUSY),
+            shared: None,
+        }
+    }
+
+    /// Also serves what jobs of other nodes wrote to storage that this node shares with them.
+    #[must_use]
+    pub fn with_shared(mut self, dirs: Dirs, facts: NodeFacts) -> Files {
+        self.shared = Some(shared_storage::SharedStorage { dirs, facts });
+        self
+    }
+
+    async fn list(&self, asked: ListNodeFilesRequest) -> Result<Vec<Entry>, Status> {
+        let key = key(asked.uid, asked.attempt);
+        let id = asked.output_directory_id;
+        let (files, _) = self.files(&key, &id, asked.shared.as_ref()).await?;
+        let files = files.borrow().clone();
+        let directory = below(&asked.directory)?;
+        if id != STDOUTERR || !directory.as_os_str().is_empty() {
+            return self.list_share(&key, &files, &id, &directory).await;
+        }
+        let spool = files.spool.clone();
+        let listed = tokio::task::spawn_blocking(move || {
+            helper::list_at(&beneath::open_root(&spool)?, &[], Path::new(""))
+        });
+        // An attempt that never began has no spool.
+        let mut entries = listed.await.map_err(internal)?.unwrap_or_default();
+        // What the job wrote there by itself. A share that does not answer hides only that.
+        let listing = self.list_share(&key, &files, STDOUTERR, &directory);
+        if let Ok(Ok(others)) = tokio::time::timeout(OTHER_FILES_MAX, listing).await {
+            let ours: Vec<String> = entries.iter().map(|entry| entry.name.clone()).collect();
+            entries.extend(
+                others
+                    .into_iter()
+                    .filter(|other| !ours.contains(&other.name)),
+            );
+            entries.sort_by(|a, b| a.name.cmp(&b.name));
+        }
+        Ok(entries)
+    }
+
+    async fn list_share(
+        &self,
+        key: &AttemptKey,
+        files: &AttemptFiles,
+        id: &str,
+        directory: &Path,
+    ) -> Result<Vec<Entry>, Status> {
+        let root = root(files, id)?;
+        let credentials = files.credentials.as_ref().ok_or_else(|| no_directory(id))?;
+        let _permit = self.helpers.take(&key.to_string())?;
+        self.share
+            .list(credentials, root, directory)
+            .await
+            .map_err(status)
+    }
+
+    async fn read(&self, asked: ReadNodeFileRequest) -> Result<Chunks, Status> {
+        let key = key(asked.uid, asked.attempt);
+        let id = asked.output_directory_id;
+        let (files, was_here) = self.files(&key, &id, asked.shared.as_ref()).await?;
+        let directory = below(&asked.directory)?;
+        let name = file_name(&asked.file)?;
+        let reader = self.readers.take(&key.to_string())?;
+        let (sender, receiver) = mpsc::channel(CHUNKS_QUEUED);
+        let out = ResponseSender {
+            sender,
+            offset: asked.offset,
+            _permit: reader,
+        };
+        let (spool, alive) = {
+            let files = files.borrow();
+            (files.spool.clone(), files.alive)
+        };
+        // Logs of ended attempts may be gone from it.
+        let in_spool = id == STDOUTERR
+            && directory.as_os_str().is_empty()
+            && (alive && self.writes(&key, &name) || is_spooled(&spool, &name).await)
+            && !spool::has_freed(&spool, &name, asked.offset).await;
+        if in_spool {
+            let reading = spool::SpoolReader {
+                files,
+                name,
+                follow: asked.follow,
+                watcher: self.watcher.clone(),
+            };
+            if !asked.follow && !reading.exists().await {
+                return Err(Status::not_found(format!("{} does not exist", asked.file)));
+            }
+            spawn::spawn(reading.run(out));
+        } else {
+            let helper = self.helpers.take(&key.to_string())?;
+            let mut path = directory.join(&name);
+            if !was_here && id == STDOUTERR {
+                let now = files.borrow().clone();
+                let [kept, _] = shared_storage::names(key.attempt, &directory, &name);
+                let known = self.open_share(&now, &id, &kept, &false, asked.offset);
+                if known.await.is_ok() {
+                    path = kept;
+                }
+            }
+            let mut files = files;
+            let sending = loop {
+                let now = files.borrow_and_update().clone();
+                // An id that the job does not have is told at once; a directory that is not there yet is awaited.
+                let opened = self
+                    .open_share(&now, &id, &path, &asked.follow, asked.offset)
+                    .await;
+                match opened {
+                    Ok(sending) => break sending,
+                    Err(error) if error.code() == tonic::Code::NotFound => {
+                        let awaited = asked.follow && now.alive && (now.directories.is_empty());
+                        if !awaited || files.changed().await.is_err() {
+                            return Err(error);
+                        }
+                    }
+                    Err(error) => return Err(error),
+                }
+            };
+            spawn::spawn(relay(sending, files, name, helper, out));
+        }
+        Ok(ReceiverStream::new(receiver))
+    }
+
+    async fn open_share(
+        &self,
+        files: &AttemptFiles,
+        id: &str,
+        path: &Path,
+        follow: &bool,
+        offset: u64,
+    ) -> Result<FileStream, Status> {
+        let root = root(files, id)?;
+        let credentials = files.credentials.as_ref().ok_or_else(|| no_directory(id))?;
+        let follow = *follow && files.alive;
+        self.share
+            .read(credentials, root, path, offset, follow)
+            .await
+            .map_err(status)
+    }
+
+    /// Whether this node writes a file of that name, now or later.
+    fn writes(&self, key: &AttemptKey, name: &str) -> bool {
+        self.observed
+            .files_of_node(key)
+            .iter()
+            .any(|file| file == name)
+    }
+
+    /// What is known of an attempt's files, and whether it was on this node.
+    async fn files(
+        &self,
+        key: &AttemptKey,
+        id: &str,
+        shared: Option<&SharedDirectory>,
+    ) -> Result<(tokio::sync::watch::Receiver<AttemptFiles>, bool), Status> {
+        if let Some(files) = self.observed.files(key) {
+            return Ok((files, true));
+        }
+        let missing = || Status::not_found(format!("{} has no files of attempt {key}", self.node));
+        let (finder, shared) = self.shared.as_ref().zip(shared).ok_or_else(missing)?;
+        // This node may never have run a job of that user.
+        let helper = Helper::new(&self.share.program, self.share.deadline);
+        let clients = std::iter::once(shared.user.as_str());
+        finder.facts.owners.learn(&helper, clients).await;
+        // Nobody writes there any more, which the missing sender says.
+        let (_, files) = tokio::sync::watch::channel(finder.find(id, shared)?);
+        Ok((files, false))
+    }
+}
+
+#[tonic::async_trait]
+impl NodeFileService for Files {
+    async fn list_node_files(
+        &self,
+        request: Request<ListNodeFilesRequest>,
+    ) -> Result<Response<ListNodeFilesResponse>, Status> {
+        admit_member(&request, &self.cluster_id, "NodeFileService")?;
+        let entries = self.list(request.into_inner()).await?;
+        let files = entries
+            .into_iter()
+            .map(|entry| FileInfo {
+                name: entry.name,
+                is_directory: entry.is_directory,
+                size_bytes: entry.size_bytes,
+                modified_seconds: entry.modified_seconds,
+                node: self.node.clone(),
+            })
+            .collect();
+        Ok(Response::new(ListNodeFilesResponse { files }))
+    }
+
+    type ReadNodeFileStream = Chunks;
+
+    async fn read_node_file(
+        &self,
+        request: Request<ReadNodeFileRequest>,
+    ) -> Result<Response<Chunks>, Status> {
+        admit_member(&request, &self.cluster_id, "NodeFileService")?;
+        self.read(request.into_inner()).await.map(Response::new)
+    }
+}
+
+/// The way to one reader.
+struct ResponseSender {
+    sender: mpsc::Sender<Result<FileChunk, Status>>,
+    offset: u64,
+    _permit: Permit,
+}
+
+impl ResponseSender {
+    /// Sends bytes, in chunks; waits for a slow reader. `false`: the reader is gone.
+    async fn send(&mut self, mut bytes: Bytes) -> bool {
+        while !bytes.is_empty() {
+            let data = bytes.split_to(bytes.len().min(CHUNK_MAX));
+            let offset = self.offset;
+            self.offset += data.len() as u64;
+            if self
+                .sender
+                .send(Ok(FileChunk { offset, data }))
+                .await
+                .is_err()
+            {
+                return false;
+            }
+        }
+        true
+    }
+
+    async fn fail(&self, status: Status) {
+        // A reader that is gone needs no reason.
+        let _ = self.sender.send(Err(status)).await;
+    }
+}
+
+/// Passes on what a helper sends.
+async fn relay(
+    mut sending: FileStream,
+    mut files: tokio::sync::watch::Receiver<AttemptFiles>,
+    name: String,
+    _helper: Permit,
+    mut out: ResponseSender,
+) {
+    let mut told = false;
+    loop {
+        if !told && (!files.borrow_and_update().alive || files.has_changed().is_err()) {
+            sending.writer_ended();
+            told = true;
+        }
+        let mut block = BytesMut::with_capacity(CHUNK_MAX);
+        let read = tokio::select! {
+            read = sending.output.read_buf(&mut block) => read,
+            // Also when the attempt is removed.
+            _ = files.changed(), if !told => continue,
+            () = out.sender.closed() => return,
+        };
+        match read {
+            Ok(0) => return,
+            Ok(_) => {
+                if !out.send(block.freeze()).await {
+                    return;
+                }
+            }
+            Err(error) => {
+                let status = Status::unavailable(format!("reading {name}: {error}"));
+                return out.fail(status).await;
+            }
+        }
+    }
+}
+
+async fn is_spooled(spool: &Path, name: &str) -> bool {
+    tokio::fs::symlink_metadata(spool.join(name)).await.is_ok()
+}
+
+fn key(uid: String, attempt: u32) -> AttemptKey {
+    AttemptKey { uid, attempt }
+}
+
+/// A directory from outside, below an output directory; `.` and empty are the directory itself.
+fn below(directory: &str) -> Result<PathBuf, Status> {
+    let path = Path::new(directory);
+    if !beneath::is_below(path) {
+        return Err(Status::invalid_argument(format!(
+            "directory: {directory:?} must be relative and without `..`"
+        )));
+    }
+    Ok(path
+        .components()
+        .filter(|part| matches!(part, std::path::Component::Normal(_)))
+        .collect())
+}
+
+fn file_name(name: &str) -> Result<String, Status> {
+    if name.is_empty() || name.contains(['/', '\0']) || name == "." || name == ".." {
+        return Err(Status::invalid_argument(format!(
+            "file: {name:?} is not a file name; pass the directory in `directory`"
+        )));
+    }
+    Ok(name.to_owned())
+}
+
+fn root<'a>(files: &'a AttemptFiles, id: &str) -> Result<Root<'a>, Status> {
+    let known = files.directories.iter().find(|d| d.id == id);
+    let directory = known.ok_or_else(|| no_directory(id))?;
+    let mounted = || {
+        let mount = directory.mount.as_ref();
+        mount.is_some_and(|mount| volumes::is_mounted(mount))
+    };
+    let path = match files.directory(id) {
+        Some(path) => path,
+        None if mounted() => &directory.path,
+        None => return Err(no_directory(id)),
+    };
+    Ok(Root {
+        path,
+        known_as: &directory.path,
+    })
+}
+
+fn no_directory(id: &str) -> Status {
+    Status::not_found(format!(
+        "output directory {id:?} is not on this node: the job has no such ID, or its volume is not mounted"
+    ))
+}
+
+fn status(error: JobFilesError) -> Status {
+    let message = error.to_string();
+    match error {
+        JobFilesError::Deadline { .. } | JobFilesError::Helper(_) => Status::unavailable(message),
+        JobFilesError::Missing(_) => Status::not_found(message),
+        JobFilesError::Failed(_) => Status::failed_precondition(message),
+    }
+}
+
+fn internal(error: tokio::task::JoinError) -> Status {
+    Status::internal(error.to_string())
+}

@@ -11,6 +11,7 @@ use trainyard_proto::v1::{
     AllocationState, BatchAiError, Cluster, ExecutionState, Job, Node, NodeState, PowerState,
     ProvisioningState,
 };
+use trainyard_shared::text::plural;
 
 use crate::model::outcome::{Change, Event, EventKind};
 use crate::state::State;
@@ -134,8 +135,9 @@ fn of_provisioning(state: ProvisioningState, errors: &[BatchAiError]) -> String 
 
 fn of_cluster(cluster: &Cluster) -> String {
     let counted = format!(
-        "{} of {} nodes",
-        cluster.current_node_count, cluster.target_node_count
+        "{} of {}",
+        cluster.current_node_count,
+        plural::count(cluster.target_node_count.into(), "node")
     );
     match (cluster.provisioning_state(), cluster.allocation_state()) {
         (ProvisioningState::Deleting, _) => format!("being deleted, {counted}"),
@@ -148,9 +150,9 @@ fn of_cluster(cluster: &Cluster) -> String {
 
 fn of_node(node: &Node) -> String {
     let state = match (node.power_state(), node.state()) {
-        (PowerState::Waking, _) => "being switched on",
-        (PowerState::Stopping, _) => "being switched off",
-        (PowerState::Off, _) => "switched off",
+        (PowerState::Waking, _) => "powering on",
+        (PowerState::Stopping, _) => "powering off",
+        (PowerState::Off, _) => "powered off",
         (_, NodeState::Unspecified) => "unknown",
         (_, NodeState::Ready) => "ready",
         (_, NodeState::Cleaning) => "cleaning up",

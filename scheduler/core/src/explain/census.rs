@@ -21,7 +21,7 @@ use crate::state::index::fleet::FleetNode;
 use crate::state::index::queue::QueueIndex;
 
 /// Most clusters, and most workspaces, that have a row of their own.
-pub const MOST_ROWS: usize = 200;
+pub const MAX_ROWS: usize = 200;
 /// Stands for all others. No resource can have this name.
 pub const OTHERS: &str = "(others)";
 /// Stands for the nodes that no cluster has.
@@ -30,7 +30,7 @@ pub const POOL: &str = "(pool)";
 /// See the module.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Census {
-    /// By workspace and name, both without the collection; the pool, and what is beyond [`MOST_ROWS`], come last.
+    /// By workspace and name, both without the collection; the pool, and what is beyond [`MAX_ROWS`], come last.
     pub clusters: Vec<ClusterCensus>,
     /// By name.
     pub workspaces: Vec<WorkspaceCensus>,
@@ -200,9 +200,9 @@ impl State {
             over += sum.over;
         }
         row.running = going - row.queue.ending - over;
-        if let Some(line) = self.indexes.lines.get(&cluster.name) {
+        if let Some(queue_index) = self.indexes.queue_indexes.get(&cluster.name) {
             let bounds = ClusterSize::of(self, cluster);
-            for ((workspace, shape), jobs) in self.waiting_by_team(&cluster.name, line) {
+            for ((workspace, shape), jobs) in self.waiting_by_team(&cluster.name, queue_index) {
                 let gpus = shape.gpus(bounds.largest.gpus);
                 waiting += jobs;
                 if bounds.excludes(&shape) {
@@ -222,12 +222,16 @@ impl State {
     }
 
     /// How many jobs of each workspace and shape wait in a cluster's queue.
-    fn waiting_by_team(&self, cluster: &str, line: &QueueIndex) -> BTreeMap<(&str, Shape), u64> {
+    fn waiting_by_team(
+        &self,
+        cluster: &str,
+        queue_index: &QueueIndex,
+    ) -> BTreeMap<(&str, Shape), u64> {
         let mut teams = self.workspaces_on(cluster);
         let first = teams.next().unwrap_or_default();
         // The workspace matters only for quotas, so the queue is rarely read job by job.
         if self.quotas.is_empty() || teams.next().is_none() {
-            let shapes = line.shapes();
+            let shapes = queue_index.shapes();
             return shapes
                 .map(|(shape, lengths)| ((first, *shape), lengths.count()))
                 .collect();
@@ -341,9 +345,9 @@ impl ClusterCensus {
 
 /// Adds up all rows from the last one on that may stand alone.
 fn bounded<T>(mut rows: Vec<T>, others: impl FnOnce() -> T, add: impl Fn(&mut T, T)) -> Vec<T> {
-    if rows.len() > MOST_ROWS {
+    if rows.len() > MAX_ROWS {
         let mut rest = others();
-        for row in rows.drain(MOST_ROWS - 1..) {
+        for row in rows.drain(MAX_ROWS - 1..) {
             add(&mut rest, row);
         }
         rows.push(rest);

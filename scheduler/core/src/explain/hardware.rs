@@ -12,6 +12,7 @@ use trainyard_shared::job::sweep;
 use trainyard_shared::names::{WorkspaceName, last_segment};
 use trainyard_shared::validate::FieldViolation;
 
+use crate::explain::phrases::amount;
 use crate::model::capacity::{self, Part};
 use crate::model::job::workspace_of;
 use crate::model::levels::Level;
@@ -21,10 +22,10 @@ use crate::state::State;
 /// Kinds of nodes, and other clusters, that a message lists.
 const LISTED: usize = 4;
 /// Different requirements of one array that are checked at submission. `job explain` reports on the others.
-const MOST_CHECKED: usize = 64;
+const MAX_CHECKED: usize = 64;
 
 const REMEDY: &str =
-    "change the requirements or the cluster, or ask an administrator for such nodes";
+    "change the requirements or the cluster, or ask an administrator for suitable nodes";
 
 impl State {
     /// Why a new job, or a job of a new array, could never start on its clusters with its hardware requirements. The leader asks before it
@@ -66,7 +67,7 @@ impl State {
         })?;
         Some(FieldViolation {
             field: format!("nodeSelector.excludeNodes[{index}]"),
-            message: format!("no node is called {text}; trainyard node list shows the names"),
+            message: format!("no node is named {text}; run `trainyard node list` to see the names"),
         })
     }
 
@@ -147,12 +148,12 @@ impl State {
         let part = Part::of(spec);
         if all.iter().any(|node| !part.is_within(capacity::size(node))) {
             let amounts = [
-                (part.gpus, "GPUs"),
-                (part.cpus, "CPUs"),
-                (part.memory_gb, "GB of memory"),
+                (part.gpus, ""),
+                (part.cpus, "cpus"),
+                (part.memory_gb, "memoryGB"),
             ];
-            let amounts = amounts.iter().filter(|(amount, _)| *amount > 0);
-            needs.extend(amounts.map(|(amount, unit)| format!("{amount} {unit}")));
+            let amounts = amounts.iter().filter(|(number, _)| *number > 0);
+            needs.extend(amounts.map(|(number, resource)| amount(*number, resource)));
         }
         let nodes = match capacity::fewest_nodes(spec) {
             1 => "a node".to_owned(),
@@ -188,7 +189,7 @@ fn selectors(spec: &JobSpec, sweep: Option<&ParameterSweep>) -> Vec<Option<Box<N
     let rows = sweep::expand(sweep).unwrap_or_default();
     let mut found = Vec::new();
     for member in rows.iter().map_while(|values| template.fill(values).ok()) {
-        if found.len() == MOST_CHECKED {
+        if found.len() == MAX_CHECKED {
             break;
         }
         if !found.contains(&member.node_selector) {
@@ -208,7 +209,7 @@ fn kinds(nodes: &[&Node]) -> String {
         let kind = match inventory.gpus.iter().min_by_key(|gpu| gpu.memory_bytes) {
             None => "no GPU".to_owned(),
             Some(gpu) => match hardware::memory_gb(gpu) {
-                0 => format!("{gpus} × {} of unknown memory", gpu.model),
+                0 => format!("{gpus} × {} of unknown memory size", gpu.model),
                 memory => format!("{gpus} × {} of {memory} GB", gpu.model),
             },
         };

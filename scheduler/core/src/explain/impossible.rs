@@ -7,6 +7,7 @@ use trainyard_shared::job::accessors::{clusters, set_clusters};
 use trainyard_shared::names::{JobName, last_segment};
 
 use super::{blocker, limits, summary};
+use crate::explain::phrases::{amount, count};
 use crate::model::capacity::{self, Part};
 use crate::model::job::workspace_of;
 use crate::placement::nodes::cluster_size::ClusterSize;
@@ -108,27 +109,24 @@ impl State {
             self.sizes_for(cluster).reduce(Part::greatest)?
         };
         let most = part.usable(node);
-        let (wanted, largest, all, resource, name) = [
-            (part.gpus, most.gpus, node.gpus, "", "GPUs"),
-            (part.cpus, most.cpus, node.cpus, "cpus", "CPUs"),
-            (
-                part.memory_gb,
-                most.memory_gb,
-                node.memory_gb,
-                "memoryGB",
-                "GB of memory",
-            ),
+        let (wanted, largest, all, resource) = [
+            (part.gpus, most.gpus, node.gpus, ""),
+            (part.cpus, most.cpus, node.cpus, "cpus"),
+            (part.memory_gb, most.memory_gb, node.memory_gb, "memoryGB"),
         ]
         .into_iter()
         .find(|(wanted, largest, ..)| wanted > largest)?;
         let mut remedy = match largest {
             0 => "use another cluster".to_owned(),
-            _ => format!("ask for at most {largest} {name} of each node, or for more nodes"),
+            _ => format!(
+                "request at most {} per node, or use more nodes",
+                amount(largest, resource)
+            ),
         };
         if largest < all {
-            let kept = all - largest;
+            let kept = amount(all - largest, resource);
             remedy = format!(
-                "{kept} more are kept for GPU jobs, which an owner of the cluster can change with `trainyard cluster policy`; {remedy}"
+                "the cluster keeps another {kept} for GPU jobs, which an owner of the cluster can change with `trainyard cluster policy`; {remedy}"
             );
         }
         let reason = Reason::LargerThanNode(LargerThanNode {
@@ -159,9 +157,10 @@ impl State {
         let fitting = self.sizes_for(cluster).filter(|size| part.is_within(*size));
         let hosts = fitting.take(wanted).count();
         (hosts < wanted).then(|| {
+let wanted = count(capacity::fewest_nodes(spec), "node");
             format!(
-                "it wants {wanted} nodes and the site has {hosts} that fit it and its cluster; ask for less, or ask an administrator to \
-                 connect more hosts"
+                "it needs {wanted}, but the site has {hosts} suitable for the job and its cluster; request less, or ask an \
+                 administrator to connect more hosts"
             )
         })
     }
@@ -174,7 +173,7 @@ fn larger_than_cluster(spec: &JobSpec, cluster: &Cluster) -> Option<Blocker> {
         let short = last_segment(&cluster.name);
         blocker(
             Reason::LargerThanCluster(LargerThanCluster { wanted, target }),
-            format!("raise the {limit} of cluster {short} to {wanted}, or ask for fewer nodes"),
+            format!("raise the {limit} of cluster {short} to {wanted}, or request fewer nodes"),
         )
     })
 }

@@ -35,12 +35,12 @@ pub(super) fn summary(over: &OverQuota) -> String {
     let quota = format!("the quota of {whose} limits {unit} to {limit}");
     match over.kept_for.as_str() {
         _ if is_impossible(over) && over.limit_name == "gpus" => {
-            format!("{quota}, and it wants {wanted}")
+            format!("{quota}, and the job needs {wanted}")
         }
         _ if is_impossible(over) => quota,
         _ if *kept <= 0.0 => format!("{quota}: {used} used"),
-        "" => format!("{quota}: {used} used, {kept} kept for a job of another workspace"),
-        job => format!("{quota}: {used} used, {kept} kept for {job}"),
+        "" => format!("{quota}: {used} used, {kept} reserved for a job of another workspace"),
+        job => format!("{quota}: {used} used, {kept} reserved for {job}"),
     }
 }
 
@@ -60,12 +60,12 @@ pub(super) fn remedy(over: &OverQuota) -> String {
     };
     let raise = format!("an operator or administrator raises the limit with `{command} {flag}`");
     if is_impossible(over) {
-        format!("it can never start unless {raise}")
+        format!("the job can never start unless {raise}")
     } else if over.next_period.is_some() {
-        format!("it starts in the next period, or when {raise}")
+        format!("the job starts in the next quota period, or when {raise}")
     } else if over.kept > 0.0 {
-        format!("it starts after that job, which is ahead in the queue, or when {raise}")
+        format!("this job starts after that job, which is ahead in the queue, or when {raise}")
     } else {
-        format!("it starts when other jobs under this limit have ended, or when {raise}")
+        format!("the job starts when other jobs under this limit have finished, or when {raise}")
     }
 }

@@ -55,8 +55,8 @@ fn shared(gpus: &[&Gpu]) -> &'static str {
         others.map(|other| closeness(one, other))
     });
     match pairs.reduce(|all, pair| all & pair).unwrap_or(0) {
-        links if links & NVLINK != 0 => ", which NVLink joins",
-        links if links & SWITCH != 0 => " below one PCIe switch",
+        links if links & NVLINK != 0 => ", connected by NVLink",
+        links if links & SWITCH != 0 => " on one PCIe switch",
         links if links & NUMA != 0 => " on one NUMA node",
         _ => "",
     }

@@ -7,6 +7,7 @@ mod impossible;
 mod limits;
 pub(crate) mod location;
 mod nodes;
+mod phrases;
 pub mod problems;
 pub(crate) mod queues;
 
@@ -19,7 +20,9 @@ use trainyard_proto::v1::{
     SchedulingPriority, SharedNodes, StartEstimate, WaitingForJobs, blocker::Reason,
 };
 use trainyard_shared::names::last_segment;
+use trainyard_shared::text::plural;
 
+use crate::explain::phrases::{amount, count};
 use crate::model::attempt::phase_of;
 use crate::model::capacity;
 use crate::model::job::{
@@ -63,12 +66,15 @@ impl State {
         explanation.summary = explanation
             .blockers
             .first()
-            .map_or_else(|| "it will start at once".to_owned(), summary);
+            .map_or_else(|| "the job is about to start".to_owned(), summary);
         if let Some(cluster) =
             cluster.filter(|_| queue_position.is_some() && has_several_clusters(job))
         {
             let name = last_segment(&cluster.name);
-            (explanation.summary).insert_str(0, &format!("in cluster {name}, its best chance: "));
+            (explanation.summary).insert_str(
+                0,
+                &format!("in cluster {name}, where it is most likely to start: "),
+            );
         }
         if let Some(queue_position) = queue_position {
             explanation.queue_position = queue_position.place;
@@ -96,7 +102,7 @@ impl State {
                 Reason::WaitingForJobs(WaitingForJobs {
                     jobs: job.waiting_for.clone(),
                 }),
-                "it is queued when they have ended as dependsOn asks, and fails if one cannot any more",
+                "it joins the queue when its dependencies (dependsOn) are satisfied, and fails if one of them can no longer be satisfied",
             ));
             return blockers;
         }
@@ -109,9 +115,9 @@ impl State {
             };
             let remedy = match clusters_of(job).find(|it| is_closed(it)) {
                 Some(cluster) => format!(
-                    "{cluster} is not shared with its workspace; move the job with trainyard job update -c CLUSTER, then release it"
+                    "{cluster} is not shared with the job's workspace; move the job with `trainyard job update -c CLUSTER`, then release it"
                 ),
-                None => "trainyard job release lets it start".to_owned(),
+                None => "run `trainyard job release` to let it start".to_owned(),
             };
             blockers.push(blocker(Reason::Held(JobHeld {}), remedy));
             return blockers;
@@ -119,15 +125,15 @@ impl State {
         if job.awaits_recovery {
             blockers.push(blocker(
                 Reason::Held(JobHeld {}),
-                "nothing to do: it was restored from a backup and is released automatically once it cannot still be running on a node; \
-                 trainyard status says when",
+                "no action is needed: the job was restored from a backup and is released automatically once it cannot still be running \
+                 on a node; `trainyard status` shows when",
             ));
             return blockers;
         }
         if let Some(ending) = ending_attempt(job) {
             blockers.push(blocker(
                 Reason::EndingPreviousAttempt(ending),
-                "nothing to do: it is queued again when those nodes have ended their tasks",
+                "no action is needed: the job is queued again when its tasks on those nodes have stopped",
             ));
         }
         let (Some(spec), Some(held)) = (job.spec.as_ref(), cluster) else {
@@ -170,9 +176,11 @@ impl State {
             has_room && (queue_position.first.is_none() || !queue_position.starts_alone);
         if let Some(seconds) = queue_position.kept_from.filter(|_| is_reserved) {
             let remedy = match queue_position.first {
-                None => "it starts now with a maxWallClockTime that is over by then",
+                None => {
+                    "it can start now with a time limit (maxWallClockTime) that ends before the reservation"
+                }
                 Some(_) => {
-                    "it starts after the reservation, or earlier with a maxWallClockTime that is over by then"
+                    "it starts after the reservation, or earlier with a time limit (maxWallClockTime) that ends before the reservation"
                 }
             };
             blockers.push(blocker(
@@ -192,7 +200,7 @@ impl State {
             let can_pass = !self.jobs.model(first).is_some_and(is_high)
                 && self.check_priority(&job.name, &job.user, high).is_ok();
             let advice = if can_pass {
-                "; a higher schedulingPriority passes it"
+                "; a higher schedulingPriority would move it ahead"
             } else {
                 ""
             };
@@ -201,7 +209,7 @@ impl State {
                     jobs: queue_position.before,
                     first: first.clone(),
                 }),
-                format!("it moves up when {first} starts{advice}"),
+                format!("it moves up the queue when {first} starts{advice}"),
             ));
         }
         blockers
@@ -222,16 +230,16 @@ impl State {
         let found = lacking.find(|lacks| lacks.cluster.name == cluster.name)?;
         let sharing = found.sharing?;
         let remedy = if sharing.returning > 0 {
-            "it starts when they are there"
+            "the job starts when they have joined its cluster"
         } else if sharing.others_borrow
             && sharing.nodes.saturating_add(fewest) <= sharing.share
             && !are_shares_set(self)
         {
-            "others give nodes back while jobs run only once a workspace has a weight or a guarantee: see trainyard workspace update"
+            "running jobs return borrowed nodes only if a workspace has a weight or a guarantee; set one with `trainyard workspace update`"
         } else if sharing.others_borrow && sharing.nodes.saturating_add(fewest) <= sharing.share {
-            "others give nodes back once their jobs have run for the minimum run time of their cluster"
+            "borrowed nodes are returned once the jobs on them have run for their cluster's minimum run time"
         } else {
-            "it starts when others leave nodes, or with a greater weight or guarantee of the workspace"
+            "the job starts when other workspaces release nodes, or when its workspace gets a higher weight or guarantee"
         };
         let reason = Reason::SharedNodes(SharedNodes {
             workspace: workspace_of(&cluster.name).to_owned(),
@@ -263,10 +271,12 @@ fn expectation(estimate: &StartEstimate, now: &Timestamp) -> String {
     match estimate.basis() {
         EstimateBasis::Limit => format!("; it starts within {span}"),
         EstimateBasis::Learned => {
-            format!("; it should start in about {span}, as earlier jobs went")
+            format!("; it should start in about {span}, based on earlier jobs")
         }
         EstimateBasis::Guess | EstimateBasis::Unspecified => {
-            format!("; it may start in {span}, but nothing is known of the jobs before it")
+            format!(
+                "; it may start in {span}, but the run times of the jobs ahead of it are unknown"
+            )
         }
     }
 }
@@ -299,29 +309,22 @@ fn summary(blocker: &Blocker) -> String {
     let what = match blocker.reason.as_ref() {
         Some(Reason::LargerThanCluster(r)) => {
             format!(
-                "it wants {} nodes and the cluster's target is {}",
-                r.wanted, r.target
+                "the job needs {}, but the cluster's target is {}", count(r.wanted, "node"), r.target
             )
         }
         Some(Reason::LargerThanNode(r)) => {
-            let name = match r.resource.as_str() {
-                "" => "GPUs",
-                "cpus" => "CPUs",
-                "memoryGB" => "GB of memory",
-                resource => resource,
-            };
             format!(
-                "it wants {} {name} of each node and the largest node has {}",
-                r.wanted, r.largest
+                "the job needs {} per node, but the largest node has {}",
+                amount(r.wanted, &r.resource), r.largest
             )
         }
         Some(Reason::NotEnoughNodes(r)) => nodes::summary(r),
         Some(Reason::BehindOthers(r)) => {
-            format!("{} jobs wait before it, {} first", r.jobs, r.first)
+            format!("the job is queued behind {}, starting with {}", plural::count(r.jobs, "job"), r.first)
         }
         Some(Reason::EndingPreviousAttempt(r)) => {
             format!(
-                "attempt {} is still being ended on {}",
+                "attempt {} is still stopping on {}",
                 r.attempt,
                 r.nodes.join(", ")
             )
@@ -331,33 +334,34 @@ fn summary(blocker: &Blocker) -> String {
             let more = r.jobs.len().saturating_sub(named.len());
             let named = named.join(", ");
             if more > 0 {
-                format!("it waits for {named} and {more} more jobs")
+let more = plural::count(more as u64, "more job");
+                format!("the job is waiting for {named} and {more}")
             } else {
-                format!("it waits for {named}")
+                format!("the job is waiting for {named}")
             }
         }
         Some(Reason::OverQuota(r)) => limits::summary(r),
         Some(Reason::ArrayLimit(r)) => format!(
-            "{} jobs of its array run and {} may",
-            r.running, r.max_running_jobs
+            "the job's array has {} and allows {} at a time",
+            count(r.running, "running job"), r.max_running_jobs
         ),
         Some(Reason::RoomKept(_)) => {
-            "its nodes are reserved from some time on, and it may run for longer".to_owned()
+            "the job's nodes have an upcoming reservation, and the job might still be running by then".to_owned()
         }
         Some(Reason::SharedNodes(r)) if r.returning > 0 => format!(
-            "nodes that others borrowed come back to {}: {}",
-            r.workspace, r.returning
+            "{} is getting back {} that other workspaces borrowed",
+            r.workspace, count(r.returning, "node")
         ),
         Some(Reason::SharedNodes(r)) => format!(
-            "{} has {} shared nodes, its share is {}, and others have the rest",
-            r.workspace, r.nodes, r.share
+            "{} has {}, its share is {}, and other workspaces have the rest",
+            r.workspace, count(r.nodes, "shared node"), r.share
         ),
         Some(Reason::ClusterDeleting(r)) => format!("{} is being deleted", r.cluster),
         Some(Reason::WaitingForStorage(r)) => {
-            format!("it waits for storage: {}", r.message.trim_end_matches('.'))
+            format!("the job is waiting for storage: {}", r.message.trim_end_matches('.'))
         }
         Some(Reason::NoSuitableNodes(r)) => r.message.clone(),
-        Some(Reason::Held(_)) => "it is held".to_owned(),
+        Some(Reason::Held(_)) => "the job is held".to_owned(),
         None => "unknown".to_owned(),
     };
     format!("{what}; {}", blocker.remedy)
@@ -367,10 +371,10 @@ fn summary(blocker: &Blocker) -> String {
 fn limit_remedy(reason: &Reason) -> String {
     match reason {
         Reason::WaitingForStorage(_) => {
-            "it is tried again within 30 s, until the storage answers or the job is cancelled"
+            "it is retried within 30 s, until the storage responds or the job is cancelled"
                 .to_owned()
         }
-        Reason::ArrayLimit(_) => "it starts when another job of its array ends".to_owned(),
+        Reason::ArrayLimit(_) => "the job starts when another job of its array finishes".to_owned(),
         Reason::OverQuota(over) => limits::remedy(over),
         _ => String::new(),
     }
@@ -378,11 +382,15 @@ fn limit_remedy(reason: &Reason) -> String {
 
 fn state_summary(job: &Job, location: &str) -> String {
     match job.execution_state() {
-        ExecutionState::Running if !location.is_empty() => format!("it runs on {location}"),
-        ExecutionState::Running => "it runs".to_owned(),
-        ExecutionState::Terminating => "it is being ended".to_owned(),
-        ExecutionState::Succeeded => "it has succeeded".to_owned(),
-        ExecutionState::Failed => "it has failed; trainyard job show says why".to_owned(),
-        ExecutionState::Queued | ExecutionState::Unspecified => "it waits".to_owned(),
+        ExecutionState::Running if !location.is_empty() => {
+            format!("the job is running on {location}")
+        }
+        ExecutionState::Running => "the job is running".to_owned(),
+        ExecutionState::Terminating => "the job is stopping".to_owned(),
+        ExecutionState::Succeeded => "the job has succeeded".to_owned(),
+        ExecutionState::Failed => {
+            "the job has failed; run `trainyard job show` to see why".to_owned()
+        }
+        ExecutionState::Queued | ExecutionState::Unspecified => "the job is queued".to_owned(),
     }
 }

@@ -10,6 +10,7 @@ use trainyard_shared::job::hardware::Requirements;
 
 use super::blocker;
 use crate::explain::hardware;
+use crate::explain::phrases::count;
 use crate::model::capacity::{self, Part};
 use crate::model::job::workspace_of;
 use crate::placement::queue::position::QueuePosition;
@@ -104,32 +105,34 @@ impl State {
             || is_short && in_service + found.avoided >= found.wanted;
         if let Some(node) = look.avoided.first().filter(|_| avoiding_matters) {
             format!(
-                "it avoids {node}, where it or similar jobs failed, and starts when another node is free or that wait ends; trainyard job show lists its attempts"
+                "it avoids {node}, where it or similar jobs failed, and starts when another node is free or the waiting period ends; \
+                 `trainyard job show` lists its attempts"
             )
         } else if found.busy > 0 && !is_short {
-            "it starts when running jobs end".to_owned()
+            "it starts when running jobs finish".to_owned()
         } else if found.preparing > 0 && (!is_short || found.reserved + found.unusable == 0) {
-            "it starts when the nodes are set up; trainyard node list says how far they are"
+            "it starts when node setup has finished; `trainyard node list` shows the progress"
                 .to_owned()
         } else if found.drained > 0 {
             format!(
-                "it starts when its nodes are no longer drained or reserved ({why}); an operator ends a drain with `trainyard node undrain`"
+                "it starts when its nodes are no longer drained or reserved ({why}); an operator can end a drain with `trainyard node undrain`"
             )
         } else if found.reserved > 0 {
-            format!("it starts when its nodes are not reserved for others any more ({why})")
+            format!("it starts when its nodes are no longer reserved for other uses ({why})")
         } else if found.unusable > 0 && found.unusable == found.silent {
             // `node list` calls a node silent only after several heartbeats, while placement skips it as soon as it disconnects.
-            "it starts when the agents of its nodes answer again".to_owned()
+            "it starts when the agents on its nodes respond again".to_owned()
         } else if found.unusable > 0 {
-            "repair the unusable nodes; trainyard node list says what is wrong with them".to_owned()
+            "repair the unusable nodes; `trainyard node list` shows what is wrong with them"
+                .to_owned()
         } else if found.unsuitable > 0 {
             "it starts when the cluster gets more suitable nodes".to_owned()
         } else if found.missing == 0 && found.too_small > 0 {
-            "ask for less of each node, or for fewer nodes; trainyard node list shows what the nodes have".to_owned()
+            "request fewer resources per node, or fewer nodes; `trainyard node list` shows the size of each node".to_owned()
         } else {
             format!(
-                "connect {} more nodes: start trainyard-agent on hosts of the cluster's class; {}",
-                found.missing,
+                "connect {}: start trainyard-agent on hosts of the cluster's class; {}",
+                count(found.missing, "more node"),
                 self.pool_shortage_reason(cluster)
             )
         }
@@ -168,7 +171,7 @@ pub(super) fn summary(found: &NotEnoughNodes) -> String {
         (found.preparing, "being set up"),
         (found.leaving, "leaving"),
         (found.unusable, "unusable"),
-        (found.missing, "not there"),
+        (found.missing, "missing"),
     ];
     let counts = counts.iter().filter(|(count, _)| *count > 0);
     let counts: String = counts
@@ -176,7 +179,7 @@ pub(super) fn summary(found: &NotEnoughNodes) -> String {
         .collect();
     let free = found.free;
     match found.wanted {
-        1 => format!("it wants a node: {free} free{counts}"),
-        wanted => format!("it wants {wanted} nodes: {free} free{counts}"),
+        1 => format!("the job needs 1 node: {free} free{counts}"),
+        wanted => format!("the job needs {wanted} nodes: {free} free{counts}"),
     }
 }

@@ -13,7 +13,7 @@ use crate::model::job::{cluster_of, node_is_involved};
 use crate::state::{State, nodes_of};
 
 /// Most problems in the explanation of a job.
-const MOST_EXPLAINED: usize = 10;
+const MAX_EXPLAINED: usize = 10;
 
 /// The problems of all nodes with the nodes' resource names, worst first. Notices about isolation are left out.
 pub fn of_all<'a>(
@@ -61,7 +61,7 @@ pub fn add_to(
         message: problem.headline(),
         remedy: problem.remedy(node),
     });
-    explanation.node_problems = described.take(MOST_EXPLAINED).collect();
+    explanation.node_problems = described.take(MAX_EXPLAINED).collect();
 }
 
 fn of<'a>(

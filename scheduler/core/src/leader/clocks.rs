@@ -48,19 +48,20 @@ impl fmt::Display for Doubt {
         match self {
             Doubt::Unheard { heard, needed } => write!(
                 f,
-                "the clocks of {heard} schedulers are known and {needed} are needed to be sure of the time; start the others"
+                "the clocks of {needed} schedulers are needed to confirm the time, but only {heard} reported; start the other schedulers"
             ),
             Doubt::Differs { members } => {
                 f.write_str("the clocks of the schedulers differ: ")?;
                 for (i, (member, ahead_s)) in members.iter().enumerate() {
                     let comma = if i > 0 { ", " } else { "" };
-                    write!(f, "{comma}that of {member} is {}", apart(*ahead_s))?;
+                    write!(f, "{comma}the clock of {member} is {}", apart(*ahead_s))?;
                 }
                 f.write_str("; correct the clock that differs from the majority")
             }
             Doubt::Leapt { by_s, left_s } => write!(
                 f,
-                "the clock went ahead by {} that this scheduler did not see pass; set it right if it is wrong, else this counts in {}",
+                "the clock jumped ahead by {} that this scheduler did not see pass; correct the clock if it is wrong, otherwise the \
+                 new time is accepted in {}",
                 length(*by_s),
                 length(*left_s)
             ),
@@ -84,10 +85,10 @@ pub fn remarks(ahead: &BTreeMap<u64, i64>) -> BTreeMap<u64, String> {
         let way = if off_s < 0 { "behind" } else { "ahead of" };
         let text = match majority {
             Some(_) => format!(
-                "{} {way} the majority of the schedulers: set it right",
+                "{} {way} the majority of the schedulers: correct it",
                 length(off_s)
             ),
-            None => format!("{}: check both", apart(off_s)),
+            None => format!("{}: check both clocks", apart(off_s)),
         };
         (off_s.unsigned_abs() > tolerance).then(|| (*id, format!("its clock is {text}")))
     };
@@ -228,7 +229,7 @@ mod tests {
                 .map(|(id, text)| format!("{id}: {text}"))
                 .collect()
         };
-        let wrong = "its clock is 2 hours ahead of the majority of the schedulers: set it right";
+        let wrong = "its clock is 2 hours ahead of the majority of the schedulers: correct it";
         assert_eq!(named(&[0, -7_200, -7_201]), [format!("1: {wrong}")]);
         assert_eq!(named(&[0, 1, 7_201]), [format!("3: {wrong}")]);
         assert_eq!(

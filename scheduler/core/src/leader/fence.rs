@@ -108,8 +108,8 @@ impl Fencer {
         let due: Vec<&Node> = due.collect();
         if is_widespread && !due.is_empty() {
             orders.warnings.push(format!(
-                "power.fence_command is not run, because too many nodes are silent or were lost recently ({missing}, and {answering} \
-                 answer): check the network, and run `trainyard node lost` for hosts that are off"
+                "power.fence_command is not run, because too many nodes are silent or were lost recently ({missing} missing, \
+                 {answering} responding): check the network, and run `trainyard node lost` for hosts that are off"
             ));
         }
         for node in due {
@@ -122,7 +122,7 @@ impl Fencer {
         for (node, run) in &self.runs {
             if let Run::Failed { why, .. } = run {
                 orders.warnings.push(format!(
-                    "power.fence_command failed for {node} ({why}): fix the command, or switch the host off and run `trainyard node lost`"
+                    "power.fence_command failed for {node} ({why}): fix the command, or power the host off and run `trainyard node lost`"
                 ));
             }
         }

@@ -48,19 +48,19 @@ impl fmt::Display for Doubt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Doubt::Undecided(_) => f.write_str(
-                "the node has a session already; whether its agent still answers is known in a moment",
+                "the node already has a session; the scheduler is checking whether that agent still responds",
             ),
             Doubt::Served(twin) => write!(
                 f,
-                "{} is served by the agent at {}, which answers, and one identity is for one host: give the host at {} a \
-                 certificate of its own, made by `trainyard-scheduler issue --node NAME`",
+                "{} is already served by the agent at {}, and two hosts cannot share one identity: create a separate certificate for \
+                 the host at {} with `trainyard-scheduler issue --node NAME`",
                 twin.node, twin.served_at, twin.refused
             ),
             Doubt::Unproven(twin, silence) => write!(
                 f,
-                "{} was served by other hardware, at {}, until {} s ago, and its tasks may still run: the host at {} gets in after \
-                 {} s, or at once when `trainyard node lost -n {}` says that the other one is off; if both shall work, give one a \
-                 certificate of its own, made by `trainyard-scheduler issue --node NAME`",
+                "{} was served by other hardware, at {}, until {} s ago, and its tasks may still be running: the host at {} is \
+                 accepted after {} s, or immediately if you confirm with `trainyard node lost -n {}` that the other host is off; to \
+                 use both hosts, create a separate certificate for one of them with `trainyard-scheduler issue --node NAME`",
                 twin.node,
                 twin.served_at,
                 silence.for_ms / 1000,

@@ -28,7 +28,7 @@ pub fn annotate(node: &mut Node, remark: &Remark, now: &Timestamp) {
         }
         Remark::Copied(twin) => {
             let message = format!(
-                "the host at {} has this node's identity too and is refused: give it a certificate of its own",
+                "the host at {} uses this node's identity too and is refused: give that host its own certificate",
                 twin.refused
             );
             node.conditions.push(NodeCondition {
@@ -67,7 +67,7 @@ pub fn add_silent_nodes(
                 lost_time: Some(lost),
             });
             explanation.summary = format!(
-                "{}; {} has not answered for {} s and counts as lost in {} s at the latest",
+                "{}; {} has not responded for {} s and will be marked as lost within {} s",
                 explanation.summary,
                 node.node,
                 silence.for_ms / 1000,

@@ -9,14 +9,14 @@ use trainyard_proto::v1::Gpu;
 use trainyard_shared::job::gpu_links::{Closeness, closeness, in_order};
 
 /// With more free GPUs the first are taken, since the work grows with their third power. Hosts have 16 at most.
-const MOST: usize = 64;
+const MAX_GPUS: usize = 64;
 
 /// Indexes of `wanted` of the free GPUs, in an order that follows the links. Where nothing is known of those, the first.
 pub(crate) fn choose(all: &[Gpu], free: &[u32], wanted: usize) -> Vec<u32> {
     let first = || free.iter().copied().take(wanted).collect();
     let is_known =
         |gpu: &Gpu| !gpu.nvlinks.is_empty() || gpu.pcie_switch.or(gpu.numa_node).is_some();
-    if wanted == 0 || free.len() > MOST || !all.iter().any(is_known) {
+    if wanted == 0 || free.len() > MAX_GPUS || !all.iter().any(is_known) {
         return first();
     }
     let free: Vec<&Gpu> = all.iter().filter(|gpu| free.contains(&gpu.index)).collect();

@@ -429,7 +429,7 @@ pub fn admit(command: &Command, group: Level, members: &[MemberRelease]) -> Resu
     let (resource, why) = match behind {
         None => (
             "members",
-            "every member knows it by now, and the group is about to rise: try again in a moment"
+            "every scheduler now supports it, and the level is about to be raised: try again in a moment"
                 .to_owned(),
         ),
         Some(MemberRelease {
@@ -439,7 +439,7 @@ pub fn admit(command: &Command, group: Level, members: &[MemberRelease]) -> Resu
         }) => (
             member.as_str(),
             format!(
-                "{member} is away, and what it runs is not known: start it with this release, or remove it from the group"
+                "{member} is unreachable, so its release is unknown: start it with this release, or remove it from the installation"
             ),
         ),
         Some(MemberRelease {
@@ -452,7 +452,7 @@ pub fn admit(command: &Command, group: Level, members: &[MemberRelease]) -> Resu
                 version => version,
             };
             let why = format!(
-                "{member} runs {release}, which knows up to {}: upgrade it",
+                "{member} runs {release}, which supports levels up to {}: upgrade it",
                 level.0
             );
             (member.as_str(), why)
@@ -527,9 +527,9 @@ mod tests {
         for (members, words) in [
             (
                 &old,
-                "members/2 runs an older release, which knows up to 1: upgrade it",
+                "members/2 runs an older release, which supports levels up to 1: upgrade it",
             ),
-            (&away, "members/3 is away"),
+            (&away, "members/3 is unreachable"),
         ] {
             let refusal = admit(&raise(2), Level(1), members).unwrap_err();
             assert_eq!(refusal.kind, RefusalKind::FeatureLevel);

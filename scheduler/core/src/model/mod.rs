@@ -3,6 +3,7 @@
 pub(crate) mod attempt;
 pub(crate) mod capacity;
 pub(crate) mod cause;
+pub(crate) mod file_server;
 pub(crate) mod gpu_choice;
 pub(crate) mod iterators;
 pub(crate) mod job;

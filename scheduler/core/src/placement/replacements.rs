@@ -97,7 +97,7 @@ fn someone_waits(state: &State, cluster: &str) -> bool {
         let mut specs = queue.filter_map(|(_, job)| job.model().spec.as_ref());
         return specs.any(|spec| !bounds.exclude(spec) && !selection.excludes(Some(spec)));
     }
-    let line = state.indexes.lines.get(cluster);
-    let mut shapes = line.into_iter().flat_map(QueueIndex::shapes);
+    let queue_index = state.indexes.queue_indexes.get(cluster);
+    let mut shapes = queue_index.into_iter().flat_map(QueueIndex::shapes);
     shapes.any(|(shape, _)| !bounds.excludes(shape))
 }

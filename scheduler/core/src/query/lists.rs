@@ -4,10 +4,10 @@
 //! moments. Every slice gives a cursor that the next goes on from; what is created or removed in between may or may not
 //! appear, but nothing that is there all the time is left out or given twice.
 
-use imbl::OrdMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use imbl::OrdMap;
 use trainyard_proto::store::v1::{TerminateCause, TerminateJob};
 use trainyard_proto::v1::{Cluster, ExecutionState, Job, Node};
 

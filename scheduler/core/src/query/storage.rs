@@ -9,10 +9,10 @@ use trainyard_proto::v1::{
     Workspace, storage_binding, volume,
 };
 
+use crate::model::file_server::managed;
 use crate::model::job::workspace_of;
 use crate::model::outcome::Refusal;
 use crate::rules::{node_class, node_reservations, resolve, teams};
-use crate::state::indexing::managed;
 use crate::state::nodes::is_live;
 use crate::state::{State, nodes_of};
 
@@ -61,16 +61,16 @@ impl State {
         if places.is_empty() {
             let text = match source {
                 volume::Source::Nfs(nfs) => format!(
-                    "no node has {} mounted now: jobs mount it for themselves, but files need a cluster that keeps it mounted; create one \
-                     with it in nodeSetup.mountVolumes",
+                    "no node has {} mounted now: jobs mount it themselves, but file access needs a cluster that keeps it mounted; \
+                     create a cluster that lists it in nodeSetup.mountVolumes",
                     nfs.file_server
                 ),
                 volume::Source::HostPath(_) if !everywhere => {
-                    "it is a directory of the hosts, and the clusters of the workspace have no node that is connected, nor could they \
-                     take one; `trainyard cluster list` shows them"
+                    "the storage is a directory on the hosts, and the workspace's clusters have no connected node and cannot get one; \
+                     run `trainyard cluster list` to check them"
                         .to_owned()
                 }
-                _ => "no node is connected that could reach it; `trainyard node list` says why"
+                _ => "no connected node can reach the storage; run `trainyard node list` to see why"
                     .to_owned(),
             };
             return Err(Refusal::precondition(
@@ -108,7 +108,7 @@ impl State {
             });
             let known: Vec<String> = shares.chain(servers).collect();
             let known = match known.is_empty() {
-                true => "it has none: bind one by `trainyard workspace update --bind-storage NAME=hostPath:/DIRECTORY`, or create a file server".to_owned(),
+                true => "it has none: bind storage with `trainyard workspace update --bind-storage NAME=hostPath:/DIRECTORY`, or create a file server".to_owned(),
                 false => format!("it has {}", known.join(", ")),
             };
             Refusal::precondition(&owner.name, format!("{} has no storage {storage}; {known}", owner.name))

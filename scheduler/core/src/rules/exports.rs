@@ -13,11 +13,11 @@ use trainyard_proto::v1::{
 use trainyard_shared::job::accessors::detail;
 use trainyard_shared::names::NodeName;
 
+use crate::model::file_server::managed;
 use crate::model::job::workspace_of;
 use crate::model::outcome::{Change, Refusal};
 use crate::rules::resolve::NFS_PORT;
 use crate::rules::teams;
-use crate::state::indexing::managed;
 use crate::state::{State, nodes_of};
 
 /// What a file server is by its node's words.

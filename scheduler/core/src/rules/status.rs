@@ -8,6 +8,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::health;
 use trainyard_shared::job::accessors::detail;
+use trainyard_shared::text::plural;
 
 use crate::model::capacity;
 use crate::rules::node_class::{self, Mismatch};
@@ -70,7 +71,7 @@ impl State {
     /// Why the cluster has not the nodes that it wants: one sentence; empty when it is steady.
     fn allocation_reason(&self, cluster: &Cluster) -> String {
         if scaling::is_deleting(cluster) {
-            return "it is being deleted: its nodes go back to the pool when nothing runs on them"
+            return "the cluster is being deleted: its nodes return to the pool when nothing runs on them"
                 .to_owned();
         }
         let goal = scaling::goal(cluster);
@@ -84,8 +85,8 @@ impl State {
             };
         }
         format!(
-            "{} of {goal} nodes; {}",
-            staying,
+            "{staying} of {}; {}",
+            plural::count(goal.into(), "node"),
             self.pool_shortage_reason(cluster)
         )
     }
@@ -108,34 +109,41 @@ impl State {
         }
         let mut facts = Vec::new();
         for (misfit, count) in misfits {
+            let (are, do_not) = if count == 1 {
+                ("is", "does not")
+            } else {
+                ("are", "do not")
+            };
             facts.push(match misfit {
                 Mismatch::Class => {
                     format!(
-                        "{count} are not of class {}",
+                        "{count} {are} not of class {}",
                         node_class::wanted_class(cluster)
                     )
                 }
                 Mismatch::Image => format!(
-                    "{count} have not the image {}",
+                    "{count} {do_not} have the image {}",
                     node_class::image_of(cluster)
                         .map(node_class::image_text)
                         .unwrap_or_default()
                 ),
                 Mismatch::User => {
                     format!(
-                        "{count} do not allow the user {}",
+                        "{count} {do_not} allow the user {}",
                         node_class::user_of(cluster)
                     )
                 }
             });
         }
         if unready > 0 {
-            facts.push(format!("{unready} are not ready"));
+            let are = if unready == 1 { "is" } else { "are" };
+            facts.push(format!("{unready} {are} not ready"));
         }
         if facts.is_empty() {
-            return "it is taking nodes from the pool".to_owned();
+            return "the cluster is taking nodes from the pool".to_owned();
         }
-        format!("of {pool} nodes in the pool {}", facts.join(", "))
+        let pool = plural::count(pool as u64, "node");
+        format!("of {pool} in the pool, {}", facts.join(", "))
     }
 
     /// One cluster, with its counts.

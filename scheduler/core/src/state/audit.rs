@@ -5,25 +5,32 @@ use std::sync::Arc;
 use imbl::Vector;
 use trainyard_proto::v1::AuditRecord;
 
-/// Records that are kept at most.
-const MOST: usize = 20_000;
+/// The maximum number of records in the state.
+const MAX_RECORDS: usize = 20_000;
 
-/// Longest text of a record.
-pub(crate) const MOST_TEXT: usize = 500;
+/// The maximum length of each text in a record, in bytes.
+pub(crate) const MAX_TEXT: usize = 500;
 
 /// The records, oldest first.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Audit(pub(crate) Vector<Arc<AuditRecord>>);
+pub(crate) struct Audit {
+    records: Vector<Arc<AuditRecord>>,
+}
 
 impl Audit {
     /// As a snapshot has them.
     pub(crate) fn new(records: Vec<AuditRecord>) -> Self {
-        Self(records.into_iter().map(Arc::new).collect())
+        Self {
+            records: records.into_iter().map(Arc::new).collect(),
+        }
     }
 
     /// For a snapshot.
     pub(crate) fn records(&self) -> Vec<AuditRecord> {
-        self.0.iter().map(|record| (**record).clone()).collect()
+        self.records
+            .iter()
+            .map(|record| (**record).clone())
+            .collect()
     }
 
     pub(crate) fn push(&mut self, mut record: AuditRecord) {
@@ -33,22 +40,31 @@ impl Audit {
             &mut record.action,
             &mut record.user,
         ] {
-            if text.len() > MOST_TEXT {
-                text.truncate(text.floor_char_boundary(MOST_TEXT));
+            if text.len() > MAX_TEXT {
+                text.truncate(text.floor_char_boundary(MAX_TEXT));
             }
         }
-        self.0.push_back(Arc::new(record));
-        while self.0.len() > MOST {
-            self.0.pop_front();
+        self.records.push_back(Arc::new(record));
+        while self.records.len() > MAX_RECORDS {
+            self.records.pop_front();
         }
     }
 
-    /// Where the first record after this revision stands. Revisions never fall.
-    pub(crate) fn after(&self, revision: u64) -> usize {
-        let (mut from, mut to) = (0, self.0.len());
+    pub(crate) fn len(&self) -> usize {
+        self.records.len()
+    }
+
+    /// Drops the records up to and including this revision.
+    pub(crate) fn drop_through(&mut self, revision: u64) {
+        self.records = self.records.skip(self.after(revision));
+    }
+
+    /// The position of the first record after this revision. Revisions never decrease.
+    fn after(&self, revision: u64) -> usize {
+        let (mut from, mut to) = (0, self.records.len());
         while from < to {
             let middle = from.midpoint(to);
-            match self.0.get(middle) {
+            match self.records.get(middle) {
                 Some(record) if record.revision <= revision => from = middle + 1,
                 _ => to = middle,
             }
@@ -58,7 +74,7 @@ impl Audit {
 
     pub(crate) fn slice(&self, revision: u64, limit: usize) -> Vec<AuditRecord> {
         let mut found: Vec<AuditRecord> = Vec::new();
-        for record in self.0.iter().skip(self.after(revision)) {
+        for record in self.records.iter().skip(self.after(revision)) {
             // Records of one entry stay together.
             let last = found.last().map(|last| last.revision);
             if found.len() >= limit && last != Some(record.revision) {

@@ -3,13 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use trainyard_proto::v1::{
-    ExecutionState, FileServer, Job, ManagedFileServer, ProvisioningState, file_server,
-};
+use trainyard_proto::v1::{ExecutionState, Job, ProvisioningState};
 use trainyard_shared::job::accessors::has_ended;
 
 use crate::model::attempt::missing_nodes;
 use crate::model::capacity::Holding;
+use crate::model::file_server::managed;
 use crate::model::job::{
     cluster_of, clusters_of, end_key, is_over, is_startable, queue_key, workspace_of,
 };
@@ -284,10 +283,10 @@ impl State {
 
     /// Notes all queues anew.
     pub(crate) fn rebuild_queues(&mut self) {
-        self.indexes.lines.clear();
+        self.indexes.queue_indexes.clear();
         let queues = self.indexes.queues.iter();
-        let lines = queues.map(|(cluster, queue)| (cluster.clone(), QueueIndex::of(queue)));
-        self.indexes.lines = lines.collect();
+        let indexes = queues.map(|(cluster, queue)| (cluster.clone(), QueueIndex::of(queue)));
+        self.indexes.queue_indexes = indexes.collect();
     }
 
     /// Takes note of jobs that have just been queued.
@@ -295,9 +294,13 @@ impl State {
         for jobs in jobs.chunk_by(|(_, one), (_, other)| std::ptr::eq(one.model(), other.model())) {
             let first = jobs.iter().take(1);
             for cluster in first.flat_map(|(_, job)| clusters_of(job.model())) {
-                let line = self.indexes.lines.entry(cluster.to_owned()).or_default();
+                let queue_index = self
+                    .indexes
+                    .queue_indexes
+                    .entry(cluster.to_owned())
+                    .or_default();
                 for (_, job) in jobs {
-                    line.insert(job);
+                    queue_index.insert(job);
                 }
             }
         }
@@ -322,13 +325,5 @@ impl State {
                 exports.remove(&node);
             }
         }
-    }
-}
-
-/// The managed file server's own settings; `None` for an external one.
-pub(crate) fn managed(server: &FileServer) -> Option<&ManagedFileServer> {
-    match server.kind.as_ref()? {
-        file_server::Kind::Managed(managed) => Some(managed),
-        file_server::Kind::External(_) => None,
     }
 }

@@ -6,7 +6,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use imbl::Vector;
-
 use trainyard_proto::store::v1::RequestRecord;
 
 /// Ids remembered. At 10,000 creates per second this is 10 s, longer than a client retries one create after the

@@ -21,9 +21,9 @@ const CLOCK_ERROR_S: i64 = 10;
 /// How the names of scripts end.
 const SCRIPTS: [&str; 4] = [".py", ".sh", ".R", ".jl"];
 /// Most sets in the table.
-const MOST_SETS: usize = 128;
+const MAX_SETS: usize = 128;
 /// Most nodes of a set.
-const MOST_NODES: usize = 32;
+const MAX_NODES: usize = 32;
 
 /// The sets that have failures, by key.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -74,7 +74,7 @@ impl SimilarTable {
             ..SimilarJobs::default()
         });
         set.last_failure = now;
-        if set.nodes.len() >= MOST_NODES && set.nodes.iter().all(|tally| tally.node != node) {
+        if set.nodes.len() >= MAX_NODES && set.nodes.iter().all(|tally| tally.node != node) {
             let good = set.nodes.iter().position(|tally| tally.failures == 0);
             set.widespread |= good.map(|place| set.nodes.remove(place)).is_none();
         }
@@ -137,7 +137,7 @@ impl SimilarTable {
         for key in expired.map(|set| set.key).collect::<Vec<u64>>() {
             self.0.remove(&key);
         }
-        if self.0.len() >= MOST_SETS && !self.0.contains_key(&key) {
+        if self.0.len() >= MAX_SETS && !self.0.contains_key(&key) {
             let oldest = self.all().map(|set| (set.last_failure, set.key)).min();
             self.0.remove(&oldest.unwrap_or_default().1);
         }
@@ -254,7 +254,7 @@ fn is_recent(set: &SimilarJobs, now: i64) -> bool {
 
 /// The tally of a node, which is added if there is room.
 fn entry<'a>(set: &'a mut SimilarJobs, node: &str) -> Option<&'a mut NodeTally> {
-    if set.nodes.len() < MOST_NODES && set.nodes.iter().all(|tally| tally.node != node) {
+    if set.nodes.len() < MAX_NODES && set.nodes.iter().all(|tally| tally.node != node) {
         set.nodes.push(NodeTally {
             node: node.to_owned(),
             ..NodeTally::default()

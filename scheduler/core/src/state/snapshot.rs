@@ -45,8 +45,7 @@ pub enum SnapshotError {
     Damaged(String),
     /// Written by a group that has risen above what this release knows.
     #[error(
-        "the schedulers are at {found}, and this release knows up to {}: start the release that this member ran before, or a \
-         newer one",
+        "the schedulers are at {found}, and this release supports levels up to {}: start the release that this scheduler ran before, or a newer one",
         .known.number()
     )]
     Newer {
@@ -123,7 +122,7 @@ impl State {
         let snapshot =
             Snapshot::decode(head.as_slice()).map_err(|e| SnapshotError::Damaged(e.to_string()))?;
         if snapshot.format == 0 {
-            return Err(SnapshotError::Damaged("it carries no format".to_owned()));
+            return Err(SnapshotError::Damaged("it has no format number".to_owned()));
         }
         let level = Level::new(snapshot.format);
         if level > Level::NEWEST {
@@ -404,7 +403,7 @@ fn kind(mut job: &[u8]) -> Result<(bool, bool), SnapshotError> {
 
 /// The job that others are told by.
 fn leader(encoded: Option<&mut Encoded<'_>>) -> Result<Arc<Job>, SnapshotError> {
-    let unfit = || SnapshotError::Damaged("a job is like none that could lead".to_owned());
+    let unfit = || SnapshotError::Damaged("a job refers to a base job that is missing".to_owned());
     let encoded = encoded.ok_or_else(unfit)?;
     if let Some(known) = &encoded.leader {
         return Ok(Arc::clone(known));
@@ -422,7 +421,7 @@ fn take_value<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], SnapshotError> {
     let (value, after) = usize::try_from(length)
         .ok()
         .and_then(|length| rest.split_at_checked(length))
-        .ok_or_else(|| SnapshotError::Damaged("a job is cut off".to_owned()))?;
+        .ok_or_else(|| SnapshotError::Damaged("a job is truncated".to_owned()))?;
     *rest = after;
     Ok(value)
 }

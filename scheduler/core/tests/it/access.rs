@@ -149,6 +149,27 @@ fn ask(w: &mut World, user: &str, kind: Kind) -> Result<Reply, Refusal> {
 }
 
 #[test]
+fn the_trail_keeps_the_earlier_wording_of_a_refusal_below_level_12() {
+    let today = "users/ann already exists; choose another name, or delete the existing one first";
+    let earlier = "users/ann exists already; choose another name or delete it first";
+    for (level, stored) in [(11, earlier), (12, today)] {
+        let mut w = World::new(1, 4);
+        w.ok(Kind::RaiseFeatureLevel(store::RaiseFeatureLevel { level }));
+        user(&mut w, "ann").unwrap();
+        let again = Kind::CreateUser(store::CreateUser {
+            user: Some(User {
+                name: "users/ann".into(),
+                ..User::default()
+            }),
+            request_id: String::new(),
+        });
+        // The caller gets today's wording at every level.
+        assert_eq!(ask(&mut w, "ann", again).unwrap_err().message, today);
+        assert_eq!(w.state.audit_records(0, 9)[0].message, stored, "at {level}");
+    }
+}
+
+#[test]
 fn the_trail_has_what_people_asked_for_and_what_came_of_it() {
     let mut w = World::new(1, 4);
     let j = w.submit("j", 1);

@@ -4,9 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use trainyard_core::AttemptTurn;
-use trainyard_core::census::{
-    ClusterCensus, GpuSums, MOST_ROWS, NodeSums, OTHERS, POOL, QueueSums,
-};
+use trainyard_core::census::{ClusterCensus, GpuSums, MAX_ROWS, NodeSums, OTHERS, POOL, QueueSums};
 use trainyard_proto::v1::AttemptNodePhase::Cleaned;
 use trainyard_proto::v1::*;
 
@@ -115,13 +113,13 @@ fn commands_tell_when_attempts_begin_and_end() {
 #[test]
 fn what_is_too_much_for_monitoring_comes_together() {
     let mut w = World::new(0, 0);
-    for number in 0..MOST_ROWS + 50 {
+    for number in 0..MAX_ROWS + 50 {
         w.cluster(&format!("{}/clusters/x{number:03}", world::W), 0)
             .unwrap();
     }
     let found = clusters(&w);
-    assert_eq!(found.len(), MOST_ROWS + 1);
-    assert_eq!(found[MOST_ROWS - 1].cluster, OTHERS);
+    assert_eq!(found.len(), MAX_ROWS + 1);
+    assert_eq!(found[MAX_ROWS - 1].cluster, OTHERS);
 }
 
 #[test]

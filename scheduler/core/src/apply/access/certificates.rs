@@ -13,7 +13,7 @@ use crate::state::State;
 use crate::state::nodes::is_live;
 
 /// Most join tokens at a time.
-const MOST_TOKENS: usize = 1_000;
+const MAX_TOKENS: usize = 1_000;
 /// How long a token is remembered after its end, so that whoever comes late hears why he is refused.
 const REMEMBERED_MS: u64 = 30 * 24 * 3_600_000;
 /// How long after a join the same key may repeat it without another use of the token.
@@ -42,9 +42,9 @@ impl State {
             let end = kept.token.as_ref().and_then(|token| token.expire_time);
             end.is_none_or(|end| time::passed(&time::after_ms(&end, REMEMBERED_MS), &context.now))
         });
-        if tokens.len() >= MOST_TOKENS {
+        if tokens.len() >= MAX_TOKENS {
             let text = format!(
-                "there are {MOST_TOKENS} join tokens, which is the maximum; delete some first"
+                "there are {MAX_TOKENS} join tokens, which is the maximum; delete some first"
             );
             return Err(Refusal::precondition(&name, text));
         }

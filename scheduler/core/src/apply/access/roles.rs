@@ -11,7 +11,7 @@ use crate::rules::access::{Rights, name_of};
 use crate::state::State;
 
 /// Most roles of a user.
-const MOST_GRANTS: usize = 1_000;
+const MAX_GRANTS: usize = 1_000;
 
 /// One order for the same roles.
 pub(in crate::apply) fn sort_grants(grants: &mut Vec<RoleGrant>) {
@@ -127,9 +127,9 @@ impl State {
             }
         } else if !has {
             self.check_grant(name, wanted)?;
-            if user.grants.len() >= MOST_GRANTS {
+            if user.grants.len() >= MAX_GRANTS {
                 let text = format!(
-                    "{name} has {MOST_GRANTS} roles, which is the maximum; revoke some first"
+                    "{name} has {MAX_GRANTS} roles, which is the maximum; revoke some first"
                 );
                 return Err(Refusal::precondition(name, text));
             }

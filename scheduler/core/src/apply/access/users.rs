@@ -12,9 +12,9 @@ use crate::model::time;
 use crate::state::State;
 
 /// Most API tokens of a user.
-const MOST_TOKENS: usize = 100;
+const MAX_TOKENS: usize = 100;
 /// Longest description.
-const MOST_TEXT: usize = 1_000;
+const MAX_TEXT: usize = 1_000;
 
 impl State {
     pub(in crate::apply) fn create_user(
@@ -147,11 +147,11 @@ impl State {
         let of_user = self.access.tokens_of(&user);
         let (over, live): (Vec<_>, Vec<_>) =
             of_user.partition(|token| has_expired(token.expire_time.as_ref()));
-        if is_new && live.len() >= MOST_TOKENS {
+        if is_new && live.len() >= MAX_TOKENS {
             return Err(Refusal::precondition(
                 &user,
                 format!(
-                    "{user} has {MOST_TOKENS} API tokens, which is the maximum; delete some first"
+                    "{user} has {MAX_TOKENS} API tokens, which is the maximum; delete some first"
                 ),
             ));
         }
@@ -187,9 +187,9 @@ impl State {
 }
 
 fn check_text(name: &str, description: &str) -> Result<(), Refusal> {
-    if description.len() > MOST_TEXT {
+    if description.len() > MAX_TEXT {
         let text = format!(
-            "has {} bytes; at most {MOST_TEXT} are taken",
+            "has {} bytes; at most {MAX_TEXT} are taken",
             description.len()
         );
         return Err(Refusal::invalid_field(name, "description", text));

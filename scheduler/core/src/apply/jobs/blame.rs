@@ -19,7 +19,7 @@ use trainyard_proto::v1::{
 };
 
 use crate::apply::context::Context;
-use crate::apply::nodes::health::{MOST_FAULTS, MOST_TRIED, avoid, leaves_gpu, reports_error};
+use crate::apply::nodes::health::{MAX_FAULTS, MAX_TRIED, avoid, leaves_gpu, reports_error};
 use crate::apply::nodes::quarantine::{Evidence, blame};
 use crate::model::attempt::{is_vacant, phase_of};
 use crate::model::cause::{
@@ -32,9 +32,9 @@ use crate::state::State;
 use crate::state::similar_failures::{did_work, key_of};
 
 /// Times that a job is queued again because its program failed on a suspected node.
-const MOST_EXCUSES: usize = 3;
+const MAX_EXCUSES: usize = 3;
 /// Times in a row that a node may fail a running job. A neighbour that fills disks can follow a job from node to node.
-const MOST_NODE_ERRORS: usize = 10;
+const MAX_NODE_ERRORS: usize = 10;
 
 impl State {
     /// To be called after any change of a job, before the indexes follow. Returns whether its attempt has just failed and is not held
@@ -106,7 +106,7 @@ impl State {
         let places = job.attempts.last().map_or(0, |attempt| attempt.nodes.len());
         let excuses = job.attempts.iter().filter_map(blamed_node).count();
         let is_excused =
-            self.is_suspected(&evidence, now) && nodes > places && excuses < MOST_EXCUSES;
+            self.is_suspected(&evidence, now) && nodes > places && excuses < MAX_EXCUSES;
         if is_excused && let Some(tally) = self.similar.tally_mut(evidence.key, node) {
             tally.suspect_since.get_or_insert(now);
         }
@@ -129,16 +129,16 @@ impl State {
                 if nodes > 1 {
                     self.jobs.edit(name, |job| avoid(job, uncounted));
                 }
-                earlier + 1 < MOST_TRIED.min(nodes)
+                earlier + 1 < MAX_TRIED.min(nodes)
             }
             Failure::Interrupted => {
                 let attempts = job.attempts.iter().rev().map_while(failure);
                 let in_a_row = attempts.take_while(|(other, ..)| *other == kind).count();
                 let most = match error.code.as_str() {
-                    NODE_ERROR => MOST_NODE_ERRORS,
+                    NODE_ERROR => MAX_NODE_ERRORS,
                     // A volume that has broken is of no more use on the same node.
-                    code if code.ends_with(MOUNT_ERROR) => MOST_TRIED.min(nodes),
-                    _ => MOST_TRIED,
+                    code if code.ends_with(MOUNT_ERROR) => MAX_TRIED.min(nodes),
+                    _ => MAX_TRIED,
                 };
                 in_a_row < most
             }
@@ -247,7 +247,7 @@ impl State {
             return;
         }
         node.faults = node.faults.saturating_add(1);
-        if node.faults >= MOST_FAULTS || node.quarantine.is_some() {
+        if node.faults >= MAX_FAULTS || node.quarantine.is_some() {
             self.quarantine(context, evidence);
         }
     }

@@ -27,13 +27,13 @@ use crate::state::index::failed_checks::is_doubtful;
 /// Name of the condition of a node on which jobs cannot run.
 pub(in crate::apply) const JOBS_FAIL: &str = "JobsFail";
 /// Faults in a row after which a node gets that condition.
-pub(in crate::apply) const MOST_FAULTS: u32 = 3;
+pub(in crate::apply) const MAX_FAULTS: u32 = 3;
 /// Nodes on which a job is tried that may be to blame itself.
-pub(in crate::apply) const MOST_TRIED: usize = 3;
+pub(in crate::apply) const MAX_TRIED: usize = 3;
 /// A GPU that fails the job earlier than this may do so because of what the program does with it.
 const SOON_S: i64 = 600;
 /// Nodes that a job remembers.
-const MOST_AVOIDED: usize = 16;
+const MAX_AVOIDED: usize = 16;
 
 /// State of a node on which nothing new may start, and why.
 pub(in crate::apply) fn state(node: &Node) -> Option<(NodeState, String)> {
@@ -75,7 +75,7 @@ fn provokes_faults(job: &Job) -> bool {
         let ran_s = seconds(&attempt.end_time) - seconds(&attempt.start_time);
         attempt.cause() == FailureCause::Gpu && ran_s < SOON_S
     };
-    job.attempts.iter().rev().take_while(soon).count() >= MOST_TRIED
+    job.attempts.iter().rev().take_while(soon).count() >= MAX_TRIED
 }
 
 /// Whether a job whose latest attempt has failed is queued again because a GPU was to blame; it remembers the node.
@@ -112,7 +112,7 @@ pub(in crate::apply) fn reports_error(node: &Node) -> bool {
 
 pub(in crate::apply) fn avoid(job: &mut Job, found: AvoidedNode) {
     job.avoided_nodes.push(found);
-    if job.avoided_nodes.len() > MOST_AVOIDED {
+    if job.avoided_nodes.len() > MAX_AVOIDED {
         job.avoided_nodes.remove(0);
     }
 }
@@ -132,7 +132,7 @@ pub(in crate::apply) fn is_queued_again(job: &mut Job, nodes: usize) -> bool {
         time: None,
     };
     let tried = job.avoided_nodes.len() + 1;
-    if !certain && (tried >= MOST_TRIED || tried >= nodes) {
+    if !certain && (tried >= MAX_TRIED || tried >= nodes) {
         return false;
     }
     avoid(job, found);
@@ -211,7 +211,7 @@ impl State {
             return;
         }
         node.faults = node.faults.saturating_add(1);
-        if node.faults < MOST_FAULTS || node.conditions.iter().any(|c| c.name == JOBS_FAIL) {
+        if node.faults < MAX_FAULTS || node.conditions.iter().any(|c| c.name == JOBS_FAIL) {
             return;
         }
         let short = name.strip_prefix("nodes/").unwrap_or(name);
@@ -231,7 +231,7 @@ impl State {
     /// A task of a job has ended well on the node: it works.
     pub(in crate::apply) fn forget_faults(&mut self, context: &Context, name: &str) {
         let level = self.level;
-        let has_some = |node: &Node| (1..MOST_FAULTS).contains(&node.faults);
+        let has_some = |node: &Node| (1..MAX_FAULTS).contains(&node.faults);
         if self.nodes.get(name).is_some_and(has_some)
             && let Some(node) = self.nodes.get_mut(name)
         {

@@ -38,7 +38,7 @@ const FIRST_S: u64 = 15;
 /// Seconds of the longest quarantine.
 const LONGEST_S: u64 = 300;
 /// Most sets of similar jobs that a quarantine names.
-const MOST_KEYS: usize = 16;
+const MAX_KEYS: usize = 16;
 /// Most bytes of a reason.
 const REASON_MAX: usize = 600;
 /// Most jobs that are searched for those that a node has failed.
@@ -158,7 +158,7 @@ impl State {
         if next.user != evidence.user {
             next.user.clear();
         }
-        if !next.similar_jobs.contains(&evidence.key) && next.similar_jobs.len() < MOST_KEYS {
+        if !next.similar_jobs.contains(&evidence.key) && next.similar_jobs.len() < MAX_KEYS {
             next.similar_jobs.push(evidence.key);
         }
         // A job that is unlike the first ones may have failed by its own fault.

@@ -11,7 +11,7 @@ use crate::rules::node_reservations::{self, is_drain};
 use crate::state::State;
 
 /// Most reservations of a node.
-const MOST: usize = 100;
+const MAX_RESERVATIONS: usize = 100;
 
 impl State {
     /// Adds a reservation; one without a begin begins now.
@@ -94,10 +94,12 @@ impl State {
                 ),
             ));
         }
-        if all.len() >= MOST {
+        if all.len() >= MAX_RESERVATIONS {
             return Err(Refusal::precondition(
                 name,
-                format!("{name} has {MOST} reservations, which is the maximum; release some first"),
+                format!(
+                    "{name} has {MAX_RESERVATIONS} reservations, which is the maximum; release some first"
+                ),
             ));
         }
         all.push(kept);

@@ -30,7 +30,7 @@ use crate::state::nodes::is_live;
 
 /// The session is not, or no longer, the one of its node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("another session of this node has begun, or its lease has run out: connect again")]
+#[error("another session of this node has started, or its lease has expired: connect again")]
 pub struct Superseded;
 
 /// What came of a heartbeat.
@@ -47,7 +47,7 @@ pub enum Heard {
 
 /// The node's agent was heard a moment ago, so that its tasks may well run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("its agent was heard {} s ago", .0 / 1000)]
+#[error("its agent last responded {} s ago", .0 / 1000)]
 pub struct StillHeard(pub u64);
 
 /// What this leader has noticed of a node and the log does not know.

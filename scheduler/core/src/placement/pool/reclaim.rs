@@ -28,7 +28,7 @@ use crate::state::{State, nodes_of};
 /// Seconds for which jobs wait for hosts that are switched on, before others give way to them.
 const HOSTS_START_S: i64 = 600;
 /// A job is left alone for so many times its minimum run time at most: 2 to this power.
-const MOST_DOUBLED: usize = 10;
+const MAX_DOUBLED: usize = 10;
 
 /// Nodes that a cluster may soon have of others. See the module.
 pub(crate) struct LentNodes<'a, 'w> {
@@ -256,5 +256,5 @@ pub(crate) fn left_alone_for(job: &Job, minimum: i64) -> i64 {
         .filter(|it| !crate::model::attempt::was_requeued(it));
     let attempts = attempts.map(|attempt| attempt.outcome());
     let times = attempts.filter(|outcome| gave_way(*outcome)).count();
-    minimum.saturating_mul(1 << times.min(MOST_DOUBLED))
+    minimum.saturating_mul(1 << times.min(MAX_DOUBLED))
 }

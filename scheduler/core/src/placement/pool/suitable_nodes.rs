@@ -23,7 +23,7 @@ use crate::state::State;
 use crate::state::jobs::shared_job::SharedJob;
 
 /// Most different sets of requirements that a cluster takes nodes for at one time.
-const MOST_GROUPS: usize = 64;
+const MAX_GROUPS: usize = 64;
 
 /// Which nodes a cluster takes now.
 #[derive(Debug)]
@@ -96,7 +96,7 @@ impl<'a> SuitableNodes<'a> {
                 }
             }
             groups.insert(group, spec);
-            if intake.lacking > 0 || groups.len() == MOST_GROUPS {
+            if intake.lacking > 0 || groups.len() == MAX_GROUPS {
                 break;
             }
         }

@@ -27,7 +27,7 @@ pub(crate) fn forecast<'a>(
     let mut walk = Walk::new(state, cluster, now, &absent);
     let length = state
         .indexes
-        .lines
+        .queue_indexes
         .get(&cluster.name)
         .map_or(0, QueueIndex::len);
     let mut room = walk.room.clone();

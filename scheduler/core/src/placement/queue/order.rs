@@ -115,12 +115,12 @@ impl<'a> QueueIter<'a> {
         now: &Timestamp,
     ) -> Self {
         let policy = Policy::of(cluster);
-        let line = state.indexes.lines.get(&cluster.name);
+        let queue_index = state.indexes.queue_indexes.get(&cluster.name);
         let mut known: BTreeMap<(&str, &str), usize> = BTreeMap::new();
         let mut lanes = Vec::new();
         let mut turns: BTreeMap<&str, Vec<(Rank, usize, usize)>> = BTreeMap::new();
         let is_fair = policy.order == QueueOrder::Fairshare;
-        for jobs in line.into_iter().flat_map(QueueIndex::by_user) {
+        for jobs in queue_index.into_iter().flat_map(QueueIndex::by_user) {
             let next = known.len();
             let user = *known.entry((jobs.workspace, jobs.user)).or_insert(next);
             let team = if is_fair { jobs.workspace } else { "" };

@@ -64,8 +64,8 @@ pub(crate) fn queue_position(
 ) -> Option<QueuePosition> {
     let mut admission = crate::placement::queue::quota_claims::admission(state, &absent, now);
     let mut walk = Walk::new(state, cluster, now, &absent);
-    let line = state.indexes.lines.get(&cluster.name);
-    let length = line.map_or(0, QueueIndex::len) as u64;
+    let queue_index = state.indexes.queue_indexes.get(&cluster.name);
+    let length = queue_index.map_or(0, QueueIndex::len) as u64;
     let (mut before, mut first) = (0, None);
     for (index, waits) in walk.queue(now).enumerate() {
         let is_asked = waits.job.name() == job;

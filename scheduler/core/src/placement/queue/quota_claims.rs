@@ -111,7 +111,7 @@ impl<'a> Users<'a> {
     ) -> impl Iterator<Item = (&'a Shape, Request<'a>)> + use<'a> {
         let (cluster, user) = (self.cluster.name.as_str(), waits.job.model().user.as_str());
         let gpus_of_a_node = self.gpus_of_a_node;
-        let queue = self.state.indexes.lines.get(cluster).into_iter();
+        let queue = self.state.indexes.queue_indexes.get(cluster).into_iter();
         queue
             .flat_map(move |queue| queue.demand(user))
             .map(move |(workspace, shape)| {

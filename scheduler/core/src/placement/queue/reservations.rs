@@ -31,7 +31,7 @@ const FIRM_WITHIN_S: i64 = 3 * 24 * 3600;
 /// Old jobs of one user, size and time limit that are looked at for one that can run.
 const CANDIDATES: usize = 8;
 /// Most reservations of a cluster that are stored, apart from claims. Bounds the size of a plan.
-const MOST_STORED: usize = 16;
+const MAX_STORED: usize = 16;
 
 /// A reservation that this walk has made.
 #[derive(Debug, Clone)]
@@ -58,7 +58,7 @@ impl<'a> Walk<'a> {
         let entry = self
             .state
             .indexes
-            .lines
+            .queue_indexes
             .get(&self.cluster.name)?
             .get(kept)?;
         (kept.order_key().0 == sequence).then(|| self.waiting(entry))
@@ -254,7 +254,7 @@ impl<'a> Walk<'a> {
         let mut others = 0;
         reservations.retain(|it| {
             others += usize::from(!it.is_claim);
-            it.is_claim || others <= MOST_STORED
+            it.is_claim || others <= MAX_STORED
         });
         let overdue = self.overdue(&stored.overdue, admission);
         (reservations != stored.reservations || overdue != stored.overdue).then(|| {
@@ -293,7 +293,7 @@ impl<'a> Walk<'a> {
             None => (self.state.jobs.model(&it.job))
                 .is_some_and(|job| job.execution_state() == ExecutionState::Running),
         });
-        let Some(line) = self.state.indexes.lines.get(&self.cluster.name) else {
+        let Some(queue_index) = self.state.indexes.queue_indexes.get(&self.cluster.name) else {
             return all;
         };
         let before = self.now.saturating_sub(OVERDUE_AFTER_S);
@@ -306,8 +306,8 @@ impl<'a> Walk<'a> {
             {
                 continue;
             }
-            let served = self.served_users(line, &all);
-            let lanes = line
+            let served = self.served_users(queue_index, &all);
+            let lanes = queue_index
                 .by_user()
                 .filter(|it| it.rank == rank && !served.contains(it.user));
             let streams = lanes.flat_map(|it| it.streams.values().flat_map(BTreeMap::values));
@@ -336,9 +336,13 @@ impl<'a> Walk<'a> {
     }
 
     /// Users who hold an equal share of the cluster and whose latest overdue job has not ended. Their next job is not overdue yet.
-    fn served_users<'u>(&self, line: &QueueIndex, overdue: &'u [OverdueJob]) -> BTreeSet<&'u str> {
+    fn served_users<'u>(
+        &self,
+        queue_index: &QueueIndex,
+        overdue: &'u [OverdueJob],
+    ) -> BTreeSet<&'u str> {
         let runs = self.state.indexes.runs.on(&self.cluster.name);
-        let mut users: BTreeSet<&str> = line.by_user().map(|it| it.user).collect();
+        let mut users: BTreeSet<&str> = queue_index.by_user().map(|it| it.user).collect();
         users.extend(runs.into_iter().flatten().map(|(user, _)| &**user));
         let has_share = |user: &&str| {
             let held = runs
@@ -358,9 +362,10 @@ impl<'a> Walk<'a> {
 pub(crate) fn claimed<'a>(state: &'a State, cluster: &str) -> BTreeSet<&'a str> {
     let stored = state.queue_reservations.get(cluster);
     let waits = |name: &str| {
-        let line = state.indexes.lines.get(cluster);
-        line.zip(state.jobs.kept(name))
-            .is_some_and(|(line, job)| line.get(job).is_some())
+        let queue_index = state.indexes.queue_indexes.get(cluster);
+        queue_index
+            .zip(state.jobs.kept(name))
+            .is_some_and(|(queue_index, job)| queue_index.get(job).is_some())
     };
     let all = stored.into_iter().flat_map(|it| &it.reservations);
     let claims = all.filter(|it| it.is_claim && waits(&it.job));

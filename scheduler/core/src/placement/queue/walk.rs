@@ -123,8 +123,8 @@ impl<'a> Walk<'a> {
 
     /// Whether there is no room for any job of the queue, whatever is kept for others. Much cheaper than to put them in order.
     pub(crate) fn fits_nobody(&self) -> bool {
-        let line = self.state.indexes.lines.get(&self.cluster.name);
-        let mut shapes = line.into_iter().flat_map(QueueIndex::shapes);
+        let queue_index = self.state.indexes.queue_indexes.get(&self.cluster.name);
+        let mut shapes = queue_index.into_iter().flat_map(QueueIndex::shapes);
         !shapes.any(|(shape, _)| self.room.has(shape))
     }
 
@@ -146,8 +146,8 @@ impl<'a> Walk<'a> {
                 hopeful
             }
             None => {
-                let line = self.state.indexes.lines.get(&self.cluster.name);
-                let shapes = line.into_iter().flat_map(QueueIndex::shapes);
+                let queue_index = self.state.indexes.queue_indexes.get(&self.cluster.name);
+                let shapes = queue_index.into_iter().flat_map(QueueIndex::shapes);
                 shapes
                     .filter(|(shape, _)| !self.bounds.excludes(shape) && has_room(shape))
                     .map(|(shape, lengths)| (*shape, self.shortest(shape, lengths.least_limit())))
@@ -166,8 +166,8 @@ impl<'a> Walk<'a> {
     /// No job of this shape takes less.
     fn shortest(&self, shape: &Shape, least_limit: Option<i64>) -> ExpectedRunTime {
         let gpus = shape.gpus(self.room.gpus_of_a_node());
-        let line = self.state.indexes.lines.get(&self.cluster.name);
-        let users = line.into_iter().flat_map(QueueIndex::by_user);
+        let queue_index = self.state.indexes.queue_indexes.get(&self.cluster.name);
+        let users = queue_index.into_iter().flat_map(QueueIndex::by_user);
         let learned = users
             .filter(|it| it.streams.contains_key(shape))
             .filter_map(|it| {

@@ -22,7 +22,7 @@ use trainyard_shared::text::short_names::{self, spelled_out};
 
 use crate::model::cause::blamed_node;
 use crate::model::job::cluster_of;
-use parser::{Reader, at, shorten};
+use crate::query::filter::parser::{Reader, at, shorten};
 
 /// Longest filter, in bytes.
 const MAX_LENGTH: usize = 4096;
@@ -161,7 +161,7 @@ impl Kind {
         let allowed = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
         if let Some(wrong) = text.chars().find(|c| !allowed(*c)) {
             return Err(format!(
-                "no name has {wrong:?} in it: names are letters, digits, `-`, `_` and `.`; `:` finds a part of one"
+                "a name cannot contain {wrong:?}: names consist of letters, digits, `-`, `_` and `.`; use `:` to match part of a name"
             ));
         }
         let collections: &[&str] = match (self, field) {
@@ -228,7 +228,10 @@ impl Order {
                 return Err(at(
                     text,
                     text.find(other).unwrap_or(0),
-                    format!("{} is no order of this list; write {known}", shorten(other)),
+                    format!(
+                        "this list cannot be sorted by {}; use {known}",
+                        shorten(other)
+                    ),
                 ));
             }
         };
@@ -239,7 +242,10 @@ impl Order {
                 return Err(at(
                     text,
                     text.rfind(other).unwrap_or(0),
-                    format!("{} is no direction; write asc or desc", shorten(other)),
+                    format!(
+                        "{} is not a sort direction; use asc or desc",
+                        shorten(other)
+                    ),
                 ));
             }
         };
@@ -247,7 +253,7 @@ impl Order {
             return Err(at(
                 text,
                 text.rfind(other).unwrap_or(0),
-                "a list has one order; leave this out".to_owned(),
+                "a list can be sorted by only one field; remove this part".to_owned(),
             ));
         }
         Ok(Self {
@@ -264,7 +270,7 @@ impl Filter {
             return Err(FilterError {
                 position: 1,
                 message: format!(
-                    "the filter has {} bytes and may have {MAX_LENGTH}; ask for less at a time",
+                    "the filter is {} bytes long, and the limit is {MAX_LENGTH}; use a shorter filter",
                     text.len()
                 ),
             });
@@ -277,7 +283,9 @@ impl Filter {
         }
         loop {
             if terms.len() == MAX_TERMS {
-                return Err(reader.error(format!("a filter has at most {MAX_TERMS} comparisons")));
+                return Err(
+                    reader.error(format!("a filter can have at most {MAX_TERMS} comparisons"))
+                );
             }
             terms.push(reader.term(kind)?);
             reader.space();
@@ -289,7 +297,7 @@ impl Filter {
                 return Err(at(
                     text,
                     start,
-                    "expected AND between two comparisons (OR, NOT and parentheses are not known)"
+                    "expected AND between two comparisons (OR, NOT and parentheses are not supported)"
                         .to_owned(),
                 ));
             }

@@ -52,7 +52,7 @@ impl<'a> Reader<'a> {
                 let message = if word.is_empty() {
                     format!("expected a field: one of {}", known())
                 } else {
-                    format!("{} is no field; one of {}", shorten(word), known())
+                    format!("{} is not a field; use one of {}", shorten(word), known())
                 };
                 at(self.text, start, message)
             })?;
@@ -68,7 +68,7 @@ impl<'a> Reader<'a> {
             }
             Field::NodeCount | Field::ExitCode => Value::Number(
                 text.parse()
-                    .map_err(|_| error(format!("{} is no whole number", shorten(&text))))?,
+                    .map_err(|_| error(format!("{} is not a whole number", shorten(&text))))?,
             ),
             Field::CreationTime => Value::Time(
                 trainyard_shared::text::time::parse(&text).map_err(|e| error(e.to_string()))?,
@@ -83,7 +83,7 @@ impl<'a> Reader<'a> {
                             let names: Vec<&str> =
                                 values.iter().map(|(name, _)| name.as_str()).collect();
                             error(format!(
-                                "{} is no value of {word}; one of {}",
+                                "{} is not a value of {word}; use one of {}",
                                 shorten(&text),
                                 names.join(", ")
                             ))
@@ -104,7 +104,7 @@ impl<'a> Reader<'a> {
             return Err(at(
                 self.text,
                 operator_at.saturating_sub(1),
-                format!("{word} knows only {usable}"),
+                format!("{word} supports only {usable}"),
             ));
         }
         Ok(Term {
@@ -165,7 +165,7 @@ impl<'a> Reader<'a> {
         Err(at(
             self.text,
             start,
-            format!("the quoted text does not end; write {quote} at its end"),
+            format!("the quoted text is not closed; add {quote} at its end"),
         ))
     }
 }

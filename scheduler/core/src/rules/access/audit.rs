@@ -14,7 +14,7 @@ use crate::model::levels::Level;
 use crate::model::outcome::{Refusal, RefusalKind, Reply};
 use crate::model::wording;
 use crate::state::State;
-use crate::state::audit::MOST_TEXT;
+use crate::state::audit::MAX_TEXT;
 
 /// Records that stay when others are exported.
 const KEPT: usize = 10_000;
@@ -29,7 +29,7 @@ impl State {
 
     /// The oldest records, once there are more than are kept: to be exported and dropped.
     pub fn old_audit_records(&self, limit: usize) -> Vec<AuditRecord> {
-        match self.access.audit.0.len() >= KEPT + limit {
+        match self.access.audit.len() >= KEPT + limit {
             true => self.access.audit.slice(0, limit),
             false => Vec::new(),
         }
@@ -37,8 +37,7 @@ impl State {
 
     /// Drops the records up to this revision.
     pub(crate) fn drop_audit(&mut self, through: u64) {
-        let end = self.access.audit.after(through);
-        self.access.audit.0 = self.access.audit.0.skip(end);
+        self.access.audit.drop_through(through);
     }
 
     /// Takes over what members have seen: calls that never became a command.
@@ -122,7 +121,7 @@ pub fn escape_record(record: &mut AuditRecord) {
         &mut record.result,
         &mut record.message,
     ] {
-        *text = escape::bounded(text, MOST_TEXT);
+        *text = escape::bounded(text, MAX_TEXT);
     }
 }
 

@@ -12,12 +12,12 @@ impl State {
     pub fn binding_for_operators(&self, current: &Workspace, wanted: &Workspace) -> Option<String> {
         if let Some(path) = added(host_paths, current, wanted) {
             return Some(format!(
-                "{path} is a directory of the hosts, which an operator binds; use a file server, or ask one"
+                "{path} is a directory on the hosts, which only an operator can bind; use a file server, or ask an operator"
             ));
         }
         if let Some(source) = added(image_sources, current, wanted) {
             return Some(format!(
-                "{source} is not an image in a registry, and only an operator binds files and other sources; push the image to a \
+                "{source} is not an image in a registry, and only an operator can bind files and other sources; push the image to a \
                  registry, or ask an operator"
             ));
         }

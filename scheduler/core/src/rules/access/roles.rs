@@ -89,16 +89,16 @@ impl fmt::Display for Denied {
             write!(f, "this belongs to {owner}, and ")?;
         }
         let role = name_of(self.role);
-        write!(f, "{user} lacks the role {role}")?;
+        write!(f, "{user} does not have the role {role}")?;
         if self.workspace.is_empty() {
             return write!(
                 f,
-                "; an administrator gives it: trainyard user update -n {user} --grant {role}"
+                "; an administrator can grant it with `trainyard user update -n {user} --grant {role}`"
             );
         }
         write!(
             f,
-            " in {}; an owner of the workspace or an administrator gives it: trainyard user update -n {user} --grant {role}:{}",
+            " in {}; an owner of the workspace or an administrator can grant it with `trainyard user update -n {user} --grant {role}:{}`",
             self.workspace,
             last_segment(&self.workspace)
         )

@@ -12,7 +12,7 @@ use crate::state::State;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenRefusal {
     /// There is none of this id: made up, revoked, or too new to be known here.
-    #[error("there is no such API token; it was revoked, or is of another site")]
+    #[error("this API token is unknown; it was revoked, or belongs to another site")]
     Unknown,
     /// The id is one, and the rest is wrong.
     #[error("the secret of this API token is wrong; copy the whole value")]
@@ -21,7 +21,7 @@ pub enum TokenRefusal {
         String,
     ),
     /// Its time is over.
-    #[error("this API token has expired; make a new one: trainyard token create")]
+    #[error("this API token has expired; create a new one with `trainyard token create`")]
     Expired(
         /// Resource name of the token.
         String,

@@ -26,7 +26,7 @@ pub(crate) struct Indexes {
     /// Jobs that could start now, by cluster. A job that names several clusters is in the queue of each.
     pub(crate) queues: BTreeMap<String, BTreeMap<QueueKey, SharedJob>>,
     /// The same jobs as placement reads them.
-    pub(crate) lines: BTreeMap<String, QueueIndex>,
+    pub(crate) queue_indexes: BTreeMap<String, QueueIndex>,
     /// The queued jobs that have hardware requirements.
     pub(crate) selective: BTreeMap<String, BTreeSet<QueueKey>>,
     /// What attempts hold of each node, by node and job. No entry: the node is free.
@@ -78,14 +78,14 @@ impl Indexes {
                 .or_default()
                 .insert(key, job.clone()),
         };
-        let line = match self.lines.get_mut(cluster) {
-            Some(line) => line,
-            None => self.lines.entry(cluster.to_owned()).or_default(),
+        let queue_index = match self.queue_indexes.get_mut(cluster) {
+            Some(queue_index) => queue_index,
+            None => self.queue_indexes.entry(cluster.to_owned()).or_default(),
         };
         if let Some(old) = old {
-            line.remove(&old);
+            queue_index.remove(&old);
         }
-        line.insert(job);
+        queue_index.insert(job);
     }
 
     /// Notes a job of the cluster's queue if it has hardware requirements.
@@ -113,10 +113,10 @@ impl Indexes {
                 self.selective.remove(cluster);
             }
         }
-        if let Some(line) = self.lines.get_mut(cluster) {
-            line.remove(&job);
-            if line.is_empty() {
-                self.lines.remove(cluster);
+        if let Some(queue_index) = self.queue_indexes.get_mut(cluster) {
+            queue_index.remove(&job);
+            if queue_index.is_empty() {
+                self.queue_indexes.remove(cluster);
             }
         }
     }

@@ -135,7 +135,7 @@ impl QueueIndex {
     /// Of all these jobs, which are in order.
     pub(crate) fn of(queue: &BTreeMap<QueueKey, SharedJob>) -> Self {
         type Key<'a> = (Reverse<i32>, &'a str, &'a str, Shape, u32);
-        let mut line = Self::default();
+        let mut queue_index = Self::default();
         // Maps are made at once of what is in order, which takes much less than one job after the other.
         let mut streams: HashMap<Key<'_>, Vec<(OrderKey, Entry)>> = HashMap::new();
         let mut limits: BTreeMap<Shape, Vec<i64>> = BTreeMap::new();
@@ -167,18 +167,20 @@ impl QueueIndex {
                 let count = u32::try_from(limits.len()).unwrap_or(u32::MAX);
                 Some((*limits.first()?, count))
             });
-            line.shapes.insert(shape, TimeLimits(counts.collect()));
+            queue_index
+                .shapes
+                .insert(shape, TimeLimits(counts.collect()));
         }
         for ((rank, workspace, user, shape, class), jobs) in streams {
-            line.length += jobs.len();
-            line.change(rank, workspace, user, |streams| {
+            queue_index.length += jobs.len();
+            queue_index.change(rank, workspace, user, |streams| {
                 streams
                     .entry(shape)
                     .or_default()
                     .insert(class, jobs.into_iter().collect())
             });
         }
-        line
+        queue_index
     }
 
     /// Adds a job, or takes note that it has changed.

@@ -1,0 +1,30 @@
+//! Numbers with their units, as explanations and warnings print them.
+
+use trainyard_shared::text::plural;
+
+/// `1 node`, `2 nodes`.
+pub(super) fn count(number: u32, noun: &str) -> String {
+    plural::count(number.into(), noun)
+}
+
+/// An amount of a node's resource, named as in `LargerThanNode.resource`: `1 GPU`, `8 CPUs`, `64 GB of memory`.
+pub(super) fn amount(number: u32, resource: &str) -> String {
+    match resource {
+        "" => count(number, "GPU"),
+        "cpus" => count(number, "CPU"),
+        "memoryGB" => format!("{number} GB of memory"),
+        other => format!("{number} {other}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn amounts_have_the_right_plural() {
+        assert_eq!(amount(1, ""), "1 GPU");
+        assert_eq!(amount(8, "cpus"), "8 CPUs");
+        assert_eq!(amount(1, "memoryGB"), "1 GB of memory");
+    }
+}

@@ -1,16 +1,36 @@
-//! Trainyard's centre: the whole state of workspaces, clusters, jobs and nodes, and every decision about it.
+//! Trainyard's core: the state of all workspaces, clusters, jobs and nodes, and every decision about them.
 //!
 //! ```text
 //! Command ──► State::apply ──► Outcome { reply, changes }          one entry of the replicated log
 //! State   ──► placement::plan ──► ApplyPlan ──► (proposed, then verified again by apply)
-//! State   ──► State::desired ──► Desired                           what a node's agent shall hold
+//! State   ──► State::desired ──► Desired                           what a node's agent must run
 //! State   ──► State::explain ──► JobExplanation                    why a job waits, where it runs
-//! LeaseTable + time ──► lost nodes                                 who may not run tasks any more
+//! LeaseTable + time ──► lost nodes                                 nodes that may no longer run tasks
 //! ```
 //!
-//! Everything here is deterministic: time, UUIDs and random numbers come in as arguments, and the same log gives
-//! the same bytes on every member. This crate must never read a clock, open a file or socket, spawn anything or
-//! depend on a runtime; CI checks its dependencies.
+//! # Layers
+//!
+//! From the bottom to the top. A layer may use only the layers with a lower number, whether through imports or through methods of
+//! [`State`]. `tests/layers` checks this.
+//!
+//! | | layer | contents |
+//! |---|---|---|
+//! | 1 | `model` | logic on single messages: attempts, capacity, feature levels, refusals |
+//! | 2 | `state` | the tables, their indexes, and snapshots |
+//! | 3 | `rules` | what is allowed and what fits: quotas, roles, node classes, leases |
+//! | 4 | `apply` | the commands of the log, which are the only way to change the state |
+//! | 5 | `query` | reads: lists, filters and usage reports |
+//! | 6 | `placement` | which nodes a cluster gets, and which job starts where |
+//! | 7 | `leader` | what the leader keeps in memory for one term: sessions, deadlines, fencing |
+//! | 8 | `explain` | why a job is waiting, and totals for monitoring |
+//!
+//! The re-exports in this file, together with [`placement`], are the crate's public API. Their paths stay the same when code moves
+//! between layers.
+//!
+//! # Determinism
+//!
+//! Time, UUIDs and random numbers are passed in as arguments, and the same log produces the same bytes on every scheduler. This crate
+//! must never read a clock, open a file or socket, spawn anything or depend on a runtime; CI checks its dependencies.
 
 mod apply;
 mod explain;

@@ -1,5 +1,7 @@
-//! Clusters: create, scale, delete. Nodes come from the pool by placement's plan, and go back to it when nothing of the
-//! cluster is left on them; a cluster never vanishes while it holds a node.
+//! Creates, scales and deletes clusters.
+//!
+//! Placement's plan moves nodes from the pool into a cluster. A node returns to the pool when nothing of the cluster is left on it. A
+//! cluster is never removed while it holds a node.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What all command handlers share: the context of a log entry, and common checks.
+//! The context of a log entry, and the checks that all command handlers share.
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,9 @@
-//! Deletion of workspaces and experiments with everything in them, as a state that anybody can see.
+//! Deletes workspaces and experiments with everything in them. The progress is visible in the state.
 //!
-//! A delete marks its resource `deleting`; from then on nothing can be created inside. `Sweep` commands, which the
-//! leader proposes while [`State::sweep_due`], walk down in bounded batches: experiments are marked, jobs terminated
-//! and deleted, clusters and, last of all, file servers deleted by force; what has become empty vanishes. The state
-//! alone says how far a deletion is, so it goes on after any crash. A parent never vanishes before its children.
+//! A delete command marks its resource as `deleting`, and from then on nothing can be created inside the resource. While
+//! [`State::sweep_due`] is true, the leader proposes `Sweep` commands that work downwards in bounded batches: they mark experiments,
+//! terminate and delete jobs, force-delete clusters and finally file servers, and remove parents that have become empty. The state alone
+//! records the progress, so a deletion continues after any crash. A parent is never removed before its children.
 
 use std::ops::Bound;
 

@@ -1,6 +1,6 @@
-//! Dry runs: everything that a create would be refused for, and what it would make. Changes nothing.
+//! Dry runs: reports every reason why a create command would be refused, and what it would create, without changing the state.
 //!
-//! It shares the checking half of each create, so that the two can never disagree.
+//! A dry run uses the same checks as the real command, so the two cannot disagree.
 
 use trainyard_proto::store::v1::Command;
 use trainyard_proto::store::v1::command::Kind;

@@ -1,7 +1,7 @@
-//! Describes what one entry of the log did to each resource, in words that a person can follow.
+//! Describes in readable text what one log entry did to each resource.
 //!
-//! Events are told, not kept: nothing of them is part of the state, and no decision may hang on them. There is at most
-//! one per resource and entry.
+//! Events are reported, not stored: they are not part of the state, and no decision may depend on them. An entry produces at most one
+//! event for each resource.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Experiments: create, delete.
+//! Creates and deletes experiments.
 
 use trainyard_proto::store::v1::{CreateExperiment, Delete};
 use trainyard_proto::v1::{Experiment, ProvisioningState};

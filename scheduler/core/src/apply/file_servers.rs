@@ -1,4 +1,4 @@
-//! File servers: create, delete.
+//! Creates and deletes file servers.
 
 use trainyard_proto::store::v1::{CreateFileServer, Delete};
 use trainyard_proto::v1::{FileServer, ProvisioningState, file_server, storage_binding};

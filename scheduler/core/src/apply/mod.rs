@@ -1,8 +1,9 @@
-//! Applies one command of the log to the state. One file per family of commands.
+//! Layer 4: applies one command of the log to the state, with one file for each family of commands. May use `model`, `state` and `rules`.
 //!
-//! A refusal changes nothing: every function here checks everything first and only then writes. Nothing in a
-//! command is trusted to fit: placement's plans are verified part by part, so that a stale plan can never book a
-//! GPU twice. Nothing here may panic: a command that makes no sense is refused on every member alike.
+//! - A refusal changes nothing: every handler completes its checks before it writes.
+//! - No command is trusted. Placement's plans are verified part by part, so a stale plan can never allocate a GPU twice.
+//! - Nothing here may panic: an invalid command is refused in the same way on every scheduler.
+//! - Messages that are stored in the state must not change at an existing feature level: see [`crate::model::wording`].
 
 pub(crate) mod access;
 mod clusters;

@@ -1,5 +1,5 @@
-//! Placement's plan, verified part by part. A part that no longer fits is skipped; the loop that proposed it will
-//! plan again from the new state.
+//! Verifies and applies placement's plan, part by part. A part that no longer fits is skipped, and the leader plans again from the new
+//! state.
 
 use std::collections::BTreeSet;
 

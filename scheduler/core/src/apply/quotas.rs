@@ -1,4 +1,4 @@
-//! Limits: update.
+//! Updates quotas.
 
 use trainyard_proto::store::v1::UpdateQuota;
 use trainyard_shared::names::QuotaName;

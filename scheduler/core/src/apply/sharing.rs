@@ -1,4 +1,4 @@
-//! Sharing a cluster with other workspaces, and stopping that. What sharing means for jobs is in [`crate::rules::teams`].
+//! Starts and stops sharing a cluster with other workspaces. [`crate::rules::teams`] defines the effect on jobs.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Workspaces: create, update, delete.
+//! Creates, updates and deletes workspaces.
 
 use trainyard_proto::store::v1::{CreateWorkspace, Delete, UpdateWorkspace};
 use trainyard_proto::v1::{ProvisioningState, RetentionPolicy, Workspace};

@@ -1,7 +1,7 @@
-//! Sums of the state for monitoring: nodes and GPUs by what they do, queues by what they wait for, use by workspace.
+//! Totals for monitoring: nodes and GPUs by activity, queued jobs by the reason that they wait, and usage by workspace.
 //!
-//! They are made of the indexes and of the nodes, never of single jobs: so they cost the same however long the queues are. A site may have
-//! any number of clusters and workspaces, monitoring may not: what is too much comes together in one row.
+//! The totals come from the indexes and the nodes, never from single jobs, so their cost does not depend on the length of the queues. A
+//! site may have more clusters and workspaces than monitoring can handle, so the excess is combined into one row.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::AddAssign;
@@ -27,7 +27,7 @@ pub const OTHERS: &str = "(others)";
 /// Stands for the nodes that no cluster has.
 pub const POOL: &str = "(pool)";
 
-/// See the module.
+/// The totals of the whole site at one moment.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Census {
     /// By workspace and name, both without the collection; the pool, and what is beyond [`MAX_ROWS`], come last.

@@ -1,4 +1,4 @@
-//! The words for a quota that holds a job back.
+//! Describes the quota that blocks a job, and how to raise it.
 
 use trainyard_proto::v1::OverQuota;
 use trainyard_shared::names::last_segment;

@@ -1,4 +1,5 @@
-//! Says in one clause where a running job is, by what its placement went by: the place of its nodes in the network, or the links of its GPUs.
+//! Describes in one clause where a job is running, in the terms that placement used: the position of its nodes in the network, or the
+//! links between its GPUs.
 
 use trainyard_proto::v1::{Attempt, AttemptNode, AttemptPhase, Gpu, Job, Node};
 use trainyard_shared::job::gpu_links::{NUMA, NVLINK, SWITCH, closeness};

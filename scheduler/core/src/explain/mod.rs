@@ -1,5 +1,7 @@
-//! Why a job waits: every blocker with its counts, the dominant one first, and what would unblock it. Typed, so
-//! that a command line, a page and a program can each say it in their own way.
+//! Layer 8: explanations and summaries for users and for monitoring. May use every other layer.
+//!
+//! This file explains why a job is waiting. It lists every blocker with its counts and its remedy, the most important one first. Blockers
+//! are typed, so that the command line, the dashboard and other programs can each present them in their own way.
 
 pub mod census;
 pub(crate) mod hardware;

@@ -1,4 +1,4 @@
-//! Answers who waits for nodes of a cluster, and until when.
+//! Lists the jobs that are queued in a cluster, with their estimated start times.
 
 use std::collections::BTreeSet;
 

@@ -1,10 +1,10 @@
-//! Whether a leader may go by its clock when it removes what has become too old.
+//! Decides whether the leader may trust its clock when it removes old data.
 //!
-//! What was stamped with a wrong time is still there; what was removed is not. So before anything goes because of its age:
+//! Data with a wrong timestamp still exists, but removed data is gone. So before anything is removed because of its age:
 //!
-//! - In a group a majority of the members, the leader among them, must show the same time ([`compare`]).
-//! - A scheduler that is alone has only its own past ([`Pace`]). Time that went by while it was off, or that its clock leapt over, may
-//!   be true or not. It counts once the clock has gone on from there for a day, in which somebody can see the warning.
+//! - With several schedulers, a majority that includes the leader must agree on the time ([`compare`]).
+//! - A single scheduler can compare only with its own past ([`Pace`]). Time that passed while it was off, or that its clock skipped, may
+//!   or may not be real. That time counts once the clock has run on for a day, which gives an administrator time to see the warning.
 //!
 //! Nothing here reads a clock.
 

@@ -21,7 +21,7 @@ use crate::state::State;
 /// Which attempt: UUID of the job and number, and its limit in milliseconds, which can change.
 type Key = (String, u32, u64);
 
-/// See the module. Made anew by each leader.
+/// The time limits that the leader tracks. Each new leader starts with an empty table.
 #[derive(Debug, Default)]
 pub struct Deadlines {
     /// When each attempt that its nodes do not measure has used up its limit, in milliseconds of the leader's clock.

@@ -1,4 +1,4 @@
-//! Computes the desired state of a node: everything that its agent shall hold, from the state alone (level-triggered).
+//! Computes the desired state of a node: everything that its agent must run and mount. It depends only on the state (level-triggered).
 
 use trainyard_proto::v1::{
     Assignment, Attempt, AttemptNode, AttemptNodePhase, AttemptPhase, Desired, Endpoint, Job,

@@ -1,8 +1,8 @@
-//! Decides when the leader switches a silent host off, so that its jobs need not wait for the lease.
+//! Decides when the leader powers off a silent host, so that the host's jobs need not wait for its lease to expire.
 //!
-//! Switching off a host that is only unreachable costs its jobs, so silence must point at the host. It does not when many nodes are
-//! silent, when the leader is new or unconfirmed, or when the leader itself was stalled. Nor does it when the node is drained, or has
-//! not found the schedulers since a restore. Times are milliseconds of the term's clock.
+//! Powering off a host that is only unreachable kills its jobs, so the host itself must be the likely cause of the silence. The leader
+//! therefore does not fence when many nodes are silent, when the leader is new, unconfirmed or was stalled, when the node is drained, or
+//! when the node has not reached the schedulers since a restore. Times are milliseconds of the term's clock.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,9 @@
-//! Tells two hosts with the identity of one node apart, as after a node's folder was copied to a second host.
+//! Distinguishes two hosts that use one node's identity, for example after the node's directory was copied to a second host.
 //!
-//! That a host has booted again proves that its tasks are dead, and its jobs start again at once. A copy has another boot id as
-//! well, and proves nothing. So a newcomer is believed only if nobody else answers for the node, and a new boot only from the
-//! same hardware; any other host waits until the node is lost by its lease or by the administrator's word. Pure: what
-//! [`SessionTable`](crate::leader::sessions::SessionTable) has heard is an argument.
+//! A reboot proves that a host's tasks are dead, so its jobs restart immediately. A copy also has a different boot ID, but proves
+//! nothing. So a new agent is accepted only if no other agent responds for the node, and a new boot is accepted only from the same
+//! hardware. Any other host waits until the node's lease expires or an administrator marks the node as lost. The functions are pure: what
+//! the [`SessionTable`](crate::leader::sessions::SessionTable) has seen is passed as an argument.
 
 use std::fmt;
 

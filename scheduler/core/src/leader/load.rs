@@ -1,9 +1,9 @@
-//! Fair queue and retry schedule of a scheduler that gets more calls than it can do.
+//! The fair queue and the retry schedule of an overloaded scheduler.
 //!
-//! Who is refused at all is [`FairLimit`](trainyard_shared::rpc::fair_limit::FairLimit)'s to say. [`FairQueue`] lets a few calls work at a time and goes
-//! round the callers, not the calls: a caller with a thousand calls waiting delays another one by one call. [`RetrySchedule`]
-//! gives each refused caller a moment of its own, so that they return as fast as work gets done and not all at once. Time is an
-//! argument. Nothing here may depend on what a call is about.
+//! [`FairLimit`](trainyard_shared::rpc::fair_limit::FairLimit) decides which requests are refused. [`FairQueue`] runs a few requests at a
+//! time and takes turns between callers, so a caller with a thousand waiting requests delays another caller by only one request.
+//! [`RetrySchedule`] gives each refused caller a different retry time, so that callers return at the rate at which work gets done. Time
+//! is passed as an argument. Nothing here may depend on the content of a request.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;

@@ -1,7 +1,7 @@
-//! Decides which hosts to switch on, which to switch off and which to give up.
+//! Decides which hosts to power on, which to power off, and which to give up on.
 //!
-//! Pure: the leader's loop runs the hook and brings what came of it into the log (`SetPower`). A node is only ever
-//! switched off while it is idle in the pool, and a node that no hook has switched off is never switched on.
+//! The functions are pure: the leader's loop runs the hook and writes the result to the log (`SetPower`). A node is powered off only
+//! while it is idle in the pool, and is powered on only if the hook powered it off.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,6 @@
-//! Remarks that the leader adds to its answers about nodes and jobs: agents that do not answer, and identities that two hosts
-//! have.
+//! Adds the leader's remarks to responses about nodes and jobs: an agent does not respond, or two hosts use one identity.
 //!
-//! The log knows neither, since both pass by themselves most of the time. Pure: the remarks are those of
+//! Neither fact is in the log, because both usually resolve themselves. The functions are pure: the remarks come from
 //! [`SessionTable::remark`](crate::leader::sessions::SessionTable::remark).
 
 use prost_types::Timestamp;

@@ -1,4 +1,4 @@
-//! The life of one attempt, as a pure machine: what its nodes reported ⇒ what they are told next.
+//! The state machine of one attempt: from what its nodes reported, it derives what they must do next.
 //!
 //! ```text
 //! PREPARE ──all PREPARED──► RUN ──all EXITED(0)──► STOP(succeeded) ──all CLEANED or LOST──► ENDED
@@ -6,13 +6,13 @@
 //!    └──── any FAILED, non-zero exit, LOST, or a request to terminate ────► STOP(why)
 //! ```
 //!
-//! An attempt that goes on without some of its nodes (`min_nodes`, torchrun's elastic range) does without lost ones as long as the first
-//! and enough others are left, and may begin with places that no node has taken yet; placement fills them all.
+//! An elastic attempt (`min_nodes`, torchrun's elastic range) continues after losing nodes, as long as its first node and enough others
+//! remain. It may also start with empty slots, which placement fills later.
 //!
-//! The outcome is decided when the attempt enters STOP. Until the attempt has ended it changes in two cases only: a
-//! failure turns out to be the loss of a node, and a request to terminate overrides a failure, a loss, a preemption or
-//! the end by wall clock (so that the job is not queued again). The record of an attempt belongs
-//! to the scheduler; a node's `status` belongs to that node's agent, and only LOST is written by the scheduler.
+//! The outcome is decided when the attempt enters STOP. Until the attempt has ended, the outcome changes in only two cases: a failure
+//! turns out to be the loss of a node, or a request to terminate overrides a failure, a loss, a preemption or the time limit (so that the
+//! job is not queued again). The scheduler owns the attempt's record. Each node's `status` is owned by that node's agent, except that the
+//! scheduler writes LOST.
 
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::{NodeRelease, Preemption, ReleaseCause, TerminateCause};

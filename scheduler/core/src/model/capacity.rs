@@ -1,4 +1,4 @@
-//! What a node has left. Used by placement to look, and by apply to verify: the one definition of "fits".
+//! The free resources of a node. Placement and `apply` share this single definition of whether a job fits.
 
 use std::collections::{BTreeMap, BTreeSet};
 

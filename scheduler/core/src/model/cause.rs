@@ -1,4 +1,4 @@
-//! Whose fault the end of an attempt was, as one typed cause for programs and people.
+//! Classifies why an attempt ended, as one typed cause for programs and users.
 
 use trainyard_proto::v1::{Attempt, AttemptOutcome, BatchAiError, FailureCause};
 

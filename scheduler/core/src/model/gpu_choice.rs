@@ -1,7 +1,7 @@
-//! Chooses which GPUs of a node a job gets, by how they are linked.
+//! Chooses which GPUs of a node a job gets, based on the links between them.
 //!
-//! Those that belong together go first: by NVLink, else below one PCIe switch, else on one NUMA node. Among equals those go first that have the
-//! fewest links to GPUs that stay free, so that the largest groups stay whole. Pure, and only a choice: `apply` takes any that are free.
+//! GPUs connected by NVLink are preferred, then GPUs on one PCIe switch, then GPUs on one NUMA node. Ties go to the GPUs with the fewest
+//! links to GPUs that stay free, so that the largest groups stay intact. This is only a preference: `apply` accepts any free GPUs.
 
 use std::cmp::Reverse;
 

@@ -1,4 +1,4 @@
-//! What ordered maps and their iterators lack. Knows nothing of resources.
+//! Generic helpers for ordered maps and their iterators.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -1,4 +1,5 @@
-//! Facts about single messages, apart from the state: where a job belongs, how it is ordered, whether anything of it is left, the period of a quota.
+//! Values derived from a single job or quota, without the state: a job's clusters, sort keys, UUID and GPUs, whether it has finished, and
+//! the period of a quota.
 
 use std::cmp::Reverse;
 

@@ -1,12 +1,12 @@
 //! Feature levels: which release understands which command.
 //!
-//! A group is upgraded one member at a time, so members of two releases apply one log. They must never differ: a command is
-//! written only when every member understands it. Each release knows the levels up to [`Level::NEWEST`]; the level of the group is
-//! part of the state, rises by a command of its own once every member knows the next one, and never falls. Commands and
-//! snapshots carry the level that their reader must know as `format`, which the releases before levels check as well.
+//! Schedulers are upgraded one at a time, so two releases apply the same log. Their states must never differ, so a command is written
+//! only when every scheduler understands it. Each release supports the levels up to [`Level::NEWEST`]. The installation's level is part
+//! of the state: a command raises it once every scheduler supports the next level, and it never decreases. Commands and snapshots carry
+//! the level that their reader must support in `format`, which releases from before feature levels check as well.
 //!
-//! To add a command kind, a field that changes what a command does, or a new behaviour of an old command: raise [`Level::NEWEST`]
-//! (once per release), and give the new thing that level in [`level_of`]. What a level means must never change.
+//! To add a kind of command, a field that changes what a command does, or new behaviour for an existing command: raise [`Level::NEWEST`]
+//! (once per release), and assign that level to the addition in [`level_of`]. The meaning of a level must never change.
 
 use std::fmt;
 

@@ -1,4 +1,6 @@
-//! TODO
+//! Layer 1: logic on single messages and values, such as an attempt's state machine, a node's capacity and feature levels.
+//!
+//! This layer uses no other layer and never sees the state.
 
 pub(crate) mod attempt;
 pub(crate) mod capacity;

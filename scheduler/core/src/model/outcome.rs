@@ -1,4 +1,4 @@
-//! Outcome of a command that was applied: a reply for the caller and the changes that others want to hear of.
+//! The outcome of an applied command: a reply or refusal for the caller, and the changes that subscribers are notified of.
 
 use std::time::Duration;
 

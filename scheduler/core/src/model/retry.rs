@@ -1,6 +1,6 @@
-//! Whether a job that failed is to run again, by its own `constraints`.
+//! Decides from a failed job's `constraints` whether it is retried.
 //!
-//! Only failures are looked at here: the loss of a node and the shrink of a cluster queue a job again without this.
+//! This covers only failures. A job is queued again regardless when it loses a node or its cluster shrinks.
 
 use trainyard_proto::v1::{
     Attempt, AttemptOutcome, Job, JobConstraints, ProvisioningState, RetryCause,

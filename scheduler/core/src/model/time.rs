@@ -1,4 +1,4 @@
-//! Arithmetic of time stamps. No clock: times come in from outside.
+//! Timestamp arithmetic. Nothing here reads a clock.
 
 use prost_types::{Duration, Timestamp};
 

@@ -1,4 +1,4 @@
-//! Fields of encoded protobuf messages, found and written without decoding the rest.
+//! Finds and writes single fields of encoded protobuf messages without decoding the rest.
 
 use std::ops::Range;
 

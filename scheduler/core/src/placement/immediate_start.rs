@@ -1,7 +1,8 @@
-//! The start of a job together with its creation: one that finds its queue empty and room for itself need not wait until it is in the log.
+//! Starts a job together with its creation. If its queue is empty and it fits, the job need not wait until its creation is in the log.
 //!
-//! The leader proposes both commands one after the other, so that disks are written once for the two. Whatever comes between them, `apply`
-//! sees: it verifies this start like any other, and skips it if the job was refused or the room is gone. Then the next plan starts the job.
+//! The leader proposes the two commands back to back, so that one disk write covers both. This is safe even if another command comes
+//! between them: `apply` verifies this start like any other, and skips it if the job was refused or no longer fits. The next plan then
+//! starts the job.
 
 use std::collections::BTreeSet;
 

@@ -1,34 +1,36 @@
-//! Decides which nodes clusters take from the pool and which jobs start where.
+//! Layer 6: decides which nodes clusters take from the pool, and which jobs start on which nodes. May use the layers from `model` to
+//! `query`.
 //!
-//! Stages, in the order in which they run, one a file:
+//! [`plan`] runs these stages in order:
 //!
-//! | stage | file | what |
+//! | stage | file | decides |
 //! |---|---|---|
-//! | 1 | `pool` | clusters that scale by themselves get their goals; those above theirs let nodes go, those below take fitting ones |
-//! | | `intake` | auto-scaling clusters take only nodes that meet the hardware requirements of their jobs |
-//! | | `shares` | how many of the nodes that clusters share each workspace can count on |
-//! | | `reclaim` | what others have borrowed of that comes back |
-//! | | `replace` | jobs that go on without a lost node get another |
-//! | 2 | `order` | the queue of each cluster: priority, then what its `policy` says, then age |
-//! | | `teams` | what each workspace holds of a cluster that several use |
-//! | 3, 4 | `room` | which nodes have room for a part of a job, and which of them a gang gets: all or none |
-//! | | `topology` | of the nodes with room, those of the fewest switches |
-//! | | `selection` | which nodes meet the hardware requirements of a job |
-//! | | `suspects` | nodes on which jobs failed: which ones a job avoids, and which are quarantined |
-//! | | `kept_quota` | for which waiting jobs quota is kept; `demand` says what each user's jobs ask for |
-//! | 5 | `queue` | who starts, who waits with a reservation, and who may pass |
-//! | | `alternatives` | in which of its clusters a job starts |
-//! | | `reservations` | which nodes stay reserved from plan to plan, and which job is overdue |
-//! | 6 | `preempt` | which running jobs are stopped for a job of a higher priority, or for a guarantee |
-//! | | `early` | the same walk for a job that is about to be made |
-//! | | `look` | the same walk as seen by one job, for explanations |
-//! | | `forecast` | the same walk for all jobs of a queue, with the start of each |
+//! | 1 | `pool/targets` | how many nodes each auto-scaling cluster needs |
+//! | | `pool/growth`, `pool/releases` | which nodes clusters take from the pool, and which they return |
+//! | | `pool/suitable_nodes` | which pool nodes meet the hardware requirements of a cluster's jobs |
+//! | | `pool/shares`, `pool/reclaim` | each workspace's share of the pool, and which borrowed nodes are returned |
+//! | | `replacements` | replacement nodes for elastic jobs that lost a node |
+//! | 2 | `queue/order` | the order of each queue: priority, then the cluster's `policy`, then age |
+//! | | `queue/team_usage` | how much each workspace uses of a shared cluster |
+//! | | `queue/quota_claims` | for which waiting jobs quota is reserved |
+//! | 3, 4 | `nodes/fit` | which nodes have capacity for a job, and which of them it gets: all or none |
+//! | | `nodes/selection` | which nodes meet a job's hardware requirements |
+//! | | `nodes/suspects` | which nodes a job avoids after failures, and which nodes are suspected |
+//! | | `nodes/team_nodes` | which nodes are reserved for one workspace |
+//! | 5 | `queue/walk` | which jobs start, which wait with a reservation, and which are backfilled |
+//! | | `queue/cluster_choice` | in which of its clusters a job starts |
+//! | | `queue/reservations` | which nodes stay reserved between plans, and which job is overdue |
+//! | 6 | `queue/preemption` | which running jobs are preempted for a higher priority or for a guarantee |
 //!
-//! A plan costs what has changed, not what there is: `fleet`, `departures` and `line` are kept as the state changes and hold what it needs to
-//! know of nodes, of the ends of what runs there, and of queues; `ahead` looks into the future once somebody must wait for it.
+//! The walk of stage 5 is also used by `immediate_start` for a job that is being created, by `queue/position` for one job's queue
+//! position, and by `queue/forecast` for the start times of a whole queue.
 //!
-//! `length` says how long jobs are expected to run, `bounds` what a cluster will ever have. A job that asks for more is passed over, since
-//! waiting for it would wait for an administrator. The plan is only a proposal: `apply` verifies each part against the state it meets.
+//! The cost of a plan depends on what has changed, not on the size of the state. `state::index` keeps nodes, queues and end times up to
+//! date, and `nodes/availability` looks ahead only when a job has to wait.
+//!
+//! `run_time` estimates how long jobs run, and `nodes/cluster_size` computes the largest size that a cluster can reach. A job that needs
+//! more is skipped, because only an administrator can make it fit. A plan is only a proposal: `apply` verifies each part against the
+//! current state.
 
 mod immediate_start;
 pub(crate) mod nodes;

@@ -1,4 +1,4 @@
-//! Nodes for the places that running jobs do without: an elastic job goes on when it loses one, and takes another.
+//! Finds replacement nodes for running elastic jobs, which continue when they lose a node.
 
 use std::collections::{BTreeMap, BTreeSet};
 

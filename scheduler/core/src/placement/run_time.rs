@@ -1,7 +1,7 @@
-//! How long a job is expected to run: by its own time limit, or else by what earlier jobs of its user took.
+//! Estimates how long a job will run: from its time limit, or otherwise from the run times of its user's earlier jobs.
 //!
-//! Whatever is expected, no attempt runs for longer than its limit, which is seven days where the job names none. So every job that
-//! waits for others has an end to wait for.
+//! Whatever the estimate, no attempt runs longer than its time limit, which defaults to seven days. So every wait for a running job has
+//! an end.
 
 use trainyard_proto::v1::{EstimateBasis, Job};
 
@@ -13,7 +13,7 @@ use crate::state::ledger::RunTimes;
 /// Seconds that a job is taken to run when nothing is known of it.
 const GUESS_S: i64 = 3600;
 
-/// See the module. All in seconds.
+/// How long a job is expected to run, and how long it may run, in seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ExpectedRunTime {
     /// Then the schedulers end it.

@@ -1,8 +1,8 @@
-//! Lists of jobs, nodes and clusters: filtered, in order, in slices.
+//! Filtered and sorted lists of jobs, nodes and clusters, read in slices.
 //!
-//! A slice looks at no more resources than its budget, so that a reader of a long list holds the state only for
-//! moments. Every slice gives a cursor that the next goes on from; what is created or removed in between may or may not
-//! appear, but nothing that is there all the time is left out or given twice.
+//! A slice examines no more resources than its budget, so a reader of a long list holds the state only briefly. Each slice returns a
+//! cursor from which the next slice continues. Resources that are created or removed in between may or may not appear, but a resource
+//! that exists the whole time appears exactly once.
 
 use std::ops::Bound;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
-//! Reads: single resources and pages, with computed fields filled in. Nothing here changes the state.
+//! Layer 5: read-only queries, with computed fields filled in. May use `model`, `state`, `rules` and `apply`, and never changes the
+//! state.
+//!
+//! This file returns plain pages of resources, and tells whether an agent's report differs from the state.
 
 pub mod filter;
 pub(crate) mod job_selection;

@@ -1,5 +1,5 @@
-//! Finds the nodes by which the storage of a workspace can be reached without a job: a directory of each host, the node that exports a file
-//! server, or nodes of a cluster that has it mounted.
+//! Finds the nodes through which a workspace's storage can be reached without a job: hosts with the directory, the node that exports a
+//! file server, or the nodes of a cluster that mounts the storage.
 
 use std::collections::BTreeSet;
 

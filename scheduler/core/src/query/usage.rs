@@ -1,6 +1,6 @@
-//! Reports what attempts used in any period: the ended ones from the ledger, and the live ones as they are.
+//! Reports the resources that attempts used in any period. Finished attempts come from the ledger, and running attempts from the jobs.
 //!
-//! Sums are exact: times are clipped to the period in nanoseconds and become hours only at the end.
+//! Totals are exact: times are clipped to the period in nanoseconds and converted to hours only at the end.
 
 use std::collections::BTreeMap;
 

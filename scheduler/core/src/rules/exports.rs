@@ -1,8 +1,7 @@
-//! Managed file servers: directories of our nodes, exported by their agents.
+//! Managed file servers: directories on nodes that their agents export.
 //!
-//! What a node exports follows from the state alone ([`State::exports_of`]); what a file server is follows from its
-//! node's last words ([`State::settle_exports`]), so that it becomes usable, fails and comes back by itself. Directories
-//! are never deleted.
+//! A node's exports are derived from the state ([`State::exports_of`]). A file server's status is derived from its node's latest report
+//! ([`State::settle_exports`]), so the file server becomes usable, fails and recovers automatically. Directories are never deleted.
 
 use std::collections::BTreeSet;
 

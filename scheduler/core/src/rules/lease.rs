@@ -1,13 +1,13 @@
-//! Leases of nodes, without which they run no tasks, as the leader keeps them in memory.
+//! Node leases, which the leader keeps in memory. A node without a lease runs no tasks.
 //!
-//! An agent counts its lease from when it *sent* a heartbeat that was acknowledged, the leader from when it
-//! *received* it, which is later. So when the leader's count has passed `lease + fence`, the agent (or, if it is
-//! dead, each shim) has known for at least `fence` that its lease is over, and has killed its tasks. Only then may
-//! the node be called lost. A new leader knows no heartbeats: it counts from when it became leader, which extends
-//! every lease by up to one period and disturbs no job. Times are milliseconds of any clock that never goes back.
+//! An agent counts its lease from when it *sent* a heartbeat that was acknowledged. The leader counts from when it *received* that
+//! heartbeat, which is later. So when the leader's count passes `lease + fence`, the agent (or each shim, if the agent is dead) has known
+//! for at least `fence` that the lease has expired, and has killed its tasks. Only then may the node be marked as lost. A new leader has
+//! seen no heartbeats and counts from the start of its term, which extends every lease by up to one period and disturbs no job. Times are
+//! milliseconds of any monotonic clock.
 //!
-//! A lease is patient: it lasts for minutes, so that jobs outlive an outage of the schedulers. What must be known sooner hangs
-//! on heartbeats alone: a node that misses [`SILENT_BEATS`] of them gets no new work.
+//! A lease lasts for minutes, so that jobs survive an outage of the schedulers. Faster reactions depend only on heartbeats: a node that
+//! misses [`SILENT_BEATS`] heartbeats gets no new jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
 

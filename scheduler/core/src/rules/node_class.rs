@@ -1,8 +1,8 @@
-//! Matches nodes with clusters by class, image and user. The one definition, used to plan, to verify and to explain.
+//! Matches nodes with clusters by class, image and user. This single definition is used to plan, to verify and to explain.
 //!
-//! A node's class is a declared one where its agent names it (or an alias of it), or, when the agent's class is not its
-//! own setting, where the inventory matches; else the class that the agent reports. It must never depend on anything
-//! but the node and the declared classes, so that it can be resolved again whenever these change.
+//! A node has a declared class if its agent names that class or one of its aliases, or if the agent has no configured class and the
+//! inventory matches. Otherwise the node has the class that its agent reports. The result must depend only on the node and the declared
+//! classes, so that it can be resolved again whenever they change.
 
 use trainyard_proto::v1::{Cluster, Gpu, ImageReference, Inventory, Node, NodeClass};
 use trainyard_shared::names::last_segment;

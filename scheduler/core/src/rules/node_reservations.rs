@@ -1,7 +1,7 @@
-//! Times in which a node is kept from jobs: for maintenance, or for the jobs of one workspace.
+//! The effect of node reservations on jobs. A reservation is a period for maintenance, or for the jobs of one workspace.
 //!
-//! While such a time lasts, nothing of others starts on the node; before it, only what its time limit ends in time. What runs when it begins
-//! runs on, until its deadline if it has one.
+//! During a reservation no other job starts on the node. Before the reservation, a job starts only if its time limit ends early enough. A
+//! job that is running when the reservation starts keeps running, until the reservation's deadline if there is one.
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{Cluster, Node, NodeReservation};

@@ -1,7 +1,7 @@
-//! Limits of workspaces and of the whole group, and what is used of them.
+//! The quotas of workspaces and of the whole site, and their current usage.
 //!
-//! Limits on what exists (clusters, nodes, waiting jobs) refuse a create; limits on what runs make a job wait, and are in
-//! [`crate::rules::admission`]. A limit that is set below what is used takes nothing away.
+//! Limits on existing resources (clusters, nodes, queued jobs) refuse a create request. Limits on running jobs make a job wait, and are
+//! in [`crate::rules::admission`]. Lowering a limit below the current usage stops and deletes nothing.
 
 use std::collections::BTreeMap;
 

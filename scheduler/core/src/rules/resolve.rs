@@ -1,5 +1,6 @@
-//! Turns the names of a job file (clusters, shares, containers, file servers, images) into what stands for them in
-//! the state. The one place that knows bindings; every failure says which field and how to bind it.
+//! Resolves the names in a job file (clusters, shares, containers, file servers, images) to resources in the state.
+//!
+//! This is the only place that interprets bindings. Every error names the field and explains how to bind it.
 
 use trainyard_proto::v1::{
     FileServer, JobSpec, MountVolumes, NfsVolume, StorageBinding, Volume, Workspace, file_server,

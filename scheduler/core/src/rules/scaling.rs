@@ -1,9 +1,8 @@
-//! How many nodes each cluster wants, and which ones it gives up.
+//! How many nodes each cluster needs, and which nodes it releases. Depends only on the state and the time.
 //!
-//! Pure, from the state and the time alone. A cluster's goal is the target of its settings, or, when it scales by
-//! itself, what its jobs need between minimum and maximum: it rises at once, and falls only as nodes have been idle for
-//! the delay. A node that leaves takes no new job; a leaving node no longer counts towards the goal. Nothing here moves a
-//! node: `apply` verifies every release again.
+//! A cluster's goal is its configured target. For an auto-scaling cluster it is what the jobs need, between the minimum and the maximum:
+//! the goal rises immediately, and falls only when nodes have been idle for the configured delay. A leaving node accepts no new job and
+//! no longer counts towards the goal. Nothing here moves a node: `apply` verifies every release again.
 
 use trainyard_proto::store::v1::{NodeRelease, ReleaseCause};
 use trainyard_proto::v1::{

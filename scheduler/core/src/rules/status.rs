@@ -1,5 +1,7 @@
-//! Computed fields of a cluster: counts of its nodes by state, whether it is steady, and why it has fewer nodes than its goal.
-//! Computed when it is read; only the allocation state is kept, for the time of its last transition.
+//! The computed fields of clusters and nodes: node counts by state, whether a cluster is steady, why it is below its goal, and a node's
+//! attempts and free GPUs.
+//!
+//! They are computed on reading. Only the allocation state is stored, to record the time of its last transition.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The newest records of the audit trail.
+//! Stores the newest records of the audit trail.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Many jobs at once, when an array is created and when a snapshot is read: trees are made of what is in order, which takes much less than
-//! one job after the other.
+//! Bulk insertion into the job table and its indexes, for array creation and snapshot loading. Building trees from sorted input is much
+//! faster than inserting one job at a time.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -52,8 +52,8 @@ impl State {
         arrivals.finished.push((end, name));
     }
 
-    /// Brings the indexes up to date with jobs that have arrived, apart from what placement reads: see [`State::line_up`] and
-    /// [`State::line_up_anew`].
+    /// Brings the indexes up to date with jobs that have arrived, apart from what placement reads: see [`State::enqueue`] and
+    /// [`State::rebuild_queues`].
     pub(crate) fn settle(&mut self, arrivals: PendingInserts) -> Vec<(Arc<str>, SharedJob)> {
         let PendingInserts { finished, fresh } = arrivals;
         let open = fresh

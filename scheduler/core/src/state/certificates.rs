@@ -1,6 +1,6 @@
-//! Join tokens and certificates as the state keeps them, and looks at them. Commands that change them are in `apply::certificates`.
+//! The table of join tokens and certificates. `rules::access::certificates` reads it, and `apply::access::certificates` changes it.
 //!
-//! The state knows the value of a token by its hash alone, and never a private key.
+//! The state stores only the hash of a token, and never a private key.
 
 use imbl::OrdMap;
 use trainyard_proto::store::v1::{KeptAuthority, KeptJoinToken};

@@ -1,4 +1,4 @@
-//! Keeps the indexes of the state up to date when jobs, nodes, file servers and usage records change.
+//! Updates the indexes when jobs, nodes and file servers change, and rebuilds them after a snapshot is loaded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,15 +1,10 @@
-//! The whole state, and the indexes derived from it.
+//! Layer 2: the whole state, the indexes derived from it, and snapshots. May use only `model`.
 //!
-//! Resources are kept as protocol messages, in maps ordered by resource name. The indexes (queues, holdings,
-//! members of clusters) can always be rebuilt from them and are never part of a snapshot. Only [`State::apply`]
-//! changes a state.
+//! Resources are stored as protocol messages, in maps ordered by resource name. The indexes can always be rebuilt from them and are never
+//! part of a snapshot. Only [`State::apply`] changes a state. Higher layers add their own methods to [`State`].
 //!
-//! The resources live in persistent maps: a copy of all of them costs nothing, and whoever writes copies only the few
-//! neighbours that a copy still shares. So a snapshot can be captured at any size and encoded while entries are applied. The
-//! indexes are ordinary maps.
-//!
-//! `access`, `certificates` and `placement` import the state although it holds their tables: each keeps a table beside the methods of
-//! [`State`] that maintain it, so that its fields stay private.
+//! The resources are in persistent maps: copying all of them is nearly free, and a write copies only the few entries that are still
+//! shared with a copy. So a snapshot of any size can be captured, and encoded while entries are applied. The indexes are ordinary maps.
 
 pub(crate) mod audit;
 pub(crate) mod bulk_insert;

@@ -1,13 +1,13 @@
-//! All nodes by name, and which of them may have changed since placement last took note.
+//! The table of all nodes by name. It records which nodes may have changed since the indexes were last updated.
 //!
-//! Whoever changes a node goes through this table, so that nobody can forget to say so.
+//! Every change of a node goes through this table, so no change can be missed.
 
 use std::ops::Deref;
 
 use imbl::OrdMap;
 use trainyard_proto::v1::{Node, NodeState, PowerState};
 
-/// See the module. Reads like the map that it is.
+/// All nodes by name. It can be read like a map.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct NodeTable {
     by_name: OrdMap<String, Node>,

@@ -1,6 +1,6 @@
-//! Remembers which create a client's request id made, so that a retry after a lost answer makes nothing twice.
+//! Records which resource each client request ID created, so that a retry after a lost response creates nothing twice.
 //!
-//! Bounded: the oldest ids are forgotten. It must stay large enough that no client still retries a forgotten id.
+//! The table is bounded, and the oldest IDs are dropped. It must stay large enough that no client still retries a dropped ID.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
-//! The state as bytes and back. Equal states give equal bytes; indexes are not part of them.
+//! Encodes and decodes snapshots of the state. Equal states produce equal bytes, and indexes are not included.
 //!
-//! Jobs are written one by one, and read some at a time: there may be so many that all of them as messages would not fit into memory.
+//! Jobs are written one by one and read in batches, because all of them as messages might not fit into memory.
 
 use std::sync::Arc;
 use std::thread;

@@ -1,7 +1,6 @@
-//! Users, roles and API tokens as the state keeps them, and looks at them. Commands that change them are in `apply::access`.
+//! The tables of users, roles and API tokens. `rules::access` reads them, and `apply::access` changes them.
 //!
-//! All of it lies in persistent maps, so that a look costs nothing and a snapshot neither. The state knows a token by the hash of its
-//! value alone.
+//! They are persistent maps, so capturing them for a snapshot is nearly free. The state stores only the hash of a token.
 
 use std::ops::Bound;
 

@@ -1,4 +1,4 @@
-//! The authority of all certificates: another one takes its place, and then counts alone.
+//! Replaces the certificate authority: adds a new CA, and later stops trusting the old CA.
 
 use trainyard_proto::store::v1::{KeptAuthority, RemoveAuthority, ReplaceAuthority};
 

@@ -1,4 +1,4 @@
-//! Join tokens: create, delete, use; and the record of each certificate that the leader has signed.
+//! Creates, deletes and redeems join tokens, and records each certificate that the leader has signed.
 
 use imbl::OrdMap;
 use prost_types::Timestamp;

@@ -1,4 +1,4 @@
-//! TODO
+//! Commands about users, roles, API tokens, join tokens and certificates.
 
 pub(crate) mod authorities;
 pub(crate) mod certificates;

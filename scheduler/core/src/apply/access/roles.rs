@@ -1,4 +1,4 @@
-//! Roles of users: give, take away, enforce.
+//! Grants and revokes the roles of users, and turns on their enforcement.
 
 use trainyard_proto::store::v1::{ChangeRole, EnforceRoles};
 use trainyard_proto::v1::{Role, RoleGrant, User};

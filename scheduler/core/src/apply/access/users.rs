@@ -1,4 +1,4 @@
-//! Users and their API tokens: create, update, delete.
+//! Creates, updates and deletes users and their API tokens.
 
 use trainyard_proto::store::v1::{ApiToken, CreateToken, CreateUser, Delete, UpdateUser};
 use trainyard_proto::v1::User;

@@ -1,4 +1,4 @@
-//! Makes the jobs of an array that differ in texts alone, without making their messages: see [`SharedJob`].
+//! Creates the jobs of an array that differ only in text fields, without building their messages: see [`SharedJob`].
 
 use std::ops::Bound;
 use std::sync::Arc;

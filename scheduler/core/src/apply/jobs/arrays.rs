@@ -1,10 +1,10 @@
-//! Arrays: one create that becomes many jobs, all or none.
+//! Arrays: one create command that creates many jobs, either all or none.
 //!
-//! The log keeps the template and the sweep once; every member expands them in the same way. The UUIDs of the jobs
-//! follow from that of the array. Nothing here may depend on anything but the state and the command.
+//! The log stores the template and the parameter sweep once, and every scheduler expands them in the same way. The UUIDs of the jobs are
+//! derived from the array's UUID. The result may depend only on the state and the command.
 //!
-//! Jobs of an array mostly differ in a few variables and texts only. What they share is looked at once: see [`State::similar_members`],
-//! which must never give other jobs than [`State::single_members`].
+//! The jobs of an array usually differ only in a few environment variables and text fields, so [`State::similar_members`] checks their
+//! common part once. It must always produce the same jobs as [`State::single_members`].
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,16 +1,16 @@
-//! Decides whether a failed attempt is held against its job, and collects the evidence against nodes.
+//! Decides whether a failed attempt counts against its job, and collects the evidence against nodes.
 //!
 //! | failure | the job | the node |
 //! |---|---|---|
 //! | the node reports its own fault | is queued again and avoids the node | gets a fault |
 //! | a GPU failed | the same, unless GPUs fail it quickly on three nodes | gets a fault if that was quick and the job then succeeds elsewhere |
-//! | storage did not answer | is queued again | is compared with others, see `similar` |
-//! | the program did not start | tries three nodes, then it has failed | is compared with others, and gets a fault once the job runs elsewhere |
-//! | a node, a volume or Trainyard failed the running program | is queued again, a bounded number of times in a row | is compared with others |
-//! | the program failed quickly | has failed | is compared with others, and gets a fault if a retry succeeds elsewhere |
+//! | storage did not respond | is queued again | is compared with other nodes, see `state::similar_failures` |
+//! | the program did not start | tries three nodes, then fails | is compared with other nodes, and gets a fault once the job runs elsewhere |
+//! | a node, a volume or Trainyard failed the running program | is queued again, a limited number of times in a row | is compared with other nodes |
+//! | the program failed quickly | fails | is compared with other nodes, and gets a fault if a retry succeeds elsewhere |
 //! | one of the last four, on a suspected node | is queued again and avoids the node | is quarantined |
 //!
-//! A job that is queued again here keeps its retries. Three faults in a row quarantine a node: see `quarantine`.
+//! A job that is queued again here keeps its retries. Three faults in a row quarantine a node: see `apply::nodes::quarantine`.
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{

@@ -1,7 +1,7 @@
-//! Changes jobs that wait, and queues jobs again that have failed.
+//! Changes queued jobs, and retries failed jobs.
 //!
-//! Of a running job only the time limit and the retries can change: see `running_jobs`. A job that is queued again keeps its name, its parameters and
-//! the history of its attempts; its automatic retries begin anew.
+//! Only the time limit and the retries of a running job can change: see [`super::running`]. A retried job keeps its name, its parameters
+//! and the history of its attempts, and its count of automatic retries starts again.
 
 use trainyard_proto::store::v1::{JobReference, RetryJob, UpdateJob};
 use trainyard_proto::v1::{ExecutionState, Job, JobConstraints, JobSpec};

@@ -1,7 +1,7 @@
-//! Jobs that name several clusters: which of them a job may use, and what the deletion of one means for it.
+//! Jobs that name several clusters: which clusters such a job may use, and what happens when one of them is deleted.
 //!
-//! `spec.clusters` is either empty or has at least two distinct clusters, and `spec.cluster` is one of them. `spec.cluster` changes only while
-//! the job holds no node, since what an attempt holds is counted by that cluster.
+//! `spec.clusters` is either empty or has at least two distinct clusters, and `spec.cluster` is one of them. `spec.cluster` changes only
+//! while the job holds no node, because an attempt's resources are counted against that cluster.
 
 use trainyard_proto::v1::{JobSpec, ResourceId};
 use trainyard_shared::job::accessors::{clusters, has_ended, set_clusters};

@@ -1,7 +1,7 @@
-//! Job chains: what a job waits for, and what the end of that means for it.
+//! Dependencies between jobs: what a job waits for, and what happens to it when a dependency finishes.
 //!
-//! A job counts by how it ended, also when it is deleted or removed afterwards: whoever waited has been told by then.
-//! A name in `waiting_for` is therefore always that of a job that has not ended, never of a later one of the same name.
+//! A dependency counts by its result, even if it is deleted afterwards, because its dependents are updated when it finishes. A name in
+//! `waiting_for` therefore always refers to an unfinished job, never to a later job of the same name.
 
 use std::collections::BTreeSet;
 

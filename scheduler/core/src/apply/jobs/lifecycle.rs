@@ -1,25 +1,23 @@
-//! Jobs: create, terminate, delete; and what the end of an attempt means for its job.
+//! Creates, terminates and deletes jobs, and updates a job when its attempt ends.
 //!
-//! What becomes of a job when something happens to it, with its retry policy:
-//!
-//! | the job | what happens | the job then |
+//! | the job | event | result |
 //! |---|---|---|
-//! | runs | cannot run by the fault of a node | queued again, `retryCount` as before, and goes elsewhere: see `blame` |
-//! | runs | fails because a GPU did | the same, unless it does so at once wherever it runs |
-//! | runs | fails for a cause of `retryOn`, retries left | queued again once its nodes are clean, `retryCount` + 1 |
-//! | runs | fails for another cause, or no retry left | `failed` with the error of the last attempt |
-//! | runs | a node is lost, or leaves its cluster | queued again, `retryCount` as before, however often |
-//! | runs | a user requeues it | queued again, `retryCount` as before |
-//! | is being ended after a failure | a node that had not ended is lost | as a lost node: `retryCount` as before |
-//! | is being ended after a failure | terminate or delete | `failed` with `JobTerminated`, never retried |
-//! | is queued again | terminate or delete | `failed` with `JobTerminated`, at once or when its nodes are clean |
-//! | runs | `maxWallClockTime` is over | `failed`; queued again only if `retryOn` names `wallclock`. Measured anew |
-//! | is being ended by wall clock | terminate or delete | `failed` with `JobTerminated`, never retried |
-//! | is being ended by wall clock | a node is lost | as by wall clock |
-//! | runs or waits | its cluster is deleted, or shrinks with `terminate` | `failed` with that code, never retried |
-//! | waits, or would be queued again | its user was deleted | `failed` with `UserDeleted`, never retried |
-//! | waits, or is queued again | its user is no longer a contributor, or its cluster no longer shared with it | held |
-//! | has succeeded on every node, is being cleaned up | any of these | `succeeded` |
+//! | is running | a node's fault prevents it from running | queued again for another node, `retryCount` unchanged: see [`super::blame`] |
+//! | is running | a GPU fails | the same, unless this happens immediately wherever it runs |
+//! | is running | fails for a cause in `retryOn`, with retries left | queued again once its nodes are clean, `retryCount` + 1 |
+//! | is running | fails for another cause, or with no retry left | `failed` with the error of the last attempt |
+//! | is running | a node is lost, or leaves its cluster | queued again, `retryCount` unchanged, any number of times |
+//! | is running | a user requeues it | queued again, `retryCount` unchanged |
+//! | is stopping after a failure | a node that had not finished is lost | treated as a lost node: `retryCount` unchanged |
+//! | is stopping after a failure | terminate or delete | `failed` with `JobTerminated`, never retried |
+//! | is queued again | terminate or delete | `failed` with `JobTerminated`, immediately or when its nodes are clean |
+//! | is running | reaches `maxWallClockTime` | `failed`; queued again with a fresh limit only if `retryOn` names `wallclock` |
+//! | is stopping at its time limit | terminate or delete | `failed` with `JobTerminated`, never retried |
+//! | is stopping at its time limit | a node is lost | treated as reaching the time limit |
+//! | is running or queued | its cluster is deleted, or shrinks with `terminate` | `failed` with that code, never retried |
+//! | is queued, or would be queued again | its user was deleted | `failed` with `UserDeleted`, never retried |
+//! | is queued, or is queued again | its user is no longer a contributor, or its cluster is no longer shared with it | held |
+//! | has succeeded on every node and is being cleaned up | any of these | `succeeded` |
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! TODO
+//! Commands that create, change and remove jobs, and the effects of a finished attempt on its job and on dependent jobs.
 
 pub(crate) mod array_dependencies;
 pub(crate) mod array_members;

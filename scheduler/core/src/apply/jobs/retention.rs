@@ -1,5 +1,7 @@
-//! Retention: finished jobs that a workspace no longer keeps. The leader exports them and has them removed by name and
-//! UUID; a job that is another by then, or has not ended, is passed over.
+//! Removes finished jobs that have passed their workspace's retention.
+//!
+//! The leader exports the jobs and then removes them by name and UUID. A job is skipped if it is unfinished, or if its name now belongs
+//! to another job.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Changes running jobs: another time limit, a requeue, a signal.
+//! Changes running jobs: sets a new time limit, requeues a job, or sends a signal.
 //!
 //! Limits and signals reach the nodes as part of their desired state, so they survive restarts and reconnects on both sides.
 

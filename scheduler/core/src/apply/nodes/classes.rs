@@ -1,4 +1,4 @@
-//! Node classes: declare, withdraw, read. Nodes get their class anew whenever the declared ones change.
+//! Declares, deletes and reads node classes. Each node's class is resolved again whenever the declared classes change.
 //!
 //! A class that is only reported by agents is not stored: it exists while a node has it.
 

@@ -1,6 +1,7 @@
-//! Deletes nodes: a lost one at once, any other when nothing runs on it any more and its agent knows that it is not wanted.
+//! Deletes nodes. A lost node is deleted immediately. Any other node is deleted when nothing runs on it and its agent knows of the
+//! deletion.
 //!
-//! Until then the node is drained and on its way out of its cluster. Whoever takes the drain away keeps it.
+//! Until then the node is drained and is leaving its cluster. Removing the drain cancels the deletion.
 
 use trainyard_proto::store::v1::Delete;
 use trainyard_proto::v1::{

@@ -1,8 +1,9 @@
-//! Health of nodes: the conditions that their agents report.
+//! Applies the health conditions that agents report for their nodes.
 //!
-//! It also has the rules that blame a failure by its error code. They apply below [`Level::QUARANTINE`], and `blame` has the current ones.
+//! This file also has the rules that blame a failure by its error code. They apply below [`Level::QUARANTINE`]; the current rules are in
+//! `apply::jobs::blame`.
 //!
-//! It and `setup` import each other: the state of a node follows from both, whichever has changed.
+//! A node's state depends on both its health and its [setup](super::setup), and is recomputed when either changes.
 
 use std::collections::BTreeSet;
 

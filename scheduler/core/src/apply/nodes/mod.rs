@@ -1,4 +1,4 @@
-//! TODO
+//! Commands about nodes: registration, reports, setup, health, quarantine, reservations, power, classes and deletion.
 
 pub(crate) mod classes;
 pub(crate) mod deletion;

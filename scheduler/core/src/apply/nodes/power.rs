@@ -1,4 +1,4 @@
-//! Applies what the power hook did, and retries nodes that are unusable.
+//! Records the results of the power hook, and retries unusable nodes.
 
 use trainyard_proto::store::v1::{RetryNode, SetPower};
 use trainyard_proto::v1::{NodeSetupPhase, NodeState, PowerState};

@@ -1,7 +1,7 @@
-//! Nodes: registration by their agents' Hello, reports, loss. How they are deleted is in [`super::deletion`].
+//! Registers a node when its agent sends Hello, applies its reports, and marks it as lost. [`super::deletion`] deletes nodes.
 //!
-//! A node's `session_epoch` is the index of the entry that registered it last. A report or a loss that names an
-//! older session is ignored: it speaks of a past that a newer Hello has already described.
+//! A node's `session_epoch` is the index of the entry that last registered it. A report or a loss that names an older session is ignored,
+//! because a newer Hello has already replaced that information.
 
 use trainyard_proto::store::v1::{MarkNodesLost, RegisterNode, ReportAttempts};
 use trainyard_proto::v1::{

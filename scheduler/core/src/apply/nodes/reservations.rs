@@ -1,4 +1,5 @@
-//! Reservations of nodes by people: drains, maintenance, and nodes for one workspace. What they mean for jobs is in [`crate::rules::node_reservations`].
+//! Creates and releases node reservations: drains, maintenance windows, and nodes for one workspace. [`crate::rules::node_reservations`]
+//! defines their effect on jobs.
 
 use trainyard_proto::store::v1::{ReserveNode, UnreserveNode};
 use trainyard_proto::v1::{Node, NodeReservation};

@@ -1,8 +1,7 @@
-//! Takes nodes into their clusters and back to the pool: set-up on the way in, and the end of it on the way out.
+//! Moves nodes into clusters and back to the pool, and tracks the node setup in both directions.
 //!
-//! A cluster without mounts and setup task needs no set-up. A set-up counts only for the epoch that ordered it and for
-//! the boot of the host in which it was done. A node goes back to the pool only when nothing of its cluster is left on
-//! it: no attempt, no mount.
+//! A cluster without mounts and without a setup task needs no setup. A setup is valid only for the epoch that requested it and for the
+//! boot of the host in which it ran. A node returns to the pool only when no attempt and no mount of its cluster is left on it.
 
 use trainyard_proto::v1::{
     Cluster, Node, NodeDeallocationOption, NodeSetupPhase, NodeSetupStatus, NodeState,

@@ -1,18 +1,18 @@
-//! Sessions of agents as the leader keeps them in memory for one term: which one of a node counts, what is to be said
-//! in it next, and which of what was heard the log must learn.
+//! The agents' sessions, which the leader keeps in memory for one term: the current session of each node, the next message to send, and
+//! the reports that must be written to the log.
 //!
-//! A heartbeat must never be acknowledged once the lease of its node has expired: the agent would count on a lease that the log is
-//! about to take away. So sessions and leases are one table, and an expired lease ends the session in the same step.
+//! A heartbeat must never be acknowledged after its node's lease has expired, because the agent would rely on a lease that the log is
+//! about to revoke. So sessions and leases are in one table, and an expired lease ends the session in the same step.
 //!
-//! Nor may a heartbeat be acknowledged by a leader that others have replaced and that does not know it yet, as while its disk hangs:
-//! the new leader counts every lease from its own begin. So leases are renewed only for a while after the leader last made sure that it
-//! leads ([`SessionTable::prove`]).
+//! A leader that has been replaced without noticing, for example while its disk hangs, must not acknowledge heartbeats either, because
+//! the new leader counts every lease from the start of its own term. So leases are renewed only for a short time after the leader last
+//! confirmed its leadership ([`SessionTable::prove`]).
 //!
-//! An agent is welcomed only if it is certain that no other one answers for its node ([`SessionTable::admit`]); see
+//! An agent is accepted only when it is certain that no other agent responds for its node ([`SessionTable::admit`]); see
 //! [`crate::leader::identity`].
 //!
-//! Both directions carry whole views, so a session keeps no history: of several reports that wait the newest counts, and
-//! of several changes of the desired view one message goes out. Times are milliseconds of a clock that never goes back.
+//! Both directions carry complete views, so a session keeps no history: only the newest pending report counts, and several changes of the
+//! desired state are sent as one message. Times are milliseconds of a monotonic clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 

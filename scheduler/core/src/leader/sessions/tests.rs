@@ -1,4 +1,4 @@
-//! Which session of a node counts, who is let in, and when a heartbeat counts.
+//! Tests which session of a node is current, which agents are accepted, and when a heartbeat renews a lease.
 
 use super::*;
 use trainyard_proto::store::v1::{RegisterNode, command::Kind};

@@ -1,4 +1,5 @@
-//! Until when the nodes of a cluster are taken: looked up for a plan that keeps room for jobs which wait, as far ahead as one of them needs.
+//! Computes until when the nodes of a cluster are busy. A plan needs this to reserve nodes for waiting jobs, and looks only as far ahead
+//! as those jobs require.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};
@@ -18,7 +19,7 @@ pub(crate) const NEVER: i64 = i64::MAX;
 const FIRST_S: i64 = 900;
 const FURTHER: i64 = 4;
 
-/// See the module. Times are seconds. A node goes by its place in the fleet.
+/// When the nodes of a cluster become free. Times are seconds, and a node is identified by its index in the fleet.
 #[derive(Debug, Clone)]
 pub(crate) struct Availability<'a> {
     state: &'a State,

@@ -1,4 +1,4 @@
-//! What a cluster will ever have by itself: a job that asks for more waits for an administrator, and blocks nobody.
+//! The largest size that a cluster can reach automatically. A job that needs more waits for an administrator and blocks no other job.
 
 use trainyard_proto::v1::{Cluster, JobSpec};
 
@@ -7,7 +7,7 @@ use crate::rules::scaling;
 use crate::state::State;
 use crate::state::index::fleet::Fleet;
 
-/// See the module.
+/// How many nodes a cluster can have, and how large they can be.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ClusterSize {
     /// Nodes.

@@ -1,4 +1,4 @@
-//! TODO
+//! Chooses the nodes for one job within a cluster: which nodes are suitable, which have capacity, and when they become free.
 
 pub(crate) mod availability;
 pub(crate) mod cluster_size;

@@ -15,7 +15,7 @@ use crate::rules::scaling;
 use crate::state::State;
 use crate::state::index::fleet::{Fleet, FleetNode};
 
-/// See the module.
+/// Evaluates hardware requirements against the nodes of one cluster.
 #[derive(Debug, Clone)]
 pub(crate) struct Selection<'a> {
     state: &'a State,

@@ -1,8 +1,10 @@
-//! Weighs the failures of similar jobs against their runs on other nodes: which nodes a job avoids, and which nodes are suspected.
+//! Compares the failures of similar jobs with their runs on other nodes, to decide which nodes a job avoids and which nodes are
+//! suspected.
 //!
-//! A bad node fails a job in a moment and is free for the next, long before a good node has finished anything. So after two failures in a
-//! row a node gets no similar job while such jobs are starting elsewhere. If those fail too, the jobs are at fault and nothing happens. If
-//! they succeed, or outlast the failures by far, the node is suspected, and the next similar job tests it: see `apply::blame`.
+//! A bad node fails a job immediately and is free for the next job long before a good node has finished anything. So after two failures
+//! in a row, a node gets no similar job while such jobs are starting elsewhere. If those jobs fail too, the jobs are at fault and nothing
+//! happens. If they succeed, or run much longer than the failed jobs, the node is suspected and the next similar job tests it: see
+//! `apply::jobs::blame`.
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;

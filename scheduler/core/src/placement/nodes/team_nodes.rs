@@ -1,4 +1,4 @@
-//! Nodes of a cluster that are reserved for one of its teams. They have room like any other node, but only for that team's jobs.
+//! The nodes of a cluster that are reserved for one workspace. Only that workspace's jobs can use their capacity.
 
 use prost_types::Timestamp;
 use trainyard_shared::health::effective_start;
@@ -8,7 +8,7 @@ use crate::rules::{node_reservations, teams};
 use crate::state::State;
 use crate::state::index::fleet::Fleet;
 
-/// See the module.
+/// The nodes of a cluster that only one workspace may use.
 #[derive(Debug, Clone)]
 pub(crate) struct TeamNodes<'a> {
     /// Node, team, and seconds from now until the reservation starts: 0 if it has started.

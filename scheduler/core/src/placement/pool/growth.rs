@@ -1,12 +1,13 @@
-//! Stage 1, from the pool to clusters: which nodes a cluster takes that has fewer than its goal.
+//! Stage 1, growth: which pool nodes a cluster takes when it is below its target.
 //!
-//! A cluster that scales by itself takes nodes for a gang all together or not at all, so that no two clusters ever wait for each other's half.
-//! What it cannot use yet stays in the pool for others; once its first job has waited for an hour, it is kept. Nodes that two such clusters
-//! were left with after other jobs go together where they complete a gang ([`pooled`]). Of many nodes a cluster takes those that are close to
-//! each other and to its idle ones.
+//! An auto-scaling cluster takes all the nodes for a multi-node job or none, so two clusters never each hold half and wait for the other.
+//! Nodes that the cluster cannot use yet stay in the pool for other clusters, until its first job has waited for an hour; then they are
+//! reserved for it. Nodes left over in two such clusters are combined if that lets a multi-node job start ([`pooled`]). Given a choice, a
+//! cluster takes nodes that are close in the network to each other and to its idle nodes.
 //!
-//! Where several workspaces have such clusters, each first takes what its share leaves it, the one furthest below first, and gets back what
-//! others have borrowed of it (`reclaim`). What is left then is lent to whoever has use for it.
+//! If several workspaces have auto-scaling clusters, each first takes nodes up to its share, starting with the workspace that is furthest
+//! below its share, and gets back the nodes that others borrowed ([`super::reclaim`]). The remaining nodes are lent to any cluster that
+//! can use them.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

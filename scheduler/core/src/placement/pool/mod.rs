@@ -1,4 +1,4 @@
-//! TODO
+//! Stage 1: moves nodes between the pool and the clusters, and divides the pool among workspaces.
 
 pub(crate) mod growth;
 pub(crate) mod reclaim;

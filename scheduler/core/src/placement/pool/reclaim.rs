@@ -1,9 +1,9 @@
-//! Stage 1, nodes that come back: a workspace whose jobs wait gets back what others have borrowed of its share.
+//! Stage 1, reclaiming: a workspace with waiting jobs gets back the nodes that other workspaces borrowed from its share.
 //!
-//! Idle nodes go first, then those whose jobs started last. A running job is left alone for the minimum run time of its cluster, and each
-//! time that it had to give way for twice as long, so that it gets done at last. Then it has its grace time, and is queued again in its old
-//! place. What is on its way to the pool already is not asked for twice. Until an administrator has given a workspace a weight or a guarantee,
-//! running jobs are left alone: a site that never asked for shares loses no work to them.
+//! Idle nodes are reclaimed first, then the nodes whose jobs started last. A running job is protected for its cluster's minimum run time,
+//! which doubles each time the job is preempted, so that the job eventually finishes. The job then gets its grace time and is queued
+//! again at its old position. Nodes that are already returning to the pool are not reclaimed twice. Running jobs are never preempted
+//! until an administrator has given a workspace a weight or a guarantee, so a site that does not use shares loses no work to them.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -30,7 +30,7 @@ const HOSTS_START_S: i64 = 600;
 /// A job is left alone for so many times its minimum run time at most: 2 to this power.
 const MAX_DOUBLED: usize = 10;
 
-/// Nodes that a cluster may soon have of others. See the module.
+/// Borrowed nodes that a cluster may soon get back from other clusters.
 pub(crate) struct LentNodes<'a, 'w> {
     state: &'a State,
     unresponsive: &'w BTreeSet<String>,

@@ -1,8 +1,8 @@
-//! Stage 1, shares: how many of the nodes that clusters share which scale by themselves each workspace can count on.
+//! Stage 1, shares: how many of the nodes available to auto-scaling clusters each workspace is entitled to.
 //!
-//! Each node class is shared by itself, among the workspaces whose jobs want nodes of it. A workspace has what it is guaranteed, and of the
-//! rest a part by its weight; what it does not want goes to the others. What it holds beyond its share is borrowed. Clusters with a fixed
-//! number of nodes keep them and take no part, and nodes of low-priority clusters belong to whoever needs them.
+//! Each node class is divided separately among the workspaces whose jobs need it. A workspace gets its guarantee, plus a part of the rest
+//! in proportion to its weight; what it does not need goes to the others. Nodes that it holds beyond its share are borrowed. Fixed-size
+//! clusters keep their nodes and are not counted, and the nodes of low-priority clusters are available to any workspace that needs them.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ struct Class<'a> {
     parties: BTreeMap<&'a str, Entitlement>,
 }
 
-/// See the module.
+/// Each workspace's share of the nodes of each class.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Shares<'a> {
     classes: Vec<Class<'a>>,

@@ -1,9 +1,9 @@
-//! Auto-scaling for jobs with hardware requirements: a cluster takes only nodes that its waiting jobs can use, and exchanges idle nodes that
-//! are in the way of those.
+//! Auto-scaling for jobs with hardware requirements: a cluster takes only nodes that its waiting jobs can use, and exchanges idle nodes
+//! that are unsuitable.
 //!
-//! The first job with requirements that could get all of its nodes now decides. If it lacks some, the cluster takes only nodes for that job.
-//! Otherwise it takes nodes for the first waiting job and for any job that could get all of its nodes. It never takes a node that it would
-//! give back, so nodes do not move back and forth.
+//! The deciding job is the first job with requirements that could get all of its nodes now. If that job still needs nodes, the cluster
+//! takes nodes only for that job. Otherwise it takes nodes for the first waiting job and for any job that could get all of its nodes. The
+//! cluster never takes a node that it would return, so nodes do not move back and forth.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! Jobs that wait in several clusters: each starts in at most one, and in the earliest-named of those that can take it now.
+//! Jobs that are queued in several clusters. Such a job starts in at most one: the first cluster in its list that can run it now.
 //!
-//! A plan walks one queue after the other. When a walk reaches a job that a preferred cluster would start later in the same plan, that walk
-//! stops, and the next plan continues it. The last cluster that is waited for starts a job, so the next plan does come.
+//! A plan walks one queue after another. When a walk reaches a job that a preferred cluster would start later in the same plan, that walk
+//! stops, and the next plan continues it. There always is a next plan, because the last cluster that is waited for does start a job.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,6 @@
-//! When the jobs of a queue are expected to start: one walk for all of them, as each sees it by itself in `queue_position`.
+//! Estimates the start times of all jobs in a queue with a single walk. [`super::position`] does the same for one job.
 //!
-//! The first ones get reservations one after the other. What lies behind them is taken to fill the cluster job by job, so that a long queue
+//! The first jobs get reservations one after another. The remaining jobs are assumed to fill the cluster job by job, so a long queue
 //! costs little more than a short one.
 
 use prost_types::Timestamp;

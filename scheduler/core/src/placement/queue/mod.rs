@@ -1,4 +1,5 @@
-//! TODO
+//! Works through the queue of a cluster: order, reservations, backfill and preemption, and the queue positions and start estimates that
+//! follow from them.
 
 pub(crate) mod cluster_choice;
 pub(crate) mod forecast;

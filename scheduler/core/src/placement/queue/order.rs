@@ -1,10 +1,11 @@
-//! Stage 2, the order of a cluster's queue: priority, then what the cluster's policy says, then age.
+//! Stage 2, the order of a cluster's queue: by priority, then by the cluster's policy, then by age.
 //!
-//! With `fairshare` the next job is one of the user who has had the least GPU time, counting that user's jobs that are already ahead in
-//! the queue. Among one user's jobs, and between users with equal usage, short jobs go first. If jobs of several workspaces wait, the
-//! workspace is chosen before the user: see `teams`. Jobs for which others were preempted, and overdue jobs, go before all of this.
+//! With `fairshare`, the next job belongs to the user who has had the least GPU time, including that user's jobs that are already ahead
+//! in the queue. Among one user's jobs, and between users with equal usage, short jobs go first. If several workspaces have waiting jobs,
+//! the workspace is chosen before the user: see [`super::team_usage`]. Overdue jobs, and jobs for which others were preempted, go before
+//! all of these.
 //!
-//! The order is computed only as far as it is read. Jobs of one stream keep their order, so only the first of each can be the next.
+//! The order is computed lazily. Jobs of one stream keep their order, so only the first job of each stream is a candidate.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, btree_map};

@@ -1,5 +1,6 @@
-//! The walk through a cluster's queue as one waiting job sees it: its place, who is before it, when it may start, and with what change at
-//! once. Explanations are made of this and never computed a second way.
+//! Computes a waiting job's queue position: how many jobs are ahead of it, when it may start, and which change would let it start now.
+//!
+//! It uses the same walk as the plan. Explanations are built from this result and are never computed in a second way.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +26,7 @@ const CLUSTERS: usize = 3;
 /// A time limit below so many seconds is no advice.
 const SHORTEST_S: i64 = 60;
 
-/// See the module.
+/// The position and prospects of one job in its queue.
 #[derive(Debug)]
 pub(crate) struct QueuePosition {
     /// Place in the queue, from 1.

@@ -1,8 +1,8 @@
 //! Stage 6, preemption: which running jobs are stopped so that a waiting job can start.
 //!
-//! A job is preempted for one of a higher priority if the cluster's policy says so, or for the guarantee of another workspace in a shared
-//! cluster. It must have run for the minimum run time, and those of the lowest priority that lose the least are chosen. None is preempted unless the
-//! waiting job then fits, and none that it could do without. A preempted job has its grace time and is queued again.
+//! A job is preempted for a job of higher priority if the cluster's policy allows that, or for another workspace's guarantee in a shared
+//! cluster. It must have run for the minimum run time. Jobs with the lowest priority that lose the least work are chosen first. Jobs are
+//! preempted only if the waiting job then fits, and only as many as it needs. A preempted job gets its grace time and is queued again.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,8 +1,8 @@
-//! Finds the waiting jobs for which quota is kept (see [`crate::rules::admission`]), and the users whose jobs a walk can skip.
+//! Finds the waiting jobs for which quota is reserved (see [`crate::rules::admission`]), and the users whose jobs a walk can skip.
 //!
-//! A quota spans clusters, and a plan walks one queue at a time and skips full clusters. So the claims are found before the plan, in one pass
-//! over all queues: each keeps its own order, and between queues the higher priority and then the older job goes first. A job waits only for
-//! claims of jobs before it in that order, so claims cannot block each other in a circle.
+//! A quota spans clusters, but a plan walks one queue at a time and skips full clusters. So the claims are found before the plan, in one
+//! pass over all queues. Each queue keeps its own order; between queues, the higher priority and then the older job goes first. A job
+//! waits only for the claims of jobs ahead of it in that order, so claims cannot deadlock.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};

@@ -1,13 +1,13 @@
-//! Reservations of waiting jobs, and what the state remembers of them from one plan to the next.
+//! Reservations for waiting jobs, and what the state records about them between plans.
 //!
 //! - A reservation stays on its nodes. It moves only to nodes that are certain to be free earlier.
-//! - A job passes it by its expected run time only while the reservation itself waits for an estimate. Once it has taken twice as long as
-//!   first estimated, it is firm: a job passes only by its time limit.
+//! - A job is backfilled by its estimated run time only while the reservation itself depends on an estimate. Once the reservation has
+//!   waited twice as long as first estimated, it is firm: jobs are then backfilled only by their time limit.
 //! - Nodes that are freed by preemption are claimed: no other job starts on them.
-//! - A job that has waited for a day and is passed by a later one becomes overdue, and is then first in its priority. One job of a
-//!   priority is overdue at a time, so that an old sweep cannot take the cluster back from other users.
+//! - A job that has waited for a day and is overtaken by a later job becomes overdue, and is then first in its priority. Only one job of
+//!   each priority is overdue at a time, so that an old parameter sweep cannot take the cluster back from other users.
 //!
-//! A plan writes all this only together with starts or preemptions, since nothing else can harm a waiting job.
+//! A plan writes this information only together with starts or preemptions, because nothing else can delay a waiting job.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,8 @@
-//! Stage 5, the walk through a cluster's queue: who starts now, and who waits while others pass.
+//! Stage 5, the walk through a cluster's queue: which jobs start now, and which wait while later jobs are backfilled.
 //!
-//! A job that does not fit now holds a reservation: nodes that are kept for it from the time at which they are expected to be free. A job
-//! behind it starts before it only if it is gone by then, or needs none of them. So many jobs hold one as the policy says; with 0 nobody
-//! passes. Plans and explanations come from this same walk. `reservations` has the rules in detail.
+//! A job that does not fit now gets a reservation: nodes that are held for it from the time when they are expected to be free. A later
+//! job starts first only if it finishes by then or needs none of those nodes. The cluster's policy sets how many jobs get a reservation;
+//! with 0, no job is backfilled. Plans and explanations use this same walk. [`super::reservations`] has the detailed rules.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ const LOOKED_AT: usize = 256;
 /// Jobs in a row that do not start before the walk looks whether any other could.
 const PATIENCE: u32 = 8;
 
-/// See the module.
+/// The state of one pass through a cluster's queue.
 #[derive(Debug, Clone)]
 pub(crate) struct Walk<'a> {
     pub(crate) state: &'a State,

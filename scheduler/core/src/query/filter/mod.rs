@@ -1,12 +1,12 @@
-//! Filters and orders of lists, as the head of `services.proto` defines them: a small part of AIP-160.
+//! Filters and sort orders of lists, as defined at the top of `services.proto`: a small subset of AIP-160.
 //!
 //! ```text
 //! state = running AND cluster = "gpu" AND creation_time >= "2031-05-17T08:30:00Z"
 //! ```
 //!
-//! Texts may stand in `"` or `'`. A name is compared by its last segment when the given text has no `/`; `w/e/j` is the same as
-//! `workspaces/w/experiments/e/jobs/j`. What cannot be a name is refused, since `!=` would match everything. A field that a
-//! resource does not have matches `!=` only. Everything wrong is found when the filter is parsed, with its position; matching cannot fail.
+//! Strings may be quoted with `"` or `'`. A name is compared by its last segment if the given text has no `/`, and `w/e/j` is the same as
+//! `workspaces/w/experiments/e/jobs/j`. A value that cannot be a name is refused, because `!=` would match everything. A field that a
+//! resource does not have matches only `!=`. All errors are found during parsing, with their position; matching cannot fail.
 
 mod parser;
 

@@ -1,4 +1,4 @@
-//! Reads the text of a filter, word by word. It must never loop without moving on, whatever the text is.
+//! Parses the text of a filter, token by token. Every loop must consume input, whatever the text is.
 
 use super::{Field, FilterError, Kind, Operator, Term, Value};
 

@@ -1,8 +1,8 @@
-//! The audit trail: who asked for which change, from where, and what came of it.
+//! The audit trail: who requested which change, from where, and with what result.
 //!
-//! A record is derived from the entry of the log that carries the command, so that it costs no entry of its own. What never became a command
-//! (refused calls, changes of the group of schedulers) members bring in together. The newest are kept; the leader exports the others first,
-//! and what it cannot export in time is dropped all the same.
+//! A record is derived from the log entry that carries the command, so it needs no extra entry. Schedulers submit in batches the records
+//! of requests that never became a command, such as refused requests and membership changes. The state keeps the newest records. The
+//! leader exports older records before dropping them, but records that it cannot export in time are dropped anyway.
 
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::command::Kind;

@@ -1,4 +1,4 @@
-//! Which changes of a workspace's bindings reach beyond the workspace, and so need an operator.
+//! Finds the changes to a workspace's bindings that have effects outside the workspace, and therefore need an operator.
 
 use trainyard_proto::v1::{Workspace, image_binding, storage_binding};
 use trainyard_shared::job::image::Reference;

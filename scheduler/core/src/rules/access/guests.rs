@@ -1,7 +1,7 @@
-//! What users see of a cluster that several workspaces use.
+//! Limits what users see of a cluster that several workspaces use.
 //!
-//! Readers of a workspace may look at the clusters that are shared with it, and at their nodes. They see neither the cluster's setup nor
-//! its errors, which can contain credentials. No one sees the name of a job that they may not read.
+//! Readers of a workspace may view the clusters that are shared with it, and their nodes. They see neither the cluster's setup nor its
+//! errors, which can contain credentials. No one sees the name of a job that they may not read.
 
 use trainyard_proto::v1::{Cluster, JobExplanation, Node, Role};
 use trainyard_shared::rpc::redact;

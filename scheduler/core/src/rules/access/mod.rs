@@ -1,4 +1,4 @@
-//! TODO
+//! Access control: checks of tokens, certificates and roles, and the audit trail.
 
 pub(crate) mod audit;
 pub(crate) mod bindings;

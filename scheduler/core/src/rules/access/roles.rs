@@ -1,7 +1,7 @@
-//! Roles: who may do what to which resource.
+//! Roles: which user may do what to which resource.
 //!
-//! A role includes all that the ones before it may, so that one comparison decides. What a call needs stands in a table of the daemon. Who
-//! has no role may do nothing, once roles are enforced.
+//! Each role includes the permissions of the roles below it, so one comparison decides. A table in the server lists the role that each
+//! request needs. Once roles are enforced, a user without a role may do nothing.
 
 use std::fmt;
 

@@ -1,4 +1,5 @@
-//! An index of what each user's jobs in a queue ask for. It is built when a plan first needs it, so sites without quotas do not pay for it.
+//! An index of the resources that each user's queued jobs request. It is built when a plan first needs it, so it costs nothing at sites
+//! without quotas.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -11,7 +12,7 @@ use crate::model::job::workspace_of;
 /// Numbers of jobs by user, and then by workspace and shape.
 type Counts = BTreeMap<String, BTreeMap<(String, Shape), u32>>;
 
-/// See the module.
+/// The resources that the queued jobs of each user request.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Demand(OnceLock<Counts>);
 

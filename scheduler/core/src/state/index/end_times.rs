@@ -1,12 +1,13 @@
-//! When the attempts on the nodes of a cluster end, in order as far as that does not depend on the clock. It is kept as attempts come and go,
-//! so that a plan which looks ahead reads what ends soon, and not all that runs.
+//! The end times of the attempts on a cluster's nodes, sorted where the order does not depend on the current time.
+//!
+//! The index is updated as attempts start and end, so a plan that looks ahead reads only the attempts that end soon.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::model::run_time::EndBasis;
 use crate::state::index::fleet::{FleetNode, Held};
 
-/// See the module. A node goes by its place in the fleet. What ends on it at the same time counts once.
+/// The end times on a cluster's nodes, which are identified by their index in the fleet. Equal times on one node count once.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct EndTimes {
     /// Ends of jobs that have a time limit, in seconds.

@@ -1,10 +1,10 @@
-//! Keeps checks that may be wrong themselves from taking most nodes of a cluster away.
+//! Prevents a faulty health check from taking most of a cluster's nodes out of service.
 //!
-//! An administrator's check runs on all nodes. A mistake in it, or something that all of them ask and that is down, fails everywhere at once,
-//! and would stop a cluster that could work. So such checks keep away at most half of the nodes of a cluster, and at least one: those where they
-//! failed first. The others take jobs all the same, and say so. The pool counts as a cluster.
+//! An administrator's check runs on all nodes. A mistake in the check, or an outage of a service that it queries, makes it fail
+//! everywhere at once and would stop a working cluster. So such checks exclude at most half of a cluster's nodes, and at least one: the
+//! nodes on which they failed first. The other nodes still accept jobs, and report that they do. The pool counts as a cluster.
 //!
-//! What Trainyard finds itself, and what jobs would fail for, always counts.
+//! Faults that Trainyard detects itself, and faults that would make jobs fail, always exclude a node.
 
 use std::collections::BTreeMap;
 

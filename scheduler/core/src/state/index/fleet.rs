@@ -1,5 +1,5 @@
-//! What placement needs to know of the nodes of a cluster. It is kept as the state changes, an entry for each node that a command touched,
-//! so that a plan reads neither nodes nor jobs anew.
+//! The data that placement needs about the nodes of a cluster. Each command updates the entries of the nodes that it changed, so a plan
+//! does not read nodes or jobs again.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};

@@ -1,4 +1,5 @@
-//! TODO
+//! Indexes derived from the resources. They can always be rebuilt and are never part of a snapshot. `state::indexing` keeps them up to
+//! date.
 
 pub(crate) mod demand;
 pub(crate) mod end_times;
@@ -20,7 +21,7 @@ use crate::state::index::running::RunningJobs;
 use crate::state::jobs::shared_job::SharedJob;
 use crate::state::ledger::{PeriodTotals, UserHistories};
 
-/// Derived from the resources; see [`State::rebuild_indexes`].
+/// Derived from the resources; see [`State::rebuild_indexes`](crate::state::State::rebuild_indexes).
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Indexes {
     /// Jobs that could start now, by cluster. A job that names several clusters is in the queue of each.

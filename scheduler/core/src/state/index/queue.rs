@@ -1,5 +1,7 @@
-//! The queue of a cluster as placement reads it: jobs in streams that keep their order, and what they ask for with counts. It is kept as
-//! jobs come and go, so that a plan looks only at the jobs that come up.
+//! A cluster's queue in the form that placement reads: jobs in streams that keep their order, and counts of the resources that they
+//! request.
+//!
+//! The index is updated as jobs enter and leave the queue, so a plan reads only the jobs that it considers.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
@@ -10,7 +12,7 @@ use crate::model::run_time::{limit_class, own_limit};
 use crate::state::index::demand::Demand;
 use crate::state::jobs::shared_job::SharedJob;
 
-/// See the module.
+/// The queued jobs of one cluster, grouped for placement.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct QueueIndex {
     /// By priority, workspace and user.

@@ -1,4 +1,4 @@
-//! What runs, summed up as attempts begin and end: for the order of queues and for limits, which every plan asks for.
+//! Totals of running jobs, updated as attempts start and end. Every plan needs them for queue order and quotas.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

@@ -1,10 +1,11 @@
-//! Stage 4, fit, among nodes whose place in the network is known: a gang gets those of the fewest switches.
+//! The network topology of nodes, and the choice of nodes that span the fewest switches for a multi-node job (stage 4 of placement).
 //!
-//! The label of a node names *domains*, from the widest to the narrowest: `row1/rack3/switch7`. A gang gets the narrowest domain that holds all
-//! of it, and of several the fullest, so that large ones stay free for larger gangs. Where only a wide one holds it, its parts are filled by the
-//! same rule. Nodes without a label come last. Pure; costs a pass over the nodes that could take a part.
+//! A node's label names *domains*, from the widest to the narrowest: `row1/rack3/switch7`. A job gets the narrowest domain that can hold
+//! all of it. Among several such domains it gets the fullest, so that large domains stay free for larger jobs. If only a wide domain can
+//! hold the job, its subdomains are filled by the same rule. Nodes without a label come last. The choice takes one pass over the
+//! candidate nodes.
 //!
-//! The same rule chooses the nodes that a cluster takes from the pool, and those that are kept for a job which waits.
+//! The same rule chooses the nodes that a cluster takes from the pool, and the nodes that are reserved for a waiting job.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,10 +1,10 @@
-//! Jobs of an array in a snapshot: a group of them holds once what they share (`store.v1.JobGroup`).
+//! Encodes the jobs of an array in a snapshot as groups that store their common fields once (`store.v1.JobGroup`).
 //!
-//! A group is a row of jobs of one array that follow each other by name. What it holds depends on the jobs alone, not on how the state
-//! shares it, so that equal states give equal bytes.
+//! A group is a run of jobs of one array with consecutive names. Its content depends only on the jobs, not on how they share memory in
+//! the state, so equal states produce equal bytes.
 //!
-//! From [`Level::ALIKE_JOBS`](crate::model::levels::Level::ALIKE_JOBS) on, most jobs that wait are told by what they have of their own beside the
-//! last job before them that [leads](crate::state::jobs::shared_job::leads).
+//! From [`Level::ALIKE_JOBS`](crate::model::levels::Level::ALIKE_JOBS) on, most queued jobs are stored as their differences from the last
+//! preceding [base job](crate::state::jobs::shared_job::leads).
 
 use std::sync::Arc;
 

@@ -1,11 +1,13 @@
-//! All jobs by resource name. A job that may still change is kept as a message. One that is over is [`Sealed`] and kept apart, so that a long
-//! history is cheap and slows nobody who asks for the others. Only [`JobTable::edit`] changes what is sealed.
+//! The table of all jobs, by resource name.
 //!
-//! Jobs are shared with captured copies of the table and copied when one of them changes. Most jobs of an array that waits are no
-//! messages yet: see [`SharedJob`].
+//! A job that may still change is stored as a message. A finished job is [`Sealed`] and stored separately, so a long history is cheap and
+//! does not slow down access to the other jobs. Only [`JobTable::edit`] changes a sealed job.
 //!
-//! A job of an array is kept without its [`Variables`]. What decisions read ([`JobTable::open`], [`JobTable::lean`], every index) lacks
-//! them; what leaves the state ([`JobTable::get`], [`JobTable::spec`]) has them.
+//! Captured copies of the table share their jobs, and a job is copied when it changes. Most queued jobs of an array have no message yet:
+//! see [`SharedJob`].
+//!
+//! A job of an array is stored without its [`Variables`]. The views that decisions use ([`JobTable::open`], [`JobTable::lean`] and every
+//! index) omit them. The views that leave the state ([`JobTable::get`], [`JobTable::spec`]) include them.
 
 pub(crate) mod blocks;
 pub(crate) mod groups;
@@ -32,7 +34,7 @@ use crate::state::jobs::sealed::{SEGMENT, Sealed};
 use crate::state::jobs::shared_job::{GroupBase, SharedJob};
 use crate::state::jobs::variables::Variables;
 
-/// See the module.
+/// All jobs, both unfinished and sealed, by resource name.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct JobTable {
     open: OrdMap<Arc<str>, (SharedJob, Variables)>,

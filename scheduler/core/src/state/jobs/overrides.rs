@@ -1,5 +1,5 @@
-//! What a job of an array may have of its own beside another one: fields of its spec in which parameters put texts, and which neither an
-//! index nor a decision reads. Such fields travel as a [`JobSpec`] that holds nothing else.
+//! The fields in which a job of an array may differ from its base job: text fields that take parameter values and that no index or
+//! decision reads. They are carried in a [`JobSpec`] that has no other field set.
 
 use trainyard_proto::v1::JobSpec;
 

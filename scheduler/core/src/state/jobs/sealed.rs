@@ -1,7 +1,7 @@
-//! A job that is over, as few bytes: encoded without what its name and UUID give back, and compressed against a job beside it, since jobs of
-//! an experiment mostly say the same.
+//! The compact form of a finished job. The job is encoded without the fields that its name and UUID determine, and compressed against a
+//! neighbouring job, because the jobs of an experiment are mostly alike.
 //!
-//! It must never lose a field. How it is compressed depends on who was beside it, so that neither comparisons nor snapshots may show that.
+//! Sealing must never lose a field. The compressed bytes depend on the neighbour, so they must not affect comparisons or snapshots.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ const ARRAY: u32 = 17;
 /// Field of `JobArrayMember`.
 const ARRAY_UID: u32 = 1;
 
-/// See the module.
+/// A finished job in compressed form.
 #[derive(Debug, Clone)]
 pub(crate) struct Sealed {
     /// The bytes of this job, or of the one that it is compressed against.

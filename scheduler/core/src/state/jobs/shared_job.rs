@@ -1,8 +1,8 @@
-//! A job as the table of jobs and the indexes share it.
+//! A job as shared between the job table and the indexes.
 //!
-//! Ten thousand jobs of an array that wait differ in their place in it, and in texts in which a parameter stands. Such a job is kept as
-//! that, beside one of the array that has the rest. Its message is made when somebody reads it. Indexes do not: what they note of it is the
-//! same in [`SharedJob::model`].
+//! The queued jobs of a large array differ only in their index and in text fields with parameter values. Such a job is stored as those
+//! differences plus a reference to a base job, and its message is built when it is first read. Indexes do not trigger this, because every
+//! field that they use is the same in [`SharedJob::model`].
 
 use std::borrow::Cow;
 use std::fmt;
@@ -17,7 +17,7 @@ use crate::model::job::{
 };
 use crate::state::jobs::overrides;
 
-/// See the module. Read as a job, it makes its message and keeps it.
+/// A shared reference to a job. Reading it as a job builds the message and caches it.
 #[derive(Clone, Default)]
 pub(crate) struct SharedJob {
     /// The job itself, or one that [`leads`] and has the rest.

@@ -1,5 +1,7 @@
-//! The variables of a job of an array, which such jobs share but for a few. They are kept apart from the job's message, since no
-//! decision looks at them: ten thousand jobs with fifty variables each would be most of the state.
+//! The environment variables of an array's jobs, most of which are shared.
+//!
+//! They are stored outside the job's message, because no decision reads them, and ten thousand jobs with fifty variables each would make
+//! up most of the state.
 
 use std::sync::Arc;
 

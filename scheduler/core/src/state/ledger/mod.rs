@@ -1,7 +1,7 @@
-//! The ledger of what ended attempts used: one record for each, in order of their end.
+//! The usage ledger: one record for each finished attempt, in the order of their end times.
 //!
-//! Records outlive their jobs, and go when they are too old. It must never forget a record silently: `complete_since` says from
-//! when on it knows everything.
+//! Records outlive their jobs and are removed by age. The ledger must never lose a record silently: `complete_since` is the time from
+//! which it is complete.
 
 mod period_totals;
 mod user_history;

@@ -1,8 +1,8 @@
-//! Running sums of what limits on GPU-hours count: every start asks for them, and a month has many records.
+//! Running totals for the quotas on GPU-hours. Every job start needs them, and a month has too many records to add up each time.
 //!
-//! There is one set of sums for each length of a period, of the period in which the latest record ended. So they follow from the
-//! records and the limits alone, and when a period has gone by without a record nothing was used in the next. Only for a time before
-//! the latest record, which a leader has whose clock is behind, the records are summed up again.
+//! There is one set of totals for each period length, covering the period in which the latest record ended. So the totals depend only on
+//! the records and the quotas, and a later period without records has no usage. The records are added up again only for a time before the
+//! latest record, which happens when the leader's clock is behind.
 
 use std::collections::{BTreeMap, BTreeSet};
 

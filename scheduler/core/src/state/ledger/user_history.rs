@@ -1,6 +1,7 @@
-//! What each user had lately, and how long attempts took: for the order of queues and for estimates.
+//! Each user's recent usage and run times, for queue order and for estimates.
 //!
-//! It follows from the records alone, in whole numbers, so that a member which reads a snapshot knows the same as one that was there.
+//! The values are integers derived only from the ledger's records, so a scheduler that loads a snapshot gets the same values as a
+//! scheduler that applied the log.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

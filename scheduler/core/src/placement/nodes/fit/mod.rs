@@ -1,7 +1,8 @@
-//! Stages 3 and 4, filters and fit: which nodes of a cluster could take a part of a job, now or later, and which of them do.
+//! Stages 3 and 4, filtering and fitting: which nodes of a cluster can run a part of a job, now or later, and which of them are chosen.
 //!
-//! A node has its room now, and *uses*: what running jobs hold until they are expected to end, and what is kept for jobs that wait. A job
-//! gets all of its nodes or none. Parts of nodes go to the fullest node that has room, so that whole nodes stay whole.
+//! Each node has its current free capacity and a list of *uses*: resources that running jobs hold until their expected end, and resources
+//! reserved for waiting jobs. A job gets all of its nodes or none. A job that needs only part of a node goes to the fullest node on which
+//! it fits, so that whole nodes stay free.
 
 mod earliest_start;
 

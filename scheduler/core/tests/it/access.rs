@@ -103,7 +103,7 @@ fn what_makes_no_sense_is_refused_and_changes_nothing() {
     let of_another = token(&mut w, "users/ann2/tokens/a", 1, 5_000, true);
     refused(of_another, "exists already");
     let over = token(&mut w, "users/ann/tokens/b", 1, 900, false);
-    refused(over, "is over already");
+    refused(over, "is in the past");
     let gone = w.apply(Kind::DeleteToken(delete("users/ann/tokens/b")));
     refused(gone.reply, "trainyard token list shows");
     let after = (w.state.users("", 9), w.state.tokens("users/-", "", 9));

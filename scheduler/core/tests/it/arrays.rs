@@ -177,7 +177,7 @@ fn the_jobs_of_an_array_are_bounded_in_number_and_size() {
     };
     let refusal = create(&mut w, command("a", "u", large, heavy, "")).unwrap_err();
     assert!(
-        refusal.message.contains("bytes together"),
+        refusal.message.contains("bytes in total"),
         "{}",
         refusal.message
     );

@@ -281,7 +281,7 @@ fn a_lost_node_requeues_the_job_only_when_the_others_are_clean() {
     assert!(
         w.explain("j")
             .summary
-            .contains("attempt 1 is still being ended on nodes/n1")
+            .contains("attempt 1 is still stopping on nodes/n1")
     );
     w.report("n1", "j", Cleaned);
     w.plan();

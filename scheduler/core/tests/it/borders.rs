@@ -316,7 +316,7 @@ fn a_directory_of_the_hosts_is_reached_where_jobs_of_the_workspace_may_run() {
     assert_eq!(reached(W, true).unwrap(), all);
     // Without a cluster no job gets anywhere.
     let refused = reached("workspaces/u", false).unwrap_err();
-    assert!(refused.contains("a directory of the hosts"), "{refused}");
+    assert!(refused.contains("a directory on the hosts"), "{refused}");
     assert_eq!(reached("workspaces/u", true).unwrap(), all);
     // Nor does one of this workspace to a node that is kept for another, as long as it is.
     let later = |seconds| prost_types::Timestamp {

@@ -325,7 +325,7 @@ fn a_failure_passes_through_a_chain_of_large_arrays() {
         &mut w,
         "b-3",
         action(JobAction::Retry),
-        "retry that one first",
+        "retry that job first",
     );
     let skipped = change(&mut w, &["b-2", "a-500", "b-3"], action(JobAction::Retry));
     assert_eq!(skipped.unwrap(), [job("b-2")]);

@@ -63,7 +63,7 @@ fn a_token_admits_as_many_hosts_as_it_says_and_a_repeat_counts_once() {
     assert_eq!(w.state.joined_with(TOKEN, &[1]), Some("node/a"));
     refused(join(&mut w, "node/b", 7, 1), "with the same key for node/a");
     join(&mut w, "node/b", 7, 2).unwrap();
-    refused(join(&mut w, "node/c", 7, 3), "used up, by node/a, node/b");
+    refused(join(&mut w, "node/c", 7, 3), "no uses left; it was used by node/a, node/b");
     let names = w.state.certificates().map(|c| c.name.clone());
     assert_eq!(names.collect::<Vec<_>>(), ["node/a", "node/b"]);
     let restored = State::from_snapshot(&w.state.to_snapshot()).unwrap();
@@ -200,11 +200,11 @@ fn an_authority_takes_the_place_of_another_one_at_a_time() {
     refused(w.apply(remove("a")).reply, "one authority alone");
     w.ok(replace("a", "b"));
     assert!(w.state.trusts("a") && w.state.trusts("b") && !w.state.trusts("c"));
-    refused(w.apply(replace("b", "c")).reply, "being replaced already");
-    refused(w.apply(remove("a")).reply, "replaced meanwhile");
+    refused(w.apply(replace("b", "c")).reply, "already being replaced");
+    refused(w.apply(remove("a")).reply, "replaced in the meantime");
     w.ok(remove("b"));
     assert!(!w.state.trusts("a") && w.state.trusts("b"));
-    refused(w.apply(replace("a", "c")).reply, "replaced meanwhile");
+    refused(w.apply(replace("a", "c")).reply, "replaced in the meantime");
     w.ok(replace("b", "c"));
     let mut restored = State::from_snapshot(&w.state.to_snapshot()).unwrap();
     assert_eq!(restored, w.state);

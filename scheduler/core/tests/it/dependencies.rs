@@ -42,7 +42,7 @@ fn a_job_waits_for_the_success_of_others() {
     assert!(
         explanation
             .summary
-            .contains(&format!("it waits for {}, {}", job("a"), job("b"))),
+            .contains(&format!("the job is waiting for {}, {}", job("a"), job("b"))),
         "{}",
         explanation.summary
     );

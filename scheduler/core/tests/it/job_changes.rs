@@ -72,7 +72,7 @@ fn a_held_job_waits_though_there_is_room() {
     hold(&mut w, "j", true).unwrap();
     refused(
         hold(&mut w, "busy", true),
-        "busy runs; only a job that waits",
+        "busy runs; only a queued job",
     );
     let why = w.explain("j");
     assert!(matches!(why.blockers[0].reason, Some(Reason::Held(_))));
@@ -119,7 +119,7 @@ fn a_failed_job_runs_again_under_its_name() {
     let mut w = World::new(1, 0);
     w.submit("j", 1);
     w.submit("after", 1);
-    refused(retry(&mut w, "j"), "waits; only a job that has failed");
+    refused(retry(&mut w, "j"), "waits; only a failed job");
     w.run("j", 3);
     w.run("after", 0);
     refused(retry(&mut w, "after"), "has succeeded");
@@ -150,7 +150,7 @@ fn a_chain_is_retried_from_its_beginning() {
     w.try_job("second", second, "").unwrap();
     w.run("first", 1);
     assert_eq!(w.error_code("second"), "DependencyFailed");
-    refused(retry(&mut w, "second"), "retry that one first");
+    refused(retry(&mut w, "second"), "retry that job first");
     retry(&mut w, "first").unwrap();
     retry(&mut w, "second").unwrap();
     assert_eq!(w.job("second").waiting_for, [job("first")]);
@@ -219,5 +219,5 @@ fn a_job_whose_secrets_are_forgotten_cannot_be_retried() {
     };
     w.try_job("j", with_secret, "").unwrap();
     w.run("j", 1);
-    refused(retry(&mut w, "j"), "create it again with them");
+    refused(retry(&mut w, "j"), "create the job again with its secrets");
 }

@@ -52,6 +52,6 @@ fn a_running_job_hears_of_its_own_node_and_a_waiting_one_of_those_it_lacks() {
     );
     let (summary, problems) = explain(&w, "both");
     assert_eq!(problems, [format!("notice {other} drained: new disks")]);
-    assert!(!summary.contains("when running jobs end"), "{summary}");
+    assert!(!summary.contains("when running jobs finish"), "{summary}");
     assert!(summary.contains("new disks"), "{summary}");
 }

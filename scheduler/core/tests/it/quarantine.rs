@@ -381,7 +381,7 @@ fn jobs_wait_for_storage_that_answers_nowhere() {
     site.run_for(600, |_, _| End::Timeout);
     assert_eq!((site.open.len(), site.named), (8, None));
     let summaries = site.open.iter().map(|id| site.w.explain(id).summary);
-    let waiting = summaries.filter(|it| it.starts_with("it waits for storage"));
+    let waiting = summaries.filter(|it| it.starts_with("the job is waiting for storage"));
     assert!(waiting.count() > 0);
     site.run(|_, _| End::Exit(1, 0));
     assert_eq!((site.failed().len(), site.named), (0, None));

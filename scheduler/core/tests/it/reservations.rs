@@ -34,9 +34,9 @@ fn a_reservation_that_makes_no_sense_is_refused() {
     reserve(&mut w, Some(20_000), Some(30_000), "").unwrap();
     let before = w.state.node("nodes/n1").unwrap();
     for (from, until, workspace, words) in [
-        (Some(5_000), None, "", "lies in the past"),
-        (None, Some(9_000), "", "not after the beginning"),
-        (Some(40_000), Some(40_000), "", "not after the beginning"),
+        (Some(5_000), None, "", "is in the past"),
+        (None, Some(9_000), "", "must be after the start time"),
+        (Some(40_000), Some(40_000), "", "must be after the start time"),
         (Some(25_000), Some(35_000), "", "already reserved"),
         (None, None, "", "already reserved"),
         (None, Some(11_000), "workspaces/x", "does not exist"),

@@ -405,7 +405,7 @@ fn a_low_priority_cluster_takes_from_the_pool_after_dedicated_ones() {
     let low = w.state.cluster(&low).unwrap();
     assert!(low.nodes.is_empty());
     assert!(
-        low.allocation_reason.contains("0 of 1 nodes"),
+        low.allocation_reason.contains("0 of 1 node;"),
         "{}",
         low.allocation_reason
     );

@@ -123,7 +123,7 @@ fn a_job_that_no_node_suits_is_refused_and_blocks_no_one() {
     assert!(
         refusal(&selecting(&[], &["m1"]), None)
             .unwrap()
-            .contains("no node is called m1")
+            .contains("no node is named m1")
     );
     assert_eq!(refusal(&with_memory(spec("c,a", 2), 40), None), None);
     let sweep = ParameterSweep {

@@ -41,7 +41,7 @@ fn quota_is_kept_across_clusters_until_the_job_has_its_nodes() {
     site.settle();
     let summary = site.w.explain("small").summary;
     assert!(
-        summary.contains("1 used, 8 kept for workspaces/w/experiments/e/jobs/gang"),
+        summary.contains("1 used, 8 reserved for workspaces/w/experiments/e/jobs/gang"),
         "{summary}"
     );
     site.end(&world::job("runs"));
@@ -235,7 +235,7 @@ fn jobs_without_gpus_leave_the_cpus_and_memory_of_free_gpus() {
     site.submit("large", "ann", large).unwrap();
     let warnings = site.w.state.warnings(&site.w.job("large"));
     assert!(
-        warnings[0].contains("has 24; 40 more are kept for GPU jobs"),
+        warnings[0].contains("has 24; the cluster keeps another 40 CPUs for GPU jobs"),
         "{warnings:?}"
     );
 }
@@ -253,7 +253,7 @@ fn what_can_never_start_is_accepted_with_a_warning() {
         (
             "bob",
             spec("c", 1, None),
-            "user bob limits GPUs to 2, and it wants 4",
+            "user bob limits GPUs to 2, and the job needs 4",
         ),
         (
             "ann",

@@ -82,7 +82,7 @@ fn check_quota(site: &Site, job: &Job, over: &OverQuota, seen: &mut Seen) {
     }
     assert!(
         limits.iter().all(|limit| limit.wanted <= limit.most),
-        "it can never start"
+        "the job can never start"
     );
     assert_eq!(over.used, f64::from(limit.used));
     assert!(over.used + over.kept + over.wanted > over.limit);
@@ -119,7 +119,7 @@ fn check_reason(site: &Site, job: &Job, blocker: &Blocker, seen: &mut Seen) {
             assert!(found.free < found.wanted);
             let waiting_helps = found.free + found.busy >= found.wanted;
             assert_eq!(
-                blocker.remedy == "it starts when running jobs end",
+                blocker.remedy == "it starts when running jobs finish",
                 waiting_helps
             );
             note(seen, "drained", found.drained);

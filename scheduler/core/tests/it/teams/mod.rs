@@ -220,7 +220,7 @@ fn sharing_with_a_wrong_workspace_changes_nothing() {
         (&["x"][..], &["a"][..], "workspaces/x does not exist"),
         (&["w"], &[], "can always use it"),
         (&["a"], &["a"], "name it once"),
-        (&[], &[], "names no workspace"),
+        (&[], &[], "contains no workspace"),
     ] {
         let refused = w.share(C, add, remove).unwrap_err().to_string();
         assert!(refused.contains(words), "{refused}");

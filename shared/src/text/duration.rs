@@ -14,8 +14,8 @@ const SECONDS_PER_DAY: i64 = 86_400;
 pub enum DurationError {
     /// It is in none of the forms.
     #[error(
-        "{0:?} is not a duration; write it with units (90s, 10m, 1h30m, 7d), in ISO 8601 (PT1H30M, P7D), or as \
-         d.hh:mm:ss (7.00:00:00)"
+        "{0:?} is not a duration; write it with units (90s, 10m, 1h30m, 7d), as [d-]hh:mm:ss (48:00:00, 2-00:00:00), or in \
+         ISO 8601 (PT1H30M, P7D)"
     )]
     Form(
         /// What was written.
@@ -35,11 +35,12 @@ pub enum DurationError {
     ),
 }
 
-/// Reads `P7D`, `PT1H30M`, `7.00:00:00`, `01:30:00`, `3600s`, `1h 30m`. A day has 24 hours.
+/// Reads `P7D`, `PT1H30M`, `7.00:00:00`, `48:00:00`, `2-00:00:00`, `1-12`, `3600s`, `1h 30m`. A day has 24 hours. `30` and `4:00` are
+/// refused, because tools disagree about their unit.
 pub fn parse(text: &str) -> Result<Duration, DurationError> {
     let text = text.trim();
     let form = || DurationError::Form(shown(text));
-    if let Some(result) = parse_clock(text) {
+    if let Some(result) = parse_clock(text).or_else(|| parse_days(text)) {
         return result.map_err(|()| DurationError::TooLong(shown(text)));
     }
     if text.contains(':') {
@@ -63,43 +64,74 @@ pub fn parse(text: &str) -> Result<Duration, DurationError> {
     })
 }
 
+/// Reads a time limit as `sbatch --time` does: `30` is minutes and `4:30` is minutes and seconds. Also reads every form of [`parse`].
+pub fn parse_slurm(text: &str) -> Result<Duration, DurationError> {
+    let text = text.trim();
+    let seconds = match numbers(text).as_deref() {
+        Some(&[minutes]) => total([0, 0, minutes, 0]),
+        Some(&[minutes, seconds]) => total([0, 0, minutes, seconds]),
+        Some(&[hours, minutes, seconds]) => total([0, hours, minutes, seconds]),
+        _ => return parse(text),
+    };
+    seconds
+        .map(|seconds| Duration { seconds, nanos: 0 })
+        .map_err(|()| DurationError::TooLong(shown(text)))
+}
+
 /// What is shown of a text in an error.
 fn shown(text: &str) -> String {
     text.chars().take(40).collect()
 }
 
+/// Reads digits. A number that does not fit is `i64::MAX`, which [`total`] refuses.
+fn number(digits: &str) -> Option<i64> {
+    let is_plain = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit());
+    is_plain.then(|| digits.parse().unwrap_or(i64::MAX))
+}
+
+/// Reads numbers that are separated by colons.
+fn numbers(text: &str) -> Option<Vec<i64>> {
+    text.split(':').map(number).collect()
+}
+
+/// Converts days, hours, minutes and seconds to seconds. Fails if the protocol cannot carry the result.
+fn total(parts: [i64; 4]) -> Result<i64, ()> {
+    let units = parts.into_iter().zip([SECONDS_PER_DAY, 3600, 60, 1]);
+    let seconds = units.fold(0_i64, |sum, (count, unit)| {
+        sum.saturating_add(count.saturating_mul(unit))
+    });
+    (seconds <= MAX_SECONDS).then_some(seconds).ok_or(())
+}
+
 /// Reads `d.hh:mm:ss` and `hh:mm:ss`, with an optional fraction of the second; None if the text has another form.
 fn parse_clock(text: &str) -> Option<Result<Duration, ()>> {
-    let number = |digits: &str| {
-        let plain = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit());
-        plain.then(|| digits.parse::<i64>().map_err(|_| ()))
-    };
-    let mut parts = text.split(':');
-    let (head, minutes, seconds) = (parts.next()?, parts.next()?, parts.next()?);
-    if parts.next().is_some() {
+    let [head, minutes, seconds] = text.split(':').collect::<Vec<_>>()[..] else {
         return None;
-    }
-    let (days, hours) = head.split_once('.').unwrap_or(("0", head));
+    };
+    let (days, hours) = match head.split_once('.') {
+        Some((days, hours)) => (number(days)?, number(hours).filter(|hours| *hours < 24)?),
+        None => (0, number(head)?),
+    };
     let (seconds, fraction) = seconds.split_once('.').unwrap_or((seconds, "0"));
-    let (days, hours, minutes, seconds) = (
-        number(days)?,
-        number(hours)?,
-        number(minutes)?,
-        number(seconds)?,
-    );
-    let _ = number(fraction)?;
-    let (Ok(hours @ 0..24), Ok(minutes @ 0..60), Ok(seconds @ 0..60)) = (hours, minutes, seconds)
-    else {
+    let (minutes @ 0..60, seconds @ 0..60) = (number(minutes)?, number(seconds)?) else {
         return None;
     };
+    number(fraction)?;
     let nanos = format!("{fraction:0<9.9}").parse().unwrap_or_default();
-    let total = days.and_then(|days| {
-        days.checked_mul(SECONDS_PER_DAY)
-            .map(|days| days + hours * 3600 + minutes * 60 + seconds)
-            .filter(|seconds| *seconds <= MAX_SECONDS)
-            .ok_or(())
-    });
-    Some(total.map(|seconds| Duration { seconds, nanos }))
+    Some(total([days, hours, minutes, seconds]).map(|seconds| Duration { seconds, nanos }))
+}
+
+/// Reads Slurm's `d-hh`, `d-hh:mm` and `d-hh:mm:ss`; None if the text has another form.
+fn parse_days(text: &str) -> Option<Result<Duration, ()>> {
+    let (days, clock) = text.split_once('-')?;
+    let parts = match (number(days)?, &numbers(clock)?[..]) {
+        // `2031-05` is a month.
+        (days @ 0..1000, &[hours]) => [days, hours, 0, 0],
+        (days, &[hours, minutes @ 0..60]) => [days, hours, minutes, 0],
+        (days, &[hours, minutes @ 0..60, seconds @ 0..60]) => [days, hours, minutes, seconds],
+        _ => return None,
+    };
+    Some(total(parts).map(|seconds| Duration { seconds, nanos: 0 }))
 }
 
 /// Writes a duration in ISO 8601: `P7D`, `PT1H30M`, `PT0.25S`, `PT0S`.
@@ -142,7 +174,7 @@ mod tests {
     #[test]
     fn the_error_names_forms_that_are_accepted() {
         let error = parse("10").unwrap_err().to_string();
-        for form in ["90s", "10m", "1h30m", "7d", "PT1H30M", "P7D", "7.00:00:00"] {
+        for form in ["90s", "10m", "1h30m", "7d", "PT1H30M", "P7D", "2-00:00:00"] {
             assert!(
                 error.contains(form) && parse(form).is_ok(),
                 "{form}: {error}"
@@ -163,6 +195,12 @@ mod tests {
             ("7.00:00:00", 604_800, 0),
             ("01:30:00", 5_400, 0),
             ("0.00:00:01.5", 1, 500_000_000),
+            ("24:00:00", 86_400, 0),
+            ("100:00:01", 360_001, 0),
+            ("2-00:00:00", 172_800, 0),
+            ("0-48:00:00", 172_800, 0),
+            ("1-12", 129_600, 0),
+            ("1-12:30", 131_400, 0),
             ("3600s", 3_600, 0),
             ("1h 30m", 5_400, 0),
             (" P1D ", 86_400, 0),
@@ -182,7 +220,11 @@ mod tests {
             "soon",
             "1:2",
             "1.2.3:00:00",
-            "24:00:00",
+            "1.24:00:00",
+            "1-",
+            "1-2-3",
+            "1-00:60",
+            "2031-05",
             "1:60:00",
             "🕐",
         ] {
@@ -197,6 +239,22 @@ mod tests {
             Err(DurationError::TooLong(_))
         ));
         assert!(parse("9223372036854775807d").is_err());
+    }
+
+    #[test]
+    fn a_slurm_time_limit_counts_in_minutes() {
+        for (text, seconds) in [
+            ("30", 1_800),
+            ("90:30", 5_430),
+            ("0:90:00", 5_400),
+            ("1-12", 129_600),
+            ("2h", 7_200),
+        ] {
+            assert_eq!(parse_slurm(text), Ok(Duration { seconds, nanos: 0 }));
+        }
+        assert!(matches!(parse_slurm("1:"), Err(DurationError::Form(_))));
+        let long = parse_slurm("99999999999999999999");
+        assert!(matches!(long, Err(DurationError::TooLong(_))));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Sizes of memory and files.
 //!
-//! The syntax is Docker's: a whole number followed by `b`, `k`, `m` or `g`, optionally with a further `b`, in upper or lower case. All units
-//! are powers of 1024.
+//! The syntax is that of Docker and Slurm: a number followed by `b`, `k`, `m`, `g` or `t`, optionally with a further `b`, `i` or `ib`, in
+//! upper or lower case. All units are powers of 1024.
 
 /// Bytes in the unit `g`.
 const GIB: u64 = 1 << 30;
@@ -10,13 +10,13 @@ const GIB: u64 = 1 << 30;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SizeError {
     /// From [`parse`].
-    #[error("{0:?} is not a valid size; write a whole number with a unit, such as 512m or 16gb")]
+    #[error("{0:?} is not a valid size; write a number with a unit, such as 512m or 16gb")]
     Bytes(
         /// What was written.
         String,
     ),
     /// From [`parse_gigabytes`].
-    #[error("write a whole number of gigabytes, such as 40")]
+    #[error("write a number of gigabytes or a number with a unit, such as 40, 16G or 512m")]
     Gigabytes,
 }
 
@@ -25,20 +25,37 @@ pub fn parse(text: &str) -> Result<u64, SizeError> {
     bytes(text, 1).ok_or_else(|| SizeError::Bytes(text.chars().take(40).collect()))
 }
 
-/// Reads a size that is a whole number of gigabytes: `40`, `40G`, `2048m`. A number without a unit means gigabytes.
+/// Reads a size and rounds it up to whole gigabytes: `40`, `40G`, `512m`. A number without a unit means gigabytes.
 pub fn parse_gigabytes(text: &str) -> Result<u32, SizeError> {
     bytes(text, GIB)
-        .filter(|bytes| bytes.is_multiple_of(GIB))
-        .and_then(|bytes| u32::try_from(bytes / GIB).ok())
+        .and_then(|bytes| u32::try_from(bytes.div_ceil(GIB)).ok())
         .ok_or(SizeError::Gigabytes)
 }
 
 fn bytes(text: &str, default_unit: u64) -> Option<u64> {
-    let (number, unit) = split(text.trim(), default_unit)?;
-    number.parse::<u64>().ok()?.checked_mul(unit)
+    let text = text.trim();
+    let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
+    let unit = match text[number.len()..].to_ascii_lowercase().as_str() {
+        "" => default_unit,
+        "b" => 1,
+        "k" | "kb" | "ki" | "kib" => 1 << 10,
+        "m" | "mb" | "mi" | "mib" => 1 << 20,
+        "g" | "gb" | "gi" | "gib" => GIB,
+        "t" | "tb" | "ti" | "tib" => 1 << 40,
+        _ => return None,
+    };
+    let number = number.trim_end();
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
+    if fraction.len() > 18 || !fraction.bytes().all(|b| b.is_ascii_digit()) {
+        return None;
+    }
+    let scale = 10_u128.pow(u32::try_from(fraction.len()).ok()?);
+    let part = (fraction.parse::<u128>().ok()? * u128::from(unit)).div_ceil(scale);
+    let whole = whole.parse::<u64>().ok()?.checked_mul(unit)?;
+    whole.checked_add(u64::try_from(part).ok()?)
 }
 
-/// Splits a size into the text of its number and the bytes in its unit. Returns `None` for an unknown unit.
+/// Splits a size, as a job stores it, into the text of its number and the bytes in its unit. Returns `None` for an unknown unit.
 ///
 /// Job validation depends on the set of units, and older agents must understand every size that passes it.
 pub(crate) fn split(text: &str, default_unit: u64) -> Option<(&str, u64)> {
@@ -80,20 +97,37 @@ mod tests {
 
     #[test]
     fn sizes_are_read_as_docker_reads_them() {
-        for (text, bytes) in [("64", 64), ("64b", 64), ("2k", 2048), (" 16GB ", 16 << 30)] {
+        for (text, bytes) in [
+            ("64", 64),
+            ("64b", 64),
+            ("2k", 2048),
+            (" 16GB ", 16 << 30),
+            ("16 GiB", 16 << 30),
+            ("1.5g", 1536 << 20),
+            ("2T", 2 << 40),
+        ] {
             assert_eq!(parse(text), Ok(bytes), "{text}");
         }
-        for text in ["", "16t", "g", "1.5g", "-1", "99999999999999999g"] {
+        for text in [
+            "",
+            "16x",
+            "g",
+            "1.g",
+            "1.+5g",
+            "1,5g",
+            "-1",
+            "99999999999999999g",
+        ] {
             assert!(parse(text).is_err(), "{text}");
         }
     }
 
     #[test]
-    fn gigabytes_are_whole_numbers() {
-        for text in ["40", "40G", "40gb", "40960m"] {
+    fn gigabytes_are_rounded_up() {
+        for text in ["40", "40G", "40gb", "40Gi", "40960m", "40000M", "39.5"] {
             assert_eq!(parse_gigabytes(text), Ok(40), "{text}");
         }
-        for text in ["512m", "40b", "4294967296", "much"] {
+        for text in ["-1", "4294967296", "much"] {
             assert_eq!(parse_gigabytes(text), Err(SizeError::Gigabytes), "{text}");
         }
     }

@@ -5,10 +5,11 @@ use trainyard_proto::v1::{FileServer, ProvisioningState, file_server, storage_bi
 use trainyard_shared::names::{FileServerName, WorkspaceName};
 
 use crate::apply::context::{Applied, Context, Prepared, check_etag, incomplete, parse};
+use crate::model::file_server::managed;
 use crate::model::job::workspace_of;
 use crate::model::outcome::{Change, Refusal, Reply};
 use crate::rules::{exports, resolve};
-use crate::state::{State, indexing};
+use crate::state::State;
 
 impl State {
     /// The checking half of [`State::create_file_server`]; changes nothing.
@@ -73,7 +74,7 @@ impl State {
             .remember(&command.request_id, &name, &file_server.uid);
         self.file_servers.insert(name.clone(), file_server.clone());
         self.index_export(&name, true);
-        if let Some(managed) = indexing::managed(&file_server) {
+        if let Some(managed) = managed(&file_server) {
             context.changed(Change::Desired(managed.node.clone()));
         }
         context.changed(Change::FileServer(name));
@@ -91,7 +92,7 @@ impl State {
             .get(name)
             .ok_or_else(|| Refusal::not_found(name))?;
         check_etag(name, &command.etag, &current.etag)?;
-        let node = indexing::managed(current).map(|managed| managed.node.clone());
+        let node = managed(current).map(|managed| managed.node.clone());
         let parsed = parse::<FileServerName>(name)?;
         if !command.force
             && let Some(user) = self.user_of_file_server(&parsed.workspace(), name)

@@ -37,10 +37,10 @@ pub(crate) struct ReserveArgs {
     #[arg(short, long, alias = "node", value_name = "NODE")]
     name: String,
     /// Start time, such as 2031-05-17T08:30:00Z [default: now]
-    #[arg(long, value_name = "TIME", value_parser = trainyard_shared::text::time::parse)]
+    #[arg(long, value_name = "TIME", value_parser = time_with_offset)]
     from: Option<Timestamp>,
     /// End time [default: until the reservation is released]
-    #[arg(long, value_name = "TIME", value_parser = trainyard_shared::text::time::parse)]
+    #[arg(long, value_name = "TIME", value_parser = time_with_offset)]
     to: Option<Timestamp>,
     /// Workspace whose jobs may run during the reservation [default: none]
     #[arg(
@@ -66,7 +66,7 @@ pub(crate) struct ReleaseArgs {
     #[arg(short, long, alias = "node", value_name = "NODE")]
     name: String,
     /// Start time of the reservation to remove [default: remove all]
-    #[arg(long, value_name = "TIME", value_parser = trainyard_shared::text::time::parse)]
+    #[arg(long, value_name = "TIME", value_parser = time_with_offset)]
     from: Option<Timestamp>,
 }
 
@@ -200,6 +200,16 @@ pub(crate) fn lines(node: &Node) -> impl Iterator<Item = String> {
         }
         text
     })
+}
+
+/// Reads a time that names its offset. Maintenance is planned in local time, so UTC must not be assumed.
+fn time_with_offset(text: &str) -> Result<Timestamp, String> {
+    let clock = text.trim().get("2031-05-17".len()..).unwrap_or_default();
+    let time = trainyard_shared::text::time::parse(text).map_err(|error| error.to_string())?;
+    if clock.contains(['Z', 'z', '+', '-']) {
+        return Ok(time);
+    }
+    Err("the time zone is missing; write 2031-05-17T08:30:00Z for UTC, or 2031-05-17T08:30:00+02:00".to_owned())
 }
 
 #[cfg(test)]

@@ -161,7 +161,7 @@ impl Refusal {
             RefusalKind::NotFound,
             resource,
             format!(
-                "{resource} does not exist; {} lists the existing ones",
+                "{resource} does not exist; {} shows the existing names",
                 list_command(resource)
             ),
         )
@@ -260,20 +260,20 @@ mod tests {
     #[test]
     fn what_does_not_exist_names_the_command_that_lists_what_does() {
         for (resource, command) in [
-            ("workspaces/w", "trainyard workspace list lists"),
+            ("workspaces/w", "trainyard workspace list shows"),
             (
                 "workspaces/w/clusters/c",
-                "trainyard cluster list -w w lists",
+                "trainyard cluster list -w w shows",
             ),
             (
                 "workspaces/w/experiments/e",
-                "trainyard experiment list -w w lists",
+                "trainyard experiment list -w w shows",
             ),
             (
                 "workspaces/w/experiments/e/jobs/j",
-                "trainyard job list -w w -e e lists",
+                "trainyard job list -w w -e e shows",
             ),
-            ("nodes/n", "trainyard node list lists"),
+            ("nodes/n", "trainyard node list shows"),
         ] {
             let message = Refusal::not_found(resource).message;
             assert!(message.contains(command), "{message}");

@@ -63,7 +63,10 @@ fn a_token_admits_as_many_hosts_as_it_says_and_a_repeat_counts_once() {
     assert_eq!(w.state.joined_with(TOKEN, &[1]), Some("node/a"));
     refused(join(&mut w, "node/b", 7, 1), "with the same key for node/a");
     join(&mut w, "node/b", 7, 2).unwrap();
-    refused(join(&mut w, "node/c", 7, 3), "no uses left; it was used by node/a, node/b");
+    refused(
+        join(&mut w, "node/c", 7, 3),
+        "no uses left; it was used by node/a, node/b",
+    );
     let names = w.state.certificates().map(|c| c.name.clone());
     assert_eq!(names.collect::<Vec<_>>(), ["node/a", "node/b"]);
     let restored = State::from_snapshot(&w.state.to_snapshot()).unwrap();

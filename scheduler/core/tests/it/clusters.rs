@@ -155,7 +155,10 @@ fn a_failed_set_up_makes_the_node_unusable_with_its_reason_and_a_retry_is_possib
         }))
         .reply
         .unwrap_err();
-    assert!(refused.message.contains("not in the state unusable"), "{refused}");
+    assert!(
+        refused.message.contains("not in the state unusable"),
+        "{refused}"
+    );
 }
 
 #[test]

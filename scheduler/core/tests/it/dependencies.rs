@@ -40,9 +40,11 @@ fn a_job_waits_for_the_success_of_others() {
         "it is not in the queue yet"
     );
     assert!(
-        explanation
-            .summary
-            .contains(&format!("the job is waiting for {}, {}", job("a"), job("b"))),
+        explanation.summary.contains(&format!(
+            "the job is waiting for {}, {}",
+            job("a"),
+            job("b")
+        )),
         "{}",
         explanation.summary
     );

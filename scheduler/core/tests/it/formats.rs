@@ -36,7 +36,7 @@ fn commands_of_earlier_releases_give_the_same_state() {
     same_state("level-8", Level::JOURNAL, 48);
     same_state("level-9", Level::JOB_BLOCKS, 48);
     same_state("level-10", Level::REVOCATION, 48);
-    same_state("level-11", Level::HARDWARE_CHOICE, 53);
+    same_state("level-11", Level::HARDWARE_CHOICE, 54);
 }
 
 /// Applies what a release wrote that knew commands of so many kinds, up to this level.

@@ -70,10 +70,7 @@ fn a_held_job_waits_though_there_is_room() {
     w.submit("next", 1);
     w.plan();
     hold(&mut w, "j", true).unwrap();
-    refused(
-        hold(&mut w, "busy", true),
-        "busy runs; only a queued job",
-    );
+    refused(hold(&mut w, "busy", true), "busy runs; only a queued job");
     let why = w.explain("j");
     assert!(matches!(why.blockers[0].reason, Some(Reason::Held(_))));
     assert!(why.summary.contains("trainyard job release"), "{why:?}");

@@ -36,7 +36,12 @@ fn a_reservation_that_makes_no_sense_is_refused() {
     for (from, until, workspace, words) in [
         (Some(5_000), None, "", "is in the past"),
         (None, Some(9_000), "", "must be after the start time"),
-        (Some(40_000), Some(40_000), "", "must be after the start time"),
+        (
+            Some(40_000),
+            Some(40_000),
+            "",
+            "must be after the start time",
+        ),
         (Some(25_000), Some(35_000), "", "already reserved"),
         (None, None, "", "already reserved"),
         (None, Some(11_000), "workspaces/x", "does not exist"),

@@ -1,7 +1,7 @@
-//! `agents`: what thousands of agents cost their leader, and how they come back when it is killed.
+//! `agents`: the load that thousands of agents put on the leader, and how fast they reconnect after the leader is killed.
 //!
-//! Each agent is the production session (`trainyard_agent::session`) with a certificate and a connection of its own, and nothing
-//! behind it: no processes, no disk. So what is measured of the scheduler is real, and so is the way back to the next leader.
+//! Each agent is the production session (`trainyard_agent::session`) with its own certificate and connection, but without processes or a
+//! disk. So the scheduler's load and the search for the next leader are both real.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -44,10 +44,10 @@ const OTHER_FILES: u64 = 200;
 /// Flags of `agents`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct AgentsArgs {
-    /// Agents
+    /// Number of agents
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=50_000))]
     count: u32,
-    /// Time that heartbeats are measured
+    /// How long to measure heartbeats, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
 }

@@ -1,4 +1,4 @@
-//! The calls that benchmarks make, each one line for its caller. Must never measure anything by itself.
+//! One-line wrappers for the requests that benchmarks send. They must never measure anything themselves.
 
 use std::collections::BTreeMap;
 use std::future::Future;

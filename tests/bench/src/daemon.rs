@@ -1,8 +1,8 @@
-//! Daemons under measurement: children of the benchmark, each with a log file.
+//! The daemons under measurement: child processes of the benchmark, each with a log file.
 //!
-//! A daemon never outlives the benchmark, even one that is killed: the kernel ends it when the thread that started it
-//! ends. So daemons are started from the main thread alone. Tasks of a killed agent live on by design and are ended by
-//! [`end_leftovers`].
+//! A daemon never outlives the benchmark, even if the benchmark is killed, because the kernel kills the daemon when the thread that
+//! started it exits. So only the main thread starts daemons. The tasks of a killed agent keep running by design, and [`end_leftovers`]
+//! kills them.
 #![allow(unsafe_code)] // `pre_exec`: the parent-death signal can only be set between fork and exec.
 
 use std::ffi::OsString;

@@ -1,4 +1,4 @@
-//! The disk below the measurement: which file system it is, and what one durable write costs on it without any of our code.
+//! The disk under the benchmark: its file system, and the cost of one durable write without any Trainyard code.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Seek, SeekFrom, Write};

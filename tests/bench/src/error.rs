@@ -1,4 +1,4 @@
-//! The one error of the benchmarks: a text for the person who ran one. Nobody branches on it.
+//! The error type of the benchmarks: a message for the user. No code branches on it.
 
 use std::fmt;
 

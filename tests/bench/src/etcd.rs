@@ -1,6 +1,6 @@
-//! etcd as a peer: the same load in the same run on the same disk, so that a ratio means something on any machine.
+//! etcd as a baseline: the same load in the same run on the same disk, so that the ratio is meaningful on any machine.
 //!
-//! It runs as its package has it, without TLS, which favours it. Only the three calls that are needed are spelled out.
+//! etcd runs with its packaged settings and without TLS, which favours it. Only the three requests that are needed are implemented.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};

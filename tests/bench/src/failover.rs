@@ -1,7 +1,7 @@
-//! `failover`: how long no write is accepted after the leader is killed under load, and whether anything is lost by it.
+//! `failover`: how long writes are unavailable after the leader is killed under load, and whether anything is lost.
 //!
-//! Every job that was acknowledged is looked up in the end, by name and id, after the kills and again after all members
-//! were killed at once. A job that runs all the while must not notice.
+//! Every acknowledged job is looked up by name and ID after the kills, and again after all schedulers were killed at once. A job that
+//! runs throughout must not be affected.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -26,13 +26,13 @@ const RUNNING: &str = "running";
 /// Flags of `failover`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct FailoverArgs {
-    /// Leaders to kill, one after another
+    /// Number of leaders to kill, one after another
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=100))]
     kills: u16,
-    /// Clients that create jobs
+    /// Number of clients that create jobs
     #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=256))]
     clients: u16,
-    /// Measure a peer afterwards in the same way
+    /// Then measure another service in the same way
     #[arg(long, value_enum)]
     peer: Option<Peer>,
 }

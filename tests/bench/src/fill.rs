@@ -1,4 +1,4 @@
-//! Fills the schedulers with jobs, for the benchmarks of a large state. It must leave the state as it says, or fail.
+//! Fills the schedulers with jobs, for the benchmarks of a large state. It must create exactly the requested state, or fail.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ const PROGRESS: u32 = 20_000;
 /// How many jobs, for the benchmarks of a large state.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct JobsArgs {
-    /// Jobs in the state; nine of ten have ended
+    /// Number of jobs in the state; 90% of them are finished
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(10..=1_000_000))]
     pub(crate) jobs: u32,
 }

@@ -1,5 +1,6 @@
-//! `growth`: what one thing costs at a usual size, and at ten and a hundred times that. Each row should stay as it is or fall: it is the cost
-//! of one answer, or of one reader among many.
+//! `growth`: the cost of one operation at a typical size, and at ten and a hundred times that size.
+//!
+//! Each row is the cost of one response, or of one reader among many, so it should stay constant or fall.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -27,7 +28,7 @@ const NEWS: u32 = 300;
 /// Flags of `growth`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct GrowthArgs {
-    /// Sizes, each ten times the one before
+    /// Number of sizes to measure, each ten times the previous size
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(2..=3))]
     steps: u32,
 }

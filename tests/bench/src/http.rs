@@ -1,7 +1,7 @@
-//! `http`: how fast the schedulers answer browsers, monitoring and programs of Batch AI, beside the same questions over gRPC, and what a scrape of
-//! a large site costs.
+//! `http`: how fast the schedulers respond to browsers, monitoring and Batch AI programs, compared with the same requests over gRPC, and
+//! the cost of scraping a large site.
 //!
-//! An answer that is no success, or has another length than it says, is an error, not a number.
+//! An unsuccessful response, or a response with the wrong length, fails the benchmark.
 
 use std::time::{Duration, Instant};
 
@@ -28,16 +28,16 @@ const GPUS: u32 = 8;
 /// Flags of `http`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct HttpArgs {
-    /// Jobs in the state; nine of ten have ended
+    /// Number of jobs in the state; 90% of them are finished
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(100..=1_000_000))]
     jobs: u32,
-    /// Clients that ask at the same time, each on a connection of its own
+    /// Number of concurrent clients, each with its own connection
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=1000))]
     clients: u16,
-    /// For how long each question is asked
+    /// How long to measure each kind of request, in seconds
     #[arg(long, value_name = "S", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
-    /// Nodes of the site whose scrape is measured
+    /// Number of nodes in the site whose metrics scrape is measured
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(10..=100_000))]
     nodes: u32,
 }

@@ -1,4 +1,4 @@
-//! `idle`: what the daemons use while nothing is to be done, with the settings they are shipped with.
+//! `idle`: the resources that idle daemons use with their default settings.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -24,10 +24,10 @@ const START_MAX: Duration = Duration::from_secs(120);
 pub(crate) struct IdleArgs {
     #[command(flatten)]
     nodes: NodeArgs,
-    /// Time that is measured
+    /// How long to measure, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
-    /// Jobs of one GPU that sleep meanwhile
+    /// Number of one-GPU jobs that sleep during the measurement
     #[arg(long, value_name = "N", default_value_t = 0)]
     tasks: u32,
 }

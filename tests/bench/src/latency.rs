@@ -1,7 +1,7 @@
-//! `latency`: how long a job takes from its submission to its first instruction, on a cluster that does nothing else.
+//! `latency`: the time from a job's submission to its first instruction, on an idle cluster.
 //!
-//! The job's first instruction notes the time by the same host's clock; nothing is measured through a poll. The floor is
-//! the same instruction started by hand.
+//! The job's first instruction records the time from the same host's clock, so nothing is measured by polling. The baseline is the same
+//! instruction started directly.
 
 use std::fs;
 use std::path::Path;
@@ -28,10 +28,10 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub(crate) struct LatencyArgs {
     #[command(flatten)]
     nodes: NodeArgs,
-    /// Jobs that are measured, one after another
+    /// Number of jobs to measure, one after another
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     jobs: u32,
-    /// Members to call
+    /// Which schedulers to send requests to
     #[arg(long, value_enum, default_value_t = Target::Any)]
     to: Target,
 }

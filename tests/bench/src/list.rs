@@ -1,6 +1,6 @@
-//! `list`: how long a page of a long list takes, what the jobs cost in memory, and whether lists hold up writes.
+//! `list`: the time to read one page of a long list, the memory that the jobs use, and whether lists delay writes.
 //!
-//! Every page of every pass is checked: a pass that misses a job or shows one twice is an error, not a number.
+//! Every page of every pass is checked. A pass that misses or repeats a job fails the benchmark.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -26,10 +26,10 @@ const CREATES: usize = 500;
 pub(crate) struct ListArgs {
     #[command(flatten)]
     jobs: JobsArgs,
-    /// Passes over the whole list
+    /// Number of passes over the whole list
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=100))]
     passes: u8,
-    /// Jobs of a page
+    /// Number of jobs per page
     #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=1000))]
     page_size: u32,
 }

@@ -1,4 +1,4 @@
-//! `logs`: how long a line takes from the task that writes it to a client that follows, and how fast one client reads a long log.
+//! `logs`: the latency of a line from a task to a client that follows the log, and how fast one client reads a long log.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -15,10 +15,10 @@ use crate::stats::{Samples, round};
 /// Flags of `logs`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LogsArgs {
-    /// Lines of which the way is measured, one every 10 ms
+    /// Number of lines whose latency is measured, one every 10 ms
     #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     lines: u32,
-    /// Length of the long log
+    /// Size of the long log, in megabytes
     #[arg(long, value_name = "MB", default_value_t = 400, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     megabytes: u32,
 }

@@ -1,8 +1,8 @@
-//! `trainyard-bench`: measures Trainyard's budgets on one machine, with release binaries and real disks.
+//! `trainyard-bench`: measures Trainyard's performance budgets on one machine, with release binaries and real disks.
 //!
-//! Each benchmark but `quotas`, `placement` and `trace` starts an installation of its own on loopback. Each prints one JSON object on
-//! standard output and its progress on standard error, and leaves nothing behind, not even when it is interrupted. It must never print a
-//! number that it did not measure in this run. What each one means is in `docs/dev/benchmarks.md`.
+//! Every benchmark except `quotas`, `placement` and `trace` starts its own installation on loopback. Each prints one JSON object on
+//! standard output and its progress on standard error, and cleans up even when it is interrupted. It must never print a number that it
+//! did not measure in this run. `docs/dev/benchmarks.md` explains each benchmark.
 
 mod agents;
 mod calls;
@@ -58,39 +58,39 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Benchmark {
-    /// Durable creates per second
+    /// Durable job creations per second
     Submit(submit::SubmitArgs),
-    /// From submission to the first instruction of a job, on an idle cluster
+    /// Time from submission to a job's first instruction, on an idle cluster
     Latency(latency::LatencyArgs),
-    /// Time without accepted writes when the leader is killed, and what is lost
+    /// How long writes are unavailable after the leader is killed, and whether any are lost
     Failover(failover::FailoverArgs),
-    /// Trivial jobs per second, from submission to the end
+    /// Trivial jobs per second, from submission to completion
     Throughput(throughput::ThroughputArgs),
-    /// Tasks that an agent starts in a second, beside the same processes started by hand
+    /// Tasks that an agent starts per second, compared with starting the processes directly
     Spawn(spawn::SpawnArgs),
-    /// The way of a line from a task to a client, and how fast a long log is read
+    /// Latency of a log line from a task to a client, and read speed of a long log
     Logs(logs::LogsArgs),
-    /// Memory and processor time of idle daemons
+    /// Memory and CPU time of idle daemons
     Idle(idle::IdleArgs),
-    /// Time of a page of a long list, and memory of the jobs
+    /// Time to read one page of a long job list, and the memory that the jobs use
     List(list::ListArgs),
-    /// How fast pages, metrics and REST are answered, beside gRPC
+    /// Response times of the dashboard, metrics and REST, compared with gRPC
     Http(http::HttpArgs),
-    /// Time without service when all schedulers are killed with many jobs in their state
+    /// Downtime after all schedulers are killed with many jobs in their state
     Restart(restart::RestartArgs),
-    /// Arrays as large as they may be: what they cost others, and a restart after them
+    /// Arrays of the maximum size: their effect on other clients, and the restart time afterwards
     Sweep(sweep::SweepArgs),
-    /// What limits on GPU-hours cost a plan, beside a month of records of usage
+    /// Planning cost of GPU-hour quotas, with a month of usage records
     Quotas(quotas::QuotasArgs),
-    /// Whether costs grow faster than the work: history, limits, watchers, followers
+    /// Whether costs grow faster than the load: history, limits, watchers, followers
     Growth(growth::GrowthArgs),
-    /// What it costs to find work for a large cluster
+    /// Cost of placing jobs on a large cluster
     Placement(placement::PlacementArgs),
-    /// How fast a long queue starts when nodes come, through the replicated log
+    /// How fast a long queue starts when nodes are added, through the replicated log
     Starts(starts::StartsArgs),
-    /// Real jobs under several scheduling policies, on a simulated clock
+    /// Replay a trace of real jobs under several scheduling policies, on a simulated clock
     Trace(trace::TraceArgs),
-    /// Memory and processor time of thousands of agents' sessions, and their return when the leader is killed
+    /// Memory and CPU time for thousands of agent sessions, and their reconnection after the leader is killed
     Agents(agents::AgentsArgs),
 }
 

@@ -1,4 +1,4 @@
-//! The place of a run: a directory on a disk that is removed in the end, and free addresses on loopback.
+//! The resources of one run: a temporary directory on a disk, and free loopback addresses.
 
 use std::fs::{self, Permissions};
 use std::net::TcpListener;

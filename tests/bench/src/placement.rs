@@ -1,7 +1,8 @@
-//! `placement`: what it costs to find work for a large cluster, in the schedulers' own state and without disks.
+//! `placement`: the cost of placing jobs on a large cluster, using the schedulers' state without disks.
 //!
-//! A cluster is filled, jobs wait behind it, and then single jobs end and arrive. Before a **full** look the state notes anew all that plans rest
-//! on; an **incremental** one follows a single event. The same is done for smaller and larger clusters, with jobs in proportion.
+//! The benchmark fills a cluster, queues more jobs, and then finishes and submits single jobs. Before a **full** pass the state rebuilds
+//! all indexes that plans use; an **incremental** pass follows a single event. This is repeated for smaller and larger clusters, with
+//! proportional numbers of jobs.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -27,31 +28,31 @@ const USERS: u32 = 100;
 /// Flags of `placement`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct PlacementArgs {
-    /// Nodes of the cluster
+    /// Number of nodes in the cluster
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=50_000))]
     nodes: u32,
-    /// GPUs of each node
+    /// Number of GPUs per node
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=64))]
     gpus_per_node: u32,
-    /// Jobs that wait
+    /// Number of queued jobs
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pending: u32,
-    /// Jobs that run; together they take all GPUs
+    /// Number of running jobs; together they use all GPUs
     #[arg(long, value_name = "N", default_value_t = 50_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     running: u32,
-    /// Full looks to time
+    /// Number of full planning passes to time
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     looks: u32,
-    /// Ends and arrivals of single jobs to time
+    /// Number of single job completions and submissions to time
     #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     events: u32,
-    /// Nodes of the other clusters to measure, by comma
+    /// Other cluster sizes to measure, in nodes, comma-separated
     #[arg(long, value_name = "N", value_delimiter = ',', default_value = "100,1000,5000,20000", value_parser = clap::value_parser!(u32).range(1..=50_000))]
     curve: Vec<u32>,
     /// The cluster's policy
     #[arg(long, value_name = "NAME", value_enum, default_value = "default")]
     policy: Policy,
-    /// Seed of the jobs
+    /// Random seed for the jobs
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
 }

@@ -7,17 +7,17 @@ use trainyard_proto::v1::{QueueOrder, SchedulingPolicy};
 /// A policy by the name that reports give it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Policy {
-    /// First in, first out; nobody passes a job that waits for nodes
+    /// First in, first out; no job overtakes a job that is waiting for nodes
     Fifo,
-    /// First in, first out; the first job that waits holds a reservation, and others may fill the gaps before it
+    /// First in, first out with backfill; the first waiting job holds a reservation
     Easy,
     /// Age, fair share and size, weighted as Slurm does, with reservations
     Multifactor,
     /// Least attained service first, with reservations
     Las,
-    /// What a cluster has that says nothing
+    /// The default policy of a cluster
     Default,
-    /// The same, but a user's short jobs pass their longer ones for at most 14 days
+    /// The default policy, but a user's short jobs overtake their longer jobs for at most 14 days
     Bounded,
 }
 

@@ -1,7 +1,7 @@
-//! `quotas`: what limits on GPU-hours cost, beside the records of usage of a busy month.
+//! `quotas`: the cost of GPU-hour quotas with the usage records of a busy month.
 //!
-//! In this process, with the schedulers' own state and no disk: 64 jobs of one GPU start at once, as they do when a gang ends. The same
-//! plan without limits is the measure.
+//! It runs in this process, with the schedulers' state and no disk. 64 one-GPU jobs start at once, as when a multi-node job finishes. The
+//! baseline is the same plan without quotas.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -30,10 +30,10 @@ const PERIOD: i64 = 600 * 30 * 86_400;
 /// Flags of `quotas`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct QuotasArgs {
-    /// Workspaces with a limit each
+    /// Number of workspaces, each with a quota
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub(crate) limits: u32,
-    /// Records of usage in the present period
+    /// Number of usage records in the current period
     #[arg(long, value_name = "N", default_value_t = 60_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub(crate) records: u32,
 }

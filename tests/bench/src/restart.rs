@@ -1,6 +1,6 @@
-//! `restart`: how long the service is away when all schedulers are killed at once with many jobs in their state.
+//! `restart`: the downtime after all schedulers are killed at once with many jobs in their state.
 //!
-//! The time counts from the kill to the first linearizable read that is answered, and the read must find the newest job.
+//! The time runs from the kill to the first successful linearizable read, which must find the newest job.
 
 use std::time::{Duration, Instant};
 
@@ -28,10 +28,11 @@ const PAUSE: Duration = Duration::from_millis(2);
 pub(crate) struct RestartArgs {
     #[command(flatten)]
     jobs: JobsArgs,
-    /// Arrays of 10,000 jobs with 50 variables each, in place of the other jobs; all are killed right after the last one
+    /// Use this many arrays of 10,000 jobs with 50 environment variables each instead of single jobs; the schedulers are killed right
+    /// after the last array
     #[arg(long, value_name = "N", conflicts_with = "jobs", value_parser = clap::value_parser!(u16).range(1..=50))]
     arrays: Option<u16>,
-    /// Times that all are killed
+    /// How many times to kill all schedulers
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..=100))]
     rounds: u8,
 }

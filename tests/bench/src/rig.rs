@@ -1,5 +1,5 @@
-//! A whole installation on loopback, for the time of one benchmark: schedulers and agents from release binaries, with the
-//! settings they are shipped with. It must never change a setting that a measurement depends on.
+//! A whole installation on loopback for one benchmark: schedulers and agents from release binaries, with their default settings. It must
+//! never change a setting that a measurement depends on.
 
 use std::ffi::OsString;
 use std::fs;
@@ -29,10 +29,10 @@ const MAX_NODES: u64 = 64;
 /// Flags that every benchmark takes.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RigArgs {
-    /// Directory of trainyard-scheduler and trainyard-agent [default: that of this program]
+    /// Directory of trainyard-scheduler and trainyard-agent [default: the directory of this program]
     #[arg(long, value_name = "DIR", global = true)]
     bin_dir: Option<PathBuf>,
-    /// The agent, such as target/release-agent/trainyard-agent, which is that of the packages [default: the one in --bin-dir]
+    /// The agent program, such as the packaged build target/release-agent/trainyard-agent [default: the agent in --bin-dir]
     #[arg(
         long,
         value_name = "FILE",
@@ -40,16 +40,16 @@ pub(crate) struct RigArgs {
         env = "TRAINYARD_BENCH_AGENT"
     )]
     agent_program: Option<PathBuf>,
-    /// Directory of a disk, below which the run's data goes [default: /var/tmp]
+    /// Directory on a disk for the run's data [default: /var/tmp]
     #[arg(long, value_name = "DIR", global = true)]
     data: Option<PathBuf>,
     /// Keep the run's data and logs
     #[arg(long, global = true)]
     keep: bool,
-    /// Schedulers
+    /// Number of schedulers
     #[arg(long, value_name = "N", global = true, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=MAX_MEMBERS))]
     pub(crate) schedulers: u8,
-    /// Whether the schedulers answer HTTP as well.
+    /// Whether the schedulers also serve HTTP.
     #[arg(skip)]
     pub(crate) http: bool,
 }
@@ -64,10 +64,10 @@ impl RigArgs {
 /// How many agents, for the benchmarks that run jobs.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct NodeArgs {
-    /// Agents
+    /// Number of agents
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=MAX_NODES))]
     pub(crate) nodes: u64,
-    /// GPUs that each agent declares; there need not be any
+    /// Number of GPUs that each agent declares; no real GPUs are needed
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub(crate) gpus: u32,
 }
@@ -75,9 +75,9 @@ pub(crate) struct NodeArgs {
 /// Whom the clients of a benchmark call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Target {
-    /// Spread evenly over the members, as with real clients: those that do not lead forward
+    /// Spread evenly over the schedulers, like real clients; followers forward to the leader
     Any,
-    /// The leader alone
+    /// Only the leader
     Leader,
 }
 
@@ -94,7 +94,7 @@ impl Target {
 /// Another service that is measured in the same run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Peer {
-    /// As many members of etcd, from the PATH, without TLS
+    /// etcd from the PATH, with as many members as there are schedulers, without TLS
     Etcd,
 }
 

@@ -1,7 +1,7 @@
-//! A cluster in this process: the schedulers' own state and placement, with simulated agents and a clock that stands still until it is set.
+//! An in-process cluster: the schedulers' state and placement, with simulated agents and a manually advanced clock.
 //!
-//! Every change is a command that the leader of a real group would write, or a report that an agent would send. Agents prepare, end
-//! and clean up in no time. Nothing here decides anything that the schedulers decide.
+//! Every change is a command that a real leader would write, or a report that an agent would send. Agents prepare, stop and clean up
+//! instantly. Nothing here makes a decision that belongs to the schedulers.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
@@ -99,7 +99,7 @@ impl Held {
     }
 }
 
-/// See the module.
+/// An in-process cluster with simulated agents and a manual clock.
 #[derive(Debug, Default)]
 pub(crate) struct Site {
     pub(crate) state: State,

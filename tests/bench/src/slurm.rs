@@ -1,7 +1,7 @@
-//! Slurm as a peer: the same trivial jobs in the same run, so that a ratio means something on any machine.
+//! Slurm as a baseline: the same trivial jobs in the same run, so that the ratio is meaningful on any machine.
 //!
-//! One node with a processor for each job that may run at a time, and a scheduler that looks for work as often as it can, which Slurm as it is
-//! shipped does not. It must be root, since munge and Slurm start jobs as their users.
+//! Slurm gets one node with a CPU for each concurrent job, and unlike its defaults it schedules as often as it can. This needs root,
+//! because munge and Slurm start jobs as their users.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write as _;

@@ -1,6 +1,6 @@
-//! `spawn`: how fast one agent starts the tasks of a job, beside the same processes started by hand in the same run.
+//! `spawn`: how fast one agent starts the tasks of a job, compared with starting the same processes directly.
 //!
-//! Each task notes the time by the host's clock as its first action; nothing is measured through a poll.
+//! Each task records the host's time as its first action, so nothing is measured by polling.
 
 use std::fs;
 use std::path::Path;
@@ -23,10 +23,10 @@ const BASH: &str = "/bin/bash";
 /// Flags of `spawn`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SpawnArgs {
-    /// Tasks of a job on its node
+    /// Number of tasks of each job on its node
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(2..=1_000))]
     tasks: u32,
-    /// Jobs, each followed by as many processes that are started by hand
+    /// Number of jobs; after each job, the same number of processes is started directly
     #[arg(long, value_name = "N", default_value_t = 11, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     rounds: u32,
 }

@@ -1,7 +1,7 @@
-//! `starts`: how fast a long queue starts when nodes come, through the replicated log.
+//! `starts`: how fast a long queue starts when nodes are added, through the replicated log.
 //!
-//! The schedulers are real and have agents' sessions, behind which there is nothing (see `agents`): an attempt starts when the log has it
-//! and its node is told.
+//! The schedulers are real, and the agents are only sessions (see `agents`). An attempt counts as started when it is in the log and its
+//! node has been notified.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -27,13 +27,13 @@ const PATIENCE: Duration = Duration::from_secs(600);
 /// Flags of `starts`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct StartsArgs {
-    /// Nodes
+    /// Number of nodes
     #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=50_000))]
     nodes: u32,
-    /// GPUs of each node
+    /// Number of GPUs per node
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=64))]
     gpus_per_node: u32,
-    /// Jobs of one GPU each
+    /// Number of one-GPU jobs
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     jobs: u32,
 }

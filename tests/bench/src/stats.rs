@@ -1,4 +1,4 @@
-//! Order statistics of measured times. It must never average: a mean hides the tail that budgets are about.
+//! Percentiles of measured times. Never use averages here: a mean hides the tail latency that the budgets limit.
 
 use std::time::Duration;
 

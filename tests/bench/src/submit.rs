@@ -1,7 +1,7 @@
-//! `submit`: how many jobs the schedulers accept per second, each on the disks of a majority before it is acknowledged.
+//! `submit`: how many jobs the schedulers accept per second. Each job is on the disks of a majority before it is acknowledged.
 //!
-//! The jobs go to a cluster without nodes: nothing but their acceptance is measured. Every number of clients is a level of
-//! its own. A peer is measured at the same level right after, so that both meet the same machine.
+//! The jobs go to a cluster without nodes, so only their acceptance is measured. Each number of clients is measured separately, and the
+//! baseline service is measured directly afterwards, under the same machine conditions.
 
 use std::time::{Duration, Instant};
 
@@ -26,19 +26,19 @@ const WARM_UP: Duration = Duration::from_secs(1);
 /// Flags of `submit`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SubmitArgs {
-    /// Clients that create one job after another; several numbers are measured one after another
+    /// Number of clients that each create jobs one after another; several numbers are measured in turn
     #[arg(long, value_name = "N", default_value = "64", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..=1024))]
     clients: Vec<u16>,
-    /// Connections that the clients share evenly [default: one for each client]
+    /// Number of connections that the clients share evenly [default: one for each client]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     connections: Option<u16>,
-    /// Time that is measured, for each number of clients
+    /// How long to measure each number of clients, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=300))]
     seconds: u64,
-    /// Members to call
+    /// Which schedulers to send requests to
     #[arg(long, value_enum, default_value_t = Target::Any)]
     to: Target,
-    /// Measure a peer in the same way: its puts, with values of a job's size
+    /// Measure another service in the same way, with puts of values the size of a job
     #[arg(long, value_enum)]
     peer: Option<Peer>,
 }

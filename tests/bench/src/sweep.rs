@@ -1,8 +1,8 @@
-//! `sweep`: what arrays as large as they may be cost everybody else, and how soon the schedulers are back after them.
+//! `sweep`: how arrays of the maximum size affect other clients, and how fast the schedulers restart afterwards.
 //!
-//! One client creates the arrays one after another. Another creates single jobs without pause: its longest call is how long the
-//! schedulers had no time for others. Then all are killed at once, as in `restart`. Finally the first array is held, released,
-//! terminated, retried and deleted, with one call each.
+//! One client creates the arrays one after another. Another client continuously creates single jobs, and its slowest request shows how
+//! long the schedulers were blocked. Then all schedulers are killed at once, as in `restart`. Finally the first array is held, released,
+//! terminated, retried and deleted, with one request each.
 
 use std::time::{Duration, Instant};
 
@@ -24,16 +24,16 @@ use crate::stats::{Samples, ms, round};
 /// Flags of `sweep`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SweepArgs {
-    /// Arrays
+    /// Number of arrays
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..=100))]
     arrays: u16,
-    /// Jobs of each
+    /// Number of jobs per array
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(2..=10_000))]
     jobs: u32,
-    /// Variables of each job, of 30 bytes
+    /// Number of environment variables per job, 30 bytes each
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(0..=500))]
     variables: u32,
-    /// Seconds without a call before the schedulers are killed
+    /// Idle time before the schedulers are killed, in seconds
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u64).range(0..=3_600))]
     rest: u64,
 }

@@ -1,4 +1,4 @@
-//! `throughput`: trivial jobs from the first submission until all have ended, more of them than fit at a time.
+//! `throughput`: the time from the first submission until all jobs have finished, with more trivial jobs than can run at once.
 
 use std::time::Instant;
 
@@ -21,19 +21,19 @@ use crate::usage::CpuMeter;
 pub(crate) struct ThroughputArgs {
     #[command(flatten)]
     nodes: NodeArgs,
-    /// Jobs
+    /// Number of jobs
     #[arg(long, value_name = "N", default_value_t = 2000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     jobs: u32,
-    /// Clients that submit them
+    /// Number of clients that submit the jobs
     #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=1024))]
     clients: u16,
-    /// Members to call
+    /// Which schedulers to send requests to
     #[arg(long, value_enum, default_value_t = Target::Any)]
     to: Target,
-    /// Run jobs of a peer in the same way
+    /// Run jobs on another scheduler in the same way
     #[arg(long, value_enum)]
     peer: Option<Peer>,
-    /// Jobs of the peer
+    /// Number of jobs for the other scheduler
     #[arg(long, value_name = "N", default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     peer_jobs: u32,
 }

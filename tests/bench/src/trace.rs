@@ -31,34 +31,34 @@ pub(crate) struct TraceArgs {
     /// Jobs as lines of `timestamp,duration,num_gpus,gpu_time,cluster`, and optionally `limit`
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Nodes of the simulated cluster
+    /// Number of nodes in the simulated cluster
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=20_000))]
     nodes: u32,
-    /// GPUs of each node
+    /// Number of GPUs per node
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=64))]
     gpus_per_node: u32,
-    /// GPU-time that the jobs need, as a share of what the cluster has while they arrive
+    /// GPU time that the jobs need, as a fraction of the cluster's capacity while they arrive
     #[arg(long, value_name = "SHARE", default_value_t = 0.9, value_parser = share)]
     load: f64,
-    /// Seed of what the trace does not say
+    /// Random seed for values that the trace does not have
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
-    /// Replay a stretch of so many jobs, which the seed chooses, instead of all
+    /// Replay only this many consecutive jobs, chosen by the seed
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     jobs: Option<u32>,
-    /// Policies to compare, by comma; all by default
+    /// Policies to compare, comma-separated [default: all]
     #[arg(long, value_name = "NAME", value_enum, value_delimiter = ',')]
     policy: Vec<Policy>,
-    /// Where the trace has no time limits, most are up to so many times the run time
+    /// If the trace has no time limits, most generated limits are up to this multiple of the run time
     #[arg(long, value_name = "FACTOR", default_value_t = 10.0, value_parser = factor)]
     limit_factor: f64,
-    /// Percent of the jobs that have no time limit; 100: none has one [default: 30, or 0 if the trace has limits]
+    /// Percentage of jobs without a time limit [default: 30, or 0 if the trace has limits]
     #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u32).range(0..=100))]
     without_limit: Option<u32>,
-    /// Minutes of run time after which a job saves what it has done; 0: a preempted job begins anew
+    /// Minutes of run time between a job's checkpoints; with 0, a preempted job restarts from the beginning
     #[arg(long, value_name = "MINUTES", default_value_t = 30, value_parser = clap::value_parser!(u32).range(0..=100_000))]
     checkpoint: u32,
-    /// Draw how long jobs waited, as SVG
+    /// Plot the jobs' waiting times as SVG
     #[arg(long, value_name = "FILE")]
     plot: Option<PathBuf>,
 }

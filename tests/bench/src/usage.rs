@@ -1,4 +1,4 @@
-//! What a process uses: memory and processor time, as the kernel counts them. It never estimates from samples.
+//! The memory and CPU time of a process, as counted by the kernel. Nothing is estimated from samples.
 
 use std::fs;
 use std::time::{Duration, Instant};

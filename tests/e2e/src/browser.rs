@@ -1,6 +1,6 @@
-//! A real browser on a host of its own, steered by its driver (W3C WebDriver) as a person would use it.
+//! A real browser on its own host, controlled through W3C WebDriver.
 //!
-//! It must never be told more than a person sees and does: it clicks, types and reads.
+//! Tests must use it only as a user would: by clicking, typing and reading.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! The one error of the rigs: a text for the person who reads the failed test. Nobody branches on it.
+//! The error type of the rigs: a message for the reader of a failed test. No code branches on it.
 
 use std::fmt;
 

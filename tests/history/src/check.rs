@@ -1,4 +1,4 @@
-//! Judges a history key by key.
+//! Checks a history for linearizability, key by key.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Why a history is not linearizable, for a person.
+//! Explains in readable text why a history is not linearizable.
 
 use std::fmt::{self, Debug, Display};
 

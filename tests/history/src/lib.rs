@@ -1,13 +1,13 @@
-//! What clients saw, and whether one true sequence of events explains it.
+//! Records what clients observed, and checks whether one sequence of events explains it.
 //!
-//! - [`History`] records calls and how they ended, in the order in which that happened.
-//! - [`Model`] says what the service would answer if calls came one after another; [`records`] is the model of Trainyard's
-//!   resources.
-//! - [`check`] looks for an order of the calls that the model explains and that never puts a call behind one that began after
-//!   its answer: the history is then *linearizable*. If there is none it names the answer that nothing explains.
+//! - [`History`] records calls and their results in the order in which they happened.
+//! - [`Model`] defines how the service would respond to sequential calls; [`records`] is the model of Trainyard's resources.
+//! - [`check`] searches for an order of the calls that the model explains and that never puts a call after another call that started
+//!   after its response. If such an order exists, the history is *linearizable*. Otherwise it names the response that cannot be
+//!   explained.
 //!
-//! It must never use a clock, a thread, chance or any input or output: the simulator needs the same verdict for the same seed, and the
-//! end-to-end tests the same verdict for a history read from a file.
+//! This crate must never use a clock, a thread, randomness or I/O: the simulator needs the same verdict for the same seed, and the
+//! end-to-end tests need the same verdict for a history read from a file.
 
 mod check;
 mod explain;

@@ -1,6 +1,7 @@
-//! Trainyard's resources as clients see them: a create makes a name once, an update may demand an etag, a read tells both.
+//! The model of Trainyard's resources as clients see them: a name can be created once, an update may require an etag, and a read returns
+//! the value and the etag.
 //!
-//! What a resource holds is one text; a test puts there what it tells versions apart by.
+//! A resource's value is one string, which a test uses to tell versions apart.
 
 use serde::{Deserialize, Serialize};
 
@@ -78,7 +79,7 @@ impl Record {
     }
 }
 
-/// The model: see the module.
+/// The sequential model of a resource that is created, updated, read and deleted.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Records;
 

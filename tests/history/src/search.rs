@@ -1,14 +1,14 @@
-//! The search for an order that explains the calls of one key: Wing and Gong's algorithm with Lowe's memory of configurations.
+//! Searches for an order that explains the calls of one key, using Wing and Gong's algorithm with Lowe's cache of configurations.
 //!
-//! Calls are put in order one by one. The next may be any that began before the earliest answer among those that are left. A dead
-//! end goes back to the last choice. A configuration (which calls are in order, and the state they left) is tried once. Five
-//! things keep the choices few, and none of them changes the verdict:
+//! Calls are ordered one by one. The next call may be any call that started before the earliest response among the remaining calls. At a
+//! dead end the search backtracks. Each configuration (the ordered calls and the resulting state) is tried once. Five rules prune the
+//! search without changing the verdict:
 //!
-//! - A read that fits is taken at once: nothing is won by waiting.
-//! - A call without an answer may be left out for ever, so it is tried last, and only where it changes something.
-//! - Of equal ones, the one that began first is tried alone.
-//! - It is left out as well where the very next call would leave the same state without it.
-//! - A configuration is not tried if the same answered calls led to the same state with fewer unanswered ones.
+//! - A read that fits is taken immediately, because delaying it gains nothing.
+//! - A call without a response may never have taken effect, so it is tried last, and only where it changes something.
+//! - Among equal calls without a response, only the earliest is tried.
+//! - Such a call is also skipped if the next call would produce the same state without it.
+//! - A configuration is skipped if the same answered calls led to the same state with fewer unanswered calls.
 
 use std::collections::HashMap;
 

@@ -1,24 +1,10 @@
-//! What an administrator does with hosts while jobs run: drains them, opens them again, and takes some out for good.
+//! Host maintenance while jobs run: an administrator drains, undrains and deletes hosts.
 
-use prost_types::Timestamp;
-use trainyard_proto::store::v1::{self as store, command::Kind};
-use trainyard_proto::v1::NodeReservation;
-
+use crate::call::Care;
 use crate::clock::Clock;
 use crate::env::Env;
 use crate::event::Frame;
 use crate::host::Host;
-
-/// One thing that is done with a host.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Care {
-    /// Nothing new starts there; what runs is ended at this time, if there is one.
-    Drain(usize, Option<i64>),
-    /// It takes jobs again, and is kept if it was to go.
-    Open(usize),
-    /// It goes when nothing runs on it any more.
-    Delete(usize),
-}
 
 impl Care {
     /// Something for one of the hosts.
@@ -32,29 +18,6 @@ impl Care {
             }
             2 | 3 => Care::Open(host),
             _ => Care::Delete(host),
-        }
-    }
-
-    /// The command for the log.
-    pub(crate) fn command(&self) -> Kind {
-        let name = |host: &usize| format!("nodes/n{host}");
-        match self {
-            Care::Drain(host, deadline) => Kind::ReserveNode(store::ReserveNode {
-                node: name(host),
-                reservation: Some(NodeReservation {
-                    reason: "new disks".to_owned(),
-                    deadline: deadline.map(|seconds| Timestamp { seconds, nanos: 0 }),
-                    ..NodeReservation::default()
-                }),
-            }),
-            Care::Open(host) => Kind::UnreserveNode(store::UnreserveNode {
-                node: name(host),
-                start_time: None,
-            }),
-            Care::Delete(host) => Kind::DeleteNode(store::Delete {
-                name: name(host),
-                ..store::Delete::default()
-            }),
         }
     }
 }

@@ -1,188 +1,28 @@
-//! Clients: each does one thing after another, and repeats what got no answer with the same request id, as the client library does.
+//! Simulated clients. Each sends one request at a time and, like the client library, retries an unanswered request with the same request
+//! ID.
 //!
-//! They have jobs of their own, whose creation must succeed exactly once, a few jobs that all of them create, read and delete, and a few
-//! registers (the tags of workspaces) that they write and read: what they see of those is judged for linearizability.
+//! Each client has its own jobs, which must be created exactly once. All clients also create, read and delete a few shared jobs, and
+//! write and read a few registers (the tags of workspaces), whose histories are checked for linearizability.
 
 use std::collections::BTreeMap;
 
-use trainyard_core::{RefusalKind, State};
+use trainyard_core::RefusalKind;
 use trainyard_history::records::{Answer as Told, Op};
 #[cfg(feature = "planted")]
 use trainyard_planted::{Fault, is_planted};
-use trainyard_proto::store::v1::{self as store, command::Kind};
-use trainyard_proto::v1::{Job, JobSpec, Workspace};
 
-use crate::care::Care;
+use crate::call::{Answer, Call, Care, Shown, Wish};
 use crate::clock::{MS, Nanos, SECOND};
-use crate::env::{Env, Place};
+use crate::env::Env;
 use crate::event::Event;
 use crate::jobs::{last_spec, spec};
-use crate::setup::{self, Step};
-
-/// The tag that makes a workspace a register.
-const TAG: &str = "value";
+use crate::place::Place;
+use crate::setup;
 
 /// How long a client waits for one answer.
 const PATIENCE: Nanos = 3 * SECOND;
 /// Jobs of its own that a client makes: a long queue tells nothing new.
 const JOBS_MAX: u64 = 12;
-
-/// What a client wants.
-#[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Wish {
-    /// Something that all clients need.
-    SetUp(Step),
-    /// A job.
-    Create(String, Box<JobSpec>),
-    /// To see a job.
-    Read(String),
-    /// The end of a job.
-    Terminate(String),
-    /// A running job requeued.
-    Requeue(String),
-    /// A job gone.
-    Delete(String),
-    /// Something of a register.
-    Register(Op),
-    /// Another use of a host.
-    Tend(Care),
-}
-
-/// What a register holds.
-#[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Shown {
-    value: String,
-    etag: String,
-}
-
-impl Shown {
-    /// A workspace as a register.
-    pub(crate) fn of(workspace: &Workspace) -> Shown {
-        Shown {
-            value: workspace.tags.get(TAG).cloned().unwrap_or_default(),
-            etag: workspace.etag.clone(),
-        }
-    }
-}
-
-fn register(name: &str, value: &str, etag: Option<&String>, uid: String) -> Option<Workspace> {
-    Some(Workspace {
-        name: name.to_owned(),
-        uid,
-        tags: [(TAG.to_owned(), value.to_owned())].into(),
-        etag: etag.cloned().unwrap_or_default(),
-        ..Workspace::default()
-    })
-}
-
-/// A request on its way.
-#[derive(Debug, Clone)]
-pub(crate) struct Call {
-    /// The client.
-    pub(crate) client: usize,
-    /// Number of this try.
-    pub(crate) number: u64,
-    /// What it wants.
-    pub(crate) wish: Wish,
-    /// The same for all tries of one wish; empty for what needs none.
-    pub(crate) request_id: String,
-}
-
-/// What a scheduler says.
-#[derive(Debug, Clone)]
-pub(crate) enum Answer {
-    /// The command is in the log.
-    Decided {
-        /// Its index.
-        index: u64,
-        /// Why nothing came of it.
-        refusal: Option<RefusalKind>,
-        /// The register that it changed.
-        shown: Option<Shown>,
-    },
-    /// What was read, as of this index.
-    Seen {
-        /// The index.
-        index: u64,
-        /// The register.
-        shown: Option<Shown>,
-    },
-    /// Another member leads; nothing was done.
-    NotLeader(Option<u64>),
-    /// The scheduler is busy; nothing was done.
-    Busy,
-    /// Nobody knows what became of it.
-    Unknown,
-}
-
-impl Call {
-    /// The command for the log; `None` for a read.
-    pub(crate) fn command(&self, uid: String) -> Option<Kind> {
-        let request_id = self.request_id.clone();
-        Some(match &self.wish {
-            Wish::SetUp(step) => step.command(uid, request_id),
-            Wish::Create(name, spec) => Kind::CreateJob(store::CreateJob {
-                job: Some(Job {
-                    name: name.clone(),
-                    uid,
-                    spec: Some(JobSpec::clone(spec)),
-                    ..Job::default()
-                }),
-                request_id,
-                secrets: Vec::new(),
-            }),
-            Wish::Terminate(name) => Kind::TerminateJob(store::TerminateJob {
-                name: name.clone(),
-                cause: store::TerminateCause::Requested.into(),
-                uid: String::new(),
-            }),
-            Wish::Requeue(name) => {
-                let (experiment, id) = name.rsplit_once("/jobs/")?;
-                Kind::ChangeJobs(store::ChangeJobs {
-                    experiment: experiment.to_owned(),
-                    job_ids: vec![id.to_owned()],
-                    revision: u64::MAX,
-                    change: Some(trainyard_proto::v1::JobChange {
-                        action: trainyard_proto::v1::JobAction::Requeue.into(),
-                        ..Default::default()
-                    }),
-                })
-            }
-            Wish::Delete(name) => Kind::DeleteJob(store::Delete {
-                name: name.clone(),
-                ..store::Delete::default()
-            }),
-            Wish::Register(Op::Create { name, value }) => {
-                Kind::CreateWorkspace(store::CreateWorkspace {
-                    workspace: register(name, value, None, uid),
-                    request_id,
-                })
-            }
-            Wish::Register(Op::Update { name, value, etag }) => {
-                Kind::UpdateWorkspace(store::UpdateWorkspace {
-                    workspace: register(name, value, etag.as_ref(), uid),
-                    update_mask: Some(prost_types::FieldMask {
-                        paths: vec!["tags".to_owned()],
-                    }),
-                })
-            }
-            Wish::Tend(care) => care.command(),
-            Wish::Read(_) | Wish::Register(Op::Read { .. } | Op::Delete { .. }) => return None,
-        })
-    }
-
-    /// The answer to a read.
-    pub(crate) fn read(&self, state: &State) -> Answer {
-        let workspace = match &self.wish {
-            Wish::Register(Op::Read { name }) => state.workspace(name),
-            _ => None,
-        };
-        Answer::Seen {
-            index: state.index(),
-            shown: workspace.map(Shown::of),
-        }
-    }
-}
 
 /// A client.
 #[derive(Debug)]
@@ -487,22 +327,6 @@ impl Client {
                 Op::Update { name, value, etag }
             }
             _ => Op::Read { name },
-        }
-    }
-}
-
-impl Wish {
-    /// Whether it makes something, which must be made once however often it is asked for.
-    fn has_request_id(&self) -> bool {
-        match self {
-            Wish::SetUp(step) => *step != Step::Level,
-            Wish::Create(..) | Wish::Register(Op::Create { .. }) => true,
-            Wish::Read(_)
-            | Wish::Terminate(_)
-            | Wish::Requeue(_)
-            | Wish::Delete(_)
-            | Wish::Register(_)
-            | Wish::Tend(_) => false,
         }
     }
 }

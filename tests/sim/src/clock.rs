@@ -1,7 +1,7 @@
-//! The clocks of one machine, made from the simulator's true time.
+//! The clocks of one machine, derived from the simulator's true time.
 //!
-//! One never goes back and counts from the boot, but runs a little too fast or too slow; leases are measured by it. The wall clock may
-//! be wrong by any amount, and jumps. Nothing here knows of the machine's processes.
+//! The monotonic clock counts from boot, runs slightly fast or slow, and measures leases. The wall clock may be wrong by any amount, and
+//! jumps. Nothing here depends on the machine's processes.
 
 use prost_types::Timestamp;
 
@@ -16,7 +16,7 @@ pub(crate) const SECOND: Nanos = 1_000 * MS;
 /// When the histories begin, by a wall clock that is right.
 const EPOCH_S: i64 = 1_790_000_000;
 
-/// See the module.
+/// The clocks of one simulated machine.
 #[derive(Debug, Clone)]
 pub(crate) struct Clock {
     booted: Nanos,

@@ -1,14 +1,14 @@
-//! Under which conditions a history runs: how large the cluster is and what goes wrong in it, drawn from the seed.
+//! The conditions of a history, drawn from the seed: the size of the cluster and its faults.
 //!
-//! Each history has a random subset of the faults, each with a random intensity. With everything at once most histories would end up in the
-//! same few states; many bugs need that some things work (swarm testing, Groce et al. 2012).
+//! Each history has a random subset of the faults, each with a random intensity. With all faults enabled, most histories would end in the
+//! same few states, and many bugs appear only when some things work (swarm testing, Groce et al. 2012).
 
 use fastrand::Rng;
 use trainyard_core::lease::LeaseTimes;
 
 use crate::clock::{MS, Nanos, SECOND};
 
-/// See the module. Times between faults are means; 0: never.
+/// The size of the cluster and its fault rates. Times between faults are means, and 0 means never.
 #[derive(Debug, Clone)]
 pub struct Conditions {
     /// Schedulers.

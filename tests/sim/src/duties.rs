@@ -19,7 +19,7 @@ use trainyard_core::{Reply, State, placement};
 #[cfg(feature = "planted")]
 use trainyard_planted::{Fault, is_planted};
 use trainyard_proto::store::v1::command::Kind;
-use trainyard_proto::store::v1::{ApplyPlan, LostNode, MarkNodesLost, ReportAttempts, Sweep};
+use trainyard_proto::store::v1::{ApplyPlan, LostNode, MarkNodesLost, Sweep};
 use trainyard_replication::{Applied, ProposeError};
 use trainyard_scheduler::leader::loops::{NextStep, after};
 use trainyard_scheduler::replica::changes::Changes;
@@ -28,7 +28,8 @@ use trainyard_scheduler::replica::state_machine::Decision;
 use self::sessions::{Greeted, Serving};
 use crate::clock::MS;
 use crate::env::Env;
-use crate::member::{Member, Process, Reader, Waiter};
+use crate::member::{Member, Process};
+use crate::work::{Duty, Reader, Waiter};
 
 /// Milliseconds between SIGTERM and SIGKILL.
 pub(crate) const STOP_GRACE_MS: u64 = 2_000;
@@ -36,23 +37,6 @@ pub(crate) const STOP_GRACE_MS: u64 = 2_000;
 const PAUSE_MS: u64 = 50;
 /// Longest sleep of a loop in milliseconds.
 const LONGEST_MS: u64 = 60_000;
-
-/// What the leader proposes by itself.
-#[derive(Debug, Clone)]
-pub(crate) enum Duty {
-    /// A plan.
-    Plan,
-    /// Lost nodes.
-    Lost(Vec<LostNode>),
-    /// The end of a job that ran too long.
-    Overdue,
-    /// A piece of a deletion.
-    Sweep,
-    /// An agent's Hello.
-    Register(u64),
-    /// What an agent observed.
-    Report(u64, ReportAttempts),
-}
 
 /// Where a loop stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

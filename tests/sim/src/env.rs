@@ -1,8 +1,8 @@
-//! What every part of the simulated cluster shares: the true time, the events to come, the one generator of random numbers, the network, and
-//! what has been seen.
+//! What all parts of the simulated cluster share: the true time, the event queue, the random number generator, the network and the
+//! witness.
 //!
-//! Parts speak to each other through events only. Nothing may happen that does not come from an event, and nothing random that does not
-//! come from [`Env::rng`]: so one seed is one history.
+//! Parts communicate only through events. Every action must come from an event and all randomness from [`Env::rng`], so that one seed
+//! always gives the same history.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -11,7 +11,8 @@ use fastrand::Rng;
 use crate::clock::{MS, Nanos};
 use crate::conditions::Conditions;
 use crate::event::Event;
-use crate::membership::Group;
+use crate::group::Group;
+use crate::place::Place;
 use crate::streams::Streams;
 use crate::witness::Witness;
 
@@ -21,20 +22,7 @@ const TRACE_LINES: usize = 10_000;
 /// Longest way through the network while it is slow.
 const SLOWEST: Nanos = 400 * MS;
 
-/// Who takes part in the network.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Place {
-    /// A scheduler.
-    Member(u64),
-    /// A GPU host.
-    Host(usize),
-    /// A client.
-    Client(usize),
-    /// Whoever changes the membership.
-    Administrator,
-}
-
-/// See the module.
+/// The simulated time, event queue, random numbers and network.
 pub(crate) struct Env {
     /// True time since the history began.
     pub(crate) now: Nanos,

@@ -1,5 +1,8 @@
-//! Everything that can happen. `life` says for which start of a process something is meant: what was meant for an earlier one is lost.
+//! All events of the simulation. `life` identifies one start of a process, and an event for an earlier start is dropped.
 
+use crate::call::{Answer, Call};
+use crate::group::Step;
+use crate::work::Work;
 use bytes::Bytes;
 use trainyard_agent::supervisor::reconcile::AttemptKey;
 use trainyard_proto::v1::{
@@ -7,11 +10,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_replication::Encoded;
 
-use crate::client::{Answer, Call};
-use crate::member::Work;
-use crate::membership::Step;
-
-/// See the module.
+/// Something that happens at one moment of simulated time.
 #[derive(Debug)]
 pub(crate) enum Event {
     /// A scheduler's clock ticks.

@@ -1,8 +1,8 @@
-//! Hosts that cannot run jobs for a while, because their disk is full or something is missing: what their agents say of it.
+//! Hosts that temporarily cannot run jobs, because their disk is full or something is missing, and how their agents report that.
 
 use trainyard_agent::supervisor::reconcile::AttemptKey;
 use trainyard_proto::v1::{
-    AttemptNodePhase, BatchAiError, Job, NameValuePair, NodeCondition, NodeConditionSeverity,
+    AttemptNodePhase, BatchAiError, NameValuePair, NodeCondition, NodeConditionSeverity,
 };
 
 use crate::clock::SECOND;
@@ -85,18 +85,4 @@ impl Host {
             status.set_phase(AttemptNodePhase::Failed);
         });
     }
-}
-
-/// What is wrong with the end of a job in a history with a bad host, where no job fails by its own fault.
-pub(crate) fn wrongly_failed(job: &Job) -> Option<String> {
-    let error = job.execution_info.as_ref()?.errors.first()?;
-    let constraints = job.spec.as_ref()?.constraints.as_ref();
-    let has_retry = constraints.is_some_and(|it| it.max_retry_count > 0);
-    let is_wrong = error.code == "LaunchError" || error.code == "JobFailed" && has_retry;
-    is_wrong.then(|| {
-        format!(
-            "{} has failed by one bad host: {:?}",
-            job.name, job.attempts
-        )
-    })
 }

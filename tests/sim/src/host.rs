@@ -16,8 +16,9 @@ use trainyard_proto::v1::{
 };
 
 use crate::clock::{Clock, MS, Nanos};
-use crate::env::{Env, Place};
+use crate::env::Env;
 use crate::event::{AgentStep, Event};
+use crate::place::Place;
 use crate::session::SessionState;
 use crate::tasks::Shim;
 

@@ -7,26 +7,26 @@ use std::time::Instant;
 use clap::Parser;
 use trainyard_sim::seeds::{Summary, run_many};
 
-/// Simulates whole clusters with faults, one history for each seed. Exit status 1: a history had what must never be.
+/// Simulate whole clusters with faults, one history for each seed. Exits with 1 if a history violates an invariant.
 #[derive(Debug, Parser)]
 #[command(name = "trainyard-sim", version)]
 struct Args {
-    /// How many seeds.
+    /// Number of seeds to run.
     #[arg(long, default_value_t = 100)]
     seeds: u64,
-    /// The first seed; without it a new one is drawn and printed.
+    /// The first seed. By default a random seed is chosen and printed.
     #[arg(long)]
     from: Option<u64>,
     /// Print one JSON object.
     #[arg(long)]
     json: bool,
-    /// Stop after so many failures.
+    /// Stop after this many failures.
     #[arg(long, default_value_t = 1)]
     failures: usize,
-    /// Print so many of the last events of a history that failed.
+    /// Print this many of the last events of a failed history.
     #[arg(long, default_value_t = 60)]
     events: usize,
-    /// Run with this deliberate fault, or with each of them in turn: `all`. Exit status 0: it was found.
+    /// Run with this deliberate bug, or with each in turn (`all`). Exits with 0 if the bug was detected.
     #[cfg(feature = "planted")]
     #[arg(long, value_name = "FAULT")]
     plant: Option<String>,

@@ -16,45 +16,25 @@ use trainyard_proto::store::v1::command::Kind;
 use trainyard_replication::engine::{Engine, SnapshotPolicy};
 use trainyard_replication::node::{Node, NodeConfig};
 use trainyard_replication::store::{DurableImage, LogStore, MemoryDisk, Owner};
-use trainyard_replication::{
-    Encoded, FatalError, Job, JobResult, Limits, StartError, StoreError, member_of,
-};
+use trainyard_replication::{Encoded, FatalError, Limits, StartError, StoreError, member_of};
 use trainyard_scheduler::replica::changes::Changes;
 use trainyard_scheduler::replica::state_machine::{Machine, SharedState};
 
-use crate::client::Call;
+use crate::call::Call;
 use crate::clock::{Clock, MS, Nanos};
-use crate::duties::{Duties, Duty};
-use crate::env::{Env, Place};
+use crate::duties::Duties;
+use crate::env::Env;
 use crate::event::{Event, Packet};
-use crate::membership::Seat;
+use crate::group::Seat;
 use crate::peers;
 use crate::peers::{Peers, founders};
+use crate::place::Place;
 use crate::witness::Watched;
+use crate::work::{Reader, Waiter};
 
 /// Length of a tick.
 pub(crate) const TICK: Nanos = 50 * MS;
 const ELECTION_TICKS: usize = 10;
-
-/// Who waits for a proposal.
-#[derive(Debug)]
-pub(crate) enum Waiter {
-    /// A client.
-    Client(Call),
-    /// The leader itself.
-    Duty(Duty),
-}
-
-/// Who waits until everything that was acknowledged is applied.
-#[derive(Debug)]
-pub(crate) enum Reader {
-    /// A client.
-    Client(Call),
-    /// The leader itself, before it welcomes the agent of this connection.
-    Arrival(u64),
-    /// The leader itself, which asked at this time in milliseconds whether it still leads.
-    Proof(u64),
-}
 
 /// Where a crash hits a turn.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,31 +52,6 @@ pub(crate) enum Doom {
 }
 
 type SimEngine = Engine<Watched, MemoryDisk, Waiter, Reader>;
-type SimJob = Job<Watched, MemoryDisk, Waiter>;
-
-/// A job of an engine on its way.
-pub(crate) enum Work {
-    /// Its work is done at the end.
-    Job(Box<SimJob>),
-    /// Its work was done at the beginning.
-    Done(Box<JobResult<Watched, MemoryDisk, Waiter>>),
-}
-
-impl Work {
-    fn done(self) -> JobResult<Watched, MemoryDisk, Waiter> {
-        match self {
-            Work::Job(job) => job.run(),
-            Work::Done(done) => *done,
-        }
-    }
-}
-
-impl std::fmt::Debug for Work {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Work")
-    }
-}
-
 /// What gathers between two turns.
 #[derive(Default)]
 struct Inbox {

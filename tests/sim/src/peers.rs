@@ -1,8 +1,8 @@
-//! What a scheduler's replication thread and its transport know of the group: whom they can reach, who was removed, and which changes of
-//! the membership somebody waits for.
+//! What a scheduler's replication thread and transport know about the other schedulers: which are reachable, which were removed, and
+//! which membership changes are awaited.
 //!
-//! Follows `trainyard_replication`'s driver, its streams and the checks of its `PeerServer`. Which changes are allowed and how they go on,
-//! only the engine decides.
+//! Mirrors the driver, the streams and the `PeerServer` checks of `trainyard_replication`. Only the engine decides which changes are
+//! allowed and how they proceed.
 
 use std::collections::BTreeMap;
 
@@ -13,9 +13,10 @@ use trainyard_replication::{
     Change, ChangeError, CompletedChange, Member as Founder, PeerDirectory, StateMachine, member_of,
 };
 
-use crate::env::{Env, Place};
+use crate::env::Env;
 use crate::event::{Event, Packet};
-use crate::membership::{Request, Step};
+use crate::group::{Request, Step};
+use crate::place::Place;
 
 /// Where a member is reached. Each host has one.
 pub(crate) fn address(member: u64) -> String {
@@ -32,7 +33,7 @@ pub(crate) fn founders(members: u64) -> Vec<Founder> {
     (1..=members).map(founder).collect()
 }
 
-/// See the module.
+/// One scheduler's view of the other schedulers.
 #[derive(Default)]
 pub(crate) struct Peers {
     directory: PeerDirectory,

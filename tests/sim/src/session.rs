@@ -10,16 +10,17 @@ use trainyard_proto::v1::{
 };
 
 use crate::clock::{MS, Nanos, SECOND};
-use crate::env::{Env, Place};
+use crate::env::Env;
 use crate::event::{AgentStep, Frame};
 use crate::host::Host;
+use crate::place::Place;
 
 const CONNECT_MAX: Nanos = 3 * SECOND;
 const WELCOME_MAX: Nanos = 10 * SECOND;
 /// GPUs of each host.
 const GPUS: u32 = 4;
 
-/// See the module.
+/// An agent's connection and its search for the leader.
 #[derive(Debug)]
 pub(crate) struct SessionState {
     link: Option<Connection>,

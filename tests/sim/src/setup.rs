@@ -1,6 +1,6 @@
-//! What all clients need, which the first of them makes: workspaces with an experiment and a cluster each.
+//! The resources that all clients need, which the first client creates: workspaces with one experiment and one cluster each.
 //!
-//! In some histories two workspaces share the hosts: their clusters scale by themselves, and take nodes back from each other.
+//! In some histories two workspaces share the hosts: their clusters auto-scale and reclaim nodes from each other.
 
 use trainyard_core::State;
 use trainyard_core::levels::Level;

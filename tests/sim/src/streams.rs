@@ -1,13 +1,14 @@
-//! Connections between agents and schedulers: what is sent arrives in order or not at all, as over TCP.
+//! Connections between agents and schedulers. As with TCP, messages arrive in order or not at all.
 //!
-//! A cut of the network stops a connection without telling anybody; it goes on when the cut is mended. The end of a process is told to the
-//! other side, the end of a machine is not.
+//! A network partition silently stalls a connection until the partition is repaired. The other side is notified when a process exits, but
+//! not when a machine goes down.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::clock::{MS, Nanos};
-use crate::env::{Env, Place};
+use crate::env::Env;
 use crate::event::{Event, Frame};
+use crate::place::Place;
 
 /// One connection.
 #[derive(Debug)]

@@ -1,4 +1,4 @@
-//! Tasks under their shims: they need no agent, and end by themselves when the lease that they read from the disk is over.
+//! Tasks under their shims. They need no agent, and stop automatically when the lease on the disk expires.
 
 use trainyard_agent::supervisor::reconcile::AttemptKey;
 #[cfg(feature = "planted")]

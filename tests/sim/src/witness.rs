@@ -1,18 +1,16 @@
-//! Sees everything at once, which nobody in a real cluster can, and says what must never be.
+//! Observes the whole cluster at once, which is impossible in a real cluster, and checks these invariants:
 //!
-//! * Members apply the same commands at the same indexes, leave none out, and their states have the same bytes.
-//! * A term has one leader.
-//! * What was acknowledged is in the log, at the index that was named; a read shows all that was acknowledged before it began.
-//! * One request id makes one resource.
-//! * No GPU belongs to two tasks, and no two attempts of a job have tasks that live at the same (true) time.
-//! * A job that has ended has no living task, and never begins again; an attempt has one task on a node, once for each time that the node is
-//!   given a part in it.
-//! * No attempt is ended for its time limit early or after an exit in time, and no run time depends on a wall clock.
+//! - Schedulers apply the same commands at the same indexes, skip none, and their states have the same bytes.
+//! - A term has one leader.
+//! - An acknowledged command is in the log at the reported index, and a read shows everything acknowledged before it started.
+//! - One request ID creates one resource.
+//! - No GPU belongs to two tasks, and no two attempts of a job have live tasks at the same (true) time.
+//! - A finished job has no live task and never starts again. An attempt runs one task on a node each time the node is assigned to it.
+//! - No attempt is stopped for its time limit early or after it exited in time, and no run time depends on a wall clock.
+//! - If leases outlast every fault, no job loses its attempt unless one of its hosts lost power.
+//! - If one host fails every job, no job with a retry fails, and no job fails because its program never started.
 //!
-//! * Where leases outlast every fault, no job loses its attempt unless one of its hosts has lost its power.
-//! * Where one host fails every job, no job with a retry fails, and none whose program never started.
-//!
-//! It never takes part: nothing in the cluster may ask it.
+//! The witness never takes part: nothing in the cluster may query it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -29,7 +27,7 @@ use trainyard_scheduler::replica::state_machine::{Decision, Machine, SharedState
 use trainyard_shared::job::accessors::has_ended;
 
 use crate::clock::Nanos;
-use crate::timing::Timing;
+use crate::job_checks::Timing;
 
 /// States are compared at each index that this divides: encoding one is dear.
 const COMPARE_EVERY: u64 = 16;
@@ -45,7 +43,7 @@ struct Task {
 /// Which task: UUID of the job, attempt, host.
 type TaskKey = (String, u32, usize);
 
-/// See the module.
+/// Observes a history and checks its invariants.
 #[derive(Debug, Default)]
 pub(crate) struct Witness {
     ledger: Arc<Mutex<Ledger>>,
@@ -215,7 +213,7 @@ impl Witness {
             violation = violation.or_else(|| self.timing.judge(job.as_ref()?, level, now));
             let ended = job.as_ref().is_none_or(|job| has_ended(job));
             if self.has_bad_host && violation.is_none() {
-                violation = job.as_deref().and_then(crate::health::wrongly_failed);
+                violation = job.as_deref().and_then(crate::job_checks::wrongly_failed);
             }
             let task = self.tasks.iter().find(|(_, task)| task.job == name);
             if let Some(((uid, attempt, host), _)) = task

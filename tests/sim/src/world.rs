@@ -10,11 +10,13 @@ use trainyard_shared::job::accessors::has_ended;
 
 use crate::client::Client;
 use crate::clock::{Clock, MS, Nanos, SECOND};
-use crate::env::{Env, Place};
+use crate::env::Env;
 use crate::event::{AgentStep, Event, Fault, Frame};
+use crate::group::Step;
 use crate::host::Host;
 use crate::member::Member;
-use crate::membership::{Administrator, Step};
+use crate::membership::Administrator;
+use crate::place::Place;
 use crate::setup;
 use crate::streams::Arrival;
 

@@ -1,6 +1,6 @@
-//! What a replay is judged by: times of jobs, use of the GPUs, and how evenly teams are served.
+//! The metrics of a replay: job times, GPU utilisation, and fairness between teams.
 //!
-//! Use counts while jobs arrive: after that a cluster only empties. Nothing here knows a policy.
+//! Utilisation is counted only while jobs arrive, because afterwards the cluster just empties. Nothing here depends on the policy.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::stats::{Samples, round};
 /// Shorter run times count as this when a wait is set against them, in seconds: a minute is no matter to anybody.
 const BRIEF_S: f64 = 60.0;
 
-/// See the module.
+/// The results of one replay.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Figures {
     /// How long each job was there without getting on, in seconds, in order of their ends.

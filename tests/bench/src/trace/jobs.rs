@@ -1,6 +1,6 @@
-//! The jobs of a trace: read from a file with a line for each, and set to a load of the simulated cluster.
+//! Reads the jobs of a trace from a file, one per line, and scales them to a given load of the simulated cluster.
 //!
-//! Pure but for the file. What a trace does not have (experiments, time limits) is drawn from the seed, job by job, so that it is the same under
+//! Values that a trace does not have (experiments, time limits) are generated from the seed for each job, so they are the same under
 //! every policy.
 
 use std::collections::HashMap;

@@ -1,4 +1,4 @@
-//! Draws how long jobs waited, a line for each policy, as an SVG picture. It needs no more than text, so that no library does.
+//! Plots the jobs' waiting times as SVG, with one line for each policy. SVG is plain text, so this needs no library.
 
 use std::fmt::Write;
 

@@ -43,7 +43,7 @@ struct Progress {
     error_ms: Option<u64>,
 }
 
-/// See the module.
+/// A replay in progress.
 struct Replay<'a> {
     site: Site,
     jobs: &'a [TraceJob],

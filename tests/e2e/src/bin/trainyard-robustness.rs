@@ -1,7 +1,7 @@
-//! `trainyard-robustness`: tries faults against clusters of real daemons, as often as it is told, and prints what came of it as the rows
-//! of a table. `docs/dev/robustness.md` says what each fault is.
+//! `trainyard-robustness`: repeatedly injects faults into clusters of real daemons, and prints the results as table rows.
+//! `docs/dev/robustness.md` describes each fault.
 //!
-//! Needs root and a dev build of everything: `cargo build --workspace`. Ends with 1 if anything did not hold.
+//! Needs root and a dev build of everything: `cargo build --workspace`. Exits with 1 if any check failed.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -9,23 +9,23 @@ use std::process::ExitCode;
 use clap::Parser;
 use trainyard_e2e::robustness::{Fault, Report, Seen, Trial, judge};
 
-/// Tries faults against clusters of real schedulers and checks what clients saw
+/// Inject faults into clusters of real schedulers and check what the clients observed
 #[derive(Debug, Parser)]
 #[command(name = "trainyard-robustness", version)]
 struct Arguments {
-    /// Which fault, as in the table; may be repeated. Default: each
+    /// The fault to inject, named as in the result table; may be repeated [default: all]
     #[arg(long = "fault", value_name = "FAULT")]
     faults: Vec<Fault>,
-    /// How often each is tried
+    /// Number of runs for each fault
     #[arg(long, value_name = "N", default_value_t = 1)]
     runs: u64,
-    /// Schedulers of a cluster
+    /// Number of schedulers in each cluster
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u64).range(3..=9))]
     members: u64,
-    /// What the clients of the first run draw their choices from; the next runs take the next numbers
+    /// Random seed for the clients of the first run; later runs use the following numbers
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
-    /// Try nothing; judge a history that a failed run has written
+    /// Only check a history that a failed run wrote; inject no faults
     #[arg(long, value_name = "FILE")]
     judge: Option<PathBuf>,
 }

@@ -1,4 +1,4 @@
-//! The gRPC interface, for tests that need to know when exactly a call was answered.
+//! The gRPC interface, for tests that need to know exactly when a response arrived.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,4 @@
-//! Makes hosts, certificates and configuration for a cluster, and starts it.
+//! Creates the hosts, certificates and configuration of a cluster, and starts it.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -11,7 +11,7 @@ use super::binaries::Binary;
 use super::config::{AgentSettings, Layout, Timing, scheduler_address};
 use super::machine::Machine;
 use super::member::Member;
-use super::{CLIENT, Cluster};
+use super::running::{CLIENT, Cluster};
 use crate::error::{Context, Result};
 use crate::hosts::{Host, Manager, Net, Uml};
 
@@ -31,6 +31,13 @@ pub struct Builder {
     task_user: Option<String>,
     isolate_jobs: bool,
     snapshot_log_bytes: Option<u64>,
+}
+
+impl Cluster {
+    /// One scheduler and one node with 4 GPUs, unless told otherwise.
+    pub fn builder() -> Builder {
+        Builder::default()
+    }
 }
 
 impl Default for Builder {

@@ -1,10 +1,10 @@
-//! A wall clock that a test sets for one daemon. The clock that never leaps stays the machine's, as on a host whose time is set.
+//! A wall clock that a test sets for one daemon. The monotonic clock is unaffected, as on a real host whose time is changed.
 
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use super::Member;
+use super::member::Member;
 use crate::error::{Context, Result};
 
 /// Of the package `faketime`.

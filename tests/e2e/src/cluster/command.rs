@@ -1,4 +1,4 @@
-//! The command `trainyard` as its users run it: to its end, or in the background while a test goes on.
+//! Runs the `trainyard` command as users do: to completion, or in the background while the test continues.
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read};
@@ -7,8 +7,8 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use super::Cluster;
 use super::binaries::{Binary, binary};
+use super::running::Cluster;
 use crate::error::{Context, Result, RigError};
 use crate::process::wait_until;
 

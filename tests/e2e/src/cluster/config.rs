@@ -1,7 +1,7 @@
-//! The files of a test cluster: where they lie and what is in them.
+//! The locations and contents of a test cluster's files.
 //!
-//! What `trainyard-scheduler init` makes holds keys and is closed to others. Tasks run as another user, so the agents' data,
-//! and whatever a test shares with its jobs, lies beside it.
+//! The output of `trainyard-scheduler init` contains keys and is closed to other users. Tasks run as another user, so the agents' data
+//! and the files that a test shares with its jobs are in separate directories.
 
 use std::fmt::Write as _;
 use std::fs::{self, Permissions};

@@ -1,4 +1,4 @@
-//! A point at which a job waits until its test lets it go on: a FIFO that all namespace hosts see. Nobody polls.
+//! A point at which a job waits until its test releases it. It is a FIFO that all namespace hosts see, so nothing polls.
 
 use std::fs::OpenOptions;
 use std::io::{ErrorKind, Write};

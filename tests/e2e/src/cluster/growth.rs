@@ -1,5 +1,5 @@
-//! One more scheduler for a cluster that runs, prepared as an administrator does it: a host, a certificate, a configuration. Also
-//! what an administrator should not do: a copy of a node.
+//! Adds a scheduler to a running cluster as an administrator would, with a host, a certificate and a configuration. Also copies a node,
+//! which an administrator should not do.
 
 use std::fs;
 use std::net::SocketAddr;

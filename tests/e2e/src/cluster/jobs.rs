@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::Cluster;
 use super::command::{Finished, Following};
+use super::running::Cluster;
 use crate::error::{Context, Result, RigError};
 use crate::process::wait_until;
 

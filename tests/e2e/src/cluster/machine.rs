@@ -1,6 +1,7 @@
-//! A node with its own kernel: an agent inside user-mode-linux. Its data lies in the machine's memory and goes with its power.
+//! A node with its own kernel: an agent inside user-mode-linux. Its data is in the machine's memory and is lost at power-off.
 //!
-//! Where systemd runs the machine the agent is installed as `docs/admin/manual-installation.md` says, unit, program and configuration each in its place.
+//! If the machine runs systemd, the agent's unit, program and configuration are installed as `docs/admin/manual-installation.md`
+//! describes.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,5 @@
-//! Packets that a host never hears: one-way cuts and lossy links. The kernel's own filter, on the host's side of the cable.
+//! Drops a host's incoming packets, for one-way partitions and lossy links. Uses the kernel's packet filter on the host's side of the
+//! link.
 
 use std::net::Ipv4Addr;
 

@@ -1,6 +1,6 @@
-//! An NFS server in user space on a namespace host: exports one folder of the machine over NFS v4.1.
+//! A user-space NFS server on a namespace host, which exports one directory of the machine over NFS v4.1.
 //!
-//! NFS v3 is left out: it needs a port mapper beside it. The server must never bind an address outside its host.
+//! NFS v3 is omitted because it needs a port mapper. The server must never bind an address outside its host.
 
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-use super::Host;
+use super::net::Host;
 use crate::error::{Context, Result};
 use crate::process::{Daemon, wait_until};
 

@@ -1,6 +1,6 @@
-//! GPUs for hosts without any: a library in the place of NVIDIA's, which says what the test wants. See `tests/data/gpus/nvml.c`.
+//! Fake GPUs: a replacement for NVIDIA's library that reports what the test specifies. See `tests/data/gpus/nvml.c`.
 //!
-//! The agent's helpers have no environment, so a host finds the library as real ones do: by the linker's cache.
+//! The agent's helpers have no environment variables, so a host finds the library through the linker's cache, as real hosts do.
 
 use std::fs;
 use std::io::Write;
@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use super::{Host, Uml};
+use super::net::Host;
+use super::uml::Uml;
 use crate::error::{Context, Result};
 use crate::process::output;
 

@@ -16,8 +16,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::Net;
-use super::net::Port;
+use super::net::{Net, Port};
 use crate::error::{Context, Result, RigError};
 use crate::process::child_of;
 

@@ -1,7 +1,7 @@
-//! One operation of the recorded kind as a real call, and what its end means.
+//! Sends one recorded operation as a real request, and interprets the result.
 //!
-//! A workspace holds its text in a tag. A job holds it in its command line; its uid stands for the etag, which a job changes by
-//! itself: a job that was made twice shows two.
+//! A workspace stores the operation's text in a tag, and a job stores it in its command line. A job's etag changes as it runs, so its UID
+//! is used instead: a job that was created twice shows two UIDs.
 
 use tonic::{Code, Request, Response, Status};
 use tonic_types::StatusExt as _;
@@ -132,7 +132,7 @@ pub(super) fn request_for<T>(message: T, stale: bool) -> Request<T> {
     request
 }
 
-/// What a job is to a client: see the module.
+/// A job as a client sees it.
 pub(super) fn what_is(job: Job) -> Answer {
     let settings = job.spec.and_then(|spec| spec.custom_toolkit_settings);
     let value = settings.map(|settings| settings.command_line);

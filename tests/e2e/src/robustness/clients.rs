@@ -1,7 +1,7 @@
-//! Clients that write and read until they are told to stop, and record everything they see.
+//! Clients that write and read until they are stopped, and record every response.
 //!
-//! Creators and readers are ordinary clients, which repeat calls. Writers are so half of the time; else they ask one member once, so that
-//! nothing stands between what the member said and what is recorded.
+//! Creators and readers are ordinary clients that retry requests. Writers retry half of the time. Otherwise they send one request to one
+//! scheduler, so that its response is recorded unchanged.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,7 +1,7 @@
-//! What can happen to a cluster, and how it is undone.
+//! The faults that can be injected into a cluster, and how each is repaired.
 //!
-//! Some faults are events, others last; those that nothing ends last for [`HOLD`]. Clients reach every member unless a cable is
-//! pulled: a leader that was parted from its peers is asked as before, and must not answer from what it remembers.
+//! Some faults are single events. Others persist, for [`HOLD`] unless something else ends them. Clients can reach every scheduler unless
+//! its link is down, so a leader that is partitioned from its peers still gets requests and must not answer them from stale state.
 
 use std::fmt;
 use std::fs;

@@ -1,4 +1,4 @@
-//! What must hold once the faults are over.
+//! The checks that must pass once the faults are repaired.
 
 use std::collections::BTreeMap;
 use std::fs;

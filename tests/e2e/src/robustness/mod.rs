@@ -1,13 +1,13 @@
-//! Faults against a cluster of real daemons, while clients write and read and everything they see is recorded.
+//! Injects faults into a cluster of real daemons while clients write, read and record every response.
 //!
-//! A [`Trial`] starts a cluster, lets clients work, strikes with one [`Fault`], heals it, waits until every client is served again,
-//! and then demands that:
+//! A [`Trial`] starts a cluster and its clients, injects one [`Fault`], repairs it, waits until every client is served again, and then
+//! checks that:
 //!
-//! - everything that was acknowledged is there, once;
-//! - one sequence of events explains every answer that any client got;
-//! - all members hold the same.
+//! - every acknowledged write exists exactly once;
+//! - one sequence of events explains every response that any client got;
+//! - all schedulers have the same state.
 //!
-//! It must never judge how long anything took: that is for `trainyard-bench`.
+//! It must never judge how long anything took: `trainyard-bench` does that.
 
 mod call;
 mod clients;

@@ -1,4 +1,5 @@
-//! The leader's side of the agents' sessions, as `trainyard_scheduler::leader::sessions` has it: who is welcomed, registered, told and heard.
+//! The leader's side of the agents' sessions, mirroring `trainyard_scheduler::leader::sessions`: admission, registration, desired state
+//! and reports.
 
 use std::pin::pin;
 use std::sync::{Arc, PoisonError};
@@ -17,11 +18,12 @@ use trainyard_proto::v1::{
 };
 use trainyard_scheduler::replica::changes::Subscription;
 
-use super::{Desk, Duties, Duty, STOP_GRACE_MS};
+use super::{Desk, Duties, STOP_GRACE_MS};
 use crate::clock::MS;
 use crate::env::Env;
 use crate::event::Frame;
-use crate::member::{Member, Reader, Waiter};
+use crate::member::Member;
+use crate::work::{Duty, Reader, Waiter};
 
 /// A session that is served.
 pub(super) struct Serving {

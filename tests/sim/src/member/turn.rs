@@ -1,5 +1,5 @@
-//! One turn of a member: what has gathered is fed to the engine, or a job of it has ended; messages and answers leave, and the next job
-//! begins. A crash may hit it anywhere.
+//! One turn of a scheduler: it feeds pending input or a finished job to the engine, sends messages and responses, and starts the next
+//! job. A crash can happen at any point.
 
 use bytes::Bytes;
 use trainyard_core::Reply;
@@ -9,11 +9,13 @@ use trainyard_replication::store::SnapshotSource;
 use trainyard_replication::{Applied, ProposeError, REMOVED, ReadError, member_of};
 use trainyard_scheduler::replica::state_machine::Decision;
 
-use super::{Doom, ELECTION_TICKS, Member, Process, Reader, SimJob, TICK, Waiter, Work};
-use crate::client::{Answer, Call, Shown};
+use super::{Doom, ELECTION_TICKS, Member, Process, TICK};
+use crate::call::{Answer, Call, Shown};
 use crate::clock::MS;
-use crate::env::{Env, Place};
+use crate::env::Env;
 use crate::event::{Event, Packet};
+use crate::place::Place;
+use crate::work::{Reader, SimJob, Waiter, Work};
 
 /// Takes what one turn sends.
 #[derive(Default)]

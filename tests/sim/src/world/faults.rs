@@ -1,13 +1,13 @@
-//! What goes wrong in a history, and the end of it.
+//! Injects the faults of a history, and repairs them at the end.
 
 use trainyard_core::State;
 
 use super::World;
 use crate::clock::{Clock, MS, Nanos, SECOND};
 use crate::conditions::pick;
-use crate::env::Place;
 use crate::event::{Event, Fault};
 use crate::member::{Doom, Member};
+use crate::place::Place;
 
 impl World {
     /// Plans the next fault of a kind.

@@ -1,0 +1,95 @@
+//! The witness's checks of a single job: its run times must be plausible, and a bad host must not make it fail.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use prost_types::Timestamp;
+use trainyard_agent::supervisor::reconcile::AttemptKey;
+use trainyard_core::levels::Level;
+use trainyard_proto::v1::{AttemptNodePhase, AttemptPhase, Job, JobSpec};
+
+use crate::clock::{MS, Nanos, SECOND};
+
+pub(crate) fn limit_ns(spec: Option<&JobSpec>) -> Option<u64> {
+    let limit = spec?.constraints.as_ref()?.max_wall_clock_time?;
+    Some(u64::try_from(limit.seconds).ok()? * SECOND)
+}
+
+/// What really happened to attempts, in true time.
+#[derive(Debug, Default)]
+pub(crate) struct Timing {
+    pub(crate) starts: BTreeMap<AttemptKey, Nanos>,
+    /// Attempts with a task that exited before the limit.
+    pub(crate) in_time: BTreeSet<AttemptKey>,
+    /// Attempts from before the feature level at which the nodes' measurements count.
+    unmeasured: BTreeSet<AttemptKey>,
+}
+
+impl Timing {
+    pub(crate) fn started(&mut self, key: &AttemptKey, now: Nanos) {
+        self.starts.entry(key.clone()).or_insert(now);
+    }
+
+    /// What is wrong with the times of a job's latest attempt, if anything. Clocks of hosts run up to 5 % fast.
+    pub(crate) fn judge(&mut self, job: &Job, level: Level, now: Nanos) -> Option<String> {
+        let attempt = job.attempts.last()?;
+        let key = AttemptKey {
+            uid: job.uid.clone(),
+            attempt: attempt.number,
+        };
+        if level < Level::NODE_CLOCKS {
+            self.unmeasured.insert(key.clone());
+        }
+        if self.unmeasured.contains(&key) {
+            return None;
+        }
+        let elapsed = self.starts.get(&key).map_or(0, |start| now - start);
+        let most = elapsed + elapsed / 16;
+        let first_error = attempt.errors.first();
+        if first_error.is_some_and(|error| error.code == "JobWallClockTimeExceeded") {
+            if limit_ns(job.spec.as_ref()).is_none_or(|limit| most < limit) {
+                return Some(format!(
+                    "{} reached its time limit after {} ms",
+                    job.name,
+                    elapsed / MS
+                ));
+            }
+            if attempt.nodes.len() == 1 && self.in_time.contains(&key) {
+                return Some(format!(
+                    "{} exited in time and failed for its limit",
+                    job.name
+                ));
+            }
+        }
+        let mut statuses = attempt.nodes.iter().map(|node| node.status.as_ref());
+        let measured = statuses.all(|status| {
+            status
+                .is_some_and(|it| it.phase() == AttemptNodePhase::Cleaned && it.run_time.is_some())
+        });
+        let ms = |time: Timestamp| time.seconds * 1_000 + i64::from(time.nanos / 1_000_000);
+        let ran_ms = ms(attempt.end_time?) - ms(attempt.start_time?);
+        let plausible = -1_001..=i64::try_from(most / MS).ok()? + 1_001;
+        (attempt.phase() == AttemptPhase::Ended && measured && !plausible.contains(&ran_ms)).then(
+            || {
+                format!(
+                    "{} is said to have run {ran_ms} ms within {} ms",
+                    job.name,
+                    elapsed / MS
+                )
+            },
+        )
+    }
+}
+
+/// What is wrong with the end of a job in a history with a bad host, where no job fails by its own fault.
+pub(crate) fn wrongly_failed(job: &Job) -> Option<String> {
+    let error = job.execution_info.as_ref()?.errors.first()?;
+    let constraints = job.spec.as_ref()?.constraints.as_ref();
+    let has_retry = constraints.is_some_and(|it| it.max_retry_count > 0);
+    let is_wrong = error.code == "LaunchError" || error.code == "JobFailed" && has_retry;
+    is_wrong.then(|| {
+        format!(
+            "{} has failed by one bad host: {:?}",
+            job.name, job.attempts
+        )
+    })
+}

@@ -234,7 +234,7 @@ mod tests {
         assert_eq!(named(&[0, 1, 7_201]), [format!("3: {wrong}")]);
         assert_eq!(
             named(&[0, 7_200]),
-            ["2: its clock is 2 hours ahead of the leader's: check both"]
+            ["2: its clock is 2 hours ahead of the leader's: check both clocks"]
         );
         assert!(named(&[0, 1, -1]).is_empty());
     }
@@ -264,7 +264,9 @@ mod tests {
         let doubt = compare(&others(&[WRONG, WRONG])).unwrap_err();
         let text = doubt.to_string();
         assert!(
-            text.contains("that of members/2 is 400 days behind the leader's, that of members/3"),
+            text.contains(
+                "the clock of members/2 is 400 days behind the leader's, the clock of members/3"
+            ),
             "{text}"
         );
         assert!(compare(&others(&[Some(TOLERANCE_S + 1), None])).is_err());

@@ -77,7 +77,7 @@ fn a_token_admits_as_many_hosts_as_it_says_and_a_repeat_counts_once() {
 fn whoever_should_not_join_hears_why_and_what_to_do() {
     let mut w = World::new(1, 4);
     w.now = 1_000;
-    refused(join(&mut w, "node/a", 7, 1), "not known here");
+    refused(join(&mut w, "node/a", 7, 1), "this join token is unknown");
     token(&mut w, JoinTokenKind::Node, 9, 2_000);
     refused(join(&mut w, "node/a", 8, 1), "trainyard node token create");
     refused(join(&mut w, "member/2", 7, 1), "`trainyard-agent join`");
@@ -94,7 +94,7 @@ fn whoever_should_not_join_hears_why_and_what_to_do() {
         ..store::Delete::default()
     };
     w.ok(Kind::DeleteJoinToken(delete));
-    refused(join(&mut w, "node/a", 7, 1), "not known here");
+    refused(join(&mut w, "node/a", 7, 1), "this join token is unknown");
 }
 
 #[test]
@@ -200,7 +200,7 @@ fn an_authority_takes_the_place_of_another_one_at_a_time() {
         })
     };
     assert!(w.state.trusts("any"), "what the group began with");
-    refused(w.apply(remove("a")).reply, "one authority alone");
+    refused(w.apply(remove("a")).reply, "only one certificate authority");
     w.ok(replace("a", "b"));
     assert!(w.state.trusts("a") && w.state.trusts("b") && !w.state.trusts("c"));
     refused(w.apply(replace("b", "c")).reply, "already being replaced");

@@ -202,7 +202,7 @@ fn names_that_cannot_be_waited_for_are_refused_with_their_field() {
             "is in another workspace",
         ),
         ("workspaces/w/jobs/a", "dependsOn[1].job.id"),
-        ("a", "is named twice"),
+        ("a", "is listed twice"),
     ] {
         let refusal = w
             .try_job("j", after(&[("a", Success), (id, End)]), "")

@@ -339,7 +339,7 @@ fn checks_that_fail_everywhere_leave_half_of_the_nodes_at_work() {
     assert_eq!(unusable(&w), [2, 4], "where it failed first");
     let reason = node(&w, "n1").state_reason;
     assert!(
-        reason.starts_with("port 2 is down; it takes jobs all the same"),
+        reason.starts_with("port 2 is down; the node still accepts jobs"),
         "{reason}"
     );
     w.submit("j", 3);

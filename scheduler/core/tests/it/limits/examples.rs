@@ -235,7 +235,7 @@ fn jobs_without_gpus_leave_the_cpus_and_memory_of_free_gpus() {
     site.submit("large", "ann", large).unwrap();
     let warnings = site.w.state.warnings(&site.w.job("large"));
     assert!(
-        warnings[0].contains("has 24; the cluster keeps another 40 CPUs for GPU jobs"),
+        warnings[0].contains("has 24; the cluster keeps another 40 GB of memory for GPU jobs"),
         "{warnings:?}"
     );
 }

@@ -99,13 +99,13 @@ fn what_makes_no_sense_is_refused_and_changes_nothing() {
     refused(user(&mut w, "ann"), "already exists");
     refused(user(&mut w, "a b"), "use 1 to 64 letters");
     let of_nobody = token(&mut w, "users/bob/tokens/b", 1, 5_000, false);
-    refused(of_nobody, "`trainyard user list` lists");
+    refused(of_nobody, "trainyard user list shows");
     let of_another = token(&mut w, "users/ann2/tokens/a", 1, 5_000, true);
     refused(of_another, "already exists");
     let over = token(&mut w, "users/ann/tokens/b", 1, 900, false);
     refused(over, "is in the past");
     let gone = w.apply(Kind::DeleteToken(delete("users/ann/tokens/b")));
-    refused(gone.reply, "`trainyard token list` lists");
+    refused(gone.reply, "trainyard token list shows");
     let after = (w.state.users("", 9), w.state.tokens("users/-", "", 9));
     assert_eq!(before, after);
 }

@@ -22,7 +22,7 @@ use crate::error::Error;
 use crate::output::text::{now, time};
 use crate::output::write;
 
-/// Settings of the daemons on a host that was installed by packages or by `docs/operations.md`.
+/// Settings of the daemons on a host that was installed by packages or by `docs/admin/manual-installation.md`.
 const SETTINGS: [&str; 2] = [
     "/etc/trainyard/scheduler/scheduler.toml",
     "/etc/trainyard/agent/agent.toml",

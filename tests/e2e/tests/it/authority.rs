@@ -65,7 +65,7 @@ fn a_job_runs_on_while_the_authority_of_its_site_is_replaced() {
     let status = cluster.attempt(["status"]).unwrap();
     assert!(
         status.stdout.contains("trainyard cert authority")
-            || status.stdout.contains("of the old one"),
+            || status.stdout.contains("from the old CA"),
         "{status:?}"
     );
     cluster.scheduler(leader).daemon.start().unwrap();
@@ -256,7 +256,7 @@ fn whoever_may_not_come_in_hears_why_and_stands_in_the_log() {
     foreign
         .refused(
             1,
-            &["does not show the authority that this join token names"],
+            &["does not have the certificate authority that this join token was created for"],
         )
         .unwrap();
     let short = token(&cluster, &["--expires", "1s"]);
@@ -272,7 +272,7 @@ fn whoever_may_not_come_in_hears_why_and_stands_in_the_log() {
     let fresh = token(&cluster, &[]);
     let ahead = join(&cluster, &place("f"), "f", &fresh, Some("+400d"));
     ahead
-        .refused(1, &["its certificate ended at", "date -u"])
+        .refused(1, &["the peer's certificate expired at", "date -u"])
         .unwrap();
 
     let stranger = other.issue(&Role::Client("stranger".into())).unwrap();
@@ -322,17 +322,17 @@ fn sighup_has_daemons_read_their_settings_where_their_unit_says_so() {
     fs::write(&file, changed).unwrap();
     let scheduler = cluster.scheduler(1);
     scheduler.daemon.signal(Signal::SIGHUP).unwrap();
-    let said = "taken over: limits, log; changed, and in need of a restart: usage_retention_days";
+    let said = "applied: limits, log; changed, but a restart is needed: usage_retention_days";
     scheduler.wait_log(said, LIMIT).unwrap();
     fs::write(&file, "nonsense").unwrap();
     scheduler.daemon.signal(Signal::SIGHUP).unwrap();
     scheduler
-        .wait_log("the settings stay as they were", LIMIT)
+        .wait_log("the settings were not reloaded", LIMIT)
         .unwrap();
     let node = cluster.node("node-1");
     node.daemon.signal(Signal::SIGHUP).unwrap();
     node.wait_log(
-        "taken over: nothing; changed, and in need of a restart: nothing",
+        "applied: nothing; changed but require a restart: nothing",
         LIMIT,
     )
     .unwrap();

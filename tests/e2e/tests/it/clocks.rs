@@ -8,7 +8,7 @@ use trainyard_e2e::wait_until;
 
 const LIMIT: Duration = Duration::from_secs(60);
 /// What the leader logs when it does not remove what is too old.
-const KEPT: &str = "are kept, however old they are";
+const KEPT: &str = "are kept regardless of their age";
 /// Longer than anything is kept, and shorter than certificates live.
 const AHEAD: &str = "+50d";
 
@@ -91,8 +91,8 @@ fn a_leader_removes_what_is_too_old_only_if_a_majority_has_the_same_time() {
     let said = warnings(&cluster);
     assert!(
         said.contains(&format!("members/{leader}: its clock is"))
-            && said.contains("days ahead of the majority of the schedulers: set it right")
-            && said.matches("set it right").count() == 1,
+            && said.contains("days ahead of the majority of the schedulers: correct it")
+            && said.matches("correct it").count() == 1,
         "{said}"
     );
 
@@ -185,7 +185,7 @@ fn relative_times_and_ages_do_not_depend_on_the_clock_of_the_client() {
     let expiry = from_now(&token, "/token/expireTime");
     assert!((540..=600).contains(&expiry), "{expiry}");
     let drained = ahead(&["node", "drain", "-n", "node-1", "--deadline", "10m"]);
-    assert!(drained.contains("; jobs that still run at 20"), "{drained}");
+    assert!(drained.contains("; jobs still running at 20"), "{drained}");
     assert!(ahead(&["node", "list"]).contains("drained, deadline 20"));
     let shown = ahead(&["node", "show", "-n", "node-1"]);
     assert!(

@@ -76,7 +76,9 @@ fn people_submit_a_job_follow_its_log_over_the_loss_of_the_leader_and_end_it() {
     let browser = Browser::open(cluster.host("desk")).unwrap();
 
     sign_in(&browser, &site, "ty_nobody_knows");
-    browser.wait_text("main", "No such token").unwrap();
+    browser
+        .wait_text("main", "This token is not valid")
+        .unwrap();
     // The browser says so of every refusal.
     browser.complaints().unwrap();
     browser.write("#token", token.trim()).unwrap();
@@ -215,7 +217,7 @@ fn a_failed_job_is_retried_a_sweep_is_compared_and_two_hundred_pages_follow_a_lo
     }
     browser.click("a[href^='/ui/compare/']").unwrap();
     browser
-        .wait_text("#list", "3 of 3 jobs have printed loss")
+        .wait_text("#list", "3 of 3 jobs printed loss")
         .unwrap();
     let table = browser.text("#list tbody").unwrap();
     let best = table.lines().find(|line| !line.trim().is_empty()).unwrap();

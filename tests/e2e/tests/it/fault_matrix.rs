@@ -336,7 +336,7 @@ fn nightly_broken_container_runtime() {
     let row = Row {
         fault: "mount --bind /bin/false $(command -v podman)",
         repair: "umount $(command -v podman)",
-        words: "no container of",
+        words: "cannot run a container of",
         ..Row::default()
     };
     check(&row, |cluster| in_image(plain(cluster), &image.0));

@@ -155,7 +155,7 @@ fn a_copy_that_is_cut_off_goes_on_by_another_node_and_a_full_disk_says_so() {
     mount.args(["-t", "tmpfs", "-o", "size=2m,mode=777", "none"]);
     output(mount.arg(&small)).unwrap();
     file_of(5 << 20);
-    let words = ["the storage is full", "goes on where it stopped"];
+    let words = ["the storage is full", "to resume the upload"];
     cluster
         .attempt(file(
             "put",

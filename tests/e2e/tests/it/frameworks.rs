@@ -104,10 +104,7 @@ fn ranks_of_open_mpi_and_mpich_meet_on_three_hosts() {
             story(&cluster, flavour)
         );
         let log = cluster.log(flavour, "execution-node-1.log").unwrap();
-        assert!(
-            log.contains(&format!("mpirun is that of {flavour}")),
-            "{log}"
-        );
+        assert!(log.contains(&format!("mpirun is from {flavour}")), "{log}");
     }
 
     // Two runs of Open MPI with one session directory can fail each other: on each node it lies in the job's own.
@@ -158,7 +155,7 @@ fn a_job_runs_commands_on_its_nodes_without_ssh() {
     let errors = cluster.log("calls", "stderr.txt").unwrap();
     assert!(errors.contains("to stderr\n"), "{errors}");
     assert!(
-        errors.contains("10.1.2.3 is no node of this job; its nodes are "),
+        errors.contains("10.1.2.3 is not a node of this job; its nodes are "),
         "{errors}"
     );
 
@@ -188,12 +185,12 @@ fn a_job_runs_commands_on_its_nodes_without_ssh() {
 
     // A loop that went wrong must not fill a node with processes.
     let command = "for i in $(seq 257); do trainyard-run node-2 'exec sleep 1000' & done 2>&1 | \
-                   grep --max-count 1 --only-matching 'run here already'";
+                   grep --max-count 1 --only-matching 'is already running'";
     let job = JobFile::custom(command).nodes(2);
     let (status, lines) = run(&cluster, "flood", &job, "stdout.txt");
     assert_eq!(
         (status, lines.as_slice()),
-        (0, &["run here already".to_owned()][..])
+        (0, &["is already running".to_owned()][..])
     );
 }
 
@@ -234,7 +231,7 @@ fn python_toolkits_run_under_mpirun() {
     let job = cluster.show("absent").unwrap();
     let message = text(&job, "/executionInfo/errors/0/message");
     assert!(
-        message.contains("there is no mpirun on the PATH of the job"),
+        message.contains("there is no mpirun on the job's PATH"),
         "{job:#}"
     );
 }

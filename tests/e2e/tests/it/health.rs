@@ -225,7 +225,7 @@ fn jobs_that_take_what_they_can_leave_nothing_on_a_machine_with_its_own_kernel()
     let job = cluster.show("eats").unwrap();
     let said = text(&job, "/executionInfo/errors/0/message");
     assert!(
-        exit_code == 137 && said.contains("the node had no memory left for it"),
+        exit_code == 137 && said.contains("the node ran out of memory"),
         "{said}"
     );
 

@@ -153,7 +153,7 @@ fn a_command_is_a_part_of_the_job_it_runs_in() {
     gate.open().unwrap();
     let end = last.finish(LONG).unwrap();
     assert!(
-        end.status != 0 && end.stderr.contains("the job has ended"),
+        end.status != 0 && end.stderr.contains("the job has finished"),
         "{end:?}"
     );
     assert_eq!(cluster.wait("open").unwrap(), 0);
@@ -169,7 +169,7 @@ fn a_command_is_a_part_of_the_job_it_runs_in() {
     cluster
         .attempt(words)
         .unwrap()
-        .refused(1, &["has ended", "job logs"])
+        .refused(1, &["has finished", "job logs"])
         .unwrap();
 }
 
@@ -284,10 +284,10 @@ fn a_port_leads_into_the_job_for_as_long_as_it_runs() {
     cluster.wait_job("open", "runs", running).unwrap();
     let words = in_experiment(&["job", "forward"], &["-n", "open", "0:8888", "0:1"]);
     let mut forward = cluster.background(words).unwrap();
-    let line = forward.wait_error_line("leads to port 8888").unwrap();
+    let line = forward.wait_error_line("to port 8888").unwrap();
     let address = line
         .split(' ')
-        .next()
+        .nth(1)
         .unwrap()
         .trim_start_matches("http://")
         .to_owned();
@@ -300,16 +300,16 @@ fn a_port_leads_into_the_job_for_as_long_as_it_runs() {
     };
     trainyard_e2e::wait_until("the server answers", LONG, || Ok(get())).unwrap();
 
-    let silent = forward.wait_error_line("leads to port 1 ").unwrap();
+    let silent = forward.wait_error_line("to port 1 ").unwrap();
     let silent = silent
         .split(' ')
-        .next()
+        .nth(1)
         .unwrap()
         .trim_start_matches("http://")
         .to_owned();
     let _ = TcpStream::connect(silent).unwrap().read(&mut [0]);
     forward
-        .wait_error_line("nothing of the job answers at port 1")
+        .wait_error_line("cannot connect to the job on port 1")
         .unwrap();
 
     // A server of the host is not the job's, and nobody shall take it for that.
@@ -327,15 +327,15 @@ fn a_port_leads_into_the_job_for_as_long_as_it_runs() {
     assert_eq!(&begun, b"Serving");
     let words = in_experiment(&["job", "forward"], &["-n", "open", "0:7777"]);
     let mut other = cluster.background(words).unwrap();
-    let line = other.wait_error_line("leads to port 7777").unwrap();
+    let line = other.wait_error_line("to port 7777").unwrap();
     let local = line
         .split(' ')
-        .next()
+        .nth(1)
         .unwrap()
         .trim_start_matches("http://");
     let _ = TcpStream::connect(local).unwrap().read(&mut [0]);
     other
-        .wait_error_line("a process that is not of the job")
+        .wait_error_line("a process that does not belong to the job")
         .unwrap();
     drop(other);
     server.kill().unwrap();

@@ -282,7 +282,7 @@ fn a_secret_reaches_the_tasks_and_nothing_else() {
     ));
     run(command)
         .unwrap()
-        .refused(2, &["no variable TOKEN"])
+        .refused(2, &["variable TOKEN is not set"])
         .unwrap();
     let mut command = cluster.raw_command().unwrap();
     command.args(in_experiment(

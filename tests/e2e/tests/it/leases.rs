@@ -104,7 +104,7 @@ fn the_job_of_a_dead_host_starts_again_as_soon_as_somebody_says_that_it_is_dead(
     let lost = |node| cluster.attempt(["node", "lost", "--yes", "-n", node]);
     lost(dead)
         .unwrap()
-        .refused(1, &[dead, "was heard"])
+        .refused(1, &[dead, "last responded"])
         .unwrap();
 
     cluster.node(dead).kill_all().unwrap();
@@ -204,7 +204,7 @@ fn a_second_host_with_the_identity_of_a_node_is_refused_and_the_first_works_on()
     let twin = cluster.node("copy");
     twin.daemon.start().unwrap();
     for words in [
-        "nodes/node-1 is served by",
+        "nodes/node-1 is already served by",
         "trainyard-scheduler issue --node",
     ] {
         twin.wait_log(words, TIMEOUT).unwrap();

@@ -69,7 +69,7 @@ fn a_single_scheduler_grows_to_three_and_a_dead_one_is_replaced() {
     cluster
         .attempt(["member", "remove", "2"])
         .unwrap()
-        .refused(1, &["2 voting members", "silent: 3"])
+        .refused(1, &["2 of its 2 voters", "silent: 3"])
         .unwrap();
     let address = cluster.prepare_scheduler(4).unwrap();
     cluster
@@ -157,7 +157,7 @@ fn wrong_members_are_refused_with_what_to_do() {
         (
             &["member", "transfer-leadership", "9"],
             1,
-            &["no other member"],
+            &["no other scheduler"],
         ),
     ];
     for (arguments, status, words) in cases {
@@ -175,7 +175,10 @@ fn a_transfer_names_the_new_leader_and_status_names_a_missing_majority() {
         let new = cluster.leader().unwrap();
         assert_ne!(new, old);
         let said = transfer.stderr;
-        assert!(said.contains(&format!("members/{new} leads")), "{said}");
+        assert!(
+            said.contains(&format!("members/{new} is now the leader")),
+            "{said}"
+        );
     }
     for id in [1, 2] {
         cluster.scheduler(id).daemon.kill().unwrap();
@@ -185,6 +188,6 @@ fn a_transfer_names_the_new_leader_and_status_names_a_missing_majority() {
     assert!(started.elapsed().as_secs() < 20);
     assert_eq!(status.status, 4, "{}", status.stderr);
     let text = status.stdout;
-    assert!(text.contains("1 of 3 answer; none leads"), "{text}");
-    assert_eq!(text.matches("does not answer").count(), 2, "{text}");
+    assert!(text.contains("1 of 3 responding; no leader"), "{text}");
+    assert_eq!(text.matches("does not respond").count(), 2, "{text}");
 }

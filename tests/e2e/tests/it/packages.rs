@@ -64,14 +64,14 @@ fn the_life_of_a_site_with_its_own_kernel_goes_as_it_is_printed() {
     the_programs_are_there_with_manual_and_completion(&mut s1);
     let lines = s1.run(page.commands("Start the first scheduler and join nodes"));
     let said = gpu01.run(page.line_of("Start the first scheduler and join nodes", &lines));
-    assert!(said.contains("trainyard-agent runs"), "{said}");
+    assert!(said.contains("trainyard-agent is running"), "{said}");
     let said = s1.run(page.commands("Run a first job"));
     assert!(said.contains("hello from gpu01\n"), "{said}");
 
     let commands = page.commands("Save a backup and check the site");
     // There may well be something to look after on a machine in memory.
     let said = s1.run(&commands.replace(STATUS, &format!("{STATUS} || [ $? = 3 ]")));
-    for words in ["Z.backup\n", "1 timers listed", "1 of 1 answer"] {
+    for words in ["Z.backup\n", "1 timers listed", "1 of 1 responding"] {
         assert!(said.contains(words), "{words:?} is not in\n{said}");
     }
     let said = s1.run(page.commands("Drain a node for maintenance"));
@@ -84,7 +84,7 @@ fn the_life_of_a_site_with_its_own_kernel_goes_as_it_is_printed() {
          rm -r /etc/trainyard/scheduler /var/lib/trainyard-scheduler/* /root/.config/trainyard",
     );
     let said = s1.run(page.commands("Recover from the loss of all schedulers"));
-    for words in ["starts with this host", "know this address", "succeeded"] {
+    for words in ["starts at boot", "know this address", "succeeded"] {
         assert!(said.contains(words), "{words:?} is not in\n{said}");
     }
     let said = s1.run("trainyard run -- hostname");

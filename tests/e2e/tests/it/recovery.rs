@@ -142,7 +142,7 @@ fn an_older_backup_brings_back_secrets_and_settings_and_schedulers_can_join() {
     assert_eq!(cluster.wait("second").unwrap(), 0);
 
     let runs = restore(&cluster, None, &["--replace"]);
-    runs.refused(1, &["still runs"]).unwrap();
+    runs.refused(1, &["is still running"]).unwrap();
     cluster.scheduler(1).daemon.kill().unwrap();
     let occupied = restore(&cluster, None, &[]);
     occupied.refused(2, &["--replace"]).unwrap();

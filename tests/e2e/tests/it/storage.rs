@@ -229,7 +229,7 @@ fn a_job_ends_though_its_server_is_gone_in_the_middle_of_a_write() {
     storage.cluster.wait("hangs").unwrap();
     let log = storage.cluster.log("hangs", "execution.log").unwrap();
     assert!(
-        log.contains("giving up what they write to storage:/export"),
+        log.contains("discarding their pending writes to storage:/export"),
         "{log}"
     );
     // Its GPUs are free, and no process is left that waits for the server.

@@ -136,7 +136,7 @@ fn a_unit_that_ends_tasks_is_named_and_its_jobs_are_queued_again(
     let log = cluster.log("ended", "stdout.txt").unwrap();
     assert_eq!(log, "unlimited\n65536\n");
 
-    let lacks = "trainyard-agent.service lacks the line KillMode=process";
+    let lacks = "trainyard-agent.service is missing the line KillMode=process";
     let log = cluster.machine(MACHINE).log_text();
     assert!(log.contains(lacks), "{log}");
     let check = "trainyard-agent check-config --config /etc/trainyard/agent/agent.toml 2>&1";

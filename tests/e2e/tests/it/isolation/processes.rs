@@ -116,7 +116,7 @@ fn an_existing_site_keeps_what_jobs_share_and_status_names_it() {
     let status = site.cluster.attempt(["status"]).unwrap().stdout;
     let lines = status
         .lines()
-        .filter_map(|line| line.trim().strip_prefix("in agent.toml: "));
+        .filter_map(|line| line.trim().strip_prefix("set this in agent.toml: "));
     let lines: Vec<&str> = lines.collect();
     assert_eq!(lines.len(), 2, "{status}");
     let file = site.cluster.install().join("nodes/node-1/agent.toml");

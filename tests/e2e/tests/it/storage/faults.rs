@@ -169,8 +169,8 @@ fn a_server_that_stops_and_comes_back_fails_no_job_and_its_node_says_why_it_wait
 
     let said = storage.condition(MACHINE, "VolumeFails");
     let words = [
-        "(storage:/export) does not answer",
-        "look after its server and the network",
+        "(storage:/export) is not responding",
+        "check its server and the network",
     ];
     assert!(words.iter().all(|word| said.contains(word)), "{said}");
     storage.cluster.wait_node(MACHINE, "unusable").unwrap();
@@ -236,7 +236,7 @@ fn an_export_that_is_closed_to_the_jobs_user_is_told_with_the_user_whom_it_must_
     assert_eq!(text(error, "/code"), "OutputDirectoryError", "{job:#}");
     let said = text(error, "/message");
     assert!(said.contains("root_squash"), "{said}");
-    let user = said.split("let user ").nth(1).unwrap();
+    let user = said.split("give user ").nth(1).unwrap();
     let user: u32 = user.split(' ').next().unwrap().parse().unwrap();
 
     // The node is well, and does what the message says.

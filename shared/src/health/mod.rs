@@ -71,11 +71,16 @@ pub fn of_site(members: Option<&[Member]>, nodes: &[Node], now: &Timestamp) -> V
     for node in nodes {
         for problem in of_node(node, now) {
             let since = problem.since.filter(|_| problem.kind == Kind::Drained);
-            let same = (problem.severity, problem.headline(), problem.remedy);
+            let same = (
+                problem.severity,
+                problem.kind,
+                problem.headline(),
+                problem.remedy,
+            );
             groups.entry(same).or_default().push((&node.name, since));
         }
     }
-    for ((severity, headline, remedy), nodes) in groups {
+    for ((severity, _, headline, remedy), nodes) in groups {
         let names: Vec<&str> = nodes.iter().map(|(name, _)| last_segment(name)).collect();
         let times = nodes.iter().filter_map(|(_, since)| *since);
         found.push(Finding {

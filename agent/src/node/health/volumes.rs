@@ -258,7 +258,7 @@ mod tests {
         let full = look(19, None).unwrap();
         assert_eq!(
             full.message,
-            "the volume at /m/logs is nearly full, with 19 GiB left: free some"
+            "the volume at /m/logs is nearly full, with 19 GiB left: free some space"
         );
         assert_eq!(look(39, Some(full.clone())).as_ref(), Some(&full));
         assert_eq!(look(40, Some(full)), None);

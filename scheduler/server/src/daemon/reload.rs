@@ -12,7 +12,7 @@ pub fn reload(context: &Context, read: Result<Config, String>) {
     let new = match read {
         Ok(new) => new,
         Err(error) => {
-            tracing::error!("keeping the current settings: {error}");
+            tracing::error!("the settings were not reloaded: {error}");
             return;
         }
     };
@@ -22,7 +22,7 @@ pub fn reload(context: &Context, read: Result<Config, String>) {
     match take_new(&context.identity, &context.config.tls_dir) {
         Ok(()) if context.identity.identity() != before => taken.push("certificate"),
         Ok(()) => {}
-        Err(error) => tracing::error!("keeping the current certificate: {error}"),
+        Err(error) => tracing::error!("the certificate was not reloaded: {error}"),
     }
     drop(writing);
     if context.load.change(&new.limits) {
@@ -39,7 +39,7 @@ pub fn reload(context: &Context, read: Result<Config, String>) {
         names => names.join(", "),
     };
     tracing::info!(
-        "settings were reloaded; applied: {}; changed, but a restart is needed: {}",
+        "settings reloaded; applied: {}; changed but require a restart: {}",
         list(&taken),
         list(&waiting)
     );

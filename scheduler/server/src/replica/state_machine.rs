@@ -238,7 +238,7 @@ mod tests {
         unknown.extend_from_slice(&[0x82, 0x7d, 0x00]);
         for (bad, word) in [
             (create(999, "workspaces/b"), "feature level 999"),
-            (unknown, "kind"),
+            (unknown, "a type that this release does not know"),
             (vec![0xff], "read"),
         ] {
             assert!(machine.apply(&[entry(1, &good), entry(2, &bad)]).is_empty());

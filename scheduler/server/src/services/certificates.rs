@@ -270,7 +270,7 @@ impl Certificates {
             .knows_join_token(&token.name(), &token.hash())
         {
             let text = format!(
-                "{}: this join token is not known here: it was taken back, or not copied whole; `trainyard node token create` makes another",
+                "{}: this join token is unknown: it was revoked or not copied completely; create another with `trainyard node token create`",
                 joiner(request)
             );
             return Err(status::precondition("NO_JOIN_TOKEN", "", text, []));

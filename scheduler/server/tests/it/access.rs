@@ -162,7 +162,7 @@ async fn whoever_shows_nothing_or_a_wrong_token_is_refused_with_the_reason() {
     for (token, words) in [
         ("ty_short", "copy the whole value"),
         (&guessed, "secret of this API token is wrong"),
-        (&unknown, "no such API token"),
+        (&unknown, "this API token is unknown"),
     ] {
         let client = with_token(&group, 0, token);
         let refused = who(&client).await.unwrap_err();

@@ -100,7 +100,7 @@ async fn everybody_changes_to_a_new_authority_and_only_then_the_old_one_goes() {
         twice
             .unwrap_err()
             .message()
-            .contains("being replaced already")
+            .contains("already being replaced")
     );
 
     // Who has not heard of it reaches everybody, and a leader that dies changes nothing.
@@ -173,6 +173,6 @@ async fn hosts_join_while_the_authority_is_replaced() {
     let guessed = JoinToken::generate(first.fingerprint().unwrap()).unwrap();
     let error = join(&address, &guessed, &group.path("x"), host("x")).await;
     let error = error.unwrap_err().to_string();
-    assert!(error.contains("not known here"), "{error}");
+    assert!(error.contains("this join token is unknown"), "{error}");
     group.stop().await;
 }

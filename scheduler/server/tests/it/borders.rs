@@ -92,7 +92,7 @@ async fn an_owner_binds_no_directory_of_the_hosts_and_learns_nothing_of_other_wo
     let refused = update(&ann, bind(&[("logs", "/srv/logs")])).await;
     let refused = refused.unwrap_err();
     assert_eq!(refused.code(), Code::PermissionDenied);
-    let words = "/srv/logs is a directory of the hosts, which an operator binds";
+    let words = "/srv/logs is a directory on the hosts, which only an operator can bind";
     assert!(refused.message().contains(words), "{refused}");
     let both = bind(&[("logs", "/srv/logs"), ("data", "/srv/data")]);
     let mut workspaces = WorkspaceServiceClient::new(group.admin(0));
@@ -199,7 +199,7 @@ async fn a_role_that_was_taken_away_is_gone_for_jobs_and_streams_that_are_there(
     jobs.terminate_job(end).await.unwrap();
     let refused = within("the end", watch.message()).await.unwrap_err();
     assert!(
-        refused.message().contains("lacks the role reader"),
+        refused.message().contains("does not have the role reader"),
         "{refused}"
     );
     group.stop().await;

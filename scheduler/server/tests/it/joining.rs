@@ -95,11 +95,14 @@ async fn a_host_joins_by_a_token_through_any_scheduler_and_runs_jobs() {
     let address = [group.addresses[leader].to_string()];
     let second = join(&address, &once, &group.path("second"), node("second")).await;
     let error = second.unwrap_err().to_string();
-    assert!(error.contains("used up, by node/late"), "{error}");
+    assert!(
+        error.contains("no uses left; it was used by node/late"),
+        "{error}"
+    );
     let more = token(&admin, JoinTokenKind::Node, 9).await;
     let taken = join(&address, &more, &group.path("taken"), node("late")).await;
     let error = taken.unwrap_err().to_string();
-    assert!(error.contains("nodes/late is there already"), "{error}");
+    assert!(error.contains("nodes/late already exists"), "{error}");
     group.stop().await;
 }
 
@@ -118,7 +121,7 @@ async fn a_stranger_learns_no_token_and_strangers_may_do_nothing_else() {
     let guessed = JoinToken::generate(ours.fingerprint().unwrap()).unwrap();
     let error = join(&address, &guessed, &group.path("x"), node("x")).await;
     let error = error.unwrap_err().to_string();
-    assert!(error.contains("not known here"), "{error}");
+    assert!(error.contains("this join token is unknown"), "{error}");
 
     let endpoint = Endpoint::from_shared(format!("https://{}", address[0])).unwrap();
     let nobody = tls::introduce(endpoint, &guessed).unwrap().connect_lazy();

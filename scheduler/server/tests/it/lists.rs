@@ -129,21 +129,21 @@ async fn what_a_list_cannot_be_asked_is_refused_by_field() {
                 filter: "state = sideways".into(),
                 ..all_jobs()
             },
-            "filter: at character 9: sideways is no value of state",
+            "filter: at character 9: sideways is not a value of state",
         ),
         (
             ListJobsRequest {
                 filter: "colour = red".into(),
                 ..all_jobs()
             },
-            "filter: at character 1: colour is no field",
+            "filter: at character 1: colour is not a field",
         ),
         (
             ListJobsRequest {
                 order_by: "size".into(),
                 ..all_jobs()
             },
-            "order_by: at character 1: size is no order of this list",
+            "order_by: at character 1: this list cannot be sorted by size",
         ),
         (
             ListJobsRequest {

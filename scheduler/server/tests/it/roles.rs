@@ -210,7 +210,10 @@ fn may(state: &State, letter: char, need: Need, resource: &str) -> bool {
     let decided = state.authorize(&user, state.rights(&user, false), need, resource);
     if let Err(denied) = &decided {
         let text = denied.to_string();
-        assert!(text.contains(&format!("{user} lacks the role ")), "{text}");
+        assert!(
+            text.contains(&format!("{user} does not have the role ")),
+            "{text}"
+        );
         assert!(text.contains("trainyard user update -n"), "{text}");
     }
     decided.is_ok()

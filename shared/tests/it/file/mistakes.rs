@@ -440,7 +440,7 @@ fn every_mistake_is_found_with_its_field() {
             "/constraints",
             json!({"maxRetryCount": 1, "retryOn": ["mount", "mount"]}),
             "constraints.retryOn[1]",
-            "already listed",
+            "already used in dependsOn[0]",
         ),
         (
             "/constraints",
@@ -459,7 +459,7 @@ fn every_mistake_is_found_with_its_field() {
             "/dependsOn",
             json!([{"job": {"id": "a"}}, {"job": {"id": "a"}}]),
             "dependsOn[1].job.id",
-            "already listed",
+            "already used in dependsOn[0]",
         ),
         (
             "/mountVolumes/azureFileShares/0/fileMode",

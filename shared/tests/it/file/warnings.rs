@@ -65,7 +65,7 @@ fn legacy_keys_say_what_replaces_them() {
     for (field, said) in [
         ("priority", "schedulingPriority"),
         ("toolType", "settings object"),
-        ("name", "not in the file"),
+        ("name", "set on the command line"),
         ("outputDirectories[0].createNew", "always created"),
         ("outputDirectories[0].type", "any kind of file"),
     ] {

@@ -246,10 +246,12 @@ fn whoever_may_not_come_in_hears_why_and_stands_in_the_log() {
         .success()
         .unwrap();
     let reused = join(&cluster, &place("b"), "b", &once, None);
-    reused.refused(1, &["used up, by node/a"]).unwrap();
+    reused
+        .refused(1, &["no uses left; it was used by node/a"])
+        .unwrap();
     let guessed = JoinToken::generate(authority.fingerprint().unwrap()).unwrap();
     let guessed = join(&cluster, &place("c"), "c", &guessed.value(), None);
-    guessed.refused(1, &["not known here"]).unwrap();
+    guessed.refused(1, &["this join token is unknown"]).unwrap();
     let other = Authority::create("other").unwrap();
     let foreign = JoinToken::generate(other.fingerprint().unwrap()).unwrap();
     let foreign = join(&cluster, &place("d"), "d", &foreign.value(), None);
@@ -286,8 +288,8 @@ fn whoever_may_not_come_in_hears_why_and_stands_in_the_log() {
 
     let scheduler = cluster.scheduler(1);
     for words in [
-        "used up, by node/a",
-        "not known here",
+        "no uses left; it was used by node/a",
+        "this join token is unknown",
         "expired at",
         "was revoked at",
     ] {
@@ -299,8 +301,8 @@ fn whoever_may_not_come_in_hears_why_and_stands_in_the_log() {
         let is_logged = lines.any(|line| names.iter().all(|name| line.contains(name)));
         assert!(is_logged, "{words}, {names:?}: {log}");
     };
-    names("used up, by node/a", &[&from, "node b"]);
-    names("not known here", &[&from, "node c"]);
+    names("no uses left; it was used by node/a", &[&from, "node b"]);
+    names("this join token is unknown", &[&from, "node c"]);
     names("expired at", &[&from, "node node-1"]);
     names("was revoked at", &["address=", "client/thief"]);
 }
@@ -322,7 +324,7 @@ fn sighup_has_daemons_read_their_settings_where_their_unit_says_so() {
     fs::write(&file, changed).unwrap();
     let scheduler = cluster.scheduler(1);
     scheduler.daemon.signal(Signal::SIGHUP).unwrap();
-    let said = "applied: limits, log; changed, but a restart is needed: usage_retention_days";
+    let said = "applied: limits, log; changed but require a restart: usage_retention_days";
     scheduler.wait_log(said, LIMIT).unwrap();
     fs::write(&file, "nonsense").unwrap();
     scheduler.daemon.signal(Signal::SIGHUP).unwrap();

@@ -166,10 +166,11 @@ fn a_data_directory_of_another_member_or_cluster_or_in_use_is_refused() {
     cluster.scheduler(1).daemon.terminate(STOP_TIMEOUT).unwrap();
     let before = contents(&data);
     let done = start(&foreign);
-    done.refused(2, &[&data_text, "cluster"]).unwrap();
+    done.refused(2, &[&data_text, "of installation"]).unwrap();
     let second = config_of(&cluster, "2").display().to_string();
     let done = start(&second);
-    done.refused(2, &[&data_text, "member"]).unwrap();
+    done.refused(2, &[&data_text, "but this is scheduler 2"])
+        .unwrap();
     assert!(contents(&data) == before, "a refusal changes nothing");
 
     cluster.scheduler(1).daemon.start().unwrap();

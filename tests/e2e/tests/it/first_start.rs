@@ -44,7 +44,11 @@ fn files_of_another_user_are_named_with_the_way_out() {
     let done = start_as_nobody(&cluster, &config);
     done.refused(
         2,
-        &["scheduler.toml", "Permission denied", "run this as root"],
+        &[
+            "scheduler.toml",
+            "Permission denied",
+            "run this command as root",
+        ],
     )
     .unwrap();
 

@@ -153,7 +153,7 @@ fn wrong_members_are_refused_with_what_to_do() {
         (&["member", "add", "70000=s:1"], 1, &["65535"]),
         (&["member", "add", "1=s:1"], 1, &["exists"]),
         (&["member", "remove", "1"], 1, &["last"]),
-        (&["member", "remove", "9"], 1, &["no member 9"]),
+        (&["member", "remove", "9"], 1, &["no scheduler 9"]),
         (
             &["member", "transfer-leadership", "9"],
             1,

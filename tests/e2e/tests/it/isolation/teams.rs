@@ -24,7 +24,7 @@ fn two_teams_share_a_node_and_see_nothing_of_each_other() {
     let share = format!("cluster share -n {WORKSPACE}/{CLUSTER} --with vision,speech");
     for user in ["ann", "carl"] {
         ask(user, &share)
-            .refused(1, &["lacks the role owner"])
+            .refused(1, &["does not have the role owner"])
             .unwrap();
     }
     admin(&share);
@@ -32,7 +32,7 @@ fn two_teams_share_a_node_and_see_nothing_of_each_other() {
     assert!(said("ann", "cluster list -w vision").contains("speech,vision"));
     let resize = format!("cluster resize -n {WORKSPACE}/{CLUSTER} -t 0");
     ask("ann", &resize)
-        .refused(1, &["lacks the role owner"])
+        .refused(1, &["does not have the role owner"])
         .unwrap();
 
     // Neither workspace makes its jobs root here, and each runs under the account of its user.
@@ -82,7 +82,7 @@ fn two_teams_share_a_node_and_see_nothing_of_each_other() {
     refused.refused(1, &["is not shared with"]).unwrap();
     let by_name = format!("run -c {WORKSPACE}/{CLUSTER} -- true");
     ask("ann", &by_name)
-        .refused(1, &["lacks the role contributor"])
+        .refused(1, &["does not have the role contributor"])
         .unwrap();
     admin("job terminate -n speech/runs/merger");
 }

@@ -122,7 +122,7 @@ fn a_job_whose_export_is_made_anew_runs_again_elsewhere_and_keeps_its_retries() 
     assert_eq!(text(error, "/code"), "FileServerMountError", "{job:#}");
     let said = text(error, "/message");
     let words = [
-        "storage:/export failed while the job ran",
+        "storage:/export failed while the job was running",
         "Stale file handle",
     ];
     assert!(words.iter().all(|word| said.contains(word)), "{said}");

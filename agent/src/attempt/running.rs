@@ -113,6 +113,9 @@ impl Runner {
         if let Some(constraints) = constraints {
             spec.stop_signal = signals::number(&constraints.stop_signal);
         }
+        if spec.stop_signal.is_none() && self.progress.launched {
+            spec.stop_signal = job.and_then(|job| launch::default_stop_signal(job, plan.purpose));
+        }
         spec.warning =
             super::signals::warning(&self.goal.borrow().assignment, self.progress.begun_ns);
         spec.signal_file = Some(self.signal_path());

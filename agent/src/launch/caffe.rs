@@ -1,12 +1,18 @@
 //! Caffe: a solver for its own program, or a Python script; under `mpirun` if there are several processes.
 
-use trainyard_proto::v1::CaffeSettings;
+use trainyard_proto::v1::{CaffeSettings, JobSpec};
 
 use super::context::Context;
 use super::error::LaunchError;
-use super::mpi::Ranks;
+use super::mpi::{Ranks, uses_mpirun};
+use super::task_plan::Purpose;
 
 const KEY: &str = "caffeSettings";
+
+/// Makes rank 0 warn about a Caffe without MPI. It is no error, because MPI may be linked statically.
+const WARN_WITHOUT_MPI: &str = "if [ $AZ_BATCHAI_TASK_INDEX = 0 ] && libraries=$(ldd \"$(command -v caffe)\" 2>/dev/null) && \
+    [[ $libraries != *libmpi* ]]; then echo 'trainyard: warning: caffe is not linked to MPI, so each process trains a separate model; \
+    use a Caffe that was built with MPI, or one process' >&2; fi; ";
 
 pub(super) fn ranks(context: &Context<'_>, settings: &CaffeSettings) -> Result<Ranks, LaunchError> {
     if settings.config_file_path.is_empty() {
@@ -18,12 +24,24 @@ pub(super) fn ranks(context: &Context<'_>, settings: &CaffeSettings) -> Result<R
             settings.process_count,
         );
     }
-    context.program_ranks(
+    let mut ranks = context.program_ranks(
         &format!("{KEY}.configFilePath"),
         "caffe",
         "train --solver=",
         &settings.config_file_path,
         &settings.command_line_args,
         settings.process_count,
-    )
+    )?;
+    if uses_mpirun(context.assignment) {
+        ranks.command.insert_str(0, WARN_WITHOUT_MPI);
+    }
+    Ok(ranks)
+}
+
+/// The signal that stops a task of a job without `stopSignal`, if that is not SIGTERM: `caffe train` writes a snapshot only on SIGINT.
+pub(crate) fn default_stop_signal(spec: &JobSpec, purpose: Purpose) -> Option<i32> {
+    let is_solver = !spec.caffe_settings.as_ref()?.config_file_path.is_empty();
+    // The ranks on other nodes run below MPI's daemons.
+    let trains = matches!(purpose, Purpose::Work | Purpose::Remote);
+    (is_solver && trains).then_some(libc::SIGINT)
 }

@@ -25,6 +25,7 @@ pub(crate) mod mpi;
 mod preflight;
 mod preparation;
 mod pytorch;
+mod remote;
 mod shell;
 mod shm;
 mod task_plan;
@@ -36,12 +37,14 @@ use trainyard_shared::job::toolkit::Toolkit;
 
 use crate::layout::{Layout, Mpi, NodeFacts};
 
+pub(crate) use caffe::default_stop_signal;
 use context::Context;
 pub use error::LaunchError;
 pub(crate) use exec::{program_of, visit, words};
 pub(crate) use preflight::PreflightRequest;
 pub use preflight::{Preflight, default_python};
 pub use preparation::preparation;
+pub(crate) use remote::remote;
 pub(crate) use shm::wanted as wanted_shm;
 pub use task_plan::{LaunchPlan, Purpose, SpecOptions, TaskPlan};
 pub(crate) use task_plan::{PRIVATE_STDERR, PRIVATE_STDOUT};
@@ -137,32 +140,6 @@ pub fn ports(assignment: &Assignment, node: usize) -> u16 {
     let meet = spec.torchrun_settings.is_some()
         || (spec.py_torch_settings.is_some() && mpi::torch_count(spec).is_none());
     u16::from(meet && node == 0)
-}
-
-/// A command that another process of the job asked for.
-#[must_use]
-pub(crate) fn remote(
-    assignment: &Assignment,
-    layout: &Layout,
-    name: String,
-    command: String,
-    input: bool,
-) -> TaskPlan {
-    let mut env = layout.task_environment(&[]);
-    if mpi::by_gloo(assignment) {
-        env.extend([horovod::node_function(&env)]);
-    }
-    TaskPlan {
-        name,
-        node_index: layout.node_index,
-        argv: shell::bash(command),
-        env,
-        cwd: layout.work_dir.clone(),
-        purpose: Purpose::Remote,
-        input,
-        stdout: String::new(),
-        stderr: String::new(),
-    }
 }
 
 /// Names of the files that tasks write.

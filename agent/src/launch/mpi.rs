@@ -13,10 +13,14 @@ use super::error::LaunchError;
 use super::preflight::Preflight;
 use super::shell;
 use super::task_plan::{LaunchPlan, Purpose, TaskPlan};
+use crate::layout::environment::Environment;
 use crate::layout::{Layout, Mpi};
 
 /// Variable by which a user says which MPI it is.
 const OVERRIDE: &str = "TRAINYARD_MPI";
+
+/// Prefix of the variables in which a node's MPI daemon keeps that node's values of the job's `OMPI_*` variables.
+const SAVED: &str = "TRAINYARD_SAVED_";
 
 /// What each rank does first: it goes where tasks of the job are at home, and says which one it is in Batch AI's word.
 const PRELUDE: &str = "cd \"$AZ_BATCHAI_JOB_TEMP\" || exit; \
@@ -106,7 +110,11 @@ pub(super) fn plan(context: &Context<'_>, ranks: Ranks) -> Result<LaunchPlan, La
             }),
         }?;
         let (count, hosts) = hosts(context, count);
-        let rank = format!("{}{command}", at_home(PRELUDE, context.layout));
+        let prelude = at_home(PRELUDE, context.layout);
+        let restore: String = forwarded_names(context.assignment)
+            .map(|name| format!("export {name}=\"${{{SAVED}{name}-${name}}}\"; "))
+            .collect();
+        let rank = format!("{prelude}{restore}{command}");
         let arguments = mpi.arguments(&count.to_string(), &mpi.hosts(&hosts));
         let mut words: Vec<&str> = arguments.iter().map(String::as_str).collect();
         words.extend([shell::BASH, "-c", &rank]);
@@ -131,6 +139,22 @@ pub(super) fn at_home(prelude: &str, layout: &Layout) -> String {
     } else {
         prelude.replace("$AZ_BATCHAI_JOB_TEMP", "$AZ_BATCHAI_JOB_WORK_DIR")
     }
+}
+
+/// The job's environment variables that Open MPI overwrites in every rank with the first node's values. The names are safe as shell text.
+fn forwarded_names(assignment: &Assignment) -> impl Iterator<Item = &str> {
+    let spec = assignment.spec.iter();
+    spec.flat_map(|spec| &spec.environment_variables)
+        .map(|variable| variable.name.as_str())
+        .filter(|name| name.starts_with("OMPI_"))
+        .filter(|name| name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_'))
+}
+
+/// Copies of those variables for an MPI daemon, from which its ranks restore the values of their own node.
+pub(super) fn saved_parameters(assignment: &Assignment, env: &Environment) -> Environment {
+    forwarded_names(assignment)
+        .filter_map(|name| Some((format!("{SAVED}{name}"), env.get(name)?.clone())))
+        .collect()
 }
 
 /// `HOST:COUNT,...`.

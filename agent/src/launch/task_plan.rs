@@ -128,6 +128,7 @@ impl TaskPlan {
             copy_deadline_ms: COPY_DEADLINE_MS,
             sandbox: options.sandbox.clone(),
             lingers: false,
+            detaches: self.purpose == Purpose::Remote,
             has_ranks: false,
             terminal: None,
             attendant: None,

@@ -5,6 +5,7 @@ use trainyard_proto::v1::{
 };
 
 mod mpirun;
+mod remote_commands;
 mod servers;
 
 use super::*;

@@ -1,6 +1,6 @@
 //! The supported MPI implementations, and the environment variables that let each one reach the other nodes of a job.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 /// Where other jobs run on the node: `mpirun` counts its cores from the first one, so that two jobs would be bound to the same.
 pub(super) const SHARED_NODE: [(&str, &str); 3] = [
@@ -90,7 +90,7 @@ pub(super) fn variables(
     found.extend(
         [
             ("OMPI_MCA_plm_rsh_agent", program),
-            // A daemon that detaches itself would be taken for one that has ended, and with it all that it left.
+            // The output and the exit status of a daemon that detaches itself would not reach `mpirun`.
             ("OMPI_MCA_orte_leave_session_attached", "1"),
             ("PRTE_MCA_prte_leave_session_attached", "1"),
             ("PRTE_MCA_plm_ssh_agent", program),
@@ -101,6 +101,11 @@ pub(super) fn variables(
         ]
         .map(|(name, value)| (name, value.to_owned())),
     );
+    let is_loopback = |address: &&str| address.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    if addresses.iter().all(is_loopback) {
+        // The nodes are one host. Open MPI names its shared memory after the host, so ranks of different nodes would overwrite each other's.
+        found.push(("OMPI_MCA_btl", "self,tcp".to_owned()));
+    }
     if let Some(network) =
         interface.map_or_else(|| common_network(addresses), |name| Some(name.to_owned()))
     {
@@ -156,6 +161,20 @@ mod tests {
         ];
         for (text, expected) in cases {
             assert_eq!(Mpi::of_version(text), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn only_nodes_on_one_host_do_without_shared_memory() {
+        let cases: [(&[&str], bool); 3] = [
+            (&["127.0.0.1", "127.0.0.2"], true),
+            (&["127.0.0.1"], false),
+            (&["10.0.0.4", "10.0.0.5"], false),
+        ];
+        for (addresses, expected) in cases {
+            let found = variables(addresses, None, "run", false);
+            let is_set = found.iter().any(|(name, _)| *name == "OMPI_MCA_btl");
+            assert_eq!(is_set, expected, "{addresses:?}");
         }
     }
 

@@ -13,8 +13,10 @@ use trainyard_shared::text::hex;
 
 /// Name of the directory in the scratch directory.
 pub(super) const NAME: &str = "tmp";
-/// Longest `TMPDIR`: the path of a socket ends at 108 bytes.
-const PATH_MAX: usize = 64;
+/// Longest `TMPDIR` if a link is possible. The path of a socket has at most 107 bytes, and Ray adds up to 70.
+pub(super) const PATH_MAX: usize = 36;
+/// Longest `TMPDIR` if no link is possible. It leaves room for the sockets of Python's `multiprocessing`.
+const UNLINKED_MAX: usize = 64;
 /// Where links may lie, the best first: in `/run` no user takes their names, and nothing removes them for their age.
 const LINK_DIRS: [&str; 2] = ["/run", "/tmp"];
 
@@ -39,7 +41,8 @@ impl JobTemp {
     #[must_use]
     pub fn of(scratch: &Path, link_dir: Option<&Path>) -> Option<JobTemp> {
         let dir = scratch.join(NAME);
-        if dir.as_os_str().len() <= PATH_MAX {
+        let longest = link_dir.map_or(UNLINKED_MAX, |_| PATH_MAX);
+        if dir.as_os_str().len() <= longest {
             return Some(JobTemp { dir, link: None });
         }
         // By the whole path: several agents of one host may have parts of the same attempt.
@@ -91,7 +94,7 @@ mod tests {
 
     fn long(node: &str) -> PathBuf {
         Path::new("/srv")
-            .join("x".repeat(PATH_MAX))
+            .join("x".repeat(UNLINKED_MAX))
             .join(node)
             .join("jobs/0d1e2f304152-1")
     }
@@ -107,6 +110,16 @@ mod tests {
         assert!(one.starts_with("/run") && one.as_os_str().len() <= PATH_MAX);
         assert_ne!(one, two);
         assert_eq!(path(&long("n1"), None), None);
+    }
+
+    #[test]
+    fn the_default_data_directory_leaves_room_for_the_sockets_of_ray() {
+        let scratch = Path::new("/var/lib/trainyard/agent/jobs/0d1e2f304152-1");
+        let socket = "ray/session_2026-01-01_12-00-00_123456_4194304/sockets/plasma_store.1";
+        let temp = JobTemp::of(scratch, Some(Path::new("/run"))).unwrap();
+        assert!(temp.path().join(socket).as_os_str().len() <= 107);
+        let unlinked = JobTemp::of(scratch, None).unwrap();
+        assert_eq!(unlinked.path(), scratch.join("tmp"));
     }
 
     #[test]

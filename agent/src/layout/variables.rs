@@ -6,7 +6,7 @@ use trainyard_proto::v1::{Assignment, Interconnect};
 
 use super::facts::NodeFacts;
 use super::paths::last_segment;
-use super::{Layout, RUN_PROGRAM, mpi};
+use super::{Layout, RUN_PROGRAM, mpi, temp};
 use crate::attempt::traces;
 use crate::layout::environment::{Environment, TooLarge, add_user_variables, visible_devices};
 
@@ -137,6 +137,13 @@ impl Layout {
         }
         if let Some(temp) = &self.temp {
             variables.push(("TMPDIR", text(temp.path())));
+            // A container sees no short link, but its `/tmp` is its own.
+            let image = facts.image.as_ref();
+            if temp.path().as_os_str().len() > temp::PATH_MAX
+                && image.is_some_and(|image| !image.contains_key("RAY_TMPDIR"))
+            {
+                variables.push(("RAY_TMPDIR", "/tmp".to_owned()));
+            }
         }
         variables.extend(network(assignment.interconnect.as_ref(), facts));
         // Without a GPU of its own, a job that shares the node must not see those of others either.

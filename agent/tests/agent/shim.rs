@@ -58,6 +58,7 @@ impl Scene {
             copy_deadline_ms: 5_000,
             sandbox: Default::default(),
             lingers: false,
+            detaches: false,
             has_ranks: false,
             terminal: None,
             attendant: None,

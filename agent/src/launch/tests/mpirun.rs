@@ -154,6 +154,9 @@ fn cntk_and_caffe_have_programs_of_their_own() {
         })),
         ..spec()
     };
+    assert_eq!(default_stop_signal(&caffe, Purpose::Remote), Some(2));
+    assert_eq!(default_stop_signal(&caffe, Purpose::Exec), None);
+    assert_eq!(default_stop_signal(&custom(), Purpose::Work), None);
     assert_eq!(
         under(Mpi::OpenMpi, ONE, caffe),
         "caffe train --solver=\"/s/solver.prototxt\" -gpu all"

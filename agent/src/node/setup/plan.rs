@@ -153,6 +153,7 @@ impl Plan {
             copy_deadline_ms: COPY_DEADLINE_MS,
             sandbox: Sandbox::default(),
             lingers: false,
+            detaches: false,
             has_ranks: false,
             terminal: None,
             attendant: None,

@@ -17,6 +17,7 @@
 //! tokio (it forks, and there is one shim per task), and never keep a task alive without a lease.
 
 mod copier;
+mod detached;
 mod exit;
 mod guard;
 mod handle;
@@ -38,6 +39,7 @@ use std::process::ExitCode;
 
 use crate::os::clock;
 
+pub(crate) use detached::read_detached;
 pub use exit::{ExitReason, ExitRecord, Leftover, read_exit};
 pub use handle::{AdoptError, Adopted, Control, Handle, SpawnError, TaskLost, adopt, spawn};
 pub(crate) use handle::{Supervised, remove_groups, supervised};

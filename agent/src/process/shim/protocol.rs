@@ -67,6 +67,10 @@ pub struct TaskSpec {
     /// creates [`READY`] in `dir`.
     #[serde(default)]
     pub lingers: bool,
+    /// Whether background processes keep running after the first process has exited with any status, as they do with SSH. The shim then
+    /// records that status at once; see `read_detached`.
+    #[serde(default)]
+    pub detaches: bool,
     /// Where stdout goes.
     pub stdout: Stream,
     /// Where stderr goes.

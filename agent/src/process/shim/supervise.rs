@@ -14,6 +14,7 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, getpid, getppid, getsid, setsid};
 
 use super::copier::{Copier, timeout_until};
+use super::detached::write_detached;
 use super::exit::{ExitFile, ExitReason, ExitRecord, Leftover};
 use super::guard::Guard;
 use super::lease::Lease;
@@ -110,6 +111,7 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
         delivery,
         kill_until: None,
         status: None,
+        detached: false,
         killed_before,
     };
     let leftover = supervisor.watch();
@@ -240,6 +242,8 @@ struct Supervisor<'a> {
     kill_until: Option<Instant>,
     /// Set when the first process has ended.
     status: Option<Status>,
+    /// Whether background processes continue without the first process. See [`TaskSpec::detaches`].
+    detached: bool,
     /// Processes of the job that had been killed for lack of memory when this task began.
     killed_before: u64,
 }
@@ -260,6 +264,7 @@ impl Supervisor<'_> {
             if self.status.is_some() && empty {
                 return Vec::new();
             }
+            self.detach();
             let now = Instant::now();
             // What the first process left behind gets the rest of a graceful stop, else nothing.
             let stop_over = self.stop.as_ref().is_none_or(|stop| stop.until <= now);
@@ -358,7 +363,20 @@ impl Supervisor<'_> {
     /// Whether the first process has ended, and the rest of the task must end with it.
     fn is_over(&self) -> bool {
         self.status
-            .is_some_and(|status| !self.spec.lingers || status.code != 0)
+            .is_some_and(|status| !self.detached && (!self.spec.lingers || status.code != 0))
+    }
+
+    /// Lets the background processes continue. If the exit status cannot be recorded they are killed, so that the caller does not hang.
+    fn detach(&mut self) {
+        let is_ending = self.ending.is_some() || self.kill_until.is_some();
+        if let Some(status) = self.status
+            && self.spec.detaches
+            && !self.detached
+            && !is_ending
+        {
+            self.detached = write_detached(&self.spec.dir, status.code).is_ok();
+            self.input = None;
+        }
     }
 
     /// Waits for a signal, the lease's deadline or the time.

@@ -41,6 +41,7 @@ pub(super) async fn enter(host: &Host, entry: ExecCommand) -> Result<RunningComm
         input: false,
         sandbox: Sandbox::default(),
         lingers: false,
+        detaches: false,
         has_ranks: false,
         terminal: None,
         attendant: None,

@@ -13,7 +13,7 @@ use trainyard_proto::v1::{TaskEvent, TaskExit, task_event::Kind};
 use trainyard_shared::daemon::spawn;
 
 use crate::launch::{PRIVATE_STDERR, PRIVATE_STDOUT};
-use crate::process::shim::read_exit;
+use crate::process::shim::{read_detached, read_exit};
 use crate::rpc::logs::{CHUNK_MAX, Watcher};
 
 /// Events on their way to one listener; the files are the queue behind them.
@@ -60,9 +60,12 @@ impl OutputReader {
         loop {
             writes.mark_unchanged();
             let dir = self.dir.clone();
-            let exit = blocking(move || read_exit(&dir)).await?;
+            let exit = blocking(move || exit_of(&dir)).await?;
             for (stream, name) in [PRIVATE_STDOUT, PRIVATE_STDERR].into_iter().enumerate() {
-                loop {
+                // A background process may write faster than this sends. Later bytes wake the outer loop.
+                let path = self.dir.join(name);
+                let end = blocking(move || path.metadata()).await?.len();
+                while self.offsets[stream] < end {
                     let (path, offset) = (self.dir.join(name), self.offsets[stream]);
                     let bytes = blocking(move || read(&path, offset)).await?;
                     if bytes.is_empty() {
@@ -79,11 +82,7 @@ impl OutputReader {
                 }
             }
             if let Some(exit) = exit {
-                self.send(Kind::Exit(TaskExit {
-                    exit_code: exit.exit_code,
-                    message: exit.message,
-                }))
-                .await;
+                self.send(Kind::Exit(exit)).await;
                 return Ok(());
             }
             tokio::select! {
@@ -101,6 +100,15 @@ impl OutputReader {
         let event = TaskEvent { kind: Some(kind) };
         self.sender.send(Ok(event)).await.is_ok()
     }
+}
+
+/// How the command exited, if it has. Its background processes may still be running.
+fn exit_of(dir: &Path) -> io::Result<Option<TaskExit>> {
+    let exit = match read_detached(dir)? {
+        Some(exit_code) => Some((exit_code, String::new())),
+        None => read_exit(dir)?.map(|record| (record.exit_code, record.message)),
+    };
+    Ok(exit.map(|(exit_code, message)| TaskExit { exit_code, message }))
 }
 
 fn read(path: &Path, offset: u64) -> io::Result<Vec<u8>> {

@@ -142,7 +142,7 @@ impl Builder {
 
     /// Makes hosts, certificates and configuration, boots the machines, and starts no daemon.
     pub fn prepare(self) -> Result<Cluster> {
-        // Short: jobs get their `TMPDIR` as with the default `data_dir`, and not by a link.
+        // Short, so that jobs in containers get a `TMPDIR`, as with the default `data_dir`.
         let folder = TempDir::with_prefix("trainyard-").cannot("make a temporary folder")?;
         // Tasks run as another user and must reach their directories.
         fs::set_permissions(folder.path(), Permissions::from_mode(0o755))

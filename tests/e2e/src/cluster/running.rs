@@ -146,6 +146,14 @@ impl Drop for Cluster {
                 eprintln!("--- log of {}\n{}", machine.uml.name(), machine.log_text());
             }
         }
+        // Agents that are killed while a job runs leave the link of its `TMPDIR`.
+        for entry in std::fs::read_dir("/run").into_iter().flatten().flatten() {
+            if let (Ok(target), Some(own)) = (entry.path().read_link(), &self.folder)
+                && target.starts_with(own.path())
+            {
+                let _ = std::fs::remove_file(entry.path());
+            }
+        }
         if std::env::var_os("TRAINYARD_E2E_KEEP").is_some()
             && let Some(folder) = self.folder.take()
         {

@@ -10,18 +10,18 @@ use serde_json::{Value, json};
 use trainyard_e2e::cluster::{Cluster, Gate, JobFile, Timing, text};
 use trainyard_e2e::wait_until;
 
-const TRAINING_TIMEOUT: Duration = Duration::from_secs(180);
+pub(crate) const TRAINING_TIMEOUT: Duration = Duration::from_secs(180);
 /// Debian's mpi4py belongs to Debian's Python.
 const PYTHON: &str = "/usr/bin/python3";
 
-fn data(name: &str) -> PathBuf {
+pub(crate) fn data(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../data/frameworks")
         .join(name)
 }
 
 /// A cluster with a folder of programs that every task may read.
-fn open(nodes: usize) -> (Cluster, PathBuf) {
+pub(crate) fn open(nodes: usize) -> (Cluster, PathBuf) {
     let cluster = Cluster::builder().nodes(nodes).start().unwrap();
     cluster.open_workspace(nodes).unwrap();
     let folder = cluster.open_folder("programs").unwrap();
@@ -29,7 +29,7 @@ fn open(nodes: usize) -> (Cluster, PathBuf) {
 }
 
 /// Runs a job to its end and returns its status and the lines of a file, sorted: ranks write in any order.
-fn run(cluster: &Cluster, name: &str, job: &JobFile, file: &str) -> (i32, Vec<String>) {
+pub(crate) fn run(cluster: &Cluster, name: &str, job: &JobFile, file: &str) -> (i32, Vec<String>) {
     cluster.submit(name, job).unwrap();
     let status = cluster.wait(name).unwrap();
     let said = cluster.log(name, file).unwrap_or_default();
@@ -39,7 +39,7 @@ fn run(cluster: &Cluster, name: &str, job: &JobFile, file: &str) -> (i32, Vec<St
 }
 
 /// What there is to say of a job that did not do what it should.
-fn story(cluster: &Cluster, name: &str) -> String {
+pub(crate) fn story(cluster: &Cluster, name: &str) -> String {
     let job = cluster.show(name).unwrap();
     let errors = job["executionInfo"]["errors"].to_string();
     let nodes = job["attempts"][0]["nodes"].as_array().unwrap().clone();
@@ -58,7 +58,7 @@ fn story(cluster: &Cluster, name: &str) -> String {
     format!("{errors}\n{}", texts.join("\n"))
 }
 
-fn variables(pairs: &[(&str, &str)]) -> Value {
+pub(crate) fn variables(pairs: &[(&str, &str)]) -> Value {
     pairs
         .iter()
         .map(|(name, value)| json!({"name": name, "value": value}))
@@ -117,6 +117,15 @@ fn ranks_of_open_mpi_and_mpich_meet_on_three_hosts() {
         "{}",
         story(&cluster, "sessions")
     );
+
+    // Open MPI forwards the first node's `OMPI_*` variables to all ranks, which must see their own node's value instead.
+    let settings = json!({"commandLine": "echo $OMPI_MCA_example"});
+    let job = JobFile::of("customMpiSettings", settings).nodes(3).set(
+        "environmentVariables",
+        variables(&[("OMPI_MCA_example", "$TRAINYARD_NODE")]),
+    );
+    let (_, lines) = run(&cluster, "parameter", &job, "stdout.txt");
+    assert_eq!(lines, ["node-1", "node-2", "node-3"]);
 
     // What fails in one rank is the job's failure, with that status; nothing is left on the other hosts.
     let settings =
@@ -182,6 +191,17 @@ fn a_job_runs_commands_on_its_nodes_without_ssh() {
     let job = JobFile::custom(command).nodes(2);
     let (status, lines) = run(&cluster, "left", &job, "stdout.txt");
     assert_eq!((status, lines), (0, vec!["ended".to_owned()]));
+
+    // What a command leaves in the background keeps running, whatever its exit status, and ends with the job.
+    let command = "trainyard-run node-2 'setsid sleep 876 & echo started; exit 4'; echo status $?; \
+        trainyard-run node-2 'sleep 0.5; grep -qs sleep.87[6] /proc/[0-9]*/cmdline && echo running'";
+    let job = JobFile::custom(command).nodes(2);
+    let (status, lines) = run(&cluster, "daemon", &job, "stdout.txt");
+    let expected = ["running", "started", "status 4"].map(str::to_owned);
+    assert_eq!((status, lines), (0, expected.to_vec()));
+    let command = "trainyard-run node-2 '! grep -qs sleep.87[6] /proc/[0-9]*/cmdline'";
+    let job = JobFile::custom(command).nodes(2);
+    assert_eq!(run(&cluster, "no-daemon", &job, "stdout.txt").0, 0);
 
     // A loop that went wrong must not fill a node with processes.
     let command = "for i in $(seq 257); do trainyard-run node-2 'exec sleep 1000' & done 2>&1 | \
@@ -402,7 +422,7 @@ fn torchrun_begins_with_the_nodes_that_are_free_and_takes_others_as_they_come() 
 }
 
 /// The interpreter of a framework that `tests/setup-frameworks` installed.
-fn interpreter(framework: &str) -> PathBuf {
+pub(crate) fn interpreter(framework: &str) -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let target = root.join("target/frameworks").canonicalize().unwrap();
     target.join(framework).join("bin/python")

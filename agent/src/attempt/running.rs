@@ -183,6 +183,7 @@ impl Runner {
             shm_bytes: private.shm.then(shm_bytes),
             private_tmp: private.tmp,
             visible,
+            mount_paths: layout.mount_paths.clone(),
         }
     }
 

@@ -1,8 +1,9 @@
-//! Isolation between jobs: their accounts ([`job_users`]), their [`sandbox`], and safe access to the [`paths`] that users supply.
+//! Isolation between jobs: their accounts ([`job_users`]), their [`sandbox`] and [`mount_paths`], and safe access to the [`paths`] that users supply.
 //!
 //! This file decides how a node isolates jobs, from its settings and the host's capabilities, and lists what remains shared. Pure.
 
 pub mod job_users;
+pub mod mount_paths;
 pub mod paths;
 pub mod sandbox;
 pub(crate) mod task_users;

@@ -16,6 +16,7 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use serde::{Deserialize, Serialize};
 
+use crate::isolation::mount_paths::MountPath;
 use crate::isolation::paths::attach::{Binds, Detached};
 use crate::isolation::paths::{UserPath, beneath};
 use crate::os::mountinfo::{self, MountEntry};
@@ -45,6 +46,9 @@ pub struct Sandbox {
     pub private_tmp: bool,
     /// Directories of the job in the host's `/dev/shm` or `/tmp`, which stay visible.
     pub visible: Vec<UserPath>,
+    /// The job's mount paths. They also apply in a container, so [`Sandbox::enter`] leaves them to the caller.
+    #[serde(default)]
+    pub mount_paths: Vec<MountPath>,
 }
 
 impl Sandbox {

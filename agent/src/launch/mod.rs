@@ -137,7 +137,9 @@ pub fn ports(assignment: &Assignment, node: usize) -> u16 {
     if let Some(settings) = &spec.tensor_flow_settings {
         return tensorflow::ports(settings, assignment, node);
     }
+    let custom = spec.custom_toolkit_settings.as_ref();
     let meet = spec.torchrun_settings.is_some()
+        || custom.is_some_and(|settings| settings.each_node)
         || (spec.py_torch_settings.is_some() && mpi::torch_count(spec).is_none());
     u16::from(meet && node == 0)
 }

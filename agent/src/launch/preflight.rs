@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::shm;
 use crate::container::Container;
+use crate::isolation::mount_paths;
 use crate::isolation::paths::{AsUser, UserPath};
 use crate::isolation::sandbox::Sandbox;
 use crate::os::user::Credentials;
@@ -89,6 +90,11 @@ impl Request for PreflightRequest {
                 Failure::new(format!("cannot enter the job's sandbox: {error}"))
             })?;
         }
+        mount_paths::enter(&self.sandbox.mount_paths, &self.user).map_err(|error| {
+            Failure::new(format!(
+                "cannot mount a directory at its mountPath: {error}"
+            ))
+        })?;
         let user = AsUser::permanently(&self.user)
             .map_err(|error| Failure::new(format!("cannot switch to the job's user: {error}")))?;
         let hides_tmp = self.sandbox.private_tmp && self.container.is_none();

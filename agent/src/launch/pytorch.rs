@@ -62,6 +62,9 @@ pub(super) fn plan(
             ("AZ_BATCH_MASTER_NODE", host_port(&master, port)),
             ("MASTER_ADDR", master.clone()),
             ("MASTER_PORT", port.to_string()),
+            // Lightning reads the first name, and scripts written for torchrun the second.
+            ("NODE_RANK", context.layout.node_index.to_string()),
+            ("GROUP_RANK", context.layout.node_index.to_string()),
             ("RANK", rank.to_string()),
             ("WORLD_SIZE", world.to_string()),
             // The index of its GPU among those that it sees, which is what scripts take it for.

@@ -59,6 +59,7 @@ fn expect(
 fn custom() -> JobSpec {
     let settings = CustomToolkitSettings {
         command_line: "echo \"$AZ_BATCH_HOST_LIST\" | tee x".into(),
+        each_node: false,
     };
     JobSpec {
         custom_toolkit_settings: Some(settings),
@@ -153,6 +154,49 @@ fn preparation_runs_on_every_node() {
 }
 
 #[test]
+fn a_command_for_each_node_learns_its_rank_and_the_rendezvous() {
+    let mut job = custom();
+    job.custom_toolkit_settings.as_mut().unwrap().each_node = true;
+    let mut second = assignment(TWO, 1, job);
+    assert_eq!((ports(&second, 0), ports(&second, 1)), (1, 0));
+    second.rendezvous_port = 30000;
+    let (_, _, files, variables) = brief(&planned(&second).unwrap().tasks[0], &second);
+    assert_eq!(files, "stdout-1.txt stderr-1.txt");
+    assert_eq!(
+        variables[1..],
+        [
+            "MASTER_ADDR=10.0.0.4",
+            "MASTER_PORT=30000",
+            "NNODES=2",
+            "NODE_RANK=1"
+        ]
+    );
+}
+
+#[test]
+fn torchrun_runs_a_module_with_options_of_the_interpreter() {
+    for (options, end) in [
+        ("", " --module pkg.train --lr 1"),
+        ("-X dev", " --no_python python3 -X dev -m pkg.train --lr 1"),
+    ] {
+        let settings = TorchrunSettings {
+            python_module: "pkg.train".into(),
+            python_interpreter_args: options.into(),
+            command_line_args: "--lr 1".into(),
+            ..TorchrunSettings::default()
+        };
+        let job = JobSpec {
+            torchrun_settings: Some(Box::new(settings)),
+            ..spec()
+        };
+        let plan = planned(&assignment(ONE, 0, job)).unwrap();
+        let command = &plan.tasks[0].argv[2];
+        assert!(command.ends_with(end), "{command}");
+        assert!(plan.preflight.files.is_empty());
+    }
+}
+
+#[test]
 fn one_pytorch_rank_per_node_by_default() {
     let mut second = assignment(TWO, 1, pytorch(0));
     second.rendezvous_port = 30000;
@@ -170,10 +214,12 @@ fn one_pytorch_rank_per_node_by_default() {
                 "AZ_BATCHAI_TASK_INDEX=1",
                 "AZ_BATCHAI_TASK_TYPE=worker",
                 "AZ_BATCH_MASTER_NODE=10.0.0.4:30000",
+                "GROUP_RANK=1",
                 "LOCAL_RANK=0",
                 "LOCAL_WORLD_SIZE=1",
                 "MASTER_ADDR=10.0.0.4",
                 "MASTER_PORT=30000",
+                "NODE_RANK=1",
                 "RANK=1",
                 "WORLD_SIZE=2",
             ],

@@ -43,12 +43,12 @@ pub(super) fn plan(
         ("PET_RDZV_CONF", format!("is_host={}", u8::from(node == 0))),
     ];
     let env = context.layout.task_environment(&extra);
-    let python = context.python(
-        KEY,
-        &settings.python_script_file_path,
-        &settings.python_interpreter_path,
-        &env,
-    )?;
+    let is_module = !settings.python_module.is_empty();
+    let program = match is_module {
+        true => &settings.python_module,
+        false => &settings.python_script_file_path,
+    };
+    let python = context.python(KEY, program, &settings.python_interpreter_path, &env)?;
     let most = context.assignment.nodes.len();
     let nodes = match settings.min_nodes {
         0 => most.to_string(),
@@ -84,15 +84,28 @@ pub(super) fn plan(
         ]);
     }
     let (processes, restarts) = (processes.to_string(), settings.max_restarts.to_string());
-    words.extend([
-        "--nproc_per_node",
-        &processes,
-        "--max_restarts",
-        &restarts,
-        &python.script,
-    ]);
-    let command = shell::command(&words, &settings.command_line_args);
-    let preflight = python.preflight(&env, context.layout);
+    words.extend(["--nproc_per_node", &processes, "--max_restarts", &restarts]);
+    let options = &settings.python_interpreter_args;
+    let command = if options.trim().is_empty() {
+        words.extend(is_module.then_some("--module"));
+        words.push(&python.script);
+        shell::command(&words, &settings.command_line_args)
+    } else {
+        // torchrun cannot pass options to the interpreter, so it starts the interpreter as a plain program.
+        words.extend(["--no_python", &python.interpreter]);
+        let program = Vec::from_iter(
+            is_module
+                .then_some("-m")
+                .into_iter()
+                .chain([python.script.as_str()]),
+        );
+        let program = shell::command(&program, &settings.command_line_args);
+        format!("{} {program}", shell::command(&words, options))
+    };
+    let mut preflight = python.preflight(&env, context.layout);
+    if is_module {
+        preflight.files.clear();
+    }
     let mut task = context.task(
         format!("torchrun-{node}"),
         command,

@@ -51,6 +51,7 @@ use std::path::{Path, PathBuf};
 
 use trainyard_proto::v1::{Assignment, volume};
 
+use crate::isolation::mount_paths::MountPath;
 use crate::isolation::paths::UserPath;
 use crate::isolation::paths::job_dirs::{JobDirectory, Sharing};
 use crate::layout::environment::{Environment, PackedEnvironment, expand, quote, verbatim};
@@ -131,6 +132,8 @@ pub struct Layout {
     pub outputs: Vec<NamedPath>,
     /// Input directories, in the order of the job file.
     pub inputs: Vec<NamedPath>,
+    /// The input directories that have a `mountPath`.
+    pub mount_paths: Vec<MountPath>,
     /// The directories to create once the volumes are mounted: stdouterr, outputs and the shared one.
     pub directories: Vec<JobDirectory>,
     /// User of the tasks.
@@ -204,6 +207,7 @@ impl Layout {
             directories: Vec::new(),
             outputs: Vec::new(),
             inputs: Vec::new(),
+            mount_paths: Vec::new(),
             user,
             environment: PackedEnvironment::default(),
             user_variables: spec
@@ -293,6 +297,12 @@ impl Layout {
         for input in &spec.input_directories {
             let path = UserPath::from(expand(&input.path, &visible));
             found.push((format!("AZ_BATCHAI_INPUT_{}", input.id), path.clone()));
+            if !input.mount_path.is_empty() {
+                self.mount_paths.push(MountPath {
+                    source: path.clone(),
+                    target: UserPath::from(&input.mount_path),
+                });
+            }
             self.inputs.push(NamedPath {
                 id: input.id.clone(),
                 path,

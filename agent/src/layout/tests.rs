@@ -119,6 +119,7 @@ fn the_output_tree_is_batch_ais() {
         input_directories: vec![InputDirectory {
             id: "DATA".into(),
             path: "$AZ_BATCHAI_JOB_MOUNT_ROOT/in".into(),
+            mount_path: String::new(),
         }],
         environment_variables: vec![variable("WHERE", "${AZ_BATCHAI_CLUSTER_NAME}-out")],
         ..spec()

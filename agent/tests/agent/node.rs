@@ -91,6 +91,7 @@ impl Place {
                 node_count: u32::try_from(nodes.len()).unwrap(),
                 custom_toolkit_settings: Some(CustomToolkitSettings {
                     command_line: command.to_owned(),
+                    each_node: false,
                 }),
                 std_out_err_path_prefix: "$AZ_BATCHAI_MOUNT_ROOT/share".to_owned(),
                 output_directories: vec![OutputDirectory {

@@ -7,6 +7,7 @@ pub mod hardware;
 pub mod image;
 pub mod log_metrics;
 pub mod mount_options;
+pub mod shell;
 pub mod sweep;
 pub mod toolkit;
 pub mod variables;

@@ -257,6 +257,7 @@ fn directories(c: &mut Checker, spec: &JobSpec) {
         |c, directory| {
             directory_id(c, &directory.id);
             c.rooted_path("path", &directory.path);
+            mount_path(c, &directory.mount_path);
         },
     );
     c.unique(
@@ -286,6 +287,28 @@ fn directories(c: &mut Checker, spec: &JobSpec) {
         "id",
         spec.output_directories.iter().map(|d| d.id.as_str()),
     );
+}
+
+fn mount_path(c: &mut Checker, path: &str) {
+    if path.is_empty() || !c.plain("mountPath", path, MAX_PATH_BYTES) {
+        return;
+    }
+    let names: Vec<&str> = path.split('/').filter(|name| !name.is_empty()).collect();
+    let is_special = |name: &&str| matches!(*name, "." | "..") || name.contains('$');
+    if !path.starts_with('/') || names.is_empty() || names.iter().any(is_special) {
+        c.wrong(
+            "mountPath",
+            "write an absolute path such as /data, without `.`, `..` or environment variables",
+        );
+    } else if matches!(
+        names[..],
+        ["dev" | "proc" | "sys", ..] | ["bin" | "etc" | "lib" | "lib64" | "sbin" | "usr" | "var"]
+    ) {
+        c.wrong(
+            "mountPath",
+            "would cover a system directory that the job needs; choose another path, such as /data",
+        );
+    }
 }
 
 fn directory_id(c: &mut Checker, id: &str) {

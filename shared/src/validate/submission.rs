@@ -10,7 +10,7 @@ use super::checks::Checker;
 use crate::job::image::{Reference, ReferenceError};
 use crate::job::mount_options::{Error, MountOptions};
 use crate::job::sweep;
-use crate::limits::MAX_PATH_BYTES;
+use crate::limits::{MAX_COMMAND_BYTES, MAX_PATH_BYTES};
 use crate::violation::FieldViolation;
 
 /// An image that is a file or a transport.
@@ -21,6 +21,7 @@ type Parser = fn(&str) -> Result<MountOptions, Error>;
 
 pub(super) fn check(c: &mut Checker, spec: &JobSpec) {
     variable_names(c, &spec.environment_variables, &spec.secrets);
+    command_lengths(c, spec);
     if let Some(mounts) = &spec.mount_volumes {
         c.within("mountVolumes", |c| volumes(c, mounts, job_options));
     }
@@ -36,6 +37,26 @@ pub(super) fn check(c: &mut Checker, spec: &JobSpec) {
                 c.printable("credentials.username", &credentials.username);
             }
         });
+    }
+}
+
+/// A command line is one argument of bash, and the kernel counts the NUL after it.
+fn command_lengths(c: &mut Checker, spec: &JobSpec) {
+    let custom = spec.custom_toolkit_settings.as_ref();
+    let preparation = spec.job_preparation.as_ref();
+    for (key, line) in [
+        (
+            "customToolkitSettings.commandLine",
+            custom.map(|it| &it.command_line),
+        ),
+        (
+            "jobPreparation.commandLine",
+            preparation.map(|it| &it.command_line),
+        ),
+    ] {
+        if let Some(line) = line {
+            c.plain(key, line, MAX_COMMAND_BYTES - 1);
+        }
     }
 }
 

@@ -173,11 +173,31 @@ fn py_torch(c: &mut Checker, settings: &PyTorchSettings, nodes: u32) {
 }
 
 fn torchrun(c: &mut Checker, settings: &TorchrunSettings, nodes: u32) {
-    script(
-        c,
-        &settings.python_script_file_path,
-        &settings.python_interpreter_path,
-    );
+    let (module, interpreter) = (&settings.python_module, &settings.python_interpreter_path);
+    if module.is_empty() {
+        script(c, &settings.python_script_file_path, interpreter);
+    } else {
+        c.plain("pythonInterpreterPath", interpreter, MAX_PATH_BYTES);
+        // `$`, `{` and `}` are for variables and parameters.
+        let is_allowed = |c: char| c.is_alphanumeric() || "_-.${}".contains(c);
+        if !settings.python_script_file_path.is_empty() {
+            c.wrong(
+                "pythonModule",
+                "cannot be used together with pythonScriptFilePath; keep one of the two",
+            );
+        } else if !module.chars().all(is_allowed)
+            || module.starts_with(['-', '.'])
+            || module.ends_with(".py")
+        {
+            c.wrong(
+                "pythonModule",
+                "is not the name of a module; write it as for `python -m`, such as package.train",
+            );
+        } else {
+            c.plain("pythonModule", module, MAX_PATH_BYTES);
+        }
+    }
+    c.arguments("pythonInterpreterArgs", &settings.python_interpreter_args);
     c.arguments("commandLineArgs", &settings.command_line_args);
     if !["", "static", "c10d"].contains(&settings.rendezvous_backend.as_str()) {
         c.wrong("rendezvousBackend", "unknown value; write static or c10d");

@@ -233,6 +233,7 @@ fn values_reach_every_text_of_the_job_and_its_variables() {
     let template = JobSpec {
         custom_toolkit_settings: Some(CustomToolkitSettings {
             command_line: "train --lr ${PARAM_LR} --out $AZ_BATCHAI_OUTPUT_M/$PARAM_LR".into(),
+            each_node: false,
         }),
         output_directories: vec![OutputDirectory {
             id: "M".into(),
@@ -268,6 +269,7 @@ fn a_job_that_its_values_blow_up_is_refused() {
     let template = JobSpec {
         custom_toolkit_settings: Some(CustomToolkitSettings {
             command_line: "$PARAM_A".repeat(10_000),
+            each_node: false,
         }),
         ..Default::default()
     };

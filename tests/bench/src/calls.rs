@@ -129,6 +129,7 @@ pub(crate) fn job_spec(cluster: &str, command_line: &str, out: &str, gpus: u32) 
         node_count: 1,
         custom_toolkit_settings: Some(CustomToolkitSettings {
             command_line: command_line.into(),
+            each_node: false,
         }),
         std_out_err_path_prefix: out.into(),
         resources_per_node: (gpus > 0).then_some(ResourcesPerNode {

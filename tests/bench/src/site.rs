@@ -236,6 +236,7 @@ impl Site {
                 }),
                 custom_toolkit_settings: Some(CustomToolkitSettings {
                     command_line: "train".into(),
+                    each_node: false,
                 }),
                 constraints: limit.map(|limit| {
                     Box::new(JobConstraints {

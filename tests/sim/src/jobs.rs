@@ -16,6 +16,7 @@ fn job(run_ms: u64, status: i32) -> JobSpec {
         std_out_err_path_prefix: "/logs".to_owned(),
         custom_toolkit_settings: Some(CustomToolkitSettings {
             command_line: script_line(run_ms, status),
+            each_node: false,
         }),
         ..JobSpec::default()
     }

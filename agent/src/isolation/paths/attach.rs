@@ -25,6 +25,26 @@ impl Detached {
         sys::clone_tree(directory.as_fd()).map(Self)
     }
 
+    /// A small, empty file system in memory that only root can write to.
+    pub(crate) fn tmpfs() -> io::Result<Self> {
+        use rustix::mount::{self, FsMountFlags, FsOpenFlags, MountAttrFlags};
+        let context = mount::fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
+        mount::fsconfig_set_string(&context, "mode", "755")?;
+        mount::fsconfig_set_string(&context, "size", "1m")?;
+        mount::fsconfig_create(&context)?;
+        let attributes = MountAttrFlags::MOUNT_ATTR_NOSUID | MountAttrFlags::MOUNT_ATTR_NODEV;
+        Ok(Self(mount::fsmount(
+            &context,
+            FsMountFlags::FSMOUNT_CLOEXEC,
+            attributes,
+        )?))
+    }
+
+    /// Its top directory.
+    pub(crate) fn root(&self) -> &OwnedFd {
+        &self.0
+    }
+
     /// Attaches it onto an open directory.
     pub(crate) fn attach(&self, target: &OwnedFd) -> io::Result<()> {
         sys::move_mount(self.0.as_fd(), target.as_fd())
@@ -95,7 +115,7 @@ impl Binds {
 }
 
 /// Opens a directory below `root`, and creates what is missing of it, also behind at most `links` dangling links.
-fn mount_point(
+pub(crate) fn mount_point(
     root: &OwnedFd,
     path: &Path,
     resolve: ResolveFlag,

@@ -17,6 +17,7 @@ use nix::fcntl::OFlag;
 
 use super::protocol::{INPUT, TaskSpec};
 use crate::container::Namespaces;
+use crate::isolation::mount_paths;
 use crate::isolation::paths::AsUser;
 use crate::os::terminal::open_other;
 use crate::os::user::Credentials;
@@ -230,6 +231,7 @@ fn enter(image: &Image<'_>, procs: Option<&CString>) -> Result<(), StartError> {
                 .enter(&spec.user)
                 .map_err(StartError::Sandbox)?;
         }
+        mount_paths::enter(&spec.sandbox.mount_paths, &spec.user).map_err(StartError::MountPath)?;
         // The shim reads its signals from a descriptor and has them blocked, and ignores a broken pipe; the task gets
         // them as usual.
         let mut none: libc::sigset_t = std::mem::zeroed();
@@ -361,6 +363,8 @@ pub(super) enum StartError {
     Bound(io::Error),
     #[error("cannot give the job its own /dev/shm, /tmp or /proc: {0}")]
     Sandbox(io::Error),
+    #[error("cannot mount a directory at its mountPath: {0}")]
+    MountPath(io::Error),
     #[error("cannot set up the task's process: {0}")]
     Setup(#[from] io::Error),
     /// One of the others, as the child reported it.

@@ -44,6 +44,7 @@ pub(super) fn of(args: &RunArgs, place: &WorkingDir) -> Result<(JobSpec, FieldFl
     } else {
         spec.custom_toolkit_settings = Some(CustomToolkitSettings {
             command_line: line(&args.command),
+            each_node: false,
         });
     }
     let mut given = args.options.add_to(&mut spec, None);

@@ -129,6 +129,8 @@ impl Level {
     pub const HARDWARE_CHOICE: Self = Self(11);
     /// From here on messages are stored in today's wording: see `wording`.
     pub const PLAIN_MESSAGES: Self = Self(12);
+    /// From here on a command can run on every node, torchrun can run a module, and an input directory can have a mount path.
+    pub const LAUNCH_OPTIONS: Self = Self(12);
 
     /// The level of this number; 0, which is what an older release says, is the lowest.
     pub fn new(number: u32) -> Self {
@@ -303,6 +305,16 @@ pub fn has_labels(hello: &Hello) -> bool {
     inventory.is_some_and(|inventory| !inventory.labels.is_empty())
 }
 
+fn has_launch_options(spec: &JobSpec) -> bool {
+    let (custom, torchrun) = (&spec.custom_toolkit_settings, &spec.torchrun_settings);
+    let mut inputs = spec.input_directories.iter();
+    custom.as_ref().is_some_and(|it| it.each_node)
+        || torchrun.as_ref().is_some_and(|it| {
+            !it.python_module.is_empty() || !it.python_interpreter_args.is_empty()
+        })
+        || inputs.any(|it| !it.mount_path.is_empty())
+}
+
 fn chooses_hardware(job: Option<&Job>) -> bool {
     let spec = job.and_then(|job| job.spec.as_ref());
     spec.is_some_and(|spec| is_selective(spec) || !spec.clusters.is_empty())
@@ -322,6 +334,12 @@ fn with_secrets<S>(level: Level, secrets: &[S]) -> Level {
 
 /// The level of the newest field that the job makes use of.
 fn of_job(job: Option<&Job>) -> Level {
+    if job
+        .and_then(|job| job.spec.as_ref())
+        .is_some_and(has_launch_options)
+    {
+        return Level::LAUNCH_OPTIONS;
+    }
     if chooses_hardware(job) {
         return Level::HARDWARE_CHOICE;
     }
@@ -566,6 +584,12 @@ mod tests {
             Level::STOP_GRACE
         );
         assert_eq!(of_job(Some(&job(None))), Level::LOWEST);
+        let mut everywhere = job(None);
+        let spec = everywhere.spec.get_or_insert_default();
+        spec.custom_toolkit_settings
+            .get_or_insert_default()
+            .each_node = true;
+        assert_eq!(of_job(Some(&everywhere)), Level::LAUNCH_OPTIONS);
         let constraints = trainyard_proto::v1::JobConstraints {
             stop_signal: "SIGINT".into(),
             ..Default::default()

@@ -17,6 +17,7 @@ fn array(id: &str, jobs: u32) -> Kind {
     let template = JobSpec {
         custom_toolkit_settings: Some(CustomToolkitSettings {
             command_line: "train --lr $PARAM_LR --seed ${PARAM_SEED}".into(),
+            each_node: false,
         }),
         std_out_err_path_prefix: "/logs/$PARAM_SEED".into(),
         environment_variables: variables.collect(),

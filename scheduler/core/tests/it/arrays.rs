@@ -41,6 +41,7 @@ fn template() -> JobSpec {
     JobSpec {
         custom_toolkit_settings: Some(CustomToolkitSettings {
             command_line: "train --lr $PARAM_LR".into(),
+            each_node: false,
         }),
         ..spec(1)
     }
@@ -167,6 +168,7 @@ fn the_jobs_of_an_array_are_bounded_in_number_and_size() {
     let large = JobSpec {
         custom_toolkit_settings: Some(CustomToolkitSettings {
             command_line: "x".repeat(120 << 10),
+            each_node: false,
         }),
         ..spec(1)
     };

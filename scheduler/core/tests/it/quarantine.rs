@@ -67,6 +67,7 @@ impl Site {
                 })),
                 custom_toolkit_settings: Some(CustomToolkitSettings {
                     command_line: format!("{prefix} --seed {index}"),
+                    each_node: false,
                 }),
                 ..spec(1)
             };

@@ -77,6 +77,9 @@ fn command_lines(spec: &mut JobSpec) -> Vec<&mut String> {
             &mut it.parameter_server_command_line_args,
         ]);
     }
+    if let Some(it) = &mut spec.torchrun_settings {
+        found.extend([&mut it.command_line_args, &mut it.python_interpreter_args]);
+    }
     macro_rules! arguments {
         ($($settings:ident),*) => {
             $(if let Some(it) = &mut spec.$settings {
@@ -90,8 +93,7 @@ fn command_lines(spec: &mut JobSpec) -> Vec<&mut String> {
         caffe_settings,
         caffe2_settings,
         chainer_settings,
-        horovod_settings,
-        torchrun_settings
+        horovod_settings
     );
     found
 }
@@ -230,6 +232,7 @@ mod tests {
         JobSpec {
             custom_toolkit_settings: Some(CustomToolkitSettings {
                 command_line: command.into(),
+                each_node: false,
             }),
             ..JobSpec::default()
         }
@@ -290,6 +293,7 @@ mod tests {
         template.input_directories = vec![InputDirectory {
             id: "I".into(),
             path: "$PARAM_AB/${PARAM_B}".into(),
+            mount_path: String::new(),
         }];
         let rest = beside_commands(&template);
         for (name, expected) in [("A", false), ("AB", true), ("B", true)] {

@@ -123,6 +123,7 @@ pub fn custom_job(cluster: &str, command: &str) -> Job {
         node_count: 1,
         custom_toolkit_settings: Some(CustomToolkitSettings {
             command_line: command.to_owned(),
+            each_node: false,
         }),
         std_out_err_path_prefix: "$AZ_BATCHAI_JOB_TEMP".to_owned(),
         ..JobSpec::default()

@@ -168,6 +168,7 @@ async fn call(kind: Kind, channel: Channel, id: String) -> Result<(), Status> {
                 node_count: 1,
                 custom_toolkit_settings: Some(CustomToolkitSettings {
                     command_line: "true".to_owned(),
+                    each_node: false,
                 }),
                 std_out_err_path_prefix: "$AZ_BATCHAI_JOB_TEMP".to_owned(),
                 ..JobSpec::default()

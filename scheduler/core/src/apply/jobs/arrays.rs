@@ -421,6 +421,7 @@ mod tests {
             std_out_err_path_prefix: "/logs".to_owned(),
             custom_toolkit_settings: Some(CustomToolkitSettings {
                 command_line: "train $PARAM_X".to_owned(),
+                each_node: false,
             }),
             ..JobSpec::default()
         };
@@ -483,6 +484,7 @@ mod tests {
                     std_out_err_path_prefix: "/logs".to_owned(),
                     custom_toolkit_settings: Some(CustomToolkitSettings {
                         command_line: "train $PARAM_Y".to_owned(),
+                        each_node: false,
                     }),
                     ..JobSpec::default()
                 }),

@@ -146,6 +146,7 @@ pub(super) fn spec(s: &Step) -> JobSpec {
         std_out_err_path_prefix: "/logs".to_owned(),
         custom_toolkit_settings: (!s.c.is_multiple_of(3)).then(|| CustomToolkitSettings {
             command_line: "true".to_owned(),
+            each_node: false,
         }),
         // Some go on without lost nodes.
         torchrun_settings: (s.c.is_multiple_of(3)).then(|| {

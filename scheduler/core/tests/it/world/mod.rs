@@ -517,6 +517,7 @@ pub fn spec(nodes: u32) -> JobSpec {
         std_out_err_path_prefix: "/logs".into(),
         custom_toolkit_settings: Some(CustomToolkitSettings {
             command_line: "true".into(),
+            each_node: false,
         }),
         ..Default::default()
     }

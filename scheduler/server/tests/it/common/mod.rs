@@ -229,6 +229,7 @@ pub fn job_request(id: &str, request_id: &str) -> CreateJobRequest {
                 node_count: 1,
                 custom_toolkit_settings: Some(CustomToolkitSettings {
                     command_line: "true".into(),
+                    each_node: false,
                 }),
                 std_out_err_path_prefix: "/tmp/out".into(),
                 ..JobSpec::default()

@@ -69,6 +69,8 @@ const TABLE: &[(&str, Try)] = &[
     ("OutputDirectory.path_suffix", Job(r#"{"outputDirectories": [{"id": "A", "pathPrefix": "$TMPDIR", "pathSuffix": "$UP/@/new"}],
         "environmentVariables": [{"name": "UP", "value": "../../../../../../../../../../../../../../../.."}]}"#)),
     ("InputDirectory.path", Job(r#"{"inputDirectories": [{"id": "A", "path": "@"}]}"#)),
+    ("InputDirectory.path", Job(r#"{"inputDirectories": [{"id": "A", "path": "@", "mountPath": "/mounted"}]}"#)),
+    ("InputDirectory.mount_path", Job(r#"{"inputDirectories": [{"id": "A", "path": "$TMPDIR", "mountPath": "@/new"}]}"#)),
     ("EnvironmentVariable.value", Refused(r#"{"stdOutErrPathPrefix": "$P", "environmentVariables": [{"name": "P", "value": "@"}]}"#)),
     ("EnvironmentVariable.value", Job(r#"{"environmentVariables": [{"name": "BASH_ENV", "value": "@/marker"}, {"name": "TMPDIR", "value": "@"}]}"#)),
     ("EnvironmentVariableWithSecretValue.value", Job(r#"{"secrets": [{"name": "BASH_ENV", "value": "@/marker"}]}"#)),
@@ -127,7 +129,8 @@ const TABLE: &[(&str, Try)] = &[
     ("CustomToolkitSettings.command_line CustomMpiSettings.command_line JobPreparation.command_line CntkSettings.command_line_args \
       CaffeSettings.command_line_args Caffe2Settings.command_line_args ChainerSettings.command_line_args HorovodSettings.command_line_args \
       PyTorchSettings.command_line_args TorchrunSettings.command_line_args TensorFlowSettings.master_command_line_args \
-      TensorFlowSettings.worker_command_line_args TensorFlowSettings.parameter_server_command_line_args",
+      TensorFlowSettings.worker_command_line_args TensorFlowSettings.parameter_server_command_line_args \
+      TorchrunSettings.python_module TorchrunSettings.python_interpreter_args",
         Not("only the user's own process reads it")),
     ("InputDirectory.id OutputDirectory.id EnvironmentVariable.name EnvironmentVariableWithSecretValue.name",
         Not("it is the name of an environment variable")),

@@ -10,7 +10,7 @@ use trainyard_shared::client::{
 };
 
 use crate::api::Api;
-use crate::args::{GlobalArgs, OutputFlag};
+use crate::args::{GlobalArgs, OutputFlag, dev_site};
 use crate::error::Error;
 use crate::output::Output;
 
@@ -114,7 +114,7 @@ impl Context {
 
 /// The default configuration file, if it is there.
 fn known_path() -> Result<PathBuf, Error> {
-    let path = ConfigFile::default_path();
+    let path = dev_site::config_path();
     if let Some(path) = path.as_ref().filter(|path| path.exists()) {
         return Ok(path.clone());
     }

@@ -38,15 +38,14 @@ mod wait;
 
 use std::process::ExitCode;
 
-use clap::Parser;
-
 use commands::Arguments;
 use error::Error;
 
 /// Parses the arguments of the process, does what they say, and returns the exit status of the process. Errors are
 /// printed to stderr.
 pub fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+    let arguments =
+        Arguments::from_words(std::env::args_os().collect()).unwrap_or_else(|error| error.exit());
     // Two threads: one may be stuck in a write to a slow reader of stdout while the other keeps connections alive.
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)

@@ -10,9 +10,8 @@ use std::sync::OnceLock;
 
 use clap::ValueEnum;
 use toml::{Table, Value};
-use trainyard_shared::client::ConfigFile;
 
-use crate::args::GlobalArgs;
+use crate::args::{GlobalArgs, dev_site};
 use crate::error::Error;
 
 /// Name of the file.
@@ -62,7 +61,7 @@ impl Key {
 
 /// To be called once, with the flags of this run.
 pub(crate) fn begin(global: &GlobalArgs) {
-    let configuration = global.config.clone().or_else(ConfigFile::default_path);
+    let configuration = global.config.clone().or_else(dev_site::config_path);
     if let Some(path) = configuration {
         let _ = PATH.set(path.with_file_name(FILE));
     }

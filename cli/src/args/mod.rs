@@ -3,6 +3,7 @@
 
 pub(crate) mod bindings;
 pub(crate) mod defaults;
+pub(crate) mod dev_site;
 pub(crate) mod job_name;
 pub(crate) mod limit;
 pub(crate) mod scope;

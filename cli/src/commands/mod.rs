@@ -54,6 +54,19 @@ pub(crate) struct Arguments {
     pub(crate) noun: Noun,
 }
 
+impl Arguments {
+    /// Parses a command line. Unlike clap alone, this reads `run -it` as two flags.
+    pub(crate) fn from_words(words: Vec<std::ffi::OsString>) -> Result<Self, clap::Error> {
+        if let Some((spelled, words_after)) = run::short_flags::spelled_out(&words) {
+            let parsed = Self::try_parse_from(spelled)?;
+            if matches!(&parsed.noun, Noun::Run(args) if args.command.len() <= words_after) {
+                return Ok(parsed);
+            }
+        }
+        Self::try_parse_from(words)
+    }
+}
+
 /// What the command is about.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Noun {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! authority/ members/ID/ nodes/NAME/ clients/admin/   created by `trainyard-scheduler init` and `issue`
-//! logs/NAME.log pids/NAME.pid dev.lock                 created by `trainyard dev`
+//! logs/NAME.log pids/NAME.pid dev.lock storage/        created by `trainyard dev`
 //! ```
 
 use std::fs;
@@ -12,6 +12,7 @@ use std::process::Command;
 
 use trainyard_shared::text::plural;
 
+use crate::args::dev_site::STORAGE_LINK;
 use crate::error::Error;
 
 /// Schedulers of a new directory.
@@ -119,6 +120,31 @@ impl Layout {
         finish(&mut command)
     }
 
+    /// Creates the directory that the first `trainyard run` binds as a storage. Under root, tasks run as other users, so every
+    /// account can add files to it, as in `/tmp`.
+    pub(super) fn make_storage(&self) -> Result<(), Error> {
+        let storage = self.data.join("storage");
+        let link = self.client_config().with_file_name(STORAGE_LINK);
+        let mode = if nix::unistd::geteuid().is_root() {
+            0o1777
+        } else {
+            0o700
+        };
+        let create = || {
+            if !storage.is_dir() {
+                fs::create_dir(&storage)?;
+                fs::set_permissions(&storage, fs::Permissions::from_mode(mode))?;
+            }
+            match link.is_symlink() {
+                true => Ok(()),
+                false => std::os::unix::fs::symlink("../../storage", &link),
+            }
+        };
+        create().map_err(|error| {
+            Error::failure(format!("cannot create {}: {error}", storage.display()))
+        })
+    }
+
     /// Logs and pids; and lets the user that tasks run as pass through to the agents' directories, whose keys stay closed.
     fn make_own_directories(&self) -> Result<(), Error> {
         for name in ["logs", "pids"] {
@@ -139,23 +165,6 @@ impl Layout {
         }
         Ok(())
     }
-}
-
-/// Where data goes unless the command line says otherwise. For root a place that other users may pass through, since tasks
-/// do not run as root.
-pub(super) fn default_data() -> Result<PathBuf, Error> {
-    if nix::unistd::geteuid().is_root() {
-        return Ok(PathBuf::from("/var/lib/trainyard-dev"));
-    }
-    let set = |name: &str| {
-        std::env::var_os(name)
-            .filter(|value| !value.is_empty())
-            .map(PathBuf::from)
-    };
-    let base = set("XDG_DATA_HOME").or_else(|| set("HOME").map(|home| home.join(".local/share")));
-    base.map(|base| base.join("trainyard/dev")).ok_or_else(|| {
-        Error::failure("there is no home directory to store the data in; pass `--data DIR`")
-    })
 }
 
 fn node_name(number: u32) -> String {

@@ -20,6 +20,7 @@ use trainyard_proto::v1::NodeState;
 use trainyard_shared::client::{Client, ConfigFile};
 
 use crate::api::Api;
+use crate::args::dev_site;
 use crate::error::Error;
 use crate::output;
 use crate::output::console::note;
@@ -70,7 +71,9 @@ pub(crate) async fn run(command: Command) -> Result<u8, Error> {
     let agent = sibling("trainyard-agent")?;
     let data = match &command.data {
         Some(data) => data.clone(),
-        None => layout::default_data()?,
+        None => dev_site::default_data().ok_or_else(|| {
+            Error::failure("there is no home directory to store the data in; pass `--data DIR`")
+        })?,
     };
     let wanted = LayoutOptions {
         schedulers: command.schedulers,
@@ -79,6 +82,7 @@ pub(crate) async fn run(command: Command) -> Result<u8, Error> {
     };
     let layout = Layout::open(&data, wanted, &scheduler)?;
     let _lock = lock(&layout)?;
+    layout.make_storage()?;
     ports::check(&layout.members, &layout.data)?;
     let http = Http::prepare(&layout, &command.http)?;
     // From here on a signal must end the daemons too.
@@ -210,11 +214,11 @@ fn introduce(layout: &Layout, command: &Command, daemons: &[Daemon]) {
         ));
     }
     text.push_str("use it from another terminal:\n");
-    text.push_str(&format!(
-        "  export TRAINYARD_CONFIG={}\n",
-        layout.client_config().display()
-    ));
-    text.push_str("  trainyard node list\n");
+    let config = layout.client_config();
+    if dev_site::config_path().as_ref() != Some(&config) {
+        text.push_str(&format!("  export TRAINYARD_CONFIG={}\n", config.display()));
+    }
+    text.push_str("  trainyard run -- echo hello\n");
     // Whoever started this may have closed its stdout; the daemons run all the same.
     let _ = output::write(&text);
 }

@@ -1,6 +1,6 @@
 //! `trainyard job update`, `hold`, `release`, `retry`, `requeue` and `signal`.
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 use prost_types::Duration;
 use trainyard_proto::v1::{JobAction, JobChange, SchedulingPriority};
 use trainyard_shared::text::duration;
@@ -8,6 +8,7 @@ use trainyard_shared::text::short_names::{CLUSTER, spelled_out};
 use trainyard_shared::text::signals;
 
 use super::bulk::{self, action};
+use super::create::Priority;
 use super::selection::{SelectionArgs, Target};
 use crate::args::ExperimentArg;
 use crate::args::job_name::find;
@@ -42,16 +43,6 @@ pub(crate) struct ChangeArgs {
     /// Grace period between the stop signal and killing the tasks, such as PT2M
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     stop_grace_time: Option<Duration>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Priority {
-    // After the others. (Not doc comments: clap would print a line for each value.)
-    Low,
-    // The default.
-    Normal,
-    // Before the others.
-    High,
 }
 
 #[derive(Debug, Args)]
@@ -167,12 +158,9 @@ pub(super) async fn retry(context: &Context, args: &RetryArgs) -> Result<u8, Err
 
 impl ChangeArgs {
     fn change(&self) -> JobChange {
-        let priority = match self.priority {
-            None => SchedulingPriority::Unspecified,
-            Some(Priority::Low) => SchedulingPriority::Low,
-            Some(Priority::Normal) => SchedulingPriority::Normal,
-            Some(Priority::High) => SchedulingPriority::High,
-        };
+        let priority = self
+            .priority
+            .map_or(SchedulingPriority::Unspecified, Into::into);
         JobChange {
             scheduling_priority: priority.into(),
             cluster: self

@@ -1,7 +1,7 @@
 //! Generates a name for an unnamed job from the name of its script and the next free number.
 
 use tonic::{Code, Status};
-use trainyard_proto::v1::{CreateJobRequest, Job, ListJobsRequest};
+use trainyard_proto::v1::ListJobsRequest;
 use trainyard_shared::client::new_request_id;
 
 use crate::api::Api;
@@ -53,27 +53,24 @@ fn allowed(character: char) -> char {
     }
 }
 
-/// Creates the job under the next name that is free.
-pub(super) async fn create(
+/// Calls `create` with the next free name in the experiment `parent`. Returns that name and the response.
+pub(super) async fn create<T>(
     api: &Api,
     stem: &str,
-    request: CreateJobRequest,
-) -> Result<Job, Status> {
-    let first = last_number(api, stem, &request.parent).await? + 1;
+    parent: &str,
+    create: impl AsyncFn(String) -> Result<T, Status>,
+) -> Result<(String, T), Status> {
+    let first = last_number(api, stem, parent).await?.saturating_add(1);
     for number in first..first.saturating_add(TRIES) {
-        let request = CreateJobRequest {
-            job_id: format!("{stem}-{number}"),
-            request_id: new_request_id(),
-            ..request.clone()
-        };
-        match api.create_job(request).await {
+        let id = format!("{stem}-{number}");
+        match create(id.clone()).await {
             Err(status) if status.code() == Code::AlreadyExists => {}
-            answer => return answer,
+            answer => return Ok((id, answer?)),
         }
     }
-    let unique: String = request.request_id.chars().take(8).collect();
-    let job_id = format!("{stem}-{unique}");
-    api.create_job(CreateJobRequest { job_id, ..request }).await
+    let unique: String = new_request_id().chars().take(8).collect();
+    let id = format!("{stem}-{unique}");
+    Ok((id.clone(), create(id).await?))
 }
 
 /// The highest number among the newest jobs of that stem; 0: there is none.
@@ -88,7 +85,9 @@ async fn last_number(api: &Api, stem: &str, parent: &str) -> Result<u32, Status>
     let jobs = api.list_jobs(request).await?.jobs;
     let numbers = jobs.iter().filter_map(|job| {
         let number = last_segment(&job.name).strip_prefix(stem)?;
-        number.strip_prefix('-')?.parse::<u32>().ok()
+        // The jobs of an array have their index after the number.
+        let number = number.strip_prefix('-')?.split('-').next()?;
+        number.parse::<u32>().ok()
     });
     Ok(numbers.max().unwrap_or(0))
 }

@@ -12,7 +12,7 @@ use trainyard_shared::job::hardware::is_selective;
 use trainyard_shared::names::{ExperimentName, WorkspaceName};
 use trainyard_shared::validate::MAX_CLUSTERS;
 
-use super::RunArgs;
+use super::args::RunArgs;
 use crate::api::Api;
 use crate::args::WorkspaceArg;
 use crate::args::defaults::{self, Key};
@@ -131,7 +131,7 @@ pub(super) async fn keep_suitable(
 }
 
 /// Whether the caller is an operator. Schedulers of a release without roles do not answer, and let everyone create clusters.
-async fn may_create_clusters(api: &Api) -> bool {
+pub(super) async fn may_create_clusters(api: &Api) -> bool {
     api.who_am_i(WhoAmIRequest {}).await.ok().is_none_or(|me| {
         let mut grants = me.user.iter().flat_map(|user| &user.grants);
         me.unrestricted || grants.any(|grant| grant.role() >= Role::Operator)

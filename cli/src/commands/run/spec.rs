@@ -1,41 +1,34 @@
-//! Builds a job from the command line of `trainyard run`. Pure, except for the environment variables that `--env` copies.
+//! Builds a job from the command line of `trainyard run`.
 
-use std::path::Path;
+use std::path::PathBuf;
 
-use trainyard_proto::v1::{
-    ContainerSettings, CustomMpiSettings, CustomToolkitSettings, EnvironmentVariable,
-    ImageSourceRegistry, JobSpec, ResourcesPerNode, TorchrunSettings,
-};
+use trainyard_proto::v1::{CustomMpiSettings, CustomToolkitSettings, JobSpec};
+use trainyard_shared::job::shell::quote;
 
-use super::RunArgs;
+use super::args::RunArgs;
 use super::working_dir::WorkingDir;
+use super::{interactive, torchrun};
 use crate::args::defaults::{self, Key};
-use crate::commands::job::create::FieldFlags;
+use crate::commands::job::create::Applied;
 use crate::error::Error;
 
 /// Where logs go unless somebody says otherwise: their node keeps a copy of its own, from which they are read.
 const LOGS: &str = "$AZ_BATCHAI_JOB_TEMP_DIR";
 
 /// The job without its cluster, and which flag has given which field.
-pub(super) fn of(args: &RunArgs, place: &WorkingDir) -> Result<(JobSpec, FieldFlags), Error> {
+pub(super) fn of(args: &RunArgs, place: &WorkingDir) -> Result<(JobSpec, Applied), Error> {
     let logs = match &args.logs {
         Some(logs) => Some(logs.clone()),
         None => defaults::get(Key::Logs)?,
     };
     let mut spec = JobSpec {
-        node_count: args.nodes,
+        node_count: 1,
         working_directory: place.directory(),
         std_out_err_path_prefix: logs.unwrap_or_else(|| LOGS.to_owned()),
-        resources_per_node: args.gpus.map(|gpus| ResourcesPerNode {
-            gpus: Some(gpus),
-            ..ResourcesPerNode::default()
-        }),
-        container_settings: args.image.clone().map(container),
-        environment_variables: variables(&args.variables)?,
         ..JobSpec::default()
     };
     if args.torchrun {
-        spec.torchrun_settings = Some(Box::new(torchrun(&args.command)?));
+        spec.torchrun_settings = Some(Box::new(torchrun::settings(&args.command)?));
     } else if let Some(process_count) = args.mpi {
         spec.custom_mpi_settings = Some(CustomMpiSettings {
             command_line: line(&args.command),
@@ -43,135 +36,62 @@ pub(super) fn of(args: &RunArgs, place: &WorkingDir) -> Result<(JobSpec, FieldFl
         });
     } else {
         spec.custom_toolkit_settings = Some(CustomToolkitSettings {
-            command_line: line(&args.command),
+            command_line: match args.is_interactive() {
+                true => interactive::task(&line(&args.command)),
+                false => line(&args.command),
+            },
             each_node: false,
         });
     }
-    let mut given = args.options.add_to(&mut spec, None);
-    let mut flag = |field: &str, flag: String| given.push((field.to_owned(), flag));
-    flag("nodeCount", format!("--nodes {}", args.nodes));
-    flag("resourcesPerNode", "--gpus".to_owned());
-    flag("containerSettings", "--image".to_owned());
-    flag("environmentVariables", "--env".to_owned());
-    flag("workingDirectory", "--directory".to_owned());
-    flag("stdOutErrPathPrefix", "--logs".to_owned());
+    let mut applied = args.job.add_to(&mut spec, None)?;
+    applied.flag("workingDirectory", "--directory");
+    applied.flag("stdOutErrPathPrefix", "--logs");
+    applied.flag("torchrunSettings", "--torchrun");
     if let Some(cluster) = &args.cluster {
-        flag("cluster", format!("--cluster {cluster}"));
+        applied.flag("cluster", format!("--cluster {cluster}"));
     }
-    Ok((spec, given))
+    Ok((spec, applied))
 }
 
-fn container(image: String) -> Box<ContainerSettings> {
-    Box::new(ContainerSettings {
-        image_source_registry: Some(ImageSourceRegistry {
-            image,
-            ..ImageSourceRegistry::default()
-        }),
-        ..ContainerSettings::default()
-    })
+/// The virtual or conda environment that is active in the user's shell, unless the command line chooses the job's programs itself.
+pub(super) fn active_venv(args: &RunArgs, spec: &JobSpec) -> Option<PathBuf> {
+    const VARIABLES: [&str; 2] = ["VIRTUAL_ENV", "CONDA_PREFIX"];
+    let mut names = spec.environment_variables.iter().map(|it| it.name.as_str());
+    let is_chosen = names.any(|name| name == "PATH" || VARIABLES.contains(&name));
+    if args.no_venv || is_chosen || spec.container_settings.is_some() {
+        return None;
+    }
+    let mut active = VARIABLES
+        .iter()
+        .filter_map(std::env::var_os)
+        .map(PathBuf::from);
+    active.find(|path| path.is_absolute() && path.join("bin").is_dir())
 }
 
-fn variables(given: &[String]) -> Result<Vec<EnvironmentVariable>, Error> {
-    let read = |text: &String| {
-        let (name, value) = match text.split_once('=') {
-            Some((name, value)) => (name, value.to_owned()),
-            None => match std::env::var(text) {
-                Ok(value) => (text.as_str(), value),
-                Err(_) => {
-                    let message = format!(
-                        "--env {text}: this environment variable is not set; set it, or pass {text}=VALUE"
-                    );
-                    return Err(Error::usage(message));
-                }
-            },
-        };
-        Ok(EnvironmentVariable {
-            name: name.to_owned(),
-            // As it is: job files would put variables in place.
-            value: value.replace('$', "\\$"),
-        })
-    };
-    given.iter().map(read).collect()
-}
-
-/// A line for bash that means these words. A single one that has spaces is such a line already.
-fn line(words: &[String]) -> String {
+/// A line for bash that means these words. A single one that has spaces is such a line already, and no words mean a shell.
+pub(super) fn line(words: &[String]) -> String {
     match words {
+        [] => "bash".to_owned(),
         [only] if only.contains(char::is_whitespace) => only.clone(),
         words => words
             .iter()
-            .map(|word| quoted(word))
+            .map(|word| quote(word))
             .collect::<Vec<_>>()
             .join(" "),
     }
 }
 
-/// A word that bash takes as it is.
-fn quoted(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "_@%+=:,./-".contains(c);
-    if !word.is_empty() && word.chars().all(plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
-}
-
-/// Takes `python script.py ...` and `script.py ...`.
-fn torchrun(words: &[String]) -> Result<TorchrunSettings, Error> {
-    let name = |word: &str| {
-        let name = Path::new(word).file_name().unwrap_or_default();
-        name.to_string_lossy().into_owned()
-    };
-    let (interpreter, rest) = match words {
-        [first, rest @ ..] if name(first).starts_with("python") => (first.as_str(), rest),
-        words => ("", words),
-    };
-    let (script, arguments) = match rest {
-        [script, arguments @ ..]
-            if !script.starts_with('-') && !script.contains(char::is_whitespace) =>
-        {
-            (script, arguments)
-        }
-        _ => {
-            return Err(Error::usage(
-                "--torchrun needs a script and its arguments as separate words, for example: trainyard run --torchrun -- python train.py --lr 0.1",
-            ));
-        }
-    };
-    let literal = |text: &str| text.replace('$', "\\$");
-    Ok(TorchrunSettings {
-        python_script_file_path: literal(script),
-        python_interpreter_path: match interpreter {
-            // Which of the two a node has is its own affair.
-            "python" | "python3" => String::new(),
-            other => literal(other),
-        },
-        command_line_args: match arguments {
-            [only] => quoted(only),
-            arguments => line(arguments),
-        },
-        ..TorchrunSettings::default()
-    })
-}
-
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
     use trainyard_shared::file::{self, Format};
     use trainyard_shared::text::json;
 
     use super::*;
-    use crate::commands::{Arguments, Noun};
+    use crate::commands::run::testing::parsed;
 
     fn made(words: &[&str]) -> JobSpec {
-        let words = [&["trainyard", "run"], words].concat();
-        match Arguments::try_parse_from(words).unwrap().noun {
-            Noun::Run(args) => {
-                of(&args, &WorkingDir::Given("/srv/project".into()))
-                    .unwrap()
-                    .0
-            }
-            other => panic!("{other:?}"),
-        }
+        let place = WorkingDir::Given("/srv/project".into());
+        of(&parsed(words), &place).unwrap().0
     }
 
     #[test]
@@ -191,6 +111,16 @@ mod tests {
             &[
                 "-N", "2", "--mpi", "--image", "torch:2", "python", "-c", "print(1)",
             ],
+            &[
+                "--torchrun",
+                "--setup",
+                "uv sync",
+                "python",
+                "-O",
+                "-m",
+                "pkg",
+            ],
+            &["-N", "2", "--each-node", "--memory", "512M", "id"],
             &[
                 "--max-wall-clock-time",
                 "PT1H",
@@ -223,23 +153,21 @@ mod tests {
     }
 
     #[test]
-    fn torchrun_wants_a_script() {
-        let settings = |words: &[&str]| {
-            let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
-            torchrun(&words)
-        };
-        let script = settings(&["/opt/bin/python3.12", "train.py", "--name", "two words"]).unwrap();
-        assert_eq!(script.python_interpreter_path, "/opt/bin/python3.12");
-        assert_eq!(script.python_script_file_path, "train.py");
-        assert_eq!(script.command_line_args, "--name 'two words'");
-        let one = settings(&["train.py", "two words"]).unwrap();
-        assert_eq!(one.command_line_args, "'two words'");
-        for wrong in [
-            &["python"][..],
-            &["python", "-m", "train"],
-            &["python train.py"],
-        ] {
-            assert!(settings(wrong).is_err(), "{wrong:?}");
-        }
+    fn flags_set_resources_limits_and_the_launcher() {
+        let flags =
+            "-N 2 --each-node --gpus H100:2 --cpus 4 --memory 16G --time 90 --priority high id";
+        let spec = made(&flags.split(' ').collect::<Vec<_>>());
+        let part = spec.resources_per_node.unwrap();
+        assert_eq!((part.gpus, part.cpus, part.memory_gb), (Some(2), 4, 16));
+        assert_eq!(
+            spec.scheduling_priority().as_str_name(),
+            "SCHEDULING_PRIORITY_HIGH"
+        );
+        assert_eq!(spec.node_selector.unwrap().gpu_models, ["H100"]);
+        let limit = spec.constraints.unwrap().max_wall_clock_time.unwrap();
+        assert_eq!(limit.seconds, 90 * 60);
+        assert!(spec.custom_toolkit_settings.unwrap().each_node);
+        let cpu_only = made(&["--cpus", "2", "id"]).resources_per_node.unwrap();
+        assert_eq!(cpu_only.gpus, Some(0));
     }
 }

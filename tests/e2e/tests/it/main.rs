@@ -53,6 +53,7 @@ mod packages;
 mod recipes;
 mod recovery;
 mod robustness;
+mod run_command;
 mod secrets;
 mod storage;
 mod traces;

@@ -1,13 +1,21 @@
 //! `trainyard job create`: reads the job file, applies the flags, submits the job, and follows it if requested. With parameters it
 //! submits an array, with one job per combination of values.
 
+mod applied;
 mod array_dependencies;
+mod command_checks;
+mod env_file;
+mod environment;
 mod hardware;
+mod job_args;
+mod mounts;
 mod options;
 mod parameters;
+mod resources;
 mod secrets;
+mod setup;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use trainyard_proto::v1::{
@@ -37,10 +45,13 @@ use crate::output::console::{Console, note, warn};
 use crate::output::text::{count, last_segment};
 use crate::output::write;
 use crate::wait::interruptible;
+pub(crate) use applied::Applied;
 use array_dependencies::whole_arrays;
-pub(crate) use options::OptionArgs;
+pub(crate) use command_checks::slurm_directives;
+pub(crate) use environment::{literal, use_venv};
+pub(crate) use job_args::JobArgs;
 pub(crate) use parameters::{FieldFlags, SweepArgs};
-use secrets::SecretArgs;
+pub(crate) use resources::Priority;
 
 /// See the head of this file.
 #[derive(Debug, Args)]
@@ -66,11 +77,7 @@ pub(crate) struct CreateArgs {
     #[arg(long, conflicts_with = "follow")]
     dry_run: bool,
     #[command(flatten)]
-    options: OptionArgs,
-    #[command(flatten)]
-    secrets: SecretArgs,
-    #[command(flatten)]
-    sweep: SweepArgs,
+    job: JobArgs,
     #[command(flatten)]
     directory: ContextArgs,
     /// Value for <AZURE_BATCHAI_STORAGE_ACCOUNT> in the job file; only matters for bindings of the form ACCOUNT/SHARE [default: storage]
@@ -84,6 +91,8 @@ pub(crate) struct CreateArgs {
     /// Accepted for compatibility; bindings need no key, and the key is never sent
     #[arg(long, value_name = "KEY", hide = true)]
     storage_account_key: Option<String>,
+    #[command(flatten)]
+    sweep: SweepArgs,
 }
 
 /// What a create is made of.
@@ -99,6 +108,10 @@ pub(super) async fn run(context: &Context, args: CreateArgs) -> Result<u8, Error
     let mut wanted = complete(&mut parsed, &name, &args)?;
     let api = context.api()?;
     let workspace = name.workspace();
+    let mounts = &args.job.mounts;
+    for (field, flag) in mounts.add_to(&mut wanted.spec, &api, &workspace).await? {
+        parsed.given_by_flag(field, flag);
+    }
     let directory = &args.directory;
     directory
         .add_to(&mut wanted.spec, &api, &workspace, args.dry_run)
@@ -204,9 +217,21 @@ async fn create_array(
         .create_job_array(request)
         .await
         .map_err(|status| parsed.explain(status))?;
+    report_array(context, &api, &name, &array, args.follow, args.dry_run).await
+}
+
+/// Prints what was created. With `follow`, also waits for the array's jobs, and returns the status of the first that did not succeed.
+pub(crate) async fn report_array(
+    context: &Context,
+    api: &Api,
+    name: &JobName,
+    array: &CreateJobArrayResponse,
+    follow: bool,
+    dry_run: bool,
+) -> Result<u8, Error> {
     warn(&array.warnings);
     match context.output().format() {
-        Format::Table => write(&array_text(&array, &name, args.dry_run))?,
+        Format::Table => write(&array_text(array, name, dry_run))?,
         Format::Name => write(
             &array
                 .jobs
@@ -214,14 +239,14 @@ async fn create_array(
                 .map(|job| format!("{job}\n"))
                 .collect::<String>(),
         )?,
-        Format::Json | Format::Yaml => context.output().value(&json::to_json(&array))?,
+        Format::Json | Format::Yaml => context.output().value(&json::to_json(array))?,
     }
-    if args.dry_run {
+    if dry_run {
         return Ok(0);
     }
-    if args.follow {
+    if follow {
         let mut console = Console::standard();
-        return interruptible(wait_for(&api, &array.jobs, true, &mut console)).await;
+        return interruptible(wait_for(api, &array.jobs, true, &mut console)).await;
     }
     if context.output().format() == Format::Table {
         let experiment = name.experiment();
@@ -261,11 +286,11 @@ fn complete(
     let mut spec = parsed.message().clone();
     placeholders::fill(&mut spec, account);
     set_cluster(&mut spec, parsed, name, args)?;
-    let secrets = args
-        .secrets
-        .add_to(&mut spec, |name| std::env::var(name).ok())?;
-    let options = args.options.add_to(&mut spec, account);
-    for (field, flag) in options.into_iter().chain(secrets) {
+    let applied = args.job.add_to(&mut spec, account)?;
+    warn(&applied.warnings);
+    let scripts = args.directory.context.as_deref().unwrap_or(Path::new("."));
+    warn(slurm_directives(&spec, scripts).as_slice());
+    for (field, flag) in applied.given {
         parsed.given_by_flag(field, flag);
     }
     let sweep = parsed.sweep_with(&args.sweep)?;
@@ -324,7 +349,7 @@ impl ParsedFile<JobSpec> {
 }
 
 /// What is wrong with a sweep, or with the first of its jobs that has something wrong.
-pub(super) fn check_members(spec: &JobSpec, sweep: &ParameterSweep) -> Vec<FieldViolation> {
+pub(crate) fn check_members(spec: &JobSpec, sweep: &ParameterSweep) -> Vec<FieldViolation> {
     let (mut spec, mut sweep) = (spec.clone(), sweep.clone());
     sweep::as_typed(&mut spec, &mut sweep);
     match sweep::expand(&sweep) {
@@ -429,6 +454,16 @@ mod tests {
     fn a_wrong_parameter_is_named_by_its_flag() {
         let error = refused(CUSTOM, &format!("{LINE} --param lr=1,2"));
         assert!(error.starts_with("error: --param lr: "), "{error}");
+    }
+
+    #[test]
+    fn flags_override_the_file() {
+        let line = format!("{LINE} -N 2 --each-node --gpus 1 --memory 16G --env A=1");
+        let spec = completed(CUSTOM, &line).unwrap().spec;
+        assert_eq!(spec.node_count, 2);
+        assert_eq!(spec.resources_per_node.unwrap().memory_gb, 16);
+        assert_eq!(spec.environment_variables[0].name, "A");
+        assert!(spec.custom_toolkit_settings.unwrap().each_node);
     }
 
     #[test]

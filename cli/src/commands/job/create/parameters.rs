@@ -135,7 +135,7 @@ fn number(text: &str) -> Result<u32, String> {
 impl SweepArgs {
     /// The sweep of the file with the flags in it; none when neither has one. Also says which fields of the sweep the flags
     /// have given, each with its flag.
-    pub(super) fn over(
+    pub(crate) fn over(
         &self,
         file: Option<&ParameterSweep>,
     ) -> Result<Option<(ParameterSweep, FieldFlags)>, Error> {

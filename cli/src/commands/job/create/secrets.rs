@@ -5,10 +5,11 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use trainyard_proto::v1::{EnvironmentVariableWithSecretValue, JobSpec};
+use trainyard_proto::v1::JobSpec;
 use trainyard_shared::file::MAX_FILE_BYTES;
 use trainyard_shared::text::file as text_file;
 
+use super::environment::set_secret;
 use super::parameters::FieldFlags;
 use crate::error::Error;
 
@@ -35,6 +36,13 @@ impl SecretArgs {
         for text in &self.secrets {
             let flag = format!("--secret {text}");
             let (name, value) = match text.split_once('=') {
+                // What follows `=` may be the secret itself.
+                Some((name, file)) if !Path::new(file).exists() => {
+                    return Err(Error::usage(format!(
+                        "--secret {name}: the text after `=` must name a file, but there is no such file; to pass a value, export {name} \
+                         and pass --secret {name}"
+                    )));
+                }
                 Some((name, file)) => (name, read(&flag, Path::new(file))?),
                 None => {
                     let value = variable(text).ok_or_else(|| {
@@ -45,16 +53,7 @@ impl SecretArgs {
                     (text.as_str(), value?)
                 }
             };
-            let known = spec.secrets.iter().position(|secret| secret.name == name);
-            let index = known.unwrap_or(spec.secrets.len());
-            let secret = EnvironmentVariableWithSecretValue {
-                name: name.to_owned(),
-                value,
-                value_secret_reference: None,
-            };
-            spec.secrets
-                .splice(index..known.map_or(index, |i| i + 1), [secret]);
-            given.push((format!("secrets[{index}]"), flag));
+            given.push((set_secret(spec, name, value), flag));
         }
         if let Some(file) = &self.registry_password_file {
             let flag = format!("--registry-password-file {}", file.display());
@@ -90,7 +89,10 @@ fn read(flag: &str, file: &Path) -> Result<String, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use trainyard_proto::v1::{ContainerSettings, ImageSourceRegistry, PrivateRegistryCredentials};
+    use trainyard_proto::v1::{
+        ContainerSettings, EnvironmentVariableWithSecretValue, ImageSourceRegistry,
+        PrivateRegistryCredentials,
+    };
 
     fn secret(name: &str, value: &str) -> EnvironmentVariableWithSecretValue {
         EnvironmentVariableWithSecretValue {

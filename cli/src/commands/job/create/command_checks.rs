@@ -1,0 +1,134 @@
+//! Warnings about commands that run, but probably not as their author expects.
+
+use std::io::Read;
+use std::path::Path;
+
+use trainyard_proto::v1::JobSpec;
+
+/// Text by which a command shows that it uses the job's other nodes itself.
+const USES_OTHER_NODES: [&str; 11] = [
+    "trainyard-run",
+    "mpirun",
+    "mpiexec",
+    "horovodrun",
+    "deepspeed",
+    "ssh ",
+    "pdsh",
+    "TRAINYARD_NODES",
+    "_HOST_LIST",
+    "_NODE_LIST",
+    "_HOST_FILE",
+];
+/// How much of a script is searched for directives.
+const SCRIPT_HEAD_BYTES: u64 = 16 << 10;
+/// Most words of a command that are tried as scripts.
+const MAX_WORDS: usize = 16;
+/// Options of `sbatch`, and the flag that takes the same values.
+const SBATCH_OPTIONS: [(&[&str], &str); 7] = [
+    (&["--nodes", "-N"], "--nodes"),
+    (&["--gres", "--gpus-per-node"], "--gpus"),
+    (&["--cpus-per-task", "-c"], "--cpus"),
+    (&["--mem"], "--memory"),
+    (&["--time", "-t"], "--time"),
+    (&["--job-name", "-J"], "--name"),
+    (&["--exclude", "-x"], "--exclude"),
+];
+
+/// Warns if the job holds several nodes, but its command starts on only one.
+pub(super) fn first_node_only(spec: &JobSpec) -> Option<String> {
+    let settings = spec.custom_toolkit_settings.as_ref()?;
+    let mut signs = USES_OTHER_NODES.iter();
+    let uses_others = signs.any(|sign| settings.command_line.contains(sign));
+    (spec.node_count > 1 && !settings.each_node && !uses_others).then(|| {
+        format!(
+            "the job holds {} nodes, but its command starts on the first node only; to start it on all of them, use --each-node, \
+             --torchrun or --mpi",
+            spec.node_count
+        )
+    })
+}
+
+/// Warns if the job's command names a script with `#SBATCH` lines. `directory` is where relative names are looked up.
+pub(crate) fn slurm_directives(spec: &JobSpec, directory: &Path) -> Option<String> {
+    let custom = spec.custom_toolkit_settings.as_ref();
+    let mpi = spec.custom_mpi_settings.as_ref();
+    let line = (custom.map(|it| &it.command_line)).or(mpi.map(|it| &it.command_line))?;
+    let quoted = line.split('\'').skip(1).step_by(2);
+    let words = line.split(|c: char| c.is_whitespace() || "'\";|&<>()".contains(c));
+    let names = words.filter(|word| !word.is_empty()).take(MAX_WORDS);
+    let in_file = |name: &str| directives(name, &head(&directory.join(name))?);
+    directives("the command", line)
+        .or_else(|| names.chain(quoted.take(MAX_WORDS)).find_map(in_file))
+}
+
+fn head(path: &Path) -> Option<String> {
+    // Opening a named pipe would block.
+    let file = path.is_file().then(|| std::fs::File::open(path))?.ok()?;
+    let mut bytes = Vec::new();
+    file.take(SCRIPT_HEAD_BYTES).read_to_end(&mut bytes).ok()?;
+    Some(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+fn directives(name: &str, script: &str) -> Option<String> {
+    let lines = script.lines().filter_map(|it| it.strip_prefix("#SBATCH"));
+    let lines: Vec<&str> = lines.collect();
+    if lines.is_empty() {
+        return None;
+    }
+    let options = lines.iter().filter_map(|line| line.split('#').next());
+    let words = options.flat_map(|line| line.split(|c: char| c.is_whitespace() || c == '='));
+    let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
+    let translate = |pair: &[&str]| {
+        let mut known = SBATCH_OPTIONS.iter();
+        let (_, flag) = known.find(|(names, _)| names.contains(&pair[0]))?;
+        Some(format!("{flag} {}", pair[1].trim_start_matches("gpu:")))
+    };
+    let flags = match words.windows(2).filter_map(translate).collect::<Vec<_>>() {
+        none if none.is_empty() => "--nodes, --gpus and --time".to_owned(),
+        flags => flags.join(" "),
+    };
+    Some(format!(
+        "{name} has #SBATCH lines, which Trainyard ignores; pass flags instead, such as {flags}"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use trainyard_proto::v1::CustomToolkitSettings;
+
+    use super::*;
+
+    fn job(node_count: u32, command: &str, each_node: bool) -> JobSpec {
+        JobSpec {
+            node_count,
+            custom_toolkit_settings: Some(CustomToolkitSettings {
+                command_line: command.into(),
+                each_node,
+            }),
+            ..JobSpec::default()
+        }
+    }
+
+    #[test]
+    fn idle_nodes_get_a_warning() {
+        assert!(first_node_only(&job(2, "python train.py", false)).is_some());
+        assert!(first_node_only(&job(2, "python train.py", true)).is_none());
+        assert!(first_node_only(&job(1, "python train.py", false)).is_none());
+        assert!(first_node_only(&job(2, "trainyard-run --all id", false)).is_none());
+    }
+
+    #[test]
+    fn sbatch_lines_are_translated_to_flags() {
+        let dir = tempfile::tempdir().unwrap();
+        let script = "#!/bin/bash\n#SBATCH -N 2 --time=02:00:00 # -c 9\n#SBATCH --gres=gpu:4\n#SBATCH --requeue\nsrun x\n";
+        std::fs::write(dir.path().join("my job.sh"), script).unwrap();
+        std::fs::write(dir.path().join("plain.sh"), "##SBATCH -N 2\n").unwrap();
+        let warning = |command| slurm_directives(&job(1, command, false), dir.path());
+        let found = warning("bash 'my job.sh'").unwrap();
+        assert!(
+            found.ends_with("--nodes 2 --time 02:00:00 --gpus 4"),
+            "{found}"
+        );
+        assert_eq!(warning("bash plain.sh"), None);
+    }
+}

@@ -1,0 +1,221 @@
+//! Applies `--env`, `--env-file` and `--venv` to a job. It must never print the value of an environment variable.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use trainyard_proto::v1::{EnvironmentVariable, EnvironmentVariableWithSecretValue, JobSpec};
+use trainyard_shared::job::shell::quote;
+
+use super::applied::Applied;
+use super::env_file;
+use crate::error::Error;
+use crate::input::read_text;
+
+/// See the head of this file.
+#[derive(Debug, Clone, Default, Args)]
+pub(super) struct EnvironmentArgs {
+    /// Set an environment variable for the job; without a value, it is copied from your shell. Can be repeated
+    #[arg(long = "env", value_name = "NAME[=VALUE]")]
+    variables: Vec<String>,
+    /// Read environment variables from a file of NAME=VALUE lines; names such as HF_TOKEN are passed as secrets. Can be repeated
+    #[arg(long, value_name = "FILE")]
+    env_file: Vec<PathBuf>,
+    /// Use this virtual or conda environment on the nodes that can see it [default for `run`: the active environment]
+    #[arg(long, value_name = "DIR")]
+    venv: Option<PathBuf>,
+}
+
+impl EnvironmentArgs {
+    /// Applies the files, then `--env`, then `--venv`. `shell` looks up the user's environment variables.
+    pub(super) fn add_to(
+        &self,
+        spec: &mut JobSpec,
+        shell: &impl Fn(&str) -> Option<String>,
+        applied: &mut Applied,
+    ) -> Result<(), Error> {
+        for path in &self.env_file {
+            let file = format!("--env-file {}", path.display());
+            let text = read_text(path).map_err(|error| Error::usage(format!("{file}: {error}")))?;
+            let entries = env_file::parse(&text)
+                .map_err(|(line, problem)| Error::usage(format!("{file}:{line}: {problem}")))?;
+            for entry in entries {
+                // As with Docker, a name that the shell does not have is skipped.
+                let Some(value) = entry.value.or_else(|| shell(&entry.name)) else {
+                    continue;
+                };
+                let field = match looks_secret(&entry.name) && !value.is_empty() {
+                    true => set_secret(spec, &entry.name, value),
+                    false => set(spec, &entry.name, literal(&value)),
+                };
+                applied.flag(field, format!("{file}:{}", entry.line));
+            }
+        }
+        for text in &self.variables {
+            let (name, value) = match text.split_once('=') {
+                Some((name, value)) => (name, Some(value.to_owned())),
+                None => (text.as_str(), shell(text)),
+            };
+            let value = value.ok_or_else(|| {
+                Error::usage(format!(
+                    "--env {name}: this environment variable is not set; set it, or pass {name}=VALUE"
+                ))
+            })?;
+            if looks_secret(name) && !value.is_empty() {
+                applied.warnings.push(format!(
+                    "--env {name}: every reader of the workspace can see this value; if it is a secret, pass it with --secret {name}"
+                ));
+            }
+            applied.flag(set(spec, name, literal(&value)), "--env");
+        }
+        if let Some(directory) = &self.venv {
+            let directory = std::path::absolute(directory)?;
+            if directory.is_dir() && !directory.join("bin").is_dir() {
+                return Err(Error::usage(format!(
+                    "--venv {}: this is not a virtual or conda environment, because it has no bin directory",
+                    directory.display()
+                )));
+            }
+            use_venv(spec, &directory);
+        }
+        Ok(())
+    }
+}
+
+/// Puts the programs of a virtual or conda environment first on the job's `PATH`. A node that cannot see the environment says so in the
+/// job preparation, and uses its own programs.
+pub(crate) fn use_venv(spec: &mut JobSpec, directory: &Path) {
+    let name = directory.display().to_string();
+    let variable = match directory.join("conda-meta").is_dir() {
+        true => "CONDA_PREFIX",
+        false => "VIRTUAL_ENV",
+    };
+    set(spec, variable, literal(&name));
+    let mut variables = spec.environment_variables.iter();
+    let path = variables.find(|it| it.name == "PATH");
+    let path = path.map_or("$PATH", |it| it.value.as_str());
+    let path = format!("{}/bin:{path}", literal(&name));
+    set(spec, "PATH", path);
+    // `python` is often a link to an interpreter elsewhere, which the node must have too.
+    let program = match directory.join("bin/python").exists() {
+        true => format!("{name}/bin/python"),
+        false => format!("{name}/bin"),
+    };
+    let warning = format!(
+        "trainyard: warning: the job cannot run {program} on this node, so it uses the node's own programs; put the environment on shared \
+         storage, or create one with --setup"
+    );
+    let check = format!("[ -x {} ] || echo {} >&2", quote(&program), quote(&warning));
+    let preparation = &mut spec.job_preparation.get_or_insert_default().command_line;
+    *preparation = format!("{check}\n{preparation}").trim_end().to_owned();
+}
+
+/// The text of a job file that agents expand to exactly this value.
+pub(crate) fn literal(value: &str) -> String {
+    value.replace('$', "\\$")
+}
+
+/// Sets or replaces an environment variable, and returns its field.
+fn set(spec: &mut JobSpec, name: &str, value: String) -> String {
+    spec.secrets.retain(|it| it.name != name);
+    let name = name.to_owned();
+    let list = &mut spec.environment_variables;
+    let known = list.iter().position(|it| it.name == name);
+    let index = put(list, known, EnvironmentVariable { name, value });
+    format!("environmentVariables[{index}]")
+}
+
+/// Sets or replaces a secret, and returns its field. A plain variable of the same name is removed.
+pub(super) fn set_secret(spec: &mut JobSpec, name: &str, value: String) -> String {
+    spec.environment_variables.retain(|it| it.name != name);
+    let known = spec.secrets.iter().position(|it| it.name == name);
+    let secret = EnvironmentVariableWithSecretValue {
+        name: name.to_owned(),
+        value,
+        value_secret_reference: None,
+    };
+    format!("secrets[{}]", put(&mut spec.secrets, known, secret))
+}
+
+fn put<T>(list: &mut Vec<T>, known: Option<usize>, item: T) -> usize {
+    let index = known.unwrap_or(list.len());
+    list.splice(index..known.map_or(index, |known| known + 1), [item]);
+    index
+}
+
+/// Whether the name suggests a credential, such as `HF_TOKEN`, `WANDB_API_KEY` or `PGPASSWORD`.
+fn looks_secret(name: &str) -> bool {
+    const ENDINGS: [&str; 6] = [
+        "TOKEN",
+        "SECRET",
+        "PASSWORD",
+        "PASSWD",
+        "PASSPHRASE",
+        "APIKEY",
+    ];
+    let name = name.to_ascii_uppercase();
+    let name = name.trim_end_matches(|c: char| c.is_ascii_digit() || c == '_');
+    let last = name.rsplit(['_', '-', '.']).next().unwrap_or_default();
+    ["KEY", "PASS", "PAT"].contains(&last) || ENDINGS.iter().any(|it| last.ends_with(it))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials_are_recognized_by_their_names() {
+        for name in ["HF_TOKEN", "wandb_api_key", "PGPASSWORD", "API_KEY_2"] {
+            assert!(looks_secret(name), "{name}");
+        }
+        for name in [
+            "MAX_TOKENS",
+            "TOKENIZERS_PARALLELISM",
+            "HF_TOKEN_PATH",
+            "MONKEY",
+        ] {
+            assert!(!looks_secret(name), "{name}");
+        }
+    }
+
+    #[test]
+    fn a_flag_overrides_the_file_whose_credentials_are_secrets() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "LR=1\nHF_TOKEN=hush\nCOST=$5\nUNSET\n").unwrap();
+        let args = EnvironmentArgs {
+            variables: vec!["LR=2".into(), "API_KEY=open".into()],
+            env_file: vec![file.path().to_owned()],
+            venv: None,
+        };
+        let (mut spec, mut applied) = (JobSpec::default(), Applied::default());
+        args.add_to(&mut spec, &|_| None, &mut applied).unwrap();
+        let plain = spec.environment_variables.iter();
+        let plain: Vec<_> = plain
+            .map(|it| format!("{}={}", it.name, it.value))
+            .collect();
+        assert_eq!(plain, ["LR=2", "COST=\\$5", "API_KEY=open"]);
+        assert_eq!(spec.secrets[0].value, "hush");
+        assert_eq!(applied.warnings.len(), 1);
+        assert!(applied.warnings[0].ends_with("--secret API_KEY"));
+    }
+
+    #[test]
+    fn a_node_that_cannot_see_the_environment_says_so_and_continues() {
+        let dir = tempfile::Builder::new()
+            .prefix("it's $a")
+            .tempdir()
+            .unwrap();
+        let mut spec = JobSpec::default();
+        use_venv(&mut spec, dir.path());
+        assert!(spec.environment_variables[1].value.ends_with("/bin:$PATH"));
+        let check = spec.job_preparation.unwrap().command_line;
+        let prepare = || {
+            let mut bash = std::process::Command::new("bash");
+            let output = bash.args(["-c", &check]).output().unwrap();
+            assert!(output.status.success());
+            String::from_utf8(output.stderr).unwrap()
+        };
+        assert!(prepare().contains(dir.path().to_str().unwrap()));
+        std::fs::create_dir(dir.path().join("bin")).unwrap();
+        assert_eq!(prepare(), "");
+    }
+}

@@ -1,0 +1,78 @@
+//! The flags that `trainyard run` and `trainyard job create` share. Both commands apply them with [`JobArgs::add_to`], so each flag has one
+//! meaning. A flag overrides the job file, or adds to it where the key is a list.
+
+use clap::Args;
+use trainyard_proto::v1::JobSpec;
+
+use super::applied::Applied;
+use super::environment::EnvironmentArgs;
+use super::mounts::MountArgs;
+use super::options::OptionArgs;
+use super::resources::ResourceArgs;
+use super::secrets::SecretArgs;
+use super::{command_checks, setup};
+use crate::error::Error;
+
+/// See the head of this file.
+#[derive(Debug, Clone, Default, Args)]
+pub(crate) struct JobArgs {
+    #[command(flatten)]
+    resources: ResourceArgs,
+    /// Run the command on every node, with NODE_RANK, NNODES, MASTER_ADDR and MASTER_PORT set [default: on the first node only]
+    #[arg(long)]
+    each_node: bool,
+    /// Container image to run in [default: no container]
+    #[arg(short, long, value_name = "IMAGE")]
+    pub(crate) image: Option<String>,
+    /// Bash command to run on every node before the job starts, such as 'uv sync'; the job fails if it does. Can be repeated
+    #[arg(long, value_name = "COMMAND")]
+    pub(crate) setup: Vec<String>,
+    #[command(flatten)]
+    environment: EnvironmentArgs,
+    #[command(flatten)]
+    secrets: SecretArgs,
+    #[command(flatten)]
+    pub(crate) mounts: MountArgs,
+    #[command(flatten)]
+    options: OptionArgs,
+}
+
+impl JobArgs {
+    /// Applies every flag except `--mount`, which needs the schedulers. The job must already have its toolkit and working directory.
+    pub(crate) fn add_to(
+        &self,
+        spec: &mut JobSpec,
+        account: Option<&str>,
+    ) -> Result<Applied, Error> {
+        let mut applied = Applied::default();
+        let variable = |name: &str| std::env::var(name).ok();
+        applied.given.extend(self.options.add_to(spec, account));
+        self.resources.add_to(spec, &mut applied)?;
+        if let Some(image) = &self.image {
+            let settings = spec.container_settings.get_or_insert_default();
+            let registry = settings.image_source_registry.get_or_insert_default();
+            registry.image.clone_from(image);
+            applied.flag("containerSettings.imageSourceRegistry.image", "--image");
+        }
+        if self.each_node {
+            let Some(settings) = &mut spec.custom_toolkit_settings else {
+                return Err(Error::usage(
+                    "--each-node applies only to a plain command (customToolkitSettings); the other toolkits already start processes on \
+                     every node",
+                ));
+            };
+            settings.each_node = true;
+        }
+        self.environment.add_to(spec, &variable, &mut applied)?;
+        applied.given.extend(self.secrets.add_to(spec, variable)?);
+        if !self.setup.is_empty() {
+            setup::add_to(spec, &self.setup)?;
+            applied.flag("jobPreparation", "--setup");
+        }
+        if self.resources.nodes.is_some() {
+            let warning = command_checks::first_node_only(spec);
+            applied.warnings.extend(warning);
+        }
+        Ok(applied)
+    }
+}

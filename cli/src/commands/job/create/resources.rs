@@ -1,0 +1,175 @@
+//! Applies the flags for nodes, GPUs, CPUs, memory, priority and time to a job. Pure.
+
+use clap::{Args, ValueEnum};
+use prost_types::Duration;
+use trainyard_proto::v1::{JobSpec, SchedulingPriority};
+use trainyard_shared::text::{duration, size};
+
+use super::applied::Applied;
+use crate::error::Error;
+
+/// See the head of this file.
+#[derive(Debug, Clone, Default, Args)]
+pub(super) struct ResourceArgs {
+    /// Number of GPUs per node, optionally with their model, such as 2 or H100:2; 0 for a CPU-only job [default: whole nodes]
+    #[arg(short, long, value_name = "[MODEL:]COUNT", value_parser = gpus)]
+    gpus: Option<Gpus>,
+    /// Number of nodes; the job starts only when all of them are available [default: 1]
+    #[arg(short = 'N', long, value_name = "COUNT")]
+    pub(super) nodes: Option<u32>,
+    /// Number of CPUs to reserve on each node; without --gpus, the job is CPU-only
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
+    cpus: Option<u32>,
+    /// Memory to reserve on each node, such as 16G, rounded up to whole gigabytes; without --gpus, the job is CPU-only
+    #[arg(long, alias = "mem", value_name = "SIZE", value_parser = size::parse_gigabytes)]
+    memory: Option<u32>,
+    /// Time limit for each attempt, such as 2h, 90m or 1-12:00:00. As in Slurm, a plain number means minutes
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse_slurm, conflicts_with = "max_wall_clock_time")]
+    time: Option<Duration>,
+    /// Priority in the cluster's queue [default: normal]
+    #[arg(long, value_enum, ignore_case = true)]
+    priority: Option<Priority>,
+}
+
+/// The value of `--priority`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Priority {
+    // After the others. (Not doc comments: clap would print a line for each value.)
+    Low,
+    // The default.
+    Normal,
+    // Before the others.
+    High,
+}
+
+impl From<Priority> for SchedulingPriority {
+    fn from(priority: Priority) -> Self {
+        match priority {
+            Priority::Low => Self::Low,
+            Priority::Normal => Self::Normal,
+            Priority::High => Self::High,
+        }
+    }
+}
+
+/// The value of `--gpus`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Gpus {
+    model: Option<String>,
+    /// `None`: whole nodes.
+    count: Option<u32>,
+}
+
+/// Parses `2`, `H100:2`, SkyPilot's `H100` for one GPU, Slurm's `gpu:2` and `gpu:h100:2`, and Docker's `all`.
+fn gpus(text: &str) -> Result<Gpus, String> {
+    const FORM: &str = "expected a number of GPUs, or MODEL:COUNT such as H100:2";
+    let text = text.strip_prefix("gpu:").unwrap_or(text);
+    let is_number = |text: &str| !text.contains(|c: char| c.is_ascii_alphabetic());
+    let (model, count) = match text.split_once(':') {
+        Some((model, _)) if is_number(model) => return Err(FORM.to_owned()),
+        Some((model, count)) => (Some(model), count),
+        None if text.starts_with(char::is_alphabetic) && text.contains(char::is_numeric) => {
+            (Some(text), "1")
+        }
+        None => (None, text),
+    };
+    let count = match count {
+        "all" => None,
+        count => Some(count.parse().map_err(|_| FORM)?),
+    };
+    let model = model.map(str::to_owned);
+    Ok(Gpus { model, count })
+}
+
+impl ResourceArgs {
+    /// Applies the flags. Call it after `--gpu-model` has been applied.
+    pub(super) fn add_to(&self, spec: &mut JobSpec, applied: &mut Applied) -> Result<(), Error> {
+        if let Some(nodes) = self.nodes {
+            spec.node_count = nodes;
+            applied.flag("nodeCount", format!("--nodes {nodes}"));
+        }
+        if let Some(gpus) = &self.gpus {
+            if gpus.count.is_some() || spec.resources_per_node.is_some() {
+                spec.resources_per_node.get_or_insert_default().gpus = gpus.count;
+            }
+            applied.flag("resourcesPerNode.gpus", "--gpus");
+            if let Some(model) = &gpus.model {
+                const FIELD: &str = "nodeSelector.gpuModels";
+                if applied.given.iter().any(|(field, _)| field == FIELD) {
+                    return Err(Error::usage(
+                        "--gpus and --gpu-model both name a GPU model; name it in only one of them",
+                    ));
+                }
+                let models = model.split(',').map(str::to_owned);
+                spec.node_selector.get_or_insert_default().gpu_models = models.collect();
+                applied.flag(FIELD, "--gpus");
+            }
+        }
+        if let Some(cpus) = self.cpus {
+            spec.resources_per_node.get_or_insert_default().cpus = cpus;
+            applied.flag("resourcesPerNode.cpus", format!("--cpus {cpus}"));
+        }
+        if let Some(memory) = self.memory {
+            spec.resources_per_node.get_or_insert_default().memory_gb = memory;
+            applied.flag("resourcesPerNode.memoryGB", format!("--memory {memory}G"));
+        }
+        if self.cpus.is_some() || self.memory.is_some_and(|memory| memory > 0) {
+            self.share_nodes(spec, applied)?;
+        }
+        if let Some(time) = self.time {
+            spec.constraints.get_or_insert_default().max_wall_clock_time = Some(time);
+            let flag = format!("--time {}", duration::format(&time));
+            applied.flag("constraints.maxWallClockTime", flag);
+        }
+        if let Some(priority) = self.priority {
+            spec.set_scheduling_priority(priority.into());
+            applied.flag("schedulingPriority", "--priority");
+        }
+        Ok(())
+    }
+
+    /// A job that reserves CPUs or memory shares its nodes, so it needs a number of GPUs. As in Slurm, the default is none.
+    fn share_nodes(&self, spec: &mut JobSpec, applied: &mut Applied) -> Result<(), Error> {
+        let selector = spec.node_selector.as_ref();
+        let names_model = selector.is_some_and(|it| !it.gpu_models.is_empty());
+        let part = spec.resources_per_node.get_or_insert_default();
+        if part.gpus.is_some() {
+            return Ok(());
+        }
+        if self.gpus.is_some() || names_model || part.gpu_memory_gb > 0 {
+            return Err(Error::usage(
+                "--cpus and --memory reserve part of a node, so the job needs a number of GPUs; pass --gpus COUNT",
+            ));
+        }
+        part.gpus = Some(0);
+        applied.warnings.push(
+            "the job gets no GPU, because it has --cpus or --memory without --gpus; pass --gpus COUNT, or --gpus 0 to confirm"
+                .to_owned(),
+        );
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gpus_are_read_as_other_schedulers_write_them() {
+        for (text, model, count) in [
+            ("2", None, Some(2)),
+            ("0", None, Some(0)),
+            ("H100:2", Some("H100"), Some(2)),
+            ("A100-80GB", Some("A100-80GB"), Some(1)),
+            ("gpu:2", None, Some(2)),
+            ("gpu:h100:4", Some("h100"), Some(4)),
+            ("all", None, None),
+        ] {
+            let model = model.map(str::to_owned);
+            assert_eq!(gpus(text), Ok(Gpus { model, count }), "{text}");
+        }
+        for text in ["", "two", "2:H100", ":2", "H100:", "0.5", "2x", "-1"] {
+            assert!(gpus(text).is_err(), "{text}");
+        }
+    }
+}

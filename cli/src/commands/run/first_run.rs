@@ -1,0 +1,122 @@
+//! Prepares an empty site for its first `trainyard run`: creates a workspace and an auto-scaling cluster, both named `default`.
+//!
+//! Several runs may do this at once. Each step accepts that another run has already done it, and a run that finds the workspace without its
+//! cluster finishes the work.
+
+use tonic::{Code, Status};
+use trainyard_proto::v1::storage_binding::Target;
+use trainyard_proto::v1::{
+    AutoScaleSettings, Cluster, CreateClusterRequest, CreateWorkspaceRequest,
+    ListWorkspacesRequest, ScaleSettings, StorageBinding, Workspace,
+};
+use trainyard_shared::client::new_request_id;
+use trainyard_shared::validate::MAX_NODES;
+
+use super::args::RunArgs;
+use super::scope;
+use crate::api::Api;
+use crate::args::scope::selected_workspace;
+use crate::args::{defaults, dev_site};
+use crate::error::Error;
+use crate::output::console::note;
+use crate::output::text::count;
+
+/// Name of the workspace and of the cluster.
+const DEFAULT: &str = "default";
+/// Resource name of the workspace.
+const WORKSPACE: &str = "workspaces/default";
+/// Name of the workspace's storage under `trainyard dev`.
+const STORAGE: &str = "files";
+
+/// Creates what the site lacks. Does nothing if the user has selected another workspace or cluster, or if the site has another workspace.
+pub(super) async fn prepare(api: &Api, args: &RunArgs) -> Result<(), Error> {
+    let workspace = selected_workspace(&args.experiment.workspace)?;
+    let clusters = scope::known_clusters(args)?;
+    if workspace.is_some_and(|it| it != DEFAULT) || clusters.iter().any(|it| it.id != DEFAULT) {
+        return Ok(());
+    }
+    let workspaces: Vec<Workspace> = api.list(ListWorkspacesRequest::default()).await?;
+    let is_empty = workspaces.is_empty();
+    let is_default = |workspace: &Workspace| workspace.name == WORKSPACE;
+    if !workspaces.iter().all(is_default)
+        || !is_empty && !api.all_clusters(WORKSPACE).await?.is_empty()
+    {
+        return Ok(());
+    }
+    if !scope::may_create_clusters(api).await {
+        return match is_empty {
+            true => Err(Error::failure(
+                "you have access to no workspace; ask an administrator to create one if necessary, and to give you the contributor role \
+                 in it: trainyard user update -n USER --grant contributor:WORKSPACE",
+            )),
+            false => Ok(()),
+        };
+    }
+    if is_empty {
+        create_workspace(api).await?;
+    }
+    create_cluster(api).await
+}
+
+async fn create_workspace(api: &Api) -> Result<(), Error> {
+    let storage = defaults::path().and_then(dev_site::storage);
+    let binding = storage.iter().map(|directory| StorageBinding {
+        share: STORAGE.to_owned(),
+        target: Some(Target::HostPath(directory.clone())),
+    });
+    let request = CreateWorkspaceRequest {
+        workspace_id: DEFAULT.to_owned(),
+        workspace: Some(Workspace {
+            storage_bindings: binding.collect(),
+            ..Workspace::default()
+        }),
+        request_id: new_request_id(),
+        validate_only: false,
+    };
+    if is_new(api.create_workspace(request).await)? {
+        let storage = storage.map(|directory| format!(" with the storage {STORAGE} ({directory})"));
+        note(&format!(
+            "trainyard: the site had no workspace; created the workspace {DEFAULT}{}",
+            storage.unwrap_or_default()
+        ));
+    }
+    Ok(())
+}
+
+async fn create_cluster(api: &Api) -> Result<(), Error> {
+    // A cluster's maximum counts against quotas, so it is no larger than the site.
+    let nodes = u32::try_from(api.all_nodes("").await?.len());
+    let nodes = nodes.unwrap_or(MAX_NODES).clamp(1, MAX_NODES);
+    let request = CreateClusterRequest {
+        parent: WORKSPACE.to_owned(),
+        cluster_id: DEFAULT.to_owned(),
+        cluster: Some(Cluster {
+            scale_settings: Some(ScaleSettings {
+                manual: None,
+                auto_scale: Some(AutoScaleSettings {
+                    maximum_node_count: nodes,
+                    ..AutoScaleSettings::default()
+                }),
+            }),
+            ..Cluster::default()
+        }),
+        request_id: new_request_id(),
+        validate_only: false,
+    };
+    if is_new(api.create_cluster(request).await)? {
+        note(&format!(
+            "trainyard: created the cluster {DEFAULT}, which auto-scales up to {}",
+            count(nodes.into(), "node")
+        ));
+    }
+    Ok(())
+}
+
+/// Whether this request created the resource, rather than another run.
+fn is_new<T>(response: Result<T, Status>) -> Result<bool, Status> {
+    match response {
+        Ok(_) => Ok(true),
+        Err(status) if status.code() == Code::AlreadyExists => Ok(false),
+        Err(status) => Err(status),
+    }
+}

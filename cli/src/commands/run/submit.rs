@@ -1,0 +1,154 @@
+//! Submits the job or the array of `trainyard run`, and then detaches from it, follows it, or attaches the terminal to it.
+
+use tonic::Status;
+use trainyard_proto::v1::{CreateJobArrayRequest, CreateJobRequest, Job, JobSpec, ParameterSweep};
+use trainyard_shared::client::new_request_id;
+use trainyard_shared::file::SWEEP;
+use trainyard_shared::names::{ExperimentName, JobName};
+
+use super::args::RunArgs;
+use super::{checks, interactive, name, spec};
+use crate::api::Api;
+use crate::api::errors::violations;
+use crate::commands::job::create::{FieldFlags, announce, report_array};
+use crate::commands::job::follow::{Follow, Options};
+use crate::context::Context;
+use crate::error::Error;
+use crate::output::console::{Console, note, warn};
+
+/// What `trainyard run` creates.
+pub(super) struct Submission {
+    pub(super) spec: JobSpec,
+    pub(super) sweep: Option<ParameterSweep>,
+    /// The fields that flags have set, each with its flag.
+    pub(super) given: FieldFlags,
+}
+
+/// Creates the job or array, and returns the exit status of the command.
+pub(super) async fn submit(
+    context: &Context,
+    api: Api,
+    args: &RunArgs,
+    experiment: &ExperimentName,
+    Submission { spec, sweep, given }: Submission,
+) -> Result<u8, Error> {
+    let job = Job {
+        spec: Some(spec),
+        ..Job::default()
+    };
+    let unread = checks::unread_input().filter(|_| !args.is_interactive());
+    warn(unread.as_slice());
+    if let Some(sweep) = sweep {
+        let create = async |job_id| {
+            let request = CreateJobArrayRequest {
+                parent: experiment.to_string(),
+                job_id,
+                job: Some(job.clone()),
+                sweep: Some(sweep.clone()),
+                request_id: new_request_id(),
+                validate_only: false,
+            };
+            api.create_job_array(request).await
+        };
+        let (name, array) = named(&api, args, experiment, &given, create).await?;
+        return report_array(context, &api, &name, &array, !args.detach, false).await;
+    }
+    let create = async |job_id| {
+        let request = CreateJobRequest {
+            parent: experiment.to_string(),
+            job_id,
+            job: Some(job.clone()),
+            request_id: new_request_id(),
+            validate_only: false,
+        };
+        api.create_job(request).await
+    };
+    let (name, job) = named(&api, args, experiment, &given, create).await?;
+    warn(&job.warnings);
+    if args.detach {
+        announce(context, &name, &job)?;
+        return Ok(0);
+    }
+    note(&format!("created {name}"));
+    if args.is_interactive() {
+        return interactive::attach(api, name, &spec::line(&args.command), args.streams).await;
+    }
+    let options = Options::whole_job().asking();
+    let status = Follow::new(api, name, Console::standard(), options)
+        .run()
+        .await?;
+    if unread.is_none() {
+        // The program that writes to the pipe may have been slow.
+        warn(checks::unread_input().as_slice());
+    }
+    Ok(status)
+}
+
+/// Calls `create` with the name from `-n`, or with a generated name.
+async fn named<T>(
+    api: &Api,
+    args: &RunArgs,
+    experiment: &ExperimentName,
+    given: &FieldFlags,
+    create: impl AsyncFn(String) -> Result<T, Status>,
+) -> Result<(JobName, T), Error> {
+    let created = match &args.name {
+        Some(id) => create(id.clone()).await.map(|it| (id.clone(), it)),
+        None => {
+            let stem = match args.command.is_empty() {
+                true => "shell".to_owned(),
+                false => name::stem(&args.command),
+            };
+            name::create(api, &stem, &experiment.to_string(), create).await
+        }
+    };
+    let (id, response) = created.map_err(|status| match violations(&status) {
+        wrong if wrong.is_empty() => status.into(),
+        wrong => refusal(wrong, given),
+    })?;
+    let name = JobName::new(experiment, &id).map_err(|error| Error::failure(error.to_string()))?;
+    Ok((name, response))
+}
+
+/// What is wrong, by the flags that have said it.
+pub(super) fn refusal(
+    wrong: impl IntoIterator<Item = (String, String)>,
+    given: &FieldFlags,
+) -> Error {
+    let lines = wrong.into_iter().map(|(field, message)| {
+        let field = field.trim_start_matches("job.").trim_start_matches("spec.");
+        let field = match field.strip_prefix("sweep.") {
+            Some(rest) => format!("{SWEEP}.{rest}"),
+            None => field.to_owned(),
+        };
+        let flag = given
+            .iter()
+            .find(|(known, _)| field.starts_with(known.as_str()));
+        match flag {
+            Some((_, flag)) => format!("{flag}: {message}"),
+            None => format!("{field}: {message}"),
+        }
+    });
+    Error::failure(lines.collect::<Vec<_>>().join("\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_names_the_flag_that_has_said_it() {
+        let given = vec![("cluster".to_owned(), "--cluster gpuu".to_owned())];
+        let wrong = [
+            (
+                "job.spec.cluster.id".to_owned(),
+                "does not exist".to_owned(),
+            ),
+            ("nodeCount".to_owned(), "at most 10000".to_owned()),
+        ];
+        assert_eq!(
+            refusal(wrong, &given).to_string(),
+            "--cluster gpuu: does not exist\nnodeCount: at most 10000"
+        );
+    }
+}

@@ -9,7 +9,9 @@ use trainyard_shared::job::image::Reference;
 use super::problem::Problem;
 use super::runner::Runner;
 use super::step::{Step, interruptible, took};
-use crate::container::{AttachRequest, Container, ContainerError, ContainerSpec, Login, qualified};
+use crate::container::{
+    AttachRequest, Container, ContainerError, ContainerSpec, Login, qualified, working_directory,
+};
 use crate::layout::Layout;
 
 /// There where a host has GPUs of NVIDIA.
@@ -66,6 +68,8 @@ impl Runner {
             return Err(refuse(&error.to_string()).of_definition().into());
         }
         let image = qualified(&self.assignment.image);
+        let mut needed = layout.host_directories(&self.assignment, None);
+        needed.push((&tools.dir).into());
         let wanted = ContainerSpec {
             name: name(layout),
             login: registry.and_then(|registry| Login::of(registry, &image)),
@@ -75,6 +79,7 @@ impl Runner {
                 .map(|s| s.shm_size.trim().to_owned())
                 .unwrap_or_default(),
             directories: layout.visible_directories(&self.assignment),
+            replaceable: working_directory::replaceable(&layout.work_dir, &needed),
             tools,
             gpus: Path::new(NVIDIA).exists() && node.is_some_and(|node| !node.gpus.is_empty()),
             own_gpus: self.gpus_for_container(layout)?,

@@ -6,7 +6,7 @@ use std::{fs, io};
 use tokio::process::Command;
 
 use super::ATTENDED;
-use super::command::{as_user, give, text};
+use super::command::{ROOT, as_user, give, text};
 use super::login::LoginFile;
 use super::running::PREFIXES_OF_THE_RUNTIME;
 use super::runtime::{ContainerSpec, Runtime, first_process, is_source};
@@ -22,8 +22,6 @@ const LOGINS: [&str; 2] = [
     "/root/.apptainer/docker-config.json",
     "/root/.docker/config.json",
 ];
-/// The unpacked image, among the container's files.
-const ROOT: &str = "root";
 /// Its settings, among the container's files.
 const CONFIG: &str = "config";
 /// Where programs are in it.
@@ -187,6 +185,7 @@ pub(super) mod tests {
             },
             shm_size: "16gb".into(),
             directories: vec!["/d/a, b".into()],
+            replaceable: None,
             tools: Tools {
                 dir: "/d/tools".into(),
                 loader: None,

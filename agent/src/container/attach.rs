@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::running::Container;
 use super::runtime::ContainerSpec;
+use super::working_directory;
 use crate::isolation::paths::attach::Binds;
 use crate::isolation::paths::{UserPath, beneath};
 use crate::os::mountinfo::parse_table;
@@ -34,6 +35,7 @@ pub(crate) struct AttachRequest {
     container: Container,
     user: Credentials,
     directories: Vec<UserPath>,
+    replaceable: Option<UserPath>,
     hides_processes: bool,
 }
 
@@ -43,13 +45,14 @@ impl AttachRequest {
             container,
             user: wanted.user.clone(),
             directories: wanted.directories.clone(),
+            replaceable: wanted.replaceable.clone(),
             hides_processes,
         }
     }
 
     fn attach(&self) -> io::Result<()> {
         let none = None::<&str>;
-        let binds = Binds::open(&self.user, &self.directories)?;
+        let mut binds = Binds::open(&self.user, &self.directories)?;
         let host_proc = beneath::open_root("/proc".as_ref())?;
         self.container.namespaces()?.enter()?;
         // If the host saw these mounts, removing the container would remove the job's files.
@@ -67,6 +70,11 @@ impl AttachRequest {
                 MsFlags::MS_REMOUNT | flags,
                 Some("hidepid=2"),
             )?;
+        }
+        if let Some(directory) = &self.replaceable
+            && working_directory::has_files(&self.user, directory)?
+        {
+            binds.remove(directory);
         }
         let root = beneath::open_root("/".as_ref())?;
         binds.attach("/", &root, ResolveFlag::RESOLVE_IN_ROOT)

@@ -12,6 +12,8 @@ use crate::os::user::Credentials;
 
 /// Where programs are looked for.
 pub(super) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// The directory of the unpacked image among the files of an apptainer or enroot container. enroot calls it the container's name.
+pub(super) const ROOT: &str = "root";
 /// Gives the container shared memory of its own; the host's `/dev` is seen in there, with what is mounted on it.
 const SHARED_MEMORY: &str = r#"mount -t tmpfs -o "$0" shm /dev/shm && exec "$@""#;
 

@@ -120,6 +120,7 @@ impl Runtime {
         let cannot = |error: io::Error| dir.refuses(&error);
         dir.make().map_err(cannot)?;
         self.unpack(&dir, wanted, &mut said).await?;
+        let wanted = &self.without_replaced(&dir, wanted).await;
         let mut command = if self.is_enroot() {
             self.enroot_start(&dir.files(), wanted)
         } else {

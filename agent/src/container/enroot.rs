@@ -9,12 +9,10 @@ use std::process::Stdio;
 use tokio::process::Command;
 
 use super::ATTENDED;
-use super::command::{as_user, plain, text};
+use super::command::{ROOT, as_user, plain, text};
 use super::runtime::{ContainerSpec, Runtime, first_process, is_source};
 use crate::os::user::Credentials;
 
-/// The container's name for enroot, which knows no other in the same directory.
-const NAME: &str = "root";
 /// Where Docker Hub answers.
 const DOCKER_HUB: &str = "registry-1.docker.io";
 /// In place of the image's own start, whose command may take no other.
@@ -57,7 +55,7 @@ impl Runtime {
         wanted: &ContainerSpec,
         image: &Path,
     ) -> Command {
-        let words = ["create", "--name", NAME, &text(image)].map(str::to_owned);
+        let words = ["create", "--name", ROOT, &text(image)].map(str::to_owned);
         self.enroot(files, wanted, &words)
     }
 
@@ -154,7 +152,7 @@ fn start_arguments(wanted: &ContainerSpec, script: &Path) -> Vec<String> {
         let path = directory.replace('\\', "\\134").replace(' ', "\\040");
         mount(format!("{path}:{path}:none:x-create=dir,rbind,{how}"));
     }
-    words.push(NAME.to_owned());
+    words.push(ROOT.to_owned());
     words.extend(first_process(&wanted.tools));
     words.push(ATTENDED.to_owned());
     words

@@ -17,10 +17,12 @@ mod command;
 mod daemonless;
 mod enroot;
 mod login;
+mod proxy;
 mod running;
 mod runtime;
 mod selection;
 mod unpack;
+pub(crate) mod working_directory;
 
 pub(crate) use attach::AttachRequest;
 pub use login::Login;

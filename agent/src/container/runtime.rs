@@ -61,6 +61,8 @@ pub struct ContainerSpec {
     pub shm_size: String,
     /// Directories that it sees at the same paths. A runtime that is root never gets them: see [`Runtime::runs_as_root`].
     pub directories: Vec<UserPath>,
+    /// The working directory, if it is among `directories` only in case the image has no files there.
+    pub replaceable: Option<UserPath>,
     /// This program, for its first process.
     pub tools: Tools,
     /// Whether it gets the host's GPUs and their driver.
@@ -221,6 +223,7 @@ impl Runtime {
         let is_reference = self.name() == "podman" && Reference::parse(&wanted.image).is_ok();
         let transport = if is_reference { "docker://" } else { "" };
         let mut command = self.command(&["pull", &format!("{transport}{}", wanted.image)]);
+        command.envs(super::proxy::variables());
         // There for docker only, and without a secret.
         let directory = self.state.join(format!("{}.login", wanted.name));
         if let Some(login) = &wanted.login {

@@ -14,10 +14,11 @@ use std::io;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
-use super::command::{give, set_mode};
+use super::command::{ROOT, give, set_mode};
 use super::daemonless::{ContainerDir, discard};
 use super::enroot::write_script;
 use super::runtime::{ContainerError, ContainerSpec, IMAGES, Runtime};
+use super::working_directory::image_test;
 
 /// An image's name for who gets it, and for the job's user.
 const IMAGE: &str = "image";
@@ -53,6 +54,22 @@ impl Runtime {
             self.perform(directory, command, &mut said).await?;
         }
         Ok(())
+    }
+
+    /// The container without the host's working directory, if the unpacked image supplies that.
+    pub(super) async fn without_replaced(
+        &self,
+        directory: &ContainerDir,
+        wanted: &ContainerSpec,
+    ) -> ContainerSpec {
+        let mut wanted = wanted.clone();
+        if let Some(path) = wanted.replaceable.take() {
+            let test = image_test(&wanted, &directory.files().join(ROOT), &path);
+            if self.perform(directory, test, |_| ()).await.is_ok() {
+                wanted.directories.retain(|other| *other != path);
+            }
+        }
+        wanted
     }
 
     /// Makes the directory that is the user's.
@@ -95,8 +112,9 @@ impl Runtime {
         } else {
             self.apptainer_pull(&scratch, wanted, &beside)
         };
-        self.perform(directory, command.map_err(cannot)?, said)
-            .await?;
+        let mut command = command.map_err(cannot)?;
+        command.envs(super::proxy::variables());
+        self.perform(directory, command, said).await?;
         take(&beside).map_err(cannot)?;
         let images = self.state.join(IMAGES);
         fs::create_dir_all(&images).map_err(cannot)?;

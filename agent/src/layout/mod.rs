@@ -422,6 +422,15 @@ impl Layout {
     /// The directories that the job must see in a container or sandbox, each before those below it.
     #[must_use]
     pub fn visible_directories(&self, assignment: &Assignment) -> Vec<UserPath> {
+        self.host_directories(assignment, Some(&self.work_dir))
+    }
+
+    /// The same with this working directory, or without one.
+    pub(crate) fn host_directories(
+        &self,
+        assignment: &Assignment,
+        work_dir: Option<&UserPath>,
+    ) -> Vec<UserPath> {
         let mut found: Vec<UserPath> = vec![(&self.job_root).into(), (&self.mount_root).into()];
         // A directory of the host is no mount but a link to it.
         let volumes = assignment
@@ -433,7 +442,7 @@ impl Layout {
             _ => None,
         }));
         let named = self.directories.iter().map(JobDirectory::path);
-        for path in named.chain([self.work_dir.clone()]) {
+        for path in named.chain(work_dir.cloned()) {
             if !found.iter().any(|known| path.starts_with(known.clone())) {
                 found.push(path);
             }

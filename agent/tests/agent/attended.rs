@@ -75,6 +75,7 @@ impl Host {
 
     fn wanted(&self, image: &str) -> ContainerSpec {
         ContainerSpec {
+            replaceable: None,
             name: "c-1".into(),
             image: image.into(),
             login: None,
@@ -164,6 +165,32 @@ async fn an_image_is_got_once() {
             started.await.unwrap();
             assert_eq!(said, expected);
             host.runtime.remove("c-1").await.unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_working_directory_of_the_host_is_not_mounted_over_files_of_the_image() {
+    // The unpacked image has files in `/usr`, and none in `/etc`. The start fails with the runtime's arguments.
+    let standin = r#"#!/bin/sh
+[ "$1" != --silent ] || shift
+case $1 in
+  build) mkdir -p "$3/usr/code" ;;
+  create) mkdir -p "$ENROOT_DATA_PATH/$3/usr/code" ;;
+  *) echo "$*" >&2; exit 1 ;;
+esac
+"#;
+    for runtime in ["apptainer", "enroot"] {
+        let host = Host::new(runtime, standin);
+        for (directory, is_mounted) in [("/usr", false), ("/etc", true), ("/missing", false)] {
+            let mut wanted = host.wanted("/image");
+            wanted.directories = vec![directory.into()];
+            wanted.replaceable = Some(directory.into());
+            let arguments = host.runtime.start(&wanted, |_| ()).await.unwrap_err().0;
+            host.runtime.remove("c-1").await.unwrap();
+            assert!(arguments.contains("--mount"), "{arguments}");
+            assert_eq!(arguments.contains(directory), is_mounted, "{arguments}");
         }
     }
 }

@@ -85,6 +85,11 @@ impl Binds {
         Ok(Self { trees, descriptors })
     }
 
+    /// Leaves a directory out.
+    pub(crate) fn remove(&mut self, directory: &UserPath) {
+        self.trees.retain(|(path, _)| path != directory);
+    }
+
     /// Attaches the directories whose paths start with `base`. `root` is the open directory at `base`. Root creates the mount points in
     /// it, so it must hold nothing of the host's and must not pass mounts on. Changes the working directory.
     pub(crate) fn attach(

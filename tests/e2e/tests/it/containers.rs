@@ -378,6 +378,35 @@ fn choose_runtime(cluster: &mut Cluster, name: &str, script: &str) {
 }
 
 #[test]
+fn only_pulls_get_the_proxy_and_a_directory_of_the_image_is_not_hidden() {
+    let files = [TOOLS, &["/etc/of-the-image=/etc/passwd"]].concat();
+    let image = Image::make("workdir", &files, &[]);
+    let mut cluster = Cluster::builder().start().unwrap();
+    cluster.open_workspace(1).unwrap();
+    let agent = &mut cluster.node("node-1").daemon;
+    agent.set_env("HTTPS_PROXY", "http://127.0.0.1:1");
+    let script = r#"case " $* " in *" pull "*) echo "via $https_proxy" >&2; exit 1;; esac; exec /usr/bin/podman"#;
+    choose_runtime(&mut cluster, "podman", script);
+    let job = in_image(JobFile::custom("true"), "localhost/missing:1");
+    cluster.submit("pulls", &job).unwrap();
+    assert_ne!(cluster.wait("pulls").unwrap(), 0);
+    let failed = cluster.show("pulls").unwrap();
+    let why = text(&failed, "/executionInfo/errors/0/message");
+    assert!(why.contains("via http://127.0.0.1:1"), "{why}");
+
+    // The image has /etc too, but not the project.
+    let project = cluster.open_folder("project").unwrap();
+    std::fs::write(project.join("of-the-host"), "").unwrap();
+    let project = project.display().to_string();
+    for (name, directory) in [("of-the-image", "/etc"), ("of-the-host", &project)] {
+        let command = format!("[ -f {name} ] && [ -z \"$https_proxy$HTTPS_PROXY\" ]");
+        let job = JobFile::custom(&command).set("workingDirectory", json!(directory));
+        cluster.submit(name, &in_image(job, &image.0)).unwrap();
+        succeed(&cluster, name);
+    }
+}
+
+#[test]
 fn an_image_is_pulled_from_a_registry_that_asks_for_a_password() {
     const PASSWORD: &str = "open-sesame";
     const HASH: &str = "$2b$05$txEzqy/AF5QeZat2.fCvUeJdJFNW93gtNAVgFCaPWlXS792L1iJcG";

@@ -277,7 +277,7 @@ async fn output_directories_are_listed_read_and_followed() {
         attempt: 1,
         output_directory_id: id.to_owned(),
         directory: directory.to_owned(),
-        shared: None,
+        ..Default::default()
     };
     let listed = client.list_node_files(list("MODEL", "")).await.unwrap();
     let listed: Vec<_> = listed
@@ -329,7 +329,7 @@ async fn the_directory_of_logs_shows_the_spool_and_what_the_job_put_there() {
         attempt: 1,
         output_directory_id: "stdouterr".to_owned(),
         directory: ".".to_owned(),
-        shared: None,
+        ..Default::default()
     };
     let listed = client.list_node_files(request).await.unwrap().into_inner();
     let listed: Vec<_> = listed

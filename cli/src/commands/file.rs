@@ -5,8 +5,10 @@
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use trainyard_proto::v1::FileInfo;
+use trainyard_shared::text::file_name::decode;
 
 use crate::args::scope::workspace;
 use crate::args::{WorkspaceArg, YesArg};
@@ -16,9 +18,12 @@ use crate::output::console::confirm;
 use crate::output::table::Table;
 use crate::output::text::{bytes, time_of_seconds};
 use crate::storage::client::Storage;
-use crate::storage::progress::Progress;
-use crate::storage::transfer::{Transfer, all};
-use crate::storage::{local_files, pattern};
+use crate::storage::download::download;
+use crate::storage::selection::Selection;
+use crate::storage::source::argument;
+use crate::storage::tree::failed;
+use crate::storage::warnings::Warnings;
+use crate::storage::{pattern, upload};
 
 /// See the head of this file.
 #[derive(Debug, Subcommand)]
@@ -55,7 +60,7 @@ pub(crate) struct PutArgs {
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
     /// Destination: a new name, or a directory if it ends with `/`
-    #[arg(required = true, value_name = "STORAGE:PATH")]
+    #[arg(required = true, value_name = "STORAGE:PATH", value_parser = remote_path())]
     to: RemotePath,
 }
 
@@ -64,9 +69,9 @@ pub(crate) struct GetArgs {
     #[command(flatten)]
     place: StorageArgs,
     /// Files, directories or patterns to download
-    #[arg(required = true, value_name = "STORAGE:PATH")]
+    #[arg(required = true, value_name = "STORAGE:PATH", value_parser = remote_path())]
     files: Vec<RemotePath>,
-    /// Destination: a directory or a new name [default: the current directory]
+    /// Destination: a directory, or a new name for one file or directory that is not a pattern [default: the current directory]
     #[arg(
         long,
         value_name = "PATH",
@@ -81,7 +86,7 @@ pub(crate) struct LsArgs {
     #[command(flatten)]
     place: StorageArgs,
     /// Directory or file to list
-    #[arg(value_name = "STORAGE:PATH")]
+    #[arg(value_name = "STORAGE:PATH", value_parser = remote_path())]
     directory: RemotePath,
     /// Also list the contents of subdirectories
     #[arg(short, long)]
@@ -93,7 +98,7 @@ pub(crate) struct RmArgs {
     #[command(flatten)]
     place: StorageArgs,
     /// Files to delete, or directories with `-r`
-    #[arg(required = true, value_name = "STORAGE:PATH")]
+    #[arg(required = true, value_name = "STORAGE:PATH", value_parser = remote_path())]
     files: Vec<RemotePath>,
     /// Delete directories and their contents
     #[arg(short, long)]
@@ -122,6 +127,11 @@ impl FromStr for RemotePath {
             path: path.trim_start_matches('/').to_owned(),
         })
     }
+}
+
+/// Also accepts a path that is not UTF-8.
+fn remote_path() -> impl TypedValueParser<Value = RemotePath> {
+    OsStringValueParser::new().try_map(|word| argument(word).parse::<RemotePath>())
 }
 
 impl std::fmt::Display for RemotePath {
@@ -158,122 +168,68 @@ async fn put(context: &Context, args: PutArgs) -> Result<(), Error> {
         );
         return Err(Error::usage(text));
     }
-    let mut transfers = Vec::new();
+    let (mut entries, mut warnings) = (Vec::new(), Warnings::default());
     for file in &args.files {
-        let name = match is_directory {
-            true => format!("{}{}", args.to.path, local_files::name(file)?),
-            false => args.to.path.clone(),
-        };
-        transfers.extend(local_files::files(file)?.into_iter().map(|found| Transfer {
-            remote: join(&name, &found.below),
-            size: found.size,
-            local: found.path,
-        }));
+        let mut remote = decode(&args.to.path);
+        if is_directory {
+            remote.push(name_of(file)?);
+        }
+        entries.extend(upload::entries(file, &remote, &mut warnings)?);
     }
-    all(
-        &storage,
-        transfers,
-        Progress::begin("sent"),
-        |storage, transfer, progress| {
-            Box::pin(async move {
-                storage
-                    .put(&transfer.local, &transfer.remote, &progress)
-                    .await
-            })
-        },
-    )
-    .await
+    upload::upload(&storage, entries, warnings).await
+}
+
+/// The last component of a local path. For `.` and `..`, that is the name of the directory.
+fn name_of(path: &Path) -> Result<PathBuf, Error> {
+    if let Some(name) = path.file_name() {
+        return Ok(name.into());
+    }
+    let whole = path.canonicalize().map_err(|error| failed(path, &error))?;
+    let unnamed = || {
+        Error::usage(format!(
+            "{} has no name; give a destination name",
+            path.display()
+        ))
+    };
+    whole.file_name().map(PathBuf::from).ok_or_else(unnamed)
 }
 
 async fn get(context: &Context, args: GetArgs) -> Result<(), Error> {
-    let into = args.to.is_dir() || args.to.to_string_lossy().ends_with('/');
+    let into = args.files.len() > 1 || args.to.is_dir() || args.to.to_string_lossy().ends_with('/');
     for file in &args.files {
         let storage = args.place.storage(context, &file.storage)?;
-        let found = find(&storage, file).await?;
-        for (_, below) in &found {
-            local_files::check_below(below)?;
-        }
-        if found.len() > 1 && !into && pattern::is_pattern(&file.path) {
-            let text =
-                format!("{file} matches several files, so `--to` must be an existing directory");
-            return Err(Error::usage(text));
-        }
-        let transfers = found.into_iter().map(|(file, below)| {
-            let local = match into {
-                true => args.to.join(below),
-                // The directory itself, or the file, gets the new name.
-                false => match Path::new(&below).components().skip(1).collect::<PathBuf>() {
-                    rest if rest.as_os_str().is_empty() => args.to.clone(),
-                    rest => args.to.join(rest),
-                },
-            };
-            Transfer {
-                remote: file.name,
-                size: file.size_bytes,
-                local,
+        let path = file.path.trim_end_matches('/');
+        let (base, rest) = pattern::split(path);
+        let name = decode(path).file_name().map(PathBuf::from);
+        let mut selection = Selection::default();
+        let mut to = args.to.as_path();
+        let found = match (rest, name) {
+            (None, Some(mut name)) => {
+                if let (false, Some(parent), Some(new)) = (into, to.parent(), to.file_name()) {
+                    (to, name) = (parent, new.into());
+                }
+                selection.add_path(&storage, path, &name).await?
             }
-        });
-        let transfers = transfers.collect();
-        all(
-            &storage,
-            transfers,
-            Progress::begin("received"),
-            |storage, transfer, progress| {
-                Box::pin(async move {
-                    storage
-                        .get(&transfer.remote, &transfer.local, &progress)
-                        .await
-                })
-            },
-        )
-        .await?;
+            // The matches keep their paths from the first wildcard on. The top of the storage has no name, and stands for its contents.
+            (rest, _) => {
+                let rest = rest.as_deref().unwrap_or("*");
+                selection
+                    .add_matches(&storage, &base, rest, Path::new(""))
+                    .await?
+            }
+        };
+        if !found {
+            return Err(Error::failure(format!("{file}: no such file")));
+        }
+        download(&storage, selection, to).await?;
     }
     Ok(())
-}
-
-/// The files that a name stands for, with whole paths; and where each goes below the place that they are copied to.
-async fn find(storage: &Storage, wanted: &RemotePath) -> Result<Vec<(FileInfo, String)>, Error> {
-    let path = wanted.path.trim_end_matches('/');
-    let (base, rest) = pattern::split(path);
-    let listed = storage.list(&base, true).await?;
-    let name = base.rsplit('/').next().unwrap_or_default().to_owned();
-    let looks_like_one = matches!(&listed[..], [one] if !one.is_directory && one.name == name);
-    // So does a directory whose only file has the name of the directory.
-    let is_file = looks_like_one && !storage.has(&join(&base, &name)).await?;
-    let files = listed.into_iter().filter(|file| !file.is_directory);
-    let found: Vec<_> = files
-        .filter_map(|mut file| {
-            let below = match &rest {
-                // What stands for several keeps the part that tells them apart.
-                Some(rest) => pattern::matches(rest, &file.name).then(|| file.name.clone())?,
-                None if is_file => name.clone(),
-                None => join(&name, &file.name),
-            };
-            file.name = match is_file {
-                true => base.clone(),
-                false => join(&base, &file.name),
-            };
-            Some((file, below))
-        })
-        .collect();
-    if found.is_empty() {
-        return Err(Error::failure(format!("{wanted}: no such file")));
-    }
-    Ok(found)
-}
-
-fn join(above: &str, below: &str) -> String {
-    match (above.trim_end_matches('/'), below) {
-        ("", below) => below.to_owned(),
-        (above, "") => above.to_owned(),
-        (above, below) => format!("{above}/{below}"),
-    }
 }
 
 async fn ls(context: &Context, args: LsArgs) -> Result<(), Error> {
     let storage = args.place.storage(context, &args.directory.storage)?;
     let path = args.directory.path.trim_end_matches('/');
-    let files = storage.list(path, args.recursive).await?;
+    let files = storage.list(path, args.recursive).await?.into_readable();
     context.output().list(&files, table)
 }
 

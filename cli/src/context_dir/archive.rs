@@ -1,18 +1,18 @@
-//! Packs files into a tar archive. The same content always gives the same bytes: the archive has no real times and no owners.
+//! Packs files into a tar archive that only its owner can read. Unchanged files always give the same bytes: the archive has no owners, and
+//! no real times of directories.
 
-use std::fs::File;
+use std::fs::{File, Permissions};
 use std::io::{self, BufWriter, Read, Seek};
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
 
 use tar::{Builder, EntryType, Header};
 
-use super::walk::{ContextFile, failed};
 use crate::error::Error;
 use crate::storage::client::sha256_of;
+use crate::storage::tree::{Entry, Kind, failed};
 
-/// Modification time of all files, in seconds since 1970: the year 2000. `tar` warns about 0.
-const TIME: u64 = 946_684_800;
+/// Modification time of directories, in seconds since 1970: the year 2000. The real time changes whenever an ignored file is created.
+const DIRECTORY_TIME: u64 = 946_684_800;
 
 /// An archive in an unnamed temporary file.
 pub(super) struct Archive {
@@ -22,37 +22,41 @@ pub(super) struct Archive {
     pub(super) digest: String,
 }
 
-/// Packs these files of the directory `root`.
-pub(super) fn make(root: &Path, files: &[ContextFile]) -> Result<Archive, Error> {
+/// Packs these entries.
+pub(super) fn make(files: &[Entry]) -> Result<Archive, Error> {
     let temporary = |error| failed(&std::env::temp_dir(), &error);
     let file = tempfile::tempfile().map_err(temporary)?;
+    // The upload preserves the mode.
+    file.set_permissions(Permissions::from_mode(0o600))
+        .map_err(temporary)?;
     let mut builder = Builder::new(BufWriter::with_capacity(1 << 20, file));
     for file in files {
-        let path = root.join(&file.below);
-        append(&mut builder, &path, file).map_err(|error| failed(&path, &error))?;
+        append(&mut builder, file).map_err(|error| failed(&file.source, &error))?;
     }
     finish(builder).map_err(temporary)
 }
 
-fn append(
-    builder: &mut Builder<BufWriter<File>>,
-    path: &Path,
-    file: &ContextFile,
-) -> io::Result<()> {
+fn append(builder: &mut Builder<BufWriter<File>>, file: &Entry) -> io::Result<()> {
     let mut header = Header::new_gnu();
     header.set_uid(0);
     header.set_gid(0);
-    header.set_mtime(TIME);
+    header.set_mode(file.attributes.mode);
+    // `tar` warns about times up to 0.
+    header.set_mtime(file.attributes.modified_seconds.max(1).unsigned_abs());
     header.set_size(file.size);
-    if let Some(target) = &file.link {
-        header.set_entry_type(EntryType::Symlink);
-        header.set_mode(0o777);
-        return builder.append_link(&mut header, &file.below, target);
+    match &file.kind {
+        Kind::Link(target) => {
+            header.set_entry_type(EntryType::Symlink);
+            return builder.append_link(&mut header, &file.below, target);
+        }
+        Kind::Directory => {
+            header.set_entry_type(EntryType::Directory);
+            header.set_mtime(DIRECTORY_TIME);
+            return builder.append_data(&mut header, &file.below, io::empty());
+        }
+        Kind::File => header.set_entry_type(EntryType::Regular),
     }
-    let content = File::open(path)?;
-    let is_executable = content.metadata()?.permissions().mode() & 0o100 != 0;
-    header.set_entry_type(EntryType::Regular);
-    header.set_mode(if is_executable { 0o755 } else { 0o644 });
+    let content = File::open(&file.source)?;
     // The content must have the size in the header, even if the file changes meanwhile.
     let mut content = content.take(file.size);
     builder.append_data(&mut header, &file.below, &mut content)?;
@@ -74,7 +78,13 @@ fn finish(builder: Builder<BufWriter<File>>) -> io::Result<Archive> {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
+
+    fn walk(dir: &Path) -> Vec<Entry> {
+        super::super::walk::walk(dir, u64::MAX, &mut Default::default()).unwrap()
+    }
 
     #[test]
     fn tar_reads_the_archive_and_its_name_is_that_of_the_content() {
@@ -85,26 +95,26 @@ mod tests {
         std::fs::create_dir(&to).unwrap();
         std::fs::write(from.join(&long), "x".repeat(1_000)).unwrap();
         std::fs::write(from.join("run.sh"), "#!/bin/sh\n").unwrap();
-        std::fs::set_permissions(from.join("run.sh"), std::fs::Permissions::from_mode(0o700))
-            .unwrap();
+        std::fs::set_permissions(from.join("run.sh"), Permissions::from_mode(0o700)).unwrap();
         std::os::unix::fs::symlink("run.sh", from.join("link")).unwrap();
-        let files = super::super::walk::walk(&from).unwrap();
-        let first = make(&from, &files).unwrap();
+        let files = walk(&from);
+        let first = make(&files).unwrap();
         let status = std::process::Command::new("tar")
-            .args(["-xf", "-", "-C"])
+            .args(["-xpf", "-", "-C"])
             .arg(&to)
             .stdin(first.file)
             .status();
         assert!(status.unwrap().success());
         assert_eq!(std::fs::read(to.join(&long)).unwrap(), vec![b'x'; 1_000]);
         let mode = to.join("link").metadata().unwrap().permissions().mode();
-        assert_eq!(mode & 0o777, 0o755);
+        assert_eq!(mode & 0o777, 0o700);
 
-        let copied = super::super::walk::walk(&to).unwrap();
-        assert_eq!(make(&to, &copied).unwrap().digest, first.digest);
+        std::fs::create_dir(to.join("d".repeat(90)).join(".git")).unwrap();
+        let copied = walk(&to);
+        assert_eq!(make(&copied).unwrap().digest, first.digest);
         std::fs::write(to.join("run.sh"), "#!/bin/sh\n\n").unwrap();
-        let changed = super::super::walk::walk(&to).unwrap();
-        assert_ne!(make(&to, &changed).unwrap().digest, first.digest);
+        let changed = walk(&to);
+        assert_ne!(make(&changed).unwrap().digest, first.digest);
     }
 
     #[test]
@@ -115,11 +125,11 @@ mod tests {
             format!("../{}", "t".repeat(150)),
         );
         std::os::unix::fs::symlink(&target, from.path().join(&name)).unwrap();
-        let files = super::super::walk::walk(from.path()).unwrap();
+        let files = walk(from.path());
         let status = std::process::Command::new("tar")
-            .args(["-xf", "-", "-C"])
+            .args(["-xpf", "-", "-C"])
             .arg(to.path())
-            .stdin(make(from.path(), &files).unwrap().file)
+            .stdin(make(&files).unwrap().file)
             .status();
         assert!(status.unwrap().success());
         assert_eq!(
@@ -132,9 +142,9 @@ mod tests {
     fn a_file_that_shrinks_is_an_error() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("log"), "long").unwrap();
-        let files = super::super::walk::walk(dir.path()).unwrap();
+        let files = walk(dir.path());
         std::fs::write(dir.path().join("log"), "l").unwrap();
-        let error = make(dir.path(), &files).err().unwrap();
+        let error = make(&files).err().unwrap();
         assert!(error.to_string().contains("became shorter"), "{error}");
     }
 }

@@ -19,9 +19,12 @@ use trainyard_shared::names::{WorkspaceName, check_user_id};
 
 use crate::api::Api;
 use crate::error::Error;
+use crate::output::console::note;
 use crate::output::text::{bytes, last_segment};
 use crate::storage::client::Storage;
 use crate::storage::progress::Progress;
+use crate::storage::tree::{Entry, Kind};
+use crate::storage::warnings::Warnings;
 
 /// Bytes of the files of a context.
 const MAX_BYTES: u64 = 1 << 30;
@@ -72,7 +75,7 @@ impl ContextArgs {
             ));
         }
         let files = files_of(directory)?;
-        let archive = archive::make(directory, &files)?;
+        let archive = archive::make(&files)?;
         let storage = find(api, workspace, self.context_storage.as_deref()).await?;
         let user = api
             .who_am_i(WhoAmIRequest {})
@@ -84,8 +87,12 @@ impl ContextArgs {
             let there = Storage::new(api.clone(), workspace.to_string(), storage.name(), "");
             let progress = Progress::begin("sent");
             progress.expect(archive.size);
-            there.put_open(&archive.file, &path, &progress).await?;
-            progress.finish(files.len());
+            if !there.put_open(&archive.file, &path, &progress).await? {
+                note(&format!(
+                    "warning: other users may be able to read {path}, because the storage refused its permissions or the node runs an older release"
+                ));
+            }
+            progress.finish(files.iter().filter(|it| it.kind != Kind::Directory).count());
         }
         use_in(
             spec,
@@ -114,18 +121,20 @@ fn unpack(path: &str, digest: &str, size: u64) -> String {
     [
         format!("head -c {size} \"$AZ_BATCHAI_JOB_MOUNT_ROOT/{MOUNT}/{path}\" >\"{COPY}\" || exit"),
         format!("[ \"$(sha256sum <\"{COPY}\")\" = '{digest}  -' ] || {{ echo '{changed}' >&2; exit 1; }}"),
-        format!("mkdir -p \"{PLACE}\" && tar -xf \"{COPY}\" -C \"{PLACE}\" && rm \"{COPY}\" && cd \"{PLACE}\" || exit"),
+        format!("mkdir -p \"{PLACE}\" && tar -xpf \"{COPY}\" -C \"{PLACE}\" && rm \"{COPY}\" && cd \"{PLACE}\" || exit"),
     ]
     .join("\n")
 }
 
 /// What belongs to the context, in order; refuses one that is too large.
-fn files_of(directory: &Path) -> Result<Vec<walk::ContextFile>, Error> {
+fn files_of(directory: &Path) -> Result<Vec<Entry>, Error> {
     if !directory.is_dir() {
         let text = format!("--context: {} is not a directory", directory.display());
         return Err(Error::usage(text));
     }
-    let files = walk::walk(directory)?;
+    let mut warnings = Warnings::default();
+    let files = walk::walk(directory, MAX_BYTES, &mut warnings)?;
+    warnings.print();
     let size: u64 = files.iter().map(|file| file.size).sum();
     if size <= MAX_BYTES {
         return Ok(files);
@@ -310,7 +319,7 @@ mod tests {
         let pack = |code: &str| {
             std::fs::create_dir_all(at("project")).unwrap();
             std::fs::write(at("project/train.py"), code).unwrap();
-            archive::make(&at("project"), &files_of(&at("project")).unwrap()).unwrap()
+            archive::make(&files_of(&at("project")).unwrap()).unwrap()
         };
         let submitted = pack("mine");
         let path = path_of("ann@example.org", &submitted.digest).unwrap();

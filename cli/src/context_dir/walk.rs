@@ -6,9 +6,9 @@
 //! - A file that git tracks is excluded only by `.trainyardignore`.
 //! - If patterns from outside exclude the whole context directory, those that match every name in it are dropped. The others still apply,
 //!   so that a `.env` stays on this machine.
+//! - A relative link out of the directory is replaced with its content, if that fits. An absolute one may work on the nodes, and stays.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::path::{Path, PathBuf};
 
 use ignore::Match;
@@ -16,16 +16,8 @@ use ignore::gitignore::{Gitignore, GitignoreBuilder};
 
 use super::git;
 use crate::error::Error;
-
-/// A file or symbolic link that belongs to the context.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct ContextFile {
-    /// Path relative to the context directory.
-    pub(super) below: PathBuf,
-    pub(super) size: u64,
-    /// The target, if it is a symbolic link.
-    pub(super) link: Option<PathBuf>,
-}
+use crate::storage::tree::{self, Entry, Filter, Kind, failed};
+use crate::storage::warnings::Warnings;
 
 /// The patterns of one ignore file.
 struct IgnoreFile {
@@ -74,7 +66,8 @@ struct Walk<'a> {
     /// The ignore files that apply to the current directory, in order of increasing precedence.
     ignore_files: Vec<IgnoreFile>,
     tracked: BTreeSet<PathBuf>,
-    files: Vec<ContextFile>,
+    /// For each open directory: the number of ignore files above it, and whether it is ignored and only contains tracked files.
+    levels: Vec<(usize, bool)>,
 }
 
 impl<'a> Walk<'a> {
@@ -84,7 +77,7 @@ impl<'a> Walk<'a> {
             root,
             ignore_files: Vec::new(),
             tracked: BTreeSet::new(),
-            files: Vec::new(),
+            levels: Vec::new(),
         };
         if let Some(repository) = root.ancestors().find(|dir| git::is_repository(dir)) {
             let spared = spare_root.then_some(root);
@@ -136,9 +129,19 @@ impl<'a> Walk<'a> {
         following.next().is_some_and(|file| file.starts_with(path))
     }
 
-    /// Collects the files below `dir`. `only_tracked`: the directory is ignored, but contains tracked files.
-    fn visit(&mut self, dir: &Path, only_tracked: bool) -> Result<(), Error> {
-        let inherited = self.ignore_files.len();
+    /// Whether a pattern excludes `path` or the current directory.
+    fn is_excluded(&self, path: &Path, is_dir: bool) -> bool {
+        self.levels
+            .last()
+            .is_some_and(|(_, only_tracked)| *only_tracked)
+            || self.is_ignored(path, is_dir, false)
+    }
+}
+
+impl Filter for Walk<'_> {
+    fn enter(&mut self, dir: &Path) {
+        let only_tracked = dir != self.root && self.is_excluded(dir, true);
+        self.levels.push((self.ignore_files.len(), only_tracked));
         if dir != self.root && git::is_repository(dir) {
             self.add_repository(dir, dir, None);
         }
@@ -146,59 +149,86 @@ impl<'a> Walk<'a> {
             self.ignore_files
                 .push(IgnoreFile::read(&dir.join(name), dir, None));
         }
-        for entry in std::fs::read_dir(dir).map_err(|error| failed(dir, &error))? {
-            let path = entry.map_err(|error| failed(dir, &error))?.path();
-            let status = path
-                .symlink_metadata()
-                .map_err(|error| failed(&path, &error))?;
-            let is_ignored = only_tracked || self.is_ignored(&path, status.is_dir(), false);
-            let is_kept = !is_ignored
-                || self.is_tracked(&path) && !self.is_ignored(&path, status.is_dir(), true);
-            if !is_kept || path.ends_with(".git") {
-                continue;
-            }
-            if status.is_dir() {
-                self.visit(&path, is_ignored)?;
-            } else if status.is_file() || status.is_symlink() {
-                let link = status.is_symlink().then(|| path.read_link()).transpose();
-                self.files.push(ContextFile {
-                    below: path.strip_prefix(self.root).unwrap_or(&path).to_owned(),
-                    size: if status.is_file() { status.len() } else { 0 },
-                    link: link.map_err(|error| failed(&path, &error))?,
-                });
-            }
-        }
-        self.ignore_files.truncate(inherited);
-        Ok(())
     }
 
-    fn into_files(mut self) -> Result<Vec<ContextFile>, Error> {
-        self.visit(self.root, false)?;
-        self.files.sort_by(|a, b| a.below.cmp(&b.below));
-        Ok(self.files)
+    fn leave(&mut self) {
+        if let Some((inherited, _)) = self.levels.pop() {
+            self.ignore_files.truncate(inherited);
+        }
+    }
+
+    fn includes(&self, path: &Path, is_dir: bool) -> bool {
+        !path.ends_with(".git")
+            && (!self.is_excluded(path, is_dir)
+                || self.is_tracked(path) && !self.is_ignored(path, is_dir, true))
     }
 }
 
-/// The files of the context directory `root`, sorted by path.
-pub(super) fn walk(root: &Path) -> Result<Vec<ContextFile>, Error> {
+/// The entries of the context directory `root`, sorted by path. Links are replaced with their content only while the files stay within
+/// `max_bytes`.
+pub(super) fn walk(
+    root: &Path,
+    max_bytes: u64,
+    warnings: &mut Warnings,
+) -> Result<Vec<Entry>, Error> {
     let root = root.canonicalize().map_err(|error| failed(root, &error))?;
-    let like_git = Walk::new(&root, false);
+    let entries = not_ignored(&root, warnings)?;
+    let mut room = max_bytes.saturating_sub(size(&entries));
+    tree::adapt_links(&root, entries, warnings, |link, target, real, warnings| {
+        // A parent of the context directory contains the link itself.
+        if target.is_absolute() || root.starts_with(real) {
+            return Ok(None);
+        }
+        let mut found = Warnings::default();
+        // What cannot be read completely stays a link, which the warning names.
+        let content = content_of(link, real, &mut found).unwrap_or_default();
+        if content.is_empty() || size(&content) > room {
+            return Ok(None);
+        }
+        room -= size(&content);
+        warnings.0.extend(found.0);
+        Ok(Some(content))
+    })
+}
+
+/// The entries that replace a link to `real`. Of the links out of a linked directory, only those to files are followed.
+fn content_of(link: &Entry, real: &Path, warnings: &mut Warnings) -> Result<Vec<Entry>, Error> {
+    let mut content = Vec::from_iter(Entry::following(real, &link.below)?);
+    if real.is_dir() {
+        let entries = not_ignored(real, warnings)?;
+        let entries = tree::adapt_links(real, entries, warnings, |link, target, real, _| {
+            let file = Entry::following(real, &link.below)?;
+            let file = file.filter(|file| file.kind == Kind::File && target.is_relative());
+            Ok(file.map(|file| vec![file]))
+        })?;
+        content.extend(entries.into_iter().map(|entry| Entry {
+            below: link.below.join(&entry.below),
+            ..entry
+        }));
+    }
+    Ok(content)
+}
+
+fn size(entries: &[Entry]) -> u64 {
+    entries.iter().map(|entry| entry.size).sum()
+}
+
+/// The entries below the canonical path `root` that the ignore rules leave.
+fn not_ignored(root: &Path, warnings: &mut Warnings) -> Result<Vec<Entry>, Error> {
+    let mut like_git = Walk::new(root, false);
     if !root
         .ancestors()
         .any(|dir| like_git.is_ignored(dir, true, false))
     {
-        let files = like_git.into_files()?;
+        let mut found = Warnings::default();
+        let entries = tree::walk(root, &mut like_git, &mut found)?;
         // A pattern such as `scratch/*` excludes the content without matching the directory.
-        if !files.is_empty() {
-            return Ok(files);
+        if entries.iter().any(|entry| entry.kind != Kind::Directory) {
+            warnings.0.extend(found.0);
+            return Ok(entries);
         }
     }
-    Walk::new(&root, true).into_files()
-}
-
-/// The error for a path that cannot be read or written.
-pub(super) fn failed(path: &Path, error: &io::Error) -> Error {
-    Error::failure(format!("--context: {}: {error}", path.display()))
+    tree::walk(root, &mut Walk::new(root, true), warnings)
 }
 
 #[cfg(test)]
@@ -236,11 +266,7 @@ mod tests {
         ] {
             write(path, "x");
         }
-        let found = walk(place.path()).unwrap();
-        let found: Vec<&str> = found
-            .iter()
-            .map(|file| file.below.to_str().unwrap())
-            .collect();
+        let found = names(place.path());
         assert_eq!(
             found,
             [
@@ -281,7 +307,8 @@ mod tests {
     }
 
     fn names(dir: &Path) -> Vec<String> {
-        let files = walk(dir).unwrap().into_iter();
+        let entries = walk(dir, u64::MAX, &mut Warnings::default()).unwrap();
+        let files = entries.iter().filter(|entry| entry.kind != Kind::Directory);
         files.map(|file| file.below.display().to_string()).collect()
     }
 
@@ -311,6 +338,47 @@ mod tests {
         assert_eq!(
             names(&dir.join("a/b")).join(" "),
             "c/anchored kept.log m.c name open[ out/tracked runx tracked.log train.py wanted.tmp x"
+        );
+    }
+
+    #[test]
+    fn links_work_in_the_copy_or_are_named() {
+        let repository = repository(
+            ".env\n",
+            "p/a.py p/.env common/b.py common/.env large/1 large/2 large/3",
+        );
+        let root = repository.path().canonicalize().unwrap().join("p");
+        std::fs::create_dir(root.join("empty")).unwrap();
+        for (name, target) in [
+            ("absolute", root.join("a.py")),
+            ("b.py", "../common/b.py".into()),
+            ("common", "../common".into()),
+            ("ignored", ".env".into()),
+            ("inside", "empty".into()),
+            ("large", "../large".into()),
+            ("parent", "..".into()),
+            ("shared", "/dev".into()),
+        ] {
+            std::os::unix::fs::symlink(target, root.join(name)).unwrap();
+        }
+        let mut warnings = Warnings::default();
+        let entries = walk(&root, 5, &mut warnings).unwrap();
+        let described = entries.iter().map(|entry| match &entry.kind {
+            Kind::Directory => format!("{}/", entry.below.display()),
+            Kind::File => entry.below.display().to_string(),
+            Kind::Link(target) => format!("{}>{}", entry.below.display(), target.display()),
+        });
+        assert_eq!(
+            described.collect::<Vec<_>>().join(" "),
+            "a.py absolute>a.py b.py common/ common/b.py empty/ ignored>.env inside>empty large>../large parent>.. shared>/dev"
+        );
+        let named = warnings
+            .0
+            .iter()
+            .filter_map(|text| text.split_once(" is a symbolic link")?.0.rsplit('/').next());
+        assert_eq!(
+            named.collect::<Vec<_>>(),
+            ["b.py", "common", "ignored", "large", "parent", "shared"]
         );
     }
 

@@ -3,8 +3,7 @@
 
 use std::fs::File;
 use std::io::{self, Write};
-use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::time::{Duration, Instant};
 
 use ring::digest::{Context as Digest, SHA256};
@@ -13,11 +12,14 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 use trainyard_proto::v1::storage_service_client::StorageServiceClient;
 use trainyard_proto::v1::{
-    FileInfo, StorageDelete, StorageList, StorageRead, StorageRequest, StorageResponse,
-    StorageStart, StorageWrite, storage_request, storage_response::Kind, storage_start::Operation,
+    StorageDelete, StorageList, StorageRead, StorageRequest, StorageResponse, StorageStart,
+    StorageWrite, storage_request, storage_response::Kind, storage_start::Operation,
 };
 
+use super::destination::PartialFile;
 use super::progress::Progress;
+use super::source::Listing;
+use super::tree::{attributes, failed};
 use crate::api::Api;
 use crate::error::Error;
 
@@ -138,7 +140,7 @@ impl Storage {
         path: &str,
         operation: Operation,
     ) -> Result<(RequestSender, Streaming<StorageResponse>), Status> {
-        let changes = matches!(operation, Operation::Write(_) | Operation::Delete(_));
+        let changes = !matches!(operation, Operation::List(_) | Operation::Read(_));
         let start = StorageStart {
             path: path.to_owned(),
             operation: Some(operation),
@@ -165,17 +167,19 @@ impl Storage {
     }
 
     /// What is in a directory, or the file itself.
-    pub(crate) async fn list(&self, path: &str, recursive: bool) -> Result<Vec<FileInfo>, Error> {
+    pub(crate) async fn list(&self, path: &str, recursive: bool) -> Result<Listing, Error> {
         let operation = Operation::List(StorageList { recursive });
         let (to, mut answers) = self.call(path, operation).await?;
         drop(to);
-        let mut files = Vec::new();
+        let mut listing = Listing::default();
         while let Some(answer) = answers.message().await? {
             if let Some(Kind::Files(part)) = answer.kind {
-                files.extend(part.files);
+                listing.files.extend(part.files);
+                listing.unreadable.extend(part.unreadable);
+                listing.requested = listing.requested.or(part.requested);
             }
         }
-        Ok(files)
+        Ok(listing)
     }
 
     /// Whether something is there.
@@ -201,26 +205,33 @@ impl Storage {
         Ok(())
     }
 
-    /// Copies a file there, unless it is there.
-    pub(crate) async fn put(
-        &self,
-        local: &Path,
-        remote: &str,
-        progress: &Progress,
-    ) -> Result<(), Error> {
-        progress.name(remote);
-        let unreadable = |error: io::Error| Error::failure(format!("{}: {error}", local.display()));
-        let file = File::open(local).map_err(unreadable)?;
-        self.put_open(&file, remote, progress).await
+    /// Performs an operation that sends no data and can be repeated. Returns whether the attributes in it were applied.
+    pub(crate) async fn change(&self, path: &str, operation: Operation) -> Result<bool, Error> {
+        let once = async |operation| -> Result<bool, CopyFailure> {
+            let (_to, mut answers) = self.call(path, operation).await?;
+            while let Some(answer) = answers.message().await? {
+                if let Some(Kind::End(end)) = answer.kind {
+                    return Ok(end.attributes_applied);
+                }
+            }
+            Err(Status::unavailable("the connection ended early").into())
+        };
+        let mut tries = Retries::new();
+        loop {
+            match once(operation.clone()).await {
+                Ok(applied) => return Ok(applied),
+                Err(broken) => tries.again(broken, false).await?,
+            }
+        }
     }
 
-    /// Copies an open file there, unless it is there.
+    /// Copies an open file there, unless it is there. Returns whether the copy has the file's permissions and modification time.
     pub(crate) async fn put_open(
         &self,
         file: &File,
         remote: &str,
         progress: &Progress,
-    ) -> Result<(), Error> {
+    ) -> Result<bool, Error> {
         let unreadable = |error: io::Error| Error::failure(format!("{remote}: {error}"));
         let mut tries = Retries::new();
         loop {
@@ -230,15 +241,16 @@ impl Storage {
                 size,
                 sha256: digest.finish().as_ref().to_vec(),
                 executable: status.permissions().mode() & 0o100 != 0,
+                attributes: Some(attributes(&status)),
             };
             let mut moved = 0;
             match self
                 .put_once(file, remote, asked, progress, &mut moved)
                 .await
             {
-                Ok(()) => {
+                Ok(applied) => {
                     progress.skip(size.saturating_sub(moved));
-                    return Ok(());
+                    return Ok(applied);
                 }
                 Err(broken) => tries.again(broken, moved > 0).await?,
             }
@@ -252,7 +264,7 @@ impl Storage {
         asked: StorageWrite,
         progress: &Progress,
         moved: &mut u64,
-    ) -> Result<(), CopyFailure> {
+    ) -> Result<bool, CopyFailure> {
         let size = asked.size;
         let (to, mut answers) = self.call(remote, Operation::Write(asked)).await?;
         let mut offset = None;
@@ -282,7 +294,7 @@ impl Storage {
             tokio::select! {
                 answer = answers.message() => match answer?.and_then(|answer| answer.kind) {
                     Some(Kind::Begin(begin)) => offset = Some(begin.offset),
-                    Some(Kind::End(_)) => return Ok(()),
+                    Some(Kind::End(end)) => return Ok(end.attributes_applied),
                     Some(_) => {}
                     None => return Err(Status::unavailable("the connection ended early").into()),
                 },
@@ -296,49 +308,38 @@ impl Storage {
         }
     }
 
-    /// Copies a file from there.
+    /// Copies a file from there, after the data that `part` already has.
     pub(crate) async fn get(
         &self,
         remote: &str,
-        local: &Path,
+        part: &PartialFile,
         progress: &Progress,
     ) -> Result<(), Error> {
-        progress.name(remote);
-        let named = |error: io::Error| Error::failure(format!("{}: {error}", local.display()));
-        if let Some(above) = local.parent().filter(|above| !above.as_os_str().is_empty()) {
-            std::fs::create_dir_all(above).map_err(named)?;
-        }
-        let part = part_of(local);
         let mut tries = Retries::new();
         loop {
             let mut moved = 0;
-            match self.get_once(remote, &part, progress, &mut moved).await {
-                Ok(()) => return std::fs::rename(&part, local).map_err(named),
-                Err(broken) => {
-                    if matches!(broken, CopyFailure::Changed(_)) {
-                        let _ = std::fs::remove_file(&part);
-                    }
-                    tries.again(broken, moved > 0).await?;
-                }
+            let Err(broken) = self.get_once(remote, part, progress, &mut moved).await else {
+                return Ok(());
+            };
+            if matches!(broken, CopyFailure::Changed(_)) {
+                part.file
+                    .set_len(0)
+                    .map_err(|error| failed(&part.path, &error))?;
             }
+            tries.again(broken, moved > 0).await?;
         }
     }
 
     async fn get_once(
         &self,
         remote: &str,
-        part: &Path,
+        part: &PartialFile,
         progress: &Progress,
         moved: &mut u64,
     ) -> Result<(), CopyFailure> {
-        let mut options = File::options();
-        let mut file = options
-            .read(true)
-            .append(true)
-            .create(true)
-            .mode(0o644)
-            .open(part)?;
-        let (mut digest, offset) = sha256_of(&file)?;
+        let local = |error| CopyFailure::Fatal(failed(&part.path, &error));
+        let mut file = &part.file;
+        let (mut digest, offset) = sha256_of(file).map_err(local)?;
         let (to, mut answers) = self
             .call(remote, Operation::Read(StorageRead { offset }))
             .await?;
@@ -346,12 +347,15 @@ impl Storage {
         loop {
             match answers.message().await?.and_then(|answer| answer.kind) {
                 Some(Kind::Begin(begin)) => {
+                    // Older agents report no other permissions.
                     if begin.executable {
-                        file.set_permissions(std::fs::Permissions::from_mode(0o755))?;
+                        let mode = file.metadata().map_err(local)?.permissions().mode();
+                        let mode = std::fs::Permissions::from_mode(mode | (mode & 0o444) >> 2);
+                        file.set_permissions(mode).map_err(local)?;
                     }
                 }
                 Some(Kind::Data(data)) => {
-                    file.write_all(&data)?;
+                    file.write_all(&data).map_err(local)?;
                     digest.update(&data);
                     *moved += data.len() as u64;
                     progress.add(data.len());
@@ -368,12 +372,6 @@ impl Storage {
             }
         }
     }
-}
-
-/// The name of a file that is not complete.
-fn part_of(local: &Path) -> PathBuf {
-    let name = local.file_name().unwrap_or_default().to_string_lossy();
-    local.with_file_name(format!(".{name}.trainyard-part"))
 }
 
 /// The SHA-256 state after reading the whole file, and the size of the file.

@@ -1,7 +1,17 @@
-//! Copies files to and from a workspace's storage, for `trainyard file`, `job file get` and `--context`.
+//! Copies files to and from a workspace's storage and from a job, for `trainyard file`, `job file get` and `--context`.
+//!
+//! A copy preserves what `rsync -a` does, except owners, special files and the setuid, setgid and sticky bits, and warns about what it
+//! leaves out. [`tree`] reads a local directory for [`upload`] and for `--context`. [`selection`] reads a remote directory for
+//! [`download`], and [`destination`] writes the local files.
 
 pub(crate) mod client;
-pub(crate) mod local_files;
+pub(crate) mod destination;
+pub(crate) mod download;
 pub(crate) mod pattern;
 pub(crate) mod progress;
+pub(crate) mod selection;
+pub(crate) mod source;
 pub(crate) mod transfer;
+pub(crate) mod tree;
+pub(crate) mod upload;
+pub(crate) mod warnings;

@@ -33,6 +33,16 @@ pub(crate) fn matches(pattern: &str, path: &str) -> bool {
     })
 }
 
+/// Whether something below a directory can match a pattern. `**` does not descend into a link, as in shells.
+pub(crate) fn may_match_below(pattern: &str, directory: &str, is_link: bool) -> bool {
+    let depth = directory.split('/').count();
+    let parts: Vec<&str> = pattern.split('/').collect();
+    match parts.iter().take(depth).any(|part| *part == "**") {
+        true => !is_link,
+        false => depth < parts.len() && matches(&parts[..depth].join("/"), directory),
+    }
+}
+
 /// Rewrites what `glob` rejects or reads differently in one path component: repeated `*`, `[^...]` and an unclosed `[`.
 fn glob_syntax(component: &str) -> String {
     if component == "**" {

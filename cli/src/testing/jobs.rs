@@ -226,7 +226,10 @@ impl JobService for FakeScheduler {
         request: Request<ListJobFilesRequest>,
     ) -> Result<Response<ListJobFilesResponse>, Status> {
         let files = self.logs.list(request.into_inner().attempt);
-        Ok(Response::new(ListJobFilesResponse { files }))
+        Ok(Response::new(ListJobFilesResponse {
+            files,
+            ..Default::default()
+        }))
     }
 
     type StreamLogsStream = Messages<StreamLogsResponse>;

@@ -6,6 +6,7 @@
 pub mod duration;
 pub mod escape;
 pub mod file;
+pub mod file_name;
 pub mod hex;
 pub mod json;
 pub mod plural;

@@ -13,9 +13,11 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use nix::fcntl::{OFlag, openat};
-use nix::sys::stat::{Mode, SFlag};
+use nix::sys::stat::Mode;
 use serde::{Deserialize, Serialize};
+use trainyard_shared::text::file_name;
 
+use super::listing::{PAGE_ENTRIES, Page, list_at};
 use super::{follow, set_log_aside};
 use crate::isolation::paths::job_dirs::{self, JobDirectory};
 use crate::isolation::paths::{AsUser, UserPath, beneath};
@@ -24,8 +26,6 @@ use crate::process::program::write_line;
 
 /// Longest request line, in bytes.
 const REQUEST_MAX: u64 = 1 << 20;
-/// Entries of one listing at most; the rest is left out.
-const ENTRIES_MAX: usize = 10_000;
 /// Bytes per read.
 const BLOCK: usize = 256 * 1024;
 /// Bytes by which a log is known again.
@@ -74,8 +74,10 @@ pub enum Operation {
         root: UserPath,
         /// The path by which the job knows it.
         known_as: UserPath,
-        /// Below it.
-        directory: PathBuf,
+        /// Below it, encoded by [`file_name::encode`].
+        directory: String,
+        /// The name after which the page starts.
+        after: String,
     },
     /// Send a file: after the answer its bytes follow on stdout, and the process ends.
     Read {
@@ -83,8 +85,8 @@ pub enum Operation {
         root: UserPath,
         /// The path by which the job knows it.
         known_as: UserPath,
-        /// Below it.
-        path: PathBuf,
+        /// Below it, encoded by [`file_name::encode`].
+        path: String,
         /// First byte.
         offset: u64,
         /// Go on until stdin ends, then send the rest.
@@ -98,8 +100,8 @@ pub enum Operation {
 pub enum Answer {
     /// Done; for `List` the entries.
     Done {
-        /// In order of name.
-        entries: Vec<Entry>,
+        /// Empty for other operations.
+        page: Page,
     },
     /// The file or directory is not there.
     Missing {
@@ -111,19 +113,6 @@ pub enum Answer {
         /// For a person; names the path.
         message: String,
     },
-}
-
-/// One file or directory of a listing.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
-    /// Without directory.
-    pub name: String,
-    /// Whether it is a directory.
-    pub is_directory: bool,
-    /// 0 for a directory.
-    pub size_bytes: u64,
-    /// Seconds since 1970.
-    pub modified_seconds: i64,
 }
 
 /// Body of the hidden subcommand.
@@ -144,7 +133,7 @@ fn serve(input: &mut impl BufRead, output: &mut impl Write) -> io::Result<()> {
         }
         let request: Request = serde_json::from_str(&line)?;
         let credentials = &request.credentials;
-        let nothing = |done: io::Result<()>| answer(done.map(|()| Vec::new()));
+        let nothing = |done: io::Result<()>| answer(done.map(|()| Page::default()));
         let answer = match request.operation {
             Operation::Enter { path } => {
                 let entered = AsUser::during(credentials, |user| user.open_directory(&path));
@@ -172,10 +161,18 @@ fn serve(input: &mut impl BufRead, output: &mut impl Write) -> io::Result<()> {
                 root,
                 known_as,
                 directory,
+                after,
             } => {
+                let directory = file_name::decode(&directory);
                 let listed = AsUser::during(credentials, |user| {
                     let names = [user.path(&root), user.path(&known_as)];
-                    list_at(&user.open_directory(&root)?, &names, &directory)
+                    list_at(
+                        &user.open_directory(&root)?,
+                        &names,
+                        &directory,
+                        &after,
+                        PAGE_ENTRIES,
+                    )
                 });
                 answer(listed.map_err(|error| root.join(&directory).error(error)))
             }
@@ -188,6 +185,7 @@ fn serve(input: &mut impl BufRead, output: &mut impl Write) -> io::Result<()> {
             } => {
                 // Nothing after this request needs the agent's rights.
                 let user = AsUser::permanently(credentials)?;
+                let path = file_name::decode(&path);
                 return send(&user, [&root, &known_as], &path, offset, follow, output);
             }
         };
@@ -195,9 +193,9 @@ fn serve(input: &mut impl BufRead, output: &mut impl Write) -> io::Result<()> {
     }
 }
 
-fn answer(result: io::Result<Vec<Entry>>) -> Answer {
+fn answer(result: io::Result<Page>) -> Answer {
     match result {
-        Ok(entries) => Answer::Done { entries },
+        Ok(page) => Answer::Done { page },
         Err(error) if error.kind() == io::ErrorKind::NotFound => Answer::Missing {
             message: error.to_string(),
         },
@@ -229,7 +227,7 @@ fn send(
     write_line(
         output,
         &Answer::Done {
-            entries: Vec::new(),
+            page: Page::default(),
         },
     )?;
     let mut offset = offset;
@@ -285,51 +283,6 @@ fn is_begun(from: &File, directory: &OwnedFd, name: &OsStr) -> io::Result<bool> 
     let length = there.read_at(&mut found, 0)?;
     let known = from.read_at(&mut own[..length], 0)?;
     Ok(own[..known] == found[..length])
-}
-
-/// Lists a directory below an open one, which the job knows by `names`. What vanishes meanwhile, or leads outside, is left out.
-///
-/// # Errors
-/// The system's.
-pub fn list_at(root: &OwnedFd, names: &[&Path], directory: &Path) -> io::Result<Vec<Entry>> {
-    let path = beneath::inside(root, names, directory);
-    let directory = beneath::open(root, &path, OFlag::O_RDONLY | OFlag::O_DIRECTORY)?;
-    let mut listing = nix::dir::Dir::from_fd(directory.try_clone()?)?;
-    let mut entries = Vec::new();
-    for entry in listing.iter().take(ENTRIES_MAX + 2) {
-        let Ok(name) = entry?.file_name().to_str().map(str::to_owned) else {
-            // A name that is no text cannot be asked for either.
-            continue;
-        };
-        if name == "." || name == ".." {
-            continue;
-        }
-        let entry = path.join(&name);
-        let status = beneath::open(root, &entry, OFlag::O_PATH)
-            .or_else(|_| {
-                let entry = beneath::inside(root, names, &entry);
-                beneath::open(root, &entry, OFlag::O_PATH)
-            })
-            .and_then(|file| Ok(nix::sys::stat::fstat(&file)?));
-        let Ok(status) = status else { continue };
-        let is_directory = match beneath::kind(&status) {
-            SFlag::S_IFDIR => true,
-            SFlag::S_IFREG => false,
-            _ => continue,
-        };
-        entries.push(Entry {
-            name,
-            is_directory,
-            size_bytes: if is_directory {
-                0
-            } else {
-                u64::try_from(status.st_size).unwrap_or(0)
-            },
-            modified_seconds: status.st_mtime,
-        });
-    }
-    entries.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(entries)
 }
 
 #[cfg(test)]

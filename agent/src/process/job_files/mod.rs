@@ -7,6 +7,7 @@
 
 mod follow;
 pub mod helper;
+pub mod listing;
 
 use std::ffi::OsStr;
 use std::os::fd::OwnedFd;
@@ -17,14 +18,16 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::unix::pipe;
 use tokio::sync::Mutex;
+use trainyard_shared::text::file_name;
 
 use crate::isolation::paths::UserPath;
 use crate::isolation::paths::job_dirs::JobDirectory;
 use crate::os::user::Credentials;
 use crate::process::program::{ChildGuard, HelperProcess, Program, Role};
 
+pub use helper::main;
 use helper::{Answer, Operation, Request};
-pub use helper::{Entry, main};
+use listing::Page;
 
 /// Helpers that are kept for later calls. To start one costs more than most calls do.
 const IDLE_MAX: usize = 2;
@@ -192,7 +195,7 @@ impl JobFilesHelper {
         }
     }
 
-    /// Lists a directory of a job.
+    /// Lists the page of a job's directory that starts after the name `after`.
     ///
     /// # Errors
     /// See [`JobFilesError`].
@@ -201,11 +204,13 @@ impl JobFilesHelper {
         credentials: &Credentials,
         root: Root<'_>,
         directory: &Path,
-    ) -> Result<Vec<Entry>, JobFilesError> {
+        after: &str,
+    ) -> Result<Page, JobFilesError> {
         let operation = Operation::List {
             root: root.path.to_owned(),
             known_as: root.known_as.to_owned(),
-            directory: directory.to_owned(),
+            directory: file_name::encode(directory),
+            after: after.to_owned(),
         };
         let what = format!("listing {}", root.path.join(directory));
         let (conversation, answer) = self.ask(credentials, operation, what).await?;
@@ -228,7 +233,7 @@ impl JobFilesHelper {
         let operation = Operation::Read {
             root: root.path.to_owned(),
             known_as: root.known_as.to_owned(),
-            path: path.to_owned(),
+            path: file_name::encode(path),
             offset,
             follow,
         };
@@ -314,9 +319,9 @@ pub(crate) fn set_log_aside(
     }
 }
 
-fn done(answer: Answer) -> Result<Vec<Entry>, JobFilesError> {
+fn done(answer: Answer) -> Result<Page, JobFilesError> {
     match answer {
-        Answer::Done { entries } => Ok(entries),
+        Answer::Done { page } => Ok(page),
         Answer::Missing { message } => Err(JobFilesError::Missing(message)),
         Answer::Failed { message } => Err(JobFilesError::Failed(message)),
     }

@@ -4,6 +4,7 @@
 //! links are there. It exchanges protocol messages with the agent on stdin and stdout, is single-threaded and has no async runtime. Hung
 //! storage blocks only this process, which the agent then kills.
 
+mod attributes;
 mod channel;
 mod common;
 mod list;
@@ -25,6 +26,7 @@ use tonic::Code;
 use trainyard_proto::v1::storage_response::Kind;
 use trainyard_proto::v1::storage_start::Operation;
 use trainyard_proto::v1::{StorageFailure, StorageStart};
+use trainyard_shared::text::file_name;
 
 use crate::isolation::paths::job_dirs::{self, Sharing};
 use crate::isolation::paths::{AsUser, UserPath, beneath};
@@ -120,8 +122,8 @@ fn perform(
     start: StorageStart,
     channel: &mut AgentChannel,
 ) -> Result<(), Abort> {
-    let path = Path::new(&start.path);
-    if !beneath::is_below(path) {
+    let path = file_name::decode(&start.path);
+    if !beneath::is_below(&path) {
         let text = format!("path: {:?} must be relative and without `..`", start.path);
         return Err(Failure::new(Code::InvalidArgument, text).into());
     }
@@ -146,6 +148,10 @@ fn perform(
         Some(Operation::Patch(patch)) => pieces::patch(&storage, &path, &patch, channel),
         Some(Operation::Block(block)) => pieces::block(&storage, &path, &block, channel),
         Some(Operation::Join(join)) => pieces::join(&storage, &path, &join, channel),
+        Some(Operation::Directory(wanted)) => {
+            attributes::directory(&storage, &path, &wanted, channel)
+        }
+        Some(Operation::Link(link)) => attributes::link(&storage, &path, &link, channel),
         None => Err(Failure::new(Code::InvalidArgument, "operation: is missing").into()),
     }
 }

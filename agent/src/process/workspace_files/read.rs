@@ -46,5 +46,8 @@ pub(super) fn read(
         }
     }
     let sha256 = digest.finish().as_ref().to_vec();
-    channel.send(Kind::End(StorageEnd { sha256 }))
+    channel.send(Kind::End(StorageEnd {
+        sha256,
+        ..StorageEnd::default()
+    }))
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 use nix::dir::Dir;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat};
-use nix::sys::stat::Mode;
+use nix::sys::stat::{Mode, fchmod, fstat};
 use nix::unistd::{UnlinkatFlags, unlinkat};
 use tonic::Code;
 use trainyard_proto::v1::StorageEnd;
@@ -76,6 +76,12 @@ impl Removal<'_> {
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
         let opened = openat(above, name.as_c_str(), flags, Mode::empty());
         let directory = opened.map_err(|error| self.failed(error))?;
+        // An uploaded directory can be read-only. Only its owner can change that; for other users the removal below fails.
+        if let Ok(status) = fstat(&directory)
+            && status.st_mode & 0o300 != 0o300
+        {
+            let _ = fchmod(&directory, Mode::from_bits_truncate(status.st_mode | 0o300));
+        }
         let listed = directory
             .try_clone()
             .map_err(|error| Failure::at(self.path, &error))?;

@@ -17,6 +17,7 @@ use trainyard_proto::v1::storage_response::Kind;
 use trainyard_proto::v1::{StorageBegin, StorageEnd, StorageWrite};
 use trainyard_shared::text::hex;
 
+use super::attributes;
 use super::channel::{Abort, AgentChannel, Failure};
 use super::common::{digest_of, parent};
 use super::stale::{self, PART};
@@ -64,13 +65,21 @@ pub(super) fn write(
     if sha256.len() != 32 {
         return Err(Failure::new(Code::InvalidArgument, "sha256: must have 32 bytes").into());
     }
-    let end = || {
+    let finish = |file: &File| {
         Kind::End(StorageEnd {
             sha256: sha256.clone(),
+            attributes_applied: asked
+                .attributes
+                .is_some_and(|wanted| attributes::apply(file, &wanted)),
         })
     };
     let (directory, name) = parent(storage, path, true)?;
-    let mode = Mode::from_bits_truncate(if asked.executable { 0o755 } else { 0o644 });
+    let mode = Mode::from_bits_truncate(match asked.attributes {
+        // A resumed upload must be able to open the incomplete file.
+        Some(wanted) => wanted.mode & 0o777 | 0o600,
+        None if asked.executable => 0o755,
+        None => 0o644,
+    });
     let flags = OFlag::O_CLOEXEC | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
     // What cannot be read may still be replaced.
     if let Ok(there) = openat(&directory, &name, OFlag::O_RDONLY | flags, Mode::empty()) {
@@ -81,9 +90,10 @@ pub(super) fn write(
                 return Err(Failure::new(Code::FailedPrecondition, text).into());
             }
             SFlag::S_IFREG if u64::try_from(status.st_size) == Ok(asked.size) => {
-                let (known, _) = digest_of(&File::from(there), asked.size, path, channel)?;
+                let there = File::from(there);
+                let (known, _) = digest_of(&there, asked.size, path, channel)?;
                 if known.finish().as_ref() == sha256 {
-                    return channel.send(end());
+                    return channel.send(finish(&there));
                 }
             }
             _ => {}
@@ -118,5 +128,5 @@ pub(super) fn write(
     fchmod(&*file, mode).map_err(|error| failed(error.into()))?;
     file.sync_all().map_err(failed)?;
     renameat(&directory, &part, &directory, &name).map_err(|error| failed(error.into()))?;
-    channel.send(end())
+    channel.send(finish(&file))
 }

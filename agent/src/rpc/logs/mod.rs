@@ -18,15 +18,16 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 use trainyard_proto::v1::node_file_service_server::NodeFileService;
 use trainyard_proto::v1::{
-    FileChunk, FileInfo, ListNodeFilesRequest, ListNodeFilesResponse, ReadNodeFileRequest,
-    SharedDirectory,
+    FileChunk, ListNodeFilesRequest, ListNodeFilesResponse, ReadNodeFileRequest, SharedDirectory,
 };
 use trainyard_shared::daemon::spawn;
+use trainyard_shared::text::file_name::decode;
 
 use crate::isolation::paths::beneath;
 use crate::layout::{Dirs, NodeFacts};
 use crate::process::helper::Helper;
-use crate::process::job_files::{Entry, FileStream, JobFilesError, JobFilesHelper, Root, helper};
+use crate::process::job_files::listing::{Entry, PAGE_ENTRIES, Page, list_at};
+use crate::process::job_files::{FileStream, JobFilesError, JobFilesHelper, Root};
 use crate::rpc::callers::admit_member;
 use crate::rpc::permits::{Permit, Permits};
 use crate::session::observed::{AttemptFiles, ObservedState};
@@ -94,33 +95,35 @@ impl Files {
         self
     }
 
-    async fn list(&self, asked: ListNodeFilesRequest) -> Result<Vec<Entry>, Status> {
+    async fn list(&self, asked: ListNodeFilesRequest) -> Result<Page, Status> {
         let key = key(asked.uid, asked.attempt);
         let id = asked.output_directory_id;
         let (files, _) = self.files(&key, &id, asked.shared.as_ref()).await?;
         let files = files.borrow().clone();
         let directory = below(&asked.directory)?;
         if id != STDOUTERR || !directory.as_os_str().is_empty() {
-            return self.list_share(&key, &files, &id, &directory).await;
+            return self
+                .list_share(&key, &files, &id, &directory, &asked.after)
+                .await;
         }
-        let spool = files.spool.clone();
+        let (spool, after) = (files.spool.clone(), asked.after.clone());
         let listed = tokio::task::spawn_blocking(move || {
-            helper::list_at(&beneath::open_root(&spool)?, &[], Path::new(""))
+            list_at(
+                &beneath::open_root(&spool)?,
+                &[],
+                Path::new(""),
+                &after,
+                PAGE_ENTRIES,
+            )
         });
         // An attempt that never began has no spool.
-        let mut entries = listed.await.map_err(internal)?.unwrap_or_default();
+        let mut page = listed.await.map_err(internal)?.unwrap_or_default();
         // What the job wrote there by itself. A share that does not answer hides only that.
-        let listing = self.list_share(&key, &files, STDOUTERR, &directory);
+        let listing = self.list_share(&key, &files, STDOUTERR, &directory, &asked.after);
         if let Ok(Ok(others)) = tokio::time::timeout(OTHER_FILES_MAX, listing).await {
-            let ours: Vec<String> = entries.iter().map(|entry| entry.name.clone()).collect();
-            entries.extend(
-                others
-                    .into_iter()
-                    .filter(|other| !ours.contains(&other.name)),
-            );
-            entries.sort_by(|a, b| a.name.cmp(&b.name));
+            page.extend(others);
         }
-        Ok(entries)
+        Ok(page)
     }
 
     async fn list_share(
@@ -129,12 +132,13 @@ impl Files {
         files: &AttemptFiles,
         id: &str,
         directory: &Path,
-    ) -> Result<Vec<Entry>, Status> {
+        after: &str,
+    ) -> Result<Page, Status> {
         let root = root(files, id)?;
         let credentials = files.credentials.as_ref().ok_or_else(|| no_directory(id))?;
         let _permit = self.helpers.take(&key.to_string())?;
         self.share
-            .list(credentials, root, directory)
+            .list(credentials, root, directory, after)
             .await
             .map_err(status)
     }
@@ -174,7 +178,7 @@ impl Files {
             spawn::spawn(reading.run(out));
         } else {
             let helper = self.helpers.take(&key.to_string())?;
-            let mut path = directory.join(&name);
+            let mut path = directory.join(decode(&name));
             if !was_here && id == STDOUTERR {
                 let now = files.borrow().clone();
                 let [kept, _] = shared_storage::names(key.attempt, &directory, &name);
@@ -260,18 +264,17 @@ impl NodeFileService for Files {
         request: Request<ListNodeFilesRequest>,
     ) -> Result<Response<ListNodeFilesResponse>, Status> {
         admit_member(&request, &self.cluster_id, "NodeFileService")?;
-        let entries = self.list(request.into_inner()).await?;
-        let files = entries
-            .into_iter()
-            .map(|entry| FileInfo {
-                name: entry.name,
-                is_directory: entry.is_directory,
-                size_bytes: entry.size_bytes,
-                modified_seconds: entry.modified_seconds,
-                node: self.node.clone(),
-            })
-            .collect();
-        Ok(Response::new(ListNodeFilesResponse { files }))
+        let page = self.list(request.into_inner()).await?;
+        let (files, unreadable) = page.entries.into_iter().partition(Entry::is_readable);
+        let infos = |entries: Vec<Entry>| {
+            let entries = entries.into_iter();
+            entries.map(|entry| entry.into_info(&self.node)).collect()
+        };
+        Ok(Response::new(ListNodeFilesResponse {
+            files: infos(files),
+            unreadable: infos(unreadable),
+            continue_after: page.continue_after,
+        }))
     }
 
     type ReadNodeFileStream = Chunks;
@@ -363,8 +366,8 @@ fn key(uid: String, attempt: u32) -> AttemptKey {
 
 /// A directory from outside, below an output directory; `.` and empty are the directory itself.
 fn below(directory: &str) -> Result<PathBuf, Status> {
-    let path = Path::new(directory);
-    if !beneath::is_below(path) {
+    let path = decode(directory);
+    if !beneath::is_below(&path) {
         return Err(Status::invalid_argument(format!(
             "directory: {directory:?} must be relative and without `..`"
         )));

@@ -270,6 +270,7 @@ impl Schedulers for Sample {
                             log(&read::<ListJobFilesRequest>(request).name).len() as u64,
                         ),
                     ],
+                    ..Default::default()
                 })
             }
             "JobService/StreamLogs" => {

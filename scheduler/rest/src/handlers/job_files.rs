@@ -134,6 +134,7 @@ async fn listed(user: &User, file: &File) -> Result<Vec<FileInfo>, ApiError> {
             output_directory_id: file.output_directory_id.clone(),
             directory: file.directory.clone(),
             attempt: file.attempt,
+            ..ListJobFilesRequest::default()
         };
         async move { jobs.list_job_files(request).await }
     };

@@ -37,7 +37,10 @@ impl NodeFileService for Files {
             size_bytes: 12,
             ..FileInfo::default()
         };
-        Ok(Response::new(ListNodeFilesResponse { files: vec![file] }))
+        Ok(Response::new(ListNodeFilesResponse {
+            files: vec![file],
+            ..Default::default()
+        }))
     }
 
     async fn read_node_file(

@@ -116,6 +116,77 @@ fn files_come_and_go_whole_and_stay_in_their_storage() {
     assert!(!cluster.logs().join("in").exists());
 }
 
+/// Creates the directory `set` with files that are easy to copy wrongly.
+const AWKWARD_FILES: &str = r#"
+mkdir -p set/{empty,run-1,private,read-only} && cd set
+echo weights >run-1/model.pt && ln -s run-1 latest-run && ln -s missing dangling
+echo 1 >"$(printf 'gr\374n')" && echo 2 >"$(printf '\374%.0s' {1..255})" && echo 3 >$'two\nlines [1]'
+echo 4 >private/key && echo 5 >read-only/file && echo 6 >run.sh && mkfifo pipe
+chmod 600 private/key; chmod 700 private; chmod 444 read-only/file; chmod 555 read-only; chmod 775 run.sh
+find . -exec touch -h -d @1580702706.789 {} +
+"#;
+
+/// The type, mode, time, link target and checksum of everything in a directory but pipes.
+fn described(directory: &Path) -> String {
+    let script = "{ find . ! -type p -printf '%p %y %m %T@ %l\\n'; find . -type f -exec cksum {} +; } | sort | cat -v";
+    output(
+        Command::new("bash")
+            .args(["-c", script])
+            .env("LC_ALL", "C")
+            .current_dir(directory),
+    )
+    .unwrap()
+}
+
+#[test]
+fn copies_keep_directories_links_modes_times_and_names() {
+    let cluster = Cluster::builder().nodes(1).start().unwrap();
+    cluster.open_workspace(1).unwrap();
+    let here = cluster.open_folder("here").unwrap();
+    output(
+        Command::new("bash")
+            .args(["-ec", AWKWARD_FILES])
+            .current_dir(&here),
+    )
+    .unwrap();
+    let path = |name: &str| here.join(name).display().to_string();
+    let original = described(&here.join("set"));
+
+    // The second time, everything exists and one directory is read-only.
+    for _ in 0..2 {
+        let sent = cluster
+            .attempt(file("put", &[&path("set"), "logs:"]))
+            .unwrap();
+        assert!(
+            sent.status == 0 && sent.stderr.contains("pipe is skipped"),
+            "{sent:?}"
+        );
+        assert_eq!(described(&cluster.logs().join("set")), original);
+        cluster
+            .command(file("get", &["logs:set", "--to", &path("back/")]))
+            .unwrap();
+        assert_eq!(described(&here.join("back/set")), original);
+    }
+    cluster
+        .command(file(
+            "get",
+            &["logs:set/run-1/*.pt", "--to", &path("models")],
+        ))
+        .unwrap();
+    assert!(here.join("models/model.pt").is_file());
+    cluster.command(file("rm", &["-r", "logs:set"])).unwrap();
+
+    let job = JobFile::custom(&format!("cd $AZ_BATCHAI_STDOUTERR_DIR{AWKWARD_FILES}"));
+    cluster.submit("writes", &job).unwrap();
+    assert_eq!(cluster.wait("writes").unwrap(), 0);
+    let rest = ["-n", "writes", "set", "--to", &path("job")];
+    let received = cluster
+        .attempt(in_experiment(&["job", "file", "get"], &rest))
+        .unwrap();
+    assert!(received.stderr.contains("pipe is skipped"), "{received:?}");
+    assert_eq!(described(&here.join("job/set")), original);
+}
+
 #[test]
 fn a_copy_that_is_cut_off_goes_on_by_another_node_and_a_full_disk_says_so() {
     let mut cluster = Cluster::builder().nodes(2).start().unwrap();

@@ -1,11 +1,13 @@
 //! The flags that select a job and one of its directories for `trainyard job file`.
 
 use clap::Args;
+use trainyard_proto::v1::ListJobFilesRequest;
 use trainyard_shared::names::JobName;
 
 use crate::args::job_name::NameArg;
 use crate::context::Context;
 use crate::error::Error;
+use crate::storage::source::JobDirectory;
 
 #[derive(Debug, Args)]
 pub(crate) struct JobDirectoryArgs {
@@ -31,6 +33,19 @@ impl JobDirectoryArgs {
     /// Resource name of the job.
     pub(crate) async fn name(&self, context: &Context) -> Result<JobName, Error> {
         self.name.find(context).await
+    }
+
+    /// The directory that the flags select.
+    pub(crate) async fn directory(&self, context: &Context) -> Result<JobDirectory, Error> {
+        let top = ListJobFilesRequest {
+            name: self.name(context).await?.to_string(),
+            output_directory_id: self.directory_id.clone(),
+            directory: below(&self.path),
+            attempt: self.attempt.unwrap_or(0),
+            ..ListJobFilesRequest::default()
+        };
+        let api = context.api()?;
+        Ok(JobDirectory { api, top })
     }
 }
 

@@ -6,7 +6,7 @@ pub(crate) mod get;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use trainyard_proto::v1::{FileInfo, GetJobRequest, ListJobFilesRequest, StreamLogsRequest};
+use trainyard_proto::v1::{FileInfo, GetJobRequest, StreamLogsRequest};
 
 use super::state::{is_finished, state};
 use crate::api::Api;
@@ -16,6 +16,7 @@ use crate::error::Error;
 use crate::output::console::Console;
 use crate::output::table::Table;
 use crate::output::text::{bytes, time_of_seconds};
+use crate::storage::source::Source;
 use directory::{JobDirectoryArgs, below};
 
 /// Between two looks for a file that is not there yet: a file that appears makes no event.
@@ -70,13 +71,8 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<u8, Error
 }
 
 async fn list(context: &Context, place: JobDirectoryArgs) -> Result<(), Error> {
-    let request = ListJobFilesRequest {
-        name: place.name(context).await?.to_string(),
-        output_directory_id: place.directory_id,
-        directory: below(&place.path),
-        attempt: place.attempt.unwrap_or(0),
-    };
-    let files = context.api()?.list_job_files(request).await?.files;
+    let listing = place.directory(context).await?.entries("").await?;
+    let files = listing.into_readable();
     context.output().list(&files, table)
 }
 

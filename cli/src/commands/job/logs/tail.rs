@@ -23,6 +23,7 @@ pub(crate) async fn begin(
             output_directory_id: request.output_directory_id.clone(),
             directory: request.directory.clone(),
             attempt: request.attempt,
+            ..ListJobFilesRequest::default()
         })
         .await?;
     let mut files = listed.files.into_iter();

@@ -127,6 +127,7 @@ pub(super) async fn list(
         output_directory_id: wanted.output.clone(),
         directory: wanted.directory.clone(),
         attempt: wanted.attempt,
+        ..ListJobFilesRequest::default()
     };
     match tokio::time::timeout(PATIENCE, client.list_job_files(request)).await {
         Ok(Ok(found)) => Ok(found.into_inner().files),

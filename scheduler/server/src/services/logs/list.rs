@@ -7,6 +7,7 @@ use tonic::{Code, Status};
 use trainyard_proto::v1::node_file_service_client::NodeFileServiceClient;
 use trainyard_proto::v1::{
     Attempt, FileInfo, ListJobFilesRequest, ListJobFilesResponse, ListNodeFilesRequest,
+    ListNodeFilesResponse,
 };
 use trainyard_shared::rpc::reason::NODE_UNREACHABLE;
 
@@ -61,13 +62,14 @@ pub async fn list(
         output_directory_id: wanted.output_directory_id.clone(),
         directory: wanted.directory.clone(),
         shared,
+        after: request.after.clone(),
     };
     let answers = ask_all(context, nodes, |channel| {
         let asked = asked.clone();
         async move {
             let mut agent = NodeFileServiceClient::new(channel);
             let answer = agent.list_node_files(asked).await?;
-            Ok(answer.into_inner().files)
+            Ok(answer.into_inner())
         }
     });
     let answers = answers.await;
@@ -76,7 +78,7 @@ pub async fn list(
     merged.map_err(|error| if by_others { lost() } else { error })
 }
 
-type NodeListing = (String, Result<Vec<FileInfo>, Status>);
+type NodeListing = (String, Result<ListNodeFilesResponse, Status>);
 
 /// One list of all answers. On a share every node sees the same file: the entry of the node that writes it counts, else
 /// the newest.
@@ -96,6 +98,8 @@ fn merge(
         })
     };
     let mut files: BTreeMap<String, FileInfo> = BTreeMap::new();
+    let mut unreadable: BTreeMap<String, FileInfo> = BTreeMap::new();
+    let mut page_ends: Vec<String> = Vec::new();
     let mut silent: Vec<String> = Vec::new();
     let mut refusals: Vec<String> = Vec::new();
     let mut found = false;
@@ -103,7 +107,10 @@ fn merge(
         match answer {
             Ok(listed) => {
                 found = true;
-                for mut file in listed {
+                page_ends.extend(Some(listed.continue_after).filter(|name| !name.is_empty()));
+                let others = listed.unreadable.into_iter();
+                unreadable.extend(others.map(|file| (file.name.clone(), file)));
+                for mut file in listed.files {
                     file.node.clone_from(&node);
                     let better = files.get(&file.name).is_none_or(|known| {
                         (writes(&file), file.modified_seconds)
@@ -121,9 +128,16 @@ fn merge(
             Err(status) => silent.push(format!("{node}: {}", status.message())),
         }
     }
+    // The merged page ends where the shortest page of a node does.
+    let end = page_ends.into_iter().min();
+    let is_on_page = |name: &String| end.as_ref().is_none_or(|end| name <= end);
+    files.retain(|name, _| is_on_page(name));
+    unreadable.retain(|name, _| is_on_page(name) && !files.contains_key(name));
     match (found, silent.is_empty()) {
         (true, _) => Ok(ListJobFilesResponse {
             files: files.into_values().collect(),
+            unreadable: unreadable.into_values().collect(),
+            continue_after: end.unwrap_or_default(),
         }),
         (false, false) => Err(status::unavailable(NODE_UNREACHABLE, silent.join("; "))),
         // The node has answered, so asking again would not help.
@@ -170,6 +184,33 @@ mod tests {
         }
     }
 
+    fn page(files: Vec<FileInfo>, continue_after: &str) -> ListNodeFilesResponse {
+        ListNodeFilesResponse {
+            files,
+            continue_after: continue_after.into(),
+            ..ListNodeFilesResponse::default()
+        }
+    }
+
+    #[test]
+    fn a_merged_page_skips_no_file_of_any_node() {
+        let answers = vec![
+            (
+                "a".to_owned(),
+                Ok(page(vec![info("1", 0), info("4", 0)], "4")),
+            ),
+            ("b".to_owned(), Ok(page(vec![info("2", 0)], "2"))),
+            ("c".to_owned(), Ok(page(vec![info("9", 0)], ""))),
+        ];
+        let wanted = RequestedFile::check("MODEL", "", "-").unwrap();
+        let merged = merge("j", &Attempt::default(), &wanted, answers).unwrap();
+        let names: Vec<_> = merged.files.iter().map(|f| f.name.as_str()).collect();
+        assert_eq!(
+            (names, merged.continue_after.as_str()),
+            (vec!["1", "2"], "2")
+        );
+    }
+
     #[test]
     fn the_writer_of_a_file_counts_before_the_newest_view_of_it() {
         let attempt = Attempt {
@@ -187,11 +228,11 @@ mod tests {
         let answers = vec![
             (
                 "nodes/a".to_owned(),
-                Ok(vec![info("stdout.txt", 5), info("x", 1)]),
+                Ok(page(vec![info("stdout.txt", 5), info("x", 1)], "")),
             ),
             (
                 "nodes/b".to_owned(),
-                Ok(vec![info("stdout.txt", 9), info("x", 2)]),
+                Ok(page(vec![info("stdout.txt", 9), info("x", 2)], "")),
             ),
             ("nodes/c".to_owned(), Err(Status::unavailable("gone"))),
         ];

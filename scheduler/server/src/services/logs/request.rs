@@ -2,6 +2,7 @@
 
 use tonic::Status;
 use trainyard_shared::names::{self, JobName};
+use trainyard_shared::text::file_name;
 
 use crate::rpc::status;
 
@@ -49,7 +50,8 @@ impl RequestedFile {
                 "must be a relative path without `..`, below the output directory",
             ));
         }
-        if file.len() > MAX_FILE || file.contains(['/', '\0']) || file == "." || file == ".." {
+        let length = file_name::decode(file).as_os_str().len();
+        if length > MAX_FILE || file.contains(['/', '\0']) || file == "." || file == ".." {
             return Err(status::invalid_field(
                 "file",
                 "must be a file name; put the directory in `directory`",

@@ -147,6 +147,8 @@ const TABLE: &[(&str, Try)] = &[
         Not("it is refused")),
     ("PrivateRegistryCredentials.username PrivateRegistryCredentials.password", Not("it goes to the registry")),
     ("NodeSelector.gpu_models NodeSelector.labels NodeSelector.exclude_nodes", Not("schedulers compare it with what nodes report")),
+    ("FileLink.target", Not("it is stored in a link, which is followed only like a link that a job made")),
+    ("ListJobFilesRequest.after", Not("it is only compared with names")),
     ("StorageBlock.id StorageJoin.ids", Not("only its hash names a file")),
     ("StorageBinding.host_path SetupTask.command_line SetupTask.std_out_err_path_prefix Interconnect.interface Cluster.vm_size \
       ImageReference.publisher ImageReference.offer ImageReference.sku ImageReference.version ImageReference.virtual_machine_image_id \

@@ -1,0 +1,247 @@
+//! Writes downloaded files, directories and links below a local directory.
+//!
+//! The remote side chooses the names and the targets of links, so nothing here follows a link below the destination: each directory is
+//! opened relative to its parent. A file or link gets its final name by a rename, which replaces a link instead of writing through it.
+
+use std::ffi::OsStr;
+use std::fs::{File, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Component, Path, PathBuf};
+
+use nix::errno::Errno;
+use nix::fcntl::{OFlag, openat, readlinkat, renameat};
+use nix::sys::stat::{Mode, UtimensatFlags, futimens, mkdirat, utimensat};
+use nix::sys::time::TimeSpec;
+use nix::unistd::{UnlinkatFlags, symlinkat, unlinkat};
+use ring::digest::{SHA256, digest};
+use trainyard_proto::v1::FileAttributes;
+use trainyard_shared::text::hex;
+
+use super::tree::failed;
+use crate::error::Error;
+
+const FLAGS: OFlag = OFlag::O_NOFOLLOW.union(OFlag::O_CLOEXEC);
+
+/// The directory that a download goes to.
+#[derive(Debug)]
+pub(crate) struct Destination {
+    path: PathBuf,
+    root: File,
+}
+
+/// A file that is being downloaded. It holds the data of an earlier, interrupted download.
+#[derive(Debug)]
+pub(crate) struct PartialFile {
+    pub(crate) file: File,
+    /// The final path, for messages.
+    pub(crate) path: PathBuf,
+    directory: File,
+    name: PathBuf,
+}
+
+impl Destination {
+    /// Opens the directory that the user named, and creates it if it is missing.
+    pub(crate) fn open(path: &Path) -> Result<Self, Error> {
+        let directory = Path::new(".").join(path);
+        let root = std::fs::create_dir_all(&directory).and_then(|()| File::open(&directory));
+        Ok(Self {
+            root: root.map_err(|error| failed(path, &error))?,
+            path: path.to_owned(),
+        })
+    }
+
+    /// Opens a directory, and creates it and its parents if they are missing.
+    fn directory(&self, below: &Path) -> Result<File, Error> {
+        let mut path = self.path.clone();
+        let mut directory = self
+            .root
+            .try_clone()
+            .map_err(|error| failed(&path, &error))?;
+        for part in below.components() {
+            let Component::Normal(name) = part else {
+                return Err(outside(below));
+            };
+            path.push(name);
+            let open = || openat(&directory, name, FLAGS | OFlag::O_DIRECTORY, Mode::empty());
+            let opened = match open() {
+                Err(Errno::ENOENT) => {
+                    match mkdirat(&directory, name, Mode::from_bits_truncate(0o777)) {
+                        Ok(()) | Err(Errno::EEXIST) => open(),
+                        Err(error) => Err(error),
+                    }
+                }
+                Err(_) if readlinkat(&directory, name).is_ok() => {
+                    return Err(Error::failure(format!(
+                        "{} is a symbolic link, and a download does not write through links; remove it, or use another `--to`",
+                        path.display()
+                    )));
+                }
+                opened => opened,
+            };
+            directory = opened.map_err(|error| failed(&path, &error.into()))?.into();
+        }
+        Ok(directory)
+    }
+
+    /// The directory that holds `below`, and the name in it.
+    fn parent<'a>(&self, below: &'a Path) -> Result<(File, &'a OsStr), Error> {
+        let (above, name) = below
+            .parent()
+            .zip(below.file_name())
+            .ok_or_else(|| outside(below))?;
+        Ok((self.directory(above)?, name))
+    }
+
+    /// Creates a directory, and sets its attributes if they are known. Returns false if the file system refuses them.
+    pub(crate) fn put_directory(
+        &self,
+        below: &Path,
+        attributes: Option<FileAttributes>,
+    ) -> Result<bool, Error> {
+        let directory = self.directory(below)?;
+        Ok(attributes.is_none_or(|attributes| apply(&directory, &attributes).is_ok()))
+    }
+
+    /// Creates a symbolic link. Returns false if the file system refuses its modification time.
+    pub(crate) fn put_link(
+        &self,
+        below: &Path,
+        target: &Path,
+        attributes: &FileAttributes,
+    ) -> Result<bool, Error> {
+        let (directory, name) = self.parent(below)?;
+        let part = part_name(name);
+        let discard = || unlinkat(&directory, &part, UnlinkatFlags::NoRemoveDir);
+        let _ = discard();
+        let created = symlinkat(target, &directory, &part)
+            .and_then(|()| renameat(&directory, &part, &directory, name));
+        if let Err(error) = created {
+            let _ = discard();
+            return Err(failed(&self.path.join(below), &error.into()));
+        }
+        let flags = UtimensatFlags::NoFollowSymlink;
+        Ok(utimensat(
+            &directory,
+            name,
+            &TimeSpec::UTIME_OMIT,
+            &modified(attributes),
+            flags,
+        )
+        .is_ok())
+    }
+
+    /// Starts or resumes a file. With `is_private`, other users cannot open it.
+    pub(crate) fn begin_file(&self, below: &Path, is_private: bool) -> Result<PartialFile, Error> {
+        let (directory, name) = self.parent(below)?;
+        let path = self.path.join(below);
+        let flags = FLAGS | OFlag::O_RDWR | OFlag::O_APPEND | OFlag::O_CREAT;
+        let mode = Mode::from_bits_truncate(if is_private { 0o600 } else { 0o644 });
+        let file = openat(&directory, &part_name(name), flags, mode);
+        Ok(PartialFile {
+            file: file.map_err(|error| failed(&path, &error.into()))?.into(),
+            path,
+            directory,
+            name: name.into(),
+        })
+    }
+}
+
+impl PartialFile {
+    /// Gives the file its name, and its attributes if they are known. Returns false if the file system refuses them.
+    pub(crate) fn finish(self, attributes: Option<FileAttributes>) -> Result<bool, Error> {
+        let part = part_name(self.name.as_os_str());
+        if let Err(error) = renameat(&self.directory, &part, &self.directory, &self.name) {
+            return Err(failed(&self.path, &error.into()));
+        }
+        Ok(attributes.is_none_or(|attributes| apply(&self.file, &attributes).is_ok()))
+    }
+
+    /// Removes the file unless it has data to resume from.
+    pub(crate) fn abandon(self) {
+        if self.file.metadata().is_ok_and(|status| status.len() == 0) {
+            let part = part_name(self.name.as_os_str());
+            let _ = unlinkat(&self.directory, &part, UnlinkatFlags::NoRemoveDir);
+        }
+    }
+}
+
+/// The name of an incomplete file. Its length is fixed, because `name` may already be as long as the file system allows.
+fn part_name(name: &OsStr) -> PathBuf {
+    let hash = digest(&SHA256, name.as_encoded_bytes());
+    format!(".{}.trainyard-part", hex::encode(&hash.as_ref()[..12])).into()
+}
+
+fn apply(file: &File, attributes: &FileAttributes) -> io::Result<()> {
+    let status = file.metadata()?;
+    // A local directory keeps its setgid and sticky bits.
+    let kept = if status.is_dir() {
+        status.permissions().mode() & 0o3000
+    } else {
+        0
+    };
+    let time = futimens(file, &TimeSpec::UTIME_OMIT, &modified(attributes));
+    file.set_permissions(Permissions::from_mode(attributes.mode & 0o777 | kept))?;
+    Ok(time?)
+}
+
+fn modified(attributes: &FileAttributes) -> TimeSpec {
+    let nanos = attributes.modified_nanos.min(999_999_999);
+    TimeSpec::new(attributes.modified_seconds, nanos.into())
+}
+
+/// The error for a remote name that leads out of the destination.
+pub(super) fn outside(name: &Path) -> Error {
+    Error::failure(format!(
+        "{name:?} was not copied, because it would be written outside the destination directory"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use super::*;
+
+    #[test]
+    fn nothing_is_written_outside_the_destination() {
+        let (to, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let kept = other.path().join("kept");
+        std::fs::write(&kept, "kept").unwrap();
+        let before = other.path().metadata().unwrap().permissions();
+        let destination = Destination::open(&to.path().join("in")).unwrap();
+        let attributes = FileAttributes {
+            mode: 0o4751,
+            ..FileAttributes::default()
+        };
+        let link = |name: &Path, target: &Path| destination.put_link(name, target, &attributes);
+        link("out".as_ref(), other.path()).unwrap();
+        link("file".as_ref(), &kept).unwrap();
+        link(&part_name("next".as_ref()), &kept).unwrap();
+        for path in [
+            Path::new("out/new"),
+            "../new".as_ref(),
+            "..".as_ref(),
+            &kept,
+        ] {
+            assert!(destination.begin_file(path, false).is_err(), "{path:?}");
+            assert!(destination.put_directory(path, None).is_err(), "{path:?}");
+            assert!(link(path, &kept).is_err(), "{path:?}");
+        }
+        assert!(
+            destination
+                .put_directory("out".as_ref(), Some(attributes))
+                .is_err()
+        );
+        assert!(destination.begin_file("next".as_ref(), false).is_err());
+        let mut part = destination.begin_file("file".as_ref(), true).unwrap();
+        part.file.write_all(b"new").unwrap();
+        assert!(part.finish(Some(attributes)).unwrap());
+        let written = to.path().join("in/file").symlink_metadata().unwrap();
+        assert_eq!(written.permissions().mode(), 0o100_751);
+        assert_eq!(std::fs::read(&kept).unwrap(), b"kept");
+        assert_eq!(other.path().metadata().unwrap().permissions(), before);
+        assert_eq!(other.path().read_dir().unwrap().count(), 1);
+        assert_eq!(to.path().read_dir().unwrap().count(), 1);
+    }
+}

@@ -1,0 +1,163 @@
+//! The two places that files are downloaded from: a workspace's storage, and a directory of a job.
+
+use std::ffi::OsString;
+use std::io::Write;
+
+use trainyard_proto::v1::{FileInfo, ListJobFilesRequest, StreamLogsRequest};
+use trainyard_shared::text::file_name;
+
+use super::client::Storage;
+use super::destination::PartialFile;
+use super::progress::Progress;
+use super::tree::failed;
+use super::warnings::Warnings;
+use crate::api::Api;
+use crate::error::Error;
+
+/// The entries of a remote directory.
+#[derive(Debug, Default)]
+pub(crate) struct Listing {
+    /// Files, directories, and links to them.
+    pub(crate) files: Vec<FileInfo>,
+    /// Special files, and links that dangle or lead outside.
+    pub(crate) unreadable: Vec<FileInfo>,
+    /// The listed file or directory itself, if the node reports it.
+    pub(crate) requested: Option<FileInfo>,
+}
+
+impl Listing {
+    /// The readable entries, for a command that prints them. The others are named on stderr.
+    pub(crate) fn into_readable(self) -> Vec<FileInfo> {
+        let mut warnings = Warnings::default();
+        for file in &self.unreadable {
+            let name = file_name::decode(&file.name);
+            match &file.link {
+                Some(link) => warnings.add_link(
+                    &name,
+                    &file_name::decode(&link.target),
+                    "which cannot be read",
+                ),
+                None => warnings.add(&name, "is a device, socket or pipe, or is not accessible"),
+            }
+        }
+        warnings.print();
+        self.files
+    }
+}
+
+/// Remote files. Paths are relative, and encoded by [`file_name::encode`].
+pub(crate) trait Source: Clone + Send + Sync + 'static {
+    /// Lists a directory.
+    async fn entries(&self, directory: &str) -> Result<Listing, Error>;
+
+    /// Describes a file or directory. `None`: it does not exist.
+    async fn describe(&self, path: &str) -> Result<Option<FileInfo>, Error> {
+        let (above, name) = path.rsplit_once('/').unwrap_or(("", path));
+        let listing = self.entries(above).await?;
+        let mut entries = listing.files.into_iter();
+        Ok(entries.find(|file| file.name == name))
+    }
+
+    /// Downloads the content of a file.
+    fn fetch(
+        &self,
+        path: &str,
+        to: &PartialFile,
+        progress: &Progress,
+    ) -> impl Future<Output = Result<(), Error>> + Send;
+}
+
+impl Source for Storage {
+    async fn entries(&self, directory: &str) -> Result<Listing, Error> {
+        self.list(directory, false).await
+    }
+
+    async fn describe(&self, path: &str) -> Result<Option<FileInfo>, Error> {
+        let listing = self.list(path, false).await?;
+        if listing.requested.is_some() {
+            return Ok(listing.requested);
+        }
+        // An older agent lists a file in the same way as a directory whose only file has the directory's name.
+        let name = path.rsplit('/').next().unwrap_or_default();
+        if let [one] = &listing.files[..]
+            && !one.is_directory
+            && one.name == name
+            && !self.has(&join(path, name)).await?
+        {
+            return Ok(Some(one.clone()));
+        }
+        Ok(Some(FileInfo {
+            is_directory: true,
+            ..FileInfo::default()
+        }))
+    }
+
+    async fn fetch(&self, path: &str, to: &PartialFile, progress: &Progress) -> Result<(), Error> {
+        self.get(path, to, progress).await
+    }
+}
+
+/// A directory of a job.
+#[derive(Clone)]
+pub(crate) struct JobDirectory {
+    pub(crate) api: Api,
+    /// The request that lists it.
+    pub(crate) top: ListJobFilesRequest,
+}
+
+impl Source for JobDirectory {
+    async fn entries(&self, directory: &str) -> Result<Listing, Error> {
+        let mut request = ListJobFilesRequest {
+            directory: join(&self.top.directory, directory),
+            ..self.top.clone()
+        };
+        let mut listing = Listing::default();
+        loop {
+            let page = self.api.list_job_files(request.clone()).await?;
+            listing.files.extend(page.files);
+            listing.unreadable.extend(page.unreadable);
+            if page.continue_after <= request.after {
+                return Ok(listing);
+            }
+            request.after = page.continue_after;
+        }
+    }
+
+    async fn fetch(&self, path: &str, to: &PartialFile, progress: &Progress) -> Result<(), Error> {
+        let (directory, file) = path.rsplit_once('/').unwrap_or(("", path));
+        let request = StreamLogsRequest {
+            name: self.top.name.clone(),
+            file: file.to_owned(),
+            attempt: self.top.attempt,
+            output_directory_id: self.top.output_directory_id.clone(),
+            directory: join(&self.top.directory, directory),
+            ..StreamLogsRequest::default()
+        };
+        let local = |error| failed(&to.path, &error);
+        // There is no checksum that could verify the data of an earlier download.
+        to.file.set_len(0).map_err(local)?;
+        let mut chunks = self.api.client().stream_logs(request);
+        let copied = async {
+            while let Some(chunk) = chunks.message().await? {
+                (&to.file).write_all(&chunk.data).map_err(local)?;
+                progress.add(chunk.data.len());
+            }
+            Ok(())
+        };
+        copied.await.inspect_err(|_| drop(to.file.set_len(0)))
+    }
+}
+
+/// Joins two remote paths, either of which may be empty.
+pub(crate) fn join(above: &str, below: &str) -> String {
+    match (above.trim_end_matches('/'), below) {
+        ("", below) => below.to_owned(),
+        (above, "") => above.to_owned(),
+        (above, below) => format!("{above}/{below}"),
+    }
+}
+
+/// A remote path from the command line. Text stays as it is, so that a name can be copied from a listing.
+pub(crate) fn argument(word: OsString) -> String {
+    word.into_string().unwrap_or_else(file_name::encode)
+}

@@ -189,6 +189,14 @@ impl Problem {
         )
     }
 
+    /// Not a failure: the schedulers decide whether the exit counts as a timeout.
+    pub(super) fn exited_after_warning(assignment: &Assignment) -> Problem {
+        let node = node_name(assignment);
+        let message =
+            format!("The tasks on {node} exited after they had received the warning signal.");
+        Problem::new("ExitedAfterWarning", message, vec![detail("node", node)])
+    }
+
     /// Tasks that were being ended did not end in time. The cause of the end is told elsewhere.
     pub(super) fn tasks_killed(assignment: &Assignment, killed: &Killed) -> Problem {
         let node = node_name(assignment);

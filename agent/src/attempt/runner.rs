@@ -59,6 +59,8 @@ pub(super) struct Runner {
     pub(super) left: Vec<Leftover>,
     /// Tasks that did not end in time.
     pub(super) killed: Vec<Killed>,
+    /// A task exited after it had received the warning signal, and that is not reported yet.
+    pub(super) warned: bool,
     /// Keeps the ports of the tasks from others until the launch.
     pub(super) held_ports: Vec<std::net::TcpListener>,
     /// What processes of the job ask for, from the launch to the end.
@@ -115,6 +117,7 @@ impl Runner {
             facts,
             left: Vec::new(),
             killed: Vec::new(),
+            warned: false,
             held_ports: Vec::new(),
             orders: None,
             visits: BTreeMap::new(),
@@ -337,6 +340,9 @@ impl Runner {
     /// Stores the progress, then shows it: what the scheduler was told is never forgotten.
     pub(super) fn set_phase(&mut self, phase: AttemptNodePhase) {
         use AttemptNodePhase::{Cleaned, Exited, Failed};
+        if matches!(phase, Exited | Failed) {
+            self.report_warned_exit();
+        }
         if matches!(phase, Exited | Failed | Cleaned) && self.progress.status.run_time.is_none() {
             self.count_run_time(None);
         }

@@ -457,8 +457,15 @@ impl Runner {
             }
         };
         self.left.extend(&record.leftover);
-        // A server has no work of its own to finish.
-        if !record.overdue.is_empty() && matches!(plan.purpose, Purpose::Work) {
+        self.warned |=
+            record.warned && record.reason == ExitReason::Exited && self.progress.launched;
+        // A server has no work of its own to finish. The followers of an elastic torchrun job do.
+        let is_torchrun = self
+            .assignment
+            .spec
+            .as_ref()
+            .is_some_and(|it| it.torchrun_settings.is_some());
+        if !record.overdue.is_empty() && (plan.purpose == Purpose::Work || is_torchrun) {
             self.killed.push(Killed {
                 task: name.to_owned(),
                 processes: record.overdue,

@@ -3,14 +3,28 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use trainyard_proto::v1::Assignment;
+use trainyard_proto::v1::{Assignment, RetryCause};
 use trainyard_shared::text::signals;
 
+use super::problem::Problem;
 use super::runner::Runner;
 use super::timing::limit_s;
 use crate::process::shim::{SignalFile, Warning};
 
 impl Runner {
+    /// Adds to the status that the tasks exited after the warning signal, if the job is to be retried after a timeout.
+    pub(super) fn report_warned_exit(&mut self) {
+        let spec = self.assignment.spec.as_ref();
+        let constraints = spec.and_then(|spec| spec.constraints.as_ref());
+        let is_retried =
+            constraints.is_some_and(|it| it.retry_on().any(|on| on == RetryCause::Wallclock));
+        if std::mem::take(&mut self.warned) && is_retried {
+            let problem = Problem::exited_after_warning(&self.assignment);
+            self.log.line(&problem.error.message);
+            self.progress.status.errors.push((&problem.error).into());
+        }
+    }
+
     pub(super) fn signal_path(&self) -> PathBuf {
         let dir = self.host.dirs.state_dir(&self.key.uid, self.key.attempt);
         dir.join("signals.json")

@@ -96,6 +96,9 @@ pub struct ExitRecord {
     /// It was asked to end, and something of it still ran when its grace was over: names of the processes that were killed then.
     #[serde(default)]
     pub overdue: Vec<String>,
+    /// A process that handles the warning signal received it for the current time limit.
+    #[serde(default)]
+    pub warned: bool,
     /// When the first rank of a launcher failed by itself, in Unix milliseconds.
     #[serde(default)]
     pub failed_ms: Option<u64>,

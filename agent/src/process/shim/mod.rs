@@ -19,6 +19,7 @@
 mod copier;
 mod detached;
 mod exit;
+mod graceful;
 mod guard;
 mod handle;
 mod lease;
@@ -106,6 +107,7 @@ pub(crate) fn write_lost(dir: &Path, lost: &TaskLost) {
         share_error: None,
         leftover: Vec::new(),
         overdue: Vec::new(),
+        warned: false,
         failed_ms: None,
         out_of_memory: false,
         written_bytes: 0,
@@ -131,6 +133,7 @@ mod tests {
             share_error: None,
             leftover: Vec::new(),
             overdue: Vec::new(),
+            warned: false,
             failed_ms,
             out_of_memory: false,
             written_bytes: 0,

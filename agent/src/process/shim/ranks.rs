@@ -67,16 +67,15 @@ pub(super) fn children(pid: i32) -> Vec<i32> {
         .collect()
 }
 
-/// Whether a process that nobody has collected yet ended with another status than 0, the last field of its line. One that SIGTERM ended was
-/// asked to, by its launcher or by a service manager.
+/// Whether a process that was not reaped yet has failed. One that SIGTERM killed was stopped by its launcher or by a service manager.
 fn failed_by_itself(pid: i32) -> bool {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    let status = stat.trim_end().rsplit(' ').next();
-    status.is_some_and(|status| {
-        status
-            .parse()
-            .is_ok_and(|status: i32| status != 0 && status != libc::SIGTERM)
-    })
+    wait_status(pid).is_some_and(|status| status != 0 && status != libc::SIGTERM)
+}
+
+/// The wait status of a process that has exited and was not reaped yet.
+pub(super) fn wait_status(pid: i32) -> Option<i32> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    stat.trim_end().rsplit(' ').next()?.parse().ok()
 }
 
 #[cfg(test)]

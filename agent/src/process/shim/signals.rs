@@ -44,6 +44,8 @@ impl SignalFile {
 pub(super) struct Delivery {
     warning: Option<Warning>,
     has_warned: bool,
+    /// Whether any process had a handler for the warning when it was sent.
+    had_handler: bool,
     last_number: u32,
     due: Vec<i32>,
 }
@@ -54,6 +56,7 @@ impl Delivery {
         Self {
             warning: spec.warning,
             has_warned: false,
+            had_handler: false,
             last_number: SignalFile::read(spec).map_or(0, |file| file.last_number()),
             due: Vec::new(),
         }
@@ -98,9 +101,14 @@ impl Delivery {
         }
         self.has_warned = true;
         if let Ok(signal) = Signal::try_from(warning.signal) {
-            send_to_handlers(&processes(), signal);
+            self.had_handler = send_to_handlers(&processes(), signal);
         }
         None
+    }
+
+    /// Whether a process received the warning for the current time limit.
+    pub(super) fn was_warning_received(&self) -> bool {
+        self.has_warned && self.had_handler
     }
 }
 

@@ -4,8 +4,8 @@
 //! its output goes through `tee`, and `mpirun` keeps its peers alive. Those other processes must outlive it.
 //!
 //! ```text
-//! bash ─┬─ torchrun* ─── python* ─── python (data loader)      1. torchrun: it signals its workers itself
-//!       └─ tee                                                 2. bash; tee exits at the end of its input
+//! bash ─┬─ torchrun* ─── python* ─── python (data loader)      1. the worker
+//!       └─ tee                                                 2. bash, torchrun; tee exits at the end of its input
 //! mpirun ── orted ─┬─ bash ── python*                          1. both pythons
 //!                  └─ bash ── python*                          2. bash, bash; the others exit with their ranks
 //! ```
@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use nix::sys::signal::Signal;
 
-use crate::os::processes::Process;
+use crate::os::processes::{Name, Process, descendants};
 
 /// Hand SIGTERM on to all that they started, data loaders included, or end it soon after. Their programs are asked instead.
 const LAUNCHERS: &[&str] = &[
@@ -45,6 +45,9 @@ const DAEMONS: &[&str] = &[
 const FILTERS: &[&str] = &[
     "awk", "cat", "gawk", "grep", "logger", "mawk", "sed", "tee", "tr", "ts",
 ];
+/// Programs that run PyTorch's elastic agent, which forwards the signal to its workers and kills them 30 seconds later. Newer releases
+/// rename themselves to `pt_elastic`.
+const TORCHRUNS: &[&str] = &["accelerate", "pt_elastic", "torchrun"];
 const SHELLS: &[&str] = &["ash", "bash", "dash", "ksh", "sh", "zsh"];
 
 /// Those to ask next by this signal, of the living processes of a task. `open`: whether one was there when the stop began and has not been asked
@@ -72,8 +75,28 @@ pub(super) fn next(
 pub(super) fn heeds(process: &Process, signal: Signal) -> bool {
     has(process.caught, signal)
         && !is(process, LAUNCHERS)
+        && !is(process, TORCHRUNS)
         && !is(process, DAEMONS)
         && !is_data_loader(process)
+}
+
+/// Gives the process `launcher` the name `torchrun`: started as `python -m torch.distributed.run`, it has the name of the interpreter.
+pub(super) fn name_torchrun(mut task: Vec<Process>, launcher: Option<i32>) -> Vec<Process> {
+    for process in task.iter_mut().filter(|it| Some(it.pid) == launcher) {
+        process.name = Name::new("torchrun");
+    }
+    task
+}
+
+/// The torchrun processes that are not in this round themselves, but have descendants in it.
+pub(super) fn torchruns_above(task: &[Process], turn: &[Process]) -> Vec<Process> {
+    let is_asked = |process: &Process| turn.iter().any(|it| it.pid == process.pid);
+    let waits = |process: &&Process| {
+        is(process, TORCHRUNS)
+            && !is_asked(process)
+            && descendants(task, process.pid, None).iter().any(is_asked)
+    };
+    task.iter().filter(waits).copied().collect()
 }
 
 struct Tree<'a> {
@@ -204,7 +227,8 @@ fn has(signals: u32, signal: Signal) -> bool {
 
 /// Whether it catches the signal for another purpose than to finish its work.
 fn is_helper(process: &Process) -> bool {
-    is(process, LAUNCHERS) || is(process, DAEMONS) || is(process, SHELLS) || is_data_loader(process)
+    let helpers = [LAUNCHERS, TORCHRUNS, DAEMONS, SHELLS];
+    helpers.iter().any(|names| is(process, names)) || is_data_loader(process)
 }
 
 /// A worker of PyTorch's `DataLoader` says by its handlers why it died; without them its trainer would not know. Asked first it would only
@@ -226,7 +250,6 @@ fn is_background(child: &Process, parent: &Process) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::os::processes::Name;
 
     const TERM: u32 = 1 << 14;
     const LOADER: u32 = TERM | 1 << 6 | 1 << 7 | 1 << 10;
@@ -321,9 +344,9 @@ mod tests {
                 &[&["bash", "sleep"]],
             ),
             (
-                "torchrun tells its workers",
+                "the workers of torchrun come before it",
                 "bash\n  torchrun*\n    python*\n      python%\n    python*",
-                &[&["torchrun"], &["python", "python"], &["bash", "python"]],
+                &[&["python", "python"], &["bash", "python", "torchrun"]],
             ),
             (
                 "mpirun and its daemons end with their ranks",
@@ -369,6 +392,17 @@ mod tests {
         for (what, text, expected) in cases {
             assert_eq!(turns(text), expected, "{what}");
         }
+    }
+
+    #[test]
+    fn torchrun_under_the_name_of_python_waits_for_its_workers() {
+        let task = name_torchrun(tree("python3*\n  python3*\n  python3*"), Some(10));
+        let pids = |all: &[Process]| all.iter().map(|it| it.pid).collect::<BTreeSet<_>>();
+        let turn = next(&task, Signal::SIGTERM, |_| true, |_| true);
+        assert_eq!(pids(&turn), [11, 12].into());
+        assert_eq!(pids(&torchruns_above(&task, &turn)), [10].into());
+        assert_eq!(torchruns_above(&task, &task), []);
+        assert!(!heeds(&task[0], Signal::SIGTERM));
     }
 
     #[test]

@@ -1,6 +1,5 @@
 //! The shim's main loop: starts the task, monitors it, stops it and records its exit.
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -16,6 +15,7 @@ use nix::unistd::{Pid, getpid, getppid, getsid, setsid};
 use super::copier::{Copier, timeout_until};
 use super::detached::write_detached;
 use super::exit::{ExitFile, ExitReason, ExitRecord, Leftover};
+use super::graceful::Stop;
 use super::guard::Guard;
 use super::lease::Lease;
 use super::pid_file::{PidFile, claim};
@@ -183,6 +183,7 @@ fn not_started(spec: &TaskSpec, exit: &ExitFile, error: RunError) -> RunError {
         share_error: None,
         leftover: Vec::new(),
         overdue: Vec::new(),
+        warned: false,
         failed_ms: None,
         out_of_memory: false,
         written_bytes: 0,
@@ -202,16 +203,6 @@ struct Status {
     code: i32,
     signal: Option<i32>,
     time_ms: u64,
-}
-
-/// A graceful stop.
-struct Stop {
-    /// Then SIGKILL.
-    until: Instant,
-    /// What the task was when it began: pids and start times. Those that were asked are taken out.
-    open: BTreeSet<(i32, u64)>,
-    /// Those that were asked last and have not ended yet.
-    asked: Vec<OwnedFd>,
 }
 
 struct Supervisor<'a> {
@@ -278,8 +269,11 @@ impl Supervisor<'_> {
                     return self.living();
                 }
                 self.kill(now);
-            } else {
-                self.ask_next();
+            } else if let Some(stop) = &mut self.stop {
+                let launcher = self.spec.has_ranks.then_some(self.main.as_raw());
+                let living =
+                    || stop::name_torchrun(living(self.copier, self.guard.as_ref()), launcher);
+                stop.advance(self.spec, living);
             }
             let until = match (self.kill_until, &self.stop) {
                 (Some(_), _) => Some(now + KILL_AGAIN),
@@ -300,7 +294,8 @@ impl Supervisor<'_> {
         if self.ending.is_some() {
             return None;
         }
-        let processes = || living(self.copier, self.guard.as_ref());
+        let launcher = self.spec.has_ranks.then_some(self.main.as_raw());
+        let processes = || stop::name_torchrun(living(self.copier, self.guard.as_ref()), launcher);
         self.delivery.deliver(processes).map(|left| now + left)
     }
 
@@ -387,7 +382,7 @@ impl Supervisor<'_> {
         }
         let attendant = self.attendant.iter();
         fds.extend(attendant.map(|process| PollFd::new(process.as_fd(), PollFlags::POLLIN)));
-        let asked = self.stop.iter().flat_map(|stop| &stop.asked);
+        let asked = self.stop.iter().flat_map(Stop::awaited);
         let watched = asked.chain(self.ranks.living());
         fds.extend(watched.map(|process| PollFd::new(process.as_fd(), PollFlags::POLLIN)));
         // An interruption only means to look again.
@@ -407,12 +402,7 @@ impl Supervisor<'_> {
             match Signal::try_from(info.ssi_signo as i32) {
                 Ok(Signal::SIGTERM) if self.ending.is_none() => {
                     self.ending = Some(ExitReason::Stopped);
-                    let task = self.living();
-                    self.stop = Some(Stop {
-                        until: Instant::now() + Duration::from_millis(self.spec.stop_grace_ms),
-                        open: task.iter().map(identity).collect(),
-                        asked: Vec::new(),
-                    });
+                    self.stop = Some(Stop::start(self.spec, &self.living()));
                 }
                 Ok(Signal::SIGHUP) => self.delivery.reload(self.spec),
                 Ok(Signal::SIGINT | Signal::SIGQUIT) if self.ending != Some(ExitReason::Lease) => {
@@ -421,35 +411,6 @@ impl Supervisor<'_> {
                 _ => {}
             }
         }
-    }
-
-    /// In a graceful stop: once all who were asked have ended, asks those whose turn it is.
-    fn ask_next(&mut self) {
-        let Some(stop) = &mut self.stop else { return };
-        stop.asked
-            .retain(|process| !sys::pidfd_has_ended(process.as_fd()));
-        if !stop.asked.is_empty() {
-            return;
-        }
-        let task = living(self.copier, self.guard.as_ref());
-        let is_open = |process: &Process| stop.open.contains(&identity(process));
-        let signal = self.spec.stop_signal.and_then(|n| Signal::try_from(n).ok());
-        let signal = signal.unwrap_or(Signal::SIGTERM);
-        let turn = stop::next(&task, signal, is_open, processes::reads_pipe);
-        for process in &turn {
-            stop.open.remove(&identity(process));
-            // The descriptor first: afterwards the start time proves whose it is.
-            if let Ok(descriptor) = sys::pidfd_open(process.pid)
-                && processes::is_alive(process.pid, process.start)
-                && sys::pidfd_send_signal(descriptor.as_fd(), signal as i32).is_ok()
-            {
-                stop.asked.push(descriptor);
-            }
-        }
-        // One that was halted could not end. The others need not hear of it: mpirun would speak of it.
-        let halted = task.iter().filter(|process| process.state == 'T');
-        let halted: Vec<Process> = halted.copied().collect();
-        signal_all(&halted, Signal::SIGCONT);
     }
 
     fn check_lease(&mut self) {
@@ -543,6 +504,7 @@ impl Supervisor<'_> {
                 })
                 .collect(),
             overdue: self.overdue.clone(),
+            warned: self.delivery.was_warning_received(),
             failed_ms: self.ranks.failed_ms(),
             out_of_memory: killed_for_memory(self.spec) > self.killed_before,
             written_bytes: processes::written_bytes(),
@@ -555,10 +517,6 @@ fn living(copier: Option<i32>, guard: Option<&Guard>) -> Vec<Process> {
     let mut task = descendants(&processes::all(), getpid().as_raw(), copier);
     task.retain(|process| Some(process.pid) != guard.map(Guard::pid));
     task
-}
-
-fn identity(process: &Process) -> (i32, u64) {
-    (process.pid, process.start)
 }
 
 fn signal_name(signal: i32) -> String {

@@ -131,6 +131,8 @@ impl Level {
     pub const PLAIN_MESSAGES: Self = Self(12);
     /// From here on a command can run on every node, torchrun can run a module, and an input directory can have a mount path.
     pub const LAUNCH_OPTIONS: Self = Self(12);
+    /// From here on an exit after the warning signal counts as a timeout for a job that is retried after one.
+    pub const WARNED_EXITS: Self = Self(12);
 
     /// The level of this number; 0, which is what an older release says, is the lowest.
     pub fn new(number: u32) -> Self {

@@ -3,11 +3,47 @@
 //! This covers only failures. A job is queued again regardless when it loses a node or its cluster shrinks.
 
 use trainyard_proto::v1::{
-    Attempt, AttemptOutcome, Job, JobConstraints, ProvisioningState, RetryCause,
+    Attempt, AttemptOutcome, AttemptPhase, BatchAiError, Job, JobConstraints, ProvisioningState,
+    RetryCause,
 };
 
-use crate::model::attempt::{JOB_FAILED, ran_too_long};
+use crate::model::attempt::{JOB_FAILED, WALL_CLOCK, ran_too_long};
 use crate::model::cause::{MOUNT_ERROR, PREPARATION_FAILED};
+
+/// Code by which a node reports that its tasks exited after they had received the warning signal.
+const EXITED_AFTER_WARNING: &str = "ExitedAfterWarning";
+
+/// Makes an exit after the warning signal a timeout, if the job then runs again. Otherwise the exit status decides.
+///
+/// The status cannot tell a script that saved a checkpoint from one that finished. The latter finishes again in the next attempt.
+pub(crate) fn time_out_warned_exit(job: &mut Job) {
+    let constraints = job.spec.as_ref().and_then(|s| s.constraints.as_ref());
+    let runs_again = job.provisioning_state() != ProvisioningState::Deleting
+        && constraints.is_some_and(|it| {
+            job.retry_count < it.max_retry_count && covers(it, RetryCause::Wallclock, None)
+        });
+    let stopping = job
+        .attempts
+        .last_mut()
+        .filter(|it| it.phase() == AttemptPhase::Stop);
+    let Some(attempt) = stopping.filter(|_| runs_again) else {
+        return;
+    };
+    let has_exited = attempt.outcome() == AttemptOutcome::Succeeded
+        || cause_of(attempt) == Some(RetryCause::Exitcode);
+    let statuses = attempt.nodes.iter().filter_map(|node| node.status.as_ref());
+    let mut errors = statuses.flat_map(|status| &status.errors);
+    if !has_exited || !errors.any(|error| error.code == EXITED_AFTER_WARNING) {
+        return;
+    }
+    let error = BatchAiError {
+        code: WALL_CLOCK.to_owned(),
+        message: "The job exited after its warning signal, which counts as reaching constraints.maxWallClockTime.".to_owned(),
+        details: Vec::new(),
+    };
+    attempt.set_outcome(AttemptOutcome::Terminated);
+    attempt.errors.insert(0, error);
+}
 
 /// Whether the job, whose latest attempt has ended like this, runs again.
 pub(crate) fn is_due(job: &Job, attempt: &Attempt) -> bool {

@@ -374,3 +374,61 @@ fn a_request_to_terminate_overrides_a_shrink_that_is_still_at_work() {
     assert_eq!(retries(&w), (ExecutionState::Failed, 0));
     assert_eq!(w.error_code("j"), "JobTerminated");
 }
+
+/// The one node reports that its task exited with this status after the warning signal.
+fn exit_after_warning(w: &mut World, exit_code: i32) -> String {
+    w.plan();
+    let node = w.nodes_of("j").remove(0);
+    let codes = ["JobFailed", "ExitedAfterWarning"];
+    let errors = codes[usize::from(exit_code == 0)..]
+        .iter()
+        .map(|code| BatchAiError {
+            code: (*code).into(),
+            ..Default::default()
+        });
+    let exited = AttemptNodeStatus {
+        exit_code: Some(exit_code),
+        errors: errors.collect(),
+        ..status(AttemptNodePhase::Exited)
+    };
+    w.report_status(&node, "j", exited);
+    node
+}
+
+fn warned_world(level: u32) -> World {
+    let mut w = world(1, 1, |it| it.retry_on = vec![RetryCause::Wallclock.into()]);
+    w.ok(Kind::RaiseFeatureLevel(store::RaiseFeatureLevel { level }));
+    w
+}
+
+#[test]
+fn an_exit_after_the_warning_is_a_timeout_while_retries_are_left() {
+    let mut w = warned_world(12);
+    for (exit_code, expected) in [
+        (0, (ExecutionState::Queued, 1)),
+        (138, (ExecutionState::Queued, 2)),
+        (0, (ExecutionState::Succeeded, 2)),
+    ] {
+        let node = exit_after_warning(&mut w, exit_code);
+        w.report(&node, "j", Cleaned);
+        assert_eq!(retries(&w), expected);
+    }
+    assert_eq!(w.job("j").attempts[0].cause(), FailureCause::TimeLimit);
+
+    let mut older = warned_world(11);
+    let node = exit_after_warning(&mut older, 0);
+    older.report(&node, "j", Cleaned);
+    assert_eq!(retries(&older), (ExecutionState::Succeeded, 0));
+}
+
+#[test]
+fn a_job_that_is_cancelled_after_its_warned_exit_is_not_retried() {
+    let mut w = warned_world(12);
+    let node = exit_after_warning(&mut w, 0);
+    w.ok(Kind::TerminateJob(store::TerminateJob {
+        name: job("j"),
+        ..Default::default()
+    }));
+    w.report(&node, "j", Cleaned);
+    assert_eq!(retries(&w), (ExecutionState::Failed, 0));
+}

@@ -377,6 +377,9 @@ impl State {
             is_excused: self.assign_blame(context, name),
         };
         let (state, nodes, gone, cluster) = self.jobs.edit(name, |job| {
+            if rules.level >= Level::WARNED_EXITS {
+                retry::time_out_warned_exit(job);
+            }
             if rules.leaves_nodes
                 && let Some(attempt) = job.attempts.last_mut()
                 && attempt.phase() == AttemptPhase::Ended

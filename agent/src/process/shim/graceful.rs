@@ -1,0 +1,102 @@
+//! A graceful stop in progress: sends the stop signal in the rounds that [`stop`] chooses.
+//!
+//! torchrun kills its workers 30 seconds after it decides to stop them, whatever the job's grace time. So the workers are signalled
+//! directly, and torchrun is suspended before it can take that decision: when a worker exits with an error, or at once on nodes other than
+//! the master, where it would react to the master's exit. On the master it otherwise keeps running, because it serves the workers' store.
+
+use std::collections::BTreeSet;
+use std::os::fd::{AsFd, OwnedFd};
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::Signal;
+
+use super::protocol::TaskSpec;
+use super::{ranks, stop};
+use crate::os::processes::{self, Process, signal_all};
+use crate::os::sys;
+
+/// A graceful stop.
+pub(super) struct Stop {
+    /// When the remaining processes are killed.
+    pub(super) until: Instant,
+    /// The pids and start times of the processes that existed when the stop started and were not signalled yet.
+    open: BTreeSet<(i32, u64)>,
+    /// The processes of the current round that have not exited yet.
+    asked: Vec<(i32, OwnedFd)>,
+    /// The torchrun processes above those.
+    torchruns: Vec<Process>,
+}
+
+impl Stop {
+    pub(super) fn start(spec: &TaskSpec, task: &[Process]) -> Self {
+        Self {
+            until: Instant::now() + Duration::from_millis(spec.stop_grace_ms),
+            open: task.iter().map(identity).collect(),
+            asked: Vec::new(),
+            torchruns: Vec::new(),
+        }
+    }
+
+    /// Descriptors that become readable when [`Self::advance`] has something to do.
+    pub(super) fn awaited(&self) -> impl Iterator<Item = &OwnedFd> {
+        self.asked.iter().map(|(_, process)| process)
+    }
+
+    /// Starts the next round once all processes of the last one have exited. `living`: the task's processes.
+    pub(super) fn advance(&mut self, spec: &TaskSpec, living: impl Fn() -> Vec<Process>) {
+        let mut has_failed = false;
+        self.asked.retain(|(pid, process)| {
+            let has_ended = sys::pidfd_has_ended(process.as_fd());
+            has_failed |= has_ended && ranks::wait_status(*pid) != Some(0);
+            !has_ended
+        });
+        if !self.asked.is_empty() {
+            if has_failed {
+                self.suspend_torchruns();
+            }
+            return;
+        }
+        let task = living();
+        let is_open = |process: &Process| self.open.contains(&identity(process));
+        let signal = spec.stop_signal.and_then(|n| Signal::try_from(n).ok());
+        let signal = signal.unwrap_or(Signal::SIGTERM);
+        let turn = stop::next(&task, signal, is_open, processes::reads_pipe);
+        for process in &turn {
+            self.open.remove(&identity(process));
+            // The descriptor first: afterwards the start time proves whose it is.
+            if let Ok(descriptor) = sys::pidfd_open(process.pid)
+                && processes::is_alive(process.pid, process.start)
+                && sys::pidfd_send_signal(descriptor.as_fd(), signal as i32).is_ok()
+            {
+                self.asked.push((process.pid, descriptor));
+            }
+        }
+        // A suspended process could not exit. The others do not get SIGCONT, because mpirun would print a message about it.
+        let suspended = task.iter().filter(|process| process.state == 'T');
+        let mut suspended: Vec<Process> = suspended.copied().collect();
+        // Their SIGSTOP may still be pending.
+        suspended.extend(
+            task.iter()
+                .filter(|it| self.torchruns.iter().any(|known| known.pid == it.pid)),
+        );
+        signal_all(&suspended, Signal::SIGCONT);
+        self.torchruns = stop::torchruns_above(&task, &turn);
+        let is_master = spec.env.get("AZ_BATCHAI_IS_CURRENT_NODE_MASTER");
+        if spec.has_ranks
+            && is_master.is_some_and(|value| value == "false")
+            && !self.asked.is_empty()
+        {
+            self.suspend_torchruns();
+        }
+    }
+
+    fn suspend_torchruns(&mut self) {
+        self.torchruns
+            .retain(|process| processes::is_alive(process.pid, process.start));
+        signal_all(&self.torchruns, Signal::SIGSTOP);
+    }
+}
+
+fn identity(process: &Process) -> (i32, u64) {
+    (process.pid, process.start)
+}

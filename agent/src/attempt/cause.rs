@@ -156,6 +156,7 @@ impl Runner {
             return false;
         };
         let root = Root {
+            export: None,
             path: &directory,
             known_as: &directory,
         };

@@ -79,6 +79,7 @@ impl Runner {
             files.alive = false;
             files.directories = directories;
             files.left_files = left.as_ref().map_or(0, |left| left.files);
+            files.is_left_unchanged = left.as_ref().is_some_and(|left| left.is_unchanged);
             files.left_bytes = left.map(|left| left.bytes);
         });
         self.look_for_broken_gpus().await;
@@ -305,7 +306,8 @@ impl Runner {
             for mount in layout.cluster_mounts(&self.assignment).iter().rev() {
                 step(self.release(&mount.target, user).await)?;
             }
-            let tidied = workdir::tidy(&self.host.helper, &layout, user).await;
+            let tidied =
+                workdir::tidy(&self.host.helper, &layout, user, self.progress.prepared_ms).await;
             match tidied {
                 Ok(left) => {
                     self.tell_left(&left.mounted);

@@ -48,6 +48,7 @@ use crate::attempt::record::{Progress, Status};
 use crate::layout::Layout;
 use crate::node::host::Host;
 use crate::session::observed::AttemptFiles;
+use crate::storage::removed::Removed;
 use crate::supervisor::reconcile::{AttemptKey, Goal};
 
 use runner::{register_mounts, task_user};
@@ -142,6 +143,11 @@ pub fn show(host: &Host, assignment: &Assignment, found: Option<&Progress>, repo
             .and_then(|p| p.left.as_ref())
             .filter(|_| cleaned)
             .map(|left| left.bytes),
+        is_left_unchanged: found
+            .and_then(|p| p.left.as_ref())
+            .is_some_and(|left| left.is_unchanged),
+        removed: Removed::default(),
+        export: None,
         left_files: found
             .and_then(|p| p.left.as_ref())
             .map_or(0, |left| left.files),

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use tokio::time::timeout;
 use trainyard_proto::v1::{Assignment, AttemptNodePhase, AttemptPhase, volume};
+use trainyard_shared::job::files::NAMED_WORKDIR;
 use trainyard_shared::text::plural;
 
 use super::problem::{DIRECTORY_ERROR, LAUNCH_ERROR, Problem};
@@ -16,6 +17,7 @@ use crate::isolation::paths::UserPath;
 use crate::isolation::paths::job_dirs::JobDirectory;
 use crate::launch::{self, Preflight};
 use crate::layout::Layout;
+use crate::os::clock;
 use crate::os::network::free_ports;
 use crate::process::helper::Helper;
 use crate::process::job_files::JobFilesError;
@@ -23,6 +25,8 @@ use crate::storage::workdir;
 
 /// Longest search for a free port.
 const PORT_MAX: Duration = Duration::from_secs(10);
+/// The times of files lag the clock by less than this.
+const FILE_CLOCK_TICK: Duration = Duration::from_millis(12);
 
 impl Runner {
     /// Mounts and directories.
@@ -66,6 +70,8 @@ impl Runner {
             if let Some(problem) = problem {
                 return Err(problem.into());
             }
+            self.progress.prepared_ms = Some(clock::unix_ms());
+            tokio::time::sleep(FILE_CLOCK_TICK).await;
         }
         self.progress.prepared = true;
         self.store();
@@ -262,10 +268,12 @@ fn directories(assignment: &Assignment, layout: &Layout) -> Vec<Directory> {
     let outputs = layout.outputs.iter().map(|o| (o.id.as_str(), &o.path));
     let scratch = UserPath::from(&layout.job_root);
     let work = (workdir::ID, &scratch);
+    let named = (layout.work_dir != scratch).then_some((NAMED_WORKDIR, &layout.work_dir));
     stdouterr
         .chain(outputs)
         // An output directory of that id stands before it and is found first.
         .chain(std::iter::once(work))
+        .chain(named)
         .map(|(id, path)| {
             let mount = mounts
                 .iter()

@@ -59,6 +59,9 @@ pub struct Progress {
     /// What is kept of its working directory.
     #[serde(default)]
     pub left: Option<KeptFiles>,
+    /// When the job preparation finished, in Unix milliseconds: files that are older are not results.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub prepared_ms: Option<u64>,
     /// When it was begun, by the clock of [`crate::os::clock::boottime_ns`]; `None`: by an earlier release.
     #[serde(default)]
     pub begun_ns: Option<u64>,

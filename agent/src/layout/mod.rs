@@ -294,6 +294,7 @@ impl Layout {
                 path,
             });
         }
+        found.extend(self.stable_output(assignment));
         for input in &spec.input_directories {
             let path = UserPath::from(expand(&input.path, &visible));
             found.push((format!("AZ_BATCHAI_INPUT_{}", input.id), path.clone()));

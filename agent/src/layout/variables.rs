@@ -2,12 +2,13 @@
 
 use std::path::Path;
 
-use trainyard_proto::v1::{Assignment, Interconnect};
+use trainyard_proto::v1::{Assignment, Interconnect, volume};
 
 use super::facts::NodeFacts;
 use super::paths::last_segment;
 use super::{Layout, RUN_PROGRAM, mpi, temp};
 use crate::attempt::traces;
+use crate::isolation::paths::UserPath;
 use crate::layout::environment::{Environment, TooLarge, add_user_variables, visible_devices};
 
 /// What frameworks read to find the network between the nodes.
@@ -39,6 +40,21 @@ fn network(wanted: Option<&Interconnect>, facts: &NodeFacts) -> Vec<(&'static st
 }
 
 impl Layout {
+    /// `TRAINYARD_OUTPUT`, if the job sets it to an output directory on a host path. Programs store that path in checkpoints and send it
+    /// to other nodes, so it must not contain the mount point, which differs between attempts.
+    pub(super) fn stable_output(&self, assignment: &Assignment) -> Option<(String, UserPath)> {
+        let mut variables = self.user_variables.iter().rev();
+        let (name, value) = variables.find(|(name, _)| name == "TRAINYARD_OUTPUT")?;
+        let path = self.output_dir(value.strip_prefix("$AZ_BATCHAI_OUTPUT_")?)?;
+        self.job_mounts(assignment).iter().find_map(|mount| {
+            let Some(volume::Source::HostPath(host)) = &mount.volume.source else {
+                return None;
+            };
+            let rest = path.strip_prefix(&mount.target)?;
+            Some((name.clone(), UserPath::from(host).join(rest)))
+        })
+    }
+
     /// Variables that need nothing but the roots and the allocation.
     pub(super) fn base_environment(
         &self,

@@ -5,7 +5,7 @@
 //! and never across an await.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::watch;
@@ -17,7 +17,7 @@ use trainyard_proto::v1::{
 use crate::attempt::record::Directory;
 use crate::isolation::paths::UserPath;
 use crate::os::user::Credentials;
-use crate::storage::workdir;
+use crate::storage::removed::Removed;
 use crate::supervisor::reconcile::AttemptKey;
 
 /// Where the files of one attempt lie and which of them still grow.
@@ -37,6 +37,12 @@ pub struct AttemptFiles {
     pub left_bytes: Option<u64>,
     /// Files that are kept there.
     pub left_files: u64,
+    /// Whether those files are all as the job preparation left them.
+    pub is_left_unchanged: bool,
+    /// What the agent has removed to free space.
+    pub removed: Removed,
+    /// The export of this node that the directories are in, if they are read there directly.
+    pub export: Option<PathBuf>,
 }
 
 impl AttemptFiles {
@@ -51,11 +57,18 @@ impl AttemptFiles {
         }
     }
 
-    /// What was kept of the working directory is removed.
-    pub fn forget_left(&mut self) {
+    /// Notes that the scratch directory is removed, with the directories in it. `sentence` says when and why.
+    pub fn forget_left(&mut self, scratch: &Path, sentence: String) {
         self.left_bytes = None;
-        self.directories
-            .retain(|directory| directory.id != workdir::ID || self.alive);
+        let is_inside = |it: &Directory| {
+            it.lasting
+                .as_ref()
+                .is_some_and(|path| path.starts_with(scratch))
+        };
+        let inside = self.directories.extract_if(.., |it| is_inside(it));
+        let ids: Vec<String> = inside.map(|it| it.id).collect();
+        self.removed.directories.extend(ids);
+        self.removed.scratch = Some(sentence);
     }
 
     /// Whether nothing more will be written to a file of the stdouterr directory.

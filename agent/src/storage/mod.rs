@@ -3,5 +3,6 @@
 
 pub mod disk;
 pub mod nfs_server;
+pub mod removed;
 pub mod volumes;
 pub mod workdir;

@@ -29,7 +29,7 @@ use crate::process::helper::{Failure, Helper, HelperError, Request};
 use crate::storage::volumes;
 
 /// Id by which its files are listed and read, like those of an output directory.
-pub const ID: &str = "workdir";
+pub const ID: &str = trainyard_shared::job::files::WORKDIR;
 /// What programs put there for themselves where the user has no home: they can make it again.
 const CACHES: &[&str] = &[".cache", ".nv", ".triton", "__pycache__"];
 /// Names told in messages.
@@ -52,6 +52,12 @@ pub struct KeptFiles {
     /// Where somebody else mounted something, which stays.
     #[serde(default)]
     pub mounted: Vec<PathBuf>,
+    /// Whether all files are as the job preparation left them, such as an unpacked context.
+    #[serde(default)]
+    pub is_unchanged: bool,
+    /// When a file outside of caches last changed, in Unix milliseconds.
+    #[serde(skip)]
+    changed_ms: u64,
 }
 
 impl KeptFiles {
@@ -93,20 +99,33 @@ pub(crate) async fn tidy(
     helper: &Helper,
     layout: &Layout,
     user: &Credentials,
+    prepared_ms: Option<u64>,
 ) -> Result<KeptFiles, HelperError> {
+    let mut own = layout.own_names();
+    own.extend(link_to_workdir(layout));
     // Most jobs leave nothing, and need no process for it. Apart from the agent's only thread: a file may be large.
-    let (path, own) = (layout.job_root.clone(), layout.own_names());
-    let shallow = tokio::task::spawn_blocking(move || remove_shallow(&path, &own));
+    let (path, names) = (layout.job_root.clone(), own.clone());
+    let shallow = tokio::task::spawn_blocking(move || remove_shallow(&path, &names));
     if shallow.await.unwrap_or(false) {
         return Ok(KeptFiles::default());
     }
     let request = TidyRequest {
         path: layout.job_root.clone(),
-        own: layout.own_names(),
+        own,
+        prepared_ms,
         logs: layout.stdouterr_dir.clone(),
         user: user.uid,
     };
     helper.ask_within(request, REMOVE_DEADLINE).await
+}
+
+/// The name of the link in the scratch directory that leads to a working directory on a volume, as with `--context`. It is not a result.
+fn link_to_workdir(layout: &Layout) -> Option<String> {
+    layout.output_dir(ID)?;
+    let (parent, name) = layout.work_dir.split()?;
+    let is_link =
+        parent == UserPath::from(&layout.job_root) && layout.job_root.join(name).is_symlink();
+    is_link.then(|| name.to_string_lossy().into_owned())
 }
 
 /// See [`remove`].
@@ -138,6 +157,7 @@ pub(crate) struct TidyRequest {
     path: PathBuf,
     own: Vec<String>,
     logs: UserPath,
+    prepared_ms: Option<u64>,
     user: u32,
 }
 
@@ -151,7 +171,7 @@ impl Request for TidyRequest {
 
     fn perform(self) -> Result<KeptFiles, Failure> {
         volumes::unmount_of_user(&self.path, self.user)?;
-        tidy_directory(&self.path, &self.own, &self.logs).map_err(|error| {
+        tidy_directory(&self.path, &self.own, &self.logs, self.prepared_ms).map_err(|error| {
             Failure::new(format!("cannot clean up {}: {error}", self.path.display()))
         })
     }
@@ -162,7 +182,12 @@ impl Request for TidyRequest {
 ///
 /// # Errors
 /// Those of the file system.
-fn tidy_directory(directory: &Path, own: &[String], logs: &UserPath) -> io::Result<KeptFiles> {
+fn tidy_directory(
+    directory: &Path,
+    own: &[String],
+    logs: &UserPath,
+    prepared_ms: Option<u64>,
+) -> io::Result<KeptFiles> {
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(KeptFiles::default()),
         entries => entries?,
@@ -189,6 +214,7 @@ fn tidy_directory(directory: &Path, own: &[String], logs: &UserPath) -> io::Resu
     if left.files == 0 {
         left.mounted = remove_entry(directory)?;
     }
+    left.is_unchanged = prepared_ms.is_some_and(|ms| left.changed_ms <= ms);
     left.names.sort();
     left.names.truncate(NAMES_MAX);
     Ok(left)
@@ -220,6 +246,7 @@ fn count(
         SFlag::S_IFDIR if depth < DEPTH_MAX => {
             let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
             let directory = openat(parent, name, flags, Mode::empty())?;
+            let changed_ms = left.changed_ms;
             for entry in Dir::from_fd(directory.try_clone()?)?.iter() {
                 let entry = entry?;
                 let name = OsStr::from_bytes(entry.file_name().to_bytes());
@@ -227,9 +254,17 @@ fn count(
                     count(&directory, &path.join(name), passed_over, left, depth + 1)?;
                 }
             }
+            if CACHES.iter().any(|cache| name == *cache) {
+                left.changed_ms = changed_ms;
+            }
         }
         SFlag::S_IFDIR | SFlag::S_IFREG | SFlag::S_IFLNK => {
             left.files += 1;
+            // Unlike the modification time, a program cannot set this one.
+            let seconds = status.st_ctime.unsigned_abs().saturating_mul(1_000);
+            let changed_ms =
+                seconds.saturating_add(status.st_ctime_nsec.unsigned_abs() / 1_000_000);
+            left.changed_ms = left.changed_ms.max(changed_ms);
             left.bytes += status.st_blocks.unsigned_abs() * 512;
         }
         // Sockets and pipes are nothing without their processes.
@@ -275,7 +310,7 @@ mod tests {
         let logs = work.join("segment/stdouterr");
         fs::write(work.join("model.pt"), vec![1; 10_000]).unwrap();
         fs::write(work.join("runs/1/loss"), "1").unwrap();
-        let left = tidy_directory(&work, &own, &(&logs).into()).unwrap();
+        let left = tidy_directory(&work, &own, &(&logs).into(), None).unwrap();
         assert_eq!(
             (left.files, left.names),
             (2, vec!["model.pt".to_owned(), "runs".to_owned()])
@@ -290,10 +325,29 @@ mod tests {
         fs::remove_file(work.join("runs/1/loss")).unwrap();
         for _ in 0..2 {
             assert_eq!(
-                tidy_directory(&work, &own, &(&logs).into()).unwrap(),
+                tidy_directory(&work, &own, &(&logs).into(), None).unwrap(),
                 KeptFiles::default()
             );
             assert!(!work.exists(), "empty directories are nobody's work");
         }
+    }
+
+    #[test]
+    fn only_files_that_changed_after_the_preparation_are_results() {
+        let work = tempfile::tempdir().unwrap();
+        let context = work.path().join("context");
+        fs::create_dir_all(context.join("__pycache__")).unwrap();
+        fs::write(context.join("train.py"), "x").unwrap();
+        let prepared_ms = crate::os::clock::unix_ms();
+        std::thread::sleep(Duration::from_millis(30));
+        let is_unchanged = |prepared_ms| {
+            let left = tidy_directory(work.path(), &[], &UserPath::default(), prepared_ms);
+            left.unwrap().is_unchanged
+        };
+        fs::write(context.join("__pycache__/train.pyc"), "x").unwrap();
+        assert!(is_unchanged(Some(prepared_ms)));
+        assert!(!is_unchanged(None));
+        fs::write(context.join("train.py"), "y").unwrap();
+        assert!(!is_unchanged(Some(prepared_ms)));
     }
 }

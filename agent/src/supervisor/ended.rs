@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::retention::{Ended, LEFT_MAX, LOGS_MAX, Limits, RECORDS_MAX, Trigger};
+use super::retention::{Ended, LOGS_MAX, Limits, RECORDS_MAX, Trigger, UNCHANGED_MAX};
 use crate::supervisor::reconcile::AttemptKey;
 
 /// How many attempts may be too many until somebody looks which: a look sorts all of them.
@@ -17,6 +17,8 @@ pub(super) struct EndedAttempts {
     epochs: BTreeMap<String, u64>,
     logs: Sum,
     left: Sum,
+    /// The part of `left` that has results.
+    results: Sum,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -47,6 +49,7 @@ impl EndedAttempts {
         self.remove(&ended.key);
         self.logs.add(ended.log_bytes);
         self.left.add(ended.left_bytes);
+        self.results.add(ended.result_bytes());
         let epoch = self.epochs.entry(ended.key.uid.clone()).or_default();
         *epoch = (*epoch).max(ended.epoch);
         self.by_key.insert(ended.key.clone(), ended);
@@ -59,6 +62,7 @@ impl EndedAttempts {
         };
         self.logs.take(ended.log_bytes);
         self.left.take(ended.left_bytes);
+        self.results.take(ended.result_bytes());
         let first = AttemptKey {
             uid: key.uid.clone(),
             attempt: 0,
@@ -80,6 +84,8 @@ impl EndedAttempts {
 
     /// What was in its working directory is gone. Returns whether there was anything.
     pub(super) fn forget_left(&mut self, key: &AttemptKey) -> bool {
+        self.results
+            .take(self.by_key.get(key).and_then(Ended::result_bytes));
         let left = self.by_key.get_mut(key).and_then(|it| it.left_bytes.take());
         self.left.take(left);
         left.is_some()
@@ -93,10 +99,11 @@ impl EndedAttempts {
     /// Whether something may have to go.
     pub(super) fn may_exceed(&self, limits: Limits, moment: Trigger) -> bool {
         let is_short = matches!(moment, Trigger::Begin { short: true });
-        self.by_key.len() > RECORDS_MAX + SLACK
+        self.by_key.len() > self.results.count + RECORDS_MAX + SLACK
+            || self.results.count > RECORDS_MAX + SLACK
             || self.logs.count > LOGS_MAX + SLACK
             || self.logs.bytes > limits.log_bytes
-            || self.left.count > LEFT_MAX
+            || self.left.count > self.results.count + UNCHANGED_MAX
             || self.left.bytes > limits.left_bytes
             || (is_short && self.left.count > 0)
     }
@@ -120,6 +127,7 @@ mod tests {
             epoch,
             log_bytes: Some(10),
             left_bytes: left,
+            is_unchanged: false,
         }
     }
 

@@ -28,6 +28,7 @@ use crate::os::clock;
 use crate::session::Event;
 use crate::session::observed::AttemptFiles;
 use crate::storage::nfs_server::Exports;
+use crate::storage::removed::Removed;
 use crate::supervisor::reconcile::{Action, AttemptKey, Held, Holding, Node, Reason, reconcile};
 use ended::EndedAttempts;
 pub use retention::Limits;
@@ -422,16 +423,22 @@ impl Supervisor {
 
     fn retain(&mut self, key: AttemptKey, epoch: u64) {
         let spool = self.host.dirs.spool_dir(&key.uid, key.attempt);
-        let left_bytes = self
-            .host
-            .observed
-            .files(&key)
-            .and_then(|files| files.borrow().left_bytes)
+        let scratch = self.host.dirs.scratch_dir(&key.uid, key.attempt);
+        let removed = Removed::read(&self.host.dirs.state_dir(&key.uid, key.attempt));
+        let (mut left_bytes, mut is_unchanged) = (None, false);
+        self.host.observed.set_files(&key, |files| {
             // The record of an attempt still names a working directory that was removed since.
-            .filter(|_| self.host.dirs.scratch_dir(&key.uid, key.attempt).exists());
+            left_bytes = files.left_bytes.filter(|_| scratch.exists());
+            is_unchanged = files.is_left_unchanged;
+            files.removed.logs = removed.logs;
+            if let Some(sentence) = removed.scratch.filter(|_| left_bytes.is_none()) {
+                files.forget_left(&scratch, sentence);
+            }
+        });
         let ended = Ended {
             log_bytes: retention::spooled_bytes(&spool),
             left_bytes,
+            is_unchanged,
             key,
             epoch,
         };

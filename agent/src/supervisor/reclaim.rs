@@ -2,18 +2,23 @@
 
 use std::path::PathBuf;
 
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 use trainyard_proto::v1::KeptResults;
 use trainyard_shared::daemon::spawn;
 
-use super::retention::{self, Surplus, Trigger};
+use super::retention::{self, LOGS_MAX, Surplus, Trigger};
 use super::{Slot, State, Supervisor};
 use crate::attempt::disk::is_expendable;
+use crate::os::clock;
 use crate::os::removal::remove_tree;
 use crate::session::observed::AttemptFiles;
 use crate::storage::disk::{Amount, KeptWorkdir};
+use crate::storage::removed::Removed;
 use crate::storage::workdir;
 use crate::supervisor::reconcile::AttemptKey;
+
+/// The reason for a removal by [`Supervisor::reclaim`].
+const DISK_FULL: &str = "the node's disk was full";
 
 impl Supervisor {
     /// Removes what is too old or too much of ended attempts.
@@ -25,7 +30,9 @@ impl Supervisor {
         let caches = moment == Trigger::End
             && self.is_idle()
             && retention::is_short(&self.host.dirs.data, self.keep);
-        self.remove(&surplus, caches);
+        let pressure =
+            (moment == Trigger::Begin { short: true }).then_some("the node's disk was nearly full");
+        self.remove(&surplus, caches, pressure);
     }
 
     /// Takes one step towards freeing what a full disk lacks. The next check of the disk shows whether another is needed.
@@ -49,7 +56,7 @@ impl Supervisor {
             let bytes = if caches { 0 } else { lacking.bytes };
             let surplus =
                 retention::for_full_disk(&self.ended.all(), self.keep, bytes, is_expendable);
-            self.remove(&surplus, caches);
+            self.remove(&surplus, caches, Some(DISK_FULL));
         }
         self.report_kept();
     }
@@ -74,23 +81,49 @@ impl Supervisor {
         observed.set_kept(asked);
     }
 
+    /// Records a removal, also on the disk if that has the space.
+    fn note_removal(&self, key: &AttemptKey, change: impl FnOnce(&mut AttemptFiles)) {
+        let mut removed = Removed::default();
+        self.host.observed.set_files(key, |files| {
+            change(files);
+            removed = files.removed.clone();
+        });
+        if let Err(error) = removed.write(&self.host.dirs.state_dir(&key.uid, key.attempt)) {
+            debug!(%key, %error, "cannot record a removal");
+        }
+    }
+
     fn is_idle(&self) -> bool {
         let is_cleaned = |slot: &Slot| matches!(slot.state, State::Cleaned);
         self.slots.values().all(is_cleaned)
     }
 
     /// `caches`: also those of users without a home. Programs create them again.
-    fn remove(&mut self, surplus: &Surplus, caches: bool) {
+    fn remove(&mut self, surplus: &Surplus, caches: bool, pressure: Option<&str>) {
         let dirs = &self.host.dirs;
         let mut left = Vec::new();
         for key in surplus.left.iter().chain(&surplus.records) {
             if self.ended.forget_left(key) {
-                self.host.observed.set_files(key, AttemptFiles::forget_left);
-                left.push(dirs.scratch_dir(&key.uid, key.attempt));
+                let scratch = dirs.scratch_dir(&key.uid, key.attempt);
+                self.note_removal(key, |files| {
+                    let why = pressure.unwrap_or(match files.is_left_unchanged {
+                        true => "the job had created no files in it, and the node keeps few such directories",
+                        false => "the working directories on the node exceeded work_keep_mib in agent.toml",
+                    });
+                    files.forget_left(&scratch, removal("working directory", why));
+                });
+                left.push(scratch);
             }
         }
         for key in &surplus.logs {
             self.ended.forget_logs(key);
+            let limits = format!(
+                "a node keeps the logs of its last {LOGS_MAX} attempts, up to spool_keep_mib in agent.toml"
+            );
+            let why = pressure.filter(|why| *why == DISK_FULL).unwrap_or(&limits);
+            self.note_removal(key, |files| {
+                files.removed.logs = Some(removal("copy of the logs", why));
+            });
         }
         for key in &surplus.records {
             self.ended.remove(key);
@@ -128,6 +161,12 @@ impl Supervisor {
                 .push(tokio::task::spawn_blocking(move || remove_logs(&gone)));
         }
     }
+}
+
+/// The sentence for users who ask for what is removed now.
+fn removal(what: &str, why: &str) -> String {
+    let now = clock::rfc3339(&clock::wall());
+    format!("its {what} was removed at {now}, because {why}")
 }
 
 fn remove_logs(directories: &[PathBuf]) {

@@ -16,8 +16,8 @@ use crate::supervisor::reconcile::AttemptKey;
 pub(super) const LOGS_MAX: usize = 1_000;
 /// Ended attempts that are known at most.
 pub(super) const RECORDS_MAX: usize = 10_000;
-/// Working directories kept at most.
-pub(super) const LEFT_MAX: usize = 100;
+/// Working directories without new files that are kept at most. Those with results are limited by their size.
+pub(super) const UNCHANGED_MAX: usize = 100;
 
 /// An attempt that has ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,6 +30,15 @@ pub(super) struct Ended {
     pub log_bytes: Option<u64>,
     /// Bytes left in its working directory; `None`: nothing is.
     pub left_bytes: Option<u64>,
+    /// Whether the tasks created or changed none of those files.
+    pub is_unchanged: bool,
+}
+
+impl Ended {
+    /// Bytes left in its working directory, if that has results.
+    pub(super) fn result_bytes(&self) -> Option<u64> {
+        self.left_bytes.filter(|_| !self.is_unchanged)
+    }
 }
 
 /// How much may stay.
@@ -72,25 +81,37 @@ pub(super) fn surplus(ended: &[Ended], limits: Limits, moment: Trigger) -> Surpl
     let mut newest_first: Vec<&Ended> = ended.iter().collect();
     newest_first.sort_by(|a, b| b.epoch.cmp(&a.epoch).then_with(|| b.key.cmp(&a.key)));
     let mut logs = Budget::new(limits.log_bytes, LOGS_MAX);
-    let mut left = match moment {
-        Trigger::Begin { short: true } => Budget::new(0, 0),
-        Trigger::Begin { short: false } | Trigger::End => Budget::new(limits.left_bytes, LEFT_MAX),
-    };
-    let mut surplus = Surplus::default();
+    let is_short = moment == Trigger::Begin { short: true };
+    let places = |most| if is_short { 0 } else { most };
+    let mut results = Budget::new(limits.left_bytes, places(RECORDS_MAX));
+    let (mut surplus, mut records) = (Surplus::default(), 0);
+    let mut unchanged = Vec::new();
     for (position, attempt) in newest_first.into_iter().enumerate() {
-        if position >= RECORDS_MAX {
+        let is_last = position == 0 && moment == Trigger::End;
+        let keeps_results = attempt
+            .result_bytes()
+            .is_some_and(|bytes| results.take(bytes) || is_last);
+        // Attempts without results never push out the record of one with results.
+        records += usize::from(!keeps_results);
+        if !keeps_results && records > RECORDS_MAX {
             surplus.records.push(attempt.key.clone());
             continue;
         }
         if attempt.log_bytes.is_some_and(|bytes| !logs.take(bytes)) {
             surplus.logs.push(attempt.key.clone());
         }
-        let fits = attempt.left_bytes.is_none_or(|bytes| left.take(bytes));
-        let is_last = position == 0 && moment == Trigger::End;
-        if !fits && !is_last {
-            surplus.left.push(attempt.key.clone());
+        match attempt.left_bytes {
+            Some(bytes) if attempt.is_unchanged => unchanged.push((attempt, bytes)),
+            Some(_) if !keeps_results => surplus.left.push(attempt.key.clone()),
+            Some(_) | None => {}
         }
     }
+    // They get the space that results leave free.
+    let mut room = Budget::new(results.bytes, places(UNCHANGED_MAX));
+    unchanged.retain(|(_, bytes)| !room.take(*bytes));
+    surplus
+        .left
+        .extend(unchanged.iter().map(|(attempt, _)| attempt.key.clone()));
     surplus
 }
 
@@ -106,8 +127,8 @@ pub(super) fn for_full_disk(
     let mut picked = surplus(ended, limits, Trigger::Begin { short: false });
     let kept = ended.iter().filter(|attempt| attempt.left_bytes.is_some());
     let expendable = kept
-        .map(|attempt| &attempt.key)
-        .filter(|key| is_expendable(key));
+        .filter(|attempt| attempt.is_unchanged || is_expendable(&attempt.key))
+        .map(|attempt| &attempt.key);
     picked.left.extend(expendable.cloned());
     if picked != Surplus::default() {
         return picked;
@@ -198,6 +219,7 @@ mod tests {
                 epoch: *epoch,
                 log_bytes: Some(*log_bytes),
                 left_bytes: *left_bytes,
+                is_unchanged: false,
             })
             .collect()
     }
@@ -268,5 +290,26 @@ mod tests {
             left(Trigger::Begin { short: true }),
             ["job3", "job2", "job1"]
         );
+    }
+
+    #[test]
+    fn results_outlast_any_number_of_attempts_without_results() {
+        let later = (2..RECORDS_MAX as u64 + 500).map(|epoch| (epoch, 0, Some(10)));
+        let mut attempts = ended(&[(1, 0, Some(60))]);
+        attempts.extend(ended(&later.collect::<Vec<_>>()));
+        attempts[1..]
+            .iter_mut()
+            .for_each(|it| it.is_unchanged = true);
+        let surplus = picked(&attempts, 100, Trigger::End);
+        let gone = names([surplus.left, surplus.records].concat());
+        assert!(!gone.contains(&"job1".to_owned()));
+        assert_eq!(
+            attempts.len() - gone.len(),
+            5,
+            "four fit beside the results"
+        );
+
+        let small: Vec<_> = (1..=500).map(|epoch| (epoch, 0, Some(1))).collect();
+        assert_eq!(picked(&ended(&small), 500, Trigger::End).left, []);
     }
 }

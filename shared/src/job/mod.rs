@@ -2,6 +2,7 @@
 
 pub mod accessors;
 pub mod bindings;
+pub mod files;
 pub mod gpu_links;
 pub mod hardware;
 pub mod image;

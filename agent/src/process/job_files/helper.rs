@@ -74,6 +74,9 @@ pub enum Operation {
         root: UserPath,
         /// The path by which the job knows it.
         known_as: UserPath,
+        /// See [`super::Root::export`].
+        #[serde(default)]
+        export: Option<PathBuf>,
         /// Below it, encoded by [`file_name::encode`].
         directory: String,
         /// The name after which the page starts.
@@ -85,6 +88,9 @@ pub enum Operation {
         root: UserPath,
         /// The path by which the job knows it.
         known_as: UserPath,
+        /// See [`super::Root::export`].
+        #[serde(default)]
+        export: Option<PathBuf>,
         /// Below it, encoded by [`file_name::encode`].
         path: String,
         /// First byte.
@@ -160,14 +166,16 @@ fn serve(input: &mut impl BufRead, output: &mut impl Write) -> io::Result<()> {
             Operation::List {
                 root,
                 known_as,
+                export,
                 directory,
                 after,
             } => {
+                let export = open_export(export);
                 let directory = file_name::decode(&directory);
                 let listed = AsUser::during(credentials, |user| {
                     let names = [user.path(&root), user.path(&known_as)];
                     list_at(
-                        &user.open_directory(&root)?,
+                        &open(user, &root, export)?,
                         &names,
                         &directory,
                         &after,
@@ -179,18 +187,50 @@ fn serve(input: &mut impl BufRead, output: &mut impl Write) -> io::Result<()> {
             Operation::Read {
                 root,
                 known_as,
+                export,
                 path,
                 offset,
                 follow,
             } => {
+                let export = open_export(export);
                 // Nothing after this request needs the agent's rights.
                 let user = AsUser::permanently(credentials)?;
                 let path = file_name::decode(&path);
-                return send(&user, [&root, &known_as], &path, offset, follow, output);
+                let opened = open(&user, &root, export);
+                return send(
+                    &user,
+                    opened,
+                    [&root, &known_as],
+                    &path,
+                    offset,
+                    follow,
+                    output,
+                );
             }
         };
         write_line(output, &answer)?;
     }
+}
+
+/// An export of this node, opened with the agent's rights.
+type Export = Option<(PathBuf, io::Result<OwnedFd>)>;
+
+fn open_export(export: Option<PathBuf>) -> Export {
+    export.map(|path| {
+        let opened = beneath::open_root(&path);
+        (path, opened)
+    })
+}
+
+/// Opens a job's directory as its user. Below an export, no link is followed.
+fn open(user: &AsUser<'_>, root: &UserPath, export: Export) -> io::Result<OwnedFd> {
+    let Some((path, opened)) = export else {
+        return user.open_directory(root);
+    };
+    let below = root
+        .strip_prefix(&path)
+        .ok_or(io::ErrorKind::InvalidInput)?;
+    beneath::open_without_links(&opened?, &user.path(&below).join("."))
 }
 
 fn answer(result: io::Result<Page>) -> Answer {
@@ -207,14 +247,14 @@ fn answer(result: io::Result<Page>) -> Answer {
 
 fn send(
     user: &AsUser<'_>,
+    directory: io::Result<OwnedFd>,
     names @ [root, _]: [&UserPath; 2],
     path: &Path,
     offset: u64,
     follow: bool,
     output: &mut impl Write,
 ) -> io::Result<()> {
-    let opened = user
-        .open_directory(root)
+    let opened = directory
         .and_then(|directory| {
             let inside = beneath::inside(&directory, &names.map(|name| user.path(name)), path);
             follow::Follower::open(directory, &inside, follow)

@@ -61,6 +61,8 @@ pub struct Root<'a> {
     pub path: &'a UserPath,
     /// The path by which the job knew it, and which its links may name.
     pub known_as: &'a UserPath,
+    /// The export of this node that it is in. Root opens that, since the directories above may be closed to users.
+    pub export: Option<&'a Path>,
 }
 
 /// Starts helpers.
@@ -209,6 +211,7 @@ impl JobFilesHelper {
         let operation = Operation::List {
             root: root.path.to_owned(),
             known_as: root.known_as.to_owned(),
+            export: root.export.map(Path::to_owned),
             directory: file_name::encode(directory),
             after: after.to_owned(),
         };
@@ -233,6 +236,7 @@ impl JobFilesHelper {
         let operation = Operation::Read {
             root: root.path.to_owned(),
             known_as: root.known_as.to_owned(),
+            export: root.export.map(Path::to_owned),
             path: file_name::encode(path),
             offset,
             follow,

@@ -15,12 +15,14 @@ use prost::bytes::{Bytes, BytesMut};
 use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 use trainyard_proto::v1::node_file_service_server::NodeFileService;
 use trainyard_proto::v1::{
     FileChunk, ListNodeFilesRequest, ListNodeFilesResponse, ReadNodeFileRequest, SharedDirectory,
 };
 use trainyard_shared::daemon::spawn;
+use trainyard_shared::job::files::REMOVED;
 use trainyard_shared::text::file_name::decode;
 
 use crate::isolation::paths::beneath;
@@ -123,6 +125,9 @@ impl Files {
         if let Ok(Ok(others)) = tokio::time::timeout(OTHER_FILES_MAX, listing).await {
             page.extend(others);
         }
+        if page.entries.is_empty() && asked.after.is_empty() && files.removed.logs.is_some() {
+            return Err(no_directory(&id));
+        }
         Ok(page)
     }
 
@@ -179,7 +184,7 @@ impl Files {
         } else {
             let helper = self.helpers.take(&key.to_string())?;
             let mut path = directory.join(decode(&name));
-            if !was_here && id == STDOUTERR {
+            if !(was_here && alive) && id == STDOUTERR {
                 let now = files.borrow().clone();
                 let [kept, _] = shared_storage::names(key.attempt, &directory, &name);
                 let known = self.open_share(&now, &id, &kept, &false, asked.offset);
@@ -242,18 +247,57 @@ impl Files {
         id: &str,
         shared: Option<&SharedDirectory>,
     ) -> Result<(tokio::sync::watch::Receiver<AttemptFiles>, bool), Status> {
-        if let Some(files) = self.observed.files(key) {
-            return Ok((files, true));
+        let Some(own) = self.observed.files(key) else {
+            // No one writes there any more, which the missing sender says.
+            let (_, files) = tokio::sync::watch::channel(self.find(key, id, shared).await?);
+            return Ok((files, false));
+        };
+        let known = own.borrow().clone();
+        if known.alive || root(&known, id).is_ok() {
+            return Ok((own, true));
         }
+        // The job's volume is unmounted, but this node may reach the same storage in another way.
+        let Ok(found) = self.find(key, id, shared).await else {
+            return Ok((own, true));
+        };
+        let (_, files) = tokio::sync::watch::channel(AttemptFiles {
+            directories: found.directories,
+            export: found.export,
+            ..known
+        });
+        Ok((files, true))
+    }
+
+    /// The directory on storage that this node shares with the attempt's nodes.
+    async fn find(
+        &self,
+        key: &AttemptKey,
+        id: &str,
+        shared: Option<&SharedDirectory>,
+    ) -> Result<AttemptFiles, Status> {
         let missing = || Status::not_found(format!("{} has no files of attempt {key}", self.node));
         let (finder, shared) = self.shared.as_ref().zip(shared).ok_or_else(missing)?;
         // This node may never have run a job of that user.
         let helper = Helper::new(&self.share.program, self.share.deadline);
         let clients = std::iter::once(shared.user.as_str());
         finder.facts.owners.learn(&helper, clients).await;
-        // Nobody writes there any more, which the missing sender says.
-        let (_, files) = tokio::sync::watch::channel(finder.find(id, shared)?);
-        Ok((files, false))
+        finder.find(id, shared, &self.observed.exports())
+    }
+
+    /// Replaces a NOT_FOUND by the reason, if this node removed the directory.
+    fn explain(&self, key: &AttemptKey, id: &str, error: Status) -> Status {
+        let files = self.observed.files(key);
+        let removed = files.and_then(|files| files.borrow().removed.of(id).cloned());
+        match removed.filter(|_| error.code() == tonic::Code::NotFound) {
+            Some(sentence) => {
+                let mut error = Status::not_found(sentence);
+                error
+                    .metadata_mut()
+                    .insert(REMOVED, MetadataValue::from_static("true"));
+                error
+            }
+            None => error,
+        }
     }
 }
 
@@ -264,7 +308,15 @@ impl NodeFileService for Files {
         request: Request<ListNodeFilesRequest>,
     ) -> Result<Response<ListNodeFilesResponse>, Status> {
         admit_member(&request, &self.cluster_id, "NodeFileService")?;
-        let page = self.list(request.into_inner()).await?;
+        let asked = request.into_inner();
+        let (key, id) = (
+            key(asked.uid.clone(), asked.attempt),
+            asked.output_directory_id.clone(),
+        );
+        let page = self
+            .list(asked)
+            .await
+            .map_err(|error| self.explain(&key, &id, error))?;
         let (files, unreadable) = page.entries.into_iter().partition(Entry::is_readable);
         let infos = |entries: Vec<Entry>| {
             let entries = entries.into_iter();
@@ -284,7 +336,15 @@ impl NodeFileService for Files {
         request: Request<ReadNodeFileRequest>,
     ) -> Result<Response<Chunks>, Status> {
         admit_member(&request, &self.cluster_id, "NodeFileService")?;
-        self.read(request.into_inner()).await.map(Response::new)
+        let asked = request.into_inner();
+        let (key, id) = (
+            key(asked.uid.clone(), asked.attempt),
+            asked.output_directory_id.clone(),
+        );
+        let chunks = self.read(asked).await;
+        chunks
+            .map(Response::new)
+            .map_err(|error| self.explain(&key, &id, error))
     }
 }
 
@@ -402,6 +462,7 @@ fn root<'a>(files: &'a AttemptFiles, id: &str) -> Result<Root<'a>, Status> {
     Ok(Root {
         path,
         known_as: &directory.path,
+        export: files.export.as_deref(),
     })
 }
 

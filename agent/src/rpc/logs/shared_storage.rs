@@ -1,12 +1,12 @@
 //! Finds the directories of jobs that ran on other nodes, on storage that this node also mounts. This is how the logs of a lost node are
 //! read.
 //!
-//! Reads with the rights of the job's user, and only below a directory that is named after the job's UUID.
+//! Reads with the rights of the job's user, and only below a directory that is named after the job's UUID or is its working directory.
 
 use std::path::{Path, PathBuf};
 
 use tonic::Status;
-use trainyard_proto::v1::SharedDirectory;
+use trainyard_proto::v1::{ExportStatus, SharedDirectory};
 
 use super::no_directory;
 use crate::attempt::record::Directory;
@@ -25,14 +25,26 @@ pub(super) struct SharedStorage {
 
 impl SharedStorage {
     /// The directory `id` of an attempt that was elsewhere.
-    pub(super) fn find(&self, id: &str, shared: &SharedDirectory) -> Result<AttemptFiles, Status> {
+    pub(super) fn find(
+        &self,
+        id: &str,
+        shared: &SharedDirectory,
+        exports: &[ExportStatus],
+    ) -> Result<AttemptFiles, Status> {
         let refuse = |error: crate::layout::LayoutError| Status::not_found(error.to_string());
         let [workspace, cluster] = cluster_ids(&shared.cluster).map_err(refuse)?;
         let root = self.dirs.mounts().join(workspace).join(cluster);
         let text = root.to_string_lossy().into_owned();
         let environment: Environment = [("AZ_BATCHAI_MOUNT_ROOT".to_owned(), text)].into();
         let path = absolute("path", &shared.path, &environment).map_err(refuse)?;
-        if !self.may_hold(&root, &path) {
+        let exports = exports.iter().map(|export| &export.directory);
+        let exports =
+            exports.filter(|directory| !directory.is_empty() && path.starts_with(*directory));
+        // The outermost one: users can replace the directories in it.
+        let export = exports
+            .min_by_key(|directory| directory.len())
+            .map(PathBuf::from);
+        if export.is_none() && !self.may_hold(&root, &path) {
             return Err(no_directory(id));
         }
         let user = self
@@ -48,6 +60,7 @@ impl SharedStorage {
                 mount: None,
             }],
             credentials: Some(user.map_err(refuse)?.credentials),
+            export,
             ..AttemptFiles::default()
         })
     }

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{
-    Cluster, FileServer, NfsVolume, Node, NodeSetupPhase, SharedDirectory, StorageBinding,
+    Cluster, FileServer, Job, NfsVolume, Node, NodeSetupPhase, SharedDirectory, StorageBinding,
     Workspace, storage_binding, volume,
 };
+use trainyard_shared::job::variables::reference;
 
 use crate::model::file_server::managed;
 use crate::model::job::workspace_of;
@@ -79,6 +80,41 @@ impl State {
             ));
         }
         Ok(places)
+    }
+
+    /// The nodes that can reach `path`, which is on one of a job's own volumes, when the job no longer has it mounted.
+    pub fn job_volume_places(&self, job: &Job, path: &str, now: &Timestamp) -> Vec<StoragePlace> {
+        let workspace = workspace_of(&job.name);
+        let mounts = job.spec.as_ref().and_then(|it| it.mount_volumes.as_ref());
+        let (Some(("AZ_BATCHAI_JOB_MOUNT_ROOT", path)), Some(owner), Some(mounts)) =
+            (reference(path), self.workspaces.get(workspace), mounts)
+        else {
+            return Vec::new();
+        };
+        let volumes = resolve::volumes(self, owner, mounts, "mountVolumes").unwrap_or_default();
+        let found = volumes.into_iter().find_map(|volume| {
+            let mount = volume.relative_mount_path.trim_matches('/');
+            Some((below(path.trim_start_matches('/'), mount)?, volume.source?))
+        });
+        let Some((rest, source)) = found.filter(|(rest, _)| !rest.contains('$')) else {
+            return Vec::new();
+        };
+        let clusters = self.clusters.values();
+        let mut clusters: Vec<&Cluster> = clusters
+            .filter(|it| teams::is_team(it, workspace))
+            .collect();
+        let mut places = match &source {
+            volume::Source::HostPath(top) => self.on_hosts(owner, &clusters, top, false, now),
+            volume::Source::Nfs(nfs) => {
+                clusters.retain(|cluster| workspace_of(&cluster.name) == workspace);
+                self.of_server(owner, &clusters, nfs)
+            }
+            volume::Source::MountCommand(_) => Vec::new(),
+        };
+        for place in &mut places {
+            place.directory.path.push_str(rest);
+        }
+        places
     }
 
     /// What a name stands for.

@@ -12,7 +12,8 @@ use trainyard_proto::v1::{
 use trainyard_shared::rpc::reason::NODE_UNREACHABLE;
 
 use super::locate::{self, FileLocation};
-use super::request::{RequestedFile, list_command};
+use super::request::{RequestedFile, list_command, removal};
+use super::workdir;
 use crate::context::Context;
 use crate::rpc::agent_fanout::ask_all;
 use crate::rpc::status;
@@ -23,7 +24,8 @@ pub async fn list(
     request: &ListJobFilesRequest,
 ) -> Result<ListJobFilesResponse, Status> {
     // Any name stands for the file, which a list does not have.
-    let wanted = RequestedFile::check(&request.output_directory_id, &request.directory, "-")?;
+    let mut wanted = RequestedFile::check(&request.output_directory_id, &request.directory, "-")?;
+    workdir::resolve(context, &request.name, &mut wanted)?;
     let (uid, attempt, nodes, shared) = {
         let state = context.state();
         let job = state
@@ -32,15 +34,10 @@ pub async fn list(
         let attempt = locate::attempt(&job, request.attempt)
             .map_err(|place| refused(&request.name, place))?;
         let all: Vec<_> = attempt.nodes.iter().collect();
-        let mut nodes = locate::reachable(&state, &all);
-        let mut shared = None;
-        // What reached a share is there for the others of the cluster.
-        if nodes.is_empty()
-            && let Some((directory, others)) = locate::shared(&job, &wanted, &state)
-        {
-            nodes = others.into_iter().take(locate::MAX_OTHER_NODES).collect();
-            shared = Some(directory);
-        }
+        let nodes = locate::reachable(&state, &all);
+        let shared = (nodes.is_empty() || !locate::is_alive(attempt))
+            .then(|| locate::shared(&job, &wanted, &state, &context.clock.now()))
+            .flatten();
         (job.uid.clone(), attempt.clone(), nodes, shared)
     };
     let lost = || {
@@ -52,30 +49,41 @@ pub async fn list(
             [("attempt", number.to_string())],
         )
     };
-    if nodes.is_empty() {
-        return Err(lost());
-    }
-    let by_others = shared.is_some();
+    let (shared, others) = shared.unzip();
+    let others = others
+        .into_iter()
+        .flatten()
+        .filter(|other| !nodes.contains(other));
+    let others: Vec<_> = others.take(locate::MAX_OTHER_NODES).collect();
     let asked = ListNodeFilesRequest {
         uid,
         attempt: attempt.number,
-        output_directory_id: wanted.output_directory_id.clone(),
+        output_directory_id: wanted.id_on_node(),
         directory: wanted.directory.clone(),
         shared,
         after: request.after.clone(),
     };
-    let answers = ask_all(context, nodes, |channel| {
-        let asked = asked.clone();
-        async move {
-            let mut agent = NodeFileServiceClient::new(channel);
-            let answer = agent.list_node_files(asked).await?;
-            Ok(answer.into_inner())
+    let ask = |nodes| {
+        ask_all(context, nodes, |channel| {
+            let asked = asked.clone();
+            async move {
+                let mut agent = NodeFileServiceClient::new(channel);
+                let answer = agent.list_node_files(asked).await?;
+                Ok(answer.into_inner())
+            }
+        })
+    };
+    let own = match nodes.is_empty() {
+        true => Err(lost()),
+        false => merge(&request.name, &attempt, &wanted, ask(nodes).await),
+    };
+    match own {
+        // Other nodes can read what reached shared storage, but they need not have it.
+        Err(error) if !others.is_empty() => {
+            merge(&request.name, &attempt, &wanted, ask(others).await).map_err(|_| error)
         }
-    });
-    let answers = answers.await;
-    let merged = merge(&request.name, &attempt, &wanted, answers);
-    // The others need not have it.
-    merged.map_err(|error| if by_others { lost() } else { error })
+        own => own,
+    }
 }
 
 type NodeListing = (String, Result<ListNodeFilesResponse, Status>);
@@ -102,7 +110,7 @@ fn merge(
     let mut page_ends: Vec<String> = Vec::new();
     let mut silent: Vec<String> = Vec::new();
     let mut refusals: Vec<String> = Vec::new();
-    let mut found = false;
+    let (mut found, mut removed) = (false, None);
     for (node, answer) in answers {
         match answer {
             Ok(listed) => {
@@ -121,7 +129,9 @@ fn merge(
                     }
                 }
             }
-            Err(status) if status.code() == Code::NotFound => {}
+            Err(status) if status.code() == Code::NotFound => {
+                removed = removed.or_else(|| removal(&node, &status));
+            }
             Err(status) if status.code() == Code::FailedPrecondition => {
                 refusals.push(format!("{node}: {}", status.message()));
             }
@@ -144,7 +154,13 @@ fn merge(
         (false, true) if !refusals.is_empty() => {
             Err(Status::failed_precondition(refusals.join("; ")))
         }
-        (false, true) => Err(Status::not_found(missing(name, attempt.number, wanted))),
+        (false, true) => Err(Status::not_found(match removed {
+            Some(removed) => {
+                let (id, number) = (&wanted.output_directory_id, attempt.number);
+                format!("{id} of attempt {number} of {name} is not available: {removed}")
+            }
+            None => missing(name, attempt.number, wanted),
+        })),
     }
 }
 

@@ -1,5 +1,6 @@
 //! Finds the node that has a job's file, using only the state.
 
+use prost_types::Timestamp;
 use tonic::Status;
 use trainyard_core::State;
 use trainyard_proto::v1::{
@@ -83,6 +84,7 @@ pub(super) fn is_alive(attempt: &Attempt) -> bool {
 /// Finds a file of the job `name` with the UUID `uid`.
 pub(super) fn file(
     state: &State,
+    now: &Timestamp,
     name: &str,
     uid: &str,
     number: u32,
@@ -121,7 +123,7 @@ pub(super) fn file(
     };
     let mut nodes = reachable(state, &candidates);
     let shared = (!is_alive(attempt))
-        .then(|| shared(job, wanted, state))
+        .then(|| shared(job, wanted, state, now))
         .flatten();
     let lost = nodes
         .is_empty()
@@ -165,20 +167,37 @@ pub(super) fn shared(
     job: &Job,
     wanted: &RequestedFile,
     state: &State,
+    now: &Timestamp,
 ) -> Option<(SharedDirectory, Vec<(String, String)>)> {
-    let path = state.path_elsewhere(job, &directory_on_share(job, wanted))?;
+    let written = directory_on_share(job, wanted);
     let (nodes, run_as_root, task_user) = state.readers_of(job);
-    let cluster = job.spec.as_ref()?.cluster.as_ref()?.id.clone();
-    let directory = SharedDirectory {
+    let directory = |cluster, path| SharedDirectory {
         cluster,
         path,
         run_as_root,
-        task_user,
+        task_user: task_user.clone(),
         user: job.user.clone(),
     };
-    let nodes = nodes.into_iter();
-    let nodes = nodes.map(|node| (node.name.clone(), node.agent_address.clone()));
-    Some((directory, nodes.collect()))
+    let own_cluster = job.spec.as_ref()?.cluster.as_ref()?.id.clone();
+    let path = state.path_elsewhere(job, &written);
+    let places = match path.is_none() || nodes.is_empty() {
+        true => state.job_volume_places(job, &written, now),
+        false => Vec::new(),
+    };
+    let Some(first) = places.first().map(|place| place.directory.clone()) else {
+        let nodes = nodes.into_iter();
+        let nodes = nodes.map(|node| (node.name.clone(), node.agent_address.clone()));
+        return Some((directory(own_cluster, path?), nodes.collect()));
+    };
+    // One request goes to all of them.
+    let alike = places
+        .into_iter()
+        .filter(|place| place.directory.path == first.path);
+    let nodes = alike
+        .map(|place| (place.node, place.agent_address))
+        .collect();
+    let cluster = Some(first.cluster).filter(|it| !it.is_empty());
+    Some((directory(cluster.unwrap_or(own_cluster), first.path), nodes))
 }
 
 /// The nodes that are not lost, with the addresses of their agents.
@@ -321,6 +340,12 @@ fn path_on_share(job: &Job, wanted: &RequestedFile, file: &str) -> String {
 fn directory_on_share(job: &Job, wanted: &RequestedFile) -> String {
     let spec = job.spec.as_ref();
     let segment = job.job_output_directory_path_segment.as_str();
+    if wanted.is_named_workdir {
+        // Other nodes do not know the job's variables, and would take them for empty.
+        let named = spec.map_or("", |s| &s.working_directory);
+        let rest = named.strip_prefix("$AZ_BATCHAI_").unwrap_or(named);
+        return if rest.contains('$') { "" } else { named }.to_owned();
+    }
     if wanted.output_directory_id == STDOUTERR {
         let prefix = spec.map_or("", |s| &s.std_out_err_path_prefix);
         return join([prefix, segment, STDOUTERR]);

@@ -8,6 +8,7 @@ mod list;
 mod locate;
 mod relay;
 mod request;
+mod workdir;
 
 pub use list::list;
 pub use relay::{LogStream, stream};

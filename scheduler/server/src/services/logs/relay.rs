@@ -14,7 +14,8 @@ use trainyard_shared::rpc::overload;
 use trainyard_shared::rpc::reason::NODE_UNREACHABLE;
 
 use super::locate::{self, FileCandidates, FileLocation};
-use super::request::{RequestedFile, list_command};
+use super::request::{RequestedFile, list_command, removal};
+use super::workdir;
 use crate::auth::open_streams;
 use crate::context::Context;
 use crate::replica::changes::Subscription;
@@ -32,12 +33,13 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_s
 
 /// Starts a relay. The job must exist in the state by now.
 pub fn stream(context: Arc<Context>, request: &StreamLogsRequest) -> Result<LogStream, Status> {
-    let wanted = RequestedFile::check(
+    let mut wanted = RequestedFile::check(
         &request.output_directory_id,
         &request.directory,
         &request.file,
     )?;
     open_streams::require(&context, Need::Role(Role::Reader), &request.name)?;
+    workdir::resolve(&context, &request.name, &mut wanted)?;
     let subscription = context
         .changes
         .job(&request.name)
@@ -57,6 +59,7 @@ pub fn stream(context: Arc<Context>, request: &StreamLogsRequest) -> Result<LogS
         offset: request.offset,
         follow: request.follow,
         failing: None,
+        removed: None,
         sender: sender.clone(),
     };
     spawn::spawn(async move {
@@ -85,6 +88,8 @@ struct Relay {
     follow: bool,
     /// Since when no agent has answered, and the next pause.
     failing: Option<(Instant, Duration)>,
+    /// When and why a node removed the file.
+    removed: Option<String>,
     sender: mpsc::Sender<Result<StreamLogsResponse, Status>>,
 }
 
@@ -105,6 +110,7 @@ impl Relay {
         loop {
             let place = locate::file(
                 &self.context.state(),
+                &self.context.clock.now(),
                 &self.name,
                 &self.uid,
                 self.attempt,
@@ -182,7 +188,14 @@ impl Relay {
     fn missing(&self, found: &FileCandidates) -> String {
         let FileCandidates { attempt, file, .. } = found;
         let name = &self.name;
+        if let Some(removed) = &self.removed {
+            return format!("{file} of attempt {attempt} of {name} is not available: {removed}");
+        }
         match &found.written_to {
+            Some(path) if !found.alive && path.contains("AZ_BATCHAI_JOB_TEMP") => format!(
+                "{file} of attempt {attempt} of {name} is no longer kept on its node, which removes the logs of old attempts; the job had \
+                 no log directory on shared storage"
+            ),
             // Nodes keep the newest logs only, and reach a share while it is mounted.
             Some(path) if !found.alive => format!(
                 "{file} of attempt {attempt} of {name} is no longer kept on its node; the job wrote it to {path}, on the share that was \
@@ -204,7 +217,7 @@ impl Relay {
         let request = ReadNodeFileRequest {
             uid: found.uid.clone(),
             attempt: found.attempt,
-            output_directory_id: self.wanted.output_directory_id.clone(),
+            output_directory_id: self.wanted.id_on_node(),
             directory: self.wanted.directory.clone(),
             file: found.file.clone(),
             offset: self.offset,
@@ -216,7 +229,10 @@ impl Relay {
             .await
         {
             Ok(response) => response.into_inner(),
-            Err(status) => return sort(node, status),
+            Err(status) => {
+                self.removed = self.removed.take().or_else(|| removal(node, &status));
+                return sort(node, status);
+            }
         };
         loop {
             let chunk = match chunks.message().await {

@@ -1,6 +1,7 @@
 //! Validates the file or directory that a request names.
 
 use tonic::Status;
+use trainyard_shared::job::files::{NAMED_WORKDIR, REMOVED};
 use trainyard_shared::names::{self, JobName};
 use trainyard_shared::text::file_name;
 
@@ -22,6 +23,8 @@ pub struct RequestedFile {
     pub directory: String,
     /// Name of the file; empty: the first stdout of the job.
     pub file: String,
+    /// Whether it is in a `workingDirectory` outside the job's own directories.
+    pub(super) is_named_workdir: bool,
 }
 
 impl RequestedFile {
@@ -67,7 +70,16 @@ impl RequestedFile {
             output_directory_id: output_directory_id.to_owned(),
             directory: directory.trim_end_matches('/').to_owned(),
             file: file.to_owned(),
+            is_named_workdir: false,
         })
+    }
+
+    /// The ID by which agents know the directory.
+    pub(super) fn id_on_node(&self) -> String {
+        match self.is_named_workdir {
+            true => NAMED_WORKDIR.to_owned(),
+            false => self.output_directory_id.clone(),
+        }
     }
 
     /// Whether it lies right in the stdouterr directory, of which agents report the files.
@@ -92,6 +104,12 @@ pub(super) fn list_command(name: &str, attempt: u32, wanted: &RequestedFile) -> 
         command.push_str(&wanted.output_directory_id);
     }
     command
+}
+
+/// When and why a node removed the files, if that is what its error says.
+pub(super) fn removal(node: &str, error: &Status) -> Option<String> {
+    let is_removal = error.metadata().contains_key(REMOVED);
+    is_removal.then(|| format!("on {node}, {}", error.message()))
 }
 
 #[cfg(test)]

@@ -31,6 +31,7 @@ mod error;
 mod input;
 mod output;
 mod remote_exec;
+mod results;
 mod storage;
 #[cfg(test)]
 mod testing;

@@ -15,6 +15,7 @@ mod logs;
 pub(crate) mod metrics;
 mod outcome;
 mod parameters;
+pub(crate) mod results;
 pub(crate) mod selection;
 mod show;
 pub(crate) mod state;

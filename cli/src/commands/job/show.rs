@@ -6,15 +6,16 @@ use clap::Args;
 use prost_types::Timestamp;
 use trainyard_proto::v1::{
     Attempt, AttemptNode, AttemptNodePhase, AttemptOutcome, AttemptPhase, BatchAiError,
-    DependencyCondition, ExecutionState, ExplainJobRequest, FailureCause, GetClusterRequest,
-    GetJobRequest, GetWorkspaceRequest, Job, JobExplanation, StreamLogsRequest,
+    DependencyCondition, ExecutionState, ExplainJobRequest, FailureCause, GetJobRequest, Job,
+    JobExplanation, StreamLogsRequest,
 };
 use trainyard_shared::job::accessors::clusters;
 use trainyard_shared::job::hardware::Requirements;
 
 use super::file;
-use super::logs::path::{self, Root};
+use super::logs::path;
 use super::outcome::error_text;
+use super::results;
 use super::state::{is_finished, state};
 use crate::api::Api;
 use crate::api::errors::is_not_found;
@@ -27,6 +28,7 @@ use crate::output::table::Details;
 use crate::output::text::{
     abbreviated_list, age, bytes, ids, last_segment, length, now, seconds_between, short, time,
 };
+use crate::results::spec::{OUTPUT, WORKDIR};
 
 /// See [`super::Command::Show`].
 #[derive(Debug, Args)]
@@ -78,13 +80,13 @@ pub(super) async fn run(context: &Context, args: &ShowArgs) -> Result<u8, Error>
     } else {
         JobExplanation::default()
     };
-    let logs = match context.output().format() {
-        Format::Table => logs(&api, &job).await,
-        Format::Json | Format::Yaml | Format::Name => String::new(),
+    let files = match context.output().format() {
+        Format::Table => locations(&api, &job).await,
+        Format::Json | Format::Yaml | Format::Name => Locations::default(),
     };
     context
         .output()
-        .one(&job, |job| details(job, &explained, &logs, &now()))?;
+        .one(&job, |job| details(job, &explained, &files, &now()))?;
     Ok(0)
 }
 
@@ -133,32 +135,20 @@ pub(super) fn exit_code(job: &Job) -> String {
     code.map_or_else(String::new, |code| code.to_string())
 }
 
-/// Where the job's logs are: on the storage behind the mount, if that can be told.
-async fn logs(api: &Api, job: &Job) -> String {
-    let path = path::logs(job);
-    let found = match path::rooted(&path) {
-        Some((root, below)) => on_storage(api, job, root, below).await,
-        None => None,
-    };
-    found.unwrap_or(path)
+/// Where the job's files are.
+#[derive(Debug, Default)]
+struct Locations {
+    logs: String,
+    output: Vec<String>,
+    working_directory: Vec<String>,
 }
 
-/// `None` also when the schedulers cannot tell: the job is what was asked for.
-async fn on_storage(api: &Api, job: &Job, root: Root, below: &str) -> Option<String> {
-    let spec = job.spec.as_ref()?;
-    let (owner, volumes) = match root {
-        Root::Job => (job.name.as_str(), spec.mount_volumes.clone()?),
-        Root::Cluster => {
-            let name = spec.cluster.as_ref()?.id.clone();
-            let request = GetClusterRequest { name };
-            let setup = api.get_cluster(request).await.ok()?.node_setup;
-            (spec.cluster.as_ref()?.id.as_str(), setup?.mount_volumes?)
-        }
-    };
-    let name = owner.split('/').take(2).collect::<Vec<_>>().join("/");
-    let request = GetWorkspaceRequest { name };
-    let workspace = api.get_workspace(request).await.ok()?;
-    path::on_storage(below, &volumes, &workspace)
+async fn locations(api: &Api, job: &Job) -> Locations {
+    Locations {
+        logs: path::resolve(api, job, path::logs(job)).await,
+        output: results::location(api, job, OUTPUT).await,
+        working_directory: results::location(api, job, WORKDIR).await,
+    }
 }
 
 /// How many jobs of an array are in each state.
@@ -251,7 +241,7 @@ fn avoids(job: &Job) -> String {
     names.into_iter().collect::<Vec<_>>().join(", ")
 }
 
-fn details(job: &Job, explained: &JobExplanation, logs: &str, now: &Timestamp) -> String {
+fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Timestamp) -> String {
     let waits = match explained.execution_state() {
         ExecutionState::Queued => explained.summary.as_str(),
         _ => "",
@@ -308,7 +298,10 @@ fn details(job: &Job, explained: &JobExplanation, logs: &str, now: &Timestamp) -
             attempt_lines(attempt, &info.errors, now),
         );
     }
-    details.add("Logs", logs);
+    details
+        .add("Logs", &files.logs)
+        .add_all("Output", files.output.iter().cloned())
+        .add_all("Workdir", files.working_directory.iter().cloned());
     details.render()
 }
 
@@ -464,7 +457,10 @@ pub(super) mod tests {
         let text = details(
             &failed_job(),
             &JobExplanation::default(),
-            "/srv/logs",
+            &Locations {
+                logs: "/srv/logs".into(),
+                ..Locations::default()
+            },
             &Timestamp {
                 seconds: 1192,
                 nanos: 0,
@@ -519,7 +515,12 @@ pub(super) mod tests {
                 ..Attempt::default()
             },
         );
-        let text = details(&job, &JobExplanation::default(), "", &Timestamp::default());
+        let text = details(
+            &job,
+            &JobExplanation::default(),
+            &Locations::default(),
+            &Timestamp::default(),
+        );
         for line in [
             "Retries:      1 of 3\n",
             "Depends on:   prep (any result)\n",

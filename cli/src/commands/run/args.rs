@@ -56,7 +56,7 @@ pub(crate) struct RunArgs {
     /// Do not use the virtual or conda environment that is active in your shell
     #[arg(long, conflicts_with = "venv")]
     pub(super) no_venv: bool,
-    /// Directory on the nodes under which the logs are stored [default: a directory of the job]
+    /// Directory on the nodes under which the logs are stored [default: next to $TRAINYARD_OUTPUT]
     #[arg(long, value_name = "DIR")]
     pub(super) logs: Option<String>,
     #[command(flatten)]

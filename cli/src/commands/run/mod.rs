@@ -6,6 +6,7 @@ mod checks;
 mod first_run;
 mod interactive;
 mod name;
+mod output;
 mod python;
 mod scope;
 pub(super) mod short_flags;
@@ -35,14 +36,15 @@ use working_dir::WorkingDir;
 pub(crate) async fn run(context: &Context, args: &RunArgs) -> Result<u8, Error> {
     let (mut wanted, place) = plan(args)?;
     let Submission { spec, sweep, given } = &mut wanted;
+    let needs = output::needs(args, sweep.as_ref());
     if args.dry_run {
         set_clusters(spec, scope::known_clusters(args)?);
-        if args.brought.context.is_some() || !args.job.mounts.is_empty() {
+        if !args.job.mounts.is_empty() {
             let api = context.api()?;
             let workspace = scope::workspace(&api, &args.experiment.workspace).await?;
             args.job.mounts.add_to(spec, &api, &workspace).await?;
-            args.brought.add_to(spec, &api, &workspace, true).await?;
         }
+        output::add_for_dry_run(context, args, spec, needs).await?;
         print(context.output(), spec, sweep.as_ref())?;
         return Ok(0);
     }
@@ -56,7 +58,7 @@ pub(crate) async fn run(context: &Context, args: &RunArgs) -> Result<u8, Error> 
     if are_candidates {
         scope::keep_suitable(&api, &experiment, clusters, spec).await?;
     }
-    args.brought.add_to(spec, &api, &workspace, false).await?;
+    args.brought.add_to(spec, &api, &workspace, needs).await?;
     if let Some(said) = place.remark() {
         note(&format!("trainyard: {said}"));
     }

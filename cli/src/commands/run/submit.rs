@@ -12,6 +12,7 @@ use crate::api::Api;
 use crate::api::errors::violations;
 use crate::commands::job::create::{FieldFlags, announce, report_array};
 use crate::commands::job::follow::{Follow, Options};
+use crate::commands::job::results;
 use crate::context::Context;
 use crate::error::Error;
 use crate::output::console::{Console, note, warn};
@@ -74,9 +75,10 @@ pub(super) async fn submit(
         return interactive::attach(api, name, &spec::line(&args.command), args.streams).await;
     }
     let options = Options::whole_job().asking();
-    let status = Follow::new(api, name, Console::standard(), options)
+    let status = Follow::new(api.clone(), name.clone(), Console::standard(), options)
         .run()
         .await?;
+    results::announce(&api, &name).await;
     if unread.is_none() {
         // The program that writes to the pipe may have been slow.
         warn(checks::unread_input().as_slice());

@@ -52,6 +52,7 @@ mod office;
 mod packages;
 mod recipes;
 mod recovery;
+mod results;
 mod robustness;
 mod run_command;
 mod secrets;

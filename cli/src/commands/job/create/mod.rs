@@ -44,6 +44,7 @@ use crate::input::placeholders;
 use crate::output::console::{Console, note, warn};
 use crate::output::text::{count, last_segment};
 use crate::output::write;
+use crate::results::OutputNeeds;
 use crate::wait::interruptible;
 pub(crate) use applied::Applied;
 use array_dependencies::whole_arrays;
@@ -113,10 +114,16 @@ pub(super) async fn run(context: &Context, args: CreateArgs) -> Result<u8, Error
         parsed.given_by_flag(field, flag);
     }
     let directory = &args.directory;
-    directory
-        .add_to(&mut wanted.spec, &api, &workspace, args.dry_run)
-        .await?;
     let jobs = wanted.sweep.as_ref().and_then(|it| sweep::size(it).ok());
+    let needs = OutputNeeds {
+        is_default: false,
+        keeps_logs: false,
+        is_dry_run: args.dry_run,
+        jobs: jobs.unwrap_or(1).into(),
+    };
+    directory
+        .add_to(&mut wanted.spec, &api, &workspace, needs)
+        .await?;
     for (index, members) in whole_arrays(&api, &name, &mut wanted.spec, jobs.unwrap_or(1)).await? {
         for member in members {
             parsed.same_place(

@@ -1,8 +1,11 @@
-//! Finds the path of a job's logs as seen from outside the job: the path in the job file, with the mount point replaced by its storage.
-//! Pure.
+//! Finds the path of a job's files as seen from outside the job: the path in the job file, with the mount point replaced by its storage.
 
-use trainyard_proto::v1::{Job, MountVolumes, Workspace, storage_binding};
+use trainyard_proto::v1::{
+    GetClusterRequest, GetWorkspaceRequest, Job, MountVolumes, Workspace, storage_binding,
+};
 use trainyard_shared::job::bindings;
+
+use crate::api::Api;
 
 /// Where a variable at the beginning of a path leads to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,6 +33,33 @@ pub(crate) fn logs(job: &Job) -> String {
         return String::new();
     }
     format!("{}/{segment}/stdouterr", prefix.trim_end_matches('/'))
+}
+
+/// A path of the job on the storage behind its mount, or unchanged if that is unknown.
+pub(crate) async fn resolve(api: &Api, job: &Job, path: String) -> String {
+    let found = match rooted(&path) {
+        Some((root, below)) => find_storage(api, job, root, below).await,
+        None => None,
+    };
+    found.unwrap_or(path)
+}
+
+/// `None` also when the schedulers cannot tell: the job is what was asked for.
+async fn find_storage(api: &Api, job: &Job, root: Root, below: &str) -> Option<String> {
+    let spec = job.spec.as_ref()?;
+    let (owner, volumes) = match root {
+        Root::Job => (job.name.as_str(), spec.mount_volumes.clone()?),
+        Root::Cluster => {
+            let name = spec.cluster.as_ref()?.id.clone();
+            let request = GetClusterRequest { name };
+            let setup = api.get_cluster(request).await.ok()?.node_setup;
+            (spec.cluster.as_ref()?.id.as_str(), setup?.mount_volumes?)
+        }
+    };
+    let name = owner.split('/').take(2).collect::<Vec<_>>().join("/");
+    let request = GetWorkspaceRequest { name };
+    let workspace = api.get_workspace(request).await.ok()?;
+    on_storage(below, &volumes, &workspace)
 }
 
 /// Whose volumes the path lies on, and the path below their root.

@@ -4,15 +4,18 @@
 //! |---|---|
 //! | the kernel's reports on the job's GPUs during the run | a GPU is at fault rather than the job, or a hint about an error in the program |
 //! | the job's volumes | a failed volume is at fault rather than the job |
-//! | the end of the task's stderr | only a hint, because a program can print anything |
+//! | the end of the task's stderr | the exception and a hint, but no blame, because a program can print anything |
 //! | the files that a shell error in stderr names, read as the job's user | a hint |
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::Arc;
 
 use tokio::io::AsyncReadExt;
+use trainyard_shared::text::{escape, shorten};
 
+use super::exception;
 use super::problem::Problem;
 use super::runner::{Runner, task_user};
 use crate::isolation::paths::UserPath;
@@ -27,6 +30,10 @@ const NOT_RUN: [i32; 2] = [126, 127];
 /// Bytes of stderr that are looked at for what a shell says, and for known words.
 const TAIL: u64 = 2_048;
 pub(super) const LONG_TAIL: u64 = 32_768;
+/// Bytes that are searched for an exception. Each rank may print a long traceback.
+const EXCEPTION_TAIL: u64 = 256 << 10;
+/// Bytes of an exception that are quoted.
+const EXCEPTION_MAX: usize = 300;
 /// Letters of a line that are told.
 const LINE_MAX: usize = 200;
 /// Words that frameworks and systems print when they fail, in small letters, and what they mostly mean. The first that is found counts.
@@ -34,6 +41,10 @@ const KNOWN: &[(&str, &str)] = &[
     (
         "uncorrectable ecc",
         "a GPU had a memory error; run `trainyard node list` to see whether the node detected it too",
+    ),
+    (
+        "cuda out of memory",
+        "the GPU's memory is full; use a smaller batch size, or request a GPU with more memory",
     ),
     (
         "no cuda-capable device",
@@ -98,12 +109,43 @@ impl Runner {
             say(&format!(" {fault}"));
         }
         if let (Some(layout), false) = (&self.layout, stderr.is_empty()) {
-            let said = tail(&layout.spool(stderr), LONG_TAIL).unwrap_or_default();
-            say(&printed(&said).unwrap_or_default());
+            say(&self.quote(layout, stderr));
             let exit_code = problem.exit_code.unwrap_or_default();
             let script = self.bad_script(layout, stderr, exit_code).await;
             problem.error.message.push_str(&script);
         }
+    }
+
+    /// Sentences with the task's exception and with a hint, as far as its output has them.
+    fn quote(&self, layout: &Layout, stderr: &str) -> String {
+        // The record from which a restarted agent resumes has no secrets. The schedulers send them again.
+        let told = Arc::clone(&self.goal.borrow().assignment);
+        let specs = told.spec.iter().chain(&self.assignment.spec);
+        let secrets: Vec<&str> = specs
+            .flat_map(|spec| &spec.secrets)
+            .map(|it| it.value.as_str())
+            .collect();
+        if self.progress.has_secrets && secrets.is_empty() {
+            return String::new();
+        }
+        let read = |name: &str| {
+            let text = tail(&layout.spool(name), EXCEPTION_TAIL).unwrap_or_default();
+            // A line that is cut off may start in the middle of a secret.
+            let whole = match text.len() as u64 >= EXCEPTION_TAIL {
+                true => text.split_once(['\n', '\r']).map_or("", |(_, rest)| rest),
+                false => &text,
+            };
+            exception::sanitized(whole, &secrets)
+        };
+        let mut output = read(stderr);
+        if output.trim().is_empty() {
+            // The command may have redirected stderr with `2>&1`.
+            let stdout = read(&stderr.replacen("stderr", "stdout", 1));
+            if stdout.contains("Traceback (most recent call last)") {
+                output = stdout;
+            }
+        }
+        quoted(&output)
     }
 
     /// Tells of a GPU that failed here, though the job ended for what another node said first: that one may only have missed this.
@@ -187,6 +229,22 @@ fn told(reports: &[(u32, Report)], culprit: Culprit) -> Option<String> {
     })
 }
 
+/// The exception and the hint. An exception that has a hint of its own is quoted once.
+fn quoted(output: &str) -> String {
+    let recent = output
+        .len()
+        .saturating_sub(usize::try_from(LONG_TAIL).unwrap_or(0));
+    let start = (recent..).find(|at| output.is_char_boundary(*at));
+    let hint = printed(&output[start.unwrap_or(0)..]).unwrap_or_default();
+    let Some(cause) = exception::cause(output) else {
+        return hint;
+    };
+    printed(cause).unwrap_or_else(|| {
+        let cause = shorten::cut(cause, EXCEPTION_MAX);
+        format!(" It failed with `{}`.{hint}", escape::line(&cause))
+    })
+}
+
 /// The last line that has known words, with what they mostly mean.
 fn printed(said: &str) -> Option<String> {
     let known = |line: &str| {
@@ -239,6 +297,18 @@ mod tests {
         ] {
             assert!(printed(line).is_some(), "{line}");
         }
+    }
+
+    #[test]
+    fn an_exception_is_quoted_once_on_one_short_line() {
+        assert_eq!(
+            quoted("ValueError: a\u{7}b\n"),
+            r" It failed with `ValueError: a\u{7}b`."
+        );
+        assert!(quoted(&format!("ValueError: {}", "é".repeat(50_000))).len() < 2 * EXCEPTION_MAX);
+        let text = quoted("torch.OutOfMemoryError: CUDA out of memory. Tried to allocate 2 GiB\n");
+        assert_eq!(text.matches("CUDA out of memory").count(), 1, "{text}");
+        assert!(text.contains("batch size"), "{text}");
     }
 
     #[test]

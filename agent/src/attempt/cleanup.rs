@@ -51,6 +51,8 @@ impl Runner {
             // Stopped before the first step, or resumed only to be ended.
             self.use_first_layout();
         }
+        self.note_oom_kills();
+        self.finish_metrics().await;
         self.run_epilog().await;
         self.log.line("unmounting and cleaning up");
         if self.host.boot_id == self.progress.boot_id

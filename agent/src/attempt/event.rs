@@ -13,6 +13,8 @@ pub(super) enum Event {
     Ordered(RunnerRequest),
     /// The scheduler said something new.
     GoalChanged,
+    /// It is time to check for processes that were killed for lack of memory.
+    MemoryCheck,
     /// The time of the workers that follow the master is over.
     FollowersOverdue,
 }

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::cause::{LONG_TAIL, tail};
+use super::exception::{FIRST_RANK, PEER_LOST};
 use super::problem::Problem;
 use super::runner::Runner;
 use super::step::{Step, interruptible};
@@ -12,16 +13,6 @@ use crate::os::{clock, network};
 
 /// Longest that a node which only lost a peer holds its failure back.
 const FIRST_CAUSE_MAX: Duration = Duration::from_secs(5);
-/// What gloo, NCCL and PyTorch's store say when a peer is gone, in lower case.
-const PEER_LOST: [&str; 5] = [
-    "connection closed by peer",
-    "connection closed by remote peer",
-    "connection reset by peer",
-    "remote process exited",
-    "failed to recv, got 0 bytes",
-];
-/// How torchrun reports the first of its ranks that failed.
-const FIRST_RANK: &str = "failed (exitcode: ";
 
 impl Runner {
     /// Refuses an attempt in which other hosts would be told to reach this node at a loopback address.

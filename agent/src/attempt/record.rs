@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use trainyard_proto::v1::{
     Assignment, AttemptNodePhase, AttemptNodeStatus, BatchAiError, NameValuePair, PrintedMetric,
 };
+use trainyard_shared::job::log_metrics::last_value;
 
 use crate::container::Container;
 use crate::isolation::PrivateDirs;
@@ -68,6 +69,9 @@ pub struct Progress {
     /// Its shims can move the warning and deliver signals; false if an earlier release started it.
     #[serde(default)]
     pub adjustable: bool,
+    /// Whether the job has secrets, whose values the record does not keep.
+    #[serde(default)]
+    pub has_secrets: bool,
     /// When its steps began, for its trace; `None`: nobody gets one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub times: Option<Times>,
@@ -119,6 +123,9 @@ pub struct Status {
     /// See the protocol.
     #[serde(default)]
     pub peak_memory_bytes: u64,
+    /// See the protocol.
+    #[serde(default)]
+    pub oom_kills: u32,
     /// Printed metrics: name; last, lowest and highest value, which are texts since numbers with a point are not equal to themselves.
     #[serde(default)]
     pub metrics: Vec<(String, [String; 3])>,
@@ -164,6 +171,7 @@ impl Status {
             rendezvous_port: status.rendezvous_port,
             failure_time: status.failure_time.as_ref().map(|t| (t.seconds, t.nanos)),
             peak_memory_bytes: status.peak_memory_bytes,
+            oom_kills: status.oom_kills,
             metrics: as_texts(&status.metrics),
             run_time: status.run_time.and_then(|time| time.try_into().ok()),
         }
@@ -172,12 +180,13 @@ impl Status {
     /// The metrics that its tasks have printed.
     #[must_use]
     pub fn metrics(&self) -> Vec<PrintedMetric> {
-        let number = |text: &String| text.parse().unwrap_or_default();
+        let number = |text: &String| text.parse::<f64>().unwrap_or_default();
         let metrics = self.metrics.iter().map(|(name, values)| {
             let [last, lowest, highest] = values.each_ref().map(number);
             PrintedMetric {
                 name: name.clone(),
-                last,
+                last: if last.is_nan() { f64::INFINITY } else { last },
+                last_is_nan: last.is_nan(),
                 lowest,
                 highest,
             }
@@ -220,6 +229,7 @@ impl Status {
                 .failure_time
                 .map(|(seconds, nanos)| Timestamp { seconds, nanos }),
             peak_memory_bytes: self.peak_memory_bytes,
+            oom_kills: self.oom_kills,
             metrics: self.metrics(),
             run_time: self.run_time.and_then(|time| time.try_into().ok()),
             // Not stored: the runner measures it again after a restart.
@@ -231,7 +241,7 @@ impl Status {
 
 fn as_texts(metrics: &[PrintedMetric]) -> Vec<(String, [String; 3])> {
     let text = |it: &PrintedMetric| {
-        let values = [it.last, it.lowest, it.highest];
+        let values = [last_value(it), it.lowest, it.highest];
         (it.name.clone(), values.map(|value| value.to_string()))
     };
     metrics.iter().map(text).collect()
@@ -454,12 +464,14 @@ mod tests {
                 nanos: 2,
             }),
             peak_memory_bytes: 7,
+            oom_kills: 2,
             run_time: Duration::from_millis(1_500).try_into().ok(),
             time_limit_reached: None,
             time_limit_seconds: None,
             metrics: vec![PrintedMetric {
                 name: "loss".to_owned(),
-                last: 0.1,
+                last: f64::INFINITY,
+                last_is_nan: true,
                 lowest: 1e-9,
                 highest: 3.0,
             }],

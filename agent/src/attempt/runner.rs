@@ -11,6 +11,7 @@ use trainyard_proto::v1::{Assignment, AttemptNodePhase};
 
 use super::event::{self, Event};
 use super::log::ExecutionLog;
+use super::metrics::Collection;
 use super::problem::{Killed, Problem, node_name};
 use super::step::{Interrupt, Step};
 use super::tasks::{End, Tasks};
@@ -71,6 +72,8 @@ pub(super) struct Runner {
     pub(super) socket: Option<RunSocket>,
     /// What this runner last wrote to the signal file.
     pub(super) signals: SignalFile,
+    /// Collects metrics from the launch until the clean-up.
+    pub(super) metrics: Option<Collection>,
 }
 
 impl Runner {
@@ -88,6 +91,7 @@ impl Runner {
             boot_id: host.boot_id.clone(),
             begun_ns: Some(clock::boottime_ns()),
             adjustable: true,
+            has_secrets: assignment.spec.iter().any(|it| !it.secrets.is_empty()),
             gpus: super::gpus::filter_for(&host, &assignment),
             user: host.facts.user_of(&assignment).ok(),
             private: host.facts.isolation.private,
@@ -123,6 +127,7 @@ impl Runner {
             visits: BTreeMap::new(),
             socket: None,
             signals: SignalFile::default(),
+            metrics: None,
         }
     }
 
@@ -179,7 +184,7 @@ impl Runner {
             match event {
                 Event::Ordered(order) => Box::pin(self.carry_out(order)).await,
                 Event::Ended(name, end) => Box::pin(self.ended_afterwards(&name, end)).await,
-                Event::GoalChanged | Event::FollowersOverdue => {}
+                Event::GoalChanged | Event::MemoryCheck | Event::FollowersOverdue => {}
             }
         }
     }
@@ -350,18 +355,19 @@ impl Runner {
         status.phase = phase.as_str_name().to_owned();
         let peak = self.host.metrics.peak_memory(&self.key);
         status.peak_memory_bytes = status.peak_memory_bytes.max(peak);
-        // What a task has printed in its first moments is found by the next look at the logs.
-        if self.progress.launched && phase != AttemptNodePhase::Running {
-            let (dirs, known) = (&self.host.dirs, status.metrics());
-            let printed = self.host.metrics.printed(dirs, &self.key, known, true);
-            status.set_metrics(&printed);
-        }
+        self.note_oom_kills();
         traces::reach(
             &self.host.traces,
             &self.assignment,
             &mut self.progress,
             phase,
         );
+        self.report();
+    }
+
+    /// Stores the status and then reports it.
+    pub(super) fn report(&mut self) {
+        self.note_metrics();
         self.store();
         let status = self.progress.status.to_proto();
         self.host.observed.set_status(&self.key, &status);

@@ -10,6 +10,7 @@ use trainyard_proto::v1::AttemptNodePhase;
 use trainyard_shared::text::signals;
 
 use super::event::{self, Event};
+use super::memory;
 use super::problem::{Killed, Problem};
 use super::runner::Runner;
 use super::step::{Interrupt, Step, interruptible, took};
@@ -269,6 +270,7 @@ impl Runner {
         let mut dismissal = None;
         let mut dismissed = false;
         let mut time_limit = Box::pin(self.watch_time_limit());
+        self.start_metrics();
         while self.tasks.any(Purpose::Work) || self.tasks.any(Purpose::Follower) {
             let master_ended = views.borrow_and_update().assignment.master_ended;
             self.forward_signals();
@@ -285,10 +287,15 @@ impl Runner {
                     Ok(()) = views.changed() => Event::GoalChanged,
                     () = until(dismissal), if !dismissed => Event::FollowersOverdue,
                     never = &mut time_limit => match never {},
+                    () = tokio::time::sleep(memory::CHECK_EVERY) => Event::MemoryCheck,
                 }
             };
             match interruptible(&mut self.goal, event).await? {
-                Event::GoalChanged => {}
+                Event::GoalChanged | Event::MemoryCheck => {
+                    if self.note_oom_kills() {
+                        self.report();
+                    }
+                }
                 Event::Ordered(order) => Box::pin(self.carry_out(order)).await,
                 Event::FollowersOverdue => {
                     self.log.line(

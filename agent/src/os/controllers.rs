@@ -217,6 +217,13 @@ impl LimitGroup {
         let counts = lines.filter_map(|line| line.strip_prefix("oom_kill ")?.trim().parse().ok());
         counts.max().unwrap_or(0)
     }
+
+    /// The most memory that the group has had, including the page cache.
+    pub(crate) fn peak_memory(&self) -> Option<u64> {
+        let read = |file| fs::read_to_string(self.group.join(file)).ok();
+        let text = read("memory.peak").or_else(|| read("memory.max_usage_in_bytes"))?;
+        text.trim().parse().ok()
+    }
 }
 
 /// Writes a file of a cgroup. With `O_CREAT` the cgroup file system would report a missing file as `EACCES`.

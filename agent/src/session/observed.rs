@@ -188,7 +188,7 @@ impl ObservedState {
         let status = entries
             .get_mut(key)
             .and_then(|it| it.observed.status.as_mut());
-        let status = status.filter(|it| it.phase() == AttemptNodePhase::Running);
+        let status = status.filter(|it| it.phase() != AttemptNodePhase::Cleaned);
         let Some(status) = status.filter(|status| status.metrics != metrics) else {
             return;
         };

@@ -17,6 +17,7 @@ mod forks;
 mod gangs;
 mod guard;
 mod hooks;
+mod metrics;
 mod node;
 mod ownership;
 mod scheduler;

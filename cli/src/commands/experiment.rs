@@ -16,7 +16,7 @@ use crate::commands::job::selection::unfinished;
 use crate::commands::job::wait::many::until_ended;
 use crate::context::Context;
 use crate::error::Error;
-use crate::output::console::{Console, confirm_delete};
+use crate::output::console::{Console, confirm_delete, warn};
 use crate::output::table::{Details, Table};
 use crate::output::text::{age, count, last_segment, now, time};
 use crate::output::write;
@@ -59,7 +59,7 @@ pub(crate) struct NameArg {
 pub(crate) struct ShowArgs {
     #[command(flatten)]
     name: NameArg,
-    /// List the jobs by a metric that they printed as `accuracy=0.9` or as JSON lines, best first. Lower is better for losses and errors,
+    /// List the jobs by a metric that they printed, best first and diverged jobs last. Lower is better for losses and errors,
     /// and higher for other metrics; add `:min` or `:max` to choose
     #[arg(long, value_name = "METRIC[:min|:max]", value_parser = Objective::parse)]
     best: Option<Objective>,
@@ -180,10 +180,14 @@ async fn show_best(context: &Context, parent: String, goal: &Objective) -> Resul
         ..Query::default()
     };
     let jobs = context.api()?.query_jobs_checked(&query).await?.jobs;
+    let goal = goal.among(&jobs);
     let missing = goal.missing(&parent, &jobs);
     let best = goal.order(jobs);
     if best.is_empty() {
         return Err(Error::failure(missing));
+    }
+    if let Some(warning) = goal.diverged(&best) {
+        warn(&[warning]);
     }
     let width = context.width().unwrap_or(usize::MAX);
     context.output().list(&best, |best| {

@@ -8,6 +8,7 @@ pub mod hardware;
 pub mod image;
 pub mod log_metrics;
 pub mod mount_options;
+pub mod oom_kills;
 pub mod shell;
 pub mod sweep;
 pub mod toolkit;

@@ -60,6 +60,23 @@ fn escape(text: &str, is_escaped: impl Fn(char) -> bool) -> Cow<'_, str> {
     Cow::Owned(escaped)
 }
 
+/// The text without the escape sequences that set colours, move the cursor or make links. Other control characters stay.
+#[must_use]
+pub fn without_terminal_codes(text: &str) -> String {
+    let mut parts = text.split('\u{1b}');
+    let mut plain = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let rest = match part.split_at_checked(1) {
+            Some(("[", code)) => code.split_once(|c| !matches!(c, ' '..='?')),
+            Some(("]", code)) => code.split_once(['\u{7}', '\n']),
+            Some(("(", code)) => code.split_at_checked(1),
+            other => other,
+        };
+        plain.push_str(rest.map_or("", |(_, rest)| rest));
+    }
+    plain
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

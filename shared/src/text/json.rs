@@ -44,7 +44,21 @@ fn object(message: &DynamicMessage) -> Json {
             map.insert(field.json_name().to_owned(), json);
         }
     }
+    // See `PrintedMetric.last_is_nan`.
+    if map.contains_key("lastIsNan") {
+        map.insert("last".to_owned(), double(f64::NAN));
+    }
     Json::Object(map)
+}
+
+/// JSON has no numbers that are not finite. Protobuf's JSON mapping uses the same strings.
+fn double(value: f64) -> Json {
+    match value {
+        f64::INFINITY => "Infinity".into(),
+        f64::NEG_INFINITY => "-Infinity".into(),
+        _ if value.is_nan() => "NaN".into(),
+        _ => value.into(),
+    }
 }
 
 fn any(field: &FieldDescriptor, value: &Value) -> Json {
@@ -70,7 +84,7 @@ fn any(field: &FieldDescriptor, value: &Value) -> Json {
         Value::U32(value) => (*value).into(),
         Value::U64(value) => (*value).into(),
         Value::F32(value) => (*value).into(),
-        Value::F64(value) => (*value).into(),
+        Value::F64(value) => double(*value),
         Value::String(value) => value.as_str().into(),
         Value::Bytes(value) => String::from_utf8_lossy(value).into(),
     }

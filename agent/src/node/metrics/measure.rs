@@ -5,7 +5,7 @@ use std::path::Path;
 
 use nix::unistd::{SysconfVar, sysconf};
 
-use super::tally::{Sample, Totals};
+use super::tally::{Sample, Totals, Usage};
 use crate::os::processes::{self, Process};
 use crate::process::shim::{self, Supervised};
 
@@ -18,30 +18,51 @@ pub(super) fn totals() -> Totals {
     }
 }
 
-/// The processes of each attempt, whose directories of tasks these are.
-pub(super) fn tasks(attempts: &[&Path]) -> Vec<Vec<Sample>> {
+/// What each attempt uses, whose directories of tasks these are.
+pub(super) fn tasks(attempts: &[&Path]) -> Vec<Usage> {
     let supervised = attempts.iter().map(|tasks| shim::supervised(tasks));
     let supervised: Vec<Vec<Supervised>> = supervised.collect();
-    let in_groups = |task: &Supervised| task.group.is_some();
-    // Only where tasks have no group must all processes of the host be looked through.
-    let all = match supervised.iter().flatten().all(in_groups) {
-        true => Vec::new(),
-        false => processes::all(),
+    let host = host_processes(supervised.iter().flatten());
+    let sample = |process: &Process| Sample {
+        process: (process.pid, process.start),
+        cpu_ms: process.ticks * tick_ms(),
     };
-    let page = size(SysconfVar::PAGE_SIZE, 4_096);
     let of_attempt = |tasks: &Vec<Supervised>| {
-        let mut found: BTreeMap<i32, Process> = BTreeMap::new();
-        for task in tasks {
-            let members = match &task.group {
-                Some(group) => members(group),
-                None => processes::descendants(&all, task.shim, None),
-            };
-            found.extend(members.into_iter().map(|process| (process.pid, process)));
+        let found = processes_of(tasks, &host);
+        let mut groups = tasks.iter().flat_map(|task| &task.bounds);
+        let of_group = groups.find_map(|group| {
+            group_memory(&std::fs::read_to_string(group.join("memory.stat")).ok()?)
+        });
+        Usage {
+            memory_bytes: of_group
+                .unwrap_or_else(|| found.values().filter_map(process_memory).sum()),
+            processes: found.values().map(sample).collect(),
         }
-        let sample = |process: &Process| Some(look(process, page)).flatten();
-        found.values().filter_map(sample).collect()
     };
     supervised.iter().map(of_attempt).collect()
+}
+
+/// The processes of the attempt whose directory of tasks this is.
+pub(crate) fn process_ids(tasks: &Path) -> Vec<i32> {
+    let tasks = shim::supervised(tasks);
+    let host = host_processes(tasks.iter());
+    processes_of(&tasks, &host).into_keys().collect()
+}
+
+/// All processes of the host, which are needed only for tasks without a group.
+fn host_processes<'a>(mut tasks: impl Iterator<Item = &'a Supervised>) -> Vec<Process> {
+    match tasks.all(|task| task.group.is_some()) {
+        true => Vec::new(),
+        false => processes::all(),
+    }
+}
+
+fn processes_of(tasks: &[Supervised], host: &[Process]) -> BTreeMap<i32, Process> {
+    let all = tasks.iter().flat_map(|task| match &task.group {
+        Some(group) => members(group),
+        None => processes::descendants(host, task.shim, None),
+    });
+    all.map(|process| (process.pid, process)).collect()
 }
 
 /// The processes of a group.
@@ -51,17 +72,44 @@ fn members(group: &Path) -> Vec<Process> {
     pids.filter_map(processes::get).collect()
 }
 
-fn look(process: &Process, page: u64) -> Option<Sample> {
-    let sizes = std::fs::read_to_string(format!("/proc/{}/statm", process.pid)).ok()?;
-    let mut sizes = sizes.split_ascii_whitespace().skip(1);
-    let resident: u64 = sizes.next()?.parse().ok()?;
-    let shared: u64 = sizes.next()?.parse().ok()?;
-    Some(Sample {
-        process: (process.pid, process.start),
-        cpu_ms: process.ticks * tick_ms(),
-        private_bytes: resident.saturating_sub(shared) * page,
-        shared_bytes: shared * page,
-    })
+/// The sum of these fields in a file with a name and a number on each line. `None`: the first field is missing.
+fn sum_of(text: &str, fields: &[&str]) -> Option<u64> {
+    let value = |field: &&str| {
+        text.lines().find_map(|line| {
+            let mut words = line.split_ascii_whitespace();
+            words.next().filter(|name| name == field)?;
+            words.next()?.parse::<u64>().ok()
+        })
+    };
+    let (first, others) = fields.split_first()?;
+    Some(value(first)? + others.iter().filter_map(value).sum::<u64>())
+}
+
+/// The memory of a cgroup that the kernel cannot reclaim, from `memory.stat` of v2 or v1.
+fn group_memory(stat: &str) -> Option<u64> {
+    let v2 = [
+        "anon",
+        "shmem",
+        "kernel_stack",
+        "pagetables",
+        "slab_unreclaimable",
+        "sock",
+    ];
+    sum_of(stat, &v2).or_else(|| sum_of(stat, &["total_rss", "total_shmem"]))
+}
+
+/// A process's proportional share of memory, in which pages that it shares with its forks count once in total.
+fn process_memory(process: &Process) -> Option<u64> {
+    let read = |file| std::fs::read_to_string(format!("/proc/{}/{file}", process.pid)).ok();
+    // A process that waits for storage may hold the lock that reading its mappings needs.
+    let rollup = (process.state != 'D')
+        .then(|| read("smaps_rollup"))
+        .flatten();
+    let kilobytes = match rollup {
+        Some(it) => sum_of(&it, &["Pss_Anon:", "Pss_Shmem:"]).or_else(|| sum_of(&it, &["Pss:"])),
+        None => sum_of(&read("status")?, &["RssAnon:"]),
+    };
+    Some(kilobytes? * 1_024)
 }
 
 /// Milliseconds of the unit in which the kernel counts processor time.
@@ -117,8 +165,17 @@ mod tests {
     #[test]
     fn a_process_is_seen_with_its_memory() {
         let own = processes::get(i32::try_from(std::process::id()).unwrap()).unwrap();
-        let seen = look(&own, 4_096).unwrap();
-        assert_eq!(seen.process, (own.pid, own.start));
-        assert!(seen.private_bytes > 0);
+        assert!(process_memory(&own).unwrap() > 0);
+        assert!(process_memory(&Process { state: 'D', ..own }).unwrap() > 0);
+    }
+
+    #[test]
+    fn the_memory_of_a_group_leaves_out_the_page_cache() {
+        let v2 =
+            "anon 300\nfile 9000\nshmem 20\nanon_thp 200\nslab_reclaimable 500\npagetables 1\n";
+        assert_eq!(group_memory(v2), Some(321));
+        let v1 = "cache 9000\nrss 7\nshmem 3\ntotal_cache 9000\ntotal_rss 300\ntotal_shmem 20\n";
+        assert_eq!(group_memory(v1), Some(320));
+        assert_eq!(group_memory(""), None);
     }
 }

@@ -1,6 +1,5 @@
 //! Samples the host and serves the samples through `NodeMetricsService`.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -21,31 +20,20 @@ use crate::supervisor::reconcile::AttemptKey;
 /// Between two looks.
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// Looks after which the metrics that jobs print are read again: each news of them is an entry of the schedulers' log.
-const PRINTED_EVERY: u32 = 6;
-
-/// Looks at the logs of running jobs: notes how long they are, and with `show` tells the schedulers what was printed.
-async fn look_at_logs(host: &Arc<Host>, show: bool) {
+/// Notes how long the logs of running jobs are.
+async fn look_at_logs(host: &Arc<Host>) {
     let host = Arc::clone(host);
     let now_s = clock::unix_ms() / 1_000;
     let look = move || {
-        let mut running = BTreeSet::new();
         for attempt in host.observed.attempts() {
             let status = attempt.status.as_ref();
-            let Some(status) = status.filter(|it| it.phase() == AttemptNodePhase::Running) else {
+            if status.is_none_or(|it| it.phase() != AttemptNodePhase::Running) {
                 continue;
-            };
+            }
             let key = key(&attempt);
             let spool = host.dirs.spool_dir(&key.uid, key.attempt);
             times::note(&spool, &host.node, now_s);
-            if show {
-                let known = status.metrics.clone();
-                let metrics = host.metrics.printed(&host.dirs, &key, known, false);
-                host.observed.set_metrics(&key, metrics);
-            }
-            running.insert(key);
         }
-        host.metrics.keep_printed(&running);
     };
     let _ = tokio::task::spawn_blocking(look).await;
 }
@@ -67,9 +55,9 @@ pub fn start(host: &Arc<Host>) {
     spawn::spawn(async move {
         let mut pace = tokio::time::interval(INTERVAL);
         pace.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        for look in 1_u32.. {
+        loop {
             pace.tick().await;
-            look_at_logs(&host, look.is_multiple_of(PRINTED_EVERY)).await;
+            look_at_logs(&host).await;
             let keys: Vec<AttemptKey> = host.observed.attempts().iter().map(key).collect();
             let tasks = keys.iter().map(|key| {
                 let state = host.dirs.state_dir(&key.uid, key.attempt);

@@ -15,10 +15,14 @@ pub(super) struct Sample {
     pub(super) process: (i32, u64),
     /// Processor time since its start, in milliseconds.
     pub(super) cpu_ms: u64,
-    /// Memory that it has for itself.
-    pub(super) private_bytes: u64,
-    /// Memory that others may have as well.
-    pub(super) shared_bytes: u64,
+}
+
+/// What was seen of an attempt.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Usage {
+    pub(super) processes: Vec<Sample>,
+    /// Memory without the page cache. Shared pages count once.
+    pub(super) memory_bytes: u64,
 }
 
 /// What was seen of the host as a whole.
@@ -70,7 +74,8 @@ impl AttemptUsage {
         self.recent.iter().sum::<f64>() / count
     }
 
-    fn take(&mut self, samples: &[Sample], passed_ms: Option<u64>) {
+    fn take(&mut self, usage: &Usage, passed_ms: Option<u64>) {
+        let samples = &usage.processes;
         let mut used_ms = 0;
         let mut known = BTreeMap::new();
         for sample in samples {
@@ -88,22 +93,14 @@ impl AttemptUsage {
         }
         self.known = known;
         self.processes = samples.len();
-        // Workers of one job share much of what is not theirs alone: it counts once.
-        let private: u64 = samples.iter().map(|sample| sample.private_bytes).sum();
-        let shared = samples.iter().map(|sample| sample.shared_bytes).max();
-        self.memory_bytes = private + shared.unwrap_or(0);
+        self.memory_bytes = usage.memory_bytes;
         self.peak_memory_bytes = self.peak_memory_bytes.max(self.memory_bytes);
     }
 }
 
 impl Tally {
     /// Takes in a look at the host and at the processes of all attempts that are on it.
-    pub(super) fn take(
-        &mut self,
-        at_ms: u64,
-        totals: Totals,
-        attempts: Vec<(AttemptKey, Vec<Sample>)>,
-    ) {
+    pub(super) fn take(&mut self, at_ms: u64, totals: Totals, attempts: Vec<(AttemptKey, Usage)>) {
         let passed_ms = self.at_ms.map(|before| at_ms.saturating_sub(before));
         if let Some(passed_ms) = passed_ms {
             let used_ms = totals.cpu_ms.saturating_sub(self.totals.cpu_ms);
@@ -112,9 +109,9 @@ impl Tally {
         self.totals = totals;
         self.at_ms = Some(at_ms);
         let mut before = std::mem::take(&mut self.attempts);
-        for (key, samples) in attempts {
+        for (key, usage) in attempts {
             let mut used = before.remove(&key).unwrap_or_default();
-            used.take(&samples, passed_ms);
+            used.take(&usage, passed_ms);
             self.attempts.insert(key, used);
         }
     }
@@ -180,12 +177,14 @@ mod tests {
         }
     }
 
-    fn sample(pid: i32, cpu_ms: u64, private_bytes: u64) -> Sample {
-        Sample {
+    fn usage(processes: &[(i32, u64)], memory_bytes: u64) -> Usage {
+        let sample = |&(pid, cpu_ms): &(i32, u64)| Sample {
             process: (pid, 1),
             cpu_ms,
-            private_bytes,
-            shared_bytes: 10,
+        };
+        Usage {
+            processes: processes.iter().map(sample).collect(),
+            memory_bytes,
         }
     }
 
@@ -197,9 +196,9 @@ mod tests {
     }
 
     #[test]
-    fn processor_time_counts_from_the_second_look_on_and_shared_memory_once() {
+    fn processor_time_counts_from_the_second_look_on_and_the_peak_of_memory_is_kept() {
         let mut tally = Tally::default();
-        let first = vec![sample(1, 50_000, 100), sample(2, 0, 50)];
+        let first = usage(&[(1, 50_000), (2, 0)], 160);
         tally.take(0, totals(0), vec![(key("a"), first)]);
         let used = tally.of(&key("a")).unwrap();
         assert_eq!(
@@ -207,7 +206,7 @@ mod tests {
             (0.0, 160, 2)
         );
         // Process 2 has ended, 3 is new: all of its time was since the last look.
-        let second = vec![sample(1, 65_000, 20), sample(3, 5_000, 20)];
+        let second = usage(&[(1, 65_000), (3, 5_000)], 50);
         tally.take(10_000, totals(30_000), vec![(key("a"), second)]);
         let used = tally.of(&key("a")).unwrap();
         assert_eq!((used.cpus, tally.cpus), (2.0, 3.0));
@@ -222,7 +221,7 @@ mod tests {
         for look in 0..=200_u64 {
             // Two processors for the first half, then none.
             let cpu_ms = look.min(100) * 20_000;
-            let seen = vec![(key("a"), vec![sample(1, cpu_ms, 1)])];
+            let seen = vec![(key("a"), usage(&[(1, cpu_ms)], 1))];
             tally.take(look * 10_000, totals(0), seen);
         }
         let used = tally.of(&key("a")).unwrap();

@@ -17,6 +17,7 @@ use nix::sys::stat::Mode;
 use serde::{Deserialize, Serialize};
 use trainyard_shared::text::file_name;
 
+use super::events::{self, NewScalars, Search};
 use super::listing::{PAGE_ENTRIES, Page, list_at};
 use super::{follow, set_log_aside};
 use crate::isolation::paths::job_dirs::{self, JobDirectory};
@@ -82,6 +83,8 @@ pub enum Operation {
         /// The name after which the page starts.
         after: String,
     },
+    /// Read what is new in a job's TensorBoard event files.
+    Events(Search),
     /// Send a file: after the answer its bytes follow on stdout, and the process ends.
     Read {
         /// The output directory.
@@ -109,6 +112,8 @@ pub enum Answer {
         /// Empty for other operations.
         page: Page,
     },
+    /// The response to `Events`.
+    Scalars(Vec<NewScalars>),
     /// The file or directory is not there.
     Missing {
         /// For a person.
@@ -183,6 +188,10 @@ fn serve(input: &mut impl BufRead, output: &mut impl Write) -> io::Result<()> {
                     )
                 });
                 answer(listed.map_err(|error| root.join(&directory).error(error)))
+            }
+            Operation::Events(search) => {
+                let read = AsUser::during(credentials, |user| Ok(events::read(user, &search)));
+                read.map_or_else(|error| answer(Err(error)), Answer::Scalars)
             }
             Operation::Read {
                 root,

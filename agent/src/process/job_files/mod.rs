@@ -5,6 +5,8 @@
 //!
 //! The agent itself must never touch a job's paths. [`helper`] is the other side.
 
+mod event_format;
+pub mod events;
 mod follow;
 pub mod helper;
 pub mod listing;
@@ -221,6 +223,24 @@ impl JobFilesHelper {
         done(answer)
     }
 
+    /// Reads what is new in a job's TensorBoard event files.
+    ///
+    /// # Errors
+    /// See [`JobFilesError`].
+    pub async fn read_events(
+        &self,
+        credentials: &Credentials,
+        search: events::Search,
+    ) -> Result<Vec<events::NewScalars>, JobFilesError> {
+        let (operation, what) = (Operation::Events(search), "reading event files".to_owned());
+        let (conversation, answer) = self.ask(credentials, operation, what).await?;
+        self.keep(conversation);
+        match answer {
+            Answer::Scalars(files) => Ok(files),
+            other => done(other).map(|_| Vec::new()),
+        }
+    }
+
     /// Opens a file of a job for reading.
     ///
     /// # Errors
@@ -326,6 +346,7 @@ pub(crate) fn set_log_aside(
 fn done(answer: Answer) -> Result<Page, JobFilesError> {
     match answer {
         Answer::Done { page } => Ok(page),
+        Answer::Scalars(_) => Ok(Page::default()),
         Answer::Missing { message } => Err(JobFilesError::Missing(message)),
         Answer::Failed { message } => Err(JobFilesError::Failed(message)),
     }

@@ -336,6 +336,8 @@ pub(crate) fn remove_groups(tasks: &Path) {
 pub(crate) struct Supervised {
     pub(crate) shim: i32,
     pub(crate) group: Option<PathBuf>,
+    /// The groups of its job.
+    pub(crate) bounds: Vec<PathBuf>,
 }
 
 /// The tasks that have not ended, by the records in a directory of tasks.
@@ -351,6 +353,7 @@ pub(crate) fn supervised(tasks: &Path) -> Vec<Supervised> {
         .map(|record| Supervised {
             shim: record.shim_pid,
             group: record.group,
+            bounds: record.bounds,
         })
         .collect()
 }

@@ -1,34 +1,70 @@
 //! The metrics that jobs have printed: the last and the best value of each. Pure.
 
-use std::cmp::Ordering;
-
 use trainyard_proto::v1::Job;
-use trainyard_shared::job::log_metrics::{is_less_better, metrics, short};
+use trainyard_shared::job::log_metrics::{
+    Score, diverged_loss, is_less_better, last_value, metrics, range, relevance, resolve, short,
+};
 
 use super::parameters::parameters;
 use super::state::state;
-use crate::output::table::Table;
-use crate::output::text::{ids, last_segment};
+use crate::output::table::{Table, one_line};
+use crate::output::text::{abbreviated_list, ids, last_segment};
 
-/// Columns of metrics in a list.
-const MAX_NAMES: usize = 6;
+/// Columns of metrics in a list on a terminal.
+const TERMINAL_COLUMNS: usize = 6;
 
-/// Names that stand above columns, in the order in which jobs print them.
+/// The names of all metrics, in the order in which jobs print them.
 pub(crate) fn names(jobs: &[&Job]) -> Vec<String> {
-    let mut names: Vec<String> = Vec::new();
-    for metric in jobs.iter().flat_map(|job| metrics(job)) {
-        if names.len() < MAX_NAMES && !names.contains(&metric.name) {
-            names.push(metric.name.clone());
-        }
-    }
-    names
+    let mut seen = std::collections::BTreeSet::new();
+    let all = jobs.iter().flat_map(|job| metrics(job)).map(|it| it.name);
+    all.filter(|name| seen.insert(name.clone())).collect()
 }
 
-/// The last value of a metric; empty: the job has not printed it.
-pub(crate) fn last(job: &Job, name: &str) -> String {
+/// Keeps the most relevant names that fit on a terminal. Returns a line that names the others, or nothing.
+pub(crate) fn fit_to_terminal(names: &mut Vec<String>) -> String {
+    let mut ranked = names.clone();
+    ranked.sort_by_key(|name| relevance(name));
+    let omitted = ranked.split_off(TERMINAL_COLUMNS.min(ranked.len()));
+    names.retain(|name| ranked.contains(name));
+    match omitted.is_empty() {
+        true => String::new(),
+        false => format!(
+            "Not shown: {}. Use -o wide to see all metrics.\n",
+            one_line(&omitted.join(", "))
+        ),
+    }
+}
+
+/// The last value of each of these metrics; empty where the job has not printed it.
+pub(crate) fn last_values(job: &Job, names: &[String]) -> Vec<String> {
+    let metrics = if names.is_empty() {
+        Vec::new()
+    } else {
+        metrics(job)
+    };
+    let last = |name: &String| {
+        let found = metrics.iter().find(|metric| metric.name == *name);
+        found.map_or_else(String::new, |metric| short(last_value(metric)))
+    };
+    names.iter().map(last).collect()
+}
+
+/// A line for each metric of a job: `loss 0.4 (0.3 to 0.9)`.
+pub(crate) fn lines(job: &Job) -> Vec<String> {
     let metrics = metrics(job);
-    let found = metrics.iter().find(|metric| metric.name == name);
-    found.map_or_else(String::new, |metric| short(metric.last))
+    let diverged = diverged_loss(&metrics);
+    let lines = metrics.iter().map(|metric| {
+        let (name, last) = (&metric.name, last_value(metric));
+        let range = range(metric).filter(|range| *range != (last, last));
+        let range = range.map(|(low, high)| format!(" ({} to {})", short(low), short(high)));
+        let flag = if diverged == Some(metric) {
+            ", diverged"
+        } else {
+            ""
+        };
+        format!("{name} {}{}{flag}", short(last), range.unwrap_or_default())
+    });
+    lines.collect()
 }
 
 /// A metric by which jobs are compared: `accuracy`, `loss`, `score:min`.
@@ -57,31 +93,43 @@ impl Objective {
         })
     }
 
-    fn best(&self, job: &Job) -> Option<f64> {
-        let metrics = metrics(job);
-        let metric = metrics.iter().find(|metric| metric.name == self.name)?;
-        Some(if self.is_least {
-            metric.lowest
-        } else {
-            metric.highest
-        })
+    /// The same objective with the name under which these jobs print the metric, such as `lm_loss` for `loss`.
+    pub(crate) fn among(&self, jobs: &[Job]) -> Self {
+        let names = names(&jobs.iter().collect::<Vec<_>>());
+        Self {
+            name: resolve(&self.name, &names).unwrap_or(&self.name).clone(),
+            is_least: self.is_least,
+        }
     }
 
-    /// The jobs that have printed it, the best first.
+    fn score(&self, job: &Job) -> Option<Score> {
+        Score::of(job, &self.name, self.is_least)
+    }
+
+    /// The jobs that have printed it, the best first. Jobs that have diverged come last.
     pub(crate) fn order(&self, jobs: Vec<Job>) -> Vec<Job> {
-        let valued = jobs
+        let scored = jobs
             .into_iter()
-            .filter_map(|job| Some((self.best(&job)?, job)));
-        let mut valued: Vec<(f64, Job)> = valued.collect();
-        valued.sort_by(|(a, _), (b, _)| {
-            let order = a.partial_cmp(b).unwrap_or(Ordering::Equal);
-            if self.is_least {
-                order
-            } else {
-                order.reverse()
-            }
-        });
-        valued.into_iter().map(|(_, job)| job).collect()
+            .filter_map(|job| Some((self.score(&job)?, job)));
+        let mut scored: Vec<(Score, Job)> = scored.collect();
+        scored.sort_by(|(a, _), (b, _)| a.rank(b));
+        scored.into_iter().map(|(_, job)| job).collect()
+    }
+
+    /// A warning that names the jobs that have diverged, if any has.
+    pub(crate) fn diverged(&self, jobs: &[Job]) -> Option<String> {
+        let diverged = jobs
+            .iter()
+            .filter(|job| self.score(job).is_some_and(|it| it.has_diverged));
+        let names: Vec<String> = diverged
+            .map(|job| last_segment(&job.name).to_owned())
+            .collect();
+        (!names.is_empty()).then(|| {
+            format!(
+                "diverged (NaN or infinity) and ranked last, {}",
+                abbreviated_list(&names, "job")
+            )
+        })
     }
 
     /// A table of jobs in that order.
@@ -96,21 +144,24 @@ impl Objective {
         ];
         let mut table = Table::new(&columns);
         for job in jobs {
+            let Some(score) = self.score(job) else {
+                continue;
+            };
             table.row([
                 last_segment(&job.name).to_owned(),
-                self.best(job).map_or_else(String::new, short),
-                last(job, &self.name),
+                short(score.best),
+                short(score.last),
                 state(job.execution_state()),
                 parameters(job),
             ]);
         }
-        table.fit(width, &["STATE", "LAST"]).render()
+        table.fit(width, &["STATE"]).render()
     }
 
     /// Why there is no best job, and what can be asked for instead.
     pub(crate) fn missing(&self, experiment: &str, jobs: &[Job]) -> String {
         let jobs: Vec<&Job> = jobs.iter().collect();
-        let known = names(&jobs).join(", ");
+        let known = one_line(&names(&jobs).join(", "));
         let instead = if known.is_empty() {
             format!(
                 "scripts must print metrics as `{}=0.5` or as JSON lines",
@@ -140,6 +191,7 @@ pub(super) mod tests {
             last,
             lowest,
             highest: 9.0,
+            last_is_nan: last.is_infinite(),
         };
         let status = AttemptNodeStatus {
             metrics: vec![metric],
@@ -156,6 +208,31 @@ pub(super) mod tests {
             }],
             ..Job::default()
         }
+    }
+
+    #[test]
+    fn a_diverged_job_is_flagged_and_never_wins() {
+        let diverged = printing("a", 0.1, f64::INFINITY);
+        assert_eq!(lines(&diverged), ["loss NaN (0.1 to 9), diverged"]);
+        assert_eq!(last_values(&diverged, &["loss".to_owned()]), ["NaN"]);
+        let jobs = vec![diverged, printing("b", 0.5, 0.5)];
+        let goal = Objective::parse("Loss").unwrap().among(&jobs);
+        let ordered = goal.order(jobs);
+        assert!(
+            goal.table(&ordered, 80)
+                .ends_with("0.1   NaN  unknown  -\n")
+        );
+        assert!(goal.diverged(&ordered).unwrap().ends_with(": a"));
+    }
+
+    #[test]
+    fn a_terminal_shows_results_first_and_names_what_it_omits() {
+        let all = ["epoch", "lr", "a", "b", "c", "d", "loss", "val_acc"];
+        let mut names = all.map(str::to_owned).to_vec();
+        let note = fit_to_terminal(&mut names);
+        assert_eq!(names, all[2..]);
+        assert!(note.starts_with("Not shown: lr, epoch."), "{note}");
+        assert_eq!(fit_to_terminal(&mut names), "");
     }
 
     #[test]

@@ -3,6 +3,7 @@
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{BatchAiError, ExecutionState, Job};
+use trainyard_shared::job::oom_kills;
 use trainyard_shared::names::JobName;
 
 use crate::args::job_name::flags;
@@ -18,7 +19,7 @@ pub(super) fn result(job: &Job) -> Vec<String> {
     let name = last_segment(&job.name);
     if job.execution_state() == ExecutionState::Succeeded {
         let mut lines = vec![format!("{name} succeeded{took}")];
-        lines.extend(disk_warnings(job));
+        lines.extend(warnings(job));
         return lines;
     }
     let how = match info.exit_code {
@@ -35,18 +36,21 @@ pub(super) fn result(job: &Job) -> Vec<String> {
         .unwrap_or_default();
     let mut lines = vec![format!("{name} {how}{first}")];
     lines.extend(errors.map(|error| format!("  {error}")));
-    lines.extend(disk_warnings(job));
+    lines.extend(warnings(job));
     lines
 }
 
-/// What the nodes of the last attempt say of their full disks, which is no part of the job's result.
-fn disk_warnings(job: &Job) -> impl Iterator<Item = String> {
+/// What the nodes of the last attempt report about full disks and killed processes, which is no part of the job's result.
+fn warnings(job: &Job) -> impl Iterator<Item = String> {
     let nodes = job.attempts.last().into_iter().flat_map(|it| &it.nodes);
     let errors = nodes
         .filter_map(|node| node.status.as_ref())
         .flat_map(|it| &it.errors);
     let warnings = errors.filter(|error| error.code == "DiskFull");
-    warnings.map(|warning| format!("  {}: {}", warning.code, warning.message))
+    let kills = oom_kills::warnings(job).into_iter();
+    warnings
+        .map(|warning| format!("  {}: {}", warning.code, warning.message))
+        .chain(kills.map(|warning| format!("  OutOfMemory: {warning}")))
 }
 
 fn took(start: Option<&Timestamp>, end: Option<&Timestamp>) -> String {

@@ -11,6 +11,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::job::accessors::clusters;
 use trainyard_shared::job::hardware::Requirements;
+use trainyard_shared::job::oom_kills;
 
 use super::file;
 use super::logs::path;
@@ -291,7 +292,9 @@ fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Times
         .add("Exit code", exit_code(job))
         .add("Retries", retries(job))
         .add("Avoids", avoids(job))
-        .add_all("Error", info.errors.iter().map(error_text));
+        .add_all("Error", info.errors.iter().map(error_text))
+        .add_all("Warning", oom_kills::warnings(job))
+        .add_all("Metrics", super::metrics::lines(job));
     for attempt in &job.attempts {
         details.add_all(
             &format!("Attempt {}", attempt.number),
@@ -391,8 +394,12 @@ fn node_line(node: &AttemptNode, known: &[&BatchAiError]) -> String {
         0 => String::new(),
         peak => format!(", at most {} of memory", bytes(peak)),
     };
+    let kills = match status.oom_kills {
+        0 => String::new(),
+        kills => format!(", {kills} killed for lack of memory"),
+    };
     format!(
-        "{}: {phase}{gpus}{code}{memory}{errors}",
+        "{}: {phase}{gpus}{code}{memory}{kills}{errors}",
         last_segment(&node.node)
     )
 }

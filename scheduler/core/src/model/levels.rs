@@ -13,7 +13,7 @@ use std::fmt;
 use prost_types::{FieldMask, Timestamp};
 use trainyard_proto::store::v1::command::Kind;
 use trainyard_proto::store::v1::{ApplyPlan, Caller, Command, ReleaseCause};
-use trainyard_proto::v1::{Cluster, DependencyCondition, Hello, Job, JobSpec};
+use trainyard_proto::v1::{Cluster, DependencyCondition, Hello, Job, JobSpec, ObservedAttempt};
 use trainyard_shared::job::hardware::is_selective;
 
 use crate::model::outcome::{Refusal, RefusalKind};
@@ -133,6 +133,8 @@ impl Level {
     pub const LAUNCH_OPTIONS: Self = Self(12);
     /// From here on an exit after the warning signal counts as a timeout for a job that is retried after one.
     pub const WARNED_EXITS: Self = Self(12);
+    /// From here on the state knows which metrics are NaN, and how many processes were killed for lack of memory.
+    pub const NAN_AND_OOM_KILLS: Self = Self(12);
 
     /// The level of this number; 0, which is what an older release says, is the lowest.
     pub fn new(number: u32) -> Self {
@@ -188,6 +190,9 @@ pub fn level_of(kind: &Kind) -> Level {
             Level::HARDWARE_CHOICE
         }
         Kind::UpdateJob(update) if chooses_hardware(update.job.as_ref()) => Level::HARDWARE_CHOICE,
+        Kind::ReportAttempts(report) if report.attempts.iter().any(has_nan_or_oom_kills) => {
+            Level::NAN_AND_OOM_KILLS
+        }
         Kind::ReportAttempts(report) if report.shut_down => Level::SHUTDOWN,
         Kind::ReportAttempts(report) if report.dismissed => Level::NODE_DELETION,
         Kind::UpdateQuota(update) if names_any(&update.update_mask, &USER_LIMIT_PATHS) => {
@@ -294,6 +299,11 @@ pub fn level_of(kind: &Kind) -> Level {
 fn names_any(mask: &Option<FieldMask>, paths: &[&str]) -> bool {
     let mut named = mask.iter().flat_map(|mask| &mask.paths);
     named.any(|path| paths.contains(&path.as_str()))
+}
+
+fn has_nan_or_oom_kills(attempt: &ObservedAttempt) -> bool {
+    let status = attempt.status.as_ref();
+    status.is_some_and(|it| it.oom_kills > 0 || it.metrics.iter().any(|it| it.last_is_nan))
 }
 
 fn has_set_back(cluster: &Cluster) -> bool {

@@ -88,6 +88,7 @@ fn older_schedulers_are_not_sent_what_they_would_drop() {
     let measured = AttemptNodeStatus {
         run_time: seconds(1),
         time_limit_reached: Some(false),
+        oom_kills: 1,
         ..status(Running)
     };
     let mut observed = Observed {

@@ -199,6 +199,7 @@ pub fn job(number: usize) -> Job {
 /// What a node has of an attempt whose script prints its loss.
 fn printing(loss: f64) -> AttemptNode {
     let metric = |name: &str, last: f64, lowest: f64, highest: f64| PrintedMetric {
+        last_is_nan: false,
         name: name.into(),
         last,
         lowest,

@@ -72,7 +72,12 @@ impl Range {
 
 /// Draws lines with their labels. `along` names what goes from left to right; empty: the place in a log.
 pub(crate) fn chart(class: &str, lines: &[(&str, &[(f64, f64)])], along: &str) -> Markup {
-    let points = || lines.iter().flat_map(|(_, points)| points.iter());
+    let is_finite = |(x, y): &&(f64, f64)| x.is_finite() && y.is_finite();
+    let points = || {
+        lines
+            .iter()
+            .flat_map(|(_, points)| points.iter().filter(is_finite))
+    };
     let across = Range::of(points().map(|(x, _)| *x));
     let Some((across, up)) = across.zip(Range::of(points().map(|(_, y)| *y))) else {
         return html! { p.quiet { "No data yet." } };
@@ -82,7 +87,7 @@ pub(crate) fn chart(class: &str, lines: &[(&str, &[(f64, f64)])], along: &str) -
         format!("{x:.1},{y:.1}")
     };
     let path = |points: &[(f64, f64)]| {
-        let mut places: Vec<String> = points.iter().map(place).collect();
+        let mut places: Vec<String> = points.iter().filter(is_finite).map(place).collect();
         // One point alone makes no line.
         places.extend((places.len() == 1).then(|| places.concat()));
         places.join(" ")
@@ -203,6 +208,7 @@ mod tests {
         for odd in [
             &[(0.0, f64::MAX), (1.0, f64::MIN)][..],
             &[(7.0, 7.0)],
+            &[(0.0, 1.0), (1.0, f64::NAN), (2.0, f64::INFINITY)],
             &[(0.0, 1.0), (0.0, 1.0)],
         ] {
             let drawn = chart("", &[("", odd)], "").into_string();

@@ -60,7 +60,7 @@ pub(crate) struct ListArgs {
         hide_default_value = true
     )]
     order_by: String,
-    /// Add a column for each metric that the jobs print as `loss=0.12` or as JSON lines
+    /// Add a column for each metric that the jobs print, such as `loss=0.12`; use -o wide to see more than six
     #[arg(long, conflicts_with = "watch")]
     metrics: bool,
     /// Keep showing changes until Ctrl-C

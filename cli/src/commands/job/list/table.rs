@@ -68,11 +68,12 @@ pub(super) fn viewed<'a>(
     if !starts.is_empty() {
         columns.push(">STARTS IN".to_owned());
     }
-    let names = if view.metrics {
+    let mut names = if view.metrics {
         metrics::names(&jobs)
     } else {
         Vec::new()
     };
+    let omitted = view.width.map(|_| metrics::fit_to_terminal(&mut names));
     columns.extend(names.iter().map(|name| format!(">{}", name.to_uppercase())));
     let mut table = Table::new(&columns);
     for row in rows {
@@ -96,11 +97,11 @@ pub(super) fn viewed<'a>(
                 .into_iter()
                 .chain(has_parameters.then(|| own(parameters(job))))
                 .chain((!starts.is_empty()).then(|| own(starts_in(job))))
-                .chain(names.iter().map(|name| metrics::last(job, name))),
+                .chain(metrics::last_values(job, &names)),
         );
     }
     match view.width {
-        Some(width) => table.fit(width, &OPTIONAL_COLUMNS).render(),
+        Some(width) => table.fit(width, &OPTIONAL_COLUMNS).render() + &omitted.unwrap_or_default(),
         None => table.render(),
     }
 }

@@ -13,14 +13,16 @@ use tonic::Status;
 use trainyard_http::Calls;
 use trainyard_proto::v1::node_service_client::NodeServiceClient;
 use trainyard_proto::v1::{ExecutionState, Job, ListJobsRequest, ListNodeMetricsRequest};
-use trainyard_shared::job::log_metrics::{is_less_better, metrics, short};
+use trainyard_shared::job::log_metrics::{
+    COUNTERS, Score, is_less_better, metrics, relevance, short,
+};
 
 use crate::assets;
 use crate::auth::visitor::Visitor;
 use crate::data::calls::{self, MOST};
 use crate::failure::Failure;
 use crate::pages::job;
-use crate::pages::job::curves::{self, COUNTERS, CurveCache, Curves};
+use crate::pages::job::curves::{self, CurveCache, Curves};
 use crate::view::chart::{LINES, chart, sample};
 use crate::view::job_state::badge;
 use crate::view::layout::Page;
@@ -32,7 +34,7 @@ const ROWS: usize = 50;
 /// Pages of jobs that are looked at.
 const PAGES: usize = 10;
 /// Metrics that can be chosen.
-const METRICS: usize = 12;
+const METRICS: usize = 48;
 /// Parameters that have a column.
 const PARAMETERS: usize = 6;
 
@@ -43,7 +45,7 @@ struct CompareQuery {
     experiment: String,
     /// Id of a sweep; empty: the whole experiment.
     array: String,
-    /// Empty: the first that the jobs have printed.
+    /// Empty: the most relevant metric, such as a loss.
     metric: String,
     /// The highest values first, or the lowest; without it what the name suggests.
     is_least: Option<bool>,
@@ -105,7 +107,7 @@ struct Ranking {
     jobs: u64,
     printed: u64,
     /// With their best values, the best first.
-    best: Vec<(f64, Job)>,
+    best: Vec<(Score, Job)>,
     results: Results,
 }
 
@@ -129,8 +131,9 @@ impl Ranking {
                 ..ListJobsRequest::default()
             };
             let page = calls::jobs(calls, request).await?;
+            best.note_names(&page.jobs, wanted);
             for job in page.jobs {
-                best.take(job, wanted);
+                best.take(job);
             }
             best.sort();
             page_token = page.next_page_token;
@@ -141,46 +144,37 @@ impl Ranking {
         Ok(best)
     }
 
-    fn take(&mut self, job: Job, wanted: &CompareQuery) {
-        self.jobs += 1;
-        for metric in metrics(&job) {
+    /// Collects the names of metrics, and chooses one if the address does not.
+    fn note_names(&mut self, jobs: &[Job], wanted: &CompareQuery) {
+        for metric in jobs.iter().flat_map(metrics) {
             let is_new =
                 !COUNTERS.contains(&metric.name.as_str()) && !self.names.contains(&metric.name);
             if is_new && self.names.len() < METRICS {
-                self.names.push(metric.name.clone());
+                self.names.push(metric.name);
             }
         }
         if self.metric.is_empty()
-            && let Some(first) = self.names.first()
+            && let Some(first) = self.names.iter().min_by_key(|name| relevance(name))
         {
             self.metric.clone_from(first);
             self.is_least = wanted.is_least.unwrap_or(is_less_better(first));
         }
-        let printed = metrics(&job);
-        let found = printed.iter().find(|metric| metric.name == self.metric);
-        let value = found.map(|metric| {
-            if self.is_least {
-                metric.lowest
-            } else {
-                metric.highest
-            }
-        });
-        if let Some(value) = value {
+    }
+
+    fn take(&mut self, job: Job) {
+        self.jobs += 1;
+        if let Some(score) = Score::of(&job, &self.metric, self.is_least) {
             self.printed += 1;
-            self.results.add(&job, value);
-            self.best.push((value, job));
+            if !score.has_diverged {
+                self.results.add(&job, score.best);
+            }
+            self.best.push((score, job));
         }
     }
 
     /// Only the best are kept.
     fn sort(&mut self) {
-        self.best.sort_by(|(a, _), (b, _)| {
-            if self.is_least {
-                a.total_cmp(b)
-            } else {
-                b.total_cmp(a)
-            }
-        });
+        self.best.sort_by(|(a, _), (b, _)| a.rank(b));
         self.best.truncate(ROWS);
     }
 }
@@ -288,15 +282,15 @@ fn table(best: &Ranking) -> Markup {
                     th { "" } th { "Job" } @for name in &names { th.number { (name) } }
                     th.number { (if best.is_least { "Lowest" } else { "Highest" }) } th.number.wide { "Last" } th { "State" }
                 } }
-                tbody { @for (place, (value, job)) in best.best.iter().enumerate() { tr {
+                tbody { @for (place, (score, job)) in best.best.iter().enumerate() { tr {
                     td { @if place < LINES { (sample(place)) } }
                     td.name { a href=(href(&job.name)) { (last(&job.name)) } }
                     @for name in &names {
                         td.number { @if let Some((_, value)) = parameters::of(job).find(|(own, _)| own == name) { (crate::view::text::cut(value, 40)) } }
                     }
-                    td.number { strong { (short(*value)) } }
-                    td.number.wide { @if let Some(metric) = metrics(job).iter().find(|it| it.name == best.metric) { (short(metric.last)) } }
-                    td { (badge(job.execution_state())) }
+                    td.number { strong { (short(score.best)) } }
+                    td.number.wide { (short(score.last)) }
+                    td { (badge(job.execution_state())) @if score.has_diverged { " " span.state.warning { "diverged" } } }
                 } } }
             }
             p.quiet { (number(best.printed)) " of " (count(best.jobs, "job")) " printed " code { (best.metric) } "." }
@@ -361,9 +355,8 @@ pub(crate) async fn curves(
     // Along different counters the curves would say nothing about each other.
     let printed = found
         .iter()
-        .map(|(_, _, curves)| curves)
-        .filter(|curves| !curves.all.is_empty());
-    let alongs: Vec<&str> = printed.map(|curves| curves.along).collect();
+        .filter_map(|(_, _, curves)| curves.find(&wanted.metric));
+    let alongs: Vec<&str> = printed.map(|curve| curve.along).collect();
     let along = alongs.first().copied().unwrap_or_default();
     let is_mixed = alongs.iter().any(|other| *other != along);
     let points = |curves: &Curves| -> Vec<(f64, f64)> {

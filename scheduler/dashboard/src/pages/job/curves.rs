@@ -8,17 +8,15 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tonic::Status;
 use trainyard_http::Calls;
-use trainyard_proto::v1::Job;
 use trainyard_proto::v1::job_service_client::JobServiceClient;
+use trainyard_proto::v1::{FileInfo, Job};
 use trainyard_shared::job::accessors::has_ended;
-use trainyard_shared::job::log_metrics::numbers;
+use trainyard_shared::job::log_metrics::{COUNTERS, Evidence, METRICS_MAX, Parser, Source};
 
 use super::files::{self, FileQuery};
 use super::log;
 use crate::data::cache::Cache;
 
-/// Numbers that say how far a script is, the finest first.
-pub(crate) const COUNTERS: [&str; 5] = ["global_step", "step", "iteration", "iter", "epoch"];
 /// A log up to this size is read whole.
 const WHOLE: u64 = 2 << 20;
 /// Pieces that are read of a longer one.
@@ -29,8 +27,8 @@ const PIECE: u64 = 64 << 10;
 const LINE: usize = 16 << 10;
 /// Points of a curve; twice as many at most.
 const POINTS: usize = 200;
-/// Curves of a job: the first that come.
-const CURVES: usize = 12;
+/// Names that are followed in one log, including those that turn out to be settings.
+const CANDIDATES: usize = 128;
 /// How long a page waits for a log.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// For how long pages share the curves of a job.
@@ -43,8 +41,6 @@ static READERS: Semaphore = Semaphore::const_new(4);
 /// What a job has printed.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Curves {
-    /// The counter along which they go; empty: the place in the log.
-    pub(crate) along: &'static str,
     pub(crate) all: Vec<Curve>,
 }
 
@@ -52,6 +48,8 @@ pub(crate) struct Curves {
 #[derive(Debug, PartialEq)]
 pub(crate) struct Curve {
     pub(crate) name: String,
+    /// The counter on the x-axis; empty: the position in the log.
+    pub(crate) along: &'static str,
     pub(crate) points: Vec<(f64, f64)>,
 }
 
@@ -92,9 +90,29 @@ async fn read(calls: &Calls, job: &Job) -> Result<Curves, Status> {
     let Some(file) = log::shown(&files, "") else {
         return Ok(Curves::default());
     };
+    let mut curves = read_file(calls, job, &wanted, file, Source::Stdout).await?;
+    let stderr = log::shown(&files, &file.name.replacen("stdout", "stderr", 1));
+    if let Some(file) = stderr.filter(|file| file.size_bytes > 0) {
+        let mut more = read_file(calls, job, &wanted, file, Source::Stderr).await?;
+        more.all.retain(|curve| curves.find(&curve.name).is_none());
+        curves.all.append(&mut more.all);
+    }
+    Ok(curves)
+}
+
+async fn read_file(
+    calls: &Calls,
+    job: &Job,
+    wanted: &FileQuery,
+    file: &FileInfo,
+    source: Source,
+) -> Result<Curves, Status> {
     let wanted = wanted.of_file(&file.name);
     let mut client = JobServiceClient::new(calls.clone());
-    let mut reading = CurveBuilder::default();
+    let mut reading = CurveBuilder {
+        parser: Parser::new(source),
+        ..CurveBuilder::default()
+    };
     for (offset, length) in sections(file.size_bytes) {
         reading.jump(offset);
         let request = wanted.request(&job.name, offset, false);
@@ -129,6 +147,7 @@ fn sections(size: u64) -> Vec<(u64, u64)> {
 /// A log on its way to curves.
 #[derive(Debug, Default)]
 struct CurveBuilder {
+    parser: Parser,
     offset: u64,
     /// The line that has not ended yet.
     rest: Vec<u8>,
@@ -161,6 +180,8 @@ struct Series {
     points: Vec<Point>,
     stride: usize,
     passed: usize,
+    /// Its value has changed, or there is other evidence that it is not a setting.
+    is_metric: bool,
     last: Point,
 }
 
@@ -197,17 +218,18 @@ impl CurveBuilder {
     }
 
     fn line(&mut self, line: &str) {
-        let mut found = Vec::new();
-        numbers(line, |name, value| found.push((name.to_owned(), value)));
+        let found = self.parser.line(line);
         for (counter, name) in self.counters.iter_mut().zip(COUNTERS) {
-            if let Some((_, value)) = found.iter().find(|(found, _)| found == name) {
+            if let Some(value) = found.iter().find(|it| it.name == name).map(|it| &it.value) {
                 counter.grows |= counter.now.is_some_and(|before| before < *value);
                 counter.falls |= counter.now.is_some_and(|before| before > *value);
                 counter.now = Some(*value);
             }
         }
         let counters = self.counters.map(|counter| counter.now);
-        for (name, value) in found {
+        for reading in found {
+            let (name, value) = (reading.name, reading.value);
+            let is_metric = reading.evidence >= Evidence::Context;
             let point = Point {
                 offset: self.offset,
                 counters,
@@ -217,13 +239,20 @@ impl CurveBuilder {
                 continue;
             }
             if let Some(series) = self.series.iter_mut().find(|it| it.name == name) {
+                series.is_metric |= is_metric || series.last.value.to_bits() != value.to_bits();
                 series.add(point);
-            } else if self.series.len() < CURVES {
+                continue;
+            }
+            if self.series.len() == CANDIDATES {
+                self.series.retain(|series| series.is_metric);
+            }
+            if self.series.len() < CANDIDATES {
                 self.series.push(Series {
                     name,
                     points: vec![point],
                     stride: 1,
                     passed: 0,
+                    is_metric,
                     last: point,
                 });
             }
@@ -243,11 +272,12 @@ impl CurveBuilder {
             Curve {
                 points: points.collect(),
                 name: series.name,
+                along: along.map_or("", |(_, (_, name))| name),
             }
         };
+        let metrics = self.series.into_iter().filter(|series| series.is_metric);
         Curves {
-            along: along.map_or("", |(_, (_, name))| name),
-            all: self.series.into_iter().map(curve).collect(),
+            all: metrics.take(METRICS_MAX).map(curve).collect(),
         }
     }
 }
@@ -289,7 +319,7 @@ mod tests {
         let text = "epoch=1 step=1 loss=3\nepoch=1 step=2 loss=2\rloss=1.5\nepoch=2 step=1 loss=1\nloss=0.";
         for size in [1, 7, 1_000] {
             let curves = read(text, size);
-            assert_eq!(curves.along, "epoch");
+            assert_eq!(curves.all[0].along, "epoch");
             let loss = curves.find("loss").unwrap();
             assert_eq!(
                 loss.points,
@@ -297,7 +327,7 @@ mod tests {
             );
             assert_eq!(curves.all.len(), 1);
         }
-        assert_eq!(read("loss=3\nloss=1\n", 9).along, "");
+        assert_eq!(read("loss=3\nloss=1\n", 9).all[0].along, "");
     }
 
     #[test]

@@ -5,9 +5,11 @@ use axum::extract::Path;
 use axum::response::Html;
 use maud::{Markup, html};
 use trainyard_proto::v1::Job;
-use trainyard_shared::job::log_metrics::{metrics, short};
+use trainyard_shared::job::log_metrics::{
+    COUNTERS, diverged_loss, last_value, metrics, range, short,
+};
 
-use super::curves::{self, COUNTERS, CurveCache, Curves};
+use super::curves::{self, CurveCache, Curves};
 use super::lookup::{Ids, get, is_live, name};
 use crate::auth::visitor::Visitor;
 use crate::failure::Failure;
@@ -48,6 +50,7 @@ pub(crate) async fn curves(
 
 fn draw(job: &Job, curves: &Curves) -> Markup {
     let kept = metrics(job);
+    let diverged = diverged_loss(&kept).cloned();
     let is_counter = |name: &str| COUNTERS.contains(&name);
     let (counters, numbers): (Vec<_>, Vec<_>) = kept
         .into_iter()
@@ -58,19 +61,22 @@ fn draw(job: &Job, curves: &Curves) -> Markup {
         .filter(|curve| !numbers.iter().any(|metric| metric.name == curve.name));
     let plot = |name: &str| {
         let curve = curves.find(name);
-        curve.map(|curve| chart("", &[(name, curve.points.as_slice())], curves.along))
+        curve.map(|curve| chart("", &[(name, curve.points.as_slice())], curve.along))
     };
     html! {
         @if numbers.is_empty() && curves.all.is_empty() {
             p.quiet { "The job has not printed any metrics yet. Metrics printed as " code { "loss=0.1" } " or as JSON lines are plotted here." }
         }
+        @if let Some(loss) = &diverged {
+            p.problem { "The job has diverged: " (loss.name) " is " (short(last_value(loss))) "." }
+        }
         @if !counters.is_empty() {
-            p.quiet { @for metric in &counters { (metric.name) " " strong { (short(metric.last)) } " " } }
+            p.quiet { @for metric in &counters { (metric.name) " " strong { (short(last_value(metric))) } " " } }
         }
         @for metric in &numbers {
             p.metric {
-                span.name { (metric.name) } strong { (short(metric.last)) }
-                span.quiet { (short(metric.lowest)) " to " (short(metric.highest)) }
+                span.name { (metric.name) } strong { (short(last_value(metric))) }
+                @if let Some((lowest, highest)) = range(metric) { span.quiet { (short(lowest)) " to " (short(highest)) } }
             }
             @if let Some(plot) = plot(&metric.name) { (plot) }
         }

@@ -19,6 +19,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::health::Severity;
 use trainyard_shared::job::accessors::has_ended;
+use trainyard_shared::job::oom_kills;
 use trainyard_shared::text::duration;
 use trainyard_shared::text::json::to_json;
 use trainyard_shared::text::shorten::capital;
@@ -71,6 +72,7 @@ pub(crate) async fn page(
                 section.card #why data-part {
                     h2 { @if has_ended(&job) { "Result" } @else { "Status" } }
                     (why(&job, explanation.as_ref(), &now))
+                    @for warning in oom_kills::warnings(&job) { p.remark { (warning) } }
                 }
                 (log::card(&job, &wanted, &files))
             }

@@ -1,0 +1,230 @@
+//! Collects the metrics of an attempt from its logs and TensorBoard event files, in a background task.
+//!
+//! Logs are read every ten seconds for a limited time, so a job that prints without end takes only a part of one CPU. Metrics are
+//! reported once a minute, because each change is an entry in the schedulers' log. A last pass follows when the tasks have exited.
+
+mod logs;
+mod scalars;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use tokio::sync::{oneshot, watch};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, timeout};
+use trainyard_proto::v1::PrintedMetric;
+use trainyard_shared::daemon::spawn;
+use trainyard_shared::job::log_metrics::METRICS_MAX;
+
+use super::runner::Runner;
+use crate::isolation::paths::UserPath;
+use crate::layout::Layout;
+use crate::node::host::Host;
+use crate::node::metrics::process_ids;
+use crate::os::clock;
+use crate::process::job_files::events::{FILES_MAX, Search};
+use crate::supervisor::reconcile::AttemptKey;
+use logs::Logs;
+use scalars::Scalars;
+
+/// Time between passes over the logs, and between reports.
+const READ_EVERY: Duration = Duration::from_secs(10);
+const REPORT_EVERY: Duration = Duration::from_secs(60);
+/// Longest pass over the logs while the tasks run, and longest last pass.
+const READ_TIME: Duration = Duration::from_secs(2);
+const LAST_READ_TIME: Duration = Duration::from_secs(20);
+/// Longest wait for event files, whose storage may hang.
+const EVENTS_TIME: Duration = Duration::from_secs(5);
+/// Time between two listings of a new attempt's processes, so that those of a short job are seen.
+const LIST_EVERY: Duration = Duration::from_millis(500);
+/// Most process ids that are remembered.
+const PIDS_MAX: usize = 8_192;
+/// File times come from a coarser clock than the start of an attempt.
+const CLOCK_TICK: Duration = Duration::from_millis(20);
+
+/// The runner's handle to the background task, which exits when the handle is dropped.
+#[derive(Debug)]
+pub(super) struct Collection {
+    latest: watch::Receiver<Vec<PrintedMetric>>,
+    /// Requests the last pass. The response has the metrics and the bytes of logs that were skipped.
+    finish: oneshot::Sender<oneshot::Sender<(Vec<PrintedMetric>, u64)>>,
+}
+
+impl Runner {
+    /// Starts the background task, unless it is running.
+    pub(super) fn start_metrics(&mut self) {
+        let Some(layout) = self.layout.clone().filter(|_| self.metrics.is_none()) else {
+            return;
+        };
+        let begun_ns = self.progress.begun_ns.unwrap_or_default();
+        let age = Duration::from_nanos(clock::boottime_ns().saturating_sub(begun_ns));
+        let collector = Box::new(Collector {
+            host: Arc::clone(&self.host),
+            key: self.key.clone(),
+            search: search(&layout, SystemTime::now() - age - CLOCK_TICK),
+            layout,
+            logs: Logs::default(),
+            scalars: Scalars::default(),
+        });
+        let (report, latest) = watch::channel(Vec::new());
+        let (finish, finishing) = oneshot::channel();
+        spawn::spawn(collector.run(report, finishing));
+        self.metrics = Some(Collection { latest, finish });
+    }
+
+    /// Copies the metrics that were last reported into the attempt's status.
+    pub(super) fn note_metrics(&mut self) {
+        let latest = self.metrics.as_ref().map(|it| it.latest.borrow().clone());
+        if let Some(latest) = latest.filter(|latest| !latest.is_empty()) {
+            self.progress.status.set_metrics(&latest);
+        }
+    }
+
+    /// Reads the rest. Call this after the tasks have exited and before the volumes are unmounted.
+    pub(super) async fn finish_metrics(&mut self) {
+        if self.progress.launched {
+            self.start_metrics();
+        }
+        let Some(collection) = self.metrics.take() else {
+            return;
+        };
+        let (respond, response) = oneshot::channel();
+        let _ = collection.finish.send(respond);
+        let Ok((mut metrics, skipped_bytes)) = response.await else {
+            return;
+        };
+        if skipped_bytes > 0 {
+            self.log.line(&format!(
+                "metrics: {skipped_bytes} bytes of output were not searched, because the job printed faster than the node could read"
+            ));
+        }
+        if self.resumed {
+            // Their files may have been removed before the agent restarted.
+            let mut stored = self.progress.status.metrics();
+            stored.retain(|old| !metrics.iter().any(|new| new.name == old.name));
+            metrics.append(&mut stored);
+            metrics.truncate(METRICS_MAX);
+        }
+        self.progress.status.set_metrics(&metrics);
+    }
+}
+
+/// Where an attempt's event files may be. Only the first node searches the directories that all nodes share.
+fn search(layout: &Layout, since: SystemTime) -> Search {
+    let mut roots = vec![UserPath::from(&layout.job_root)];
+    if layout.node_index == 0 {
+        let outputs = layout.outputs.iter().map(|output| &output.path);
+        for root in outputs.chain([&layout.work_dir]) {
+            if !roots.contains(root) {
+                roots.push(root.clone());
+            }
+        }
+    }
+    let is_own = |root: &UserPath| root.to_string().contains(&layout.uid);
+    let (own, shared) = roots.into_iter().partition(is_own);
+    Search {
+        own,
+        shared,
+        since,
+        pids: BTreeSet::new(),
+        offsets: BTreeMap::new(),
+    }
+}
+
+struct Collector {
+    host: Arc<Host>,
+    key: AttemptKey,
+    layout: Arc<Layout>,
+    logs: Logs,
+    search: Search,
+    scalars: Scalars,
+}
+
+impl Collector {
+    async fn run(
+        mut self: Box<Self>,
+        report: watch::Sender<Vec<PrintedMetric>>,
+        mut finishing: oneshot::Receiver<oneshot::Sender<(Vec<PrintedMetric>, u64)>>,
+    ) {
+        let started = Instant::now();
+        let mut next_read = started + READ_EVERY;
+        let mut next_report = next_read;
+        let respond = loop {
+            let is_new = started.elapsed() < 2 * READ_EVERY && !self.search.shared.is_empty();
+            let pause = if is_new { LIST_EVERY } else { READ_EVERY };
+            match timeout(pause, &mut finishing).await {
+                Ok(Ok(respond)) => break respond,
+                Ok(Err(_)) => return,
+                Err(_) => self.list_processes().await,
+            }
+            let now = Instant::now();
+            if now < next_read {
+                continue;
+            }
+            next_read = now + READ_EVERY;
+            self.read_logs(READ_TIME, false).await;
+            let is_first = report.borrow().is_empty() && !self.metrics(false).is_empty();
+            if is_first || now >= next_report {
+                next_report = now + REPORT_EVERY - READ_EVERY / 2;
+                self.read_events().await;
+                let metrics = self.metrics(false);
+                report.send_replace(metrics.clone());
+                self.host.observed.set_metrics(&self.key, metrics);
+            }
+        };
+        self.read_logs(LAST_READ_TIME, true).await;
+        let deadline = Instant::now() + LAST_READ_TIME;
+        while self.read_events().await && Instant::now() < deadline {}
+        let _ = respond.send((self.metrics(true), self.logs.skipped_bytes));
+    }
+
+    fn metrics(&self, has_ended: bool) -> Vec<PrintedMetric> {
+        let mut all = self.logs.summary.clone();
+        self.scalars.add_to(&mut all);
+        all.metrics(has_ended)
+    }
+
+    /// Notes the attempt's processes, by which its event files are recognised in a shared directory.
+    async fn list_processes(&mut self) {
+        if self.search.shared.is_empty() {
+            return;
+        }
+        let tasks = self.layout.state_dir.join("tasks");
+        let pids = spawn_blocking(move || process_ids(&tasks)).await;
+        if self.search.pids.len() > PIDS_MAX {
+            self.search.pids.clear();
+        }
+        self.search
+            .pids
+            .extend(pids.into_iter().flatten().take(PIDS_MAX));
+    }
+
+    async fn read_logs(&mut self, time: Duration, is_last: bool) {
+        let (mut logs, layout) = (std::mem::take(&mut self.logs), Arc::clone(&self.layout));
+        let read = move || {
+            logs.read(&layout.spool_dir, &layout.job_root, time, is_last);
+            logs
+        };
+        self.logs = spawn_blocking(read).await.unwrap_or_default();
+    }
+
+    /// Returns whether there is more to read.
+    async fn read_events(&mut self) -> bool {
+        let user = &self.layout.user.credentials;
+        let reading = Box::pin(self.host.share.read_events(user, self.search.clone()));
+        let Ok(Ok(files)) = timeout(EVENTS_TIME, reading).await else {
+            return false;
+        };
+        let mut has_more = false;
+        for new in files {
+            let offsets = &mut self.search.offsets;
+            if offsets.len() < FILES_MAX || offsets.contains_key(&new.file) {
+                self.scalars.add(&new);
+                has_more |= new.has_more;
+                offsets.insert(new.file, new.offset);
+            }
+        }
+        has_more
+    }
+}

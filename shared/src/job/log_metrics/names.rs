@@ -1,0 +1,130 @@
+//! Classifies the names under which scripts print numbers. Pure.
+
+/// Names that count a script's progress, the finest first.
+pub const COUNTERS: [&str; 5] = ["global_step", "step", "iteration", "iter", "epoch"];
+
+/// Words in the names of results.
+const RESULTS: &str = "loss acc accuracy perplexity ppl mae mse rmse mape auc auroc bleu rouge rougel wer cer nll bpc bpb fid psnr ssim \
+                       miou dice recall reward ndcg mrr elbo crossentropy f1 r2 top1 top5";
+/// Words that name a result only if the value has a fraction: `precision=16` and `error: 404` are not results.
+const AMBIGUOUS_RESULTS: &str = "error err precision score map iou return objective metric";
+/// Words in the names of settings and identifiers.
+const SETTINGS: &str = "alpha batch beta bs code coef coeff count cuda decay depth device devices dim dropout epochs eps epsilon errno \
+                        every exitcode factor freq gamma gpu gpus heads hidden id interval iters lambda layers len length limit max \
+                        momentum n nodes num number param parameters params patience pid port rank ratio scale seed size smoothing \
+                        status steps temperature threads threshold warmup wd weight width worker workers world";
+/// Words in the names of times and rates.
+const TIMINGS: &str = "duration elapsed eta fps ms remaining runtime sec second seconds secs speed throughput time timestamp took";
+/// Parts of the names of metrics for which a lower value is better.
+const LOWER_PARTS: &str = "loss err perplexity ppl mae mse time latency";
+/// The same for whole words.
+const LOWER_WORDS: &str = "wer cer nll bpc bpb fid mape crossentropy";
+
+/// What a name suggests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Class {
+    Result,
+    Counter,
+    /// A setting at the start of a log, and a schedule beside a loss.
+    LearningRate,
+    Setting,
+    Timing,
+    /// A version, a log level or a placeholder.
+    Noise,
+    Unknown,
+}
+
+/// Whether a list of words that are separated by spaces has this word.
+pub(super) fn is_among(word: &str, list: &str) -> bool {
+    let bytes = list.as_bytes();
+    let is_edge = |at: Option<usize>| at.and_then(|at| bytes.get(at)).is_none_or(|it| *it == b' ');
+    let is_whole = |at: usize| is_edge(at.checked_sub(1)) && is_edge(Some(at + word.len()));
+    !word.is_empty() && list.match_indices(word).any(|(at, _)| is_whole(at))
+}
+
+/// The name in lower case, with `_` between its words: `Train/valLoss` becomes `train_val_loss`.
+pub(super) fn normalized(name: &str) -> String {
+    let mut text = String::with_capacity(name.len());
+    let mut lower_run = 0;
+    for c in name.chars() {
+        // One letter is not a word, as in `mAP`.
+        if c.is_ascii_uppercase() && lower_run > 1 {
+            text.push('_');
+        }
+        lower_run = (lower_run + 1) * usize::from(c.is_ascii_lowercase());
+        text.push(match c.is_ascii_alphanumeric() {
+            true => c.to_ascii_lowercase(),
+            false => '_',
+        });
+    }
+    text
+}
+
+fn has_word(normalized: &str, list: &str) -> bool {
+    normalized.split('_').any(|word| {
+        let stem = word.trim_end_matches(|c: char| c.is_ascii_digit());
+        is_among(word, list) || stem.len() < word.len() && stem.len() > 1 && is_among(stem, list)
+    })
+}
+
+/// `has_fraction`: the value was not printed as an integer.
+pub(super) fn classify(name: &str, has_fraction: bool) -> Class {
+    let name = normalized(name);
+    let has = |list| has_word(&name, list);
+    if COUNTERS.contains(&name.as_str()) {
+        Class::Counter
+    } else if has("version") || is_among(&name, "v_num hp_metric info debug warning python torch") {
+        Class::Noise
+    } else if has(TIMINGS) || name.ends_with("_s") {
+        Class::Timing
+    } else if has("lr") || name.ends_with("learning_rate") {
+        Class::LearningRate
+    } else if has(RESULTS) || has_fraction && has(AMBIGUOUS_RESULTS) {
+        match has(
+            "weight scale coef coeff factor lambda threshold every interval steps param target",
+        ) {
+            true => Class::Setting,
+            false => Class::Result,
+        }
+    } else if has(SETTINGS) || has(AMBIGUOUS_RESULTS) && !has("score objective return metric") {
+        Class::Setting
+    } else {
+        Class::Unknown
+    }
+}
+
+/// Whether the name is that of a loss.
+pub(super) fn is_loss(name: &str) -> bool {
+    has_word(&normalized(name), "loss") && classify(name, true) == Class::Result
+}
+
+/// Whether a lower value of a metric with this name is better.
+#[must_use]
+pub fn is_less_better(name: &str) -> bool {
+    let lower = name.to_ascii_lowercase();
+    LOWER_PARTS.split(' ').any(|part| lower.contains(part))
+        || has_word(&normalized(name), LOWER_WORDS)
+}
+
+/// Sort key that puts first the metrics by which users compare jobs: losses, other results, the rest, learning rates, counters.
+#[must_use]
+pub fn relevance(name: &str) -> u8 {
+    match classify(name, true) {
+        Class::Result if is_loss(name) => 0,
+        Class::Result => 1,
+        Class::Unknown => 2,
+        Class::LearningRate | Class::Setting | Class::Timing | Class::Noise => 3,
+        Class::Counter => 4,
+    }
+}
+
+/// The name that a user means by `wanted`: the same name, the same in another spelling, or the only name that ends with it.
+#[must_use]
+pub fn resolve<'a>(wanted: &str, names: &'a [String]) -> Option<&'a String> {
+    let plain = normalized(wanted);
+    let suffix = format!("_{plain}");
+    let mut longer = names.iter().filter(|it| normalized(it).ends_with(&suffix));
+    let same = names.iter().find(|name| *name == wanted);
+    same.or_else(|| names.iter().find(|name| normalized(name) == plain))
+        .or_else(|| longer.next().filter(|_| longer.next().is_none()))
+}

@@ -1,0 +1,266 @@
+use trainyard_proto::v1::{Attempt, AttemptNode, AttemptNodeStatus};
+
+use super::*;
+
+fn summary(source: Source, log: &str) -> Vec<PrintedMetric> {
+    let (mut parser, mut summary) = (Parser::new(source), Summary::default());
+    for line in log.split(['\n', '\r']) {
+        for reading in parser.line(line) {
+            summary.add(reading);
+        }
+    }
+    summary.metrics(true)
+}
+
+/// Checks the last values of each log, and reports all differences.
+fn check(source: Source, logs: &[(&str, &str)]) {
+    let wrong = logs.iter().filter_map(|(log, expected)| {
+        let metrics = summary(source, log);
+        let shown = metrics
+            .iter()
+            .map(|it| format!("{}={}", it.name, last_value(it)));
+        let shown = shown.collect::<Vec<_>>().join(" ");
+        (shown != *expected).then(|| format!("{log}\n   found {shown}\nexpected {expected}\n"))
+    });
+    let wrong: String = wrong.collect();
+    assert!(wrong.is_empty(), "{wrong}");
+}
+
+fn job(attempts: &[&str]) -> Job {
+    let attempt = |log: &&str| Attempt {
+        nodes: vec![AttemptNode {
+            status: Some(AttemptNodeStatus {
+                metrics: summary(Source::Stdout, log),
+                ..AttemptNodeStatus::default()
+            }),
+            ..AttemptNode::default()
+        }],
+        ..Attempt::default()
+    };
+    Job {
+        attempts: attempts.iter().map(attempt).collect(),
+        ..Job::default()
+    }
+}
+
+#[test]
+fn the_output_of_frameworks_is_read() {
+    let logs = [
+        (
+            "{'loss': 2.3, 'learning_rate': 5e-05, 'epoch': 0.5}",
+            "loss=2.3 learning_rate=0.00005 epoch=0.5",
+        ),
+        (
+            "{'eval_loss': '2.464', 'eval_runtime': '0.0112', 'eval_samples_per_second': '1430', 'epoch': '0.2344'}",
+            "eval_loss=2.464 epoch=0.2344",
+        ),
+        (
+            "13/13 - 0s - 14ms/step - accuracy: 0.9120 - loss: 0.3615 - own: 2.5",
+            "accuracy=0.912 loss=0.3615 own=2.5",
+        ),
+        (
+            "Epoch 0:   6%|▋         | 1/16 [00:00<00:00, 61.06it/s, v_num=0, train_loss=2.380]",
+            "epoch=0 train_loss=2.38",
+        ),
+        (
+            "Epoch 7/7  ━━━ 16/16 0:00:00 • 0:00:00 563.98it/s v_num: 0.000\n    train_loss: 0.005",
+            "train_loss=0.005",
+        ),
+        (
+            "│         test_acc          │    0.91     │",
+            "test_acc=0.91",
+        ),
+        (
+            "2026-01-02 03:04:05,678 INFO:root:step=3 loss=0.333",
+            "step=3 loss=0.333",
+        ),
+        (
+            " iteration 10/ 500 | elapsed time per iteration (ms): 13.5 | learning rate: 1.0E-04 | global batch size: 8 | \
+             lm loss: 1.2E+00 | loss scale: 1.0 | grad norm: 2.5 | number of nan iterations:   0 |",
+            "iteration=10 learning_rate=0.0001 lm_loss=1.2 grad_norm=2.5",
+        ),
+        (
+            "I1226 19:25:38.377028  4631 solver.cpp:218] Iteration 100 (20 iter/s, 0s/20 iters), loss = 0.25\n\
+             I0102 03:04:05.7 77 solver.cpp:397]     Test net output #0: accuracy = 0.9\n\
+             I0102 03:04:05.7 77 solver.cpp:397]     Test net output #1: loss = 0.5 (* 1 = 0.5 loss)",
+            "iteration=100 loss=0.25 test_accuracy=0.9 test_loss=0.5",
+        ),
+    ];
+    check(Source::Stdout, &logs);
+    check(Source::Stderr, &logs);
+}
+
+#[test]
+fn the_notations_of_scripts_are_read() {
+    check(
+        Source::Stdout,
+        &[
+            (
+                "epoch=1 loss=0.5, accuracy=80%",
+                "epoch=1 loss=0.5 accuracy=80",
+            ),
+            (
+                "{\"loss\": 0.3, \"note\": \"x\", \"deep\": {\"a\": 1}}",
+                "loss=0.3",
+            ),
+            (
+                "{\"loss\": 0.6, \"grad_norm\": NaN, \"x\": -Infinity}",
+                "loss=0.6 grad_norm=NaN x=-inf",
+            ),
+            (
+                "loss=tensor(0.33, device='cuda:0', grad_fn=<Mean>) acc=tensor([0.5])",
+                "loss=0.33 acc=0.5",
+            ),
+            (
+                "{'loss': np.float32(0.25), 'acc': tensor(1.)}",
+                "loss=0.25 acc=1",
+            ),
+            ("iter 1: loss 0.33, time 12.5ms", "iter=1 loss=0.33"),
+            (
+                "Epoch [2/5], Train Loss: 0.3 Val Loss: 0.4 Acc: 81.5%",
+                "epoch=2 train_loss=0.3 val_loss=0.4 val_acc=81.5",
+            ),
+            (
+                "\u{1b}[32mloss\u{1b}[0m=\u{1b}[1m−0.5\u{1b}[0m\u{8}\u{8}",
+                "loss=-0.5",
+            ),
+            ("The final loss: 0.25.", "loss=0.25"),
+        ],
+    );
+}
+
+#[test]
+fn other_numbers_are_not_metrics() {
+    let logs = [
+        "--lr=0.1 url=http://x?a=1 y = 3",
+        "SHLVL=1\nPYTHONUNBUFFERED=1\nLS_COLORS=rs=0:di=01;34\nPARAM_AUX_LOSS=0.5\nSHLVL=2",
+        "Map: 50%|█  | 1/2 [00:01<00:01, 2.5it/s]\rMap: 100.0%|███| 2/2 [00:02<00:00, 2.6it/s]",
+        "started: 12:30:45 torch: 2.10.0 version=1.2 python=3.13 cuda: 12.4",
+        "Total params: 2\nTotal params: 3\nerror: 404\nprecision=16",
+        "(0): Linear(in_features=784, out_features=128)\n(1): Linear(in_features=128, out_features=10)",
+        "Namespace(lr=0.1, aux_loss=0.4)",
+        "saved ckpt/epoch=3-val_loss=0.25.ckpt",
+        "Accuracy: 9800/10000, loss: 1,234.5, loss=[0.1, 0.2], loss=tensor([0.1, 0.2]), loss time: 3.5 s",
+        "    loss = 0.5 * (a + b)",
+        "+ python train.py aux_loss=0.4",
+        "base_lr: 0.01\nloss_weight: 1\nnum_output: 20\nnum_output: 50",
+        "lr=0.1\nseed=1\nbatch_size=32",
+        "epochs=9, batch=16, imgsz=640, workers=8, seed=0, iou=0.7, max_det=300, lr0=0.01, momentum=0.9, box=7.5, cls=0.5, dfl=1.5, nbs=64",
+    ];
+    check(Source::Stdout, &logs.map(|log| (log, "")));
+    check(Source::Stderr, &[("socket fd=23\nsocket fd=24", "")]);
+}
+
+#[test]
+fn a_number_that_is_printed_once_needs_a_reason() {
+    check(
+        Source::Stdout,
+        &[
+            (
+                "tau=0.5\nloss=2\nloss=1\ntest_acc=0.9\nown=0.7\nseed=1",
+                "loss=1 test_acc=0.9 own=0.7",
+            ),
+            ("seed=1\nown=0.7", "own=0.7"),
+            ("own=1\nown=2\nloss=1", "own=2 loss=1"),
+        ],
+    );
+    check(
+        Source::MetricsFile,
+        &[(
+            "{\"seed\": 1, \"time\": 2, \"lr\": 3}",
+            "seed=1 time=2 lr=3",
+        )],
+    );
+}
+
+#[test]
+fn many_names_do_not_push_out_results() {
+    let settings = (0..1_000).map(|n| format!("option{n}=1\n"));
+    let classes = (0..1_000).map(|n| format!("acc_{n}=0.5\n"));
+    let mut log: String = settings.collect();
+    log.push_str("own=1\nown=2\n");
+    log.extend(classes);
+    let metrics = summary(Source::Stdout, &(log + "test_acc=0.9"));
+    assert_eq!(metrics.len(), METRICS_MAX);
+    assert_eq!(metrics[0].name, "own");
+    assert_eq!(metrics[METRICS_MAX - 1].name, "test_acc");
+}
+
+#[test]
+fn the_first_batches_of_a_keras_epoch_are_not_its_best_value() {
+    let log = "\u{1b}[1m 1/13\u{1b}[0m \u{1b}[32m━\u{1b}[0m \u{1b}[1m0s\u{1b}[0m 12ms/step - accuracy: 1.0000\u{8}\u{8}\r\
+               \u{1b}[1m13/13\u{1b}[0m \u{1b}[32m━\u{1b}[0m \u{1b}[1m0s\u{1b}[0m 8ms/step - accuracy: 0.8533";
+    assert_eq!(
+        range(&summary(Source::Stdout, log)[0]),
+        Some((0.8533, 0.8533))
+    );
+}
+
+#[test]
+fn the_best_value_is_over_all_attempts_and_the_last_from_the_latest() {
+    let job = job(&["loss=0.9 acc=0.7\nloss=0.1", "loss=0.5\nloss=0.4", ""]);
+    let score = Score::of(&job, "loss", true).unwrap();
+    assert_eq!((score.best, score.last), (0.1, 0.4));
+    assert_eq!(Score::of(&job, "acc", false).unwrap().last, 0.7);
+}
+
+#[test]
+fn a_diverged_job_ranks_last_and_equals_itself() {
+    let diverged = job(&["loss=0.1 acc=0.9\nloss=nan"]);
+    assert_eq!(diverged, diverged.clone());
+    let recovered = job(&["loss=nan\nloss=0.5 acc=0.2 grad_norm=inf"]);
+    for (name, is_least) in [("loss", true), ("loss", false), ("acc", false)] {
+        let score = |job| Score::of(job, name, is_least).unwrap();
+        assert!(score(&recovered).rank(&score(&diverged)).is_lt(), "{name}");
+    }
+    assert!(
+        Score::of(&job(&["loss=nan"]), "loss", true)
+            .unwrap()
+            .best
+            .is_nan()
+    );
+    let json = crate::text::json::to_json(&metrics(&diverged)[0]);
+    assert_eq!(json["last"], "NaN");
+}
+
+#[test]
+fn a_name_is_found_in_another_spelling_unless_it_is_ambiguous() {
+    let names = ["Loss/train", "lm_loss", "val_acc", "test_acc"].map(str::to_owned);
+    assert_eq!(resolve("loss/train", &names).unwrap(), "Loss/train");
+    assert_eq!(resolve("loss", &names).unwrap(), "lm_loss");
+    assert_eq!(resolve("acc", &names), None);
+}
+
+#[test]
+fn arbitrary_text_is_parsed_without_a_panic() {
+    let parts = [
+        "loss", "=", ":", " ", "'", "\"", "(", "[", "{", "}", "|", "1", ".", "é", "\u{1b}",
+        "tensor", "epoch", "%",
+    ];
+    let mut state = 1_usize;
+    for _ in 0..5_000 {
+        let next = |_| {
+            state = state.wrapping_mul(1_103_515_245).wrapping_add(12_345);
+            parts[(state >> 16) % parts.len()]
+        };
+        let line: String = (0..12).map(next).collect();
+        for reading in Parser::default().line(&line) {
+            assert!(reading.name.is_ascii(), "{line}");
+        }
+    }
+}
+
+#[test]
+fn numbers_keep_the_digits_that_matter() {
+    for (value, text) in [
+        (0.0, "0"),
+        (100.0, "100"),
+        (94.7123, "94.7123"),
+        (0.1 + 0.2, "0.3"),
+        (0.000_012_34, "1.234e-5"),
+        (f64::NAN, "NaN"),
+        (f64::INFINITY, "inf"),
+    ] {
+        assert_eq!(short(value), text);
+    }
+}

@@ -1,0 +1,36 @@
+//! Describes the processes of a job that the kernel killed for lack of memory, in the same words everywhere. Pure.
+
+use trainyard_proto::v1::{Job, JobSpec};
+
+/// One sentence about `kills` processes on a node.
+#[must_use]
+pub fn sentence(spec: Option<&JobSpec>, node: &str, kills: u32) -> String {
+    let processes = match kills {
+        1 => "1 process".to_owned(),
+        _ => format!("{kills} processes"),
+    };
+    let resources = spec.and_then(|spec| spec.resources_per_node);
+    let remedy = match resources.unwrap_or_default().memory_gb {
+        0 => "reserve memory".to_owned(),
+        limit => format!("request more than {limit} GB"),
+    };
+    format!(
+        "The job ran out of memory on {node}, and the kernel killed {processes}; {remedy} with `resourcesPerNode.memoryGB`."
+    )
+}
+
+/// A sentence for each node of the latest attempt on which processes were killed, unless the job's error already reports that.
+#[must_use]
+pub fn warnings(job: &Job) -> Vec<String> {
+    let errors = job.execution_info.iter().flat_map(|info| &info.errors);
+    let mut details = errors.flat_map(|error| &error.details);
+    if details.any(|it| it.name == "cause" && it.value == "OutOfMemory") {
+        return Vec::new();
+    }
+    let nodes = job.attempts.last().into_iter().flat_map(|it| &it.nodes);
+    let warnings = nodes.filter_map(|node| {
+        let kills = node.status.as_ref()?.oom_kills;
+        (kills > 0).then(|| sentence(job.spec.as_ref(), &node.node, kills))
+    });
+    warnings.collect()
+}

@@ -1,4 +1,4 @@
-"""Builds the package: generates the protobuf modules, and determines the version and the dependencies."""
+"""Builds the package: generates the protobuf modules and determines the version."""
 
 from __future__ import annotations
 
@@ -28,21 +28,6 @@ def version() -> str:
     return known.group(1)
 
 
-def dependencies() -> list[str]:
-    """Generated modules need libraries that are no older than the compiler that wrote them."""
-    needed = ["grpcio", "protobuf", 'tomli; python_version < "3.11"']
-    try:
-        from importlib.metadata import version as installed
-
-        from google.protobuf import __version__ as protobuf
-        from grpc_tools import _protoc_compiler  # noqa: F401
-
-        needed[:2] = [f"grpcio>={installed('grpcio-tools')}", f"protobuf>={protobuf}"]
-    except ImportError:
-        pass
-    return needed
-
-
 class Archive(sdist):
     """Includes the .proto files, because a source distribution is built without a checkout."""
 
@@ -55,6 +40,5 @@ class Archive(sdist):
 generate.generate(HERE / "src")
 setup(
     version=version(),
-    install_requires=dependencies(),
     cmdclass={"sdist": Archive},
 )

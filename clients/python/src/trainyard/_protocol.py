@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from google.protobuf import message_factory
+from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.protobuf.message import Message
 
 from . import v1
@@ -30,14 +31,15 @@ def concrete(descriptor: Any) -> Any:
 
 def methods(files: Iterable[Any]) -> dict[str, Method]:
     """Returns all methods, keyed by the full name of the request type."""
-    return {
-        method.input_type.full_name: Method(
-            f"/{service.full_name}/{method.name}", concrete(method.output_type), getattr(method, "server_streaming", False)
-        )
-        for file in files
-        for service in file.services_by_name.values()
-        for method in service.methods
-    }
+    found = {}
+    for file in files:
+        # In protobuf 4, a method's descriptor does not say whether it streams.
+        for service in FileDescriptorProto.FromString(file.serialized_pb).service:
+            for method in service.method:
+                answer = concrete(file.pool.FindMessageTypeByName(method.output_type.lstrip(".")))
+                path = f"/{file.package}.{service.name}/{method.name}"
+                found[method.input_type.lstrip(".")] = Method(path, answer, method.server_streaming)
+    return found
 
 
 def modules() -> Iterable[Any]:

@@ -1,19 +1,25 @@
 """Tests of the client that need no scheduler."""
 
+import math
 import os
+import pickle
 import tempfile
+import time
 import unittest
 from pathlib import Path
 from unittest import mock
 
 import grpc
 
-from trainyard import Config, QuotaExceededError
-from trainyard._client import name_of
+from trainyard import Client, Config, InvalidArgumentError, Job, JobArray, JobFailedError, QuotaExceededError
+from trainyard._command import name_of
 from trainyard._errors import Refusal
 from trainyard._hardware import require, set_clusters
+from trainyard._job_file import read_job_file
 from trainyard._protocol import METHODS
+from trainyard._schedulers import ESTABLISHED_S, Backoff, Schedulers
 from trainyard._scope import all_clusters, only
+from trainyard._submit import Created
 from trainyard.v1 import job_pb2
 
 
@@ -25,7 +31,8 @@ def field(number: int, value: bytes) -> bytes:
 class Refused(grpc.RpcError):
     """A rejected request with error details."""
 
-    def __init__(self, code: grpc.StatusCode, *details: tuple[str, bytes]) -> None:
+    def __init__(self, code: grpc.StatusCode, *details: tuple[str, bytes], message: str = "a sentence") -> None:
+        self._message = message
         packed = [field(1, f"type.googleapis.com/google.rpc.{kind}".encode()) + field(2, value) for kind, value in details]
         self._code, self._status = code, b"\x08\x05" + b"".join(field(3, detail) for detail in packed)
 
@@ -33,10 +40,23 @@ class Refused(grpc.RpcError):
         return self._code
 
     def details(self) -> str:
-        return "a sentence"
+        return self._message
 
     def trailing_metadata(self) -> list[tuple[str, bytes]]:
         return [("grpc-status-details-bin", self._status)]
+
+
+OFFLINE = Config(servers=("127.0.0.1:1",), authority=b"")
+
+
+def printing(name: str, *attempts: dict[str, tuple[float, float, float]]) -> job_pb2.Job:
+    """A job whose attempts have printed metrics with these last, lowest and highest values."""
+    job = job_pb2.Job(name=name)
+    for metrics in attempts:
+        status = job.attempts.add().nodes.add().status
+        for metric, (last, lowest, highest) in metrics.items():
+            status.metrics.add(name=metric, last=last, lowest=lowest, highest=highest, last_is_nan=math.isinf(last))
+    return job
 
 
 class Offline(unittest.TestCase):
@@ -92,6 +112,90 @@ class Offline(unittest.TestCase):
             only("workspace", ["workspaces/a", "workspaces/b"])
         with self.assertRaisesRegex(ValueError, "workspace create"):
             only("workspace", [])
+
+    def test_a_reset_stream_is_retried_and_an_internal_error_is_not(self) -> None:
+        reset = Refusal(Refused(grpc.StatusCode.INTERNAL, message="Received RST_STREAM with error code 2"))
+        self.assertTrue(reset.is_unanswered() and not reset.is_without_effect())
+        self.assertFalse(Refusal(Refused(grpc.StatusCode.INTERNAL)).is_unanswered())
+        self.assertFalse(Refusal(Refused(grpc.StatusCode.CANCELLED, message="Channel closed!")).is_unanswered())
+
+    def test_the_next_scheduler_is_tried_unless_the_leader_is_overloaded(self) -> None:
+        schedulers = Schedulers(Config(servers=("a:1", "b:1"), authority=b""), 30)
+        for code, reason, switches in [("UNAVAILABLE", b"NOT_LEADER", True), ("RESOURCE_EXHAUSTED", b"OVERLOADED", False)]:
+            index, _ = schedulers.channel(mock.Mock())
+            details = ("ErrorInfo", field(1, reason)), ("RetryInfo", field(1, b"\x08\x02"))
+            schedulers.retry_delay(index, Refusal(Refused(grpc.StatusCode[code], *details)), Backoff(30))
+            self.assertEqual(schedulers.channel(mock.Mock())[0] != index, switches)
+
+    def test_an_idle_stream_has_the_whole_timeout_after_each_break(self) -> None:
+        schedulers, expired = Schedulers(OFFLINE, 30), Backoff(0)
+        self.assertIs(schedulers.stream_backoff(expired, time.monotonic()), expired)
+        self.assertGreater(schedulers.stream_backoff(expired, time.monotonic() - ESTABLISHED_S).remaining(), 20)
+
+    def test_protobufs_json_mapping_is_a_job_file_too(self) -> None:
+        keys = {"node_count": "2", "schedulingPriority": "SCHEDULING_PRIORITY_HIGH", "constraints": {"maxWallClockTime": "1.5s"}}
+        limits = {"max_wall_clock_time": {"seconds": 1, "nanos": 500_000_000}}
+        self.assertEqual(read_job_file(keys)[0], job_pb2.JobSpec(node_count=2, scheduling_priority=3, constraints=limits))
+
+    def test_a_mistake_in_a_job_file_names_its_key(self) -> None:
+        for keys, key in [
+            ({"nodeCount": -1}, "nodeCount"),
+            ({"nodeCount": True}, "nodeCount"),
+            ({"properties": []}, "properties"),
+            ({"constraints": {"maxWallClockTime": "P1M"}}, "constraints.maxWallClockTime"),
+            ({"constraints": {"retryOn": "wallclock"}}, "constraints.retryOn"),
+            ({"constraints": {"retryOn": ["mount", "always"]}}, "constraints.retryOn[1]"),
+            ({"secrets": [{"name": "A", "value": ["hunter2"]}]}, "secrets[0].value"),
+            ({"parameterSweep": {"parameters": [{"start": "low"}]}}, "parameterSweep.parameters[0].start"),
+        ]:
+            with self.subTest(key), self.assertRaises(InvalidArgumentError) as caught:
+                read_job_file(keys)
+            self.assertEqual(list(caught.exception.fields), [key])
+            self.assertNotIn("hunter2", str(caught.exception))
+        with self.assertWarnsRegex(UserWarning, "nodeCuont: unknown key, ignored; did you mean nodeCount"):
+            self.assertEqual(read_job_file({"nodeCuont": 2})[0].node_count, 0)
+
+    def test_a_syntax_error_names_its_line(self) -> None:
+        with tempfile.TemporaryDirectory() as directory:
+            for name, text in [("job.json", '{\n"nodeCount" 1}'), ("job.yaml", "nodeCount: 1\na: b: c")]:
+                (Path(directory) / name).write_text(text)
+                with self.assertRaisesRegex(InvalidArgumentError, f"{name}:2:"):
+                    read_job_file(Path(directory) / name)
+
+    def test_a_wrong_argument_is_named_before_any_request(self) -> None:
+        client = Client(OFFLINE, timeout=0)
+        for command, options, named in [
+            (["echo", None], {}, "command[1]"),
+            ("true", {"environment": {"A": [1]}}, "environment[A]"),
+            ("true", {"time": "soon"}, "time"),
+            ("true", {"memory": "much"}, "memory"),
+            ("true", {"priority": "urgent"}, "priority"),
+            ("true", {"secrets": ["NO_SUCH_VARIABLE"]}, "secrets"),
+            ("true", {"samples": 3}, "samples"),
+            ("accelerate launch train.py", {"torchrun": True}, "command"),
+            ("python train.py | tee log", {"torchrun": True}, "command"),
+        ]:
+            with self.subTest(named), self.assertRaises(InvalidArgumentError) as caught:
+                client.run(command, **options)
+            self.assertEqual(list(caught.exception.fields), [named])
+        with self.assertRaisesRegex(TypeError, "did you mean 'gpus'"):
+            client.run("true", gpu=1)
+
+    def test_metrics_span_attempts_and_a_diverged_job_is_not_the_best(self) -> None:
+        resumed = printing("resumed", {"loss": (0.4, 0.3, 0.9), "acc": (0.7, 0.1, 0.7)}, {"loss": (0.5, 0.5, 0.6)})
+        diverged = printing("diverged", {"loss": (math.inf, 0.1, 0.9), "acc": (0.9, 0.1, 0.9)})
+        plain = printing("plain", {"loss": (0.4, 0.4, 2), "acc": (0.8, 0.1, 0.8)})
+        jobs = JobArray(Schedulers(OFFLINE, 0), Created("sweep", "uid", [diverged, resumed, plain]))
+        loss = pickle.loads(pickle.dumps(jobs[1].metrics))["loss"]
+        self.assertEqual((loss, loss.lowest, loss.highest), (0.5, 0.3, 0.9))
+        self.assertTrue(math.isnan(jobs[0].metrics["loss"]))
+        self.assertEqual([jobs.best(it).name for it in ("loss", "acc", "loss:max")], ["resumed", "plain", "plain"])
+
+    def test_errors_can_be_pickled(self) -> None:
+        failed = pickle.loads(pickle.dumps(JobFailedError(Job(Schedulers(OFFLINE, 0), job_pb2.Job(name="j")))))
+        self.assertEqual((str(failed), failed.job.name), ("j failed: exit code None", "j"))
+        quota = pickle.loads(pickle.dumps(QuotaExceededError("full", facts={"limit": "8"})))
+        self.assertEqual((type(quota), str(quota), quota.facts), (QuotaExceededError, "full", {"limit": "8"}))
 
     def test_the_configuration_is_that_of_the_command(self) -> None:
         with tempfile.TemporaryDirectory() as name, mock.patch.dict(os.environ, clear=True):

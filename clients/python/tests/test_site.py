@@ -1,8 +1,11 @@
-"""Tests of the client against the installation in `$TRAINYARD_CONFIG`, which must have one workspace with one cluster."""
+"""Tests of the client against the installation in `$TRAINYARD_CONFIG`, which must have one workspace with one cluster and a storage."""
 
 import asyncio
 import os
+import pickle
+import tempfile
 import unittest
+from pathlib import Path
 
 from trainyard import AsyncClient, AsyncJob, Client, FailedPreconditionError, InvalidArgumentError, JobFailedError, NotFoundError
 from trainyard.v1 import services_pb2
@@ -35,6 +38,53 @@ class Site(unittest.TestCase):
             job.wait(60)
         self.assertEqual(caught.exception.job.exit_code, 3)
         self.assertEqual(job.wait(check=False).state, "failed")
+
+    def test_the_logs_of_a_failed_job_have_every_attempt_and_the_last_stderr(self) -> None:
+        job = self.client.run(
+            "echo out $TRAINYARD_ATTEMPT; echo err $TRAINYARD_ATTEMPT >&2; exit 1", gpus=0, max_retries=1, setup="echo ready"
+        )
+        self.assertEqual("".join(job.logs()), "out 1\nout 2\nerr 2\n")
+        self.assertEqual("".join(job.logs(stderr=False)), "out 2\n")
+        self.assertEqual("".join(job.logs(stderr=True, attempt=1)), "out 1\nerr 1\n")
+        self.assertEqual("".join(job.logs(all_ranks=True)), "[prep] ready\nout 2\nerr 2\n")
+
+    def test_the_logs_of_all_ranks_are_merged(self) -> None:
+        settings = {
+            "pythonInterpreterPath": "/bin/bash",
+            "pythonScriptFilePath": "rank.sh",
+            "processCount": 2,
+            "communicationBackend": "Gloo",
+        }
+        with tempfile.TemporaryDirectory() as project:
+            Path(project, "rank.sh").write_text("printf 'a '; sleep 0.7; echo line; printf end >&2")
+            job = self.client.jobs.create(
+                "ranks", {"stdOutErrPathPrefix": "$AZ_BATCHAI_JOB_TEMP_DIR", "pyTorchSettings": settings}, context=project
+            )
+        self.assertEqual(sorted("".join(job.logs(all_ranks=True)).splitlines()), ["[0] a line", "[0] end", "[1] a line", "[1] end"])
+        job.delete()
+
+    def test_a_sweep_runs_in_its_context_and_its_results_are_downloaded(self) -> None:
+        with tempfile.TemporaryDirectory() as name:
+            project, to = Path(name, "project"), Path(name, "to")
+            project.mkdir()
+            (project / "data").write_bytes(os.urandom(300_000))
+            (project / "train.sh").write_text('echo loss=9; echo loss=$1; mkdir -p out/a; cp data out/a; echo $1 >"$TRAINYARD_OUTPUT/m.pt"')
+            jobs = self.client.sweep(["bash", Path("train.sh"), "$PARAM_LR"], {"LR": [0.5, 0.25]}, context=project, gpus=0).wait()
+            best = jobs.best("loss")
+            self.assertEqual((len(jobs), best.params, best.metrics), (2, {"LR": "0.25"}, {"loss": 0.25}))
+            self.assertEqual(best.download(to=to), [to / "m.pt"])
+            self.assertEqual((to / "m.pt").read_text(), "0.25\n")
+            for path in ["out", "out/a/data", "**/a/d*"]:
+                self.assertEqual([it.read_bytes() for it in best.download(path, to)], [(project / "data").read_bytes()])
+            with self.assertRaisesRegex(NotFoundError, "no file missing"):
+                best.download("missing", to)
+            self.assertEqual(self.client.run("true", gpus=0, depends_on=jobs).wait().exit_code, 0)
+            jobs.delete()
+
+    def test_a_pickled_job_works_and_has_no_credentials(self) -> None:
+        data = pickle.dumps(self.client.run(["echo", 0.1], gpus=0))
+        self.assertNotIn(b"PRIVATE KEY", data)
+        self.assertEqual("".join(pickle.loads(data).logs()), "0.1\n")
 
     def test_a_job_is_ended(self) -> None:
         job = self.client.run("sleep 600", gpus=0)
@@ -81,6 +131,10 @@ class Site(unittest.TestCase):
                 self.assertIn("stdout.txt", [file.name for file in await jobs[0].files()])
                 found = [job.id async for job in client.jobs.list("state = succeeded")]
                 self.assertIn(jobs[0].id, found)
+                with tempfile.TemporaryDirectory() as project:
+                    Path(project, "a").write_text("text")
+                    array = await (await client.sweep("cp a b", {"N": range(1)}, context=project, gpus=0)).wait(60)
+                    self.assertEqual([it.read_text() for it in await array[0].download("b", project)], ["text"])
                 failed = await client.run("exit 3", gpus=0)
                 with self.assertRaisesRegex(JobFailedError, failed.id):
                     await failed.wait()

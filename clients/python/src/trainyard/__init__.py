@@ -8,9 +8,9 @@
 0
 """
 
-from ._aio import AsyncClient, AsyncJob, AsyncJobs
+from ._aio import AsyncJob, AsyncJobArray, AsyncJobs
 from ._changes import Changes, Skipped
-from ._client import Client
+from ._client import AsyncClient, Client
 from ._config import Config
 from ._errors import (
     AlreadyExistsError,
@@ -24,12 +24,15 @@ from ._errors import (
     UnauthenticatedError,
     UnavailableError,
 )
-from ._jobs import File, Job, Jobs
+from ._jobs import Job, JobArray, Jobs
+from ._logs import File
+from ._metrics import Metric
 
 __all__ = [
     "AlreadyExistsError",
     "AsyncClient",
     "AsyncJob",
+    "AsyncJobArray",
     "AsyncJobs",
     "Changes",
     "Client",
@@ -38,8 +41,10 @@ __all__ = [
     "File",
     "InvalidArgumentError",
     "Job",
+    "JobArray",
     "JobFailedError",
     "Jobs",
+    "Metric",
     "NotFoundError",
     "PermissionDeniedError",
     "QuotaExceededError",

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import timedelta
 from signal import Signals
 
+from ._errors import invalid
+from ._messages import fill
+from ._units import Duration
 from .v1 import services_pb2
 
 
@@ -37,7 +39,7 @@ def change_request(
     parent: str = "",
     filter: str | None = None,
     *,
-    time_limit: float | timedelta | None = None,
+    time_limit: Duration | None = None,
     max_retries: int | None = None,
     priority: str | None = None,
     cluster: str | None = None,
@@ -45,16 +47,11 @@ def change_request(
 ) -> services_pb2.ChangeJobsRequest:
     """Builds a request that changes the named jobs and arrays, or the jobs of `parent` that match the filter."""
     if bool(names) == (filter is not None):
-        raise ValueError("pass either names or a filter")
+        raise invalid("filter", "pass either names or a filter")
     full_names = [name if "/" in name else f"{parent}/jobs/{name}" for name in names]
-    change = services_pb2.JobChange(
-        action=f"JOB_ACTION_{action.upper()}",
-        max_retry_count=max_retries,
-        scheduling_priority=None if priority is None else f"SCHEDULING_PRIORITY_{priority.upper()}",
-        cluster=cluster,
-    )
-    if time_limit is not None:
-        change.max_wall_clock_time.FromTimedelta(time_limit if isinstance(time_limit, timedelta) else timedelta(seconds=time_limit))
+    change = services_pb2.JobChange()
+    keys = {"action": action, "maxWallClockTime": time_limit, "maxRetryCount": max_retries, "schedulingPriority": priority}
+    fill(change, {**keys, "cluster": cluster})
     if signal is not None:
         change.signal = signal.name if isinstance(signal, Signals) else "SIG" + signal.upper().removeprefix("SIG")
     return services_pb2.ChangeJobsRequest(names=full_names, parent="" if names else parent, filter=filter, change=change)

@@ -37,6 +37,8 @@ class Config:
     """The default cluster."""
     logs: str = "$AZ_BATCHAI_JOB_TEMP_DIR"
     """Directory on the nodes below which jobs of `Client.run` write their logs."""
+    path: Path | None = field(default=None, init=False, compare=False)
+    """The file that the configuration was read from, if any."""
 
     @classmethod
     def load(cls, path: str | os.PathLike[str] | None = None) -> Config:
@@ -63,7 +65,7 @@ class Config:
             value = os.environ.get(f"TRAINYARD_{name.upper()}") or usual.get(name)
             return str(value) if value else None
 
-        return cls(
+        config = cls(
             servers=tuple(str(server) for server in servers),
             authority=(folder / "ca.pem").read_bytes(),
             certificate=None if token else certificate.read_bytes(),
@@ -74,6 +76,8 @@ class Config:
             cluster=default("cluster"),
             logs=default("logs") or cls.logs,
         )
+        object.__setattr__(config, "path", file.absolute())
+        return config
 
 
 def default_path() -> Path:

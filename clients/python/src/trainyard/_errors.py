@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Union
 
 import grpc
 
 from ._status import JobStatus
+
+BROKEN_STREAM = re.compile("RST_STREAM|GOAWAY|Stream removed|Socket closed|h2 protocol error|transport error", re.IGNORECASE)
+"""How gRPC describes a stream that broke. A follower resets the streams that it relays when the leader dies."""
 
 
 class TrainyardError(Exception):
@@ -41,8 +45,13 @@ class AlreadyExistsError(TrainyardError):
     """A resource with this name already exists."""
 
 
-class InvalidArgumentError(TrainyardError):
-    """The request is invalid; see `fields`."""
+class InvalidArgumentError(TrainyardError, ValueError):
+    """The request, an argument or a job file is invalid; see `fields`."""
+
+
+def invalid(field: str, problem: str) -> InvalidArgumentError:
+    """Returns the error for an argument or a key that the client itself refuses."""
+    return InvalidArgumentError(f"{field}: {problem}", code="INVALID_ARGUMENT", fields={field: problem})
 
 
 class FailedPreconditionError(TrainyardError):
@@ -73,6 +82,9 @@ class JobFailedError(TrainyardError):
         self.job = job
         """The job in its final state."""
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), (self.job,), self.__dict__
+
 
 KINDS: Mapping[str, type[TrainyardError]] = {
     "NOT_FOUND": NotFoundError,
@@ -97,9 +109,12 @@ class Refusal:
         self.fields: dict[str, str] = {}
         self.delay: float | None = None
         """The retry delay that the schedulers requested, in seconds."""
+        self.has_details = False
+        """Whether the status has details. Only the schedulers' own refusals do."""
         metadata: Iterable[Any] = error.trailing_metadata() or ()
         for key, value in metadata:
             if key == "grpc-status-details-bin":
+                self.has_details = bool(value)
                 self._read(value)
 
     def _read(self, status: bytes) -> None:
@@ -136,9 +151,13 @@ class Refusal:
         """Whether the error is transient, so that a retry may succeed."""
         return (
             self.code == "UNAVAILABLE"
+            or self._is_broken()
             or (self.code == "ABORTED" and self.reason == "LEADERSHIP_LOST")
             or (self.code == "RESOURCE_EXHAUSTED" and self.reason == "OVERLOADED")
         )
+
+    def _is_broken(self) -> bool:
+        return self.code in ("INTERNAL", "UNKNOWN", "CANCELLED") and not self.reason and bool(BROKEN_STREAM.search(self.message))
 
     def is_without_effect(self) -> bool:
         """Whether a request that failed with a transient error was certainly not carried out."""
@@ -147,6 +166,8 @@ class Refusal:
     def error(self) -> TrainyardError:
         """Returns the exception to raise."""
         kind = QuotaExceededError if self.reason == "QUOTA_EXCEEDED" else KINDS.get(self.code, TrainyardError)
+        if self._is_broken():
+            kind = UnavailableError
         return kind(self.message, code=self.code, reason=self.reason, facts=self.facts, fields=self.fields)
 
 

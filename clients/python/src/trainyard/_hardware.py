@@ -13,11 +13,12 @@ MAX_CLUSTERS = 16
 
 def entries(value: str | Sequence[str]) -> list[str]:
     """Splits a comma-separated string, or copies a list. Commas in brackets, as in `gpu[1,3]`, are not separators."""
-    return re.split(r",(?![^\[]*\])", value) if isinstance(value, str) else list(value)
+    return re.split(r",(?![^\[]*\])", value) if isinstance(value, str) else [str(it) for it in value]
 
 
 def set_clusters(spec: job_pb2.JobSpec, names: Sequence[str]) -> None:
     """Sets the clusters of a job, in order of preference."""
+    spec.ClearField("clusters")
     if names:
         spec.cluster.id = names[0]
     if len(names) > 1:
@@ -35,9 +36,9 @@ def require(
     if gpu_memory_gb:
         spec.resources_per_node.gpu_memory_gb = gpu_memory_gb
     if gpu_model:
-        spec.node_selector.gpu_models.extend(entries(gpu_model))
+        spec.node_selector.gpu_models[:] = entries(gpu_model)
     if labels:
-        spec.node_selector.labels.extend(entries(labels))
+        spec.node_selector.labels[:] = entries(labels)
     if exclude:
         spec.node_selector.exclude_nodes.extend(entries(exclude))
 

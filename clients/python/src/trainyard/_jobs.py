@@ -1,35 +1,29 @@
-"""Creating, watching, reading and terminating jobs with the blocking client."""
+"""Jobs and arrays of the blocking client."""
 
 from __future__ import annotations
 
-import codecs
-import time
-import warnings
+import os
 from collections.abc import Iterator
-from dataclasses import dataclass
-from datetime import timedelta
+from pathlib import Path
 from signal import Signals
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from ._changes import Changes, change_request, changes_of
-from ._errors import JobFailedError, NotFoundError
+from . import _download, _logs, _operations
+from ._changes import Changes
+from ._job_file import Spec
+from ._logs import File
+from ._operations import ArrayStatus
 from ._schedulers import Schedulers
-from ._scope import Scope, Spec
+from ._scope import Scope
 from ._status import JobStatus
+from ._submit import Created, create
+from ._units import Duration
 from .v1 import job_pb2, services_pb2
 
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
 
-@dataclass(frozen=True)
-class File:
-    """A file that a job wrote."""
-
-    name: str
-    """The file name, without its directory."""
-    size: int
-    """The size in bytes."""
-    is_directory: bool
-    node: str
-    """The node that has the file."""
+    from ._options import JobOptions
 
 
 class Job(JobStatus):
@@ -41,65 +35,48 @@ class Job(JobStatus):
 
     def refresh(self) -> Job:
         """Fetches the job's current state."""
-        self.message = self._schedulers.call(services_pb2.GetJobRequest(name=self.name))
+        self._schedulers.resolve(self._refresh())
         return self
 
     def watch(self) -> Iterator[Job]:
         """Yields the job in its current state and after each change, until it has finished."""
-        while not self.has_ended:
-            for message in self._schedulers.stream(services_pb2.WatchJobRequest(name=self.name)):
-                self.message = message
-                yield self
+        return self._schedulers.iterate(_operations.watch(self))
 
     def wait(self, timeout: float | None = None, *, check: bool = True) -> Job:
         """Waits until the job has finished.
 
         Raises JobFailedError if the job failed, unless `check` is false, and TimeoutError after `timeout` seconds.
         """
-        if timeout is None:
-            for _ in self.watch():
-                pass
-        else:
-            deadline = time.monotonic() + timeout
-            while not self.refresh().has_ended:
-                if time.monotonic() >= deadline:
-                    raise TimeoutError(f"{self.name} is {self.state} after {timeout:g} s")
-                time.sleep(min(0.5, max(deadline - time.monotonic(), 0)))
-        if check and self.state == "failed":
-            raise JobFailedError(self)
+        self._schedulers.resolve(_operations.wait([self], timeout, check))
         return self
 
     def read(self, file: str = "", *, follow: bool = False, attempt: int = 0, directory: str = "stdouterr") -> Iterator[bytes]:
         """Yields the bytes of a job's file, by default its first stdout. `directory` is `stdouterr` or an output directory's ID."""
-        request = services_pb2.StreamLogsRequest(name=self.name, file=file, follow=follow, attempt=attempt, output_directory_id=directory)
-        for chunk in self._schedulers.stream(request):
-            data = new_data(request, chunk)
-            if data:
-                yield data
+        return self._schedulers.iterate(_logs.read(self, file, follow, attempt, directory))
 
-    def logs(self, file: str = "", *, follow: bool = True, attempt: int = 0) -> Iterator[str]:
-        """Yields the job's output as text. With `follow`, keeps yielding new output until the job has finished."""
-        decoder = codecs.getincrementaldecoder("utf-8")("replace")
-        while True:
-            try:
-                for data in self.read(file, follow=follow, attempt=attempt):
-                    yield decoder.decode(data)
-                yield decoder.decode(b"", True)
-                return
-            except NotFoundError:
-                # Nothing has been written yet.
-                if not follow or self.refresh().has_ended:
-                    return
-                time.sleep(0.2)
+    def logs(
+        self, file: str = "", *, follow: bool = True, attempt: int = 0, stderr: bool | None = None, all_ranks: bool = False
+    ) -> Iterator[str]:
+        """Yields the job's output as text. With `follow`, keeps yielding new output, also of later attempts, until the job has finished.
+
+        The default is the first task's stdout, followed by the stderr of all tasks if the job has failed. `stderr=True` always includes
+        stderr, and `stderr=False` never does. `all_ranks` yields both streams of all tasks, with `[RANK]` before each line.
+        """
+        return self._schedulers.iterate(_logs.logs(self, file, follow, attempt, stderr, all_ranks))
 
     def files(self, directory: str = "stdouterr", below: str = "", *, attempt: int = 0) -> list[File]:
         """Lists the job's log files, or the files of the output directory with this ID. Empty if nothing has been written yet."""
-        request = services_pb2.ListJobFilesRequest(name=self.name, output_directory_id=directory, directory=below, attempt=attempt)
-        try:
-            answer = self._schedulers.call(request)
-        except NotFoundError:
-            return []
-        return files_of(answer)
+        return self._schedulers.resolve(_logs.files(self, directory, below, attempt))
+
+    def download(
+        self, path: str | os.PathLike[str] = "", to: str | os.PathLike[str] = ".", *, directory: str | None = None, attempt: int = 0
+    ) -> list[Path]:
+        """Copies a file, a directory or the matches of a pattern, by default everything, into the directory `to`. Returns the copies.
+
+        `directory` is the ID of an output directory, `workdir` or `stdouterr`. By default, the job's output directories and then its
+        working directory are searched, and the first with a match is used.
+        """
+        return self._schedulers.resolve(_download.download(self, path, to, directory, attempt))
 
     def explain(self) -> str:
         """Returns a sentence that explains why the job is waiting."""
@@ -112,11 +89,7 @@ class Job(JobStatus):
 
     def delete(self) -> None:
         """Deletes the job, terminating it first if necessary."""
-        try:
-            self._schedulers.call(services_pb2.DeleteJobRequest(name=self.name))
-        except NotFoundError:
-            # A retry of a successful request also gets this error.
-            return
+        self._schedulers.resolve(_operations.delete(self))
 
     def hold(self) -> Job:
         """Prevents the queued job from starting."""
@@ -129,15 +102,15 @@ class Job(JobStatus):
     def update(
         self,
         *,
-        time_limit: float | timedelta | None = None,
+        time_limit: Duration | None = None,
         max_retries: int | None = None,
         priority: str | None = None,
         cluster: str | None = None,
     ) -> Job:
-        """Changes a queued job, or the time limit (in seconds) and the retries of a running one."""
+        """Changes a queued job, or the time limit and the retries of a running one."""
         return self._change("update", time_limit=time_limit, max_retries=max_retries, priority=priority, cluster=cluster)
 
-    def retry(self, *, time_limit: float | timedelta | None = None) -> Job:
+    def retry(self, *, time_limit: Duration | None = None) -> Job:
         """Requeues the failed job, optionally with a new time limit."""
         return self._change("retry", time_limit=time_limit)
 
@@ -150,56 +123,58 @@ class Job(JobStatus):
         return self._change("signal", signal=signal)
 
     def _change(self, action: str, **values: Any) -> Job:
-        self._schedulers.call(change_request(action, [self.name], **values), repeatable=False)
-        return self.refresh()
+        self._schedulers.resolve(_operations.change(self, action, values))
+        return self
 
 
-def new_data(request: services_pb2.StreamLogsRequest, chunk: services_pb2.StreamLogsResponse) -> bytes:
-    """Returns the part of a chunk that has not been read yet, and advances the request past it."""
-    # A resumed stream may start before the requested offset.
-    data = chunk.data[request.offset - chunk.offset :] if chunk.offset < request.offset else chunk.data
-    request.attempt, request.file = chunk.attempt, chunk.file
-    request.offset += len(data)
-    return bytes(data)
+class JobArray(ArrayStatus[Job]):
+    """The jobs of a sweep, as a sequence of snapshots."""
+
+    def __init__(self, schedulers: Schedulers, created: Created) -> None:
+        super().__init__(created.name, created.array_uid, [Job(schedulers, message) for message in created.jobs])
+        self._schedulers = schedulers
+
+    def refresh(self) -> JobArray:
+        """Fetches the current state of all jobs."""
+        self._schedulers.resolve(self._refresh())
+        return self
+
+    def wait(self, timeout: float | None = None, *, check: bool = True) -> JobArray:
+        """Waits until all jobs have finished. Then raises JobFailedError for the first that failed, unless `check` is false."""
+        self._schedulers.resolve(self._wait(timeout, check))
+        return self
+
+    def terminate(self) -> JobArray:
+        """Terminates (cancels) all unfinished jobs."""
+        self._schedulers.resolve(self._change("terminate"))
+        return self
+
+    def delete(self) -> None:
+        """Deletes all jobs."""
+        self._schedulers.resolve(self._change("delete"))
 
 
-def files_of(answer: services_pb2.ListJobFilesResponse) -> list[File]:
-    """Converts a response to a list of files."""
-    return [File(f.name, f.size_bytes, f.is_directory, f.node) for f in answer.files]
-
-
-def warned(job: job_pb2.Job) -> job_pb2.Job:
-    """Issues a Python warning for each reason why a job that was just created cannot start."""
-    for warning in job.warnings:
-        warnings.warn(f"{job.name}: {warning}", stacklevel=3)
-    return job
-
-
-def listing(filter: str, workspace: str, experiment: str, newest_first: bool) -> services_pb2.ListJobsRequest:
-    """Builds the request for the first page of a job list."""
-    return services_pb2.ListJobsRequest(
-        parent=f"workspaces/{workspace}/experiments/{experiment}",
-        filter=filter,
-        order_by="creation_time desc" if newest_first else "creation_time",
-    )
+def job_or_array(schedulers: Schedulers, created: Created) -> Job | Any:
+    """Wraps the result of a submission. `Any` stands for `JobArray`, so that callers without a sweep need no type check."""
+    return JobArray(schedulers, created) if created.array_uid else Job(schedulers, created.jobs[0])
 
 
 class Jobs:
     """Creates, finds and changes jobs. Available as `client.jobs`."""
 
-    def __init__(self, schedulers: Schedulers, scope: Scope) -> None:
+    def __init__(self, schedulers: Schedulers) -> None:
         self._schedulers = schedulers
-        self._scope = scope
 
-    def create(self, name: str, spec: Spec, *, workspace: str | None = None, experiment: str | None = None) -> Job:
-        """Submits a job. `spec` has the keys of a job file, in protobuf's JSON mapping: write durations as `600s`."""
-        request = self._schedulers.resolve(self._scope.create_request(name, spec, workspace, experiment))
-        return Job(self._schedulers, warned(self._schedulers.call(request)))
+    def create(self, name: str, spec: Spec, **options: Unpack[JobOptions]) -> Job | Any:
+        """Submits a job file, given as a dictionary or as the path of a JSON or YAML file. `options` add to the file or override it.
+
+        Returns a `JobArray` if the file has a `parameterSweep` or `params` are given.
+        """
+        return job_or_array(self._schedulers, self._schedulers.resolve(create(self._schedulers.config, name, spec, options)))
 
     def get(self, name: str, *, workspace: str | None = None, experiment: str | None = None) -> Job:
         """Fetches a job by its resource name or its short name."""
-        request = self._schedulers.resolve(self._scope.get_request(name, workspace, experiment))
-        return Job(self._schedulers, self._schedulers.call(request))
+        return Job(self._schedulers, self._schedulers.resolve(Scope(self._schedulers.config).get(name, workspace, experiment)))
 
     def change(
         self,
@@ -215,16 +190,9 @@ class Jobs:
         `action` is `hold`, `release`, `update`, `retry`, `requeue`, `signal`, `terminate` or `delete`. `values` are the arguments of the
         job's method of that name.
         """
-        request = self._schedulers.resolve(self._scope.change_request(action, names, filter, workspace, experiment, **values))
-        return changes_of(self._schedulers.call(request, repeatable=False))
+        return self._schedulers.resolve(Scope(self._schedulers.config).change(action, names, filter, workspace, experiment, **values))
 
     def list(self, filter: str = "", *, workspace: str = "-", experiment: str = "-", newest_first: bool = True) -> Iterator[Job]:
         """Yields the jobs that match a filter, such as `state = running AND user = alice`. `-` matches any workspace or experiment."""
-        request = listing(filter, workspace, experiment, newest_first)
-        while True:
-            page = self._schedulers.call(request)
-            for job in page.jobs:
-                yield Job(self._schedulers, job)
-            if not page.next_page_token:
-                return
-            request.page_token = page.next_page_token
+        request = _operations.listing(filter, workspace, experiment, newest_first)
+        return self._schedulers.iterate(_operations.each_job(request, lambda message: Job(self._schedulers, message)))

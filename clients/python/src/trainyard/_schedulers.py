@@ -2,33 +2,43 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import random
 import re
 import threading
 import time
-from collections.abc import Generator, Iterator
-from typing import Any, Callable, TypeVar, cast
+import uuid
+from collections.abc import AsyncGenerator, Generator, Iterator
+from pathlib import Path
+from typing import Any, Callable, cast
 
 import grpc
+import grpc.aio
 from google.protobuf.message import Message
 
 from ._config import Config
 from ._errors import Refusal
 from ._protocol import method_of
-
-T = TypeVar("T")
-Steps = Generator[Message, Any, T]
-"""An operation without I/O: it yields requests, is sent their responses, and returns a result."""
+from ._steps import Blocking, Effect, Emit, Next, Once, Pause, Steps, T
 
 ROLE = "member.trainyard"
 """The name to verify. Server certificates contain a role instead of a host name."""
 FIRST_PAUSE_S, LAST_PAUSE_S = 0.02, 0.5
+ESTABLISHED_S = 10.0
+"""A stream that lasted this long was connected, even if it carried no message. Longer than the timeout for connecting."""
 OPTIONS = [
     ("grpc.ssl_target_name_override", ROLE),
     ("grpc.max_receive_message_length", 64 << 20),
-    ("grpc.keepalive_time_ms", 20_000),
+    # Like the `trainyard` command, ignore `https_proxy`: it is for the internet.
+    ("grpc.enable_http_proxy", 0),
+    # Detect a scheduler whose host is down, also while a stream is idle.
+    ("grpc.keepalive_time_ms", 10_000),
     ("grpc.keepalive_timeout_ms", 5_000),
+    ("grpc.http2.ping_timeout_ms", 5_000),
+    ("grpc.http2.max_pings_without_data", 0),
+    # Despite its name, this is the timeout for connecting.
+    ("grpc.min_reconnect_backoff_ms", 5_000),
     ("grpc.initial_reconnect_backoff_ms", 100),
     ("grpc.max_reconnect_backoff_ms", 1_000),
 ]
@@ -37,46 +47,105 @@ OPTIONS = [
 class Connections:
     """Connections to the schedulers, opened on first use, and the choice of the scheduler to use."""
 
-    def __init__(self, config: Config, timeout: float) -> None:
+    def __init__(self, config: Config | Path, timeout: float) -> None:
         self.timeout = timeout
-        self._addresses = config.servers
-        self._credentials = grpc.ssl_channel_credentials(config.authority, config.key, config.certificate)
-        self._metadata = [("authorization", f"Bearer {config.token}")] if config.token else []
+        self._source = config
+        self._channels: dict[int, Any] = {}
+        self._preferred = random.randrange(1 << 30)
+        self._lock = threading.Lock()
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # A pickle refers to the configuration file, so that it contains no credentials.
+        source = self._source
+        return type(self), (source.path or source if isinstance(source, Config) else source, self.timeout)
+
+    @property
+    def config(self) -> Config:
+        """The configuration. After unpickling, it is read on first use."""
+        if not isinstance(self._source, Config):
+            self._source = Config.load(self._source)
+        return self._source
+
+    def metadata(self) -> tuple[tuple[str, str], ...]:
+        """Returns the headers of a request."""
+        headers = [("authorization", f"Bearer {self.config.token}")] if self.config.token else []
         parent = os.environ.get("TRACEPARENT", "").strip()
         if re.fullmatch(r"[0-9a-f-]{55}", parent):
-            self._metadata.append(("traceparent", parent))
-        self._channels: list[Any] = [None] * len(self._addresses)
-        self._preferred = random.randrange(len(self._addresses))
-        self._lock = threading.Lock()
+            headers.append(("traceparent", parent))
+        return tuple(headers)
 
     def _take_all(self) -> list[Any]:
         """Removes and returns the open channels, for closing. Later requests open new channels."""
         with self._lock:
-            channels = [channel for channel in self._channels if channel is not None]
-            self._channels = [None] * len(self._addresses)
-            return channels
+            channels, self._channels = self._channels, {}
+            return list(channels.values())
+
+    def channel(self, connect: Callable[..., Any]) -> tuple[int, Any]:
+        """Returns the index of the preferred scheduler, and the channel to it."""
+        config = self.config
+        with self._lock:
+            index = self._preferred = self._preferred % len(config.servers)
+            if index not in self._channels:
+                credentials = grpc.ssl_channel_credentials(config.authority, config.key, config.certificate)
+                self._channels[index] = connect(config.servers[index], credentials, options=OPTIONS)
+            return index, self._channels[index]
 
     def _stub(self, connect: Callable[..., Any], request: Message, *, stream: bool = False) -> tuple[int, Any]:
         """Returns the index of the preferred scheduler, and a function that sends the request to it."""
         method = method_of(request)
-        with self._lock:
-            index = self._preferred
-            if self._channels[index] is None:
-                self._channels[index] = connect(self._addresses[index], self._credentials, options=OPTIONS)
-            channel = self._channels[index]
+        index, channel = self.channel(connect)
         stub = channel.unary_stream if stream else channel.unary_unary
         return index, stub(method.path, type(request).SerializeToString, method.answer.FromString)
 
-    def _retry_delay(self, index: int, refusal: Refusal, backoff: Backoff, *, repeatable: bool = True) -> float:
+    def retry_delay(self, index: int, refusal: Refusal, backoff: Backoff, *, repeatable: bool = True) -> float:
         """Returns the seconds to wait before retrying a failed request. Raises the error if the request must not be retried."""
         with self._lock:
             # Switching does not help if the scheduler is only overloaded: all schedulers forward to the same leader.
-            if refusal.is_unanswered() and refusal.delay is None and self._preferred == index:
-                self._preferred = (index + 1) % len(self._addresses)
+            has_failed = refusal.is_unanswered() or refusal.code == "DEADLINE_EXCEEDED"
+            if has_failed and refusal.reason != "OVERLOADED" and self._preferred == index:
+                self._preferred += 1
         delay = backoff.delay(refusal) if repeatable or refusal.is_without_effect() else None
         if delay is None:
             raise refusal.error()
         return delay
+
+    def stream_backoff(self, backoff: Backoff | None, started: float) -> Backoff:
+        """Returns the backoff for a stream that broke. The timeout counts from the first failure since the stream last worked."""
+        return backoff if backoff and time.monotonic() - started < ESTABLISHED_S else Backoff(self.timeout)
+
+
+def with_request_id(request: Message) -> Message:
+    """Returns the request with a `request_id` if it takes one, so that a retry has no second effect."""
+    if getattr(request, "request_id", None) != "":
+        return request
+    copy = cast(Any, type(request))(request_id=str(uuid.uuid4()))
+    copy.MergeFrom(request)
+    return cast(Message, copy)
+
+
+class Execution:
+    """The progress of one operation."""
+
+    def __init__(self, steps: Steps[Any]) -> None:
+        self._steps = steps
+        self.result: Any = None
+        """The result of the last effect. Once the operation has finished, its return value."""
+        self.error: Exception | None = None
+        """The error of the last effect."""
+
+    def __iter__(self) -> Iterator[Effect]:
+        while True:
+            result, error, self.result, self.error = self.result, self.error, None, None
+            try:
+                effect = self._steps.throw(error) if error else self._steps.send(result)
+            except StopIteration as done:
+                self.result = done.value
+                return
+            yield effect
+
+    def close(self) -> None:
+        """Lets an unfinished operation clean up."""
+        self._steps.close()
 
 
 class Schedulers(Connections):
@@ -92,21 +161,21 @@ class Schedulers(Connections):
 
         A request that is not `repeatable` is retried only if it certainly had no effect.
         """
-        backoff = Backoff(self.timeout)
+        request, backoff = with_request_id(request), Backoff(self.timeout)
         while True:
             index, send = self._stub(grpc.secure_channel, request)
             try:
-                return send(request, timeout=backoff.remaining(), metadata=self._metadata)
+                return send(request, timeout=backoff.remaining(), metadata=self.metadata())
             except grpc.RpcError as error:
                 refusal = Refusal(error)
-            time.sleep(self._retry_delay(index, refusal, backoff, repeatable=repeatable))
+            time.sleep(self.retry_delay(index, refusal, backoff, repeatable=repeatable))
 
-    def stream(self, request: Message) -> Iterator[Any]:
+    def stream(self, request: Message) -> Generator[Any, None, None]:
         """Yields the messages of a stream. After a lost connection, resends `request`, which the caller may have updated to resume."""
-        backoff: Backoff | None = Backoff(self.timeout)
+        backoff = None
         while True:
             index, send = self._stub(grpc.secure_channel, request, stream=True)
-            messages = send(request, metadata=self._metadata)
+            started, messages = time.monotonic(), send(request, metadata=self.metadata())
             try:
                 for message in messages:
                     backoff = None
@@ -117,18 +186,133 @@ class Schedulers(Connections):
             finally:
                 # Notifies the scheduler if the caller stops reading early.
                 messages.cancel()
-            backoff = backoff or Backoff(self.timeout)
-            time.sleep(self._retry_delay(index, refusal, backoff))
+            backoff = self.stream_backoff(backoff, started)
+            time.sleep(self.retry_delay(index, refusal, backoff))
 
     def resolve(self, steps: Steps[T]) -> T:
-        """Sends each request that `steps` yields, and returns its result."""
-        response = None
+        """Performs an operation and returns its result."""
+        execution = Execution(steps)
+        for _ in self._perform(execution):
+            pass
+        return cast(T, execution.result)
+
+    def iterate(self, steps: Steps[Any]) -> Iterator[Any]:
+        """Performs an operation and yields what it emits."""
+        return self._perform(Execution(steps))
+
+    def _perform(self, execution: Execution) -> Iterator[Any]:
+        streams: dict[Next, Generator[Any, None, None]] = {}
+        try:
+            for effect in execution:
+                if isinstance(effect, Emit):
+                    yield effect.value
+                    continue
+                try:
+                    if isinstance(effect, Next):
+                        stream = streams.pop(effect, None) or self.stream(effect.request)
+                        execution.result = next(stream, None)
+                        if execution.result is not None:
+                            streams[effect] = stream
+                    elif isinstance(effect, Pause):
+                        time.sleep(effect.seconds)
+                    elif isinstance(effect, Blocking):
+                        execution.result = effect.function(self)
+                    elif isinstance(effect, Once):
+                        execution.result = self.call(effect.request, repeatable=False)
+                    else:
+                        execution.result = self.call(effect)
+                except Exception as error:
+                    execution.error = error
+        finally:
+            execution.close()
+            for stream in streams.values():
+                stream.close()
+
+
+class AsyncSchedulers(Connections):
+    """Sends requests from one event loop."""
+
+    async def close(self) -> None:
+        """Closes all connections."""
+        for channel in self._take_all():
+            await channel.close()
+
+    async def call(self, request: Message, *, repeatable: bool = True) -> Any:
+        """See `Schedulers.call`."""
+        request, backoff = with_request_id(request), Backoff(self.timeout)
         while True:
+            index, send = self._stub(grpc.aio.secure_channel, request)
             try:
-                request = steps.send(response)
-            except StopIteration as done:
-                return cast(T, done.value)
-            response = self.call(request)
+                return await send(request, timeout=backoff.remaining(), metadata=self.metadata())
+            except grpc.RpcError as error:
+                refusal = Refusal(error)
+            await asyncio.sleep(self.retry_delay(index, refusal, backoff, repeatable=repeatable))
+
+    async def stream(self, request: Message) -> AsyncGenerator[Any, None]:
+        """See `Schedulers.stream`."""
+        backoff = None
+        while True:
+            index, send = self._stub(grpc.aio.secure_channel, request, stream=True)
+            started, messages = time.monotonic(), send(request, metadata=self.metadata())
+            try:
+                while (message := await messages.read()) is not grpc.aio.EOF:
+                    backoff = None
+                    yield message
+                return
+            except grpc.RpcError as error:
+                refusal = Refusal(error)
+            finally:
+                # Notifies the scheduler if the caller stops reading early.
+                messages.cancel()
+            backoff = self.stream_backoff(backoff, started)
+            await asyncio.sleep(self.retry_delay(index, refusal, backoff))
+
+    async def resolve(self, steps: Steps[T]) -> T:
+        """See `Schedulers.resolve`."""
+        execution = Execution(steps)
+        async for _ in self._perform(execution):
+            pass
+        return cast(T, execution.result)
+
+    def iterate(self, steps: Steps[Any]) -> AsyncGenerator[Any, None]:
+        """See `Schedulers.iterate`."""
+        return self._perform(Execution(steps))
+
+    async def _perform(self, execution: Execution) -> AsyncGenerator[Any, None]:
+        streams: dict[Next, AsyncGenerator[Any, None]] = {}
+        try:
+            for effect in execution:
+                if isinstance(effect, Emit):
+                    yield effect.value
+                    continue
+                try:
+                    if isinstance(effect, Next):
+                        stream = streams.pop(effect, None) or self.stream(effect.request)
+                        execution.result = await stream.__anext__()
+                        streams[effect] = stream
+                    elif isinstance(effect, Pause):
+                        await asyncio.sleep(effect.seconds)
+                    elif isinstance(effect, Blocking):
+                        execution.result = await asyncio.to_thread(self._call_blocking, effect)
+                    elif isinstance(effect, Once):
+                        execution.result = await self.call(effect.request, repeatable=False)
+                    else:
+                        execution.result = await self.call(effect)
+                except StopAsyncIteration:
+                    pass
+                except Exception as error:
+                    execution.error = error
+        finally:
+            execution.close()
+            for stream in streams.values():
+                await stream.aclose()
+
+    def _call_blocking(self, effect: Blocking) -> Any:
+        schedulers = Schedulers(self.config, self.timeout)
+        try:
+            return effect.function(schedulers)
+        finally:
+            schedulers.close()
 
 
 class Backoff:

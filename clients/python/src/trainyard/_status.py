@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from .v1 import job_pb2
+from ._metrics import Metric, metrics_of
+from ._steps import Steps
+from .v1 import job_pb2, services_pb2
 
 
 class JobStatus:
@@ -57,3 +59,25 @@ class JobStatus:
         """The nodes on which the job is running or last ran."""
         attempts = self.message.attempts
         return [node.node.rpartition("/")[2] for node in attempts[-1].nodes] if attempts else []
+
+    @property
+    def metrics(self) -> dict[str, Metric]:
+        """The metrics that the job has printed, by name. Each is the last value, and also has `lowest` and `highest`."""
+        return metrics_of(self.message)
+
+    @property
+    def params(self) -> dict[str, str]:
+        """The job's values of the parameters of its sweep."""
+        variables = self.message.spec.environment_variables if self.message.HasField("array") else ()
+        return {it.name.removeprefix("PARAM_"): it.value.replace("\\$", "$") for it in variables if it.name.startswith("PARAM_")}
+
+    def _refresh(self) -> Steps[None]:
+        self.message = yield services_pb2.GetJobRequest(name=self.name)
+
+    def _attempt_number(self) -> int:
+        """The number of the latest attempt, or 0 if the job has never started."""
+        return int(self.message.attempts[-1].number) if self.message.attempts else 0
+
+    def _has_attempt_ended(self, number: int) -> bool:
+        latest = self._attempt_number()
+        return self.has_ended or latest > number or latest == number and self.message.attempts[-1].phase == job_pb2.ATTEMPT_PHASE_ENDED

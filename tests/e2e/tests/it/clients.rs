@@ -65,20 +65,45 @@ fn python_package(folder: &Path) -> PathBuf {
     folder.join("src")
 }
 
+/// Runs Python with the package, behind a proxy that does not exist, and returns its output.
+fn run_python(cluster: &Cluster, package: &Path, arguments: &[&str]) -> String {
+    let mut python = Command::new("/usr/bin/python3");
+    python
+        .args(arguments)
+        .current_dir(cluster.folder())
+        .env("PYTHONPATH", package)
+        .env("TRAINYARD_CONFIG", cluster.client_config())
+        .env("TRAINYARD_TEST_COMMAND", binary(Binary::Command).unwrap())
+        .env("TRAINYARD_TEST_EXAMPLES", repository().join("examples"))
+        .env("https_proxy", "http://127.0.0.1:1")
+        .env_remove("no_proxy");
+    run(python).unwrap().success().unwrap()
+}
+
+#[test]
+fn the_package_for_python_builds_the_same_jobs_as_the_command() {
+    let cluster = Cluster::builder().start().unwrap();
+    cluster.open_workspace(1).unwrap();
+    let package = python_package(cluster.folder());
+    run_python(&cluster, &package, &["tests/parity.py"]);
+}
+
+#[test]
+fn the_package_for_python_survives_a_killed_leader() {
+    let mut cluster = Cluster::builder().schedulers(3).start().unwrap();
+    cluster.open_workspace(1).unwrap();
+    let package = python_package(cluster.folder());
+    let leader = cluster.leader().unwrap();
+    let pid = cluster.scheduler(leader).daemon.pid().unwrap().to_string();
+    run_python(&cluster, &package, &["tests/failover.py", &pid]);
+}
+
 #[test]
 fn the_package_for_python_does_what_it_says() {
     let cluster = Cluster::builder().start().unwrap();
     cluster.open_workspace(1).unwrap();
     let package = python_package(cluster.folder());
-    let python = |arguments: &[&str]| {
-        let mut python = Command::new("/usr/bin/python3");
-        python
-            .args(arguments)
-            .current_dir(cluster.folder())
-            .env("PYTHONPATH", &package)
-            .env("TRAINYARD_CONFIG", cluster.client_config());
-        run(python).unwrap().success().unwrap()
-    };
+    let python = |arguments: &[&str]| run_python(&cluster, &package, arguments);
     python(&["-m", "unittest", "discover", "-s", "tests"]);
     let page = fs::read_to_string(repository().join("clients/python/README.md")).unwrap();
     let (_, program) = page.split_once("```python\n").unwrap();

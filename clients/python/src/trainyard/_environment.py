@@ -1,0 +1,121 @@
+"""Sets the environment variables, secrets and virtual environment of a job. Errors and warnings never show a value."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Any
+
+from ._errors import invalid
+from ._job_file import read_text
+from ._messages import warn, word
+from .v1 import job_pb2
+
+SECRET_NAME = re.compile(r"(TOKEN|SECRET|PASSWORD|PASSWD|PASSPHRASE|APIKEY|(^|[-_.])(KEY|PASS|PAT))[0-9_]*$", re.IGNORECASE)
+ENV_LINE = re.compile(
+    r"""[ \t]*(?:(?:export\ [ \t]*)?(?P<name>[\w.-]+)[ \t]*(?:=(?:
+        [ \t]*(?:'(?P<single>[^']*)'|"(?P<double>(?:\\.|[^"\\])*)")[ \t]*(?:\#[^\n]*)?
+        | (?![ \t]*['"])(?P<plain>[^\n]*?)(?:[ \t]\#[^\n]*)?
+    ))?|\#[^\n]*)?(?:\n|\Z)""",
+    re.VERBOSE | re.DOTALL | re.ASCII,
+)
+
+
+def literal(value: str) -> str:
+    """Returns the text of a job file that a node expands to exactly this value."""
+    return value.replace("$", r"\$")
+
+
+def quote(text: str) -> str:
+    """Quotes a word for bash."""
+    return text if re.fullmatch(r"[\w@%+=:,./-]+", text, re.ASCII) else "'" + text.replace("'", r"'\''") + "'"
+
+
+def for_shell(text: str) -> str:
+    """Quotes the text of a job file for bash, which then expands the same variables as a node would."""
+
+    def replace(found: re.Match[str]) -> str:
+        name = found[1] or found[2]
+        return f"${{{name}}}" if name else "\\" + found[0][-1]
+
+    return '"' + re.sub(r'\$([A-Za-z_]\w*)|\$\{([A-Za-z_]\w*)\}|\\\$|[$\\"`]', replace, text, flags=re.ASCII) + '"'
+
+
+def set_variable(spec: job_pb2.JobSpec, name: str, value: str, *, is_secret: bool = False) -> None:
+    """Sets or replaces an environment variable or a secret."""
+    target: Any = spec.secrets if is_secret else spec.environment_variables
+    other: Any = spec.environment_variables if is_secret else spec.secrets
+    for entry in [it for it in other if it.name == name]:
+        other.remove(entry)
+    entry = next((it for it in target if it.name == name), None) or target.add()
+    entry.Clear()
+    entry.name, entry.value = name, value
+
+
+def value_of(name: str, value: object, option: str) -> str:
+    """Converts a value. None stands for the value in this process's environment."""
+    if value is None and name not in os.environ:
+        raise invalid(option, f"the environment variable {name} is not set; set it, or pass its value in a dictionary")
+    return word(os.environ[name] if value is None else value, f"{option}[{name}]")
+
+
+def read_secret(path: str | os.PathLike[str], option: str) -> str:
+    """Reads a file without its final line break."""
+    return re.sub(r"\r?\n\Z", "", read_text(Path(path), option))
+
+
+def add_variables(spec: job_pb2.JobSpec, variables: Iterable[tuple[str, object]]) -> None:
+    """Applies the argument `environment`."""
+    for name, given in variables:
+        value = value_of(name, given, "environment")
+        if value and SECRET_NAME.search(name):
+            warn(f"environment[{name}]: every reader of the workspace can see this value; if it is a secret, pass it in secrets")
+        set_variable(spec, name, literal(value))
+
+
+def add_env_file(spec: job_pb2.JobSpec, path: Path) -> None:
+    """Applies a `.env` file. Variables with names such as `HF_TOKEN` become secrets."""
+    for name, value in env_entries(read_text(path, "env_file").replace("\r\n", "\n"), path):
+        is_secret = bool(value and SECRET_NAME.search(name))
+        set_variable(spec, name, value if is_secret else literal(value), is_secret=is_secret)
+
+
+def env_entries(text: str, path: Path) -> Iterator[tuple[str, str]]:
+    """Yields the assignments of a `.env` file. A bare name takes its value from this process, or is skipped."""
+    at = 0
+    while at < len(text):
+        found = ENV_LINE.match(text, at)
+        if not found:
+            line = text.count("\n", 0, at) + 1
+            raise invalid("env_file", f"{path}:{line}: expected NAME=VALUE, with the whole value or none of it in quotes")
+        at, name = found.end(), found["name"]
+        if found["double"] is not None:
+            yield name, re.sub(r'\\([n"\\$])', lambda it: it[1].replace("n", "\n"), found["double"])
+        elif found["single"] is not None:
+            yield name, found["single"]
+        elif found["plain"] is not None:
+            yield name, found["plain"].strip()
+        elif name and name in os.environ:
+            yield name, os.environ[name]
+
+
+def use_venv(spec: job_pb2.JobSpec, venv: Any) -> None:
+    """Puts a virtual or conda environment first on the job's PATH. True means the environment of this interpreter."""
+    directory = Path(sys.prefix if venv is True else venv).expanduser().absolute()
+    if directory.is_dir() and not (directory / "bin").is_dir():
+        raise invalid("venv", f"{directory} is not a virtual or conda environment, because it has no bin directory")
+    name = literal(str(directory))
+    set_variable(spec, "CONDA_PREFIX" if (directory / "conda-meta").is_dir() else "VIRTUAL_ENV", name)
+    path = next((it.value for it in spec.environment_variables if it.name == "PATH"), "$PATH")
+    set_variable(spec, "PATH", f"{name}/bin:{path}")
+    # `python` is often a link to an interpreter elsewhere, which the node must have too.
+    program = f"{directory}/bin/python" if (directory / "bin/python").exists() else f"{directory}/bin"
+    warning = (
+        f"trainyard: warning: the job cannot run {program} on this node, so it uses the node's own programs; put the environment on "
+        "shared storage, or create one with --setup"
+    )
+    check = f"[ -x {quote(program)} ] || echo {quote(warning)} >&2"
+    spec.job_preparation.command_line = f"{check}\n{spec.job_preparation.command_line}".rstrip()

@@ -1,0 +1,145 @@
+"""Converts the values of a job file to a message, guided by the protocol's descriptors. The schedulers check what the values mean.
+
+Errors name the key and never show a string, which may be a secret.
+"""
+
+from __future__ import annotations
+
+import difflib
+import numbers
+import os
+import re
+import sys
+import warnings
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from google.protobuf.descriptor import FieldDescriptor
+
+from ._errors import invalid
+from ._units import duration
+
+IGNORED = {
+    "AzureFileShareReference.credentials": "ignored: storage is bound by the workspace and needs no key",
+    "AzureBlobFileSystemReference.credentials": "ignored: storage is bound by the workspace and needs no key",
+}
+
+
+class Number(str):
+    """A number in a file, as it was written: the sweep value `1e-3` must not become `0.001`."""
+
+
+def warn(text: str) -> None:
+    """Issues a warning that points to the first caller outside this package."""
+    level, frame = 1, sys._getframe()
+    while frame.f_back and frame.f_globals.get("__package__") == __package__:
+        level, frame = level + 1, frame.f_back
+    warnings.warn(text, stacklevel=level)
+
+
+def word(value: object, key: str) -> str:
+    """Converts a string, a path or a number to a string."""
+    if isinstance(value, (bytes, os.PathLike)):
+        value = os.fsdecode(value)
+    if not isinstance(value, (str, numbers.Number)):
+        raise invalid(key, f"expected a string, a number or a path, found {kind(value)}")
+    # `str` of an enum with string values would give the member's name.
+    text = str.__str__(value) if isinstance(value, str) else str(value)
+    try:
+        text.encode()
+    except UnicodeError:
+        raise invalid(key, "not valid UTF-8") from None
+    return text
+
+
+def kind(value: object) -> str:
+    """Describes the type of a value."""
+    known = {str: "a string", Number: "a number", int: "a number", float: "a number", bool: "a boolean", list: "a list", dict: "an object"}
+    return "null" if value is None else known.get(type(value), type(value).__name__)
+
+
+def is_list(value: object) -> bool:
+    """Whether a value is a collection of values, such as a list, a range or an array."""
+    return isinstance(value, Iterable) and not isinstance(value, (str, bytes, Mapping))
+
+
+def meant(key: object, names: Iterable[str]) -> str | None:
+    """Returns the name that a misspelled key probably stands for."""
+    by_lower_case = {name.lower(): name for name in names}
+    close = difflib.get_close_matches(str(key).lower(), by_lower_case, n=1, cutoff=0.75)
+    return by_lower_case[close[0]] if close else None
+
+
+def fill(message: Any, values: object, path: str = "") -> None:
+    """Sets the fields of `message` from a dictionary. Keys may also be the protocol's field names, such as `node_count`."""
+    if not isinstance(values, Mapping):
+        raise invalid(path, f"expected an object, found {kind(values)}")
+    message.SetInParent()
+    descriptor = message.DESCRIPTOR
+    fields = {field.json_name: field for field in descriptor.fields}
+    for key, value in values.items():
+        at = f"{path}.{key}" if path else str(key)
+        field = fields.get(key) or descriptor.fields_by_name.get(str(key))
+        if field is None:
+            other = meant(key, fields)
+            warn(f"{at}: unknown key, ignored" + (f"; did you mean {other}?" if other else ""))
+        elif f"{descriptor.name}.{key}" in IGNORED:
+            warn(f"{at}: {IGNORED[f'{descriptor.name}.{key}']}")
+        elif value is not None:
+            chosen = field.containing_oneof and message.WhichOneof(field.containing_oneof.name)
+            if chosen and chosen != field.name:
+                raise invalid(at, f"excludes {descriptor.fields_by_name[chosen].json_name}; keep one of the two")
+            set_field(message, field, value, at)
+
+
+def set_field(message: Any, field: Any, value: Any, path: str) -> None:
+    """Sets one field. The items of a list are appended."""
+    # protobuf 7 has only the first attribute, and protobuf 4 only the second.
+    is_repeated = field.is_repeated if hasattr(field, "is_repeated") else field.label == field.LABEL_REPEATED
+    target = getattr(message, field.name)
+    if is_repeated and not is_list(value):
+        raise invalid(path, f"expected a list, found {kind(value)}")
+    for index, item in enumerate(value if is_repeated else [value]):
+        at = f"{path}[{index}]" if is_repeated else path
+        if field.message_type and field.message_type.full_name == "google.protobuf.Duration":
+            target.FromTimedelta(duration(item, at))
+        elif field.message_type:
+            fill(target.add() if is_repeated else target, item, at)
+        else:
+            converted = scalar(field, item, at)
+            try:
+                if is_repeated:
+                    target.append(converted)
+                else:
+                    setattr(message, field.name, converted)
+            except (ValueError, TypeError, OverflowError):
+                raise invalid(at, "the number is out of range") from None
+
+
+def scalar(field: Any, value: Any, path: str) -> Any:
+    """Converts a value to the type of a field."""
+    if field.enum_type:
+        prefix = re.sub("(?<=.)(?=[A-Z])", "_", field.enum_type.name).upper() + "_"
+        for known in field.enum_type.values:
+            if word(value, path).upper() in (known.name, known.name.removeprefix(prefix), str(known.number)):
+                return known.number
+        names = [known.name.removeprefix(prefix).lower() for known in field.enum_type.values if known.number]
+        raise invalid(path, f"unknown value; write one of {', '.join(names)}")
+    if field.type == FieldDescriptor.TYPE_STRING:
+        return str(value).lower() if isinstance(value, bool) else word(value, path)
+    if field.type == FieldDescriptor.TYPE_BYTES:
+        return word(value, path).encode()
+    if field.type == FieldDescriptor.TYPE_BOOL:
+        if not isinstance(value, bool):
+            raise invalid(path, f"expected true or false, found {kind(value)}")
+        return value
+    is_whole = field.type not in (FieldDescriptor.TYPE_DOUBLE, FieldDescriptor.TYPE_FLOAT)
+    try:
+        if is_whole and re.fullmatch("[-+]?[0-9]+", str(value)):
+            return int(value)
+        number = float(value)
+        if not isinstance(value, bool) and (number.is_integer() or not is_whole):
+            return int(number) if is_whole else number
+    except (TypeError, ValueError):
+        pass
+    raise invalid(path, "expected a whole number" if is_whole else "expected a number")

@@ -1,0 +1,158 @@
+"""Watches and changes existing jobs and arrays."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from typing import Any, Callable, Generic, TypeVar, overload
+
+from ._changes import Changes, change_request, changes_of
+from ._errors import JobFailedError, NotFoundError, PermissionDeniedError, invalid
+from ._metrics import rank
+from ._status import JobStatus
+from ._steps import Emit, Next, Once, Pause, Steps
+from .v1 import job_pb2, services_pb2
+
+J = TypeVar("J", bound=JobStatus)
+POLL_S = 0.5
+NOT_REPEATABLE = (services_pb2.JOB_ACTION_RETRY, services_pb2.JOB_ACTION_REQUEUE, services_pb2.JOB_ACTION_SIGNAL)
+
+
+def watch(job: JobStatus) -> Steps[None]:
+    """See `Job.watch`."""
+    while not job.has_ended:
+        stream = Next(services_pb2.WatchJobRequest(name=job.name))
+        while (message := (yield stream)) is not None:
+            job.message = message
+            yield Emit(job)
+        if not job.has_ended:
+            # A scheduler that shuts down ends its streams.
+            yield Pause(POLL_S / 10)
+
+
+def wait(jobs: Sequence[JobStatus], timeout: float | None, check: bool) -> Steps[None]:
+    """Waits until all jobs have finished. See `Job.wait`."""
+    deadline = time.monotonic() + (timeout or 0)
+    for job in jobs:
+        if timeout is None:
+            yield from watch(job)
+            continue
+        yield from job._refresh()
+        while not job.has_ended:
+            if time.monotonic() >= deadline:
+                raise TimeoutError(f"{job.name} is {job.state} after {timeout:g} s")
+            yield Pause(min(POLL_S, max(deadline - time.monotonic(), 0)))
+            yield from job._refresh()
+    for job in jobs:
+        if check and job.state == "failed":
+            raise JobFailedError(job)
+
+
+def delete(job: JobStatus) -> Steps[None]:
+    """See `Job.delete`."""
+    try:
+        yield services_pb2.DeleteJobRequest(name=job.name)
+    except NotFoundError:
+        # A retry of a successful request also gets this error.
+        return
+
+
+def send_change(request: services_pb2.ChangeJobsRequest) -> Steps[Changes]:
+    """Sends a change, and retries it unless it could take effect twice."""
+    if request.change.action not in NOT_REPEATABLE:
+        return changes_of((yield request))
+    try:
+        # Finds a working scheduler with a request that can be retried.
+        yield services_pb2.ListJobsRequest(parent=request.parent or request.names[0].rpartition("/jobs/")[0], page_size=1)
+    except (NotFoundError, PermissionDeniedError, ValueError):
+        pass
+    return changes_of((yield Once(request)))
+
+
+def change(job: JobStatus, action: str, values: dict[str, Any]) -> Steps[None]:
+    """Changes one job and fetches its new state."""
+    yield from send_change(change_request(action, [job.name], **values))
+    yield from job._refresh()
+
+
+def each_job(request: services_pb2.ListJobsRequest, consume: Callable[[job_pb2.Job], object]) -> Steps[None]:
+    """Passes the jobs of all pages to `consume`, and emits what it returns."""
+    while True:
+        page = yield request
+        for message in page.jobs:
+            yield Emit(consume(message))
+        if not page.next_page_token:
+            return
+        request.page_token = page.next_page_token
+
+
+def listing(filter: str, workspace: str, experiment: str, newest_first: bool) -> services_pb2.ListJobsRequest:
+    """Builds the request for the first page of a job list."""
+    return services_pb2.ListJobsRequest(
+        parent=f"workspaces/{workspace}/experiments/{experiment}",
+        filter=filter,
+        order_by="creation_time desc" if newest_first else "creation_time",
+    )
+
+
+class ArrayStatus(Sequence[J], Generic[J]):
+    """The last fetched state of the jobs of a sweep, in order of their index."""
+
+    def __init__(self, name: str, uid: str, jobs: list[J]) -> None:
+        self.name = name
+        """Resource name. The jobs are named `NAME-0`, `NAME-1`, ..."""
+        self.uid = uid
+        """UUID of the array. The filter `array = "UUID"` selects its jobs."""
+        self._jobs = jobs
+
+    def __repr__(self) -> str:
+        return f"<JobArray {self.name} of {len(self)} jobs>"
+
+    def __len__(self) -> int:
+        return len(self._jobs)
+
+    @overload
+    def __getitem__(self, index: int) -> J: ...
+    @overload
+    def __getitem__(self, index: slice) -> Sequence[J]: ...
+    def __getitem__(self, index: int | slice) -> J | Sequence[J]:
+        return self._jobs[index]
+
+    @property
+    def id(self) -> str:
+        """The short name: the last segment of the resource name."""
+        return self.name.rpartition("/")[2]
+
+    def best(self, metric: str) -> J:
+        """Returns the job with the best value of `NAME`, `NAME:min` or `NAME:max`. Jobs that have diverged rank last."""
+        name, _, direction = metric.partition(":")
+        if direction not in ("", "min", "max"):
+            raise invalid("metric", f"{direction!r} is neither min nor max; use NAME, NAME:min or NAME:max")
+        candidates = [job for job in self._jobs if name in job.metrics]
+        if not candidates:
+            known = ", ".join(dict.fromkeys(name for job in self._jobs for name in job.metrics)) or "none"
+            raise invalid("metric", f"no job of {self.id} has printed {name}; the available metrics are: {known}")
+        return min(candidates, key=lambda job: rank(job.metrics, name, direction))
+
+    def _refresh(self) -> Steps[None]:
+        by_name = {job.name: job for job in self._jobs}
+
+        def update(message: job_pb2.Job) -> None:
+            if message.name in by_name:
+                by_name[message.name].message = message
+
+        yield from each_job(services_pb2.ListJobsRequest(parent=self._parent(), filter=self._filter()), update)
+
+    def _wait(self, timeout: float | None, check: bool) -> Steps[None]:
+        yield from self._refresh()
+        yield from wait(self._jobs, timeout, check)
+
+    def _change(self, action: str) -> Steps[None]:
+        yield from send_change(change_request(action, [], self._parent(), self._filter()))
+        yield from self._refresh()
+
+    def _parent(self) -> str:
+        return self.name.rpartition("/jobs/")[0]
+
+    def _filter(self) -> str:
+        return f'array = "{self.uid}"'

@@ -1,0 +1,277 @@
+"""The keyword arguments of `Client.run` and `Jobs.create`, and the job file keys that they set.
+
+Each argument has the meaning of the flag of `trainyard run` that the README lists beside it. A test compares the resulting jobs.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
+from signal import Signals
+from typing import Any, TypedDict, Union
+
+from . import _environment
+from ._errors import invalid
+from ._hardware import entries, require
+from ._messages import fill, is_list, meant, set_field, warn, word
+from ._units import Duration, duration, gigabytes
+from .v1 import job_pb2
+
+PathLike = Union[str, "os.PathLike[str]"]
+Word = Union[str, float, "os.PathLike[str]"]
+"""A string, or a number or path that is converted to one."""
+Names = Union[str, Sequence[str]]
+Params = Mapping[str, Union[str, Iterable[Word]]]
+"""The parameters of a sweep: for each name a collection of values, or a range as text, such as `1e-5:1e-2:4:log`."""
+
+
+class CommonOptions(TypedDict, total=False):
+    """The arguments for every job. None means that the argument is not given."""
+
+    workspace: str | None
+    experiment: str | None
+    cluster: Names | None
+    nodes: int | None
+    gpus: int | str | None
+    cpus: int | None
+    memory: float | str | None
+    gpu_model: Names | None
+    gpu_memory_gb: float | str | None
+    node_labels: Names | None
+    exclude: Names | None
+    priority: str | None
+    time: Duration | None
+    time_limit: Duration | None
+    max_retries: int | None
+    retry_on: Names | None
+    stop_grace_time: Duration | None
+    stop_signal: str | Signals | None
+    warning_time: Duration | None
+    warning_signal: str | Signals | None
+    depends_on: Any
+    image: str | None
+    each_node: bool | None
+    setup: Names | None
+    environment: Mapping[str, Word] | Names | None
+    env_file: PathLike | Sequence[PathLike] | None
+    secrets: Mapping[str, PathLike] | Names | None
+    registry_password_file: PathLike | None
+    venv: PathLike | bool | None
+    mounts: Mapping[str, PathLike] | Names | None
+    context: PathLike | None
+    context_storage: str | None
+    unpack_on: str | None
+    output_storage: str | bool | None
+    sweep_mode: str | None
+    max_running: int | None
+    samples: int | None
+    seed: int | None
+
+
+class JobOptions(CommonOptions, total=False):
+    """The arguments of `Jobs.create`."""
+
+    params: Params | None
+
+
+class CommandOptions(CommonOptions, total=False):
+    """The arguments of `Client.sweep`."""
+
+    name: str | None
+    torchrun: bool | None
+    mpi: bool | int | None
+    directory: PathLike | None
+    logs: PathLike | None
+
+
+class RunOptions(CommandOptions, JobOptions, total=False):
+    """The arguments of `Client.run`."""
+
+
+KEYS = {
+    "nodes": "node_count",
+    "cpus": "resources_per_node.cpus",
+    "memory": "resources_per_node.memory_gb",
+    "priority": "scheduling_priority",
+    "time": "constraints.max_wall_clock_time",
+    "time_limit": "constraints.max_wall_clock_time",
+    "max_retries": "constraints.max_retry_count",
+    "retry_on": "constraints.retry_on",
+    "stop_grace_time": "constraints.stop_grace_time",
+    "stop_signal": "constraints.stop_signal",
+    "warning_time": "constraints.warning_time",
+    "warning_signal": "constraints.warning_signal",
+    "image": "container_settings.image_source_registry.image",
+}
+"""The arguments that set one field of a job."""
+SWEEP_KEYS = {"sweep_mode": "mode", "max_running": "max_running_jobs", "samples": "samples", "seed": "seed"}
+USES_OTHER_NODES = re.compile(
+    "trainyard-run|mpirun|mpiexec|horovodrun|deepspeed|ssh |pdsh|TRAINYARD_NODES|_HOST_LIST|_NODE_LIST|_HOST_FILE"
+)
+
+
+def given(options: Mapping[str, Any], known: Iterable[str]) -> dict[str, Any]:
+    """Returns the arguments that are not None. Raises TypeError for an unknown one."""
+    for name in options.keys() - set(known):
+        other = meant(name, known) or next((it for it in known if it.startswith(name)), None)
+        raise TypeError(f"unexpected keyword argument {name!r}" + (f"; did you mean {other!r}?" if other else ""))
+    return {name: value for name, value in options.items() if value is not None}
+
+
+def several(value: Any) -> list[Any]:
+    """Returns a collection as a list, and a single value as a list of one."""
+    return list(value) if is_list(value) else [] if value is None else [value]
+
+
+def spelled_out(name: str, *collections: str) -> str:
+    """Expands a short resource name such as `lab/gpu`."""
+    ids = name.split("/")
+    is_short = len(ids) == len(collections) and ids[0] != collections[0]
+    return "/".join(f"{collection}/{id}" for collection, id in zip(collections, ids)) if is_short else name
+
+
+def set_key(message: Any, path: str, value: Any, option: str) -> None:
+    """Replaces the value of a field, given by its dotted path. Errors name `option`."""
+    *parents, name = path.split(".")
+    for parent in parents:
+        message = getattr(message, parent)
+    message.ClearField(name)
+    set_field(message, message.DESCRIPTOR.fields_by_name[name], value, option)
+
+
+def apply(spec: job_pb2.JobSpec, options: Mapping[str, Any]) -> None:
+    """Applies the arguments that need no scheduler. The job must already have its toolkit and working directory."""
+    if "time" in options and "time_limit" in options:
+        raise invalid("time", "pass either time or time_limit")
+    for option in KEYS.keys() & options.keys():
+        set_key(spec, KEYS[option], converted(option, options[option]), option)
+    gpu_memory = gigabytes(options.get("gpu_memory_gb", 0), "gpu_memory_gb")
+    require(spec, options.get("gpu_model", ()), gpu_memory, options.get("node_labels", ()), options.get("exclude", ()))
+    if "gpus" in options:
+        set_gpus(spec, word(options["gpus"], "gpus"), has_model=bool(options.get("gpu_model")))
+    if (options.get("cpus") or options.get("memory")) and not spec.resources_per_node.HasField("gpus"):
+        if "gpus" in options or spec.node_selector.gpu_models or spec.resources_per_node.gpu_memory_gb:
+            raise invalid("gpus", "cpus and memory reserve part of a node, so the job needs a number of GPUs")
+        spec.resources_per_node.gpus = 0
+        warn("the job gets no GPU, because it has cpus or memory without gpus; pass a number of gpus, or gpus=0 to confirm")
+    add_dependencies(spec, options.get("depends_on"))
+    if options.get("each_node"):
+        if not spec.HasField("custom_toolkit_settings"):
+            raise invalid("each_node", "applies only to a plain command; the other toolkits already start processes on every node")
+        spec.custom_toolkit_settings.each_node = True
+    for file in several(options.get("env_file")):
+        _environment.add_env_file(spec, Path(file))
+    _environment.add_variables(spec, pairs(options.get("environment"), "=", "environment"))
+    if options.get("venv"):
+        _environment.use_venv(spec, options["venv"])
+    add_secrets(spec, options)
+    add_setup(spec, [word(it, "setup") for it in several(options.get("setup"))])
+    plain = spec.custom_toolkit_settings
+    if (
+        "nodes" in options
+        and spec.node_count > 1
+        and plain.command_line
+        and not (plain.each_node or USES_OTHER_NODES.search(plain.command_line))
+    ):
+        warn(f"the job holds {spec.node_count} nodes, but its command starts on the first only; pass each_node, torchrun or mpi")
+
+
+def converted(option: str, value: Any) -> Any:
+    """Converts the forms that only an argument has to those of a job file."""
+    if option == "memory":
+        return gigabytes(value, option)
+    if option == "retry_on":
+        return entries(value)
+    if option == "time" and isinstance(value, (int, float)):
+        return value * 60
+    if option == "time":
+        return duration(value, option, slurm=True)
+    return value.name if isinstance(value, Signals) else value
+
+
+def pairs(value: Any, separator: str, option: str) -> list[tuple[str, Any]]:
+    """Converts a dictionary, or strings such as `NAME=VALUE`. The value of a bare `NAME` is None."""
+    if isinstance(value, Mapping):
+        return [(word(name, option), it) for name, it in value.items()]
+    parts = (word(it, option).partition(separator) for it in several(value))
+    return [(name, rest if found else None) for name, found, rest in parts]
+
+
+def set_gpus(spec: job_pb2.JobSpec, text: str, *, has_model: bool) -> None:
+    """Applies `2`, `H100:2`, `H100` (one GPU), `gpu:h100:2` or `all`."""
+    text = text.removeprefix("gpu:")
+    model, _, count = (f"{text}:1" if re.fullmatch("[A-Za-z][^:]*[0-9][^:]*", text) else text).rpartition(":")
+    if model and has_model:
+        raise invalid("gpus", "gpus and gpu_model both name a GPU model; name it in only one of them")
+    if model:
+        set_key(spec, "node_selector.gpu_models", model.split(","), "gpus")
+    if count != "all":
+        set_key(spec, "resources_per_node.gpus", count, "gpus")
+    elif spec.HasField("resources_per_node"):
+        spec.resources_per_node.ClearField("gpus")
+
+
+def add_dependencies(spec: job_pb2.JobSpec, value: Any) -> None:
+    """Adds jobs and arrays, given as objects or as `NAME`, `NAME:failure` or `NAME:end`."""
+    for item in [value] if hasattr(value, "name") else several(value):
+        name, _, condition = word(getattr(item, "name", item), "depends_on").partition(":")
+        job = {"id": spelled_out(name, "workspaces", "experiments", "jobs")}
+        fill(spec.depends_on.add(), {"job": job, "condition": condition or "success"}, "depends_on")
+
+
+def add_secrets(spec: job_pb2.JobSpec, options: Mapping[str, Any]) -> None:
+    """Applies `secrets` and `registry_password_file`."""
+    secrets = options.get("secrets")
+    for name, value in pairs(secrets, "=", "secrets"):
+        # In `NAME=FILE`, the text is a path, as for the flag.
+        is_file = isinstance(value, os.PathLike) or value is not None and not isinstance(secrets, Mapping)
+        text = _environment.read_secret(value, f"secrets[{name}]") if is_file else _environment.value_of(name, value, "secrets")
+        _environment.set_variable(spec, name, text, is_secret=True)
+    if "registry_password_file" in options:
+        credentials = spec.container_settings.image_source_registry.credentials
+        if not credentials.username:
+            raise invalid("registry_password_file", "set containerSettings.imageSourceRegistry.credentials.username in the job file")
+        credentials.password = _environment.read_secret(options["registry_password_file"], "registry_password_file")
+
+
+def add_setup(spec: job_pb2.JobSpec, commands: list[str]) -> None:
+    """Adds commands to the job preparation. Each starts in the working directory, and the first failure fails the job."""
+    if not commands:
+        return
+    if not all(command.strip() for command in commands):
+        raise invalid("setup", "the command is empty; pass a bash command line, such as 'uv sync'")
+    step, own = "(\n{}\n) || exit".format, spec.job_preparation.command_line
+    lines = [step(own)] if own.strip() else []
+    if spec.working_directory:
+        lines.append(f"cd {_environment.for_shell(spec.working_directory)} || exit")
+    spec.job_preparation.command_line = "\n".join(lines + (commands if len(commands) == 1 else [step(it) for it in commands]))
+
+
+def sweep_of(sweep: job_pb2.ParameterSweep | None, options: Mapping[str, Any]) -> job_pb2.ParameterSweep | None:
+    """Applies the arguments to the sweep of a job file. The schedulers expand it."""
+    if sweep is None and "params" not in options:
+        for option in SWEEP_KEYS.keys() & options.keys():
+            raise invalid(option, "applies only to a sweep; also pass params")
+        return None
+    sweep = sweep or job_pb2.ParameterSweep()
+    for name, values in pairs(options.get("params"), "=", "params"):
+        parameter = next((it for it in sweep.parameters if it.name == name), None) or sweep.parameters.add()
+        parameter.Clear()
+        fill(parameter, {"name": name, **parameter_keys(values, f"params[{name}]")}, f"params[{name}]")
+    for option in SWEEP_KEYS.keys() & options.keys():
+        set_key(sweep, SWEEP_KEYS[option], options[option], option)
+    if "samples" in options and not sweep.mode:
+        sweep.mode = job_pb2.SWEEP_MODE_RANDOM
+    return sweep
+
+
+def parameter_keys(values: Any, option: str) -> dict[str, Any]:
+    """Converts a collection of values, `A,B,C` or `START:END[:COUNT][:log]`."""
+    if not isinstance(values, str):
+        return {"values": [word(it, option) for it in several(values)]}
+    number = r"[-+]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][-+]?[0-9]+)?"
+    if found := re.fullmatch(f"({number}):({number})(?::(?!log)([^,]*?))?(:log)?", values):
+        return {"start": found[1], "end": found[2], "count": found[3], "logarithmic": bool(found[4])}
+    return {"values": re.split(r",\s*", values)}

@@ -1,0 +1,55 @@
+"""Operations without I/O, which the blocking and the asyncio client share.
+
+An operation is a generator. It yields a request or one of the effects below, and is sent the result or thrown the error.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Callable, TypeVar, Union
+
+from google.protobuf.message import Message
+
+if TYPE_CHECKING:
+    from ._schedulers import Schedulers
+
+
+@dataclass(frozen=True)
+class Once:
+    """Sends a request that is retried only if it certainly had no effect."""
+
+    request: Message
+
+
+@dataclass(frozen=True, eq=False)
+class Next:
+    """Returns the next message of a stream, or None at its end. Yield the same object again to continue the stream."""
+
+    request: Message
+
+
+@dataclass(frozen=True)
+class Pause:
+    """Sleeps."""
+
+    seconds: float
+
+
+@dataclass(frozen=True)
+class Emit:
+    """Yields a value to the caller of a method that returns an iterator."""
+
+    value: Any
+
+
+@dataclass(frozen=True)
+class Blocking:
+    """Calls a function that may block. The asyncio client calls it in a thread."""
+
+    function: Callable[[Schedulers], Any]
+
+
+T = TypeVar("T")
+Effect = Union[Message, Once, Next, Pause, Emit, Blocking]
+Steps = Generator[Effect, Any, T]

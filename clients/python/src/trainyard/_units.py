@@ -1,0 +1,65 @@
+"""Parses durations and sizes in the forms that the `trainyard` command accepts."""
+
+from __future__ import annotations
+
+import math
+import numbers
+import re
+from datetime import timedelta
+from fractions import Fraction
+from typing import Union
+
+from ._errors import invalid
+
+Duration = Union[float, str, timedelta]
+"""Seconds, a `timedelta`, or text such as `90m`, `PT1H30M` or `2-00:00:00`."""
+
+MAX_SECONDS = 315_576_000_000
+NUMBER = r"[0-9]+(?:[.,][0-9]+)?"
+SIXTY = "0*[0-5]?[0-9]"
+FORMS = [
+    rf"P(?=.)(?:(?P<w>{NUMBER})W)?(?:(?P<d>{NUMBER})D)?(?:T(?=.)(?:(?P<h>{NUMBER})H)?(?:(?P<m>{NUMBER})M)?(?:(?P<s>{NUMBER})S)?)?",
+    rf"(?:(?P<d>[0-9]+)\.(?=(?:[01]?[0-9]|2[0-3]):))?(?P<h>[0-9]+):(?P<m>{SIXTY}):(?P<s>{SIXTY}(?:\.[0-9]+)?)",
+    rf"(?P<d>[0-9]{{1,3}}|[0-9]+(?=.*:))-(?P<h>[0-9]+)(?::(?P<m>{SIXTY})(?::(?P<s>{SIXTY}))?)?",
+    "(?=.)"
+    + "".join(
+        rf"(?:(?P<{unit}>{NUMBER}) *(?-i:{names})(?:,? +)?)?"
+        for unit, names in [
+            ("w", "weeks?|wks?|w"),
+            ("d", "days?|d"),
+            ("h", "hours?|hrs?|h"),
+            ("m", "minutes?|mins?|m"),
+            ("s", "seconds?|secs?|s"),
+            ("ms", "milliseconds?|millis?|msecs?|ms"),
+        ]
+    ),
+]
+SLURM_FORMS = ["(?P<m>[0-9]+)(?::(?P<s>[0-9]+))?", "(?P<h>[0-9]+):(?P<m>[0-9]+):(?P<s>[0-9]+)"]
+SECONDS = {"w": 604_800, "d": 86_400, "h": 3_600, "m": 60, "s": 1, "ms": 0.001}
+
+
+def duration(value: object, key: str, *, slurm: bool = False) -> timedelta:
+    """Converts a `Duration`. With `slurm`, the text `30` means minutes and `4:30` minutes and seconds, as for `sbatch --time`."""
+    if isinstance(value, timedelta):
+        return value
+    seconds = None
+    if isinstance(value, numbers.Real) and not isinstance(value, bool):
+        seconds = float(value)
+    elif isinstance(value, str):
+        for form in SLURM_FORMS + FORMS if slurm else FORMS:
+            if found := re.fullmatch(form, value.strip(), re.IGNORECASE):
+                seconds = sum(float(count.replace(",", ".")) * SECONDS[unit] for unit, count in found.groupdict("0").items())
+                break
+    if seconds is None or not 0 <= seconds <= MAX_SECONDS:
+        raise invalid(
+            key, f"{value!r:.40} is not a duration; write it with units (90s, 1h30m, 7d), as [d-]hh:mm:ss, or in ISO 8601 (PT1H30M)"
+        )
+    return timedelta(seconds=seconds)
+
+
+def gigabytes(value: object, key: str) -> int:
+    """Converts a size such as `16G` or `512m`, rounded up. A number without a unit means gigabytes."""
+    found = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?) *(?:([kmgt])i?b?|(b))?", str(value).strip().lower())
+    if not found:
+        raise invalid(key, "write a number of gigabytes or a number with a unit, such as 40, 16G or 512m")
+    return math.ceil(Fraction(found[1]) * Fraction(1024) ** ("bkmgt".index(found[2] or found[3] or "g") - 3))

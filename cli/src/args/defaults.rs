@@ -10,6 +10,7 @@ use std::sync::OnceLock;
 
 use clap::ValueEnum;
 use toml::{Table, Value};
+use trainyard_shared::text::lookalikes;
 
 use crate::args::{GlobalArgs, dev_site};
 use crate::error::Error;
@@ -80,9 +81,10 @@ pub(crate) fn table() -> Result<Table, Error> {
 fn read(path: &Path) -> Result<Table, Error> {
     let failed = |what: String| Error::failure(format!("{}: {what}", path.display()));
     match crate::input::read_text(path) {
-        Ok(text) => text
-            .parse()
-            .map_err(|error: toml::de::Error| failed(error.to_string().trim_end().to_owned())),
+        Ok(text) => text.parse().map_err(|error: toml::de::Error| {
+            let hint = lookalikes::hint(&text, error.span().map_or(0, |span| span.start));
+            failed(format!("{}{hint}", error.to_string().trim_end()))
+        }),
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             Ok(Table::new())
         }

@@ -4,6 +4,7 @@ use std::str::FromStr;
 
 use prost_types::Duration;
 use trainyard_shared::text::duration::{self, DurationError};
+use trainyard_shared::text::size::{self, SizeError};
 
 /// The value of such a flag; `None` removes the limit.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -17,6 +18,11 @@ pub(crate) fn limit<T: FromStr>(text: &str) -> Result<Limit<T>, &'static str> {
 /// Parses a duration, or `none`.
 pub(crate) fn time_limit(text: &str) -> Result<Limit<Duration>, DurationError> {
     or_none(text, duration::parse)
+}
+
+/// Parses gigabytes, or `none`.
+pub(crate) fn size_limit(text: &str) -> Result<Limit<u32>, SizeError> {
+    or_none(text, size::parse_gigabytes)
 }
 
 fn or_none<T, E>(text: &str, parse: fn(&str) -> Result<T, E>) -> Result<Limit<T>, E> {

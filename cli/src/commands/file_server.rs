@@ -10,6 +10,7 @@ use trainyard_proto::v1::{
     GetFileServerRequest, ManagedFileServer, ProvisioningState,
 };
 use trainyard_shared::client::new_request_id;
+use trainyard_shared::text::size::parse_gigabytes;
 use trainyard_shared::validate;
 
 use crate::args::scope::{file_server_name, workspace};
@@ -76,7 +77,7 @@ pub(crate) struct CreateArgs {
     #[arg(short = 's', long, value_name = "CLASS", requires = "managed")]
     vm_size: Option<String>,
     /// Managed: minimum size of the directory's file system, in GB (10^9 bytes)
-    #[arg(long, value_name = "GB", requires = "managed")]
+    #[arg(long, value_name = "GB", value_parser = parse_gigabytes, requires = "managed")]
     disk_size: Option<u32>,
     /// Managed: multiplier for --disk-size
     #[arg(

@@ -8,6 +8,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::client::new_request_id;
 use trainyard_shared::names::NodeClassName;
+use trainyard_shared::text::size::parse_gigabytes;
 use trainyard_shared::validate;
 
 use crate::args::YesArg;
@@ -54,7 +55,7 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_name = "COUNT")]
     min_cpus: Option<u32>,
     /// Minimum memory in GiB
-    #[arg(long, value_name = "GIB")]
+    #[arg(long, value_name = "GIB", value_parser = parse_gigabytes)]
     min_memory: Option<u32>,
 }
 

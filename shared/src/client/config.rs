@@ -77,8 +77,10 @@ impl ConfigFile {
             path: path.to_owned(),
             what,
         };
-        let mut file: Self = toml::from_str(&text)
-            .map_err(|error| content(error.to_string().trim_end().to_owned()))?;
+        let mut file: Self = toml::from_str(&text).map_err(|error| {
+            let hint = crate::text::lookalikes::hint(&text, error.span().map_or(0, |it| it.start));
+            content(format!("{}{hint}", error.to_string().trim_end()))
+        })?;
         if file.servers.is_empty() {
             return Err(content(ConfigError::NoServers.to_string()));
         }

@@ -33,6 +33,7 @@ pub fn read<T: DeserializeOwned>(text: &str) -> (Option<T>, Vec<Mistake>) {
             .strip_prefix("missing field ")
             .is_some_and(|key| is_in(text, key.trim_matches('`')) && !wrong.is_empty());
         if (readable || wrong.is_empty()) && !taken_out {
+            let message = message + &crate::text::lookalikes::hint(text, offset);
             wrong.push(Mistake { offset, message });
         }
         // Without the wrong key the next mistake shows.

@@ -12,7 +12,7 @@ use super::tree::{Entry, Node, Position, Value};
 use super::values::{
     expected_list, expected_object, read_duration, read_enum, read_float, read_integer, read_time,
 };
-use super::{FileErrors, Issue, MANAGED, Parsed, SWEEP, issue, notes, shown};
+use super::{FileErrors, Issue, MANAGED, Parsed, SWEEP, issue, notes, shorthands, shown};
 use crate::text::reflect;
 
 /// Most errors, and most warnings, that are reported.
@@ -308,7 +308,7 @@ impl Reader<'_> {
             return self.map(node, field, path);
         }
         if !field.is_list() {
-            return self.single(node, &field.kind(), path);
+            return self.item(node, field, path);
         }
         let Value::List(items) = &node.value else {
             let text = expected_list(field, &node.value);
@@ -328,10 +328,27 @@ impl Reader<'_> {
             {
                 values.push(Field::String(value.to_string()));
             } else {
-                values.extend(self.single(item, &field.kind(), &path));
+                values.extend(self.item(item, field, &path));
             }
         }
         Some(Field::List(values))
+    }
+
+    /// One value of a field, which may be written in a short form.
+    fn item(&mut self, node: &Node, field: &FieldDescriptor, path: &str) -> Option<Field> {
+        match shorthands::expand(field, node) {
+            None => self.single(node, &field.kind(), path),
+            Some(Ok(expanded)) => {
+                if let Some(warning) = expanded.warning {
+                    self.warning(node.position, path, warning);
+                }
+                self.single(&expanded.node, &field.kind(), path)
+            }
+            Some(Err(message)) => {
+                self.error(node.position, path, message);
+                None
+            }
+        }
     }
 
     fn map(&mut self, node: &Node, field: &FieldDescriptor, path: &str) -> Option<Field> {

@@ -9,6 +9,7 @@
 mod convert;
 mod json;
 mod notes;
+mod shorthands;
 mod tree;
 mod values;
 mod yaml;
@@ -19,6 +20,7 @@ use std::fmt;
 use prost::{Message, Name};
 use trainyard_proto::v1::{Cluster, FileServer, JobSpec, ParameterSweep, Workspace};
 
+use crate::text::lookalikes;
 use crate::validate::{self, FieldViolation};
 use tree::{Position, SyntaxError};
 
@@ -26,6 +28,8 @@ use tree::{Position, SyntaxError};
 pub const MAX_FILE_BYTES: usize = 1 << 20;
 /// Key of the sweep that expands a job, beside the job's own fields.
 pub const SWEEP: &str = "parameterSweep";
+/// Most warnings about characters that are not what they look like.
+const MAX_LOOKALIKES: usize = 10;
 /// Field that holds a managed file server; its fields may also stand at the root, where Batch AI has them.
 const MANAGED: &str = "managed";
 
@@ -243,8 +247,24 @@ where
         Format::Json => json::parse(text),
         Format::Yaml => yaml::parse(text),
     };
-    let root = root.map_err(|SyntaxError { position, message }| refuse(position, message))?;
-    convert::convert(name, &root)
+    let lookalikes = lookalikes::find(text).take(MAX_LOOKALIKES).map(|found| {
+        let (line, column) = (found.line, found.column);
+        let message = format!("this is {}", found.message);
+        issue(name, Position { line, column }, String::new(), message)
+    });
+    let root = match root {
+        Ok(root) => root,
+        Err(SyntaxError { position, message }) => {
+            return Err(FileErrors {
+                warnings: lookalikes.collect(),
+                ..refuse(position, message)
+            });
+        }
+    };
+    let (mut parsed, errors) = convert::convert::<M>(name, &root)?;
+    parsed.warnings.splice(0..0, lookalikes);
+    parsed.warnings.sort_by_key(|it| (it.line, it.column));
+    Ok((parsed, errors))
 }
 
 fn read_and_check<M>(

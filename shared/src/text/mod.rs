@@ -9,6 +9,7 @@ pub mod file;
 pub mod file_name;
 pub mod hex;
 pub mod json;
+pub mod lookalikes;
 pub mod plural;
 pub(crate) mod reflect;
 pub mod short_names;

@@ -55,6 +55,13 @@ fn bytes(text: &str, default_unit: u64) -> Option<u64> {
     whole.checked_add(u64::try_from(part).ok()?)
 }
 
+/// Whether a job can store this size as it is: a whole number and one of Docker's short units.
+pub(crate) fn is_storable(text: &str) -> bool {
+    split(text, 1).is_some_and(|(digits, _)| {
+        (1..=15).contains(&digits.len()) && digits.bytes().all(|b| b.is_ascii_digit())
+    })
+}
+
 /// Splits a size, as a job stores it, into the text of its number and the bytes in its unit. Returns `None` for an unknown unit.
 ///
 /// Job validation depends on the set of units, and older agents must understand every size that passes it.

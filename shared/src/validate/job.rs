@@ -202,7 +202,7 @@ fn container_settings(c: &mut Checker, settings: &ContainerSettings) {
             }
         }),
     }
-    if !settings.shm_size.is_empty() && !is_size(&settings.shm_size) {
+    if !settings.shm_size.is_empty() && !crate::text::size::is_storable(&settings.shm_size) {
         c.wrong("shmSize", "write a size such as 512m or 16gb");
     }
 }
@@ -241,13 +241,6 @@ fn server_url(c: &mut Checker, registry: &ImageSourceRegistry) {
             "the image must begin with the registry's host, as in REGISTRY/IMAGE; change the image, or remove serverUrl",
         );
     }
-}
-
-/// Docker's syntax: a number and b, k, m or g, with or without a further b.
-fn is_size(text: &str) -> bool {
-    crate::text::size::split(text, 1).is_some_and(|(digits, _)| {
-        (1..=15).contains(&digits.len()) && digits.bytes().all(|b| b.is_ascii_digit())
-    })
 }
 
 fn directories(c: &mut Checker, spec: &JobSpec) {

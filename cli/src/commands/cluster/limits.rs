@@ -4,7 +4,7 @@ use clap::Args;
 use prost_types::Duration;
 use trainyard_proto::v1::JobLimits;
 
-use crate::args::limit::{Limit, limit, time_limit};
+use crate::args::limit::{Limit, limit, size_limit, time_limit};
 use crate::output::table::Details;
 
 #[derive(Debug, Args)]
@@ -20,7 +20,7 @@ pub(super) struct LimitArgs {
     #[arg(long, value_name = "COUNT|none", value_parser = limit::<u32>)]
     cpus_per_gpu: Option<Limit<u32>>,
     /// Gigabytes of memory per GPU for jobs that do not request memory. Jobs without GPUs must leave this much for each free GPU
-    #[arg(long, value_name = "GB|none", value_parser = limit::<u32>)]
+    #[arg(long, value_name = "GB|none", value_parser = size_limit)]
     memory_per_gpu: Option<Limit<u32>>,
 }
 

@@ -114,9 +114,9 @@ fn every_mistake_is_found_with_its_field() {
         ),
         (
             "/cluster",
-            json!("gpus"),
+            json!(7),
             "cluster",
-            "found a string; write an object with id",
+            "found a number; write an object with id",
         ),
         (
             "/mountVolumes",

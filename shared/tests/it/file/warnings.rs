@@ -74,3 +74,29 @@ fn legacy_keys_say_what_replaces_them() {
     }
     assert_eq!(warnings.len(), 5);
 }
+
+#[test]
+fn short_forms_mean_the_same_as_full_forms() {
+    let short = "{cluster: c, dependsOn: [a, {job: b}], resourcesPerNode: {memoryGB: 16G, gpuMemoryGB: 512m},
+        containerSettings: {shmSize: 1.5Gi}, constraints: {maxWallClockTime: 1-12}}";
+    let full = "{cluster: {id: c}, dependsOn: [{job: {id: a}}, {job: {id: b}}], resourcesPerNode: {memoryGB: 16, gpuMemoryGB: 1},
+        containerSettings: {shmSize: 1536m}, constraints: {maxWallClockTime: PT36H}}";
+    let [short, full] = [short, full].map(|text| read(text, Format::Yaml).unwrap());
+    assert_eq!(short.message, full.message);
+    assert_eq!((short.warnings.len(), full.warnings.len()), (3, 0));
+    let error = read("resourcesPerNode: {memoryGB: much}", Format::Yaml).unwrap_err();
+    assert!(error.to_string().contains("such as 40, 16G"), "{error}");
+}
+
+#[test]
+fn a_no_break_space_is_named_whether_or_not_the_file_can_be_parsed() {
+    let broken = read("nodeCount:\u{a0}1\na: b\n", Format::Yaml).unwrap_err();
+    let parsed = read("resourcesPerNode:\n\u{a0}gpus: 1\n", Format::Yaml).unwrap();
+    for (warnings, place) in [(broken.warnings, "1:11"), (parsed.warnings, "2:1")] {
+        let expected = format!("job:{place}: this is a no-break space (U+00A0)");
+        assert!(
+            warnings[0].to_string().starts_with(&expected),
+            "{warnings:?}"
+        );
+    }
+}

@@ -1,0 +1,57 @@
+//! Expands the short forms that files may use for a field's value: a plain name for a reference, and a size with a unit.
+
+use prost_reflect::{FieldDescriptor, Kind};
+
+use super::tree::{Entry, Node, Value};
+use crate::text::size;
+
+/// The full form of a value.
+pub(super) struct Expanded {
+    pub(super) node: Node,
+    /// Says how a size was read, because units are converted and rounded.
+    pub(super) warning: Option<String>,
+}
+
+/// Expands a value of this field, or one item if the field is a list. `None` if it is not a short form.
+pub(super) fn expand(field: &FieldDescriptor, node: &Node) -> Option<Result<Expanded, String>> {
+    let expanded = |value, warning| Expanded {
+        node: Node {
+            position: node.position,
+            value,
+        },
+        warning,
+    };
+    match (field.kind(), &node.value) {
+        (Kind::Message(message), Value::Text(_)) => {
+            let key = match message.full_name() {
+                "trainyard.v1.ResourceId" => "id",
+                "trainyard.v1.JobDependency" => "job",
+                _ => return None,
+            };
+            let entry = Entry {
+                key: key.to_owned(),
+                key_position: node.position,
+                node: node.clone(),
+            };
+            Some(Ok(expanded(Value::Object(vec![entry]), None)))
+        }
+        (Kind::Uint32, Value::Text(text) | Value::Number(text))
+            if field.json_name().contains("GB")
+                && !text.parse::<f64>().is_ok_and(|it| it.fract() == 0.0) =>
+        {
+            let count = size::parse_gigabytes(text).map_err(|error| error.to_string());
+            Some(count.map(|count| {
+                let warning = format!("read as {count}; this key counts whole gigabytes");
+                expanded(Value::Number(count.to_string()), Some(warning))
+            }))
+        }
+        (Kind::String, Value::Text(text))
+            if field.json_name() == "shmSize" && !size::is_storable(text) =>
+        {
+            let size = format!("{}m", size::parse(text).ok()?.div_ceil(1 << 20));
+            let warning = format!("read as {size}");
+            Some(Ok(expanded(Value::Text(size), Some(warning))))
+        }
+        _ => None,
+    }
+}

@@ -10,6 +10,18 @@ pub fn has_ended(job: &Job) -> bool {
     is_final(job.execution_state())
 }
 
+/// Code of the error of a job that a user cancelled.
+pub const JOB_TERMINATED: &str = "JobTerminated";
+/// What tables, pages and filters call such a job. Its state in the API is `failed`.
+pub const CANCELLED: &str = "cancelled";
+
+/// Whether the job has finished because a user cancelled it.
+#[must_use]
+pub fn is_cancelled(job: &Job) -> bool {
+    let mut errors = job.execution_info.iter().flat_map(|info| &info.errors);
+    job.execution_state() == ExecutionState::Failed && errors.any(|it| it.code == JOB_TERMINATED)
+}
+
 /// Whether no other state of a job follows.
 #[must_use]
 pub fn is_final(state: ExecutionState) -> bool {

@@ -11,6 +11,7 @@ use trainyard_proto::v1::{
     AllocationState, BatchAiError, Cluster, ExecutionState, Job, Node, NodeState, PowerState,
     ProvisioningState,
 };
+use trainyard_shared::job::accessors::{CANCELLED, is_cancelled};
 use trainyard_shared::text::plural;
 
 use crate::model::outcome::{Change, Event, EventKind};
@@ -200,6 +201,7 @@ fn of_job(job: &Job) -> String {
         }
         ExecutionState::Terminating => "terminating".to_owned(),
         ExecutionState::Succeeded => "succeeded".to_owned(),
+        ExecutionState::Failed if is_cancelled(job) => CANCELLED.to_owned(),
         ExecutionState::Failed => {
             let errors = attempt.map(|a| a.errors.as_slice()).unwrap_or_default();
             let info = job.execution_info.as_ref();

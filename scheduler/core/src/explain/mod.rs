@@ -21,6 +21,7 @@ use trainyard_proto::v1::{
     EndingPreviousAttempt, EstimateBasis, ExecutionState, Job, JobExplanation, JobHeld, RoomKept,
     SchedulingPriority, SharedNodes, StartEstimate, WaitingForJobs, blocker::Reason,
 };
+use trainyard_shared::job::accessors::is_cancelled;
 use trainyard_shared::names::last_segment;
 use trainyard_shared::text::plural;
 
@@ -390,6 +391,7 @@ fn state_summary(job: &Job, location: &str) -> String {
         ExecutionState::Running => "the job is running".to_owned(),
         ExecutionState::Terminating => "the job is stopping".to_owned(),
         ExecutionState::Succeeded => "the job has succeeded".to_owned(),
+        ExecutionState::Failed if is_cancelled(job) => "the job was cancelled".to_owned(),
         ExecutionState::Failed => {
             "the job has failed; run `trainyard job show` to see why".to_owned()
         }

@@ -194,6 +194,21 @@ fn jobs_are_found_by_every_field() {
 }
 
 #[test]
+fn cancelled_jobs_are_failed_jobs_that_a_filter_can_tell_apart() {
+    let mut w = three();
+    w.terminate("a");
+    for (filter, expected) in [
+        ("state = cancelled", "a"),
+        ("state != Canceled", "bc"),
+        ("state = failed", "ac"),
+        ("state = failed AND state != cancelled", "c"),
+    ] {
+        let found = all(&w.state, &query(filter, ""), 9, 9).concat();
+        assert_eq!(found, expected, "{filter}");
+    }
+}
+
+#[test]
 fn nodes_and_clusters_are_filtered_and_ordered_too() {
     let w = three();
     let nodes = |filter: &str, order: &str| {

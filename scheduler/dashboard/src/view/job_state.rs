@@ -3,11 +3,12 @@
 use maud::{Markup, html};
 use prost_types::Timestamp;
 use trainyard_proto::v1::{ExecutionState, Job};
+use trainyard_shared::job::accessors::{CANCELLED, is_cancelled};
 
 use crate::view::text::{count, length, seconds};
 
 /// In one word.
-pub(crate) fn word(state: ExecutionState) -> &'static str {
+fn word(state: ExecutionState) -> &'static str {
     match state {
         ExecutionState::Unspecified => "unknown",
         ExecutionState::Queued => "queued",
@@ -18,9 +19,17 @@ pub(crate) fn word(state: ExecutionState) -> &'static str {
     }
 }
 
-/// Sign and word.
-pub(crate) fn badge(state: ExecutionState) -> Markup {
-    html! { span class=(format!("state {}", word(state))) { (word(state)) } }
+/// Sign and word for a job.
+pub(crate) fn badge(job: &Job) -> Markup {
+    badge_of(match is_cancelled(job) {
+        true => CANCELLED,
+        false => word(job.execution_state()),
+    })
+}
+
+/// Sign and word for the name of a state.
+pub(crate) fn badge_of(word: &str) -> Markup {
+    html! { span class=(format!("state {word}")) { (word) } }
 }
 
 /// Resource name of the cluster of a job; empty if it names none.
@@ -59,7 +68,7 @@ pub(crate) fn duration(job: &Job, now: &Timestamp) -> String {
 /// Why it failed, in a few words; empty unless it did.
 pub(crate) fn fault(job: &Job) -> String {
     let info = job.execution_info.as_ref();
-    if job.execution_state() != ExecutionState::Failed {
+    if job.execution_state() != ExecutionState::Failed || is_cancelled(job) {
         return String::new();
     }
     match info.map(|info| (info.exit_code, info.errors.first())) {

@@ -120,7 +120,7 @@ fn people_submit_a_job_follow_its_log_over_the_loss_of_the_leader_and_end_it() {
 
     browser.click("form[action$=terminate] button").unwrap();
     browser.agree().unwrap();
-    browser.wait_text("#head", "failed").unwrap();
+    browser.wait_text("#head", "cancelled").unwrap();
     browser.complaints().unwrap();
 
     for page in [

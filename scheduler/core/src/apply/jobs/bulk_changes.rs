@@ -127,6 +127,10 @@ pub fn wrong_state(name: &str, change: &JobChange, state: ExecutionState) -> Ref
         (JobAction::Requeue, ExecutionState::Failed) => "trainyard job retry queues it again",
         (JobAction::Requeue, _) => "only a running job can be requeued",
         (JobAction::Signal, _) => "only a running job can receive a signal",
+        // The job may have been cancelled.
+        (JobAction::Terminate, ExecutionState::Failed) => {
+            return Refusal::precondition(name, format!("{name} has already finished"));
+        }
         (JobAction::Terminate | JobAction::Delete | JobAction::Unspecified, _) => {
             "there is nothing to do"
         }

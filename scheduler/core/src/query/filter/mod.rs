@@ -7,6 +7,8 @@
 //! Strings may be quoted with `"` or `'`. A name is compared by its last segment if the given text has no `/`, and `w/e/j` is the same as
 //! `workspaces/w/experiments/e/jobs/j`. A value that cannot be a name is refused, because `!=` would match everything. A field that a
 //! resource does not have matches only `!=`. All errors are found during parsing, with their position; matching cannot fail.
+//!
+//! `cancelled` is not a state of the API, but `state = cancelled` matches the failed jobs that a user cancelled.
 
 mod parser;
 
@@ -17,6 +19,7 @@ use trainyard_proto::v1::{
     AllocationState, Cluster, ExecutionState, Job, Node, NodeState, PowerState, ProvisioningState,
     SchedulingPriority,
 };
+use trainyard_shared::job::accessors::is_cancelled;
 use trainyard_shared::names::last_segment;
 use trainyard_shared::text::short_names::{self, spelled_out};
 
@@ -77,6 +80,8 @@ struct Term {
 enum Field {
     Name,
     State,
+    /// `state`, when it is compared with `cancelled`.
+    Cancelled,
     Cluster,
     ToolType,
     User,
@@ -312,8 +317,11 @@ impl Filter {
 
     /// Whether a job in this state could match.
     pub(crate) fn admits(&self, state: ExecutionState) -> bool {
-        let mut terms = self.terms.iter().filter(|term| term.field == Field::State);
-        terms.all(|term| term.matches(Actual::Enumeration(state.into())))
+        self.terms.iter().all(|term| match term.field {
+            Field::State => term.matches(Actual::Enumeration(state.into())),
+            Field::Cancelled => term.operator != Operator::Equal || state == ExecutionState::Failed,
+            _ => true,
+        })
     }
 
     /// Whether the job matches.
@@ -323,6 +331,7 @@ impl Filter {
             term.matches(match term.field {
                 Field::Name => Actual::Text(&job.name),
                 Field::State => Actual::Enumeration(job.execution_state),
+                Field::Cancelled => Actual::Enumeration(is_cancelled(job).into()),
                 Field::Cluster => Actual::Text(cluster_of(job)),
                 Field::ToolType => Actual::Text(&job.tool_type),
                 Field::User => Actual::Text(&job.user),

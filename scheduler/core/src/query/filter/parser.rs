@@ -1,5 +1,7 @@
 //! Parses the text of a filter, token by token. Every loop must consume input, whatever the text is.
 
+use trainyard_shared::job::accessors::CANCELLED;
+
 use super::{Field, FilterError, Kind, Operator, Term, Value};
 
 /// A place in the text.
@@ -62,7 +64,13 @@ impl<'a> Reader<'a> {
         let value_at = self.offset;
         let text = self.value(word)?;
         let error = |message| at(self.text, value_at, message);
+        let is_job_state = (kind, field) == (Kind::Job, Field::State);
+        let field = match text.to_ascii_lowercase().as_str() {
+            CANCELLED | "canceled" if is_job_state => Field::Cancelled,
+            _ => field,
+        };
         let value = match field {
+            Field::Cancelled => Value::Enumeration(true.into()),
             Field::Name | Field::Cluster | Field::BlamedNode => {
                 Value::Name(kind.name_of(field, &text, operator).map_err(error)?)
             }
@@ -80,8 +88,9 @@ impl<'a> Reader<'a> {
                         .find(|(name, _)| name.eq_ignore_ascii_case(&text))
                         .map(|(_, value)| *value)
                         .ok_or_else(|| {
-                            let names: Vec<&str> =
+                            let mut names: Vec<&str> =
                                 values.iter().map(|(name, _)| name.as_str()).collect();
+                            names.extend(is_job_state.then_some(CANCELLED));
                             error(format!(
                                 "{} is not a value of {word}; use one of {}",
                                 shorten(&text),

@@ -290,7 +290,7 @@ fn table(best: &Ranking) -> Markup {
                     }
                     td.number { strong { (short(score.best)) } }
                     td.number.wide { (short(score.last)) }
-                    td { (badge(job.execution_state())) @if score.has_diverged { " " span.state.warning { "diverged" } } }
+                    td { (badge(job)) @if score.has_diverged { " " span.state.warning { "diverged" } } }
                 } } }
             }
             p.quiet { (number(best.printed)) " of " (count(best.jobs, "job")) " printed " code { (best.metric) } "." }

@@ -18,7 +18,7 @@ use trainyard_proto::v1::{
     Attempt, AttemptOutcome, ExecutionState, Job, JobExplanation, StartOption,
 };
 use trainyard_shared::health::Severity;
-use trainyard_shared::job::accessors::has_ended;
+use trainyard_shared::job::accessors::{has_ended, is_cancelled};
 use trainyard_shared::job::oom_kills;
 use trainyard_shared::text::duration;
 use trainyard_shared::text::json::to_json;
@@ -101,7 +101,7 @@ fn head(visitor: &Visitor, job: &Job, now: &Timestamp) -> Markup {
     html! {
         div.title #head data-part {
             h1 { (last(&job.name)) }
-            (badge(job.execution_state()))
+            (badge(job))
             span.quiet { (above(&job.name)) }
             span.space {}
             @if rights.submit(workspace_of(&job.name)) { a.button href=(format!("/ui/submit?like={}", ids(&job.name))) { "Submit again…" } }
@@ -131,7 +131,9 @@ fn ended(job: &Job) -> Markup {
     let ran = info.start_time.zip(info.end_time);
     html! {
         p {
-            @if job.execution_state() == ExecutionState::Succeeded { "The job succeeded" } @else { "The job failed" }
+            @if job.execution_state() == ExecutionState::Succeeded { "The job succeeded" }
+            @else if is_cancelled(job) { "The job was cancelled" @if !job.ended_by.is_empty() { " by " (job.ended_by) } }
+            @else { "The job failed" }
             @if let Some(code) = info.exit_code { " with exit code " strong { (code) } }
             @if let Some((start, end)) = ran { " after " (length(seconds(&start, &end))) }
             "."

@@ -16,7 +16,7 @@ use trainyard_proto::v1::{ExecutionState, GetClusterQueueRequest, Job};
 
 use crate::auth::visitor::Visitor;
 use crate::failure::Failure;
-use crate::view::job_state::{badge, cluster, duration, fault, size};
+use crate::view::job_state::{badge, badge_of, cluster, duration, fault, size};
 use crate::view::layout::Page;
 use crate::view::text::{ago, count, ids, link_below, now, relative};
 use query::{JobQuery, STATES};
@@ -80,12 +80,12 @@ pub(crate) fn brief(rows: &Rows, otherwise: &str, now: &Timestamp) -> Markup {
             table.plain { tbody { @for row in &rows.rows { tr {
                 @match row {
                     Row::Job(job) => {
-                        td { (badge(job.execution_state())) }
+                        td { (badge(job)) }
                         td.name { (link_below(&job.name)) }
                         td { (time(job, now)) }
                     },
                     Row::Array(array) => {
-                        td { (badge(array.state())) }
+                        td { (badge_of(array.state())) }
                         td.name { (name_of(array)) }
                         td { (array.said()) }
                     },
@@ -139,7 +139,7 @@ fn table(rows: &Rows, starts: &Starts, now: &Timestamp) -> Markup {
 fn job_row(job: &Job, starts: &Starts, now: &Timestamp) -> Markup {
     html! {
         tr {
-            td { (badge(job.execution_state())) }
+            td { (badge(job)) }
             td.name { (link_below(&job.name)) }
             td.wide { (ids(cluster(job))) }
             td.wide { (size(job)) }
@@ -174,7 +174,7 @@ fn array_row(array: &Array, now: &Timestamp) -> Markup {
     let job = &array.first;
     html! {
         tr.array {
-            td { (badge(array.state())) }
+            td { (badge_of(array.state())) }
             td.name { (name_of(array)) }
             td.wide { (ids(cluster(job))) }
             td.wide { (size(job)) }

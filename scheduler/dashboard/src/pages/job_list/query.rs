@@ -5,7 +5,16 @@ use std::collections::BTreeMap;
 use crate::view::text;
 
 /// States that can be asked for.
-pub(super) const STATES: [&str; 5] = ["queued", "running", "terminating", "succeeded", "failed"];
+pub(super) const STATES: [&str; 6] = [
+    "queued",
+    "running",
+    "terminating",
+    "succeeded",
+    "failed",
+    "cancelled",
+];
+/// Ends a filter for failed jobs, which would otherwise include the cancelled ones.
+pub(super) const NOT_CANCELLED: &str = " AND state != cancelled";
 /// What stands in an address, beside where the page begins.
 const FIELDS: [&str; 7] = [
     "state",
@@ -103,7 +112,8 @@ impl JobQuery {
         let terms: Vec<String> = terms
             .map(|(field, operator, value)| format!("{field} {operator} {}", quoted(value)))
             .collect();
-        terms.join(" AND ")
+        let is_failed = self.value("state") == "failed";
+        terms.join(" AND ") + if is_failed { NOT_CANCELLED } else { "" }
     }
 
     /// Where this page begins.
@@ -174,7 +184,10 @@ mod tests {
             ("odd", "1"),
             ("page", "ab"),
         ]);
-        assert_eq!(some.filter(""), "state = \"failed\" AND name : 'lr\"'");
+        assert_eq!(
+            some.filter(""),
+            "state = \"failed\" AND name : 'lr\"' AND state != cancelled"
+        );
         assert_eq!(some.parent(), "workspaces/w/experiments/-");
         assert_eq!(some.watched(), "workspaces/w/");
         assert!(some.is_filtered() && some.is_later());

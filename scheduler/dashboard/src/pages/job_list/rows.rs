@@ -3,12 +3,12 @@
 //! All jobs of an array have the same creation time. After the first of them, the list therefore continues with jobs created before that
 //! time, and the rest of the array is never read.
 
-use tonic::Status;
+use tonic::{Code, Status};
 use trainyard_http::Calls;
-use trainyard_proto::v1::{ExecutionState, Job, ListJobsRequest};
+use trainyard_proto::v1::{Job, ListJobsRequest, ListJobsResponse};
 use trainyard_shared::text::time;
 
-use super::query::{JobQuery, PageStart};
+use super::query::{JobQuery, NOT_CANCELLED, PageStart};
 use crate::data::calls;
 use crate::view::text::{ids, number};
 
@@ -35,6 +35,7 @@ pub(super) struct Array {
     uid: String,
     running: JobCount,
     failed: JobCount,
+    cancelled: JobCount,
     waits: bool,
 }
 
@@ -65,7 +66,7 @@ pub(super) async fn rows(calls: &Calls, wanted: &JobQuery, most: usize) -> Resul
             filter: wanted.filter(&start.before),
             order_by: "creation_time desc".to_owned(),
         };
-        let page = calls::jobs(calls, request).await?;
+        let page = list(calls, request).await?;
         let mut behind = None;
         for job in page.jobs {
             let array = job
@@ -104,6 +105,18 @@ pub(super) async fn rows(calls: &Calls, wanted: &JobQuery, most: usize) -> Resul
     })
 }
 
+/// Lists jobs. A leader of the previous release does not know `cancelled`, and then lists cancelled jobs as failed.
+async fn list(calls: &Calls, request: ListJobsRequest) -> Result<ListJobsResponse, Status> {
+    let older = request.filter.strip_suffix(NOT_CANCELLED);
+    match (calls::jobs(calls, request.clone()).await, older) {
+        (Err(status), Some(filter)) if status.code() == Code::InvalidArgument => {
+            let filter = filter.to_owned();
+            calls::jobs(calls, ListJobsRequest { filter, ..request }).await
+        }
+        (answer, _) => answer,
+    }
+}
+
 impl Array {
     async fn read(calls: &Calls, first: Job, uid: String, size: u32) -> Result<Self, Status> {
         let parent = first
@@ -117,15 +130,18 @@ impl Array {
                 filter: format!("array = \"{uid}\" AND state = {state}"),
                 ..ListJobsRequest::default()
             };
-            let page = calls::jobs(calls, request).await?;
+            let page = list(calls, request).await?;
             Ok::<_, Status>(JobCount {
                 jobs: page.jobs.len() as u64,
                 more: !page.next_page_token.is_empty(),
             })
         };
-        let (running, failed, waits) = tokio::try_join!(
+        let only_failed = format!("failed{NOT_CANCELLED}");
+        let (running, failed, cancelled, waits) = tokio::try_join!(
             count("running", COUNTED),
-            count("failed", COUNTED),
+            count(&only_failed, COUNTED),
+            // An older leader refuses this filter.
+            async { Ok(count("cancelled", COUNTED).await.unwrap_or_default()) },
             count("queued", 1)
         )?;
         Ok(Self {
@@ -134,6 +150,7 @@ impl Array {
             uid: uid.clone(),
             running,
             failed,
+            cancelled,
             waits: waits.jobs > 0,
         })
     }
@@ -157,21 +174,27 @@ impl Array {
     }
 
     /// What it does as a whole.
-    pub(super) fn state(&self) -> ExecutionState {
+    pub(super) fn state(&self) -> &'static str {
         if self.running.jobs > 0 {
-            ExecutionState::Running
+            "running"
         } else if self.waits {
-            ExecutionState::Queued
+            "queued"
         } else if self.failed.jobs > 0 {
-            ExecutionState::Failed
+            "failed"
+        } else if self.cancelled.jobs > 0 {
+            "cancelled"
         } else {
-            ExecutionState::Succeeded
+            "succeeded"
         }
     }
 
     /// Its numbers: `8 running, 2 failed`.
     pub(super) fn said(&self) -> String {
-        let parts = [(self.running, "running"), (self.failed, "failed")];
+        let parts = [
+            (self.running, "running"),
+            (self.failed, "failed"),
+            (self.cancelled, "cancelled"),
+        ];
         let parts = parts.iter().filter(|(counted, _)| counted.jobs > 0);
         let parts: Vec<String> = parts
             .map(|(it, word)| {

@@ -39,6 +39,11 @@ impl Context {
         }
     }
 
+    /// The global flags.
+    pub(crate) fn global(&self) -> &GlobalArgs {
+        &self.global
+    }
+
     /// Where results go.
     pub(crate) fn output(&self) -> Output {
         Output::new(self.global.output.format())

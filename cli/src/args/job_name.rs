@@ -1,18 +1,19 @@
 //! The flags that name one job, both as commands accept them and as hints print them.
 //!
-//! If neither a flag nor a default selects the experiment, as after a plain `trainyard run`, the name refers to the only job that has it.
+//! If neither a flag nor a default selects the experiment, as after a plain `trainyard run`, the name refers to the only job that has it,
+//! or else to the only one of the caller.
 
 use std::collections::BTreeSet;
 
 use clap::Args;
-use tonic::Status;
-use trainyard_proto::v1::{Job, ListJobsRequest};
+use tonic::{Code, Status};
+use trainyard_proto::v1::{Job, ListWorkspacesRequest, WhoAmIRequest};
 use trainyard_shared::job::accessors::array_name;
 use trainyard_shared::names::JobName;
 
 use crate::api::{Api, Query};
 use crate::args::ExperimentArg;
-use crate::args::scope::{any_experiment, is_any, job_name};
+use crate::args::scope::{any_experiment, every_experiment, is_any, job_name, lacks_workspace};
 use crate::context::Context;
 use crate::error::Error;
 use crate::output::text::{ids, last_segment};
@@ -48,31 +49,99 @@ pub(crate) async fn find(
     within: &ExperimentArg,
     name: &str,
 ) -> Result<JobName, Error> {
-    let parent = any_experiment(within)?;
-    if name.contains('/') || !is_any(&parent) {
+    if name.contains('/') {
         return job_name(within, name);
+    }
+    let within = with_workspace(context, within).await?;
+    let parent = any_experiment(&within)?;
+    if !is_any(&parent) {
+        return job_name(&within, name);
     }
     called(&context.api()?, parent, name).await
 }
 
-/// The only job, or else the only array, of that name in any of the experiments.
+/// As [`find`], but if the default experiment of `trainyard config` has no such job, the caller's jobs in other experiments count too.
+pub(crate) async fn find_anywhere(
+    context: &Context,
+    within: &ExperimentArg,
+    name: &str,
+) -> Result<JobName, Error> {
+    let found = find(context, within, name).await?;
+    let everywhere = any_experiment(&with_workspace(context, &every_experiment(within)).await?)?;
+    let usual = any_experiment(&with_workspace(context, within).await?)?;
+    if name.contains('/') || usual == everywhere {
+        return Ok(found);
+    }
+    let api = context.api()?;
+    if !named(&api, &usual, found.id(), "").await?.is_empty() {
+        return Ok(found);
+    }
+    let own = own(&api, &everywhere, found.id()).await?;
+    only(found.id(), &own)
+}
+
+/// The flags with the only workspace, if they select an experiment but no workspace. `trainyard run` chooses the same one.
+pub(crate) async fn with_workspace(
+    context: &Context,
+    within: &ExperimentArg,
+) -> Result<ExperimentArg, Error> {
+    let mut within = within.clone();
+    if lacks_workspace(&within)?
+        // Without a connection, the missing flag is still the error to report.
+        && let Ok(api) = context.api()
+        && let [only] = &api.list(ListWorkspacesRequest::default()).await?[..]
+    {
+        within.workspace.workspace = Some(last_segment(&only.name).to_owned());
+    }
+    Ok(within)
+}
+
+/// The caller's name as jobs record it. `None` if the schedulers are too old to tell.
+pub(crate) async fn caller(api: &Api) -> Result<Option<String>, Status> {
+    match api.who_am_i(WhoAmIRequest {}).await {
+        Ok(me) => Ok(me.user.map(|user| last_segment(&user.name).to_owned())),
+        Err(status) if status.code() == Code::Unimplemented => Ok(None),
+        Err(status) => Err(status),
+    }
+}
+
+/// The only job, or else the only array, of that name in any of the experiments. Among several, the caller's count.
 async fn called(api: &Api, parent: String, name: &str) -> Result<JobName, Error> {
     // Only what can be a name may stand in the filter.
     let wanted = job_name(&ExperimentArg::default(), &format!("w/e/{name}"))?;
     let id = wanted.id();
-    let request = ListJobsRequest {
-        parent,
-        filter: format!("name = \"{id}\""),
-        order_by: "creation_time desc".to_owned(),
-        page_size: 100,
-        ..ListJobsRequest::default()
+    let all = named(api, &parent, id, "").await?;
+    let own = match all.len() {
+        0 | 1 => Vec::new(),
+        _ => own(api, &parent, id).await?,
     };
-    let jobs = api.list_jobs(request.clone()).await?.jobs;
-    let mut found: Vec<String> = jobs.into_iter().map(|job| job.name).collect();
-    if found.is_empty() {
-        found = arrays_called(api, request.parent, id).await?;
+    only(id, if own.is_empty() { &all } else { &own })
+}
+
+/// As [`named`], for the caller's jobs.
+async fn own(api: &Api, parent: &str, id: &str) -> Result<Vec<String>, Status> {
+    match caller(api).await? {
+        Some(user) => named(api, parent, id, &format!(" AND user = {user:?}")).await,
+        None => Ok(Vec::new()),
     }
-    match &found[..] {
+}
+
+/// Resource names of the jobs called `id`, or else of the arrays. `also` is appended to the filter.
+async fn named(api: &Api, parent: &str, id: &str, also: &str) -> Result<Vec<String>, Status> {
+    let query = Query {
+        parent: parent.to_owned(),
+        filter: format!("name = \"{id}\"{also}"),
+        order_by: "creation_time desc".to_owned(),
+    };
+    let jobs = api.query_jobs(&query).await?.jobs;
+    if jobs.is_empty() {
+        return arrays_called(api, query.parent, id, also).await;
+    }
+    Ok(jobs.into_iter().map(|job| job.name).collect())
+}
+
+fn only(id: &str, found: &[String]) -> Result<JobName, Error> {
+    match found {
         [only] => only
             .parse()
             .map_err(|_| Error::failure(format!("{only} is not a valid job name"))),
@@ -91,11 +160,16 @@ async fn called(api: &Api, parent: String, name: &str) -> Result<JobName, Error>
 }
 
 /// Resource names of the arrays that are called `id`. Only if their first jobs were deleted are all jobs read.
-async fn arrays_called(api: &Api, parent: String, id: &str) -> Result<Vec<String>, Status> {
+async fn arrays_called(
+    api: &Api,
+    parent: String,
+    id: &str,
+    also: &str,
+) -> Result<Vec<String>, Status> {
     let mut arrays = BTreeSet::new();
     for filter in [format!("name = \"{id}-0\""), format!("name : \"{id}-\"")] {
         if arrays.is_empty() {
-            let members = members_matching(api, parent.clone(), filter, id).await?;
+            let members = members_matching(api, parent.clone(), filter + also, id).await?;
             arrays.extend(
                 members
                     .iter()

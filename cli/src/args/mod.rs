@@ -1,6 +1,7 @@
 //! The flags that several nouns share (global options, workspace, experiment and deletion), and the modules that resolve their values to
 //! resource names. It must never depend on a noun.
 
+pub(crate) mod bare_names;
 pub(crate) mod bindings;
 pub(crate) mod defaults;
 pub(crate) mod dev_site;

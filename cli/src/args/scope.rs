@@ -161,6 +161,20 @@ pub(crate) fn any_experiment(arg: &ExperimentArg) -> Result<String, Error> {
     }
 }
 
+/// The same flags without the default experiment of `trainyard config`: all experiments, unless one is named.
+pub(crate) fn every_experiment(arg: &ExperimentArg) -> ExperimentArg {
+    ExperimentArg {
+        workspace: arg.workspace.clone(),
+        experiment: arg.experiment.clone().or_else(|| Some(ANY.to_owned())),
+    }
+}
+
+/// Whether an experiment is selected, but not its workspace.
+pub(crate) fn lacks_workspace(arg: &ExperimentArg) -> Result<bool, Error> {
+    let is_short = selected_experiment(arg)?.is_some_and(|name| name != ANY && !name.contains('/'));
+    Ok(is_short && selected_workspace(&arg.workspace)?.is_none())
+}
+
 /// Whether a parent stands for several.
 pub(crate) fn is_any(parent: &str) -> bool {
     parent.split('/').any(|segment| segment == ANY)

@@ -7,11 +7,13 @@ use trainyard_proto::v1::{
     GetExperimentRequest, Job, TerminateJobsRequest,
 };
 use trainyard_shared::client::new_request_id;
+use trainyard_shared::job::accessors::is_cancelled;
 
 use crate::api::{Api, Query};
 use crate::args::scope::{experiment_name, workspace};
 use crate::args::{Format, WaitArg, WorkspaceArg, YesArg};
 use crate::commands::job::metrics::Objective;
+use crate::commands::job::outcome::result;
 use crate::commands::job::selection::unfinished;
 use crate::commands::job::wait::many::until_ended;
 use crate::context::Context;
@@ -33,6 +35,7 @@ pub(crate) enum Command {
     /// List the experiments of a workspace
     List(WorkspaceArg),
     /// Cancel the unfinished jobs of an experiment
+    #[command(visible_alias = "cancel", aliases = ["stop", "kill"])]
     Terminate(TerminateArgs),
     /// Wait until all jobs of an experiment have finished; exits with 0 if all succeeded
     Wait(NameArg),
@@ -145,12 +148,13 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
             let name = experiment_name(&args.workspace, &args.name)?.to_string();
             let api = context.api()?;
             let tally = interruptible(wait(&api, &name, &mut Console::standard())).await?;
-            write(&format!(
-                "{} succeeded, {} failed\n",
-                count(tally.succeeded, "job"),
-                tally.failed
-            ))?;
-            return Ok(u8::from(tally.failed > 0));
+            match context.output().format() {
+                Format::Table | Format::Name => write(&tally.text())?,
+                Format::Json | Format::Yaml => context.output().value(&tally.json())?,
+            }
+            return Ok(u8::from(
+                !tally.failed.is_empty() || !tally.cancelled.is_empty(),
+            ));
         }
         Command::Delete(args) => {
             let name = experiment_name(&args.name.workspace, &args.name.name)?;
@@ -195,12 +199,17 @@ async fn show_best(context: &Context, parent: String, goal: &Objective) -> Resul
     })
 }
 
+/// Jobs that `wait` names because they did not succeed.
+const NAMED: usize = 20;
+
 /// How many jobs of an experiment are in which state.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct JobCounts {
     unfinished: u64,
     succeeded: u64,
-    failed: u64,
+    /// Resource names.
+    failed: Vec<String>,
+    cancelled: Vec<String>,
 }
 
 impl JobCounts {
@@ -209,7 +218,10 @@ impl JobCounts {
         for job in jobs {
             match job.execution_state() {
                 ExecutionState::Succeeded => tally.succeeded += 1,
-                ExecutionState::Failed => tally.failed += 1,
+                ExecutionState::Failed if is_cancelled(job) => {
+                    tally.cancelled.push(job.name.clone())
+                }
+                ExecutionState::Failed => tally.failed.push(job.name.clone()),
                 ExecutionState::Unspecified
                 | ExecutionState::Queued
                 | ExecutionState::Running
@@ -217,6 +229,24 @@ impl JobCounts {
             }
         }
         tally
+    }
+
+    fn text(&self) -> String {
+        let (succeeded, failed) = (count(self.succeeded, "job"), self.failed.len());
+        match self.cancelled.len() {
+            0 => format!("{succeeded} succeeded, {failed} failed\n"),
+            cancelled => format!("{succeeded} succeeded, {failed} failed, {cancelled} cancelled\n"),
+        }
+    }
+
+    fn json(&self) -> serde_json::Value {
+        serde_json::json!({
+            "succeeded": self.succeeded,
+            "failed": self.failed.len(),
+            "cancelled": self.cancelled.len(),
+            "failedJobs": self.failed,
+            "cancelledJobs": self.cancelled,
+        })
     }
 }
 
@@ -241,7 +271,24 @@ async fn wait(api: &Api, name: &str, console: &mut Console) -> Result<JobCounts,
         parent: name.to_owned(),
         ..Query::default()
     };
-    Ok(JobCounts::of(&api.query_jobs_checked(&query).await?.jobs))
+    let mut jobs = api.query_jobs_checked(&query).await?.jobs;
+    let tally = JobCounts::of(&jobs);
+    jobs.retain(|job| job.execution_state() == ExecutionState::Failed);
+    jobs.sort_by_key(is_cancelled);
+    for line in jobs
+        .iter()
+        .take(NAMED)
+        .filter_map(|job| result(job).into_iter().next())
+    {
+        console.line(&format!("trainyard: {line}"));
+    }
+    if jobs.len() > NAMED {
+        let more = jobs.len() - NAMED;
+        console.line(&format!(
+            "trainyard: and {more} more; `-o json` lists all of them"
+        ));
+    }
+    Ok(tally)
 }
 
 fn table(experiments: &[Experiment], now: &Timestamp) -> String {
@@ -304,7 +351,8 @@ mod tests {
         let expected = JobCounts {
             unfinished: 2,
             succeeded: 1,
-            failed: 1,
+            failed: vec![String::new()],
+            cancelled: Vec::new(),
         };
         assert_eq!(tally, expected);
     }

@@ -29,11 +29,11 @@ mod usage;
 mod user;
 mod workspace;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use trainyard_shared::daemon::man_pages::{COMMANDS, ManualArgs};
 
-use crate::args::{GlobalArgs, defaults};
+use crate::args::{GlobalArgs, bare_names, defaults};
 use crate::context::Context;
 use crate::error::Error;
 
@@ -45,7 +45,7 @@ use crate::error::Error;
     subcommand_required = true,
     arg_required_else_help = true,
     after_help = "Exit status: 0 success, 1 failure, 2 usage error. `run`, `job wait` and `job create --follow` exit with the job's exit \
-        code.\nTo cancel a job: trainyard job terminate -n JOB\nTo try Trainyard on this machine: trainyard dev"
+        code.\nNames work with or without -n: trainyard job show train\nTo try Trainyard on this machine: trainyard dev"
 )]
 pub(crate) struct Arguments {
     #[command(flatten)]
@@ -58,12 +58,19 @@ impl Arguments {
     /// Parses a command line. Unlike clap alone, this reads `run -it` as two flags.
     pub(crate) fn from_words(words: Vec<std::ffi::OsString>) -> Result<Self, clap::Error> {
         if let Some((spelled, words_after)) = run::short_flags::spelled_out(&words) {
-            let parsed = Self::try_parse_from(spelled)?;
+            let parsed = Self::parse_words(spelled)?;
             if matches!(&parsed.noun, Noun::Run(args) if args.command.len() <= words_after) {
                 return Ok(parsed);
             }
         }
-        Self::try_parse_from(words)
+        Self::parse_words(words)
+    }
+
+    /// Parses a command line in which a name may stand without `-n`.
+    fn parse_words(words: Vec<std::ffi::OsString>) -> Result<Self, clap::Error> {
+        let (mut grammar, line) = bare_names::expand(Self::command(), words);
+        let mut matches = grammar.try_get_matches_from_mut(line)?;
+        Self::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut grammar))
     }
 }
 
@@ -72,6 +79,19 @@ impl Arguments {
 pub(crate) enum Noun {
     /// Run a command as a job on a cluster and stream its output
     Run(Box<run::RunArgs>),
+    /// List your queued and running jobs
+    Ps(job::shortcuts::PsArgs),
+    /// Print the logs of a job, by default of your latest job
+    #[command(mut_arg("name", |name| name.required(false).default_value("").hide_default_value(true)))]
+    Logs(job::logs::LogsArgs),
+    /// Cancel jobs by name, or your jobs that match a filter
+    #[command(aliases = ["stop", "kill"])]
+    Cancel(job::terminate::TerminateArgs),
+    /// Print an entry for ~/.ssh/config that connects ssh, rsync and VS Code to a running job
+    SshConfig(job::ssh::ConfigArgs),
+    /// Connect stdin and stdout to an SSH server in a job; the ProxyCommand of ssh-config
+    #[command(hide = true)]
+    SshProxy(job::ssh::ProxyArgs),
     /// Manage workspaces, which contain clusters, file servers and experiments
     #[command(subcommand)]
     Workspace(workspace::Command),
@@ -154,6 +174,11 @@ pub(crate) async fn execute(arguments: Arguments) -> Result<u8, Error> {
 async fn dispatch(context: &Context, noun: Noun) -> Result<u8, Error> {
     match noun {
         Noun::Run(args) => run::run(context, &args).await,
+        Noun::Ps(args) => job::shortcuts::ps(context, args).await,
+        Noun::Logs(args) => job::shortcuts::logs(context, args).await,
+        Noun::Cancel(args) => job::shortcuts::cancel(context, args).await,
+        Noun::SshConfig(args) => job::ssh::config(context, &args).await,
+        Noun::SshProxy(args) => job::ssh::proxy(context, &args).await,
         Noun::Config(command) => config::run(context, command),
         Noun::Workspace(command) => workspace::run(context, command).await,
         Noun::Cluster(command) => cluster::run(context, command).await,
@@ -174,7 +199,9 @@ async fn dispatch(context: &Context, noun: Noun) -> Result<u8, Error> {
         Noun::Cert(command) => cert::run(context, command).await,
         Noun::Backup(command) => backup::run(context, command).await,
         Noun::Completion(command) => completion::run(&command, &mut Arguments::command()),
-        Noun::CompleteNames(command) => completion::names::run(context, &command).await,
+        Noun::CompleteNames(command) => {
+            completion::names::run(context, &command, &Arguments::command()).await
+        }
         Noun::Dev(command) => dev::run(command).await,
         Noun::Manual(manual) => manual
             .write(&Arguments::command(), COMMANDS)

@@ -80,6 +80,56 @@ pub(crate) async fn run(
     Ok(u8::try_from(end.exit_code).unwrap_or(u8::MAX))
 }
 
+/// Runs a command in a job without input and returns its stdout. If it fails, its stderr is the error.
+pub(crate) async fn output(api: &Api, start: ExecStart) -> Result<String, Error> {
+    let (_to, mut answers) = begin(api, ExecTarget::Job, &start).await?;
+    let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim_end().to_owned();
+    loop {
+        match answers.message().await.map_err(lost)?.and_then(|a| a.kind) {
+            Some(exec_response::Kind::Stdout(bytes)) => stdout.extend(bytes),
+            Some(exec_response::Kind::Stderr(bytes)) => stderr.extend(bytes),
+            Some(exec_response::Kind::End(end)) if end.exit_code == 0 => return Ok(text(&stdout)),
+            Some(exec_response::Kind::End(end)) => {
+                return Err(Error::failure(match text(&stderr) {
+                    said if !said.is_empty() => said,
+                    _ => format!(
+                        "a command in the job exited with status {} {}",
+                        end.exit_code, end.message
+                    ),
+                }));
+            }
+            Some(exec_response::Kind::Begin(_)) => {}
+            None => return Err(lost(Status::cancelled("the stream ended early")).into()),
+        }
+        stdout.truncate(CHUNK_BYTES);
+        stderr.truncate(CHUNK_BYTES);
+    }
+}
+
+/// The program and arguments for the words after `--`. As with `trainyard run`, a single word with spaces is a line for bash.
+pub(crate) fn command(words: Vec<String>) -> Vec<String> {
+    let line = match &words[..] {
+        [word] if word.contains(char::is_whitespace) => word,
+        _ => return words,
+    };
+    let line = match line.starts_with(['/', '.']) {
+        // It may also be the path of a program.
+        true => format!("[ ! -f {0} ] || exec {0}; {line}", quoted(line)),
+        false => line.clone(),
+    };
+    vec!["/bin/bash".to_owned(), "-c".to_owned(), line]
+}
+
+/// Quotes a word for a shell.
+pub(crate) fn quoted(word: &str) -> String {
+    let plain = |c: char| c.is_ascii_alphanumeric() || "_@%+=:,./-".contains(c);
+    if !word.is_empty() && word.chars().all(plain) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
 type RequestSender = mpsc::Sender<ExecRequest>;
 
 /// Begins the command, at another scheduler if the first does not answer, but never twice.

@@ -79,6 +79,12 @@ fn with_names(shell: Shell, script: &str) -> String {
                 let files = format!(":{value}:_default");
                 script = script.replace(&files, &format!(":{value}:_trainyard_names"));
             }
+            // A name may also stand without its flag.
+            let script = script.replacen(
+                "\n_trainyard() {\n",
+                "\n_trainyard() {\n    [[ $PREFIX != -* ]] && _trainyard_offer_names && return\n",
+                1,
+            );
             // The last lines of the script may call it already.
             let (head, rest) = script.split_once('\n').unwrap_or((&script, ""));
             format!("{head}\n{}{rest}", include_str!("names.zsh"))

@@ -10,3 +10,6 @@ function __trainyard_names
         __fish_complete_path (string replace -r '^--[^=]+=' '' -- (commandline -ct))
     end
 end
+
+# A name may also stand without its flag.
+complete -c trainyard -a '(trainyard complete-names (commandline -opc)[2..] 2>/dev/null)'

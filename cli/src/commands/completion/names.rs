@@ -8,6 +8,7 @@ use tokio::time::timeout;
 use trainyard_proto::v1::{ListJobsRequest, ListNodeClassesRequest, ListWorkspacesRequest};
 
 use crate::api::Api;
+use crate::args::bare_names::Scan;
 use crate::args::scope::{any_experiment, any_workspace, is_any};
 use crate::args::{ExperimentArg, WorkspaceArg};
 use crate::context::Context;
@@ -41,43 +42,42 @@ enum ResourceKind {
 }
 
 impl ResourceKind {
-    fn of_noun(noun: &str) -> Option<Self> {
-        Some(match noun {
-            "workspace" => Self::Workspace,
-            "cluster" => Self::Cluster,
-            "experiment" => Self::Experiment,
-            "job" => Self::Job,
-            "node" => Self::Node,
-            "node-class" => Self::NodeClass,
-            "file-server" => Self::FileServer,
+    /// By the placeholder that `--help` shows for the name.
+    fn of_placeholder(placeholder: &str) -> Option<Self> {
+        Some(match placeholder {
+            "WORKSPACE" => Self::Workspace,
+            "CLUSTER" => Self::Cluster,
+            "EXPERIMENT" => Self::Experiment,
+            "JOB" => Self::Job,
+            "NODE" => Self::Node,
+            "CLASS" => Self::NodeClass,
+            "FILESERVER" => Self::FileServer,
             _ => return None,
         })
     }
 }
 
 /// What is to be named after these words; `None`: nothing that schedulers know.
-fn wanted(words: &[String]) -> Option<ResourceKind> {
+fn wanted(grammar: &clap::Command, words: &[String]) -> Option<ResourceKind> {
     // Bash has `--name=` as two words.
     let words = match words {
         [before @ .., last] if last == "=" => before,
         words => words,
     };
-    let noun = words.first().map_or("", String::as_str);
-    // Several jobs may follow one flag.
-    let flag = words.iter().rev().find(|word| word.starts_with('-'))?;
-    let is_last = words.last() == Some(flag);
-    let is_new = words.iter().any(|word| word == "create");
-    let kind = match flag.as_str() {
+    let scan = Scan::new(grammar, words);
+    if let Some(flag) = scan.next_name() {
+        let is_new = scan.verbs().last() == Some(&"create");
+        return ResourceKind::of_placeholder(flag.get_value_names()?.first()?).filter(|_| !is_new);
+    }
+    Some(match words.last()?.as_str() {
         "-w" | "--workspace" => ResourceKind::Workspace,
         "-e" | "--experiment" => ResourceKind::Experiment,
         "-c" | "--cluster" => ResourceKind::Cluster,
-        "-j" | "--job" | "--depends-on" => ResourceKind::Job,
+        "--depends-on" => ResourceKind::Job,
         "--node" => ResourceKind::Node,
         "--nfs" => ResourceKind::FileServer,
-        "-n" | "--name" if !is_new => ResourceKind::of_noun(noun)?,
         _ => return None,
-    };
-    (is_last || kind == ResourceKind::Job && flag != "--depends-on").then_some(kind)
+    })
 }
 
 /// The value that a flag has on the line.
@@ -89,8 +89,12 @@ fn value(words: &[String], short: &str, long: &str) -> Option<String> {
 }
 
 /// Prints the names, one a line.
-pub(crate) async fn run(context: &Context, command: &Command) -> Result<u8, Error> {
-    let Some(kind) = wanted(&command.words) else {
+pub(crate) async fn run(
+    context: &Context,
+    command: &Command,
+    grammar: &clap::Command,
+) -> Result<u8, Error> {
+    let Some(kind) = wanted(grammar, &command.words) else {
         return Ok(0);
     };
     let names = timeout(TIMEOUT, names(context, kind, &command.words)).await;
@@ -156,7 +160,6 @@ async fn names(
 
 /// The newest jobs: nobody types those of last year.
 async fn jobs(api: &Api, parent: String) -> Result<Vec<String>, Error> {
-    let is_any = is_any(&parent);
     let request = ListJobsRequest {
         parent,
         order_by: "creation_time desc".to_owned(),
@@ -164,9 +167,15 @@ async fn jobs(api: &Api, parent: String) -> Result<Vec<String>, Error> {
         ..ListJobsRequest::default()
     };
     let jobs = api.list_jobs(request).await?.jobs;
-    let shown = jobs.iter().map(|job| match is_any {
-        true => ids(&job.name),
-        false => last_segment(&job.name).to_owned(),
+    let is_shared = |id: &str| {
+        jobs.iter()
+            .filter(|job| last_segment(&job.name) == id)
+            .count()
+            > 1
+    };
+    let shown = jobs.iter().map(|job| match last_segment(&job.name) {
+        id if is_shared(id) => ids(&job.name),
+        id => id.to_owned(),
     });
     Ok(shown.collect())
 }
@@ -192,9 +201,17 @@ mod tests {
             ("job create -n", None),
             ("job create -f", None),
             ("job", None),
+            ("logs -f", Some(ResourceKind::Job)),
+            ("logs a", None),
+            ("logs --tail", None),
+            ("cancel a", Some(ResourceKind::Job)),
+            ("cluster show -w lab", Some(ResourceKind::Cluster)),
+            ("node token delete", None),
+            ("run", None),
         ] {
             let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
-            assert_eq!(wanted(&words), kind, "{line}");
+            let grammar = <crate::commands::Arguments as clap::CommandFactory>::command();
+            assert_eq!(wanted(&grammar, &words), kind, "{line}");
         }
     }
 }

@@ -1,6 +1,8 @@
 
 # Names of workspaces, jobs and so on come from the schedulers.
-_trainyard_names() {
+_trainyard_names() { _trainyard_offer_names || _default; }
+
+_trainyard_offer_names() {
     local -a typed names
     local word=''
     typed=(${(z)LBUFFER})
@@ -10,5 +12,5 @@ _trainyard_names() {
         if [[ $word == --*=* ]]; then typed+=(${word%%=*}); fi
     fi
     names=(${(f)"$(trainyard complete-names ${typed[2,-1]} 2>/dev/null)"})
-    if (( $#names )); then compadd -a names; else _default; fi
+    (( $#names )) && compadd -a names
 }

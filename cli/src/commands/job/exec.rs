@@ -32,7 +32,7 @@ pub(crate) struct ExecArgs {
     part: JobNodeArgs,
     #[command(flatten)]
     streams: StreamArgs,
-    /// Program to run and its arguments
+    /// Program to run and its arguments; a single argument with spaces is a bash command line
     #[arg(required = true, last = true, value_name = "CMD")]
     command: Vec<String>,
 }
@@ -47,7 +47,8 @@ pub(crate) struct ShellArgs {
 
 /// Runs the command; its exit status is this program's.
 pub(super) async fn exec(context: &Context, args: ExecArgs) -> Result<u8, Error> {
-    begin(context, &args.name, args.part, args.command, args.streams).await
+    let command = remote_exec::command(args.command);
+    begin(context, &args.name, args.part, command, args.streams).await
 }
 
 /// Opens a shell. Without a terminal here it reads commands from stdin.

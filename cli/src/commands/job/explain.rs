@@ -11,6 +11,7 @@ use trainyard_proto::v1::{
 use trainyard_shared::text::duration;
 
 use super::outcome::reasons;
+use super::selection::as_array;
 use super::state::{is_final, state};
 use crate::args::Format;
 use crate::args::job_name::NameArg;
@@ -22,8 +23,14 @@ use crate::output::text::{abbreviated_list, age, count, ids, last_segment, now, 
 
 /// Explains one job.
 pub(super) async fn run(context: &Context, args: &NameArg) -> Result<u8, Error> {
-    let name = args.find(context).await?.to_string();
-    let api = context.api()?;
+    let found = args.find(context).await?;
+    let (name, api) = (found.to_string(), context.api()?);
+    if let Some(first) = as_array(&api, &found).await?.first() {
+        return Err(Error::failure(format!(
+            "{name} is an array; pass one of its jobs, such as {}",
+            last_segment(&first.name)
+        )));
+    }
     let explanation = api
         .explain_job(ExplainJobRequest { name: name.clone() })
         .await?;

@@ -19,7 +19,7 @@ use trainyard_proto::v1::{
 use trainyard_shared::daemon::spawn;
 
 use super::exec::JobNodeArgs;
-use super::state::{is_finished, state};
+use super::state::{is_finished, shown_state};
 use super::wait::running;
 use crate::api::Api;
 use crate::args::job_name::{NameArg, flags};
@@ -78,7 +78,7 @@ pub(super) async fn run(context: &Context, args: ForwardArgs) -> Result<u8, Erro
         let listener = listen(*ports, &format!("trainyard job forward {}", flags(&name))).await?;
         let here = listener.local_addr()?;
         note(&format!(
-            "forwarding http://{here} to port {} of {name}; press Ctrl-C to stop",
+            "http://{here} is forwarded to port {} of {name}; press Ctrl-C to stop",
             ports.there
         ));
         listeners.push((listener, ports.there));
@@ -97,7 +97,7 @@ pub(super) async fn run(context: &Context, args: ForwardArgs) -> Result<u8, Erro
             now = job.message() => match now? {
                 Some(job) if !is_finished(&job) => {}
                 Some(job) => {
-                    note(&format!("{name} has {}", state(job.execution_state())));
+                    note(&format!("{name} has finished: {}", shown_state(&job)));
                     return Ok(0);
                 }
                 None => return Ok(0),

@@ -6,7 +6,7 @@ use trainyard_shared::job::log_metrics::{
 };
 
 use super::parameters::parameters;
-use super::state::state;
+use super::state::shown_state;
 use crate::output::table::{Table, one_line};
 use crate::output::text::{abbreviated_list, ids, last_segment};
 
@@ -151,7 +151,7 @@ impl Objective {
                 last_segment(&job.name).to_owned(),
                 short(score.best),
                 short(score.last),
-                state(job.execution_state()),
+                shown_state(job),
                 parameters(job),
             ]);
         }

@@ -1,4 +1,4 @@
-//! `trainyard job`: create, validate, show, list, export, delete, terminate, retry, update, hold, release, requeue, signal, wait, top, explain, logs, exec, shell, forward, file.
+//! `trainyard job`: create, validate, show, list, export, delete, terminate, retry, update, hold, release, requeue, signal, wait, top, explain, logs, exec, shell, forward, ssh-config, file.
 
 mod bulk;
 mod change;
@@ -11,15 +11,17 @@ mod file;
 pub(crate) mod follow;
 mod forward;
 mod list;
-mod logs;
+pub(crate) mod logs;
 pub(crate) mod metrics;
-mod outcome;
+pub(crate) mod outcome;
 mod parameters;
 pub(crate) mod results;
 pub(crate) mod selection;
+pub(crate) mod shortcuts;
 mod show;
+pub(crate) mod ssh;
 pub(crate) mod state;
-mod terminate;
+pub(crate) mod terminate;
 mod validate;
 pub(crate) mod wait;
 
@@ -47,6 +49,7 @@ pub(crate) enum Command {
     /// Delete jobs; unfinished jobs are terminated first
     Delete(delete::DeleteArgs),
     /// Cancel jobs: stop (kill) running jobs and remove queued jobs from the queue
+    #[command(visible_aliases = ["cancel", "stop", "kill"])]
     Terminate(terminate::TerminateArgs),
     /// Retry failed jobs with the same settings and parameters
     Retry(change::RetryArgs),
@@ -74,6 +77,8 @@ pub(crate) enum Command {
     Shell(exec::ShellArgs),
     /// Forward local ports to a job, for example for TensorBoard or Jupyter
     Forward(forward::ForwardArgs),
+    /// Print an entry for ~/.ssh/config that connects ssh, rsync and VS Code to a running job
+    SshConfig(ssh::ConfigArgs),
     /// List, download or stream the files that a job wrote
     #[command(subcommand)]
     File(file::Command),
@@ -85,7 +90,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
         Command::Create(args) => create::run(context, *args).await,
         Command::Validate(args) => validate::run(context, &args),
         Command::Show(args) => show::run(context, &args).await,
-        Command::List(args) => list::run(context, &args).await,
+        Command::List(args) => list::run(context, &args, None).await,
         Command::Export(args) => export::run(context, &args).await,
         Command::Delete(args) => delete::run(context, &args).await,
         Command::Terminate(args) => terminate::run(context, &args).await,
@@ -106,6 +111,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
         Command::Exec(args) => exec::exec(context, args).await,
         Command::Shell(args) => exec::shell(context, args).await,
         Command::Forward(args) => forward::run(context, args).await,
+        Command::SshConfig(args) => ssh::config(context, &args).await,
         Command::File(command) => file::run(context, command).await,
     }
 }

@@ -4,6 +4,7 @@
 use prost_types::Timestamp;
 use trainyard_proto::v1::{BatchAiError, ExecutionState, Job};
 use trainyard_shared::job::oom_kills;
+use trainyard_shared::job::accessors::{JOB_TERMINATED, is_cancelled};
 use trainyard_shared::names::JobName;
 
 use crate::args::job_name::flags;
@@ -13,12 +14,23 @@ use crate::output::text::{last_segment, length, seconds_between, short};
 const OUTSIDE: &[&str] = &["NodeLost", "JobTerminated"];
 
 /// How a job that has ended did, in one sentence and a line per further error.
-pub(super) fn result(job: &Job) -> Vec<String> {
+pub(crate) fn result(job: &Job) -> Vec<String> {
     let info = job.execution_info.clone().unwrap_or_default();
     let took = took(info.start_time.as_ref(), info.end_time.as_ref());
     let name = last_segment(&job.name);
     if job.execution_state() == ExecutionState::Succeeded {
         let mut lines = vec![format!("{name} succeeded{took}")];
+        lines.extend(warnings(job));
+        return lines;
+    }
+    if is_cancelled(job) {
+        let by = match job.ended_by.as_str() {
+            "" => String::new(),
+            user => format!(" by {user}"),
+        };
+        let others = info.errors.iter().filter(|it| it.code != JOB_TERMINATED);
+        let mut lines = vec![format!("{name} was cancelled{by}{took}")];
+        lines.extend(others.map(|error| format!("  {}", error_text(error))));
         lines.extend(warnings(job));
         return lines;
     }

@@ -17,7 +17,7 @@ use super::file;
 use super::logs::path;
 use super::outcome::error_text;
 use super::results;
-use super::state::{is_finished, state};
+use super::state::{is_finished, shown_state};
 use crate::api::Api;
 use crate::api::errors::is_not_found;
 use crate::args::Format;
@@ -160,7 +160,7 @@ fn array_details(name: &str, jobs: &[Job]) -> String {
         let word = if is_held {
             "held".to_owned()
         } else {
-            state(job.execution_state()).to_string()
+            shown_state(job)
         };
         *states.entry(word).or_default() += 1;
     }
@@ -249,7 +249,7 @@ fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Times
     };
     let info = job.execution_info.clone().unwrap_or_default();
     let since = age(job.execution_state_transition_time.as_ref(), now);
-    let mut state = state(job.execution_state());
+    let mut state = shown_state(job);
     if !since.is_empty() {
         state = match is_finished(job) {
             true => format!("{state} {since} ago"),

@@ -4,6 +4,7 @@
 //! what a process can return (1 to 255), or 1 if the job has none, for example because it was terminated.
 
 use trainyard_proto::v1::{ExecutionState, Job};
+use trainyard_shared::job::accessors::{CANCELLED, is_cancelled};
 
 use crate::error::FAILURE;
 use crate::output::text::short;
@@ -29,6 +30,14 @@ pub(crate) fn state(state: ExecutionState) -> String {
     match state {
         ExecutionState::Unspecified => "unknown".to_owned(),
         state => short(state.as_str_name(), "EXECUTION_STATE_"),
+    }
+}
+
+/// The state of a job as people see it: `cancelled` is `failed` in the API.
+pub(crate) fn shown_state(job: &Job) -> String {
+    match is_cancelled(job) {
+        true => CANCELLED.to_owned(),
+        false => state(job.execution_state()),
     }
 }
 

@@ -2,9 +2,10 @@
 
 use clap::Args;
 use trainyard_proto::v1::{Job, JobAction};
+use trainyard_shared::job::accessors::is_cancelled;
 
 use super::bulk::{self, action};
-use super::selection::SelectionArgs;
+use super::selection::{SelectionArgs, Target};
 use super::state::{is_finished, state};
 use super::wait::many::{JobEnd, fetch, until_ended};
 use crate::api::Api;
@@ -13,16 +14,19 @@ use crate::error::Error;
 use crate::output::console::Console;
 use crate::output::text::count;
 
-/// Code of the error of a job that was ended on request.
-const TERMINATED: &str = "JobTerminated";
+/// What the output calls a job that is stopping, and one that has stopped.
+type Words = [&'static str; 2];
+const TERMINATE: Words = ["terminating", "terminated"];
+/// The words of `trainyard cancel`.
+pub(super) const CANCEL: Words = ["cancelling", "cancelled"];
 
 #[derive(Debug, Args)]
 pub(crate) struct TerminateArgs {
     #[command(flatten)]
-    jobs: SelectionArgs,
+    pub(super) jobs: SelectionArgs,
     /// Do not wait until the jobs have stopped
     #[arg(long)]
-    no_wait: bool,
+    pub(super) no_wait: bool,
     /// Accepted for compatibility; this command never asks for confirmation
     #[arg(short, long, hide = true)]
     yes: bool,
@@ -31,25 +35,29 @@ pub(crate) struct TerminateArgs {
 /// Runs the command.
 pub(super) async fn run(context: &Context, args: &TerminateArgs) -> Result<u8, Error> {
     let target = args.jobs.target(context).await?;
+    terminate(context, &target, args.no_wait, TERMINATE).await
+}
+
+/// Cancels the jobs and prints the result.
+pub(super) async fn terminate(
+    context: &Context,
+    target: &Target,
+    no_wait: bool,
+    words: Words,
+) -> Result<u8, Error> {
     let api = context.api()?;
-    let result = bulk::apply(&api, &target, &action(JobAction::Terminate)).await?;
-    let jobs = if args.no_wait {
+    let result = bulk::apply(&api, target, &action(JobAction::Terminate)).await?;
+    let jobs = if no_wait {
         fetch(&api, &result.jobs.iter().cloned().collect()).await?
     } else {
         wait_for_ends(&api, &result.jobs, &mut Console::standard()).await?
     };
     let jobs: Vec<Job> = jobs.into_iter().filter_map(|(_, job)| job).collect();
-    bulk::print_jobs(context, &target, &jobs, |job| {
-        format!("{}\n", outcome_line(job))
+    bulk::print_jobs(context, target, &jobs, |job| {
+        format!("{}\n", outcome_line(job, words))
     })?;
-    bulk::conclude(
-        &result,
-        if args.no_wait {
-            "terminating"
-        } else {
-            "terminated"
-        },
-    )
+    let [stopping, stopped] = words;
+    bulk::conclude(&result, if no_wait { stopping } else { stopped })
 }
 
 /// The jobs once they have ended, in the order given; none for one that was deleted.
@@ -83,16 +91,14 @@ pub(super) async fn wait_for_ends(
 }
 
 /// What to say of a job that was to be ended: it may have ended by itself before.
-fn outcome_line(job: &Job) -> String {
-    let info = job.execution_info.clone().unwrap_or_default();
-    let is_terminated = info.errors.iter().any(|error| error.code == TERMINATED);
-    if is_finished(job) && !is_terminated {
+fn outcome_line(job: &Job, [stopping, stopped]: Words) -> String {
+    if is_finished(job) && !is_cancelled(job) {
         let state = state(job.execution_state());
         format!("{} had already finished: {state}", job.name)
     } else if is_finished(job) {
-        format!("terminated {}", job.name)
+        format!("{stopped} {}", job.name)
     } else {
-        format!("terminating {}", job.name)
+        format!("{stopping} {}", job.name)
     }
 }
 
@@ -101,7 +107,6 @@ mod tests {
     use trainyard_proto::v1::{BatchAiError, ExecutionInfo, ExecutionState};
 
     use super::*;
-    use crate::commands::job::selection::Target;
     use crate::testing::{CapturedOutput, EXPERIMENT, FakeScheduler, name_of};
 
     #[test]
@@ -111,19 +116,22 @@ mod tests {
             execution_state: ExecutionState::Succeeded.into(),
             ..Job::default()
         };
-        assert_eq!(outcome_line(&job), "j had already finished: succeeded");
+        assert_eq!(
+            outcome_line(&job, TERMINATE),
+            "j had already finished: succeeded"
+        );
         job.set_execution_state(ExecutionState::Failed);
         let error = BatchAiError {
-            code: TERMINATED.into(),
+            code: "JobTerminated".into(),
             ..BatchAiError::default()
         };
         job.execution_info = Some(ExecutionInfo {
             errors: vec![error],
             ..ExecutionInfo::default()
         });
-        assert_eq!(outcome_line(&job), "terminated j");
+        assert_eq!(outcome_line(&job, TERMINATE), "terminated j");
         job.set_execution_state(ExecutionState::Terminating);
-        assert_eq!(outcome_line(&job), "terminating j");
+        assert_eq!(outcome_line(&job, TERMINATE), "terminating j");
     }
 
     #[tokio::test]

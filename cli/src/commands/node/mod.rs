@@ -76,7 +76,7 @@ pub(crate) struct ExecArgs {
     name: NameArg,
     #[command(flatten)]
     streams: StreamArgs,
-    /// Program to run and its arguments
+    /// Program to run and its arguments; a single argument with spaces is a bash command line
     #[arg(last = true, value_name = "CMD")]
     command: Vec<String>,
 }
@@ -139,7 +139,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
         Command::Exec(args) => {
             let start = ExecStart {
                 node: node_name(&args.name.name)?.to_string(),
-                command: args.command,
+                command: remote_exec::command(args.command),
                 ..ExecStart::default()
             };
             return remote_exec::run(&context.api()?, ExecTarget::Node, start, args.streams).await;

@@ -56,6 +56,7 @@ mod results;
 mod robustness;
 mod run_command;
 mod secrets;
+mod ssh;
 mod storage;
 mod traces;
 mod training;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use trainyard_proto::v1::{FileInfo, GetJobRequest, StreamLogsRequest};
 
-use super::state::{is_finished, state};
+use super::state::{is_finished, shown_state};
 use crate::api::Api;
 use crate::api::errors::is_not_found;
 use crate::context::Context;
@@ -142,7 +142,7 @@ pub(super) async fn stream(
 }
 
 fn state_of(job: &trainyard_proto::v1::Job) -> String {
-    state(job.execution_state())
+    shown_state(job)
 }
 
 fn file_text(request: &StreamLogsRequest) -> &str {

@@ -13,13 +13,15 @@ use clap::Args;
 use tokio::time::{Instant, interval, sleep_until};
 use tonic::{Code, Status};
 use trainyard_proto::v1::{Job, WatchEvent, WatchEventType, WatchRequest, watch_event};
+use trainyard_shared::job::accessors::array_name;
 
 use crate::api::{Api, Query};
+use crate::args::job_name::with_workspace;
 use crate::args::scope::any_experiment;
 use crate::args::{ExperimentArg, Format};
 use crate::context::Context;
 use crate::error::Error;
-use crate::output::console::Console;
+use crate::output::console::{Console, note};
 use crate::output::text::now;
 use crate::wait::interruptible;
 use estimates::{StartEstimates, starts};
@@ -35,7 +37,8 @@ const AGE_EVERY: Duration = Duration::from_secs(1);
 #[derive(Debug, Args)]
 #[command(
     after_help = "FILTER is one or more comparisons joined by AND. The operators are = != < <= > >= and : (contains). The fields are name, \
-        state, cluster, tool_type, user, node_count, priority, creation_time, exit_code, array and blamed_node. Example:\n  --filter \
+        state, cluster, tool_type, user, node_count, priority, creation_time, exit_code, array and blamed_node. `state = cancelled` matches cancelled \
+        jobs; `state = failed` includes them. Example:\n  --filter \
         'state = running AND cluster = gpu AND creation_time > \"2031-05-17T08:30:00Z\"'\n\nOn a terminal, the jobs of an array share \
         one row and columns that do not fit are hidden; `-o wide` shows everything.\n\nWith --watch, a terminal shows a live table. \
         Otherwise the list is printed first, followed by one line for each change. With -o json each line is a job, or {\"name\": ..., \
@@ -43,7 +46,7 @@ const AGE_EVERY: Duration = Duration::from_secs(1);
 )]
 pub(crate) struct ListArgs {
     #[command(flatten)]
-    experiment: ExperimentArg,
+    pub(super) experiment: ExperimentArg,
     /// List only jobs that match; see below
     #[arg(
         long,
@@ -51,7 +54,7 @@ pub(crate) struct ListArgs {
         default_value = "",
         hide_default_value = true
     )]
-    filter: String,
+    pub(super) filter: String,
     /// Sort by name or creation_time, optionally followed by desc [default: name; newest first on a terminal]
     #[arg(
         long,
@@ -68,8 +71,12 @@ pub(crate) struct ListArgs {
     watch: bool,
 }
 
-/// Runs the command.
-pub(super) async fn run(context: &Context, args: &ListArgs) -> Result<u8, Error> {
+/// Runs the command. `if_empty` is a note for an empty table.
+pub(super) async fn run(
+    context: &Context,
+    args: &ListArgs,
+    if_empty: Option<&str>,
+) -> Result<u8, Error> {
     // Who asks for an array by its UUID wants its jobs.
     let width = context.width().filter(|_| !args.filter.contains("array"));
     let order_by = match args.order_by.as_str() {
@@ -77,14 +84,21 @@ pub(super) async fn run(context: &Context, args: &ListArgs) -> Result<u8, Error>
         order => order,
     };
     let query = Query {
-        parent: any_experiment(&args.experiment)?,
+        parent: any_experiment(&with_workspace(context, &args.experiment).await?)?,
         filter: args.filter.clone(),
         order_by: order_by.to_owned(),
     };
     let api = context.api()?;
     let output = context.output();
     if !args.watch {
-        let listing = api.query_jobs_checked(&query).await?;
+        let mut listing = api.query_jobs_checked(&query).await?;
+        let by_name = !order_by.contains("creation_time");
+        if by_name && matches!(output.format(), Format::Table | Format::Name) {
+            listing.jobs.sort_by_cached_key(sort_name);
+            if order_by.contains("desc") {
+                listing.jobs.reverse();
+            }
+        }
         let starts = match output.format() {
             Format::Table => starts(&api, &listing.jobs).await,
             Format::Name | Format::Json | Format::Yaml => StartEstimates::new(),
@@ -96,6 +110,12 @@ pub(super) async fn run(context: &Context, args: &ListArgs) -> Result<u8, Error>
             };
             viewed(jobs, &query.parent, &starts, &now(), view)
         })?;
+        if let Some(hint) = if_empty
+            && listing.jobs.is_empty()
+            && output.format() == Format::Table
+        {
+            note(hint);
+        }
         return Ok(0);
     }
     let format = output.format();
@@ -166,6 +186,15 @@ fn prefix(parent: &str) -> String {
         format!("{parent}/jobs/")
     } else {
         format!("{}/", known.join("/"))
+    }
+}
+
+/// A job's name for sorting, in which the jobs of an array are in order of index: `a-2` before `a-10`.
+fn sort_name(job: &Job) -> String {
+    match (&job.array, array_name(&job.name)) {
+        // No job has a name that ends with a slash.
+        (Some(array), Some(name)) => format!("{name}-{:010}/", array.index),
+        _ => job.name.clone(),
     }
 }
 
@@ -244,7 +273,7 @@ impl<'a> Rows<'a> {
             let index = job.array.as_ref().map_or(0, |array| array.index);
             (job.sequence, index, job.name.clone())
         } else {
-            (0, 0, job.name.clone())
+            (0, 0, sort_name(&job))
         };
         self.keys.insert(job.name.clone(), key.clone());
         self.jobs.insert(key, job);
@@ -361,6 +390,19 @@ mod tests {
         assert_eq!(order("name desc"), "cba");
         assert_eq!(order("creation_time"), "bca");
         assert_eq!(order("creation_time desc"), "acb");
+    }
+
+    #[test]
+    fn the_jobs_of_an_array_are_sorted_by_index() {
+        let member = |index| Job {
+            name: name_of(&format!("a-{index}")),
+            array: Some(trainyard_proto::v1::JobArrayMember {
+                index,
+                ..Default::default()
+            }),
+            ..Job::default()
+        };
+        assert!(sort_name(&member(2)) < sort_name(&member(10)));
     }
 
     #[test]

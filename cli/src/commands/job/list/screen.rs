@@ -13,7 +13,7 @@ use super::table::table;
 use crate::args::Format;
 use crate::args::scope::is_any;
 use crate::commands::job::show::exit_code;
-use crate::commands::job::state::state;
+use crate::commands::job::state::shown_state;
 use crate::error::Error;
 use crate::output::console::Console;
 use crate::output::stream_item;
@@ -71,16 +71,14 @@ impl Screen for InPlace {
 
 /// `3 jobs: 1 queued, 2 running`.
 fn summary(jobs: &[&Job]) -> String {
-    let mut by_state: BTreeMap<i32, (String, u64)> = BTreeMap::new();
+    let mut by_state: BTreeMap<(i32, String), u64> = BTreeMap::new();
     for job in jobs {
-        let entry = by_state
-            .entry(job.execution_state)
-            .or_insert_with(|| (state(job.execution_state()), 0));
-        entry.1 += 1;
+        let state = (job.execution_state, shown_state(job));
+        *by_state.entry(state).or_default() += 1;
     }
     let states: Vec<String> = by_state
-        .values()
-        .map(|(state, number)| format!("{number} {state}"))
+        .iter()
+        .map(|((_, state), number)| format!("{number} {state}"))
         .collect();
     let total = count(jobs.len() as u64, "job");
     if states.is_empty() {
@@ -149,7 +147,7 @@ impl Lines {
 
 /// State, and the exit code when there is one.
 fn status(job: &Job) -> String {
-    let state = state(job.execution_state());
+    let state = shown_state(job);
     match exit_code(job) {
         code if code.is_empty() || code == "0" => state,
         code => format!("{state} with exit code {code}"),

@@ -10,7 +10,7 @@ use crate::args::scope::is_any;
 use crate::commands::job::metrics;
 use crate::commands::job::parameters::parameters;
 use crate::commands::job::show::{cluster, exit_code, nodes};
-use crate::commands::job::state::{is_finished, state};
+use crate::commands::job::state::{is_finished, shown_state};
 use crate::output::table::Table;
 use crate::output::text::{age, ids, last_segment, length, seconds_between, starts_in};
 
@@ -195,7 +195,7 @@ fn state_of(job: &Job) -> String {
     if job.held && job.execution_state() == ExecutionState::Queued {
         "held".to_owned()
     } else {
-        state(job.execution_state())
+        shown_state(job)
     }
 }
 

@@ -17,19 +17,21 @@ use trainyard_shared::names::JobName;
 use super::file;
 use super::follow::{Attempts, Follow, Label, Lines, Options, prefixes, reported_files};
 use super::outcome::reasons;
-use super::state::{is_finished, state};
+use super::selection::as_array;
+use super::state::{is_finished, shown_state};
 use crate::api::Api;
 use crate::api::errors::is_no_file;
 use crate::args::job_name::{NameArg, flags};
 use crate::context::Context;
-use crate::error::Error;
-use crate::output::console::Console;
+use crate::error::{Error, INTERRUPTED};
+use crate::output::console::{Console, note};
+use crate::output::text::last_segment;
 use start::Start;
 
 #[derive(Debug, Args)]
 pub(crate) struct LogsArgs {
     #[command(flatten)]
-    name: NameArg,
+    pub(super) name: NameArg,
     /// Print only this file of the stdouterr directory, such as stdout-1.txt or execution.log
     #[arg(long, value_name = "NAME")]
     file: Option<String>,
@@ -65,6 +67,35 @@ impl LogsArgs {
 pub(super) async fn run(context: &Context, args: &LogsArgs) -> Result<u8, Error> {
     let name = args.name.find(context).await?;
     let api = context.api()?;
+    let members = as_array(&api, &name).await?;
+    if members.is_empty() {
+        return print(api, name, args).await;
+    }
+    let mut status = 0;
+    for member in members {
+        let Ok(name) = member.name.parse() else {
+            continue;
+        };
+        note(&format!("==> {} <==", last_segment(&member.name)));
+        if member.attempts.is_empty() && (!args.follow || is_finished(&member)) {
+            note(&format!("no logs; the job is {}", shown_state(&member)));
+            continue;
+        }
+        match print(api.clone(), name, args).await {
+            Ok(code) if code == INTERRUPTED => return Ok(code),
+            Ok(code) => status = status.max(code),
+            Err(error @ (Error::Interrupted | Error::Output(_))) => return Err(error),
+            Err(error) => {
+                error.print();
+                status = error.exit_status();
+            }
+        }
+    }
+    Ok(status)
+}
+
+/// Prints the logs of one job.
+async fn print(api: Api, name: JobName, args: &LogsArgs) -> Result<u8, Error> {
     let mut console = Console::standard();
     if let Some(file) = &args.file {
         let mut request = StreamLogsRequest {
@@ -172,7 +203,7 @@ fn pick<'a>(job: &'a Job, number: Option<u32>, name: &JobName) -> Result<&'a Att
         None => job.attempts.last(),
     };
     found.ok_or_else(|| {
-        let state = state(job.execution_state());
+        let state = shown_state(job);
         Error::failure(match number {
             Some(number) if !job.attempts.is_empty() => {
                 format!("{name} has no attempt {number}; its latest attempt is {}", job.attempts.len())

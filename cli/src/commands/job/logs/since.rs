@@ -39,6 +39,11 @@ pub(crate) async fn begin(
         Since::Ago(seconds) => now().seconds.saturating_sub(seconds),
         Since::At(time) => time,
     };
+    // A node takes no note when an attempt ends.
+    let end = attempt(&job, request).and_then(|attempt| attempt.end_time);
+    if end.is_some_and(|end| end.seconds < since) {
+        return super::tail::begin(api, request, 0).await;
+    }
     let Some(file) = notes(&job, request) else {
         return Ok(0);
     };
@@ -65,10 +70,14 @@ pub(crate) async fn begin(
     ))
 }
 
+fn attempt<'a>(job: &'a Job, request: &StreamLogsRequest) -> Option<&'a Attempt> {
+    let is_meant = |attempt: &&Attempt| attempt.number == request.attempt;
+    job.attempts.iter().find(is_meant).or(job.attempts.last())
+}
+
 /// The notes of the node that writes the file.
 fn notes(job: &Job, request: &StreamLogsRequest) -> Option<String> {
-    let is_meant = |attempt: &&Attempt| attempt.number == request.attempt;
-    let attempt = job.attempts.iter().find(is_meant).or(job.attempts.last())?;
+    let attempt = attempt(job, request)?;
     let [_, _, ..] = attempt.nodes[..] else {
         return Some("times.txt".to_owned());
     };
@@ -104,6 +113,34 @@ mod tests {
             assert_eq!(offset(notes, "stdout.txt", since), place, "{since}");
         }
         assert_eq!(offset("damaged", "stdout.txt", 9), 0);
+    }
+
+    #[tokio::test]
+    async fn nothing_was_written_after_the_end() {
+        let (scheduler, api) = crate::testing::FakeScheduler::start().await;
+        let name = crate::testing::name_of("j");
+        let end_time = Some(prost_types::Timestamp {
+            seconds: 100,
+            nanos: 0,
+        });
+        scheduler.put_job(Job {
+            name: name.clone(),
+            attempts: vec![Attempt {
+                number: 1,
+                end_time,
+                ..Attempt::default()
+            }],
+            ..Job::default()
+        });
+        scheduler.logs.write(1, "stdout.txt", "old\n");
+        let request = StreamLogsRequest {
+            name,
+            file: "stdout.txt".to_owned(),
+            attempt: 1,
+            ..StreamLogsRequest::default()
+        };
+        assert_eq!(begin(&api, &request, Since::At(99)).await.unwrap(), 0);
+        assert_eq!(begin(&api, &request, Since::At(101)).await.unwrap(), 4);
     }
 
     #[test]

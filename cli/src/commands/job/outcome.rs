@@ -3,8 +3,8 @@
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{BatchAiError, ExecutionState, Job};
-use trainyard_shared::job::oom_kills;
 use trainyard_shared::job::accessors::{JOB_TERMINATED, is_cancelled};
+use trainyard_shared::job::oom_kills;
 use trainyard_shared::names::JobName;
 
 use crate::args::job_name::flags;

@@ -4,6 +4,7 @@
 use std::fs::{File, Permissions};
 use std::io::{self, BufWriter, Read, Seek};
 use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 
 use tar::{Builder, EntryType, Header};
 
@@ -44,28 +45,46 @@ fn append(builder: &mut Builder<BufWriter<File>>, file: &Entry) -> io::Result<()
     // `tar` warns about times up to 0.
     header.set_mtime(file.attributes.modified_seconds.max(1).unsigned_abs());
     header.set_size(file.size);
+    let name = header_name(builder, &file.below)?;
     match &file.kind {
         Kind::Link(target) => {
             header.set_entry_type(EntryType::Symlink);
-            return builder.append_link(&mut header, &file.below, target);
+            return builder.append_link(&mut header, name, target);
         }
         Kind::Directory => {
             header.set_entry_type(EntryType::Directory);
             header.set_mtime(DIRECTORY_TIME);
-            return builder.append_data(&mut header, &file.below, io::empty());
+            return builder.append_data(&mut header, name, io::empty());
         }
         Kind::File => header.set_entry_type(EntryType::Regular),
     }
     let content = File::open(&file.source)?;
     // The content must have the size in the header, even if the file changes meanwhile.
     let mut content = content.take(file.size);
-    builder.append_data(&mut header, &file.below, &mut content)?;
+    builder.append_data(&mut header, name, &mut content)?;
     match content.limit() {
         0 => Ok(()),
         _ => Err(io::Error::other(
             "the file became shorter while it was read; try again",
         )),
     }
+}
+
+/// The name to give to the crate `tar`, which refuses some long names that are not UTF-8. Such a name is written here as a GNU long name,
+/// which overrides the name in the next header.
+fn header_name<'a>(builder: &mut Builder<BufWriter<File>>, path: &'a Path) -> io::Result<&'a Path> {
+    if path.to_str().is_some() {
+        return Ok(path);
+    }
+    let name = [path.as_os_str().as_encoded_bytes(), b"\0"].concat();
+    let mut header = Header::new_gnu();
+    header.set_entry_type(EntryType::GNULongName);
+    header.set_mode(0o644);
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_size(name.len() as u64);
+    builder.append_data(&mut header, "@LongLink", name.as_slice())?;
+    Ok(Path::new("long-name"))
 }
 
 fn finish(builder: Builder<BufWriter<File>>) -> io::Result<Archive> {
@@ -78,7 +97,8 @@ fn finish(builder: Builder<BufWriter<File>>) -> io::Result<Archive> {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
+    use std::ffi::OsStr;
+    use std::os::unix::ffi::OsStrExt;
 
     use super::*;
 
@@ -125,6 +145,8 @@ mod tests {
             format!("../{}", "t".repeat(150)),
         );
         std::os::unix::fs::symlink(&target, from.path().join(&name)).unwrap();
+        let latin1 = OsStr::from_bytes(&[0xfc; 255]);
+        std::os::unix::fs::symlink(&target, from.path().join(latin1)).unwrap();
         let files = walk(from.path());
         let status = std::process::Command::new("tar")
             .args(["-xpf", "-", "-C"])
@@ -132,10 +154,10 @@ mod tests {
             .stdin(make(&files).unwrap().file)
             .status();
         assert!(status.unwrap().success());
-        assert_eq!(
-            to.path().join(name).read_link().unwrap(),
-            Path::new(&target)
-        );
+        for name in [OsStr::new(&name), latin1] {
+            let link = to.path().join(name);
+            assert_eq!(link.read_link().unwrap(), Path::new(&target));
+        }
     }
 
     #[test]

@@ -30,6 +30,12 @@ pub struct Page {
 }
 
 impl Page {
+    /// Reports every file with this mode.
+    pub(crate) fn set_mode(&mut self, mode: u32) {
+        let contents = self.entries.iter_mut().filter_map(|it| it.content.as_mut());
+        contents.for_each(|content| content.mode = mode);
+    }
+
     /// Adds the entries of another directory's page, except for names that this page has. The result ends where the shorter page does.
     pub(crate) fn extend(&mut self, other: Page) {
         let ends = [

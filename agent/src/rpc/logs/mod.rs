@@ -120,6 +120,8 @@ impl Files {
         });
         // An attempt that never began has no spool.
         let mut page = listed.await.map_err(internal)?.unwrap_or_default();
+        // The spool's files are private to the agent. A download gets the mode of the copies on the share.
+        page.set_mode(0o644);
         // What the job wrote there by itself. A share that does not answer hides only that.
         let listing = self.list_share(&key, &files, STDOUTERR, &directory, &asked.after);
         if let Ok(Ok(others)) = tokio::time::timeout(OTHER_FILES_MAX, listing).await {

@@ -4,7 +4,7 @@
 use std::io::Seek;
 use std::os::fd::AsFd;
 use std::os::unix::fs::FileTypeExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use trainyard_proto::v1::JobSpec;
@@ -76,7 +76,10 @@ pub(super) fn command(
         None => "check the name and the directory".to_owned(),
     };
     let problem = match is_relative {
-        true => format!("there is no {script} in {}; {remedy}", directory.display()),
+        true => {
+            let shown: PathBuf = here.join(directory).components().collect();
+            format!("there is no {script} in {}; {remedy}", shown.display())
+        }
         false => format!("there is no {script} on this machine; {remedy}"),
     };
     // The job's own directory holds only what `--context` brings.

@@ -1,8 +1,10 @@
 //! Results that last: the output directory, and the working directory of `--context`.
 
 use std::fs;
+use std::time::Duration;
 
-use trainyard_e2e::cluster::{CLUSTER, Cluster, in_experiment};
+use trainyard_e2e::cluster::{CLUSTER, Cluster, WORKSPACE, in_experiment};
+use trainyard_e2e::wait_until;
 
 /// Saves and exits at the warning in its first attempt, and resumes in the second.
 const TRAIN: &str = r#"
@@ -75,4 +77,48 @@ fn a_broken_storage_costs_a_warning_and_the_output_stays_on_the_node() {
     let rest = ["-n", "j", "-d", "output", "-f", "model.pt"];
     let read = in_experiment(&["job", "file", "stream"], &rest);
     assert_eq!(cluster.command(read).unwrap(), "weights\n");
+}
+
+#[test]
+fn results_on_a_managed_file_server_outlast_the_mount_on_a_machine_with_its_own_kernel() {
+    // The machine is in the cluster. `node-1` exports, and stays in the pool.
+    let mut cluster = Cluster::builder().machines(1).prepare().unwrap();
+    cluster.scheduler(1).daemon.start().unwrap();
+    cluster.scheduler(1).wait_ready().unwrap();
+    cluster.machine("machine-1").start_agent().unwrap();
+    cluster.open_workspace(1).unwrap();
+    cluster.wait_node("machine-1", "ready").unwrap();
+    cluster.node("node-1").daemon.start().unwrap();
+    cluster.node("node-1").wait_ready().unwrap();
+    let create = format!("file-server create -w {WORKSPACE} -n nas --managed --node node-1");
+    cluster.command(create.split(' ')).unwrap();
+    wait_until("the export", Duration::from_secs(60), || {
+        Ok((cluster.show_node("node-1")?["exports"][0]["ready"] == true).then_some(()))
+    })
+    .unwrap();
+
+    let project = cluster.open_folder("project").unwrap();
+    fs::write(project.join("settings"), "submitted\n").unwrap();
+    let mut rest = vec![
+        "-n",
+        "j",
+        "-c",
+        CLUSTER,
+        "--context",
+        project.to_str().unwrap(),
+    ];
+    let train = "cp settings checkpoint; echo weights >$TRAINYARD_OUTPUT/model.pt";
+    rest.extend(["--context-storage", "nas", "--", train]);
+    cluster.command(in_experiment(&["run"], &rest)).unwrap();
+    for (id, file, content) in [
+        ("output", "model.pt", "weights\n"),
+        ("workdir", "checkpoint", "submitted\n"),
+    ] {
+        let back = cluster.folder().join(id);
+        let rest = ["-n", "j", "-d", id, "--to", back.to_str().unwrap()];
+        cluster
+            .command(in_experiment(&["job", "file", "get"], &rest))
+            .unwrap();
+        assert_eq!(fs::read_to_string(back.join(file)).unwrap(), content);
+    }
 }

@@ -129,15 +129,24 @@ impl Relay {
             };
             self.attempt = found.attempt;
             self.wanted.file.clone_from(&found.file);
-            let mut last = RelayOutcome::Missing;
+            let (mut last, mut refusal) = (RelayOutcome::Missing, None);
             for (node, address) in &found.nodes {
                 match self.read(&found, node, address).await {
                     RelayOutcome::Done => return Ok(()),
+                    // The path on shared storage may be open only on another node, such as the one that exports it.
+                    RelayOutcome::Refused(status)
+                        if status.code() == Code::FailedPrecondition && found.shared.is_some() =>
+                    {
+                        refusal.get_or_insert(status);
+                    }
                     RelayOutcome::Refused(status) => return Err(status),
                     // That others do not have it says nothing of one that does not answer.
                     RelayOutcome::Missing => {}
                     RelayOutcome::Broken(error) => last = RelayOutcome::Broken(error),
                 }
+            }
+            if let Some(refusal) = refusal {
+                return Err(refusal);
             }
             // The others need not have it.
             if let Some(lost) = &found.lost {

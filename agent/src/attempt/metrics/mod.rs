@@ -121,7 +121,11 @@ fn search(layout: &Layout, since: SystemTime) -> Search {
             }
         }
     }
-    let is_own = |root: &UserPath| root.to_string().contains(&layout.uid);
+    let is_own = |root: &UserPath| {
+        let is_scratch = root.starts_with(&layout.job_root) && layout.volume_of(root).is_none();
+        // Output directories are below a directory that is named after the job's UUID.
+        is_scratch || root.to_string().contains(&layout.uid)
+    };
     let (own, shared) = roots.into_iter().partition(is_own);
     Search {
         own,

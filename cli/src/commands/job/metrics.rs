@@ -121,12 +121,10 @@ impl Objective {
         let diverged = jobs
             .iter()
             .filter(|job| self.score(job).is_some_and(|it| it.has_diverged));
-        let names: Vec<String> = diverged
-            .map(|job| last_segment(&job.name).to_owned())
-            .collect();
+        let names: Vec<String> = diverged.map(|job| job.name.clone()).collect();
         (!names.is_empty()).then(|| {
             format!(
-                "diverged (NaN or infinity) and ranked last, {}",
+                "ranked last because of NaN or infinity: {}",
                 abbreviated_list(&names, "job")
             )
         })
@@ -222,7 +220,7 @@ pub(super) mod tests {
             goal.table(&ordered, 80)
                 .ends_with("0.1   NaN  unknown  -\n")
         );
-        assert!(goal.diverged(&ordered).unwrap().ends_with(": a"));
+        assert!(goal.diverged(&ordered).unwrap().ends_with("e/a"));
     }
 
     #[test]

@@ -211,7 +211,7 @@ fn printing(loss: f64) -> AttemptNode {
         status: Some(AttemptNodeStatus {
             metrics: vec![
                 metric("epoch", 40.0, 1.0, 40.0),
-                metric("loss", loss, loss, 2.3),
+                metric("loss", loss, loss, 4.3),
                 metric("accuracy", 93.0, 15.0, 93.0),
             ],
             ..AttemptNodeStatus::default()

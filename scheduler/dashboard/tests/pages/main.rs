@@ -198,7 +198,7 @@ async fn what_scripts_print_becomes_curves_and_the_best_jobs_come_first() {
     let most = pages
         .get("ty_alice", &format!("{address}?metric=loss&best=highest"))
         .await;
-    assert!(most.text.contains("<strong>2.3</strong>"), "{}", most.text);
+    assert!(most.text.contains("<strong>4.3</strong>"), "{}", most.text);
     let curves = format!("{address}/curves?metric=loss&job=lr-1&job=lr-2&job=gone&job=lr-3");
     let curves = pages.get("ty_alice", &curves).await.text;
     assert_eq!(curves.matches("<polyline").count(), 3, "{curves}");

@@ -182,9 +182,19 @@ fn about(error: &Issue, field: &str) -> bool {
         && around.is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
 }
 
-/// Values that a field of this kind must never take.
-fn wrong_values(kind: &Kind) -> Vec<Value> {
-    match kind {
+/// Values that this field must never take.
+fn wrong_values(field: &Field) -> Vec<Value> {
+    match &field.kind {
+        // Sizes are rounded up.
+        Kind::Number if field.key.contains("GB") => vec![
+            json!("two"),
+            json!([1]),
+            json!(-1),
+            json!(-1.5),
+            json!(4_294_967_296_u64),
+        ],
+        // A reference may be a plain name.
+        Kind::Object("ResourceId") => vec![json!(true), json!(7), json!([])],
         Kind::Number => vec![
             json!("two"),
             json!([1]),
@@ -247,7 +257,7 @@ fn every_field_of_batch_ai_is_known_and_its_mistakes_have_places() {
                 continue;
             }
 
-            for value in wrong_values(&place.field.kind) {
+            for value in wrong_values(place.field) {
                 faults += 1;
                 let text = serde_json::to_string_pretty(&file(value.clone())).unwrap();
                 let (errors, _) = judge("f", &text);

@@ -440,7 +440,7 @@ fn every_mistake_is_found_with_its_field() {
             "/constraints",
             json!({"maxRetryCount": 1, "retryOn": ["mount", "mount"]}),
             "constraints.retryOn[1]",
-            "already used in dependsOn[0]",
+            "is already listed",
         ),
         (
             "/constraints",

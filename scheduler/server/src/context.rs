@@ -123,7 +123,7 @@ impl Context {
     }
 
     /// Waits until the state here holds everything that was acknowledged before the call, unless the request asked for a
-    /// stale read.
+    /// stale read. Fails on a follower, which needs [`crate::replica::peers::catch_up_unless_stale`].
     pub async fn catch_up(&self, metadata: &MetadataMap) -> Result<(), Status> {
         if wants_stale(metadata) {
             return Ok(());

@@ -15,7 +15,7 @@ use trainyard_proto::v1::workspace_service_client::WorkspaceServiceClient;
 use trainyard_proto::v1::{ListMembersRequest, ListWorkspacesRequest, Member};
 use trainyard_replication::VotingStatus;
 
-use crate::context::{CONSISTENCY_METADATA, Context};
+use crate::context::{CONSISTENCY_METADATA, Context, wants_stale};
 use crate::rpc::channels::Channels;
 use crate::rpc::status;
 
@@ -25,6 +25,8 @@ const ASK_WAIT: Duration = Duration::from_millis(500);
 const PROBE_WAIT: Duration = Duration::from_secs(3);
 /// How long the leader may take to answer after asking the others.
 const LEADER_WAIT: Duration = Duration::from_secs(1);
+/// How long a follower may take to catch up before the client is sent to another scheduler.
+const CATCH_UP_WAIT: Duration = Duration::from_secs(3);
 
 /// Waits until the state here holds everything that was acknowledged before the call. A follower asks the leader how far that is.
 pub async fn catch_up(context: &Context) -> Result<(), Status> {
@@ -47,6 +49,24 @@ pub async fn catch_up(context: &Context) -> Result<(), Status> {
         .await
         .map(drop)
         .map_err(|_| status::stopping())
+}
+
+/// [`Context::catch_up`] for a request that a follower handles itself instead of forwarding it. A follower that cannot catch up responds
+/// with UNAVAILABLE, so that the client retries.
+pub async fn catch_up_unless_stale(
+    context: &Context,
+    metadata: &MetadataMap,
+) -> Result<(), Status> {
+    if wants_stale(metadata) || context.leader().is_none() {
+        return context.catch_up(metadata).await;
+    }
+    let why = match tokio::time::timeout(CATCH_UP_WAIT, catch_up(context)).await {
+        Ok(Ok(())) => return Ok(()),
+        Ok(Err(error)) => error.message().to_owned(),
+        Err(_) => format!("timed out after {} s", CATCH_UP_WAIT.as_secs()),
+    };
+    let text = format!("this scheduler cannot catch up with the leader: {why}");
+    Err(status::unavailable("LEADER_UNREACHABLE", text))
 }
 
 /// Ids and addresses of the other members that vote.

@@ -14,6 +14,7 @@ use trainyard_proto::v1::certificate_service_client::CertificateServiceClient;
 use trainyard_proto::v1::inside_service_client::InsideServiceClient;
 use trainyard_proto::v1::job_service_client::JobServiceClient;
 use trainyard_proto::v1::node_inside_service_server::{NodeInsideService, NodeInsideServiceServer};
+use trainyard_proto::v1::storage_service_client::StorageServiceClient;
 use trainyard_proto::v1::*;
 use trainyard_scheduler::pki::certificates::admit;
 use trainyard_shared::client::{CANCELLED_JOBS, RUNNING_JOB};
@@ -81,12 +82,16 @@ struct Site {
 
 impl Site {
     async fn start() -> Self {
-        let group = Group::start_with(1, |config| {
+        Self::with_schedulers(1).await
+    }
+
+    async fn with_schedulers(count: usize) -> Self {
+        let group = Group::start_with(count, |config| {
             config.administrators = vec!["admin".into()];
             config.lease.lease_ms = 120_000;
         })
         .await;
-        group.leader().await;
+        let leader = group.leader().await;
         furnish(&group.admin(0), 1).await;
         let ann = user(&group, "ann", &[(Role::Contributor, W)]).await;
         let created = ann.unary(|calls| async move {
@@ -104,7 +109,7 @@ impl Site {
             .add_service(NodeInsideServiceServer::new(Flood(signal)));
         tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
         let hello = FakeAgent::hello("node-1", &address);
-        let mut agent = FakeAgent::open(group.channel(0, "nodes/node-1"), hello)
+        let mut agent = FakeAgent::open(group.channel(leader, "nodes/node-1"), hello)
             .await
             .unwrap();
         let desired = agent.desired(|d| !d.assignments.is_empty()).await;
@@ -194,6 +199,46 @@ async fn delete_token(group: &Group, token: CreateTokenResponse) {
         .delete_token(DeleteTokenRequest { name })
         .await
         .unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_serves_commands_ports_and_storage() {
+    let site = Site::with_schedulers(3).await;
+    let follower = site.group.admin((site.group.leader().await + 1) % 3);
+    for node in ["", "node-1"] {
+        let mut output = exec(follower.clone(), "", node).await.unwrap();
+        assert!(within("output", output.message()).await.unwrap().is_some());
+    }
+
+    let kind = Some(forward_request::Kind::Start(ForwardStart {
+        job: JOB.into(),
+        ..ForwardStart::default()
+    }));
+    let forwarded = InsideServiceClient::new(follower.clone())
+        .forward_job(tokio_stream::once(ForwardRequest { kind }))
+        .await;
+    assert_eq!(forwarded.unwrap_err().message(), "nodes/node-1: reached");
+
+    // The follower looks for the storage only after it has caught up.
+    let request = |operation| {
+        let kind = Some(storage_request::Kind::Start(StorageStart {
+            workspace: W.into(),
+            storage: "missing".into(),
+            operation: Some(operation),
+            ..StorageStart::default()
+        }));
+        tokio_stream::once(StorageRequest { kind })
+    };
+    let mut storage = StorageServiceClient::new(follower);
+    let list = request(storage_start::Operation::List(StorageList::default()));
+    let delete = request(storage_start::Operation::Delete(StorageDelete::default()));
+    for refused in [
+        storage.read_storage(list).await.unwrap_err(),
+        storage.change_storage(delete).await.unwrap_err(),
+    ] {
+        assert!(refused.message().contains("has no storage"), "{refused}");
+    }
+    site.group.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -30,6 +30,7 @@ use trainyard_shared::rpc::reason::NODE_UNREACHABLE;
 use crate::auth::audit;
 use crate::auth::open_streams;
 use crate::context::Context;
+use crate::replica::peers;
 use crate::rpc::router::client_name;
 use crate::rpc::status;
 use locate::Target;
@@ -80,7 +81,7 @@ impl InsideService for Inside {
             return Err(no_start());
         };
         audit::set_resource(&locate::full(&start.node), "");
-        self.0.catch_up(&metadata).await?;
+        peers::catch_up_unless_stale(&self.0, &metadata).await?;
         // The front may have looked at roles that this member did not know to be gone.
         open_streams::require(&self.0, Need::Role(Role::Administrator), "")?;
         let place = locate::of_node(&self.0.state(), &start.node)?;
@@ -123,7 +124,7 @@ impl Inside {
         node: &str,
         rank: Option<u32>,
     ) -> Result<Target, Status> {
-        self.0.catch_up(metadata).await?;
+        peers::catch_up_unless_stale(&self.0, metadata).await?;
         // A command in a job has the job's account and secrets.
         open_streams::require(&self.0, Need::EnterJob, job)?;
         let spec = self.0.state().job(job).and_then(|job| job.spec.clone());

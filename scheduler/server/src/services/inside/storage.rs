@@ -18,6 +18,7 @@ use super::{Inside, Relayed, first, no_start};
 use crate::auth;
 use crate::auth::open_streams;
 use crate::context::Context;
+use crate::replica::peers;
 use crate::rpc::router::client_name;
 use crate::rpc::status;
 
@@ -74,7 +75,7 @@ impl Storages {
             let text = "does not match the method: ReadStorage lists and reads, ChangeStorage writes and deletes";
             return Err(status::invalid_field("start.operation", text));
         }
-        self.0.catch_up(&metadata).await?;
+        peers::catch_up_unless_stale(&self.0, &metadata).await?;
         open_streams::require(&self.0, Need::Role(needs), &start.workspace)?;
         let (place, directory) = self.find(start)?;
         let first = NodeStorageRequest {

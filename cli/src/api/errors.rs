@@ -71,6 +71,13 @@ pub(crate) fn is_too_old(status: &Status) -> bool {
         })
 }
 
+/// If the request was denied because the user is not a reader: the user, and the workspace (empty if the request named none).
+pub(crate) fn missing_reader(status: &Status) -> Option<(String, String)> {
+    let mut facts = status.get_details_error_info()?.metadata;
+    facts.get("role").filter(|role| *role == "reader")?;
+    Some((facts.remove("user")?, facts.remove("workspace")?))
+}
+
 /// Whether a file of a job is not there.
 pub(crate) fn is_no_file(status: &Status) -> bool {
     let info = status.get_details_error_info();

@@ -15,6 +15,11 @@ pub(crate) fn storage(text: &str) -> Result<StorageBinding, String> {
     if share.is_empty() || target.is_empty() {
         return Err(STORAGE_FORM.to_owned());
     }
+    if target.starts_with('/') {
+        return Err(format!(
+            "to bind a directory of the nodes, write {share}=hostPath:{target}"
+        ));
+    }
     let (kind, directory) = target.split_once(':').unwrap_or((target, ""));
     let target = if kind.eq_ignore_ascii_case("hostPath") {
         if !directory.starts_with('/') {

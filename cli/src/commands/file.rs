@@ -7,9 +7,11 @@ use std::str::FromStr;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
+use tonic::Code;
 use trainyard_proto::v1::FileInfo;
 use trainyard_shared::text::file_name::decode;
 
+use crate::api::errors::describe;
 use crate::args::scope::workspace;
 use crate::args::{WorkspaceArg, YesArg};
 use crate::context::Context;
@@ -195,6 +197,7 @@ fn name_of(path: &Path) -> Result<PathBuf, Error> {
 }
 
 async fn get(context: &Context, args: GetArgs) -> Result<(), Error> {
+    refuse_local_destination(context, &args).await?;
     let into = args.files.len() > 1 || args.to.is_dir() || args.to.to_string_lossy().ends_with('/');
     for file in &args.files {
         let storage = args.place.storage(context, &file.storage)?;
@@ -224,6 +227,27 @@ async fn get(context: &Context, args: GetArgs) -> Result<(), Error> {
         download(&storage, selection, to).await?;
     }
     Ok(())
+}
+
+/// Refuses `file get SOURCE DESTINATION` before anything is downloaded: the destination would be read as the name of a storage.
+async fn refuse_local_destination(context: &Context, args: &GetArgs) -> Result<(), Error> {
+    let [_, .., last] = &args.files[..] else {
+        return Ok(());
+    };
+    if !last.path.is_empty() {
+        return Ok(());
+    }
+    let storage = args.place.storage(context, &last.storage)?;
+    match storage.list("", false).await {
+        Err(Error::Remote(status)) if status.code() == Code::FailedPrecondition => {
+            Err(Error::failure(format!(
+                "{}\nif {1} is the local destination, pass `--to {1}`",
+                describe(&status),
+                last.storage
+            )))
+        }
+        _ => Ok(()),
+    }
 }
 
 async fn ls(context: &Context, args: LsArgs) -> Result<(), Error> {

@@ -26,7 +26,7 @@ pub(crate) enum Command {
     List,
     /// Revoke a join token; hosts that have already joined are not affected
     Delete {
-        /// ID of the join token, as shown by `token list`
+        /// ID of the join token, as shown by `node token list`
         #[arg(short, long, alias = "token", value_name = "TOKEN")]
         name: String,
     },

@@ -86,6 +86,7 @@ pub(crate) enum Noun {
     Logs(job::logs::LogsArgs),
     /// Cancel jobs by name, or your jobs that match a filter
     #[command(aliases = ["stop", "kill"])]
+    #[command(mut_arg("filter", |arg| arg.help(job::shortcuts::CANCEL_FILTER_HELP)))]
     Cancel(job::terminate::TerminateArgs),
     /// Print an entry for ~/.ssh/config that connects ssh, rsync and VS Code to a running job
     SshConfig(job::ssh::ConfigArgs),

@@ -3,12 +3,16 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use trainyard_proto::v1::{AttemptMetrics, GpuMetrics, ListNodeMetricsRequest, NodeMetrics};
+use trainyard_proto::v1::{
+    AttemptMetrics, GetJobRequest, GpuMetrics, ListNodeMetricsRequest, NodeMetrics,
+};
+use trainyard_shared::job::accessors::has_ended;
 
-use crate::args::ExperimentArg;
 use crate::args::job_name::find;
+use crate::args::{ExperimentArg, Format};
 use crate::context::Context;
 use crate::error::Error;
+use crate::output::console::note;
 use crate::output::table::Table;
 use crate::output::text::{bytes, ids, last_segment, length};
 
@@ -42,10 +46,21 @@ pub(crate) async fn jobs(context: &Context, args: &JobTopArgs) -> Result<(), Err
     };
     let is_one = !job.is_empty();
     let request = ListNodeMetricsRequest {
-        job,
+        job: job.clone(),
         ..ListNodeMetricsRequest::default()
     };
-    let nodes = context.api()?.list_node_metrics(request).await?.nodes;
+    let api = context.api()?;
+    let nodes = api.list_node_metrics(request).await?.nodes;
+    if is_one
+        && matches!(context.output().format(), Format::Table)
+        && nodes.iter().all(|node| node.attempts.is_empty())
+        && has_ended(&api.get_job(GetJobRequest { name: job.clone() }).await?)
+    {
+        note(&format!(
+            "{job} has finished, so it uses no resources now; `trainyard job show` shows what it used"
+        ));
+        return Ok(());
+    }
     context.output().list(&nodes, |nodes| match is_one {
         true => part_table(nodes),
         false => job_table(nodes),

@@ -11,6 +11,7 @@ use trainyard_shared::names::QuotaName;
 use trainyard_shared::text::duration;
 use trainyard_shared::validate;
 
+use crate::api::errors::{describe, missing_reader};
 use crate::args::limit::{Limit, limit};
 use crate::args::scope::workspace_name;
 use crate::args::{Format, WorkspaceArg};
@@ -126,6 +127,19 @@ enum MaxPriority {
 
 /// Runs the command.
 pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error> {
+    let is_site_wide = |status: &tonic::Status| {
+        missing_reader(status).is_some_and(|(_, workspace)| workspace.is_empty())
+    };
+    match execute(context, command).await {
+        Err(Error::Remote(status)) if is_site_wide(&status) => Err(Error::failure(format!(
+            "{}\nto see only a workspace in which you have a role, pass `-w WORKSPACE`",
+            describe(&status)
+        ))),
+        result => result,
+    }
+}
+
+async fn execute(context: &Context, command: Command) -> Result<u8, Error> {
     match command {
         Command::List(args) => {
             let request = ListUsagesRequest {

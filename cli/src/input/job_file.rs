@@ -52,6 +52,9 @@ impl Source {
     /// Parses it. Warnings (such as unknown keys) go to stderr, errors into the error, one line each.
     pub(crate) fn parse<M: Message + Name + Default>(&self) -> Result<ParsedFile<M>, Error> {
         let parsed = file::read::<M>(&self.name, &self.text, self.format).map_err(|refused| {
+            if M::NAME == JobSpec::NAME && self.is_script() {
+                return self.script_error();
+            }
             // A key that nobody knows is often the misspelt one that is now missing.
             warn(&refused.warnings);
             Error::File(refused.to_string())
@@ -67,9 +70,30 @@ impl Source {
         &self.name
     }
 
+    fn is_script(&self) -> bool {
+        let extension = Path::new(&self.name).extension();
+        self.text.starts_with("#!") || extension.is_some_and(|it| it == "sh" || it == "sbatch")
+    }
+
+    fn script_error(&self) -> Error {
+        let is_python = self
+            .text
+            .lines()
+            .next()
+            .is_some_and(|it| it.contains("python"));
+        let interpreter = if is_python { "python3" } else { "bash" };
+        Error::failure(format!(
+            "{0} is a script, not a job file in YAML or JSON; to run it as a job, use `trainyard run -- {interpreter} {0}`",
+            self.name
+        ))
+    }
+
     /// Judges it as a job file, without a scheduler. Warnings go to stderr, errors into the error, one line each.
     pub(crate) fn check_job(&self) -> Result<ParsedFile<JobSpec>, Error> {
         let parsed = file::job_file(&self.name, &self.text, self.format).map_err(|refused| {
+            if self.is_script() {
+                return self.script_error();
+            }
             warn(&refused.warnings);
             Error::File(refused.to_string())
         })?;

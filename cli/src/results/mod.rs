@@ -104,8 +104,8 @@ impl OutputArgs {
         let Some(chosen) = chosen else {
             if !needs.is_dry_run {
                 note(&format!(
-                    "trainyard: workspace {} has no storage, so the job's files and logs stay on its node: they do not survive its \
-                     cleanup, and a later attempt does not find them",
+                    "trainyard: workspace {} has no storage, so the job's files and logs are kept only on the node and are \
+                     deleted when the node needs the space; a retry of the job cannot read them",
                     workspace.id()
                 ));
             }
@@ -125,8 +125,8 @@ impl OutputArgs {
             )));
         }
         warn(&[format!(
-            "cannot write to the storage {name} ({why}), so the job's files and logs stay on its node and do not survive its cleanup; \
-             choose another with --output-storage"
+            "cannot write to the storage {name} ({why}), so the job's files and logs are kept only on the node and are deleted \
+             when the node needs the space; choose another storage with --output-storage"
         )]);
         Ok(None)
     }

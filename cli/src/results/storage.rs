@@ -68,7 +68,7 @@ pub(crate) fn named(
             true => format!(
                 "bind one with `trainyard workspace update -n {workspace} --bind-storage {wanted}=hostPath:/DIRECTORY`"
             ),
-            false => format!("it has {}", known.join(", ")),
+            false => format!("available storage: {}", known.join(", ")),
         };
         Error::failure(format!(
             "{flag}: workspace {workspace} has no storage {wanted}; {known}"
@@ -133,7 +133,7 @@ mod tests {
         ];
         assert_eq!(named(&all, "--f", "w", "files").unwrap(), all[1]);
         let error = |all| named(all, "--f", "w", "x").unwrap_err().to_string();
-        assert!(error(&all).contains("it has acc/data, files"));
+        assert!(error(&all).contains("available storage: acc/data, files"));
         assert!(error(&[]).contains("--bind-storage x="));
     }
 

@@ -37,6 +37,9 @@ pub(crate) struct ChangeArgs {
     /// New time limit (timeout) for each attempt, such as PT1H30M; also applies to running jobs
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     max_wall_clock_time: Option<Duration>,
+    /// New time limit, such as 2h, 90m or 1-12:00:00. As in Slurm, a plain number means minutes
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse_slurm, conflicts_with = "max_wall_clock_time")]
+    time: Option<Duration>,
     /// Maximum number of retries after a failure; also applies to running jobs
     #[arg(long, value_name = "COUNT")]
     max_retries: Option<u32>,
@@ -173,7 +176,7 @@ impl ChangeArgs {
                         .join(",")
                 })
                 .unwrap_or_default(),
-            max_wall_clock_time: self.max_wall_clock_time,
+            max_wall_clock_time: self.time.or(self.max_wall_clock_time),
             max_retry_count: self.max_retries,
             stop_grace_time: self.stop_grace_time,
             ..action(JobAction::Update)

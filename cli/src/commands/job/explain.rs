@@ -264,10 +264,10 @@ fn not_enough(it: &NotEnoughNodes) -> String {
                 .saturating_sub(it.too_little_memory)
         ),
         format!("{} not usable", it.unusable),
-        format!("{} missing from the pool", it.missing),
     ];
     let unsuitable = format!("without {}", it.unmet);
     let passing = [
+        (it.missing, "missing from the pool"),
         (it.unsuitable, unsuitable.as_str()),
         (it.too_few_cpus, "with too few free CPUs"),
         (it.too_little_memory, "with too little free memory"),
@@ -303,16 +303,18 @@ fn over_quota(it: &OverQuota) -> String {
         "" => whose,
         user => format!("user {user} in {whose}"),
     };
+    let name = match it.limit_name.as_str() {
+        "gpus" => "GPU",
+        "runningJobs" => "running job",
+        "gpuHours" => "GPU-hour",
+        other => other,
+    };
     if it.wanted > it.limit {
         let (wanted, limit) = (number(it.wanted), number(it.limit));
-        return format!(
-            "limit {} of {whose}: {wanted} requested, only {limit} allowed",
-            it.limit_name
-        );
+        return format!("{name} limit of {whose}: {wanted} requested, only {limit} allowed");
     }
     let mut text = format!(
-        "limit {} of {whose}: {} used, {} more requested, {} allowed",
-        it.limit_name,
+        "{name} limit of {whose}: {} used, {} more requested, {} allowed",
         number(it.used),
         number(it.wanted),
         number(it.limit)
@@ -373,7 +375,7 @@ mod tests {
         assert_eq!(
             text(&explanation(), &Timestamp::default()),
             "workspaces/w/experiments/e/jobs/j is queued, place 2 of 3 in the queue of its cluster\n\
-             - the job needs 2 nodes: 1 free, 1 busy, 0 not usable, 0 missing from the pool\n  \
+             - the job needs 2 nodes: 1 free, 1 busy, 0 not usable\n  \
                it starts when 1 more node is free\n"
         );
         assert_eq!(
@@ -423,7 +425,7 @@ mod tests {
                     limit: 8.0,
                     ..OverQuota::default()
                 }),
-                "limit gpus of workspace w: 6 used, 4 more requested, 8 allowed",
+                "GPU limit of workspace w: 6 used, 4 more requested, 8 allowed",
             ),
             (
                 Reason::OverQuota(OverQuota {
@@ -438,7 +440,7 @@ mod tests {
                     }),
                     ..OverQuota::default()
                 }),
-                "limit gpuHours of the whole installation: 10.12 used, 0 more requested, 10 allowed; the next period starts at \
+                "GPU-hour limit of the whole installation: 10.12 used, 0 more requested, 10 allowed; the next period starts at \
                  1970-01-02T00:00:00Z",
             ),
             (
@@ -453,7 +455,7 @@ mod tests {
                     kept_for: "workspaces/w/experiments/e/jobs/big".into(),
                     next_period: None,
                 }),
-                "limit gpus of user ann in workspace w: 2 used, 1 more requested, 4 allowed; 4 reserved for w/e/big",
+                "GPU limit of user ann in workspace w: 2 used, 1 more requested, 4 allowed; 4 reserved for w/e/big",
             ),
             (
                 Reason::NotEnoughNodes(NotEnoughNodes {
@@ -464,7 +466,7 @@ mod tests {
                     drained: 1,
                     ..NotEnoughNodes::default()
                 }),
-                "the job needs 1 node: 0 free, 0 busy, 0 not usable, 0 missing from the pool, 2 with too few free CPUs, 1 drained",
+                "the job needs 1 node: 0 free, 0 busy, 0 not usable, 2 with too few free CPUs, 1 drained",
             ),
             (
                 Reason::ArrayLimit(ArrayLimit {
@@ -485,7 +487,7 @@ mod tests {
                     preparing: 2,
                     ..NotEnoughNodes::default()
                 }),
-                "the job needs 1 node: 0 free, 0 busy, 0 not usable, 0 missing from the pool, 2 being set up or powered on",
+                "the job needs 1 node: 0 free, 0 busy, 0 not usable, 2 being set up or powered on",
             ),
         ];
         for (reason, text) in cases {

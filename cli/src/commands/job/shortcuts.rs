@@ -16,6 +16,10 @@ use crate::error::Error;
 /// The filter for jobs that have not finished.
 const UNFINISHED: &str = "state != succeeded AND state != failed";
 
+/// The help of `cancel --filter`, which selects other jobs than `job terminate --filter`.
+pub(crate) const CANCEL_FILTER_HELP: &str = "Cancel your jobs that match, such as `state = queued`, in all experiments unless -e or \
+    TRAINYARD_EXPERIMENT selects one. Add `user = NAME` to cancel another user's jobs; see `job list --help`";
+
 #[derive(Debug, Args)]
 pub(crate) struct PsArgs {
     /// Also list finished jobs; a filter by state implies this

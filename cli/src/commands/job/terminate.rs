@@ -1,7 +1,9 @@
 //! `trainyard job terminate`: cancels jobs and by default waits until they have stopped, as users of Batch AI expect.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
-use trainyard_proto::v1::{Job, JobAction};
+use trainyard_proto::v1::{ChangeJobsResponse, Job, JobAction, SkippedJobs};
 use trainyard_shared::job::accessors::is_cancelled;
 
 use super::bulk::{self, action};
@@ -46,7 +48,7 @@ pub(super) async fn terminate(
     words: Words,
 ) -> Result<u8, Error> {
     let api = context.api()?;
-    let result = bulk::apply(&api, target, &action(JobAction::Terminate)).await?;
+    let mut result = bulk::apply(&api, target, &action(JobAction::Terminate)).await?;
     let jobs = if no_wait {
         fetch(&api, &result.jobs.iter().cloned().collect()).await?
     } else {
@@ -56,8 +58,32 @@ pub(super) async fn terminate(
     bulk::print_jobs(context, target, &jobs, |job| {
         format!("{}\n", outcome_line(job, words))
     })?;
+    if result.changed > 1 {
+        skip_finished(&mut result, &jobs);
+    }
     let [stopping, stopped] = words;
     bulk::conclude(&result, if no_wait { stopping } else { stopped })
+}
+
+/// Whether the job finished by itself before it could be cancelled.
+fn finished_by_itself(job: &Job) -> bool {
+    is_finished(job) && !is_cancelled(job)
+}
+
+/// Counts the jobs that finished by themselves as skipped, not as changed.
+fn skip_finished(result: &mut ChangeJobsResponse, jobs: &[Job]) {
+    let finished: Vec<&Job> = jobs.iter().filter(|job| finished_by_itself(job)).collect();
+    let Some(first) = finished.first() else {
+        return;
+    };
+    let names: BTreeSet<&String> = finished.iter().map(|job| &job.name).collect();
+    result.jobs.retain(|name| !names.contains(name));
+    result.changed = result.changed.saturating_sub(finished.len() as u64);
+    result.skipped.push(SkippedJobs {
+        count: finished.len() as u64,
+        reason: outcome_line(first, TERMINATE),
+        refused: false,
+    });
 }
 
 /// The jobs once they have ended, in the order given; none for one that was deleted.
@@ -92,7 +118,7 @@ pub(super) async fn wait_for_ends(
 
 /// What to say of a job that was to be ended: it may have ended by itself before.
 fn outcome_line(job: &Job, [stopping, stopped]: Words) -> String {
-    if is_finished(job) && !is_cancelled(job) {
+    if finished_by_itself(job) {
         let state = state(job.execution_state());
         format!("{} had already finished: {state}", job.name)
     } else if is_finished(job) {
@@ -132,6 +158,27 @@ mod tests {
         assert_eq!(outcome_line(&job, TERMINATE), "terminated j");
         job.set_execution_state(ExecutionState::Terminating);
         assert_eq!(outcome_line(&job, TERMINATE), "terminating j");
+    }
+
+    #[test]
+    fn jobs_that_finished_by_themselves_count_as_skipped() {
+        let job = |name: &str, state: ExecutionState| Job {
+            name: name.into(),
+            execution_state: state.into(),
+            ..Job::default()
+        };
+        let mut result = ChangeJobsResponse {
+            changed: 2,
+            jobs: vec!["a".into(), "b".into()],
+            ..ChangeJobsResponse::default()
+        };
+        let jobs = [
+            job("a", ExecutionState::Succeeded),
+            job("b", ExecutionState::Terminating),
+        ];
+        skip_finished(&mut result, &jobs);
+        assert_eq!((result.changed, result.skipped[0].count), (1, 1));
+        assert_eq!(result.jobs, ["b"]);
     }
 
     #[tokio::test]

@@ -187,7 +187,7 @@ pub(crate) fn lines(node: &Node) -> impl Iterator<Item = String> {
             text.push_str(&format!(" to {}", time(kept.end_time.as_ref())));
         }
         text.push_str(match last_segment(&kept.workspace) {
-            "" => " for nobody",
+            "" => ", no new jobs start (reserved for nobody)",
             _ => " for ",
         });
         text.push_str(last_segment(&kept.workspace));
@@ -196,7 +196,9 @@ pub(crate) fn lines(node: &Node) -> impl Iterator<Item = String> {
         }
         if kept.deadline.is_some() {
             let deadline = time(kept.deadline.as_ref());
-            text.push_str(&format!(" (jobs are ended at {deadline})"));
+            text.push_str(&format!(
+                "; running jobs are ended and requeued at {deadline}"
+            ));
         }
         text
     })
@@ -229,7 +231,10 @@ mod tests {
         };
         assert_eq!(state(&node, &Timestamp::default()), Some("drained"));
         let text: Vec<String> = lines(&node).collect();
-        assert_eq!(text, ["from 1970-01-01T00:00:00Z for nobody: new disks"]);
+        assert_eq!(
+            text,
+            ["from 1970-01-01T00:00:00Z, no new jobs start (reserved for nobody): new disks"]
+        );
         node.reservations[0].start_time = at(10);
         assert_eq!(state(&node, &Timestamp::default()), None, "not yet");
         node.reservations[0].immediate = true;

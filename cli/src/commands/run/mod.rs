@@ -29,6 +29,7 @@ use crate::error::Error;
 use crate::output::Output;
 use crate::output::console::{note, warn};
 pub(crate) use args::RunArgs;
+use scope::ask_for_contributor;
 use submit::{Submission, refusal};
 use working_dir::WorkingDir;
 
@@ -49,11 +50,18 @@ pub(crate) async fn run(context: &Context, args: &RunArgs) -> Result<u8, Error> 
         return Ok(0);
     }
     let api = context.api()?;
-    first_run::prepare(&api, args).await?;
-    let workspace = scope::workspace(&api, &args.experiment.workspace).await?;
-    let (clusters, are_candidates) = scope::clusters(&api, args, &workspace, spec).await?;
+    first_run::prepare(&api, args)
+        .await
+        .map_err(ask_for_contributor)?;
+    let workspace = scope::workspace(&api, &args.experiment.workspace)
+        .await
+        .map_err(ask_for_contributor)?;
+    let (clusters, are_candidates) = scope::clusters(&api, args, &workspace, spec)
+        .await
+        .map_err(ask_for_contributor)?;
     set_clusters(spec, clusters.iter().take(MAX_CLUSTERS).cloned().collect());
-    given.extend(args.job.mounts.add_to(spec, &api, &workspace).await?);
+    let mounts = args.job.mounts.add_to(spec, &api, &workspace).await;
+    given.extend(mounts.map_err(ask_for_contributor)?);
     let experiment = scope::experiment(&api, args, &workspace).await?;
     if are_candidates {
         scope::keep_suitable(&api, &experiment, clusters, spec).await?;

@@ -14,6 +14,7 @@ use trainyard_shared::validate::MAX_CLUSTERS;
 
 use super::args::RunArgs;
 use crate::api::Api;
+use crate::api::errors::missing_reader;
 use crate::args::WorkspaceArg;
 use crate::args::defaults::{self, Key};
 use crate::args::scope::{cluster_name, experiment_name, selected_workspace, workspace_name};
@@ -33,6 +34,24 @@ pub(super) fn known_clusters(args: &RunArgs) -> Result<Vec<ResourceId>, Error> {
     };
     let ids = named.iter().flat_map(|list| list.split(','));
     Ok(ids.map(|id| ResourceId { id: id.to_owned() }).collect())
+}
+
+/// `run` reads before it submits, so a user without a role is first denied the role reader. That role would not be enough.
+pub(super) fn ask_for_contributor(error: Error) -> Error {
+    let Error::Remote(status) = &error else {
+        return error;
+    };
+    let Some((user, workspace)) = missing_reader(status) else {
+        return error;
+    };
+    let (place, id) = match workspace.as_str() {
+        "" => ("any workspace", "WORKSPACE"),
+        name => (name, last_segment(name)),
+    };
+    Error::failure(format!(
+        "{user} does not have the role contributor in {place}; an owner of the workspace or an administrator can grant it with \
+         `trainyard user update -n {user} --grant contributor:{id}`"
+    ))
 }
 
 /// The workspace of the job.

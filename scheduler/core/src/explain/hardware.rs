@@ -209,7 +209,12 @@ fn kinds(nodes: &[&Node]) -> String {
         let kind = match inventory.gpus.iter().min_by_key(|gpu| gpu.memory_bytes) {
             None => "no GPU".to_owned(),
             Some(gpu) => match hardware::memory_gb(gpu) {
-                0 => format!("{gpus} × {} of unknown memory size", gpu.model),
+                // The agent reports this model for GPUs that are configured instead of detected.
+                0 if gpu.model == "declared" => {
+                    let plural = if gpus == 1 { "" } else { "s" };
+                    format!("{gpus} GPU{plural} of unknown model and memory size")
+                }
+                0 => format!("{gpus} × {} (memory size unknown)", gpu.model),
                 memory => format!("{gpus} × {} of {memory} GB", gpu.model),
             },
         };

@@ -54,9 +54,9 @@ pub(super) fn remedy(over: &OverQuota) -> String {
         command.push_str(&format!(" --user {}", over.user));
     }
     let flag = match over.limit_name.as_str() {
-        "gpus" => "--gpus",
-        "runningJobs" => "--running-jobs",
-        _ => "--gpu-hours",
+        "gpus" => "--gpus N",
+        "runningJobs" => "--running-jobs N",
+        _ => "--gpu-hours N",
     };
     let raise = format!("an operator or administrator raises the limit with `{command} {flag}`");
     if is_impossible(over) {

@@ -17,6 +17,9 @@ use crate::placement::queue::position::QueuePosition;
 use crate::rules::{node_reservations, scaling};
 use crate::state::{State, nodes_of};
 
+/// How many reasons of drains and reservations a remedy lists.
+const MAX_REASONS: usize = 3;
+
 impl State {
     pub(super) fn not_enough(
         &self,
@@ -33,7 +36,7 @@ impl State {
             free: look.free,
             ..NotEnoughNodes::default()
         };
-        let mut why = "";
+        let mut reasons = BTreeSet::new();
         let mut staying = 0;
         let (requirements, mut unsuitable) = (Requirements::of(spec), Vec::new());
         for node in nodes_of(self, &cluster.name) {
@@ -52,7 +55,7 @@ impl State {
                 (NodeState::Ready, Some(kept)) => {
                     found.reserved += 1;
                     found.drained += u32::from(node_reservations::is_drain(kept));
-                    why = &kept.reason;
+                    reasons.insert(kept.reason.as_str());
                 }
                 (NodeState::Ready, None) if unresponsive.contains(&node.name) => {
                     found.silent += 1;
@@ -81,11 +84,13 @@ impl State {
             None => scaling::goal(cluster),
         };
         found.missing = goal.saturating_sub(staying);
-        let remedy = self.remedy(&found, look, cluster, why);
+        reasons.remove("");
+        let reasons: Vec<&str> = reasons.into_iter().take(MAX_REASONS).collect();
+        let remedy = self.remedy(&found, look, cluster, &reasons.join("; "));
         blocker(Reason::NotEnoughNodes(found), remedy)
     }
 
-    /// `why`: the reason of a drain or reservation.
+    /// `why`: the reasons of drains and reservations.
     fn remedy(
         &self,
         found: &NotEnoughNodes,

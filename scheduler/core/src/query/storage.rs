@@ -145,7 +145,7 @@ impl State {
             let known: Vec<String> = shares.chain(servers).collect();
             let known = match known.is_empty() {
                 true => "it has none: bind storage with `trainyard workspace update --bind-storage NAME=hostPath:/DIRECTORY`, or create a file server".to_owned(),
-                false => format!("it has {}", known.join(", ")),
+                false => format!("available storage: {}", known.join(", ")),
             };
             Refusal::precondition(&owner.name, format!("{} has no storage {storage}; {known}", owner.name))
         })

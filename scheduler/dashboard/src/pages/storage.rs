@@ -54,7 +54,7 @@ pub(crate) async fn page(
             @for (workspace, status) in unread.iter().take(UNREAD) { div.remark { strong { (workspace) } (refused(status)) } }
             @if unread.len() > UNREAD { p.quiet { "And " (count((unread.len() - UNREAD) as u64, "more workspace")) " that cannot be read." } }
             @if servers.is_empty() {
-                @if unread.is_empty() { p.empty { "There are no file servers. Create one with " code { "trainyard file-server create" } "." } }
+                @if unread.is_empty() { p.empty { "There are no file servers. Create one with " code { "trainyard file-server create" } ". This page does not list directories that are bound to a workspace as storage; " code { "trainyard workspace show -n WORKSPACE" } " lists them." } }
             } @else {
                 table.list {
                     thead { tr { th { "File server" } th { "State" } th { "Location" } th.bars { "Used" } } }

@@ -135,7 +135,7 @@ fn limits_of(usages: &[Usage]) -> Markup {
         .filter_map(|usage| Some((usage, usage.limit?)))
         .collect();
     html! {
-        @if limited.is_empty() { p.quiet { "No workspace has a quota." } }
+        @if limited.is_empty() { p.quiet { "No workspace has a limit on its total usage. To see the limits for individual users, run " code { "trainyard usage quota show -w WORKSPACE" } "." } }
         @else {
             table.plain {
                 thead { tr { th { "Workspace" } th { "Quota" } th.number { "Used" } th.bars {} } }

@@ -344,7 +344,7 @@ async fn lists_and_watches_show_what_the_caller_may_read() {
     let refused = end("of-admin").await.unwrap_err();
     assert_eq!(refused.code(), Code::PermissionDenied);
     assert!(
-        refused.message().contains("this belongs to admin"),
+        refused.message().contains("of-admin belongs to admin"),
         "{refused}"
     );
     let hold = |filter: &'static str| {
@@ -366,7 +366,7 @@ async fn lists_and_watches_show_what_the_caller_may_read() {
     let [skipped] = &held.skipped[..] else {
         panic!("{held:?}")
     };
-    assert!(skipped.refused && skipped.reason.contains("of-admin: this belongs to admin"));
+    assert!(skipped.refused && skipped.reason.contains("of-admin belongs to admin"));
     let denied = hold("user = admin").await.unwrap_err();
     assert_eq!(denied.code(), Code::PermissionDenied);
     let all = ann.unary(|calls| async move {

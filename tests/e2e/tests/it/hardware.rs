@@ -47,7 +47,12 @@ fn jobs_run_on_the_hardware_that_they_ask_for() {
     assert!(text(&job, "/spec/cluster/id").ends_with(CLUSTER), "{job:#}");
 
     let impossible = run(&["--detach", "--gpu-model", "h100"]);
-    let words = ["--gpu-model", "GPU model h100", "1 × declared", "second"];
+    let words = [
+        "--gpu-model",
+        "GPU model h100",
+        "1 GPU of unknown model",
+        "second",
+    ];
     impossible.refused(1, &words).unwrap();
     let large = JobFile::custom("true").set("resourcesPerNode", json!({"gpuMemoryGB": 40}));
     let refused = site.try_submit("large", &large).unwrap();

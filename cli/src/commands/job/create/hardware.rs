@@ -11,7 +11,7 @@ use super::parameters::FieldFlags;
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct HardwareArgs {
     /// Use only nodes with one of these GPU models, such as a100,h100; matches any part of the model name, case-insensitive
-    #[arg(long, value_name = "MODEL", value_delimiter = ',')]
+    #[arg(long, alias = "gpu-type", value_name = "MODEL", value_delimiter = ',')]
     gpu_model: Vec<String>,
     /// Use only nodes whose GPUs each have at least this many gigabytes of memory
     #[arg(long, value_name = "GB", value_parser = parse_gigabytes)]

@@ -111,7 +111,7 @@ impl MountArgs {
                     none if none.is_empty() => format!(
                         "bind one with `trainyard workspace update -n {workspace} --bind-storage {storage}=hostPath:/DIRECTORY`"
                     ),
-                    known => format!("it has {known}"),
+                    known => format!("available storage: {known}"),
                 };
                 return Err(Error::failure(format!(
                     "{flag}: workspace {workspace} has no storage {storage}; {remedy}"
@@ -143,7 +143,10 @@ mod tests {
         let mut spec = JobSpec::default();
         let error = args.add_known(&mut spec.clone(), "w", &["files"], &[]);
         let error = error.unwrap_err().to_string();
-        assert!(error.ends_with("no storage nas; it has files"), "{error}");
+        assert!(
+            error.ends_with("no storage nas; available storage: files"),
+            "{error}"
+        );
         args.add_known(&mut spec, "w", &["files"], &["nas"])
             .unwrap();
         let volumes = spec.mount_volumes.unwrap();

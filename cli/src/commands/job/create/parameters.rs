@@ -196,6 +196,15 @@ impl SweepArgs {
             // Only draws are counted by samples.
             sweep.set_mode(SweepMode::Random);
         }
+        let has_no_count = |it: &&SweepParameter| it.start.is_some() && it.count == 0;
+        if sweep.mode() != SweepMode::Random
+            && let Some(range) = self.parameters.iter().find(has_no_count)
+        {
+            return Err(Error::failure(format!(
+                "--param {0}: a range needs a count, the number of values from 2 to 10000: write {0}=START:END:COUNT, such as {0}=1:5:5",
+                range.name
+            )));
+        }
         Ok(Some((sweep, given)))
     }
 }

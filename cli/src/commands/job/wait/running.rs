@@ -19,10 +19,10 @@ pub(crate) async fn wait(api: &Api, name: &JobName, console: &mut Console) -> Re
             console.done_waiting();
             return Ok(());
         }
-        let state = state(job.execution_state());
-        console.waiting(&format!(
-            "{name} is {state}; waiting until its tasks are running"
-        ));
+        console.waiting(&match job.execution_state() {
+            trainyard_proto::v1::ExecutionState::Running => format!("{name} is starting"),
+            other => format!("{name} is {}; waiting for it to start", state(other)),
+        });
     }
     Err(Error::failure(format!(
         "{name} has finished; `trainyard job logs` shows its output"

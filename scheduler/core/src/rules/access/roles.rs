@@ -78,6 +78,10 @@ pub struct Denied {
     pub workspace: String,
     /// Whose job or token it is, if that would be enough as well.
     pub owner: Option<String>,
+    /// The resource that the request is about.
+    pub resource: String,
+    /// Whether a role in any one workspace would be enough.
+    pub in_any_workspace: bool,
 }
 
 impl std::error::Error for Denied {}
@@ -86,11 +90,25 @@ impl fmt::Display for Denied {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let user = &self.user;
         if let Some(owner) = &self.owner {
-            write!(f, "this belongs to {owner}, and ")?;
+            let subject = match self.resource.contains("/jobs/") {
+                true => self.resource.as_str(),
+                false => "this",
+            };
+            write!(f, "{subject} belongs to {owner}, and ")?;
         }
         let role = name_of(self.role);
         write!(f, "{user} does not have the role {role}")?;
+        if self.in_any_workspace {
+            return write!(
+                f,
+                " in any workspace; an owner of a workspace or an administrator can grant it with `trainyard user update -n {user} --grant {role}:WORKSPACE`"
+            );
+        }
         if self.workspace.is_empty() {
+            // The only role that exists both for the site and for a workspace.
+            if self.role == Role::Reader {
+                f.write_str(" site-wide (for all workspaces)")?;
+            }
             return write!(
                 f,
                 "; an administrator can grant it with `trainyard user update -n {user} --grant {role}`"
@@ -198,6 +216,8 @@ impl State {
                 role,
                 workspace: workspace.to_owned(),
                 owner: owner.map(str::to_owned),
+                resource: resource.to_owned(),
+                in_any_workspace: false,
             })
         };
         let role = |role, workspace: &str| match rights.include(role, workspace) {
@@ -206,7 +226,10 @@ impl State {
         };
         let any = || match rights.is_any() {
             true => Ok(()),
-            false => denied(Role::Reader, "", None),
+            false => denied(Role::Reader, "", None).map_err(|denied| Denied {
+                in_any_workspace: true,
+                ..denied
+            }),
         };
         match need {
             Need::Nothing => Ok(()),

@@ -21,7 +21,9 @@ pub enum TokenRefusal {
         String,
     ),
     /// Its time is over.
-    #[error("this API token has expired; create a new one with `trainyard token create`")]
+    #[error(
+        "this API token has expired; create a new one with `trainyard token create`, or ask an administrator"
+    )]
     Expired(
         /// Resource name of the token.
         String,

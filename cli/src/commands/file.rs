@@ -12,7 +12,7 @@ use trainyard_proto::v1::FileInfo;
 use trainyard_shared::text::file_name::decode;
 
 use crate::api::errors::describe;
-use crate::args::scope::workspace;
+use crate::args::scope::{or_only_workspace, workspace};
 use crate::args::{WorkspaceArg, YesArg};
 use crate::context::Context;
 use crate::error::Error;
@@ -25,7 +25,7 @@ use crate::storage::selection::Selection;
 use crate::storage::source::argument;
 use crate::storage::tree::failed;
 use crate::storage::warnings::Warnings;
-use crate::storage::{pattern, upload};
+use crate::storage::{origin, pattern, upload};
 
 /// See the head of this file.
 #[derive(Debug, Subcommand)]
@@ -143,8 +143,8 @@ impl std::fmt::Display for RemotePath {
 }
 
 impl StorageArgs {
-    fn storage(&self, context: &Context, name: &str) -> Result<Storage, Error> {
-        let workspace = workspace(&self.workspace)?.to_string();
+    async fn storage(&self, context: &Context, name: &str) -> Result<Storage, Error> {
+        let workspace = workspace(&or_only_workspace(context, &self.workspace).await?)?.to_string();
         Ok(Storage::new(context.api()?, workspace, name, &self.node))
     }
 }
@@ -161,7 +161,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
 }
 
 async fn put(context: &Context, args: PutArgs) -> Result<(), Error> {
-    let storage = args.place.storage(context, &args.to.storage)?;
+    let storage = args.place.storage(context, &args.to.storage).await?;
     let is_directory = args.to.path.is_empty() || args.to.path.ends_with('/');
     if args.files.len() > 1 && !is_directory {
         let text = format!(
@@ -198,9 +198,9 @@ fn name_of(path: &Path) -> Result<PathBuf, Error> {
 
 async fn get(context: &Context, args: GetArgs) -> Result<(), Error> {
     refuse_local_destination(context, &args).await?;
-    let into = args.files.len() > 1 || args.to.is_dir() || args.to.to_string_lossy().ends_with('/');
+    let is_directory = args.files.len() > 1 || args.to.to_string_lossy().ends_with('/');
     for file in &args.files {
-        let storage = args.place.storage(context, &file.storage)?;
+        let storage = args.place.storage(context, &file.storage).await?;
         let path = file.path.trim_end_matches('/');
         let (base, rest) = pattern::split(path);
         let name = decode(path).file_name().map(PathBuf::from);
@@ -208,10 +208,28 @@ async fn get(context: &Context, args: GetArgs) -> Result<(), Error> {
         let mut to = args.to.as_path();
         let found = match (rest, name) {
             (None, Some(mut name)) => {
-                if let (false, Some(parent), Some(new)) = (into, to.parent(), to.file_name()) {
+                let origin = format!("{}/{}", storage.name(), path);
+                let is_copy = !is_directory && (!to.is_dir() || origin::is_copy_of(to, &origin));
+                if let (true, Some(parent), Some(new)) = (is_copy, to.parent(), to.file_name()) {
                     (to, name) = (parent, new.into());
                 }
-                selection.add_path(&storage, path, &name).await?
+                let found = selection.add_path(&storage, path, &name).await?;
+                let copies_directory = selection
+                    .items
+                    .get(&name)
+                    .is_some_and(|it| it.info.is_directory);
+                if is_copy && copies_directory && args.to.symlink_metadata().is_err() {
+                    let recorded = origin::create_copy_of(&args.to, &origin);
+                    if !recorded.map_err(|error| failed(&args.to, &error))? {
+                        let text = format!(
+                            "is on a file system without extended attributes, so the same command would copy into it next time; to \
+                             update it, download '{}:{path}/*'",
+                            file.storage
+                        );
+                        selection.warnings.add(&args.to, &text);
+                    }
+                }
+                found
             }
             // The matches keep their paths from the first wildcard on. The top of the storage has no name, and stands for its contents.
             (rest, _) => {
@@ -237,7 +255,7 @@ async fn refuse_local_destination(context: &Context, args: &GetArgs) -> Result<(
     if !last.path.is_empty() {
         return Ok(());
     }
-    let storage = args.place.storage(context, &last.storage)?;
+    let storage = args.place.storage(context, &last.storage).await?;
     match storage.list("", false).await {
         Err(Error::Remote(status)) if status.code() == Code::FailedPrecondition => {
             Err(Error::failure(format!(
@@ -251,7 +269,7 @@ async fn refuse_local_destination(context: &Context, args: &GetArgs) -> Result<(
 }
 
 async fn ls(context: &Context, args: LsArgs) -> Result<(), Error> {
-    let storage = args.place.storage(context, &args.directory.storage)?;
+    let storage = args.place.storage(context, &args.directory.storage).await?;
     let path = args.directory.path.trim_end_matches('/');
     let files = storage.list(path, args.recursive).await?.into_readable();
     context.output().list(&files, table)
@@ -276,7 +294,7 @@ async fn rm(context: &Context, args: RmArgs) -> Result<(), Error> {
         return Err(Error::failure("nothing was deleted"));
     }
     for file in &args.files {
-        let storage = args.place.storage(context, &file.storage)?;
+        let storage = args.place.storage(context, &file.storage).await?;
         let path = file.path.trim_end_matches('/');
         storage.delete(path, args.recursive).await?;
     }

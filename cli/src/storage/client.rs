@@ -135,6 +135,11 @@ impl Storage {
         Self { api, start }
     }
 
+    /// The workspace and the name of the storage.
+    pub(crate) fn name(&self) -> String {
+        format!("{}/storages/{}", self.start.workspace, self.start.storage)
+    }
+
     async fn call(
         &self,
         path: &str,

@@ -7,6 +7,7 @@
 pub(crate) mod client;
 pub(crate) mod destination;
 pub(crate) mod download;
+pub(crate) mod origin;
 pub(crate) mod pattern;
 pub(crate) mod progress;
 pub(crate) mod selection;

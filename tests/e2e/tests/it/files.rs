@@ -174,6 +174,18 @@ fn copies_keep_directories_links_modes_times_and_names() {
         ))
         .unwrap();
     assert!(here.join("models/model.pt").is_file());
+    // A copy under a new name is updated in place.
+    for weights in ["old", "new"] {
+        fs::write(cluster.logs().join("set/run-1/model.pt"), weights).unwrap();
+        cluster
+            .command(file("get", &["logs:set/run-1", "--to", &path("run")]))
+            .unwrap();
+        assert_eq!(names(&here.join("run")), ["model.pt"]);
+        assert_eq!(
+            fs::read_to_string(here.join("run/model.pt")).unwrap(),
+            weights
+        );
+    }
     cluster.command(file("rm", &["-r", "logs:set"])).unwrap();
 
     let job = JobFile::custom(&format!("cd $AZ_BATCHAI_STDOUTERR_DIR{AWKWARD_FILES}"));

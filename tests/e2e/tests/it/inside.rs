@@ -287,7 +287,7 @@ fn a_port_leads_into_the_job_for_as_long_as_it_runs() {
     let line = forward.wait_error_line("to port 8888").unwrap();
     let address = line
         .split(' ')
-        .nth(1)
+        .next()
         .unwrap()
         .trim_start_matches("http://")
         .to_owned();
@@ -303,7 +303,7 @@ fn a_port_leads_into_the_job_for_as_long_as_it_runs() {
     let silent = forward.wait_error_line("to port 1 ").unwrap();
     let silent = silent
         .split(' ')
-        .nth(1)
+        .next()
         .unwrap()
         .trim_start_matches("http://")
         .to_owned();
@@ -330,7 +330,7 @@ fn a_port_leads_into_the_job_for_as_long_as_it_runs() {
     let line = other.wait_error_line("to port 7777").unwrap();
     let local = line
         .split(' ')
-        .nth(1)
+        .next()
         .unwrap()
         .trim_start_matches("http://");
     let _ = TcpStream::connect(local).unwrap().read(&mut [0]);

@@ -4,7 +4,7 @@
 
 use std::str::FromStr;
 
-use trainyard_proto::v1::ResourceId;
+use trainyard_proto::v1::{ListWorkspacesRequest, ResourceId};
 use trainyard_shared::names::{
     ClusterName, ExperimentName, FileServerName, JobName, NameError, NodeName, WorkspaceName,
 };
@@ -12,7 +12,9 @@ use trainyard_shared::text::short_names::{CLUSTER, EXPERIMENT, FILE_SERVER, JOB,
 
 use crate::args::defaults::{self, Key};
 use crate::args::{ExperimentArg, WorkspaceArg};
+use crate::context::Context;
 use crate::error::Error;
+use crate::output::text::last_segment;
 
 /// Stands for any workspace or experiment in the parent of a list.
 const ANY: &str = "-";
@@ -90,6 +92,23 @@ pub(crate) fn workspace(arg: &WorkspaceArg) -> Result<WorkspaceName, Error> {
         ));
     };
     workspace_name(&name)
+}
+
+/// The same flag, with the only workspace filled in if none is selected. Unchanged if there are several, or the schedulers do not answer.
+pub(crate) async fn or_only_workspace(
+    context: &Context,
+    arg: &WorkspaceArg,
+) -> Result<WorkspaceArg, Error> {
+    if selected_workspace(arg)?.is_none()
+        && let Ok(api) = context.api()
+        && let Ok(all) = api.list_workspaces(ListWorkspacesRequest::default()).await
+        && let [only] = &all.workspaces[..]
+        && all.next_page_token.is_empty()
+    {
+        let workspace = Some(last_segment(&only.name).to_owned());
+        return Ok(WorkspaceArg { workspace });
+    }
+    Ok(arg.clone())
 }
 
 /// The experiment that `-w -e` name; required.

@@ -8,9 +8,10 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::client::new_request_id;
 use trainyard_shared::job::accessors::is_cancelled;
+use trainyard_shared::names::ExperimentName;
 
 use crate::api::{Api, Query};
-use crate::args::scope::{experiment_name, workspace};
+use crate::args::scope::{experiment_name, or_only_workspace, workspace};
 use crate::args::{Format, WaitArg, WorkspaceArg, YesArg};
 use crate::commands::job::metrics::Objective;
 use crate::commands::job::outcome::result;
@@ -96,7 +97,7 @@ pub(crate) struct DeleteArgs {
 pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error> {
     match command {
         Command::Create(args) => {
-            let name = experiment_name(&args.workspace, &args.name)?;
+            let name = named(context, &args.workspace, &args.name).await?;
             let request = CreateExperimentRequest {
                 parent: name.parent().to_string(),
                 experiment_id: name.id().to_owned(),
@@ -110,11 +111,15 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
             name: args,
             best: Some(goal),
         }) => {
-            let parent = experiment_name(&args.workspace, &args.name)?.to_string();
+            let parent = named(context, &args.workspace, &args.name)
+                .await?
+                .to_string();
             show_best(context, parent, &goal).await?;
         }
         Command::Show(ShowArgs { name: args, .. }) => {
-            let name = experiment_name(&args.workspace, &args.name)?.to_string();
+            let name = named(context, &args.workspace, &args.name)
+                .await?
+                .to_string();
             let experiment = context
                 .api()?
                 .get_experiment(GetExperimentRequest { name })
@@ -122,14 +127,16 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
             context.output().one(&experiment, details)?;
         }
         Command::List(args) => {
-            let parent = workspace(&args)?;
+            let parent = workspace(&or_only_workspace(context, &args).await?)?;
             let experiments = context.api()?.all_experiments(parent.as_str()).await?;
             context
                 .output()
                 .list(&experiments, |items| table(items, &now()))?;
         }
         Command::Terminate(args) => {
-            let name = experiment_name(&args.name.workspace, &args.name.name)?.to_string();
+            let name = named(context, &args.name.workspace, &args.name.name)
+                .await?
+                .to_string();
             let request = TerminateJobsRequest {
                 parent: name,
                 filter: args.filter,
@@ -145,7 +152,9 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
             }
         }
         Command::Wait(args) => {
-            let name = experiment_name(&args.workspace, &args.name)?.to_string();
+            let name = named(context, &args.workspace, &args.name)
+                .await?
+                .to_string();
             let api = context.api()?;
             let tally = interruptible(wait(&api, &name, &mut Console::standard())).await?;
             match context.output().format() {
@@ -308,6 +317,18 @@ fn details(experiment: &Experiment) -> String {
         .add("Name", &experiment.name)
         .add("Created", time(experiment.creation_time.as_ref()));
     details.render()
+}
+
+/// The experiment of that name, in the only workspace if none is selected.
+async fn named(
+    context: &Context,
+    within: &WorkspaceArg,
+    name: &str,
+) -> Result<ExperimentName, Error> {
+    match name.contains('/') {
+        true => experiment_name(within, name),
+        false => experiment_name(&or_only_workspace(context, within).await?, name),
+    }
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ mod archive;
 mod git;
 mod walk;
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
@@ -63,13 +64,15 @@ enum UnpackOn {
 }
 
 impl ContextArgs {
-    /// Gives the job its output directory. With `--context`, also uploads the directory and makes the job use it.
+    /// Gives the job its output directory. With `--context`, also uploads the directory and makes the job use it. `secret_files`
+    /// are not uploaded.
     pub(crate) async fn add_to(
         &self,
         spec: &mut JobSpec,
         api: &Api,
         workspace: &WorkspaceName,
         needs: OutputNeeds,
+        secret_files: &[PathBuf],
     ) -> Result<(), Error> {
         let Some(directory) = &self.context else {
             let output = &self.output;
@@ -80,7 +83,8 @@ impl ContextArgs {
                 "--context: the job file already sets workingDirectory; remove it from the file, or omit --context",
             ));
         }
-        let files = files_of(directory)?;
+        let mut files = files_of(directory)?;
+        warn(&remove_secrets(&mut files, secret_files));
         let archive = archive::make(&files)?;
         let storage = self.storage(api, workspace).await?;
         let output = &self.output;
@@ -179,9 +183,42 @@ fn files_of(directory: &Path) -> Result<Vec<Entry>, Error> {
     )))
 }
 
+/// Removes the entries that are one of these files, under any name. Returns a warning for each.
+fn remove_secrets(files: &mut Vec<Entry>, secrets: &[PathBuf]) -> Vec<String> {
+    let identity = |path: &PathBuf| path.metadata().ok().map(|it| (it.dev(), it.ino()));
+    let secrets: Vec<_> = secrets.iter().filter_map(identity).collect();
+    let is_secret = |file: &mut Entry| {
+        !secrets.is_empty() && identity(&file.source).is_some_and(|it| secrets.contains(&it))
+    };
+    let warning = |file: Entry| {
+        let name = file.below.display();
+        format!(
+            "{name} is not uploaded with the context, because it contains secrets; the job gets them from the flag instead"
+        )
+    };
+    files.extract_if(.., is_secret).map(warning).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn files_with_secrets_are_left_out_under_every_name() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name: &str| dir.path().join(name);
+        for name in [".env", "train.py"] {
+            std::fs::write(at(name), "x").unwrap();
+        }
+        std::fs::hard_link(at(".env"), at("copy")).unwrap();
+        let mut files = files_of(dir.path()).unwrap();
+        assert_eq!(remove_secrets(&mut files, &[at("./.env")]).len(), 2);
+        files.retain(|it| it.kind == Kind::File);
+        assert_eq!(
+            Vec::from_iter(files.iter().map(|it| &it.below)),
+            [Path::new("train.py")]
+        );
+    }
 
     #[test]
     fn a_large_array_is_unpacked_on_the_nodes_unless_the_flag_says_otherwise() {

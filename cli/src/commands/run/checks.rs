@@ -45,6 +45,19 @@ pub(super) fn command(
             "the command starts with {program}, which looks like a flag; write flags with plain hyphens, and before `--`"
         )));
     }
+    // Bash would take the word after the assignments for the program.
+    let mut rest = words
+        .iter()
+        .skip_while(|word| word.contains('=') && !word.starts_with('-'));
+    if program.contains('=')
+        && !program.starts_with('-')
+        && rest.next().is_some_and(|word| word.starts_with('-'))
+    {
+        let name = program.split('=').next().unwrap_or_default();
+        return Err(Error::usage(format!(
+            "{name}=... stands between the flags; repeat the flag for each value, as in --env A=1 --env {name}=VALUE"
+        )));
+    }
     if args.streams.tty && duration::parse_slurm(program).is_ok() {
         return Err(Error::usage(format!(
             "-t allocates a terminal; for a time limit, pass --time {program}"
@@ -213,6 +226,7 @@ mod tests {
             (&["--torchrun", "trian.py"], "did you mean train.py?"),
             (&["bash", "evaluate.sh"], "there is no evaluate.sh"),
             (&["--", "--gpus", "1", "id"], "before `--`"),
+            (&["--env", "A=1", "B=2", "--", "printenv"], "--env B=VALUE"),
             (&["-t", "2:00:00", "id"], "--time 2:00:00"),
         ] {
             let error = checked(words).unwrap_err();
@@ -238,6 +252,7 @@ mod tests {
             &["cd /srv && python x.py"],
             &["python /no/such/directory/x.py"],
             &["python $SCRIPT"],
+            &["A=1", "git", "log", "--", "file"],
             &["bash", "-c", "echo $NODE_RANK"],
             &["--setup", "git clone URL .", "python", "x.py"],
         ] {

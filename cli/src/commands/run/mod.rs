@@ -66,7 +66,9 @@ pub(crate) async fn run(context: &Context, args: &RunArgs) -> Result<u8, Error> 
     if are_candidates {
         scope::keep_suitable(&api, &experiment, clusters, spec).await?;
     }
-    args.brought.add_to(spec, &api, &workspace, needs).await?;
+    args.brought
+        .add_to(spec, &api, &workspace, needs, &args.job.secret_files())
+        .await?;
     if let Some(said) = place.remark() {
         note(&format!("trainyard: {said}"));
     }

@@ -35,7 +35,9 @@ pub(super) async fn add_for_dry_run(
     let add = async {
         let api = context.api()?;
         let workspace = scope::workspace(&api, &args.experiment.workspace).await?;
-        brought.add_to(spec, &api, &workspace, needs).await
+        brought
+            .add_to(spec, &api, &workspace, needs, &args.job.secret_files())
+            .await
     };
     if brought.context.is_some() || brought.output.names_storage() {
         return add.await;

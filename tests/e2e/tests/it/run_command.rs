@@ -20,6 +20,8 @@ fn first_runs_prepare_an_empty_site_and_can_use_all_of_its_nodes() {
         assert_eq!(run.success().unwrap(), "hi\n");
     }
 
+    site.command(["experiment", "show", "-n", "runs"]).unwrap();
+
     let on_each_node = |line| site.attempt(["run", "-N", "2", "--each-node", "--", line]);
     let printed = on_each_node("echo $NODE_RANK/$NNODES ${MASTER_PORT:+port}");
     let printed = printed.unwrap().success().unwrap();

@@ -26,6 +26,17 @@ pub(super) struct EnvironmentArgs {
 }
 
 impl EnvironmentArgs {
+    /// The env files that contain a secret. A pipe is not read a second time.
+    pub(super) fn secret_files(&self) -> impl Iterator<Item = PathBuf> {
+        let has_secret = |path: &&PathBuf| {
+            let text = path.is_file().then(|| read_text(path).ok()).flatten();
+            let entries = text.and_then(|text| env_file::parse(&text).ok());
+            let mut entries = entries.into_iter().flatten();
+            entries.any(|it| is_secret(&it.name, &it.value.unwrap_or_default()))
+        };
+        self.env_file.iter().filter(has_secret).cloned()
+    }
+
     /// Applies the files, then `--env`, then `--venv`. `shell` looks up the user's environment variables.
     pub(super) fn add_to(
         &self,
@@ -43,7 +54,7 @@ impl EnvironmentArgs {
                 let Some(value) = entry.value.or_else(|| shell(&entry.name)) else {
                     continue;
                 };
-                let field = match looks_secret(&entry.name) && !value.is_empty() {
+                let field = match is_secret(&entry.name, &value) {
                     true => set_secret(spec, &entry.name, value),
                     false => set(spec, &entry.name, literal(&value)),
                 };
@@ -60,7 +71,7 @@ impl EnvironmentArgs {
                     "--env {name}: this environment variable is not set; set it, or pass {name}=VALUE"
                 ))
             })?;
-            if looks_secret(name) && !value.is_empty() {
+            if is_secret(name, &value) {
                 applied.warnings.push(format!(
                     "--env {name}: every reader of the workspace can see this value; if it is a secret, pass it with --secret {name}"
                 ));
@@ -142,6 +153,21 @@ fn put<T>(list: &mut Vec<T>, known: Option<usize>, item: T) -> usize {
     index
 }
 
+/// Whether the name suggests a credential, or the value contains a URL with a password.
+fn is_secret(name: &str, value: &str) -> bool {
+    let has_password = |after_scheme: &str| {
+        let authority = after_scheme
+            .split(['/', '?', ' '])
+            .next()
+            .unwrap_or_default();
+        let user = authority
+            .rsplit_once('@')
+            .and_then(|(user, _)| user.split_once(':'));
+        user.is_some_and(|(_, password)| !password.is_empty())
+    };
+    !value.is_empty() && looks_secret(name) || value.split("://").skip(1).any(has_password)
+}
+
 /// Whether the name suggests a credential, such as `HF_TOKEN`, `WANDB_API_KEY` or `PGPASSWORD`.
 fn looks_secret(name: &str) -> bool {
     const ENDINGS: [&str; 6] = [
@@ -178,6 +204,16 @@ mod tests {
     }
 
     #[test]
+    fn a_url_with_a_password_is_a_secret() {
+        for url in ["postgres://u:pw@db/x", "redis://:pw@cache:6379"] {
+            assert!(is_secret("URL", url), "{url}");
+        }
+        for url in ["http://proxy:3128/a@b", "ssh://git@host:22/x", "a:b@c"] {
+            assert!(!is_secret("URL", url), "{url}");
+        }
+    }
+
+    #[test]
     fn a_flag_overrides_the_file_whose_credentials_are_secrets() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "LR=1\nHF_TOKEN=hush\nCOST=$5\nUNSET\n").unwrap();
@@ -194,6 +230,7 @@ mod tests {
             .collect();
         assert_eq!(plain, ["LR=2", "COST=\\$5", "API_KEY=open"]);
         assert_eq!(spec.secrets[0].value, "hush");
+        assert_eq!(Vec::from_iter(args.secret_files()), [file.path()]);
         assert_eq!(applied.warnings.len(), 1);
         assert!(applied.warnings[0].ends_with("--secret API_KEY"));
     }

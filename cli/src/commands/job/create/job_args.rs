@@ -1,6 +1,8 @@
 //! The flags that `trainyard run` and `trainyard job create` share. Both commands apply them with [`JobArgs::add_to`], so each flag has one
 //! meaning. A flag overrides the job file, or adds to it where the key is a list.
 
+use std::path::PathBuf;
+
 use clap::Args;
 use trainyard_proto::v1::JobSpec;
 
@@ -38,6 +40,14 @@ pub(crate) struct JobArgs {
 }
 
 impl JobArgs {
+    /// The local files whose contents become secrets of the job. `--context` must not upload them.
+    pub(crate) fn secret_files(&self) -> Vec<PathBuf> {
+        self.environment
+            .secret_files()
+            .chain(self.secrets.files())
+            .collect()
+    }
+
     /// Applies every flag except `--mount`, which needs the schedulers. The job must already have its toolkit and working directory.
     pub(crate) fn add_to(
         &self,

@@ -122,7 +122,13 @@ pub(super) async fn run(context: &Context, args: CreateArgs) -> Result<u8, Error
         jobs: jobs.unwrap_or(1).into(),
     };
     directory
-        .add_to(&mut wanted.spec, &api, &workspace, needs)
+        .add_to(
+            &mut wanted.spec,
+            &api,
+            &workspace,
+            needs,
+            &args.job.secret_files(),
+        )
         .await?;
     for (index, members) in whole_arrays(&api, &name, &mut wanted.spec, jobs.unwrap_or(1)).await? {
         for member in members {

@@ -21,7 +21,7 @@ pub(super) struct ResourceArgs {
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     cpus: Option<u32>,
     /// Memory to reserve on each node, such as 16G, rounded up to whole gigabytes; without --gpus, the job is CPU-only
-    #[arg(long, alias = "mem", value_name = "SIZE", value_parser = size::parse_gigabytes)]
+    #[arg(long, alias = "mem", value_name = "SIZE", value_parser = memory)]
     memory: Option<u32>,
     /// Time limit for each attempt, such as 2h, 90m or 1-12:00:00. As in Slurm, a plain number means minutes
     #[arg(long, value_name = "DURATION", value_parser = duration::parse_slurm, conflicts_with = "max_wall_clock_time")]
@@ -79,6 +79,16 @@ fn gpus(text: &str) -> Result<Gpus, String> {
     };
     let model = model.map(str::to_owned);
     Ok(Gpus { model, count })
+}
+
+/// Parses a size with a unit. A plain number is refused, because it means megabytes in Slurm, bytes in Docker and gigabytes in job files.
+fn memory(text: &str) -> Result<u32, String> {
+    match text.trim().parse::<f64>() {
+        Ok(number) if number > 0.0 => {
+            Err(format!("the size needs a unit; write {text}M or {text}G"))
+        }
+        _ => size::parse_gigabytes(text).map_err(|error| error.to_string()),
+    }
 }
 
 impl ResourceArgs {
@@ -153,6 +163,12 @@ impl ResourceArgs {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn memory_needs_a_unit() {
+        assert_eq!(memory("16000M"), Ok(16));
+        assert!(memory("16000").unwrap_err().contains("16000M or 16000G"));
+    }
 
     #[test]
     fn gpus_are_read_as_other_schedulers_write_them() {

@@ -26,6 +26,13 @@ pub(super) struct SecretArgs {
 }
 
 impl SecretArgs {
+    /// The files that secrets are read from.
+    pub(super) fn files(&self) -> impl Iterator<Item = PathBuf> {
+        let named = self.secrets.iter().filter_map(|it| it.split_once('='));
+        let files = named.map(|(_, file)| PathBuf::from(file));
+        files.chain(self.registry_password_file.clone())
+    }
+
     /// Adds to the job what the flags say. Gives the fields that they have set, each with its flag.
     pub(super) fn add_to(
         &self,

@@ -257,6 +257,20 @@ async fn a_task_that_ignores_the_stop_is_killed_after_the_grace() {
 }
 
 #[tokio::test]
+async fn a_launcher_without_workers_is_neither_waited_for_nor_reported() {
+    let mut scene = Scene::new("trap '' TERM; echo 1 > ready; exec sleep 100");
+    scene.spec.has_ranks = true;
+    scene.spec.stop_grace_ms = 60_000;
+    let mut handle = scene.spawn().await;
+    scene.number("work/ready").await;
+    let start = Instant::now();
+    handle.stop();
+    let record = wait(&mut handle).await;
+    assert!(record.overdue.is_empty(), "{record:?}");
+    assert!(start.elapsed() < Duration::from_secs(30));
+}
+
+#[tokio::test]
 async fn a_task_is_asked_by_the_signal_that_its_job_names() {
     let save =
         "trap 'echo saved > checkpoint; exit 0' INT; echo 1 > ready; while :; do sleep 0.05; done";

@@ -15,6 +15,9 @@ use super::{ranks, stop};
 use crate::os::processes::{self, Process, signal_all};
 use crate::os::sys;
 
+/// How long torchrun has to exit once it has no workers. It ignores signals while it waits for the other nodes in its exit barrier.
+const IDLE_GRACE: Duration = Duration::from_secs(2);
+
 /// A graceful stop.
 pub(super) struct Stop {
     /// When the remaining processes are killed.
@@ -50,6 +53,9 @@ impl Stop {
             has_failed |= has_ended && ranks::wait_status(*pid) != Some(0);
             !has_ended
         });
+        if spec.has_ranks && self.asked.len() <= 1 && stop::is_only_torchrun(&living()) {
+            self.until = self.until.min(Instant::now() + IDLE_GRACE);
+        }
         if !self.asked.is_empty() {
             if has_failed {
                 self.suspend_torchruns();

@@ -88,6 +88,11 @@ pub(super) fn name_torchrun(mut task: Vec<Process>, launcher: Option<i32>) -> Ve
     task
 }
 
+/// Whether only torchrun itself is left, which has nothing to save.
+pub(super) fn is_only_torchrun(task: &[Process]) -> bool {
+    matches!(task, [only] if is(only, TORCHRUNS))
+}
+
 /// The torchrun processes that are not in this round themselves, but have descendants in it.
 pub(super) fn torchruns_above(task: &[Process], turn: &[Process]) -> Vec<Process> {
     let is_asked = |process: &Process| turn.iter().any(|it| it.pid == process.pid);

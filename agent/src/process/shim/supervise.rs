@@ -438,7 +438,10 @@ impl Supervisor<'_> {
     fn kill(&mut self, now: Instant) {
         let living = self.living();
         if self.kill_until.is_none() {
-            if self.ending == Some(ExitReason::Stopped) {
+            let launcher = self.spec.has_ranks.then_some(self.main.as_raw());
+            let is_idle = self.spec.has_ranks
+                && stop::is_only_torchrun(&stop::name_torchrun(living.clone(), launcher));
+            if self.ending == Some(ExitReason::Stopped) && !is_idle {
                 let names = living
                     .iter()
                     .map(|process| process.name.as_str().to_owned());

@@ -122,3 +122,33 @@ fn results_on_a_managed_file_server_outlast_the_mount_on_a_machine_with_its_own_
         assert_eq!(fs::read_to_string(back.join(file)).unwrap(), content);
     }
 }
+
+#[test]
+fn each_job_of_an_array_has_its_own_output_and_all_are_downloaded_by_its_name() {
+    let cluster = Cluster::builder().nodes(1).start().unwrap();
+    cluster.open_workspace(1).unwrap();
+    let write = "echo $PARAM_I >$TRAINYARD_OUTPUT/value";
+    let rest = [
+        "-n", "sweep", "-c", CLUSTER, "--param", "I=a,b", "--", write,
+    ];
+    cluster.command(in_experiment(&["run"], &rest)).unwrap();
+    let back = cluster.folder().join("back");
+    let rest = [
+        "-n",
+        "sweep",
+        "-d",
+        "output",
+        "--to",
+        back.to_str().unwrap(),
+    ];
+    cluster
+        .command(in_experiment(&["job", "file", "get"], &rest))
+        .unwrap();
+    let values =
+        ["sweep-0/value", "sweep-1/value"].map(|it| fs::read_to_string(back.join(it)).unwrap());
+    assert_eq!(values, ["a\n", "b\n"]);
+    let listed = cluster
+        .attempt(in_experiment(&["job", "file", "list"], &rest[..2]))
+        .unwrap();
+    assert!(listed.stderr.contains("is an array"), "{listed:?}");
+}

@@ -1,12 +1,15 @@
 //! The flags that select a job and one of its directories for `trainyard job file`.
 
 use clap::Args;
-use trainyard_proto::v1::ListJobFilesRequest;
+use trainyard_proto::v1::{GetJobRequest, ListJobFilesRequest};
 use trainyard_shared::names::JobName;
 
-use crate::args::job_name::NameArg;
+use crate::api::Api;
+use crate::api::errors::is_not_found;
+use crate::args::job_name::{NameArg, array_members};
 use crate::context::Context;
 use crate::error::Error;
+use crate::output::text::last_segment;
 use crate::storage::source::JobDirectory;
 
 #[derive(Debug, Args)]
@@ -32,13 +35,22 @@ pub(crate) struct JobDirectoryArgs {
 impl JobDirectoryArgs {
     /// Resource name of the job.
     pub(crate) async fn name(&self, context: &Context) -> Result<JobName, Error> {
-        self.name.find(context).await
+        let name = self.name.find(context).await?;
+        refuse_array(&context.api()?, &name.to_string()).await?;
+        Ok(name)
     }
 
-    /// The directory that the flags select.
+    /// The directory that the flags select, of one job.
     pub(crate) async fn directory(&self, context: &Context) -> Result<JobDirectory, Error> {
+        let directory = self.select(context).await?;
+        refuse_array(&directory.api, &directory.top.name).await?;
+        Ok(directory)
+    }
+
+    /// The same, but the name may be that of an array.
+    pub(super) async fn select(&self, context: &Context) -> Result<JobDirectory, Error> {
         let top = ListJobFilesRequest {
-            name: self.name(context).await?.to_string(),
+            name: self.name.find(context).await?.to_string(),
             output_directory_id: self.directory_id.clone(),
             directory: below(&self.path),
             attempt: self.attempt.unwrap_or(0),
@@ -46,6 +58,31 @@ impl JobDirectoryArgs {
         };
         let api = context.api()?;
         Ok(JobDirectory { api, top })
+    }
+}
+
+/// The resource names of the jobs of the array `name`; empty if a job has that name, or nothing has.
+pub(super) async fn members(api: &Api, name: &str) -> Result<Vec<String>, Error> {
+    let request = GetJobRequest {
+        name: name.to_owned(),
+    };
+    match (api.get_job(request).await, name.parse::<JobName>()) {
+        (Err(status), Ok(array)) if is_not_found(&status) => {
+            let jobs = array_members(api, &array).await?;
+            Ok(jobs.into_iter().map(|job| job.name).collect())
+        }
+        // The request for the files reports any other error.
+        _ => Ok(Vec::new()),
+    }
+}
+
+async fn refuse_array(api: &Api, name: &str) -> Result<(), Error> {
+    match members(api, name).await?.first() {
+        None => Ok(()),
+        Some(first) => Err(Error::failure(format!(
+            "{name} is an array; name one of its jobs, such as {}, or download the files of all with `trainyard job file get`",
+            last_segment(first)
+        ))),
     }
 }
 

@@ -32,6 +32,8 @@ const TAIL: u64 = 2_048;
 pub(super) const LONG_TAIL: u64 = 32_768;
 /// Bytes that are searched for an exception. Each rank may print a long traceback.
 const EXCEPTION_TAIL: u64 = 256 << 10;
+/// Exit statuses after an uncaught exception: that of Python, and SIGABRT. With any other, the program handled the exception.
+const UNCAUGHT: [i32; 2] = [1, 134];
 /// Bytes of an exception that are quoted.
 const EXCEPTION_MAX: usize = 300;
 /// Letters of a line that are told.
@@ -109,15 +111,15 @@ impl Runner {
             say(&format!(" {fault}"));
         }
         if let (Some(layout), false) = (&self.layout, stderr.is_empty()) {
-            say(&self.quote(layout, stderr));
+            self.quote(problem, layout, stderr);
             let exit_code = problem.exit_code.unwrap_or_default();
             let script = self.bad_script(layout, stderr, exit_code).await;
             problem.error.message.push_str(&script);
         }
     }
 
-    /// Sentences with the task's exception and with a hint, as far as its output has them.
-    fn quote(&self, layout: &Layout, stderr: &str) -> String {
+    /// Adds sentences with the task's exception and with a hint, as far as its output has them.
+    fn quote(&self, problem: &mut Problem, layout: &Layout, stderr: &str) {
         // The record from which a restarted agent resumes has no secrets. The schedulers send them again.
         let told = Arc::clone(&self.goal.borrow().assignment);
         let specs = told.spec.iter().chain(&self.assignment.spec);
@@ -126,7 +128,7 @@ impl Runner {
             .map(|it| it.value.as_str())
             .collect();
         if self.progress.has_secrets && secrets.is_empty() {
-            return String::new();
+            return;
         }
         let read = |name: &str| {
             let text = tail(&layout.spool(name), EXCEPTION_TAIL).unwrap_or_default();
@@ -140,12 +142,23 @@ impl Runner {
         let mut output = read(stderr);
         if output.trim().is_empty() {
             // The command may have redirected stderr with `2>&1`.
-            let stdout = read(&stderr.replacen("stderr", "stdout", 1));
+            let name = stderr.replacen("stderr", "stdout", 1);
+            let stdout = read(&name);
             if stdout.contains("Traceback (most recent call last)") {
                 output = stdout;
+                problem.error.message = problem.error.message.replace(stderr, &name);
+                for detail in problem
+                    .error
+                    .details
+                    .iter_mut()
+                    .filter(|it| it.name == "file")
+                {
+                    detail.value.clone_from(&name);
+                }
             }
         }
-        quoted(&output)
+        let sentences = quoted(&output, problem.exit_code.unwrap_or_default());
+        problem.error.message.push_str(&sentences);
     }
 
     /// Tells of a GPU that failed here, though the job ended for what another node said first: that one may only have missed this.
@@ -230,18 +243,25 @@ fn told(reports: &[(u32, Report)], culprit: Culprit) -> Option<String> {
 }
 
 /// The exception and the hint. An exception that has a hint of its own is quoted once.
-fn quoted(output: &str) -> String {
+fn quoted(output: &str, exit_code: i32) -> String {
     let recent = output
         .len()
         .saturating_sub(usize::try_from(LONG_TAIL).unwrap_or(0));
     let start = (recent..).find(|at| output.is_char_boundary(*at));
     let hint = printed(&output[start.unwrap_or(0)..]).unwrap_or_default();
-    let Some(cause) = exception::cause(output) else {
+    let Some(cause) = exception::cause(output).filter(|_| UNCAUGHT.contains(&exit_code)) else {
         return hint;
     };
     printed(cause).unwrap_or_else(|| {
+        // Further output may mean that the program handled it.
+        let is_certain = exception::has_ranks(output) || output.trim_end().ends_with(cause);
+        let lead = if is_certain {
+            "It failed with"
+        } else {
+            "Its last exception was"
+        };
         let cause = shorten::cut(cause, EXCEPTION_MAX);
-        format!(" It failed with `{}`.{hint}", escape::line(&cause))
+        format!(" {lead} `{}`.{hint}", escape::line(&cause))
     })
 }
 
@@ -300,7 +320,18 @@ mod tests {
     }
 
     #[test]
+    fn a_handled_exception_is_not_called_the_cause() {
+        let output = "KeyError: 'a'\ncontinuing\n";
+        assert_eq!(quoted(output, 9), "");
+        assert_eq!(
+            quoted(output, 1),
+            " Its last exception was `KeyError: 'a'`."
+        );
+    }
+
+    #[test]
     fn an_exception_is_quoted_once_on_one_short_line() {
+        let quoted = |output: &str| quoted(output, 1);
         assert_eq!(
             quoted("ValueError: a\u{7}b\n"),
             r" It failed with `ValueError: a\u{7}b`."

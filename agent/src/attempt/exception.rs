@@ -55,9 +55,14 @@ pub(super) fn sanitized(output: &str, secrets: &[&str]) -> String {
     parts.iter().fold(without_terminal_codes(output), hide)
 }
 
+/// Whether several ranks wrote the output.
+pub(super) fn has_ranks(output: &str) -> bool {
+    SEVERAL_RANKS.iter().any(|text| output.contains(text))
+}
+
 /// The last exception of a single process. Of several ranks, the first exception that is not a consequence of another rank's failure.
 pub(super) fn cause(output: &str) -> Option<&str> {
-    let has_ranks = SEVERAL_RANKS.iter().any(|text| output.contains(text));
+    let has_ranks = has_ranks(output);
     let recent = if has_ranks {
         LINES_AFTER_RANKS
     } else {

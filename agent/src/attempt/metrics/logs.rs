@@ -33,6 +33,8 @@ pub(super) struct Logs {
     pub(super) summary: Summary,
     /// Bytes for which the last pass had no time.
     pub(super) skipped_bytes: u64,
+    /// The tasks failed or were stopped, so a last line without a line feed may be cut off.
+    pub(super) is_cut_off: bool,
 }
 
 /// How far a file has been read.
@@ -44,6 +46,8 @@ struct Cursor {
     known: Vec<u8>,
     /// The offset is inside a line that is ignored.
     is_inside_line: bool,
+    /// See [`Logs::is_cut_off`].
+    is_cut_off: bool,
 }
 
 impl Logs {
@@ -71,6 +75,7 @@ impl Logs {
                     ..Cursor::default()
                 };
             }
+            cursor.is_cut_off = self.is_cut_off;
             self.skipped_bytes += cursor.advance(&file, &mut self.summary, deadline, is_last);
             cursor.known = bytes_before(&file, cursor.offset);
         }
@@ -104,7 +109,7 @@ impl Cursor {
             if file.read_exact_at(&mut buffer, self.offset).is_err() {
                 break;
             }
-            let is_complete = is_last && self.offset + size as u64 == length;
+            let is_complete = is_last && !self.is_cut_off && self.offset + size as u64 == length;
             let used = self.take(&buffer, is_complete, summary);
             if used == 0 {
                 break;
@@ -227,6 +232,20 @@ mod tests {
         std::fs::remove_file(directory.join(FILE)).unwrap();
         std::os::unix::fs::symlink(&path, directory.join(FILE)).unwrap();
         assert!(open_own(directory).is_err(), "a link may lead anywhere");
+    }
+
+    #[test]
+    fn the_unfinished_last_line_of_a_failed_task_is_ignored() {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join("stdout.txt"), "loss=0.2\nloss=0.").unwrap();
+        let mut logs = Logs {
+            is_cut_off: true,
+            ..Logs::default()
+        };
+        assert_eq!(
+            read(&mut logs, directory.path(), AMPLE, true),
+            ["loss 0.2 0.2..0.2"]
+        );
     }
 
     #[test]

@@ -47,8 +47,15 @@ const CLOCK_TICK: Duration = Duration::from_millis(20);
 #[derive(Debug)]
 pub(super) struct Collection {
     latest: watch::Receiver<Vec<PrintedMetric>>,
-    /// Requests the last pass. The response has the metrics and the bytes of logs that were skipped.
-    finish: oneshot::Sender<oneshot::Sender<(Vec<PrintedMetric>, u64)>>,
+    finish: oneshot::Sender<Finish>,
+}
+
+/// Requests the last pass.
+#[derive(Debug)]
+struct Finish {
+    has_succeeded: bool,
+    /// For the metrics and the bytes of logs that were skipped.
+    respond: oneshot::Sender<(Vec<PrintedMetric>, u64)>,
 }
 
 impl Runner {
@@ -90,7 +97,11 @@ impl Runner {
             return;
         };
         let (respond, response) = oneshot::channel();
-        let _ = collection.finish.send(respond);
+        let has_succeeded = self.progress.status.exit_code == Some(0);
+        let _ = collection.finish.send(Finish {
+            has_succeeded,
+            respond,
+        });
         let Ok((mut metrics, skipped_bytes)) = response.await else {
             return;
         };
@@ -149,16 +160,16 @@ impl Collector {
     async fn run(
         mut self: Box<Self>,
         report: watch::Sender<Vec<PrintedMetric>>,
-        mut finishing: oneshot::Receiver<oneshot::Sender<(Vec<PrintedMetric>, u64)>>,
+        mut finishing: oneshot::Receiver<Finish>,
     ) {
         let started = Instant::now();
         let mut next_read = started + READ_EVERY;
         let mut next_report = next_read;
-        let respond = loop {
+        let finish = loop {
             let is_new = started.elapsed() < 2 * READ_EVERY && !self.search.shared.is_empty();
             let pause = if is_new { LIST_EVERY } else { READ_EVERY };
             match timeout(pause, &mut finishing).await {
-                Ok(Ok(respond)) => break respond,
+                Ok(Ok(finish)) => break finish,
                 Ok(Err(_)) => return,
                 Err(_) => self.list_processes().await,
             }
@@ -177,10 +188,13 @@ impl Collector {
                 self.host.observed.set_metrics(&self.key, metrics);
             }
         };
+        self.logs.is_cut_off = !finish.has_succeeded;
         self.read_logs(LAST_READ_TIME, true).await;
         let deadline = Instant::now() + LAST_READ_TIME;
         while self.read_events().await && Instant::now() < deadline {}
-        let _ = respond.send((self.metrics(true), self.logs.skipped_bytes));
+        let _ = finish
+            .respond
+            .send((self.metrics(true), self.logs.skipped_bytes));
     }
 
     fn metrics(&self, has_ended: bool) -> Vec<PrintedMetric> {

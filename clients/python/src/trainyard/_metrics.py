@@ -10,7 +10,7 @@ from typing import Any
 from .v1 import job_pb2
 
 LOWER_IS_BETTER = re.compile(r"loss|err|perplexity|ppl|mae|mse|time|latency|(?<![a-z])(wer|cer|nll|bpc|bpb|fid|mape|crossentropy)(?![a-z])")
-LOSS = re.compile(r"(?<![a-z])loss(?![a-z]|.(scale|weight))")
+LOSS = re.compile(r"^(?!.*(?<![a-z])(best|min|lowest|prev|previous)(?![a-z])).*(?<![a-z])loss(?![a-z]|.(scale|weight))")
 
 
 class Metric(float):

@@ -79,6 +79,9 @@ pub(super) fn classify(name: &str, has_fraction: bool) -> Class {
         Class::Timing
     } else if has("lr") || name.ends_with("learning_rate") {
         Class::LearningRate
+    } else if has("acc") && has("grad gradient") {
+        // Gradient accumulation.
+        Class::Setting
     } else if has(RESULTS) || has_fraction && has(AMBIGUOUS_RESULTS) {
         match has(
             "weight scale coef coeff factor lambda threshold every interval steps param target",
@@ -93,9 +96,12 @@ pub(super) fn classify(name: &str, has_fraction: bool) -> Class {
     }
 }
 
-/// Whether the name is that of a loss.
+/// Whether the name is that of a current loss. The best loss so far starts as infinity.
 pub(super) fn is_loss(name: &str) -> bool {
-    has_word(&normalized(name), "loss") && classify(name, true) == Class::Result
+    let words = normalized(name);
+    has_word(&words, "loss")
+        && !has_word(&words, "best min lowest prev previous")
+        && classify(name, true) == Class::Result
 }
 
 /// Whether a lower value of a metric with this name is better.

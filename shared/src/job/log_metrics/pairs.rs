@@ -10,6 +10,8 @@ const WRAPPERS: &str =
     "tensor Tensor tf.Tensor array Array np.float16 np.float32 np.float64 np.int32 np.int64";
 /// Units after a number that make it a time, a size or a rate.
 const UNITS: &str = "s ms us ns sec secs second seconds min mins minutes h hours days b kb mb gb tb kib mib gib bytes k m";
+/// Names of fields whose value says which data a line is about.
+const SPLIT_FIELDS: &str = "split mode phase stage set subset dataset data type prefix tag";
 /// Words that are part of the name after them, as in `train loss: 0.3`.
 const QUALIFIERS: &str = "train training lm avg average mean learning grad top-1 top-5";
 
@@ -65,7 +67,41 @@ pub(super) fn pairs(line: &str) -> Vec<Pair> {
             &rest[1..]
         };
     }
+    for pair in &mut scanner.found {
+        pair.split = pair.split.or(scanner.line_split);
+    }
     scanner.found
+}
+
+/// The data that a word stands for. Training data is `Some(None)`, because its metrics have no prefix.
+pub(super) fn split_of(word: &str) -> Option<Option<&'static str>> {
+    match word.to_ascii_lowercase().as_str() {
+        "val" | "valid" | "validation" | "validating" => Some(Some("val")),
+        "test" | "testing" => Some(Some("test")),
+        "eval" | "evaluation" | "evaluating" => Some(Some("eval")),
+        "train" | "training" => Some(None),
+        _ => None,
+    }
+}
+
+fn first_word(text: &str) -> (&str, &str) {
+    text.split_at(text.bytes().take_while(|it| is_name_byte(*it)).count())
+}
+
+/// Reads `(val)` or `[train]` after a number, and returns the rest of the line too.
+fn trailing_split(text: &str) -> Option<(Option<&'static str>, &str)> {
+    let text = text.trim_start_matches('%').trim_start();
+    let (word, after) = first_word(text.strip_prefix(['(', '['])?);
+    let rest = after.strip_prefix([')', ']'])?;
+    // In `loss=1 [val] loss=2` the word belongs to what follows.
+    let leads = after.starts_with(']') && !rest.trim().is_empty();
+    Some((split_of(word).filter(|_| !leads)?, rest))
+}
+
+/// Whether the text after an integer is a sentence, as in `loss: 1 for each class`, rather than another pair.
+fn continues_as_prose(text: &str) -> bool {
+    let has_more_pairs = text.contains([':', '=']);
+    text.starts_with(' ') && starts_like_name(text.trim_start()) && !has_more_pairs
 }
 
 #[derive(Default)]
@@ -76,6 +112,8 @@ struct Scanner<'a> {
     /// Open parentheses, counted from that of a call.
     call: usize,
     split: Option<&'static str>,
+    /// From a field such as `split=val`, which applies to the whole line.
+    line_split: Option<&'static str>,
     /// The words since the last punctuation or number.
     words: Vec<&'a str>,
     /// Whether those words follow a `|`.
@@ -111,6 +149,7 @@ impl<'a> Scanner<'a> {
         };
         let after = after.trim_start();
         let unquoted = after.strip_prefix(quote);
+        self.note_field(name, unquoted.unwrap_or(after));
         let is_whole = |it: &Number<'_>| unquoted.is_none() || it.rest.starts_with(quote);
         let Some(number) = number(unquoted.unwrap_or(after), false).filter(is_whole) else {
             return Some(after);
@@ -141,32 +180,41 @@ impl<'a> Scanner<'a> {
         let number = number(value, is_counter).filter(|number| {
             let next = number.rest.trim_start();
             let is_bar = form != Form::Explicit && number.rest.starts_with("%|");
-            let is_formula = after.starts_with(" =") && next.starts_with(['*', '+', '/']);
+            let is_formula = after.starts_with(" =") && next.starts_with(['*', '+', '/'])
+                || !is_counter && ["* ", "+ ", "x "].iter().any(|it| next.starts_with(it));
+            let is_count = form == Form::Loose && !is_counter && !number.has_fraction;
+            if is_count && continues_as_prose(number.rest) {
+                return false;
+            }
             let is_prose =
                 form == Form::Bare && !is_counter && !(number.has_fraction && may_be_bare(word));
             !is_bar && !is_formula && !is_prose
         });
         let Some(number) = number else {
-            self.note_word(word, &lower, before);
+            if form != Form::Bare {
+                self.note_field(&lower, value.trim_start_matches(['"', '\'']));
+            }
+            self.note_word(word, before);
             return after;
         };
         let name = self.name(word, form, number.rest);
-        self.add(name, &number, form, self.split);
+        let (split, rest) = trailing_split(number.rest).unwrap_or((self.split, number.rest));
+        self.add(name, &number, form, split);
         self.words.clear();
         self.in_cell = false;
-        number.rest
+        rest
     }
 
-    fn note_word(&mut self, word: &'a str, lower: &str, before: &str) {
+    fn note_field(&mut self, name: &str, value: &str) {
+        if is_among(name, SPLIT_FIELDS) {
+            self.line_split = split_of(first_word(value).0).unwrap_or(self.line_split);
+        }
+    }
+
+    fn note_word(&mut self, word: &'a str, before: &str) {
         // After a colon it is the name of a logger, as in `INFO:test:`.
         if !before.ends_with(':') {
-            match lower {
-                "val" | "valid" | "validation" | "validating" => self.split = Some("val"),
-                "test" | "testing" => self.split = Some("test"),
-                "eval" | "evaluation" | "evaluating" => self.split = Some("eval"),
-                "train" | "training" => self.split = None,
-                _ => {}
-            }
+            self.split = split_of(word).unwrap_or(self.split);
         }
         self.words.push(word);
     }

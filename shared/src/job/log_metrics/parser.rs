@@ -3,11 +3,16 @@
 //! A missing metric is better than a wrong one. The more a notation also occurs in other output, the more evidence it needs from its
 //! name or from the rest of its line.
 
-use super::names::{Class, classify, is_among, normalized};
-use super::pairs::{Form, NAME_MAX, Pair, pairs, plain};
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::names::{COUNTERS, Class, classify, is_among, normalized};
+use super::pairs::{Form, NAME_MAX, Pair, pairs, plain, split_of};
 
 /// A line with this many settings, and with this many numbers in all, is a configuration even if it has a name such as `iou`.
 const CONFIGURATION: (usize, usize) = (6, 13);
+
+/// Most numbers below one heading.
+const SECTION_MAX: usize = 256;
 
 /// Where lines come from.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -71,6 +76,15 @@ impl Reading {
 pub struct Parser {
     source: Source,
     has_seen_result: bool,
+    section: Option<Section>,
+}
+
+/// The lines after a heading such as `Validation:`.
+#[derive(Debug, Clone)]
+struct Section {
+    split: &'static str,
+    names: Vec<String>,
+    is_indented: bool,
 }
 
 /// What a line as a whole says about its numbers.
@@ -86,7 +100,7 @@ impl Parser {
     pub fn new(source: Source) -> Self {
         Self {
             source,
-            has_seen_result: false,
+            ..Self::default()
         }
     }
 
@@ -96,7 +110,9 @@ impl Parser {
             return Vec::new();
         }
         let text = plain(line);
-        let found = pairs(&text).into_iter();
+        let mut found = pairs(&text);
+        self.follow_section(&text, &mut found);
+        let found = found.into_iter();
         let found = found.map(|pair| (classify(&pair.name, pair.has_fraction), pair));
         let found: Vec<(Class, Pair)> = found.collect();
         let count = |wanted| found.iter().filter(|(class, _)| *class == wanted).count();
@@ -125,9 +141,47 @@ impl Parser {
                 is_partial,
             })
         });
-        let readings = readings.collect();
+        let mut readings: Vec<Reading> = readings.collect();
+        // A name with two values in one line stands for two things.
+        let (mut first, mut ambiguous) = (BTreeMap::new(), BTreeSet::new());
+        for reading in &readings {
+            let bits = reading.value.to_bits();
+            if *first.entry(&reading.name).or_insert(bits) != bits {
+                ambiguous.insert(reading.name.clone());
+            }
+        }
+        readings.retain(|reading| !ambiguous.contains(&reading.name));
         self.has_seen_result |= has_result;
         readings
+    }
+
+    /// Gives the pairs below a heading its split. The section ends with its indentation, at a counter, or when a name repeats.
+    fn follow_section(&mut self, line: &str, found: &mut [Pair]) {
+        if found.is_empty() {
+            let heading = line.trim_end().strip_suffix(':').unwrap_or_default();
+            let split = heading.split([' ', ':']).rev().take(3).find_map(split_of);
+            self.section = split.flatten().map(|split| Section {
+                split,
+                names: Vec::new(),
+                is_indented: false,
+            });
+            return;
+        }
+        let is_indented = line.starts_with(' ');
+        self.section = self.section.take().filter(|section| {
+            let is_new = |it: &Pair| {
+                !section.names.contains(&it.name) && !COUNTERS.contains(&it.name.as_str())
+            };
+            let has_room = section.names.len() + found.len() <= SECTION_MAX;
+            has_room && (is_indented || !section.is_indented) && found.iter().all(is_new)
+        });
+        if let Some(section) = &mut self.section {
+            section.is_indented = is_indented;
+            for pair in found {
+                pair.split = pair.split.or(Some(section.split));
+                section.names.push(pair.name.clone());
+            }
+        }
     }
 
     /// `None`: the number is not a metric.

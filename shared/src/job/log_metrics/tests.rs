@@ -174,6 +174,35 @@ fn a_number_that_is_printed_once_needs_a_reason() {
 }
 
 #[test]
+fn training_and_validation_results_stay_apart() {
+    let logs = [
+        "{\"split\":\"train\",\"loss\":0.2}\n{\"loss\":0.9,\"split\":\"val\"}",
+        "phase=train loss=0.2\nloss=0.9 phase=val",
+        "Train:\n  loss: 0.2\nValidation:\n  loss: 0.9",
+        "loss=0.3\nValidation results:\nloss: 0.9\nloss=0.2",
+        "loss: 0.2 (train) loss: 0.9 (val)",
+        "loss=0.2 [val] loss=0.9",
+    ];
+    check(
+        Source::Stdout,
+        &logs.map(|log| (log, "loss=0.2 val_loss=0.9")),
+    );
+}
+
+#[test]
+fn formulas_settings_and_ambiguous_names_are_not_results() {
+    let logs = [
+        "Using loss: 1 x CE + 0.1 x KL",
+        "loss: 0.5 * CE",
+        "loss: 1 for each class",
+        "grad_acc=4 acc_steps=2",
+        "loss: 0.2 loss: 0.9",
+    ];
+    check(Source::Stdout, &logs.map(|log| (log, "")));
+    assert!(diverged_loss(&summary(Source::Stdout, "loss=0.8 best_loss=inf")).is_none());
+}
+
+#[test]
 fn many_names_do_not_push_out_results() {
     let settings = (0..1_000).map(|n| format!("option{n}=1\n"));
     let classes = (0..1_000).map(|n| format!("acc_{n}=0.5\n"));

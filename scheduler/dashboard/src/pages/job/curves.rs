@@ -9,8 +9,7 @@ use tokio::sync::Semaphore;
 use tonic::Status;
 use trainyard_http::Calls;
 use trainyard_proto::v1::job_service_client::JobServiceClient;
-use trainyard_proto::v1::{FileInfo, Job};
-use trainyard_shared::job::accessors::has_ended;
+use trainyard_proto::v1::{ExecutionState, FileInfo, Job};
 use trainyard_shared::job::log_metrics::{COUNTERS, Evidence, METRICS_MAX, Parser, Source};
 
 use super::files::{self, FileQuery};
@@ -127,8 +126,8 @@ async fn read_file(
             reading.take(&data);
         }
     }
-    // Nothing follows a last line without a line feed any more.
-    if has_ended(job) {
+    // The last line of any other job may be cut off.
+    if job.execution_state() == ExecutionState::Succeeded {
         reading.end_line();
     }
     Ok(reading.curves())

@@ -88,7 +88,7 @@ fn nodes_with_the_same_trouble_are_named_together() {
     let found = of_site(None, &[full("a"), full("b"), silent], &NOW);
     assert_eq!(found.len(), 2);
     assert_eq!(found[0].problem, "node c: not responding");
-    assert!(found[0].remedy.ends_with("trainyard node lost -n c"));
+    assert!(found[0].remedy.ends_with("trainyard node lost -n c`"));
     assert_eq!(
         found[1].problem,
         "2 nodes (a, b): accepts no jobs: DiskFull: no room"

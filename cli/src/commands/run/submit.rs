@@ -101,7 +101,7 @@ async fn named<T>(
                 true => "shell".to_owned(),
                 false => name::stem(&args.command),
             };
-            name::create(api, &stem, &experiment.to_string(), create).await
+            name::create(api, &stem, experiment.as_ref(), create).await
         }
     };
     let (id, response) = created.map_err(|status| match violations(&status) {

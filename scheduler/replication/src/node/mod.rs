@@ -6,7 +6,7 @@
 //! 1. [`Node::ready`] returns [`Work`]. Send its messages (a leader may send appends while it writes), write its [`Write`] to the store
 //!    **and sync it**, and apply its batches.
 //! 2. [`Node::persisted`], called for a durable write, returns the work that waited for the write. Send its messages and apply its
-//! batches.
+//!    batches.
 //! 3. Call [`Node::applied`] for each applied batch.
 //!
 //! Writes must be written in order, and batches applied in order. Ticks, messages and commands may arrive at any time in between.

@@ -36,7 +36,7 @@ impl JobDirectoryArgs {
     /// Resource name of the job.
     pub(crate) async fn name(&self, context: &Context) -> Result<JobName, Error> {
         let name = self.name.find(context).await?;
-        refuse_array(&context.api()?, &name.to_string()).await?;
+        refuse_array(&context.api()?, name.as_ref()).await?;
         Ok(name)
     }
 

@@ -124,8 +124,7 @@ fn link_to_workdir(layout: &Layout) -> Option<String> {
     layout.output_dir(ID)?;
     let (parent, name) = layout.work_dir.split()?;
     let job_root = UserPath::from(&layout.job_root);
-    let is_link =
-        parent == job_root && layout.job_root.join(name).is_symlink();
+    let is_link = parent == job_root && layout.job_root.join(name).is_symlink();
     is_link.then(|| name.to_string_lossy().into_owned())
 }
 

@@ -9,6 +9,7 @@ import re
 import shlex
 import signal
 import subprocess
+import tarfile
 import tempfile
 import unittest
 import warnings
@@ -17,8 +18,9 @@ from pathlib import Path
 from typing import Any
 
 from trainyard import Client, InvalidArgumentError
+from trainyard._archive import pack
 from trainyard._job_file import read_job_file
-from trainyard._options import RunOptions
+from trainyard._options import RunOptions, secret_files
 from trainyard._units import duration
 from trainyard.v1 import job_pb2, services_pb2
 
@@ -36,7 +38,7 @@ RUNS: list[tuple[str, Any, dict[str, Any]]] = [
     ("-- echo 'a b' \"it's\" '$HOME' 0.1 /srv", ["echo", "a b", "it's", "$HOME", 0.1, Path("/srv")], {}),
     ("-g H100:2 -N 2 --each-node --image t:2 'a | b'", "a | b", {"gpus": "H100:2", "nodes": 2, "each_node": True, "image": "t:2"}),
     ("--cpus 2 --memory 1.5G --priority high true", "true", {"cpus": 2, "memory": "1.5G", "priority": "high"}),
-    ("-g gpu:1 --memory 16 --time 90 true", "true", {"gpus": "gpu:1", "memory": 16, "time": 90}),
+    ("-g gpu:1 --memory 16G --time 90 true", "true", {"gpus": "gpu:1", "memory": 16, "time": 90}),
     ("-g all --time 4:30 true", "true", {"gpus": "all", "time": "4:30"}),
     (
         "--gpu-model a100,h100 --gpu-memory 40G --node-label ib --exclude 'n1,gpu[1,3]' true",
@@ -131,6 +133,15 @@ class Parity(unittest.TestCase):
         os.environ.update(FROM_SHELL="$value", TRAINYARD_WORKSPACE=self.workspace.name.rpartition("/")[2], TRAINYARD_CLUSTER=self.cluster)
         for name in ("VIRTUAL_ENV", "CONDA_PREFIX"):
             os.environ.pop(name, None)
+
+    def test_files_with_secrets_are_not_in_the_context(self) -> None:
+        files = {".env": "URL=postgres://user:password@db/x", "plain.env": "A=1", "token": "value", "train.py": ""}
+        for name, text in files.items():
+            Path(name).write_text(text)
+        archive = pack(Path(), secret_files({"env_file": [".env", "plain.env"], "secrets": {"T": Path("token")}}))
+        with archive.file:
+            archive.file.seek(0)
+            self.assertEqual(tarfile.open(fileobj=archive.file).getnames(), ["plain.env", "train.py"])
 
     def test_arguments_give_the_jobs_that_flags_give(self) -> None:
         Path(".env").write_text(ENV_FILE)

@@ -44,13 +44,13 @@ class Entry(NamedTuple):
         return self.status.st_size if stat.S_ISREG(self.status.st_mode) else 0
 
 
-def pack(directory: Path) -> Archive:
-    """Packs what is not ignored."""
+def pack(directory: Path, secret_files: list[Path]) -> Archive:
+    """Packs what is not ignored, except for the files that contain the job's secrets."""
     if not directory.is_dir():
         raise invalid("context", f"{directory} is not a directory")
     root, file = directory.resolve(), tempfile.TemporaryFile()
     try:
-        entries = entries_of(root, is_linked=False)
+        entries = [it for it in entries_of(root, is_linked=False) if not is_secret(it, secret_files)]
         check_size(root, entries)
         with tarfile.open(fileobj=file, mode="w", format=tarfile.GNU_FORMAT) as archive:
             for entry in entries:
@@ -65,6 +65,14 @@ def pack(directory: Path) -> Archive:
         if isinstance(error, OSError):
             raise invalid("context", f"{error.filename or root}: {error.strerror or error}") from None
         raise
+
+
+def is_secret(entry: Entry, secret_files: list[Path]) -> bool:
+    """Whether the entry is one of these files, under any name. Warns if it is."""
+    found = any(entry.source.exists() and it.exists() and entry.source.samefile(it) for it in secret_files)
+    if found:
+        warn(f"context: {entry.below} is not uploaded, because it contains secrets; the job gets them as environment variables")
+    return found
 
 
 def entries_of(root: Path, *, is_linked: bool) -> list[Entry]:

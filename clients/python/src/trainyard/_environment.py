@@ -15,6 +15,7 @@ from ._messages import warn, word
 from .v1 import job_pb2
 
 SECRET_NAME = re.compile(r"(TOKEN|SECRET|PASSWORD|PASSWD|PASSPHRASE|APIKEY|(^|[-_.])(KEY|PASS|PAT))[0-9_]*$", re.IGNORECASE)
+URL_WITH_PASSWORD = re.compile(r"://[^/? :]*:[^/? ]+@")
 ENV_LINE = re.compile(
     r"""[ \t]*(?:(?:export\ [ \t]*)?(?P<name>[\w.-]+)[ \t]*(?:=(?:
         [ \t]*(?:'(?P<single>[^']*)'|"(?P<double>(?:\\.|[^"\\])*)")[ \t]*(?:\#[^\n]*)?
@@ -22,6 +23,11 @@ ENV_LINE = re.compile(
     ))?|\#[^\n]*)?(?:\n|\Z)""",
     re.VERBOSE | re.DOTALL | re.ASCII,
 )
+
+
+def looks_secret(name: str, value: str) -> bool:
+    """Whether the name suggests a credential, or the value contains a URL with a password."""
+    return bool(value and SECRET_NAME.search(name) or URL_WITH_PASSWORD.search(value))
 
 
 def literal(value: str) -> str:
@@ -71,21 +77,21 @@ def add_variables(spec: job_pb2.JobSpec, variables: Iterable[tuple[str, object]]
     """Applies the argument `environment`."""
     for name, given in variables:
         value = value_of(name, given, "environment")
-        if value and SECRET_NAME.search(name):
+        if looks_secret(name, value):
             warn(f"environment[{name}]: every reader of the workspace can see this value; if it is a secret, pass it in secrets")
         set_variable(spec, name, literal(value))
 
 
 def add_env_file(spec: job_pb2.JobSpec, path: Path) -> None:
     """Applies a `.env` file. Variables with names such as `HF_TOKEN` become secrets."""
-    for name, value in env_entries(read_text(path, "env_file").replace("\r\n", "\n"), path):
-        is_secret = bool(value and SECRET_NAME.search(name))
+    for name, value in env_entries(path):
+        is_secret = looks_secret(name, value)
         set_variable(spec, name, value if is_secret else literal(value), is_secret=is_secret)
 
 
-def env_entries(text: str, path: Path) -> Iterator[tuple[str, str]]:
+def env_entries(path: Path) -> Iterator[tuple[str, str]]:
     """Yields the assignments of a `.env` file. A bare name takes its value from this process, or is skipped."""
-    at = 0
+    text, at = read_text(path, "env_file").replace("\r\n", "\n"), 0
     while at < len(text):
         found = ENV_LINE.match(text, at)
         if not found:

@@ -236,6 +236,18 @@ def add_secrets(spec: job_pb2.JobSpec, options: Mapping[str, Any]) -> None:
         credentials.password = _environment.read_secret(options["registry_password_file"], "registry_password_file")
 
 
+def secret_files(options: Mapping[str, Any]) -> list[Path]:
+    """Returns the local files whose contents become secrets of the job. A pipe is not read a second time."""
+    secrets = options.get("secrets")
+    values = [value for _, value in pairs(secrets, "=", "secrets")]
+    files = [it for it in values if isinstance(it, os.PathLike) or it is not None and not isinstance(secrets, Mapping)]
+    files += several(options.get("registry_password_file"))
+    for file in map(Path, several(options.get("env_file"))):
+        if file.is_file() and any(_environment.looks_secret(*entry) for entry in _environment.env_entries(file)):
+            files.append(file)
+    return [Path(it) for it in files]
+
+
 def add_setup(spec: job_pb2.JobSpec, commands: list[str]) -> None:
     """Adds commands to the job preparation. Each starts in the working directory, and the first failure fails the job."""
     if not commands:

@@ -16,7 +16,7 @@ from ._archive import Archive, pack
 from ._errors import TrainyardError, invalid
 from ._job_file import DEFAULT_ACCOUNT
 from ._messages import warn, word
-from ._options import pairs
+from ._options import pairs, secret_files
 from ._steps import Blocking, Steps
 from ._upload import upload, write_problem
 from .v1 import access_pb2, inside_pb2, job_pb2, services_pb2
@@ -83,7 +83,7 @@ class Storages:
             if name in (None, storage.name):
                 return storage
         bind = f"bind one with `trainyard workspace update -n {self._id} --bind-storage {name or 'files'}=hostPath:/DIRECTORY`"
-        remedy = f"it has {', '.join(it.name for it in self._all)}" if self._all else bind
+        remedy = f"available: {', '.join(it.name for it in self._all)}" if self._all else bind
         raise invalid(option, f"workspace {self._id} has no storage{f' {name}' if name else ''}; {remedy}")
 
     def _user_directory(self) -> Steps[str]:
@@ -145,7 +145,8 @@ class Storages:
         if options.get("unpack_on") not in (None, "storage", "node"):
             raise invalid("unpack_on", "write storage or node")
         storage = self._named(options.get("context_storage") or os.environ.get("TRAINYARD_CONTEXT_STORAGE") or None, "context")
-        archive: Archive = yield Blocking(lambda _: pack(Path(word(options["context"], "context")).expanduser()))
+        directory = Path(word(options["context"], "context")).expanduser()
+        archive: Archive = yield Blocking(lambda _: pack(directory, secret_files(options)))
         with archive.file:
             yield from self._add_output(storage)
             path = f"{(yield from self._user_directory())}/{archive.digest.hex()}.tar"

@@ -164,7 +164,6 @@ fn the_first_job_of_the_readme_runs_as_it_is_printed() {
         panic!("the README begins with a group, a job and its output");
     };
     let cluster = Cluster::builder().start().unwrap();
-    let logs = cluster.open_folder("logs").unwrap();
     let programs = binary(Binary::Command).unwrap();
     let mut commands = commands.text.clone();
     for (printed, here) in [
@@ -173,7 +172,6 @@ fn the_first_job_of_the_readme_runs_as_it_is_printed() {
             "/tmp/trainyard/clients/admin/config.toml",
             cluster.client_config(),
         ),
-        ("/tmp/logs", logs.as_path()),
     ] {
         assert!(commands.contains(printed), "{printed}");
         commands = commands.replace(printed, here.to_str().unwrap());

@@ -187,19 +187,19 @@ fn a_job_runs_commands_on_its_nodes_without_ssh() {
 
     // A command ends with its caller, also when it does not read what that sends.
     let command = "yes | timeout 3 trainyard-run node-2 'exec sleep 987'; \
-        while trainyard-run -n node-2 'grep -qs sleep.98[7] /proc/[0-9]*/cmdline'; do sleep 0.2; done; echo ended";
+        while trainyard-run -n node-2 'grep -aqs sleep.98[7] /proc/[0-9]*/cmdline'; do sleep 0.2; done; echo ended";
     let job = JobFile::custom(command).nodes(2);
     let (status, lines) = run(&cluster, "left", &job, "stdout.txt");
     assert_eq!((status, lines), (0, vec!["ended".to_owned()]));
 
     // What a command leaves in the background keeps running, whatever its exit status, and ends with the job.
     let command = "trainyard-run node-2 'setsid sleep 876 & echo started; exit 4'; echo status $?; \
-        trainyard-run node-2 'sleep 0.5; grep -qs sleep.87[6] /proc/[0-9]*/cmdline && echo running'";
+        trainyard-run node-2 'sleep 0.5; grep -aqs sleep.87[6] /proc/[0-9]*/cmdline && echo running'";
     let job = JobFile::custom(command).nodes(2);
     let (status, lines) = run(&cluster, "daemon", &job, "stdout.txt");
     let expected = ["running", "started", "status 4"].map(str::to_owned);
     assert_eq!((status, lines), (0, expected.to_vec()));
-    let command = "trainyard-run node-2 '! grep -qs sleep.87[6] /proc/[0-9]*/cmdline'";
+    let command = "trainyard-run node-2 '! grep -aqs sleep.87[6] /proc/[0-9]*/cmdline'";
     let job = JobFile::custom(command).nodes(2);
     assert_eq!(run(&cluster, "no-daemon", &job, "stdout.txt").0, 0);
 

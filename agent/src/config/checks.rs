@@ -3,7 +3,7 @@
 use serde::Deserialize;
 
 /// Conditions that Trainyard finds itself and that no check may have the name of. Those that came later are not among them: a check that has
-/// such a name goes on working.
+/// such a name keeps working.
 const TAKEN: [&str; 4] = ["DiskFull", "GpuDriverFails", "GpuNotOffered", "JobsFail"];
 
 /// Most checks of a host.

@@ -122,7 +122,7 @@ fn size(name: SysconfVar, usual: u64) -> u64 {
     value.and_then(|v| u64::try_from(v).ok()).unwrap_or(usual)
 }
 
-/// Time that the processors did anything, of the first line of `/proc/stat`.
+/// Busy CPU time, from the first line of `/proc/stat`.
 fn busy_ticks(stat: &str) -> Option<u64> {
     let line = stat.lines().next()?.strip_prefix("cpu ")?;
     let times: Vec<u64> = line

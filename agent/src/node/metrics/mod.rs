@@ -38,7 +38,7 @@ impl Metrics {
         self.connected.load(Ordering::Relaxed)
     }
 
-    /// Processors, memory and processes of all attempts on the node.
+    /// CPUs, memory and processes of all attempts on the node.
     #[must_use]
     pub fn sums(&self) -> (f64, u64, usize) {
         self.tally().sums()

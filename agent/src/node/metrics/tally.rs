@@ -140,7 +140,7 @@ impl Tally {
         self.totals.memory_bytes
     }
 
-    /// Processors, memory and processes of all attempts.
+    /// CPUs, memory and processes of all attempts.
     pub(super) fn sums(&self) -> (f64, u64, usize) {
         let all = self.attempts.values();
         all.fold((0.0, 0, 0), |(cpus, memory, processes), used| {

@@ -99,7 +99,7 @@ pub struct ExitRecord {
     /// A process that handles the warning signal received it for the current time limit.
     #[serde(default)]
     pub warned: bool,
-    /// When the first rank of a launcher failed by itself, in Unix milliseconds.
+    /// When the first rank of a launcher failed without being stopped, in Unix milliseconds.
     #[serde(default)]
     pub failed_ms: Option<u64>,
     /// The kernel killed a process of its job meanwhile, because there was no memory for it.
@@ -145,7 +145,7 @@ impl Leftover {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ExitReason {
-    /// By itself, or by a signal that is not ours.
+    /// The task exited, or was killed by a signal that the shim did not send.
     Exited,
     /// After a request to stop.
     Stopped,

@@ -78,7 +78,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Leaves what went wrong where people look for it. Its stderr leads nowhere, since it outlives whoever would read that.
+/// Records the error where users look for it. The shim's stderr is discarded, because the shim outlives any reader.
 fn note(log: &Path, message: &str) {
     let log = File::options()
         .create(true)
@@ -95,7 +95,7 @@ fn refuse(message: &str) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Leaves a record for a task whose shim could not. Whoever waits for it looks at the file.
+/// Writes the exit record of a task whose shim could not. Processes that wait for the task read that file.
 pub(crate) fn write_lost(dir: &Path, lost: &TaskLost) {
     let record = ExitRecord {
         exit_code: -1,

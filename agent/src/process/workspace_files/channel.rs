@@ -16,7 +16,7 @@ use crate::rpc::remote_run::frame;
 /// Bytes of a message at most.
 pub(super) const CHUNK_BYTES: usize = 64 * 1024;
 
-/// Between two signs that it goes on.
+/// Interval between two progress messages.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why something cannot be done.
@@ -120,7 +120,7 @@ impl AgentChannel {
             .map_err(|_| Abort::Disconnected)
     }
 
-    /// Shows now and then that it goes on.
+    /// Reports progress periodically.
     pub(super) fn report_progress(&mut self, done: u64) -> Result<(), Abort> {
         let since = self.reported.get_or_insert_with(Instant::now);
         if since.elapsed() < PROGRESS_INTERVAL {

@@ -65,7 +65,7 @@ pub(super) async fn terminate(
     bulk::conclude(&result, if no_wait { stopping } else { stopped })
 }
 
-/// Whether the job finished by itself before it could be cancelled.
+/// Whether the job finished before it could be cancelled.
 fn finished_by_itself(job: &Job) -> bool {
     is_finished(job) && !is_cancelled(job)
 }
@@ -116,7 +116,7 @@ pub(super) async fn wait_for_ends(
         .collect())
 }
 
-/// What to say of a job that was to be ended: it may have ended by itself before.
+/// The message for a job that was to be cancelled, which may have finished first.
 fn outcome_line(job: &Job, [stopping, stopped]: Words) -> String {
     if finished_by_itself(job) {
         let state = state(job.execution_state());

@@ -36,7 +36,7 @@ pub(crate) fn targets(state: &State, now: &Timestamp, admission: &Admission) -> 
         .collect()
 }
 
-/// The goal of a cluster that scales by itself; `None` for any other, and before its first job.
+/// The target of an auto-scaling cluster; `None` for other clusters, and before its first job.
 pub(crate) fn wanted(
     state: &State,
     cluster: &Cluster,

@@ -26,114 +26,114 @@ impl Level {
     /// What every release knows, also one that says nothing of levels.
     pub const LOWEST: Self = Self(1);
     /// The newest that this release knows.
-    pub const NEWEST: Self = Self(12);
-    /// From here on members find each other by the log, so that they may join, leave and be replaced.
+    pub const NEWEST: Self = Self(13);
+    /// Members find each other by the log, so that they may join, leave and be replaced.
     pub const MEMBERSHIP: Self = Self(2);
-    /// From here on a job or a cluster may say what older releases would forget: see [`of_job`].
+    /// A job or a cluster may say what older releases would forget: see [`of_job`].
     pub const JOB_FIELDS: Self = Self(3);
-    /// From here on a job has a grace time of its own, and its errors say when that was not enough.
+    /// A job has a grace time of its own, and its errors say when that was not enough.
     pub const STOP_GRACE: Self = Self(4);
-    /// From here on a job may take no GPU of its nodes, where older releases gave it all of them, and may ask for processors and memory.
+    /// A job may take no GPU of its nodes, where older releases gave it all of them, and may ask for processors and memory.
     pub const PARTS_OF_NODES: Self = Self(4);
-    /// From here on a cluster may say in which order its waiting jobs start.
+    /// A cluster may say in which order its waiting jobs start.
     pub const SCHEDULING_POLICY: Self = Self(4);
-    /// From here on clusters give idle nodes back with which another one completes a gang.
+    /// Clusters give idle nodes back with which another one completes a gang.
     pub const POOLED_GANGS: Self = Self(4);
-    /// From here on running jobs may give way to others of a higher priority.
+    /// Running jobs may give way to others of a higher priority.
     pub const PREEMPTION: Self = Self(4);
-    /// From here on nodes can be reserved and drained.
+    /// Nodes can be reserved and drained.
     pub const NODE_RESERVATIONS: Self = Self(4);
-    /// From here on nodes have conditions, and a job leaves a node that cannot run it for another.
+    /// Nodes have conditions, and a job leaves a node that cannot run it for another.
     pub const NODE_CONDITIONS: Self = Self(5);
-    /// From here on a lease lasts for minutes unless it is set. Older releases take the nodes of such leases for lost too early.
+    /// A lease lasts for minutes unless it is set. Older releases take the nodes of such leases for lost too early.
     pub const PATIENT_LEASES: Self = Self(4);
-    /// From here on a job whose GPU failed is queued again.
+    /// A job whose GPU failed is queued again.
     pub const GPU_FAULTS: Self = Self(6);
-    /// From here on checks that may be wrong keep no more than half of a cluster's nodes away.
+    /// Checks that may be wrong keep no more than half of a cluster's nodes away.
     pub const DOUBTFUL_CHECKS: Self = Self(6);
-    /// From here on workspaces have a weight and a guarantee, and give borrowed nodes back to each other.
+    /// Workspaces have a weight and a guarantee, and give borrowed nodes back to each other.
     pub const SHARED_POOL: Self = Self(5);
-    /// From here on a node can be drained whatever it is reserved for.
+    /// A node can be drained whatever it is reserved for.
     pub const DRAINS_APART: Self = Self(6);
-    /// From here on a job whose user is missing on one node goes to another.
+    /// A job whose user is missing on one node goes to another.
     pub const JOB_USERS: Self = Self(6);
-    /// From here on the state knows how much memory jobs had.
+    /// The state knows how much memory jobs had.
     pub const PEAK_MEMORY: Self = Self(6);
-    /// From here on nodes whose agents are connected can be deleted.
+    /// Nodes whose agents are connected can be deleted.
     pub const NODE_DELETION: Self = Self(6);
-    /// From here on a snapshot holds once what the jobs of an array share.
+    /// A snapshot holds once what the jobs of an array share.
     pub const JOB_GROUPS: Self = Self(6);
-    /// From here on nodes measure run times and time limits.
+    /// Nodes measure run times and time limits.
     pub const NODE_CLOCKS: Self = Self(11);
-    /// From here on a reservation that was made without a start time holds whatever the clock says.
+    /// A reservation that was made without a start time holds whatever the clock says.
     pub const IMMEDIATE_RESERVATIONS: Self = Self(11);
-    /// From here on the group knows users, their roles and API tokens, and who asked for which change.
+    /// The group knows users, their roles and API tokens, and who asked for which change.
     pub const USERS: Self = Self(7);
-    /// From here on the group admits hosts by join tokens, and knows the certificates that it has issued.
+    /// The group admits hosts by join tokens, and knows the certificates that it has issued.
     pub const JOINING: Self = Self(7);
-    /// From here on jobs that wait can be changed and held, and jobs that have failed can be queued again.
+    /// Jobs that wait can be changed and held, and jobs that have failed can be queued again.
     pub const JOB_CHANGES: Self = Self(7);
-    /// From here on one command changes many jobs, and running jobs can be requeued, signalled and given another time limit.
+    /// One command changes many jobs, and running jobs can be requeued, signalled and given another time limit.
     pub const BULK_CHANGES: Self = Self(11);
-    /// From here on a job can depend on a failure, and on an array by its name.
+    /// A job can depend on a failure, and on an array by its name.
     pub const DEPENDENCY_KINDS: Self = Self(11);
-    /// From here on a job may choose where its commands begin, and which signals they get.
+    /// A job may choose where its commands begin, and which signals they get.
     pub const RUN_SETTINGS: Self = Self(7);
-    /// From here on the state knows the metrics that jobs print.
+    /// The state knows the metrics that jobs print.
     pub const PRINTED_METRICS: Self = Self(7);
-    /// From here on the authority of all certificates can be replaced.
+    /// The authority of all certificates can be replaced.
     pub const AUTHORITIES: Self = Self(7);
-    /// From here on a snapshot holds jobs of an array that wait as what they have of their own.
+    /// A snapshot holds jobs of an array that wait as what they have of their own.
     pub const ALIKE_JOBS: Self = Self(7);
-    /// From here on programs can keep notes with a cluster or file server.
+    /// Programs can keep notes with a cluster or file server.
     pub const ANNOTATIONS: Self = Self(7);
-    /// From here on a first role takes nothing from whoever may do everything because roles are not enforced.
+    /// A first role takes nothing from whoever may do everything because roles are not enforced.
     pub const ROLES_ADD: Self = Self(8);
-    /// From here on the state remembers that a user had roles only while he has none.
+    /// The state remembers that a user had roles only while he has none.
     pub const ROLES_REGAINED: Self = Self(8);
-    /// From here on a member's log may have a journal beside it.
+    /// A member's log may have a journal beside it.
     pub const JOURNAL: Self = Self(8);
-    /// From here on the jobs of a large snapshot are compressed.
+    /// The jobs of a large snapshot are compressed.
     pub const JOB_BLOCKS: Self = Self(9);
-    /// From here on a cluster may say how far its large jobs are set back.
+    /// A cluster may say how far its large jobs are set back.
     pub const MAX_SET_BACK: Self = Self(9);
-    /// From here on a node that was told to end an attempt and comes back without it has cleaned up, and was not lost.
+    /// A node that was told to end an attempt and comes back without it has cleaned up, and was not lost.
     pub const CLEANED_UNSEEN: Self = Self(9);
-    /// From here on deleting a user, revoking a role and revoking a certificate also stop the jobs, tokens and exports that depend on them.
+    /// Deleting a user, revoking a role and revoking a certificate also stop the jobs, tokens and exports that depend on them.
     pub const REVOCATION: Self = Self(10);
-    /// From here on the state remembers which nodes are reserved for waiting jobs, and jobs are preempted for guarantees.
+    /// The state remembers which nodes are reserved for waiting jobs, and jobs are preempted for guarantees.
     pub const QUEUE_RESERVATIONS: Self = Self(11);
-    /// From here on a node whose agent reports the shutdown of its host is lost at once.
+    /// A node whose agent reports the shutdown of its host is lost at once.
     pub const SHUTDOWN: Self = Self(11);
-    /// From here on the refusal to retry an unusable node names the error that its agent reports.
+    /// The refusal to retry an unusable node names the error that its agent reports.
     pub const RETRY_NAMES_ERROR: Self = Self(11);
-    /// From here on a job that succeeds before its node has reported it running also blames the nodes that could not run it.
+    /// A job that succeeds before its node has reported it running also blames the nodes that could not run it.
     pub const SHORT_JOBS_BLAME: Self = Self(10);
-    /// From here on jobs that fail on a node are not counted against it while its agent reports an error itself.
+    /// Jobs that fail on a node are not counted against it while its agent reports an error itself.
     pub const KNOWN_FAULTS: Self = Self(10);
-    /// From here on leases and retention are set in the state, and not by each leader's file.
+    /// Leases and retention are set in the state, and not by each leader's file.
     pub const SITE_SETTINGS: Self = Self(11);
-    /// From here on a node can be lost because the fence command switched its host off.
+    /// A node can be lost because the fence command switched its host off.
     pub const FENCING: Self = Self(11);
-    /// From here on a backup can be restored for the same nodes.
+    /// A backup can be restored for the same nodes.
     pub const RECOVERY: Self = Self(11);
-    /// From here on a job that never started is not retried if a job whose success it needs no longer exists.
+    /// A job that never started is not retried if a job whose success it needs no longer exists.
     pub const MISSING_DEPENDENCIES: Self = Self(11);
-    /// From here on quotas have limits for users, and clusters have defaults and limits for jobs.
+    /// Quotas have limits for users, and clusters have defaults and limits for jobs.
     pub const LIMITS: Self = Self(11);
-    /// From here on failures are blamed by evidence from other nodes, and a quarantine ends automatically.
+    /// Failures are blamed by evidence from other nodes, and a quarantine ends automatically.
     pub const QUARANTINE: Self = Self(11);
-    /// From here on a cluster can be shared with other workspaces.
+    /// A cluster can be shared with other workspaces.
     pub const SHARED_CLUSTERS: Self = Self(11);
-    /// From here on nodes have labels, and a job can choose its hardware and wait in several clusters.
+    /// Nodes have labels, and a job can choose its hardware and wait in several clusters.
     pub const HARDWARE_CHOICE: Self = Self(11);
-    /// From here on messages are stored in today's wording: see `wording`.
+    /// Messages are stored in today's wording: see `wording`.
     pub const PLAIN_MESSAGES: Self = Self(12);
-    /// From here on a command can run on every node, torchrun can run a module, and an input directory can have a mount path.
+    /// A command can run on every node, torchrun can run a module, and an input directory can have a mount path.
     pub const LAUNCH_OPTIONS: Self = Self(12);
-    /// From here on an exit after the warning signal counts as a timeout for a job that is retried after one.
+    /// An exit after the warning signal counts as a timeout for a job that is retried after one.
     pub const WARNED_EXITS: Self = Self(12);
-    /// From here on the state knows which metrics are NaN, and how many processes were killed for lack of memory.
+    /// The state knows which metrics are NaN, and how many processes were killed for lack of memory.
     pub const NAN_AND_OOM_KILLS: Self = Self(12);
 
     /// The level of this number; 0, which is what an older release says, is the lowest.

@@ -37,6 +37,7 @@ fn commands_of_earlier_releases_give_the_same_state() {
     same_state("level-9", Level::JOB_BLOCKS, 48);
     same_state("level-10", Level::REVOCATION, 48);
     same_state("level-11", Level::HARDWARE_CHOICE, 54);
+    same_state("level-12", Level::PLAIN_MESSAGES, 54);
 }
 
 /// Applies what a release wrote that knew commands of so many kinds, up to this level.

@@ -5,8 +5,10 @@ use std::path::PathBuf;
 const FILES: &[&str] = &[
     "trainyard/v1/common.proto",
     "trainyard/v1/resources.proto",
+    "trainyard/v1/notification.proto",
     "trainyard/v1/job.proto",
     "trainyard/v1/metrics.proto",
+    "trainyard/v1/node_test.proto",
     "trainyard/v1/inside.proto",
     "trainyard/v1/services.proto",
     "trainyard/v1/usage.proto",
@@ -16,6 +18,7 @@ const FILES: &[&str] = &[
     "trainyard/v1/access.proto",
     "trainyard/v1/agent.proto",
     "trainyard/v1/peer.proto",
+    "trainyard/store/v1/notifications.proto",
     "trainyard/store/v1/store.proto",
 ];
 
@@ -32,6 +35,7 @@ const RARE: &[&str] = &[
     "torchrun_settings",
     "constraints",
     "node_selector",
+    "notifications",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -61,6 +65,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     for field in RARE {
         config.boxed(format!(".trainyard.v1.JobSpec.{field}"));
     }
+    config.boxed(".trainyard.v1.Attempt.idle_gpus");
+    config.boxed(".trainyard.v1.Attempt.usage");
+    config.boxed(".trainyard.v1.AttemptNodeStatus.usage");
     tonic_prost_build::configure()
         .client_mod_attribute(".", "#[cfg(feature = \"client\")]")
         .server_mod_attribute(".", "#[cfg(feature = \"server\")]")

@@ -11,9 +11,11 @@ use trainyard_proto::v1::certificate_service_client::CertificateServiceClient;
 use trainyard_proto::v1::cluster_service_client::ClusterServiceClient;
 use trainyard_proto::v1::experiment_service_client::ExperimentServiceClient;
 use trainyard_proto::v1::file_server_service_client::FileServerServiceClient;
+use trainyard_proto::v1::inside_service_client::InsideServiceClient;
 use trainyard_proto::v1::job_service_client::JobServiceClient;
 use trainyard_proto::v1::member_service_client::MemberServiceClient;
 use trainyard_proto::v1::node_service_client::NodeServiceClient;
+use trainyard_proto::v1::notification_service_client::NotificationServiceClient;
 use trainyard_proto::v1::usage_service_client::UsageServiceClient;
 use trainyard_proto::v1::workspace_service_client::WorkspaceServiceClient;
 use trainyard_proto::v1::*;
@@ -149,6 +151,9 @@ impl Api {
             explain_job(ExplainJobRequest) -> JobExplanation;
             list_job_files(ListJobFilesRequest) -> ListJobFilesResponse;
         }
+        InsideServiceClient {
+            get_job_stacks(GetJobStacksRequest) -> JobStacks;
+        }
         NodeServiceClient {
             get_node(GetNodeRequest) -> Node;
             list_nodes(ListNodesRequest) -> ListNodesResponse;
@@ -157,6 +162,7 @@ impl Api {
             mark_node_lost(MarkNodeLostRequest) -> Node;
             reserve_node(ReserveNodeRequest) -> Node;
             unreserve_node(UnreserveNodeRequest) -> Node;
+            change_node_hardware(ChangeNodeHardwareRequest) -> Node;
             get_node_class(GetNodeClassRequest) -> NodeClass;
             list_node_classes(ListNodeClassesRequest) -> ListNodeClassesResponse;
             create_node_class(CreateNodeClassRequest) -> NodeClass;
@@ -165,6 +171,9 @@ impl Api {
             get_quota(GetQuotaRequest) -> Quota;
             list_usages(ListUsagesRequest) -> ListUsagesResponse;
             report_usage(ReportUsageRequest) -> ReportUsageResponse;
+            get_job_usage(GetJobUsageRequest) -> JobUsage;
+            get_usage_history(GetUsageHistoryRequest) -> UsageHistory;
+            list_gpu_allocations(ListGpuAllocationsRequest) -> ListGpuAllocationsResponse;
         }
         AccessServiceClient {
             create_user(CreateUserRequest) -> User;
@@ -177,6 +186,11 @@ impl Api {
             list_tokens(ListTokensRequest) -> ListTokensResponse;
             list_audit_records(ListAuditRecordsRequest) -> ListAuditRecordsResponse;
             who_am_i(WhoAmIRequest) -> WhoAmIResponse;
+        }
+        NotificationServiceClient {
+            create_subscription(CreateSubscriptionRequest) -> CreateSubscriptionResponse;
+            list_subscriptions(ListSubscriptionsRequest) -> ListSubscriptionsResponse;
+            test_subscription(TestSubscriptionRequest) -> TestSubscriptionResponse;
         }
         MemberServiceClient {
             list_members(ListMembersRequest) -> ListMembersResponse;
@@ -208,6 +222,7 @@ impl Api {
         NodeServiceClient: delete_node(DeleteNodeRequest);
         NodeServiceClient: delete_node_class(DeleteNodeClassRequest);
         AccessServiceClient: delete_token(DeleteTokenRequest);
+        NotificationServiceClient: delete_subscription(DeleteSubscriptionRequest);
         MemberServiceClient: remove_member(RemoveMemberRequest);
     }
 

@@ -1,7 +1,8 @@
 //! The commands, one module for each noun, and the top level of the command line grammar. Each noun's module defines its verbs and flags;
 //! flags that several nouns share are in [`crate::args`].
 //!
-//! Three modules are not nouns: `join_token` and `top` each serve two nouns, and `scheduler_addresses` runs after every command.
+//! Some modules are not nouns: `goodput`, `join_token` and `top` each serve two nouns, `usage_history` has verbs of `usage`, and
+//! `scheduler_addresses` runs after every command.
 
 mod audit;
 mod backup;
@@ -14,11 +15,13 @@ mod events;
 mod experiment;
 mod file;
 mod file_server;
+mod goodput;
 pub(crate) mod job;
 mod join_token;
 mod member;
 mod node;
 mod node_class;
+mod notification;
 mod run;
 mod scheduler_addresses;
 mod status;
@@ -26,6 +29,7 @@ mod support_bundle;
 mod token;
 mod top;
 mod usage;
+mod usage_history;
 mod user;
 mod workspace;
 
@@ -113,6 +117,9 @@ pub(crate) enum Noun {
     Job(job::Command),
     /// Print or follow the changes to resources
     Events(events::EventsArgs),
+    /// Get notified of jobs and nodes by email, Slack or webhook
+    #[command(subcommand)]
+    Notification(notification::Command),
     /// Show the health of the site: its problems, most severe first, and how to fix them
     Status(status::StatusArgs),
     /// Manage nodes, the hosts that run jobs: list, drain, reserve, add and delete them
@@ -188,6 +195,7 @@ async fn dispatch(context: &Context, noun: Noun) -> Result<u8, Error> {
         Noun::Experiment(command) => experiment::run(context, command).await,
         Noun::Job(command) => job::run(context, command).await,
         Noun::Events(args) => events::run(context, &args).await,
+        Noun::Notification(command) => notification::run(context, command).await,
         Noun::Status(args) => status::run(context, &args).await,
         Noun::SupportBundle(args) => support_bundle::run(context, &args).await,
         Noun::Node(command) => node::run(context, command).await,

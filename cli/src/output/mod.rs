@@ -22,6 +22,12 @@ pub(crate) trait Resource: Message + prost::Name {
     fn resource_name(&self) -> &str;
 }
 
+impl Resource for trainyard_proto::v1::GpuAllocation {
+    fn resource_name(&self) -> &str {
+        &self.job
+    }
+}
+
 macro_rules! resources {
     ($($kind:ty),*) => {
         $(impl Resource for $kind {
@@ -38,12 +44,14 @@ resources!(
     FileInfo,
     FileServer,
     Job,
+    trainyard_proto::v1::JobUsage,
     JoinToken,
     Member,
     Node,
     NodeClass,
     Quota,
     Token,
+    trainyard_proto::v1::Subscription,
     User,
     Workspace
 );

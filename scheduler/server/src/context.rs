@@ -26,6 +26,7 @@ use crate::auth::{audit, current_user};
 use crate::config::Config;
 use crate::leader::term::Leadership;
 use crate::monitoring::meters::Meters;
+use crate::notifications::Notifier;
 use crate::pki::secrets::Keyring;
 use crate::replica::changes::Changes;
 use crate::replica::clock_trust::Clocks;
@@ -65,6 +66,8 @@ pub struct Context {
     pub meters: Meters,
     /// Takes spans of jobs to a collector.
     pub traces: Traces,
+    /// Sends notifications.
+    pub notifier: Notifier,
     /// Seals and opens secrets.
     pub secrets: Keyring,
     /// Calls that are still to be brought into the audit trail.

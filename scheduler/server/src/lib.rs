@@ -19,9 +19,12 @@
 //! | [`services`] | the gRPC services for clients |
 //! | [`http`] | the HTTP port: dashboard, metrics and the Batch AI REST API |
 //! | [`leader`] | work that only the leader does: agent sessions and background loops |
+//! | [`node_test`] | the acceptance test of nodes |
 //! | [`replica`] | this scheduler's copy of the state, and its view of the other schedulers |
 //! | [`pki`] | the certificate authority, certificates and the encryption of secrets |
 //! | [`monitoring`] | metrics, traces and warnings |
+//! | [`notifications`] | the delivery of notifications by webhook and email |
+//! | [`outgoing`] | the HTTP client for servers outside the installation |
 //! | [`context`] | the handle through which all of these reach the log and the state |
 //!
 //! In the code, a *member* is one scheduler. This crate makes no decisions about jobs and nodes. It reads clocks and sockets so that the
@@ -36,6 +39,9 @@ pub mod daemon;
 pub mod http;
 pub mod leader;
 pub mod monitoring;
+pub mod node_test;
+pub mod notifications;
+pub mod outgoing;
 pub mod pki;
 pub mod replica;
 pub mod rpc;

@@ -2,14 +2,19 @@
 
 pub mod accessors;
 pub mod bindings;
+pub mod curve;
 pub mod files;
 pub mod gpu_links;
+pub mod gpu_sharing;
 pub mod hardware;
+pub mod idle_gpus;
 pub mod image;
 pub mod log_metrics;
 pub mod mount_options;
+pub mod notifications;
 pub mod oom_kills;
 pub mod shell;
+pub mod stall;
 pub mod sweep;
 pub mod toolkit;
 pub mod variables;

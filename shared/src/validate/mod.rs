@@ -7,9 +7,11 @@
 mod administration;
 mod checks;
 mod hardware;
+mod idle_gpus;
 mod job;
 mod job_change;
 mod mounts;
+mod notifications;
 mod resources;
 mod submission;
 mod toolkits;

@@ -22,6 +22,9 @@ type Parser = fn(&str) -> Result<MountOptions, Error>;
 pub(super) fn check(c: &mut Checker, spec: &JobSpec) {
     variable_names(c, &spec.environment_variables, &spec.secrets);
     command_lengths(c, spec);
+    if let Some(wanted) = &spec.notifications {
+        c.within("notifications", |c| super::notifications::check(c, wanted));
+    }
     if let Some(mounts) = &spec.mount_volumes {
         c.within("mountVolumes", |c| volumes(c, mounts, job_options));
     }

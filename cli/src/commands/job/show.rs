@@ -6,12 +6,13 @@ use clap::Args;
 use prost_types::Timestamp;
 use trainyard_proto::v1::{
     Attempt, AttemptNode, AttemptNodePhase, AttemptOutcome, AttemptPhase, BatchAiError,
-    DependencyCondition, ExecutionState, ExplainJobRequest, FailureCause, GetJobRequest, Job,
-    JobExplanation, StreamLogsRequest,
+    DependencyCondition, ExecutionState, ExplainJobRequest, FailureCause, GetJobRequest,
+    GetJobUsageRequest, Job, JobExplanation, StreamLogsRequest,
 };
 use trainyard_shared::job::accessors::clusters;
-use trainyard_shared::job::hardware::Requirements;
-use trainyard_shared::job::oom_kills;
+use trainyard_shared::job::hardware::{Requirement, Requirements};
+use trainyard_shared::job::idle_gpus;
+use trainyard_shared::job::{oom_kills, stall};
 
 use super::file;
 use super::logs::path;
@@ -22,6 +23,7 @@ use crate::api::Api;
 use crate::api::errors::is_not_found;
 use crate::args::Format;
 use crate::args::job_name::{NameArg, array_members};
+use crate::commands::goodput;
 use crate::context::Context;
 use crate::error::Error;
 use crate::output::console::Console;
@@ -48,7 +50,7 @@ pub(crate) struct ShowArgs {
 pub(super) async fn run(context: &Context, args: &ShowArgs) -> Result<u8, Error> {
     let found = args.name.find(context).await?;
     let (name, api) = (found.to_string(), context.api()?);
-    let job = match api.get_job(GetJobRequest { name: name.clone() }).await {
+    let mut job = match api.get_job(GetJobRequest { name: name.clone() }).await {
         Err(status) if is_not_found(&status) && !args.env => {
             let members = array_members(&api, &found).await?;
             if members.is_empty() {
@@ -70,6 +72,7 @@ pub(super) async fn run(context: &Context, args: &ShowArgs) -> Result<u8, Error>
         file::stream(&api, request, &mut Console::standard()).await?;
         return Ok(0);
     }
+    add_usage(&api, &mut job).await;
     let is_explained = matches!(
         job.execution_state(),
         ExecutionState::Queued | ExecutionState::Running
@@ -89,6 +92,22 @@ pub(super) async fn run(context: &Context, args: &ShowArgs) -> Result<u8, Error>
         .output()
         .one(&job, |job| details(job, &explained, &files, &now()))?;
     Ok(0)
+}
+
+/// Fills in the usage of running and short attempts. A scheduler that cannot tell it is no failure.
+async fn add_usage(api: &Api, job: &mut Job) {
+    if job.attempts.is_empty() {
+        return;
+    }
+    let name = job.name.clone();
+    let usage = api.get_job_usage(GetJobUsageRequest { name }).await;
+    for found in usage.unwrap_or_default().attempts {
+        let mut attempts = job.attempts.iter_mut();
+        if let Some(attempt) = attempts.find(|it| it.number == found.number) {
+            let usage = found.usage.filter(|it| *it != Default::default());
+            attempt.usage = usage.map(Box::new);
+        }
+    }
 }
 
 /// The file in which an agent leaves what it gave the tasks.
@@ -261,6 +280,10 @@ fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Times
         .add("Name", &job.name)
         .add("State", state)
         .add("Waiting", waits)
+        .add(
+            "Stalled",
+            stall::of(job).map(stall::describe).unwrap_or_default(),
+        )
         .add("Running on", &explained.location)
         .add(
             "Waiting for",
@@ -272,16 +295,22 @@ fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Times
         )
         .add("Cluster", cluster(job))
         .add("Tool", &job.tool_type)
+        .add("Notifies", super::create::notify::describe(job))
         .add("Nodes", nodes(job).to_string())
         .add(
             "Requires",
             job.spec
                 .as_ref()
-                .map(Requirements::of)
+                .map(|spec| {
+                    let mut stated = Requirements::of(spec);
+                    stated.0.retain(|it| !matches!(it, Requirement::AllGpus));
+                    stated
+                })
                 .unwrap_or_default()
                 .to_string(),
         )
         .add("Time limit", time_limit(job))
+        .add("Stall timeout", super::stacks::stall_timeout(job))
         .add("User", &job.user)
         .add("Array", array(job))
         .add("Depends on", depends_on(job))
@@ -294,6 +323,9 @@ fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Times
         .add("Avoids", avoids(job))
         .add_all("Error", info.errors.iter().map(error_text))
         .add_all("Warning", oom_kills::warnings(job))
+        .add_all("Idle GPUs", idle_gpus::of(job).map(idle_gpus::describe))
+        .add("GPU-hours", goodput::summary(job))
+        .add_all("Usage", goodput::charts(job))
         .add_all("Metrics", super::metrics::lines(job));
     for attempt in &job.attempts {
         details.add_all(
@@ -321,6 +353,8 @@ fn fault(attempt: &Attempt) -> &'static str {
         | FailureCause::Unspecified
         | FailureCause::User
         | FailureCause::Preemption
+        | FailureCause::Stall
+        | FailureCause::Nan
         | FailureCause::TimeLimit => "",
     }
 }

@@ -46,11 +46,15 @@ class CommonOptions(TypedDict, total=False):
     time_limit: Duration | None
     max_retries: int | None
     retry_on: Names | None
+    stall_timeout: Duration | None
+    fail_on_nan: bool | None
     stop_grace_time: Duration | None
     stop_signal: str | Signals | None
     warning_time: Duration | None
     warning_signal: str | Signals | None
     depends_on: Any
+    notify: Names | None
+    notify_to: Names | None
     image: str | None
     each_node: bool | None
     setup: Names | None
@@ -99,13 +103,18 @@ KEYS = {
     "time_limit": "constraints.max_wall_clock_time",
     "max_retries": "constraints.max_retry_count",
     "retry_on": "constraints.retry_on",
+    "stall_timeout": "constraints.stall_timeout",
+    "fail_on_nan": "constraints.fail_on_nan",
     "stop_grace_time": "constraints.stop_grace_time",
     "stop_signal": "constraints.stop_signal",
     "warning_time": "constraints.warning_time",
     "warning_signal": "constraints.warning_signal",
+    "notify": "notifications.events",
+    "notify_to": "notifications.to",
     "image": "container_settings.image_source_registry.image",
 }
 """The arguments that set one field of a job."""
+JOB_EVENTS = ("started", "ended", "failed", "preempted", "requeued", "stalled", "idle", "timelimit")
 SWEEP_KEYS = {"sweep_mode": "mode", "max_running": "max_running_jobs", "samples": "samples", "seed": "seed"}
 USES_OTHER_NODES = re.compile(
     "trainyard-run|mpirun|mpiexec|horovodrun|deepspeed|ssh |pdsh|TRAINYARD_NODES|_HOST_LIST|_NODE_LIST|_HOST_FILE"
@@ -182,7 +191,13 @@ def converted(option: str, value: Any) -> Any:
     """Converts the forms that only an argument has to those of a job file."""
     if option == "memory":
         return gigabytes(value, option)
-    if option == "retry_on":
+    if option == "stall_timeout" and value == "none":
+        return 0
+    if option == "notify":
+        names = entries(value)
+        known = [it for it in JOB_EVENTS if it in names or "all" in names]
+        return known + [it for it in names if it not in (*JOB_EVENTS, "all")]
+    if option in ("retry_on", "notify_to"):
         return entries(value)
     if option == "time" and isinstance(value, (int, float)):
         return value * 60

@@ -61,6 +61,7 @@ impl State {
                 | Change::Job(name)
                 | Change::Node(name) => Some(self.event(index, name, made == Some(name.as_str()))),
                 Change::Desired(_) | Change::Certificates | Change::Placement => None,
+                Change::Notifications | Change::TimeLimitWarnings => None,
             })
             .collect();
         events.sort_by(|a, b| a.name.cmp(&b.name));
@@ -208,6 +209,17 @@ fn of_job(job: &Job) -> String {
             let errors = info.map_or(errors, |info| info.errors.as_slice());
             with_error("failed".to_owned(), errors)
         }
+    };
+    let text = match attempt.and_then(|it| it.idle_gpus.as_deref()) {
+        Some(idle) if idle.would_be_stopped => {
+            format!("{text}, GPUs idle, would be stopped (dry run)")
+        }
+        Some(_) => format!("{text}, GPUs idle"),
+        None => text,
+    };
+    let text = match trainyard_shared::job::stall::of(job) {
+        Some(_) => format!("stalled, {text}"),
+        None => text,
     };
     match job.provisioning_state() {
         ProvisioningState::Deleting => format!("{text}, being deleted"),

@@ -15,6 +15,7 @@ mod experiments;
 mod file_servers;
 pub(crate) mod jobs;
 pub(crate) mod nodes;
+mod notifications;
 mod plan;
 mod quotas;
 mod recovery;
@@ -38,6 +39,7 @@ impl State {
         let mut context = Context::new(index, command);
         context.restored_before = self.recovery.map_or(0, |recovery| recovery.index);
         let made = self.about_to_create(command);
+        let before = self.before_entry(command);
         let reply = self.dispatch(&mut context, command);
         if let Some(caller) = &command.caller {
             self.note(index, command, caller, &reply);
@@ -48,6 +50,9 @@ impl State {
             Ok(reply) => {
                 let more = self.settle_exports(&context.changes, &context.now);
                 context.changes.extend(more);
+                if let Some(before) = &before {
+                    self.queue_notifications(&mut context, command, before);
+                }
                 Outcome {
                     reply: Ok(reply),
                     events: self.events(index, &context.changes, made.as_deref()),
@@ -100,9 +105,16 @@ impl State {
                 self.drop_usage(c);
                 Ok(Reply::None)
             }
+            Kind::RecordHistory(c) => {
+                self.record_history(c);
+                Ok(Reply::None)
+            }
             Kind::CreateNodeClass(c) => self.create_node_class(context, c),
             Kind::DeleteNodeClass(c) => self.delete_node_class(context, c),
             Kind::RetryNode(c) => self.retry_node(context, c),
+            Kind::ChangeNodeHardware(c) => self.change_node_hardware(context, c),
+            Kind::StartNodeTest(c) => self.start_node_test(context, c),
+            Kind::RecordNodeTest(c) => self.record_node_test(context, c),
             Kind::ReserveNode(c) => self.reserve_node(context, c),
             Kind::UnreserveNode(c) => self.unreserve_node(context, c),
             Kind::UpdateJob(c) => self.update_job(context, c),
@@ -139,7 +151,12 @@ impl State {
             }
             Kind::MarkNodesFenced(c) => self.mark_nodes_fenced(context, c),
             Kind::StartRecovery(c) => self.start_recovery(context, c),
+            Kind::CreateSubscription(c) => self.create_subscription(context, c),
+            Kind::DeleteSubscription(c) => self.delete_subscription(context, c),
+            Kind::SettleNotification(c) => self.settle_notification(context, c),
+            Kind::WarnOfTimeLimits(c) => self.warn_of_time_limits(context, c),
             Kind::EndRecovery(_) => self.end_recovery(context),
+            Kind::ReportProgress(c) => self.report_progress(context, c),
             Kind::RaiseFeatureLevel(c) => {
                 self.level = self.level.max(Level::new(c.level));
                 Ok(Reply::None)

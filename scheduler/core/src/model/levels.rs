@@ -8,12 +8,15 @@
 //! To add a kind of command, a field that changes what a command does, or new behaviour for an existing command: raise [`Level::NEWEST`]
 //! (once per release), and assign that level to the addition in [`level_of`]. The meaning of a level must never change.
 
+mod stalls;
+
 use std::fmt;
 
 use prost_types::{FieldMask, Timestamp};
 use trainyard_proto::store::v1::command::Kind;
 use trainyard_proto::store::v1::{ApplyPlan, Caller, Command, ReleaseCause};
 use trainyard_proto::v1::{Cluster, DependencyCondition, Hello, Job, JobSpec, ObservedAttempt};
+use trainyard_shared::job::gpu_sharing;
 use trainyard_shared::job::hardware::is_selective;
 
 use crate::model::outcome::{Refusal, RefusalKind};
@@ -135,6 +138,18 @@ impl Level {
     pub const WARNED_EXITS: Self = Self(12);
     /// The state knows which metrics are NaN, and how many processes were killed for lack of memory.
     pub const NAN_AND_OOM_KILLS: Self = Self(12);
+    /// Users have subscriptions, and jobs can ask for notifications.
+    pub const NOTIFICATIONS: Self = Self(13);
+    /// The state keeps the usage history, and the curves, goodput and GPU models of attempts.
+    pub const GOODPUT: Self = Self(13);
+    /// Attempts are marked as stalled, and can fail for a stall or a NaN loss.
+    pub const STALLS: Self = Self(13);
+    /// Nodes can be tested with jobs that bypass the queues, and remember the result.
+    pub const NODE_TESTS: Self = Self(13);
+    /// A cluster can warn about jobs whose GPUs are idle, and stop them.
+    pub const IDLE_GPUS: Self = Self(13);
+    /// The state knows which GPUs a node withholds, single GPUs can be drained, and a node's hardware can be accepted.
+    pub const NODE_HARDWARE: Self = Self(13);
 
     /// The level of this number; 0, which is what an older release says, is the lowest.
     pub fn new(number: u32) -> Self {
@@ -167,6 +182,17 @@ pub const JOB_LIMIT_PATHS: [&str; 4] = [
     "job_limits.memory_gb_per_gpu",
 ];
 
+/// Paths of the idle-GPU policy in an update of a cluster.
+pub const IDLE_POLICY_PATHS: [&str; 4] = [
+    "idle_gpu_policy.timeout",
+    "idle_gpu_policy.warning",
+    "idle_gpu_policy.dry_run",
+    "idle_gpu_policy.exemptions",
+];
+
+/// Paths of the stall settings in an update of a cluster.
+pub const STALL_PATHS: [&str; 2] = ["job_limits.stall_timeout", "job_limits.stall_warning_time"];
+
 /// Paths of the limits for users in an update of a quota.
 pub const USER_LIMIT_PATHS: [&str; 6] = [
     "each_user.gpus",
@@ -186,6 +212,21 @@ pub(crate) const SHARING: [&str; 2] = ["weight", "guaranteed_nodes"];
 /// The level that a member must know to apply this command: that of its kind, or of the newest field in it that changes what it does.
 pub fn level_of(kind: &Kind) -> Level {
     match kind {
+        Kind::CreateSubscription(_)
+        | Kind::DeleteSubscription(_)
+        | Kind::SettleNotification(_)
+        | Kind::WarnOfTimeLimits(_) => Level::NOTIFICATIONS,
+        _ if asks_for_notifications(kind) => Level::NOTIFICATIONS,
+        Kind::ReportProgress(_) => Level::STALLS,
+        Kind::UpdateCluster(it) if names_any(&it.update_mask, &STALL_PATHS) => Level::STALLS,
+        _ if stalls::has_settings(kind) => Level::STALLS,
+        _ if concerns_idle_gpus(kind) => Level::IDLE_GPUS,
+        Kind::ChangeNodeHardware(_) => Level::NODE_HARDWARE,
+        Kind::RegisterNode(it) if it.hello.as_ref().is_some_and(has_level_13_fields) => {
+            Level::NODE_HARDWARE
+        }
+        Kind::RecordHistory(_) => Level::GOODPUT,
+        Kind::ReportAttempts(report) if report.attempts.iter().any(has_usage) => Level::GOODPUT,
         Kind::RegisterNode(register) if register.hello.as_ref().is_some_and(has_labels) => {
             Level::HARDWARE_CHOICE
         }
@@ -286,6 +327,7 @@ pub fn level_of(kind: &Kind) -> Level {
         | Kind::RevokeCertificate(_) => Level::JOINING,
         Kind::ReplaceAuthority(_) | Kind::RemoveAuthority(_) => Level::AUTHORITIES,
         Kind::SetSiteSettings(_) => Level::SITE_SETTINGS,
+        Kind::StartNodeTest(_) | Kind::RecordNodeTest(_) => Level::NODE_TESTS,
         Kind::ShareCluster(_) => Level::SHARED_CLUSTERS,
         Kind::MarkNodesFenced(_) => Level::FENCING,
         Kind::StartRecovery(_) | Kind::EndRecovery(_) => Level::RECOVERY,
@@ -296,9 +338,36 @@ pub fn level_of(kind: &Kind) -> Level {
     }
 }
 
+/// Whether the command creates jobs that ask for notifications.
+pub(crate) fn asks_for_notifications(kind: &Kind) -> bool {
+    let job = match kind {
+        Kind::CreateJob(create) => create.job.as_ref(),
+        Kind::CreateJobArray(create) => create.job.as_ref(),
+        _ => None,
+    };
+    job.is_some_and(|job| job.spec.iter().any(|it| it.notifications.is_some()))
+}
+
 fn names_any(mask: &Option<FieldMask>, paths: &[&str]) -> bool {
     let mut named = mask.iter().flat_map(|mask| &mask.paths);
     named.any(|path| paths.contains(&path.as_str()))
+}
+
+fn concerns_idle_gpus(kind: &Kind) -> bool {
+    match kind {
+        Kind::CreateCluster(it) => it.cluster.iter().any(|it| it.idle_gpu_policy.is_some()),
+        Kind::UpdateCluster(it) => names_any(&it.update_mask, &IDLE_POLICY_PATHS),
+        Kind::ApplyPlan(plan) => !plan.idle_stops.is_empty(),
+        Kind::ReportAttempts(report) => {
+            let mut statuses = report.attempts.iter().flat_map(|it| &it.status);
+            statuses.any(|it| it.gpus_idle_seconds > 0)
+        }
+        _ => false,
+    }
+}
+
+fn has_usage(attempt: &ObservedAttempt) -> bool {
+    attempt.status.as_ref().is_some_and(|it| it.usage.is_some())
 }
 
 fn has_nan_or_oom_kills(attempt: &ObservedAttempt) -> bool {
@@ -309,6 +378,23 @@ fn has_nan_or_oom_kills(attempt: &ObservedAttempt) -> bool {
 fn has_set_back(cluster: &Cluster) -> bool {
     let policy = cluster.scheduling_policy;
     policy.is_some_and(|policy| policy.max_set_back.is_some())
+}
+
+/// Whether an agent's inventory has fields that are stored only from [`Level::NODE_HARDWARE`].
+pub fn has_level_13_fields(hello: &Hello) -> bool {
+    let Some(inventory) = &hello.inventory else {
+        return false;
+    };
+    gpu_sharing::has_kinds(inventory) || !inventory.withheld_gpus.is_empty()
+}
+
+/// Removes the fields of [`has_level_13_fields`].
+pub fn strip_level_13_fields(hello: &mut Hello) {
+    let Some(inventory) = &mut hello.inventory else {
+        return;
+    };
+    inventory.withheld_gpus.clear();
+    gpu_sharing::remove_kinds(inventory);
 }
 
 /// Whether an agent reports labels.

@@ -116,6 +116,10 @@ pub enum Change {
     Certificates,
     /// Capacity or a queue: placement may find something to do.
     Placement,
+    /// A queue of notifications has a new message, or was removed.
+    Notifications,
+    /// The time of a warning before a time limit may have changed.
+    TimeLimitWarnings,
 }
 
 /// Why a command was refused. The text names the resource and the way out.
@@ -240,6 +244,7 @@ fn list_command(resource: &str) -> String {
         Some(&"nodes") => "node",
         Some(&"users") => "user",
         Some(&"tokens") => "token",
+        Some(&"subscriptions") => "notification",
         Some(&"joinTokens") => "node token",
         _ => return "`trainyard --help`".to_owned(),
     };

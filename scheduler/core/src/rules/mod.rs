@@ -5,10 +5,13 @@
 pub mod access;
 pub(crate) mod admission;
 pub(crate) mod exports;
+pub mod idle_gpus;
 pub mod job_limits;
 pub mod lease;
 pub(crate) mod node_class;
 pub(crate) mod node_reservations;
+pub(crate) mod node_tests;
+pub(crate) mod notifications;
 pub(crate) mod power;
 pub(crate) mod quota;
 pub(crate) mod resolve;

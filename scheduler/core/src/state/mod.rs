@@ -9,11 +9,13 @@
 pub(crate) mod audit;
 pub(crate) mod bulk_insert;
 pub(crate) mod certificates;
+pub(crate) mod history;
 pub(crate) mod index;
 pub(crate) mod indexing;
 pub(crate) mod jobs;
 pub(crate) mod ledger;
 pub(crate) mod nodes;
+pub(crate) mod notifications;
 pub(crate) mod requests;
 pub(crate) mod similar_failures;
 pub(crate) mod snapshot;
@@ -32,10 +34,12 @@ use trainyard_proto::v1::{
 
 use crate::model::levels::Level;
 use crate::state::certificates::Certificates;
+use crate::state::history::History;
 use crate::state::index::Indexes;
 use crate::state::jobs::JobTable;
 use crate::state::ledger::Ledger;
 use crate::state::nodes::NodeTable;
+use crate::state::notifications::Notifications;
 use crate::state::requests::Requests;
 use crate::state::similar_failures::SimilarTable;
 use crate::state::users::Access;
@@ -54,8 +58,9 @@ pub struct State {
     pub(crate) quotas: OrdMap<String, Quota>,
     pub(crate) node_classes: OrdMap<String, NodeClass>,
     pub(crate) usage: Ledger,
+    pub(crate) history: History,
     pub(crate) requests: Requests,
-    /// Sealed secrets by resource name, of clusters and of jobs that are not over.
+    /// Sealed secrets by resource name, of clusters, of subscriptions and of jobs that are not over.
     pub(crate) secrets: OrdMap<String, Arc<[u8]>>,
     pub(crate) similar: SimilarTable,
     pub(crate) access: Access,
@@ -66,6 +71,7 @@ pub struct State {
     pub(crate) recovery: Option<Recovery>,
     /// By cluster.
     pub(crate) queue_reservations: OrdMap<String, QueueReservations>,
+    pub(crate) notifications: Notifications,
     pub(crate) indexes: Indexes,
 }
 
@@ -95,6 +101,7 @@ impl State {
             quotas: self.quotas.clone(),
             node_classes: self.node_classes.clone(),
             usage: self.usage.clone(),
+            history: self.history.clone(),
             requests: self.requests.capture(),
             secrets: self.secrets.clone(),
             similar: self.similar.clone(),
@@ -104,6 +111,7 @@ impl State {
             earlier_lease_ms: self.earlier_lease_ms,
             recovery: self.recovery,
             queue_reservations: self.queue_reservations.clone(),
+            notifications: self.notifications.clone(),
             indexes: Indexes::default(),
         }
     }

@@ -15,12 +15,14 @@ use crate::state::State;
 use crate::state::audit::Audit;
 use crate::state::bulk_insert::PendingInserts;
 use crate::state::certificates::Certificates;
+use crate::state::history::History;
 use crate::state::jobs::blocks::{BLOCKS, Blocks, expand};
 use crate::state::jobs::groups;
 use crate::state::jobs::sealed::Finished;
 use crate::state::jobs::shared_job::{SharedJob, leads};
 use crate::state::jobs::variables::Variables;
 use crate::state::ledger::Ledger;
+use crate::state::notifications::Notifications;
 use crate::state::users::Access;
 
 /// Field of `Snapshot` that holds the jobs.
@@ -75,6 +77,7 @@ impl State {
             node_classes: self.node_classes.values().cloned().collect(),
             usage: self.usage.records(),
             usage_complete_since: self.usage.complete_since(),
+            history: self.history.to_snapshot(),
             secrets: self
                 .secrets
                 .iter()
@@ -96,6 +99,7 @@ impl State {
             earlier_lease_ms: self.earlier_lease_ms,
             recovery: self.recovery,
             queue_reservations: self.queue_reservations.values().cloned().collect(),
+            notifications: self.notifications.to_snapshot(),
             limited_users: self.access.limited.iter().cloned().collect(),
             unlimited_users: self.access.unlimited.iter().cloned().collect(),
             deleted_users: (self.access.deleted.iter())
@@ -177,6 +181,8 @@ impl State {
             .collect();
         let queues = snapshot.queue_reservations.into_iter();
         state.queue_reservations = queues.map(|it| (it.cluster.clone(), it)).collect();
+        state.notifications =
+            Notifications::from_snapshot(snapshot.notifications.unwrap_or_default());
         state.similar = snapshot.similar_jobs.into_iter().collect();
         state.access = Access::new(snapshot.users, snapshot.tokens, snapshot.roles_enforced);
         state.access.audit = Audit::new(snapshot.audit);
@@ -205,6 +211,7 @@ impl State {
             state.jobs.key(name)
         });
         state.sum_usage();
+        state.history = History::from_snapshot(&snapshot.history.unwrap_or_default());
         state.update_fleets();
         Ok(state)
     }

@@ -28,7 +28,9 @@ const OWN: [&str; 6] = [
     "join",
 ];
 /// Settings that name a file, by table.
-const FILES: [(&str, &str); 5] = [
+const FILES: [(&str, &str); 7] = [
+    ("notifications", "ca"),
+    ("notifications", "smtp_password_file"),
     ("http", "certificate"),
     ("http", "key"),
     ("traces", "ca"),

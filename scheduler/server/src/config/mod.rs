@@ -9,6 +9,8 @@ mod error;
 mod http;
 mod lease;
 mod members;
+pub mod node_test;
+mod notifications;
 mod power;
 mod retention;
 mod traces;
@@ -31,6 +33,7 @@ pub use error::ConfigError;
 use error::{ErrorAt, ErrorList, explain};
 pub use http::{HttpConfig, is_loopback};
 use members::{check_join, check_members};
+pub use notifications::{NotificationsConfig, SmtpTls};
 pub use power::{FenceConfig, PowerConfig, Wake};
 
 /// What one member is told when it starts.
@@ -66,12 +69,16 @@ pub struct Config {
     pub retention: RetentionPolicy,
     /// How hosts are switched on and off; `None`: they are not.
     pub power: Option<PowerConfig>,
+    /// When and how nodes are tested.
+    pub node_test: node_test::NodeTestConfig,
     /// How silent hosts are switched off; `None`: they are not.
     pub fence: Option<FenceConfig>,
     /// Where browsers, monitoring and programs of Batch AI are answered; `None`: nowhere.
     pub http: Option<HttpConfig>,
     /// Where traces of jobs go; `None`: nowhere.
     pub traces: Option<TraceSettings>,
+    /// Where notifications may go.
+    pub notifications: NotificationsConfig,
     /// Names of clients who are administrators whatever the log says. Roles count as soon as one is named.
     pub administrators: Vec<String>,
     /// Whether programs on this host need the metrics token too, unless they run as root or as the scheduler's account. It is not in
@@ -201,8 +208,10 @@ struct File {
     keep_jobs_for: Option<Spanned<String>>,
     keep_jobs: Option<u32>,
     power: Option<Spanned<power::FilePower>>,
+    node_test: Option<Spanned<node_test::FileNodeTest>>,
     http: Option<Spanned<http::FileHttp>>,
     traces: Option<Spanned<TraceTable>>,
+    notifications: Option<Spanned<NotificationsConfig>>,
     #[serde(default)]
     administrators: Vec<Spanned<String>>,
     #[serde(default)]
@@ -347,7 +356,10 @@ impl Config {
         let power = wrong.unless(power::check(file.power.as_ref(), &at));
         let http = wrong.unless(http::check(file.http.as_ref(), base, &at));
         let traces = wrong.unless(traces::check(file.traces.as_ref(), base, &at));
+        let notifications =
+            wrong.unless(notifications::check(file.notifications.as_ref(), base, &at));
         let administrators = wrong.unless(administrators::check(&file.administrators, &at));
+        let node_test = wrong.unless(node_test::check(file.node_test, &at));
         let batchai = wrong.unless(batchai::check(file.batchai, &at));
         if let Some(log) = &file.log
             && let Err(error) = logging::check_level(log.get_ref())
@@ -397,6 +409,7 @@ impl Config {
             stop_grace_ms,
             export_dir,
             usage_retention_days,
+            node_test: node_test.unwrap_or_default(),
             administrators,
             restrict_local_metrics: file.restrict_local_metrics,
             retention,
@@ -405,6 +418,7 @@ impl Config {
             http,
             traces,
             batchai,
+            notifications: notifications.unwrap_or_default(),
             log: file.log.map_or_else(String::new, Spanned::into_inner),
             feature_level: overrides.feature_level.map_or(Level::NEWEST, Level::new),
             source: Source {

@@ -56,6 +56,9 @@ pub enum RunError {
     /// A file for the collector of traces is of no use.
     #[error("{0}")]
     Traces(String),
+    /// A setting of `[notifications]` cannot be used.
+    #[error("{0}")]
+    Notifications(String),
     /// This release is older than what its group has risen to.
     #[error("{}: {why}", .dir.display())]
     TooOld {
@@ -93,6 +96,7 @@ impl RunError {
             | RunError::Listen { .. }
             | RunError::ListenHttp { .. }
             | RunError::HttpCertificate(_)
+            | RunError::Notifications(_)
             | RunError::Traces(_) => true,
             RunError::Start(error) => matches!(
                 error,

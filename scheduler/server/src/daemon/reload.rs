@@ -67,9 +67,11 @@ fn waiting(old: &Config, new: &Config) -> Vec<&'static str> {
         "keep_jobs": retention,
         "power": power,
         "power.fence_command": fence,
+        "node_test": node_test,
         "http": http,
         "restrict_local_metrics": restrict_local_metrics,
         "traces": traces,
+        "notifications": notifications,
         "administrators": administrators,
         "batchai": batchai,
     };

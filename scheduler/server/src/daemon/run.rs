@@ -44,6 +44,7 @@ use crate::leader::sessions::Sessions;
 use crate::monitoring::grpc_metrics::CallsLayer;
 use crate::monitoring::meters::Meters;
 use crate::monitoring::traces;
+use crate::notifications::Notifier;
 use crate::pki::authority;
 use crate::pki::certificates;
 use crate::pki::secrets::Keyring;
@@ -56,6 +57,7 @@ use crate::rpc::channels::{self, Channels};
 use crate::rpc::connections::{self, Connection, OpenConnections};
 use crate::rpc::request::MAX_CLIENT_BYTES;
 use crate::rpc::router::FrontLayer;
+use crate::services::Subscriptions;
 use crate::services::backup::Backups;
 use crate::services::inside::{Inside, Storages};
 use crate::services::watch::stream::Watches;
@@ -204,6 +206,7 @@ impl Daemon {
             load: Load::new(&config.limits),
             meters: Meters::new(&config.data_dir),
             traces: traces::start(&config).map_err(RunError::Traces)?,
+            notifier: Notifier::new(&config.notifications).map_err(RunError::Notifications)?,
             secrets: secrets.unwrap_or_default(),
             audit: AuditBuffer::default(),
             stopping: CancellationToken::new(),
@@ -288,6 +291,7 @@ impl Daemon {
                 .iter()
                 .any(|m| m.part == VotingStatus::Voter && m.id != log.member_id)
         };
+        crate::leader::loops::history::write_last(&context).await;
         if context.leadership.borrow().is_some() && others(&context.log.status().borrow()) {
             let handover = context.log.transfer_leadership(None);
             match tokio::time::timeout(HANDOVER_WAIT, handover).await {
@@ -407,6 +411,8 @@ fn serve(
     let accesses = proto::access_service_server::AccessServiceServer::new(Accesses(shared()));
     let certificates =
         proto::certificate_service_server::CertificateServiceServer::new(Certificates(shared()));
+    let subscriptions =
+        proto::notification_service_server::NotificationServiceServer::new(Subscriptions(shared()));
     let watches = proto::watch_service_server::WatchServiceServer::new(Watches(shared()));
     let inside = proto::inside_service_server::InsideServiceServer::new(Inside(shared()));
     let storages = proto::storage_service_server::StorageServiceServer::new(Storages(shared()));
@@ -429,6 +435,7 @@ fn serve(
         .add_service(members.max_decoding_message_size(MAX_CLIENT_BYTES))
         .add_service(accesses.max_decoding_message_size(MAX_CLIENT_BYTES))
         .add_service(certificates.max_decoding_message_size(MAX_CLIENT_BYTES))
+        .add_service(subscriptions.max_decoding_message_size(MAX_CLIENT_BYTES))
         .add_service(backups)
         .add_service(watches.max_decoding_message_size(MAX_CLIENT_BYTES))
         .add_service(inside.max_decoding_message_size(MAX_CLIENT_BYTES))

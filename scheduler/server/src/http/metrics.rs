@@ -52,6 +52,8 @@ pub(super) fn page(context: &Context, warnings: usize) -> String {
     let leadership = context.leadership.borrow().clone();
     if let Some(leadership) = leadership {
         site(&mut page, context, &leadership);
+        context.notifier.write_metrics(&mut page, &context.state());
+        super::goodput::write(&mut page, context, &leadership);
     }
     page.into_text()
 }
@@ -340,6 +342,13 @@ fn workspaces(page: &mut Page, census: &Census) {
     );
     for row in rows {
         running.with(&[("workspace", &row.workspace)], row.running);
+    }
+    let mut stalled = page.gauge(
+        "trainyard_workspace_stalled_jobs",
+        "Running jobs of a workspace that make no progress.",
+    );
+    for row in rows {
+        stalled.with(&[("workspace", &row.workspace)], row.stalled);
     }
     let mut queued = page.gauge(
         "trainyard_workspace_queued_jobs",

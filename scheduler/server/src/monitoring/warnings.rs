@@ -39,7 +39,7 @@ pub fn current(context: &Context) -> Vec<String> {
     all.chain(history_warnings(context)).collect()
 }
 
-/// A recovery in progress, and what keeps silent hosts from being fenced.
+/// A recovery in progress, what keeps silent hosts from being fenced, and undelivered notifications.
 fn of_leader(context: &Context) -> Vec<String> {
     let Some(leadership) = context.leadership.borrow().clone() else {
         return Vec::new();
@@ -49,7 +49,14 @@ fn of_leader(context: &Context) -> Vec<String> {
         format!("the site was restored from a backup, and jobs from that backup wait {what}")
     });
     let fencing = leadership.fence_warnings.borrow().clone();
-    recovery.into_iter().chain(fencing).collect()
+    let deliveries = context
+        .notifier
+        .warnings(&context.state(), &context.clock.now());
+    recovery
+        .into_iter()
+        .chain(fencing)
+        .chain(deliveries)
+        .collect()
 }
 
 /// Metrics name every workspace, and jobs share the network of their host.

@@ -178,7 +178,15 @@ impl Keyring {
         if values == SecretValues::default() {
             return Ok(Vec::new());
         }
-        self.seal(&values).ok_or_else(|| {
+        self.seal_or_refuse(&values)
+    }
+
+    /// Seals the values of a request.
+    ///
+    /// # Errors
+    /// This scheduler has no key.
+    pub fn seal_or_refuse(&self, values: &SecretValues) -> Result<Vec<u8>, Status> {
+        self.seal(values).ok_or_else(|| {
             status::precondition(
                 "NO_SECRETS_KEY",
                 "secrets",

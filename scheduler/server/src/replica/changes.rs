@@ -3,7 +3,7 @@
 //! A subscription holds a counter, not a queue: after any number of changes, a slow reader wakes once and reads the newest state. Memory
 //! does not grow with the number of changes, and publishing never waits for a reader.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
@@ -27,12 +27,22 @@ pub struct Changes {
     pub nodes: Notify,
     /// An attempt started or ended somewhere: deadlines may have changed.
     pub deadlines: Notify,
+    /// A job or a cluster changed: other attempts may have to be polled for progress.
+    pub stalls: Notify,
     /// Something in a workspace changed: a deletion may go on.
     pub sweep: Notify,
     /// A job or a workspace changed: retention may find something to remove.
     pub retention: Notify,
     /// A node or a cluster changed: a host may have to be switched on or off.
     pub power: Notify,
+    /// A queue of notifications has a new message, or was removed.
+    pub notifications: Notify,
+    /// The time of a warning before a time limit may have changed.
+    pub time_limit_warnings: Notify,
+    /// A job or a node changed, or a node test finished: a test may be due, or its jobs may have to be deleted.
+    pub node_tests: Notify,
+    /// The job name prefixes of the node tests that this scheduler is running.
+    pub running_tests: watch::Sender<BTreeSet<String>>,
     /// A certificate was revoked, or other authorities count.
     pub certificates: Notify,
     /// What was revoked. Connections are admitted by this copy: those of other members must not wait until a long command is applied,
@@ -98,18 +108,21 @@ impl Changes {
             for change in changes {
                 match change {
                     Change::Job(name) => {
+                        wake.push(&self.stalls);
                         wake.extend([&self.deadlines, &self.sweep, &self.retention]);
                         bump(topics.jobs.get(name));
                     }
                     Change::Desired(name) => bump(topics.desired.get(name)),
                     Change::Node(_) => wake.extend([&self.nodes, &self.power, &self.sweep]),
-                    Change::Placement => wake.push(&self.placement),
+                    Change::Notifications => wake.push(&self.notifications),
+                    Change::TimeLimitWarnings => wake.push(&self.time_limit_warnings),
+                    Change::Placement => wake.extend([&self.placement, &self.node_tests]),
                     Change::Certificates => {
                         wake.push(&self.certificates);
                         bump(Some(&self.trust));
                     }
                     Change::Workspace(_) => wake.extend([&self.sweep, &self.retention]),
-                    Change::Cluster(_) => wake.extend([&self.sweep, &self.power]),
+                    Change::Cluster(_) => wake.extend([&self.stalls, &self.sweep, &self.power]),
                     Change::FileServer(_) | Change::Experiment(_) => wake.push(&self.sweep),
                 }
             }
@@ -160,6 +173,8 @@ impl Changes {
             &self.retention,
             &self.power,
             &self.certificates,
+            &self.notifications,
+            &self.time_limit_warnings,
         ] {
             notify.notify_one();
         }

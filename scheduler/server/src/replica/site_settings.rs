@@ -41,7 +41,15 @@ pub fn describe(context: &Context) -> MemberSettings {
     add("lease.heartbeat_ms", &config.lease.heartbeat_ms);
     add("raft.max_snapshot_bytes", &config.raft.max_snapshot_bytes);
     add("[power]", &(&config.power, &config.fence));
+    add("[node_test]", &config.node_test);
     add("[traces]", &config.traces.as_ref().map(|it| it.ratio));
+    let it = &config.notifications;
+    let email = (
+        &it.allowed_email_domains,
+        &it.default_email_domain,
+        &it.email_from,
+    );
+    add("[notifications]", &(&it.allowed_webhooks, email));
     add("secrets.pem", &context.secrets.derive("comparison"));
     // A port that only this host reaches is no setting of the site.
     let http = config.http.as_ref();

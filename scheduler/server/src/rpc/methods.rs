@@ -105,6 +105,8 @@ const RENEW: Method = Method {
 };
 /// A way into a job or a node. The first message names it, so that the service asks for the role. A change of the leader does not disturb it.
 const ENTER: Method = of_clients(AnsweredBy::Asked, RequestClass::Inside);
+/// A stream during which the leader runs jobs on nodes.
+const TEST: Method = of_clients(AnsweredBy::Leader, RequestClass::Inside);
 /// Files on the storage of a workspace, by way of a node.
 const STORAGE: Method = of_clients(AnsweredBy::Asked, RequestClass::Files);
 /// The session of a node.
@@ -206,6 +208,7 @@ const SERVICES: &[(&str, &[(&str, Method)])] = &[
             ("ExecJob", ENTER.needs(Need::AnyRole, "")),
             ("ForwardJob", ENTER.needs(Need::AnyRole, "")),
             ("ExecNode", ENTER),
+            ("GetJobStacks", ENTER.needs(Need::EnterJob, "job")),
         ],
     ),
     (
@@ -248,14 +251,25 @@ const SERVICES: &[(&str, &[(&str, Method)])] = &[
             ("ListNodes", LIST.needs(Need::List, "")),
             ("DeleteNode", CHANGE.needs(OPERATOR, "")),
             ("RetryNode", CHANGE.needs(OPERATOR, "")),
+            ("TestNodes", TEST.needs(OPERATOR, "")),
             ("ReserveNode", CHANGE.needs(OPERATOR, "")),
             ("UnreserveNode", CHANGE.needs(OPERATOR, "")),
+            ("ChangeNodeHardware", CHANGE.needs(OPERATOR, "")),
             ("MarkNodeLost", CHANGE.needs(OPERATOR, "")),
             ("ListNodeMetrics", FILES.needs(READER, "job")),
             ("GetNodeClass", READ.needs(Need::AnyRole, "")),
             ("ListNodeClasses", LIST.needs(Need::List, "")),
             ("CreateNodeClass", CHANGE.needs(OPERATOR, "")),
             ("DeleteNodeClass", CHANGE.needs(OPERATOR, "")),
+        ],
+    ),
+    (
+        "NotificationService",
+        &[
+            ("CreateSubscription", CHANGE.needs(Need::BeUser, "parent")),
+            ("ListSubscriptions", LIST.needs(Need::BeUser, "parent")),
+            ("DeleteSubscription", CHANGE.needs(Need::BeUser, "name")),
+            ("TestSubscription", CHANGE.needs(Need::BeUser, "name")),
         ],
     ),
     (
@@ -281,6 +295,9 @@ const SERVICES: &[(&str, &[(&str, Method)])] = &[
             ("UpdateQuota", CHANGE.needs(OPERATOR, "")),
             ("ListUsages", LIST.needs(Need::List, "parent")),
             ("ReportUsage", LIST.needs(READER, "parent")),
+            ("GetJobUsage", LIST.needs(READER, "name")),
+            ("GetUsageHistory", LIST.needs(Need::List, "name")),
+            ("ListGpuAllocations", LIST.needs(Need::List, "parent")),
         ],
     ),
     ("WatchService", &[("Watch", WATCH.needs(Need::AnyRole, ""))]),
@@ -338,6 +355,7 @@ impl Method {
         let name = name.map_or("UnknownMethod", |(name, _)| name);
         let method = Self::of(path);
         let audited = match method.demand {
+            _ if name == "TestSubscription" => Audited::AtStart,
             Some(RequestClass::Write) => Audited::Command,
             Some(RequestClass::Inside) => Audited::AtStart,
             // Changes of the membership, and backups, which hold everything.
@@ -476,6 +494,8 @@ mod tests {
                 "Grant",
                 "Share",
                 "Enforce",
+                "TestSubscription",
+                "TestNodes",
             ]
             .iter()
             .any(|verb| name.starts_with(verb));

@@ -17,6 +17,7 @@ use trainyard_proto::v1::{
     WatchJobRequest,
 };
 use trainyard_shared::job::accessors::clusters;
+use trainyard_shared::job::gpu_sharing::WantedGpus;
 use trainyard_shared::job::hardware::is_selective;
 use trainyard_shared::job::sweep;
 use trainyard_shared::names::{ClusterName, ExperimentName, JobName, WorkspaceName};
@@ -90,6 +91,7 @@ impl JobService for Jobs {
         check_cluster(&self.0, &parent.workspace(), &spec)?;
         check_priority(&self.0, &name, &spec)?;
         check_hardware(&self.0, &name, &spec, None)?;
+        super::notifications::complete(&self.0, &user, &mut spec)?;
         let command = store::CreateJob {
             secrets: self.0.secrets.take(&mut spec)?,
             job: Some(new_job(name.to_string(), spec, user)),
@@ -123,6 +125,7 @@ impl JobService for Jobs {
         sweep::as_typed(&mut spec, &mut sweep);
         check(&name, &validate::array_members(&spec, &sweep))?;
         check_hardware(&self.0, &name, &spec, Some(&sweep))?;
+        super::notifications::complete(&self.0, &user, &mut spec)?;
         let secrets = self.0.secrets.take(&mut spec)?;
         let template = new_job(name.to_string(), spec, user);
         let warnings = self.0.state().warnings(&template);
@@ -415,7 +418,7 @@ fn check_hardware(
     sweep: Option<&ParameterSweep>,
 ) -> Result<(), Status> {
     // Other jobs must not wait for the state.
-    if !is_selective(spec) {
+    if !is_selective(spec) && !WantedGpus::of(spec).is_several() {
         return Ok(());
     }
     let unmet = context

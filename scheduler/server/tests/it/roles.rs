@@ -72,6 +72,7 @@ FileServerService/ListFileServers rcoROA
 InsideService/ExecJob rcoROA
 InsideService/ExecNode A
 InsideService/ForwardJob rcoROA
+InsideService/GetJobStacks OA
 JobService/ChangeJobs rcoROA
 JobService/CreateJob coOA
 JobService/CreateJobArray coOA
@@ -102,10 +103,19 @@ NodeService/ListNodes rcoROA
 NodeService/MarkNodeLost OA
 NodeService/ReserveNode OA
 NodeService/RetryNode OA
+NodeService/TestNodes OA
 NodeService/UnreserveNode OA
+NodeService/ChangeNodeHardware OA
+NotificationService/CreateSubscription A
+NotificationService/DeleteSubscription A
+NotificationService/ListSubscriptions A
+NotificationService/TestSubscription A
 StorageService/ChangeStorage rcoROA
 StorageService/ReadStorage rcoROA
+UsageService/GetJobUsage rcoROA
 UsageService/GetQuota rcoROA
+UsageService/GetUsageHistory rcoROA
+UsageService/ListGpuAllocations rcoROA
 UsageService/ListUsages rcoROA
 UsageService/ReportUsage rcoROA
 UsageService/UpdateQuota OA
@@ -195,7 +205,7 @@ fn name(letter: char) -> String {
 fn resource(service: &str, at: &str, workspace: &str) -> String {
     match (service, at) {
         (_, "") => String::new(),
-        ("AccessService", "name" | "parent") => "users/somebody".to_owned(),
+        ("AccessService" | "NotificationService", "name" | "parent") => "users/somebody".to_owned(),
         ("NodeService", "name") => "nodes/n".to_owned(),
         ("JobService", "name" | "job.name") | (_, "job") => {
             format!("{workspace}/experiments/e/jobs/somebody")

@@ -9,6 +9,7 @@ use trainyard_proto::v1::JobSpec;
 use super::applied::Applied;
 use super::environment::EnvironmentArgs;
 use super::mounts::MountArgs;
+use super::notify::NotifyArgs;
 use super::options::OptionArgs;
 use super::resources::ResourceArgs;
 use super::secrets::SecretArgs;
@@ -37,6 +38,8 @@ pub(crate) struct JobArgs {
     pub(crate) mounts: MountArgs,
     #[command(flatten)]
     options: OptionArgs,
+    #[command(flatten)]
+    notify: NotifyArgs,
 }
 
 impl JobArgs {
@@ -58,6 +61,7 @@ impl JobArgs {
         let variable = |name: &str| std::env::var(name).ok();
         applied.given.extend(self.options.add_to(spec, account));
         self.resources.add_to(spec, &mut applied)?;
+        self.notify.add_to(spec, &mut applied);
         if let Some(image) = &self.image {
             let settings = spec.container_settings.get_or_insert_default();
             let registry = settings.image_source_registry.get_or_insert_default();

@@ -9,6 +9,7 @@ mod environment;
 mod hardware;
 mod job_args;
 mod mounts;
+pub(crate) mod notify;
 mod options;
 mod parameters;
 mod resources;

@@ -187,6 +187,7 @@ fn asked(kind: &Kind) -> Option<(&'static str, &str)> {
         Kind::DeleteJob(c) => ("DeleteJob", &c.name),
         Kind::DeleteNode(c) => ("DeleteNode", &c.name),
         Kind::RetryNode(c) => ("RetryNode", &c.name),
+        Kind::ChangeNodeHardware(c) => ("ChangeNodeHardware", &c.name),
         Kind::ReserveNode(c) => ("ReserveNode", &c.node),
         Kind::UnreserveNode(c) => ("UnreserveNode", &c.node),
         Kind::MarkNodesLost(c) => {
@@ -220,6 +221,8 @@ fn asked(kind: &Kind) -> Option<(&'static str, &str)> {
         }
         Kind::IssueCertificate(c) => ("JoinGroup", name!(c, certificate)),
         Kind::RevokeCertificate(c) => ("RevokeCertificate", &c.name),
+        Kind::CreateSubscription(c) => ("CreateSubscription", name!(c, subscription)),
+        Kind::DeleteSubscription(c) => ("DeleteSubscription", &c.name),
         Kind::ReplaceAuthority(_) => ("ReplaceAuthority", ""),
         Kind::RemoveAuthority(_) => ("RemoveAuthority", ""),
         Kind::RegisterNode(_)
@@ -228,12 +231,18 @@ fn asked(kind: &Kind) -> Option<(&'static str, &str)> {
         | Kind::Sweep(_)
         | Kind::RemoveJobs(_)
         | Kind::SetPower(_)
+        | Kind::StartNodeTest(_)
+        | Kind::RecordNodeTest(_)
         | Kind::DropUsage(_)
+        | Kind::RecordHistory(_)
         | Kind::RaiseFeatureLevel(_)
         | Kind::SetSiteSettings(_)
         | Kind::MarkNodesFenced(_)
         | Kind::StartRecovery(_)
         | Kind::EndRecovery(_)
+        | Kind::SettleNotification(_)
+        | Kind::WarnOfTimeLimits(_)
+        | Kind::ReportProgress(_)
         | Kind::TakeAudit(_)
         | Kind::DropAudit(_) => return None,
     })

@@ -116,6 +116,7 @@ pub(crate) fn is_rest_equal(one: &JobSpec, other: &JobSpec) -> bool {
         resources_per_node,
         depends_on,
         node_selector,
+        notifications,
         clusters,
         cntk_settings: _,
         py_torch_settings: _,
@@ -144,6 +145,7 @@ pub(crate) fn is_rest_equal(one: &JobSpec, other: &JobSpec) -> bool {
         && *resources_per_node == other.resources_per_node
         && *depends_on == other.depends_on
         && *node_selector == other.node_selector
+        && *notifications == other.notifications
         && *clusters == other.clusters
         && fewest_nodes(one) == fewest_nodes(other)
 }

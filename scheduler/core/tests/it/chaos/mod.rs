@@ -3,6 +3,8 @@
 #![allow(unreachable_pub, missing_docs)]
 
 mod agents;
+mod notifications;
+mod stalls;
 mod wishes;
 
 use std::collections::BTreeSet;
@@ -341,6 +343,8 @@ impl Chaos {
                 Kind::ApplyPlan(plan)
             }
             88 | 97 if self.state.recovery().is_some() => Kind::EndRecovery(store::EndRecovery {}),
+            89 | 91 if b >= 160 => notifications::command(&self.state, s, uid, request_id),
+            89 if d.is_multiple_of(2) => Kind::ReportProgress(stalls::report(&self.state, s)?),
             88 => Kind::ApplyPlan(self.stale.clone()),
             89 => Kind::ApplyPlan(self.wild_plan(s)),
             90 | 91 => Kind::UpdateQuota(store::UpdateQuota {
@@ -405,9 +409,16 @@ impl Chaos {
                 node: format!("nodes/{}", node(b)),
                 start_time: None,
             }),
+            94 if b % 2 == 0 => Kind::ChangeNodeHardware(store::ChangeNodeHardware {
+                name: format!("nodes/{}", node(c)),
+                action: i32::from(d % 4),
+                gpus: vec![(b % 3).to_string()],
+                reason: String::new(),
+            }),
             94 => Kind::RetryNode(store::RetryNode {
                 name: format!("nodes/{}", node(a)),
             }),
+            95 if d % 2 == 1 => crate::node_tests::random([a, b, c], [node(a), node(b)]),
             95 => Kind::SetPower(store::SetPower {
                 node: format!("nodes/{}", node(a)),
                 state: i32::from(b % 7),
@@ -423,6 +434,13 @@ impl Chaos {
                 }),
                 earlier_leases_expired: a.is_multiple_of(2),
             }),
+            97 if b.is_multiple_of(2) => {
+                let (mut pending, samples) = Default::default();
+                let seconds = 1_000_000 + self.now + i64::from(a) * 600;
+                let now = Timestamp { seconds, nanos: 0 };
+                self.state.sample_history(&mut pending, &samples, &now, 5);
+                Kind::RecordHistory(pending.to_command().unwrap_or_default())
+            }
             97 => Kind::DropUsage(store::DropUsage {
                 before: Some(Timestamp {
                     seconds: 1_000_000 + self.now - i64::from(a),
@@ -482,6 +500,13 @@ impl Chaos {
                 })
                 .collect(),
             starts,
+            idle_stops: Vec::from_iter(jobs.iter().map(|j| store::Preemption {
+                job: j.name.clone(),
+                uid: j.uid.clone(),
+                attempt: 1,
+                to: job(s.a, s.c),
+                ..store::Preemption::default()
+            })),
             queue_reservations: vec![store::QueueReservations {
                 cluster: cluster(s.a, s.b),
                 reservations: jobs

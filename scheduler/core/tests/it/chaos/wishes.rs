@@ -85,6 +85,14 @@ pub(super) fn new_cluster(s: &Step, uid: String) -> Cluster {
             cpus_per_gpu: 1,
             ..JobLimits::default()
         }),
+        idle_gpu_policy: (s.d % 4 != 1).then(|| IdleGpuPolicy {
+            timeout: Some(Duration {
+                seconds: 2,
+                nanos: 0,
+            }),
+            dry_run: s.d % 4 == 2,
+            ..IdleGpuPolicy::default()
+        }),
         user_account_settings: (s.d == 99).then(|| UserAccountSettings {
             admin_user_name: "bob".to_owned(),
             ..UserAccountSettings::default()
@@ -131,6 +139,7 @@ pub(super) fn spec(s: &Step) -> JobSpec {
             .into_iter()
             .flatten()
             .collect(),
+        notifications: super::notifications::of_job(s),
         node_selector: (s.d % 13 < 3).then(|| {
             Box::new(NodeSelector {
                 labels: (s.b % 2 == 1)

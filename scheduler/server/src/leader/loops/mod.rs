@@ -11,14 +11,18 @@ mod deadlines;
 mod deletions;
 mod fence;
 mod first_tokens;
+pub(crate) mod history;
 mod leases;
 mod levels;
+mod node_tests;
+mod notifications;
 mod placement;
 mod power;
 pub(crate) mod recovery;
 mod retention;
 mod retry;
 mod site_settings;
+mod stalls;
 
 use std::sync::Arc;
 
@@ -79,9 +83,14 @@ fn all(context: &Arc<Context>, leadership: &Arc<Leadership>) -> Vec<Boxed<()>> {
         boxed(audit::run(context())),
         boxed(first_tokens::run(context())),
         boxed(deadlines::run(context(), leadership())),
+        boxed(stalls::run(context(), leadership())),
+        boxed(node_tests::run(context(), leadership())),
         boxed(deletions::run(context())),
+        boxed(notifications::run(context())),
+        boxed(notifications::time_limits(context())),
         boxed(retention::jobs(context())),
         boxed(retention::usage(context())),
+        boxed(history::run(context(), leadership())),
         boxed(traces::run(context(), leadership())),
     ];
     if let Some(config) = context().config.power.clone() {

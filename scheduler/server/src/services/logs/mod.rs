@@ -8,8 +8,10 @@ mod list;
 mod locate;
 mod relay;
 mod request;
+mod tail;
 mod workdir;
 
 pub use list::list;
 pub use relay::{LogStream, stream};
 pub use request::RequestedFile;
+pub use tail::tail;

@@ -147,6 +147,7 @@ const TABLE: &[(&str, Try)] = &[
         Not("it is refused")),
     ("PrivateRegistryCredentials.username PrivateRegistryCredentials.password", Not("it goes to the registry")),
     ("NodeSelector.gpu_models NodeSelector.labels NodeSelector.exclude_nodes", Not("schedulers compare it with what nodes report")),
+    ("JobNotifications.to", Not("schedulers compare it with subscriptions and allowed domains")),
     ("FileLink.target", Not("it is stored in a link, which is followed only like a link that a job made")),
     ("ListJobFilesRequest.after", Not("it is only compared with names")),
     ("StorageBlock.id StorageJoin.ids", Not("only its hash names a file")),

@@ -1,0 +1,86 @@
+//! Queues a notification when a node gets a new problem or loses one. A problem whose message changes is not new.
+
+use trainyard_proto::store::v1::Notification;
+use trainyard_proto::v1::{
+    Node, NodeCondition, NodeConditionSeverity as Severity, NodeState, NotificationEvent,
+    PowerState,
+};
+use trainyard_shared::text::shorten;
+
+use crate::apply::context::Context;
+use crate::model::outcome::Change;
+use crate::state::State;
+
+/// Most problems in one message, and most bytes of each.
+const MAX_PROBLEMS: usize = 8;
+const MAX_TEXT: usize = 500;
+
+impl State {
+    pub(super) fn compare_node(&mut self, context: &mut Context, name: &str, old: Option<&Node>) {
+        let Some(node) = self.nodes.get(name) else {
+            return;
+        };
+        let (mut gone, mut new) = (old.map_or_else(Vec::new, problems), problems(node));
+        // Several problems can have the same name, such as one for each GPU. Those with equal messages are paired first.
+        for is_exact in [true, false] {
+            new.retain(|it| {
+                let known = gone.iter().position(|old| {
+                    (&old.name, old.severity) == (&it.name, it.severity)
+                        && (!is_exact || old.message == it.message)
+                });
+                known.map(|at| gone.remove(at)).is_none()
+            });
+        }
+        gone.retain(|old| new.iter().all(|it| it.name != old.name));
+        if new.is_empty() && gone.is_empty() {
+            return;
+        }
+        new.truncate(MAX_PROBLEMS);
+        for problem in &mut new {
+            problem.message = shorten::cut(&problem.message, MAX_TEXT).into_owned();
+        }
+        let message = Notification {
+            event: NotificationEvent::Node.into(),
+            resource: name.to_owned(),
+            cluster: node.cluster.clone(),
+            problems: new,
+            cleared: gone
+                .into_iter()
+                .take(MAX_PROBLEMS)
+                .map(|it| it.name)
+                .collect(),
+            ..Notification::default()
+        };
+        let queues: Vec<String> = self.node_recipients().map(|it| it.name.clone()).collect();
+        self.notifications.push(&queues, message, context.now);
+        context.changed(Change::Notifications);
+    }
+}
+
+/// The node's conditions, and its state if that is a problem that no condition explains.
+fn problems(node: &Node) -> Vec<NodeCondition> {
+    let is_switched_off = matches!(
+        node.power_state(),
+        PowerState::Off | PowerState::Waking | PowerState::Stopping
+    );
+    let is_explained = node
+        .conditions
+        .iter()
+        .any(|it| it.severity() == Severity::Error);
+    let name = match node.state() {
+        NodeState::Lost if !is_switched_off => Some("Lost"),
+        NodeState::Unusable if !is_explained => Some("Unusable"),
+        _ => None,
+    };
+    let state = name.map(|name| NodeCondition {
+        name: name.to_owned(),
+        severity: Severity::Error.into(),
+        message: node.state_reason.clone(),
+        time: node.state_transition_time,
+        ..NodeCondition::default()
+    });
+    state
+        .into_iter()
+        .chain(node.conditions.iter().cloned())
+        .collect()
+}

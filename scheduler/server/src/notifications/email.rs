@@ -1,0 +1,109 @@
+//! Delivers a notification as a plain-text email through the site's mail server.
+
+use std::time::Duration;
+
+use lettre::message::header::{ContentType, HeaderName, HeaderValue};
+use lettre::message::{Mailbox, Message};
+use lettre::transport::smtp::authentication::Credentials;
+use lettre::transport::smtp::client::{Certificate, Tls, TlsParameters};
+use lettre::transport::smtp::extension::ClientId;
+use lettre::{Address, AsyncSmtpTransport, AsyncTransport as _, Tokio1Executor};
+use rustls_pki_types::CertificateDer;
+use tokio::sync::Semaphore;
+
+use super::content::Content;
+use super::failure::Failure;
+use crate::config::{NotificationsConfig, SmtpTls};
+
+/// Most connections to the mail server at a time.
+const MAX_CONNECTIONS: usize = 16;
+/// Replies that refuse one recipient or message, rather than all messages.
+const REJECTIONS: [u16; 4] = [550, 551, 552, 553];
+
+pub(super) struct Mailer {
+    transport: AsyncSmtpTransport<Tokio1Executor>,
+    from: Address,
+    connections: Semaphore,
+    deadline: Duration,
+}
+
+impl Mailer {
+    /// `None` if no mail server is configured.
+    pub(super) fn new(
+        config: &NotificationsConfig,
+        extra_roots: &[CertificateDer<'static>],
+        deadline: Duration,
+    ) -> Result<Option<Self>, String> {
+        let server = config.smtp_server.as_deref();
+        let Some((host, port)) = server.and_then(|it| it.rsplit_once(':')) else {
+            return Ok(None);
+        };
+        let wrong = |key: &str, why: &dyn std::fmt::Display| format!("notifications.{key}: {why}");
+        let host = host.trim_matches(['[', ']']);
+        let from: Result<Address, _> = config.email_from.as_deref().unwrap_or_default().parse();
+        let from = from.map_err(|why| wrong("email_from", &why))?;
+        let parameters = || {
+            let mut tls = TlsParameters::builder(host.to_owned());
+            for root in extra_roots {
+                tls = tls.add_root_certificate(Certificate::from_der(root.to_vec())?);
+            }
+            tls.build()
+        };
+        let tls = match config.smtp_tls {
+            SmtpTls::Starttls => parameters().map(Tls::Required),
+            SmtpTls::Tls => parameters().map(Tls::Wrapper),
+            SmtpTls::None => Ok(Tls::None),
+        };
+        let mut builder = AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(host)
+            .port(port.parse().map_err(|why| wrong("smtp_server", &why))?)
+            .hello_name(ClientId::Domain(from.domain().to_owned()))
+            .tls(tls.map_err(|why| wrong("smtp_server", &why))?);
+        if let (Some(user), Some(file)) = (&config.smtp_user, &config.smtp_password_file) {
+            let password = std::fs::read_to_string(file).map_err(|why| {
+                let why = format!("{} cannot be read: {why}", file.display());
+                wrong("smtp_password_file", &why)
+            })?;
+            let password = password.trim_end_matches(['\r', '\n']).to_owned();
+            builder = builder.credentials(Credentials::new(user.clone(), password));
+        }
+        Ok(Some(Self {
+            transport: builder.build(),
+            from,
+            connections: Semaphore::new(MAX_CONNECTIONS),
+            deadline,
+        }))
+    }
+
+    pub(super) async fn send(&self, address: &str, content: &Content) -> Result<(), Failure> {
+        let header = |name, value: &str| {
+            HeaderValue::new(HeaderName::new_from_ascii_str(name), value.to_owned())
+        };
+        let message = Message::builder()
+            .from(Mailbox::new(
+                Some("Trainyard".to_owned()),
+                self.from.clone(),
+            ))
+            .to(Mailbox::new(None, address.parse().map_err(Failure::new)?))
+            .subject(format!("[Trainyard] {}", content.summary))
+            .message_id(Some(format!("<{}@{}>", content.id, self.from.domain())))
+            .raw_header(header("Auto-Submitted", "auto-generated"))
+            .raw_header(header("X-Trainyard-Event", content.event))
+            .header(ContentType::TEXT_PLAIN)
+            .body(content.text())
+            .map_err(Failure::new)?;
+        let _connection = self.connections.acquire().await;
+        match tokio::time::timeout(self.deadline, self.transport.send(message)).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(error)) => Err(Failure {
+                is_rejection: error
+                    .status()
+                    .is_some_and(|it| REJECTIONS.contains(&it.into())),
+                ..Failure::new(format!("mail server: {error}"))
+            }),
+            Err(_) => Err(Failure::new(format!(
+                "mail server: no response within {:?}",
+                self.deadline
+            ))),
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! Delivers a notification with an HTTP POST: as signed JSON, or in Slack's format.
+
+use std::time::Duration;
+
+use http::{Request, header};
+use prost_types::Timestamp;
+use ring::hmac;
+use trainyard_shared::text::hex;
+use url::Url;
+
+use super::content::Content;
+use super::failure::Failure;
+use crate::outgoing::HttpClient;
+
+/// Statuses that refuse one message, rather than all messages.
+const REJECTIONS: [u16; 3] = [400, 413, 422];
+
+/// Sends signed JSON if there is a key, and Slack's format otherwise.
+pub(super) async fn send(
+    client: &HttpClient,
+    url: &Url,
+    key: Option<&str>,
+    content: &Content,
+    now: &Timestamp,
+) -> Result<(), Failure> {
+    let mut request = Request::post(url.as_str())
+        .header(header::CONTENT_TYPE, "application/json")
+        .header(header::USER_AGENT, "Trainyard")
+        .header("x-trainyard-delivery", &content.id)
+        .header("x-trainyard-event", content.event);
+    let body = key
+        .map_or_else(|| content.slack(), |_| content.json())
+        .to_string();
+    if let Some(key) = key {
+        request = request
+            .header("x-trainyard-timestamp", now.seconds)
+            .header("x-trainyard-signature", signature(key, now.seconds, &body));
+    }
+    let request = request.body(body.into_bytes()).map_err(Failure::new)?;
+    let response = client.send(request).await.map_err(Failure::new)?;
+    let status = response.status();
+    if status.is_success() {
+        return Ok(());
+    }
+    let note = if status.is_redirection() {
+        "; redirects are not followed"
+    } else {
+        ""
+    };
+    let pause = response.headers().get(header::RETRY_AFTER);
+    let pause = pause.and_then(|it| it.to_str().ok()?.parse().ok());
+    Err(Failure {
+        is_rejection: REJECTIONS.contains(&status.as_u16()),
+        retry_after: pause.map(Duration::from_secs),
+        ..Failure::new(format!("the server responded with HTTP {status}{note}"))
+    })
+}
+
+fn signature(key: &str, seconds: i64, body: &str) -> String {
+    let key = hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes());
+    let tag = hmac::sign(&key, format!("{seconds}.{body}").as_bytes());
+    format!("sha256={}", hex::encode(tag.as_ref()))
+}

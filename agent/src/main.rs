@@ -272,6 +272,8 @@ impl Options {
             address: self.address,
             gpus: self.gpus,
             gpu_filter: None,
+            exclude_gpus: Vec::new(),
+            gpu_replicas: None,
             node_class: self.node_class,
             topology: self.topology,
             labels: self.labels,
@@ -287,7 +289,7 @@ impl Options {
             file_server: FileServerSettings::default(),
             container: ContainerSettings {
                 runtime: self.container_runtime,
-                options: Vec::new(),
+                ..ContainerSettings::default()
             },
             http: None,
             traces: None,
@@ -298,7 +300,10 @@ impl Options {
             required_mounts: Vec::new(),
             allow_node_exec: None,
             mount_deadline_s: self.mount_deadline_s,
+            metrics_interval_s: None,
             path: self.path,
+            environment: None,
+            numa_binding: None,
             spool_keep_mib: self.spool_keep_mib,
             work_keep_mib: self.work_keep_mib,
             log: None,

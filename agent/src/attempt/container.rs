@@ -10,7 +10,8 @@ use super::problem::Problem;
 use super::runner::Runner;
 use super::step::{Step, interruptible, took};
 use crate::container::{
-    AttachRequest, Container, ContainerError, ContainerSpec, Login, qualified, working_directory,
+    AttachRequest, Container, ContainerError, ContainerSpec, Login, extras, qualified,
+    working_directory,
 };
 use crate::layout::Layout;
 
@@ -32,7 +33,11 @@ impl Runner {
                     ContainerError("the container exited while the job was running".to_owned());
                 return Err(Problem::container(&self.assignment, &gone).into());
             }
-            None => self.start_container(&layout).await?,
+            None => {
+                let container = self.start_container(&layout).await?;
+                self.check_verbs(&container);
+                container
+            }
         };
         self.progress.container = Some(container);
         self.store();
@@ -70,7 +75,8 @@ impl Runner {
         let image = qualified(&self.assignment.image);
         let mut needed = layout.host_directories(&self.assignment, None);
         needed.push((&tools.dir).into());
-        let wanted = ContainerSpec {
+        let mut wanted = ContainerSpec {
+            extras: extras::Extras::default(),
             name: name(layout),
             login: registry.and_then(|registry| Login::of(registry, &image)),
             image,
@@ -81,10 +87,31 @@ impl Runner {
             directories: layout.visible_directories(&self.assignment),
             replaceable: working_directory::replaceable(&layout.work_dir, &needed),
             tools,
-            gpus: Path::new(NVIDIA).exists() && node.is_some_and(|node| !node.gpus.is_empty()),
+            gpus: Path::new(NVIDIA).exists()
+                && !self.progress.gpu_access.is_amd()
+                && node.is_some_and(|node| !node.gpus.is_empty()),
             own_gpus: self.gpus_for_container(layout)?,
-            fabric: self.host.facts.has_fabric,
+            // An adapter may appear after the agent's start, and has no devices until `ib_uverbs` is loaded.
+            fabric: Path::new("/dev/infiniband").exists(),
         };
+        let environment = layout.task_environment(&[]);
+        let added = self
+            .host
+            .container_extras
+            .for_job(&environment, wanted.gpus);
+        wanted.extras = added.map_err(|why| refuse(&why).of_definition())?;
+        let access = &self.progress.gpu_access;
+        wanted.extras.mig_uuids = access.mig_uuids();
+        for device in access.container_devices(wanted.own_gpus.is_some()) {
+            if !wanted.extras.devices.contains(&device) {
+                wanted.extras.devices.push(device);
+            }
+        }
+        for name in extras::withheld(&environment) {
+            self.log.line(&format!(
+                "{name} has no effect: the container gets the devices that are allocated to the job"
+            ));
+        }
         let started = Instant::now();
         let log = &mut self.log;
         let (helper, hides_processes) = (&self.host.helper, self.facts.isolation.hides_processes);
@@ -93,9 +120,11 @@ impl Runner {
             let container = runtime.start(&wanted, said).await?;
             if runtime.runs_as_root() {
                 let attached = helper.ask(AttachRequest::new(container, &wanted, hides_processes));
-                attached
-                    .await
-                    .map_err(|error| ContainerError(error.to_string()))?;
+                let attached = attached.await;
+                if !container.is_running() {
+                    return Err(runtime.exited(&wanted).await);
+                }
+                attached.map_err(|error| ContainerError(error.to_string()))?;
             }
             Ok::<_, ContainerError>(container)
         };
@@ -109,7 +138,7 @@ impl Runner {
                 Ok(container)
             }
             Err(error) => {
-                let lacks = runtime.shortcoming().filter(|_| wanted.gpus);
+                let lacks = runtime.shortcoming().await.filter(|_| wanted.gpus);
                 let error = match lacks {
                     Some(lacks) => ContainerError(format!("{error} ({lacks})")),
                     None => error,

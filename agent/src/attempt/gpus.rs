@@ -1,14 +1,17 @@
 //! Applies the GPU filter of an attempt to its cgroups, its environment variables and its container.
 
 use trainyard_proto::v1::Assignment;
+use trainyard_shared::job::gpu_sharing::card_of;
 
 use super::problem::Problem;
+use super::record::Progress;
 use super::runner::Runner;
 use super::step::Step;
 use crate::container::AllowedGpus;
 use crate::layout::Layout;
 use crate::layout::environment::Environment;
 use crate::node::host::Host;
+use crate::node::inventory::access::{Allocation, GpuAccess};
 use crate::node::inventory::filter::JobGpus;
 use crate::os::controllers::LimitGroup;
 
@@ -18,27 +21,62 @@ pub(super) fn held(assignment: &Assignment) -> &[u32] {
     own.map_or(&[], |node| &node.gpus)
 }
 
-/// The filter for an attempt that starts now.
-pub(super) fn filter_for(host: &Host, assignment: &Assignment) -> Option<JobGpus> {
-    let offer = host.driver.offer()?;
-    let offer = offer.borrow();
-    let offered = offer.as_ref().map_or(&[][..], |offer| &offer.gpus);
-    host.gpu_filter.for_job(offered, held(assignment))
+fn has_whole_node(assignment: &Assignment) -> bool {
+    let own = assignment.nodes.get(assignment.node_index as usize);
+    own.is_some_and(|node| node.whole_node)
+}
+
+/// Decides the filter of an attempt that starts now, and how the attempt reaches its GPUs.
+pub(super) fn grant(host: &Host, assignment: &Assignment, progress: &mut Progress) {
+    let offer = host.driver.offer();
+    let offer = offer.as_ref().map(|offer| offer.borrow());
+    let offered = offer.as_ref().and_then(|offer| offer.as_ref());
+    let offered = offered.map_or(&[][..], |offer| &offer.gpus);
+    if offer.is_some() {
+        progress.gpus = host.gpu_filter.for_job(offered, held(assignment));
+    }
+    let own = Allocation {
+        gpus: held(assignment),
+        whole_node: has_whole_node(assignment),
+        is_filtered: progress.gpus.is_some(),
+        replicas: host.gpu_replicas,
+    };
+    progress.gpu_access = GpuAccess::new(offered, own);
+    if let Some(user) = &mut progress.user {
+        for group in progress.gpu_access.groups() {
+            if !user.credentials.groups.contains(&group) {
+                user.credentials.groups.push(group);
+            }
+        }
+    }
 }
 
 impl Runner {
     /// Fails the attempt if one of its GPUs was withdrawn after placement: the filter would deny it.
     pub(super) fn check_gpus(&self) -> Step<()> {
-        let Some(allowed) = self.progress.gpus.as_ref().map(JobGpus::indexes) else {
+        let filtered = self.progress.gpus.as_ref().map(JobGpus::indexes);
+        let Some(allowed) = filtered.or_else(|| self.progress.gpu_access.order.clone()) else {
             return Ok(());
         };
+        // Two replicas of one card count as one GPU.
+        let is_allowed = |index: u32| match self.progress.gpu_access.mig_uuids().is_empty() {
+            true => allowed.iter().any(|it| card_of(*it) == card_of(index)),
+            false => allowed.contains(&index),
+        };
         let mut held = held(&self.assignment).iter();
-        let Some(index) = held.find(|index| !allowed.contains(index)) else {
+        let Some(index) = held.find(|index| !is_allowed(**index)) else {
             return Ok(());
         };
         let error =
             std::io::Error::other("the node no longer offers this GPU; see `trainyard node show`");
         Err(Problem::node(&self.assignment, &format!("GPU {index}"), &error).into())
+    }
+
+    /// Says once what is special about the attempt's GPUs.
+    pub(super) fn log_gpu_notes(&mut self) {
+        for note in std::mem::take(&mut self.progress.gpu_access.notes) {
+            self.log.line(&note);
+        }
     }
 
     /// The cgroup with the attempt's device filter, if it has one.
@@ -59,9 +97,15 @@ impl Runner {
         Ok(Some(AllowedGpus { bound, uuids }))
     }
 
-    /// Without a filter `CUDA_VISIBLE_DEVICES` has the node's indexes, which may have to become UUIDs.
+    /// Turns the numbers in `CUDA_VISIBLE_DEVICES` into what the GPUs' runtime expects. Without a filter they may be the node's indexes.
     pub(super) fn name_devices(&self, environment: &mut Environment) {
-        if self.progress.gpus.is_none() {
+        let access = &self.progress.gpu_access;
+        let spec = self.assignment.spec.as_ref();
+        let spec = spec.filter(|_| has_whole_node(&self.assignment));
+        access.name_devices(environment, |name| {
+            spec.is_some_and(|it| it.environment_variables.iter().any(|it| it.name == name))
+        });
+        if self.progress.gpus.is_none() && access.order.is_none() {
             self.host.driver.name_devices(environment);
         }
     }

@@ -16,6 +16,7 @@ use trainyard_proto::v1::{
     Assignment, AttemptNodePhase, AttemptNodeStatus, BatchAiError, NameValuePair, PrintedMetric,
 };
 use trainyard_shared::job::log_metrics::last_value;
+use trainyard_shared::text::hex;
 
 use crate::container::Container;
 use crate::isolation::PrivateDirs;
@@ -23,6 +24,7 @@ use crate::isolation::paths::UserPath;
 use crate::layout::{Dirs, attempt_of};
 use crate::node::inventory::filter::JobGpus;
 use crate::os::file::replace;
+use crate::os::numa::Binding;
 use crate::os::removal::remove_tree;
 use crate::os::user::TaskUser;
 use crate::storage::disk::space::Amount;
@@ -78,6 +80,15 @@ pub struct Progress {
     /// Its GPU device filter; `None`: the node had none when the attempt started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gpus: Option<JobGpus>,
+    /// How it reaches MIG instances and AMD GPUs.
+    #[serde(default)]
+    pub gpu_access: crate::node::inventory::access::GpuAccess,
+    /// The NUMA nodes that its processes are bound to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub binding: Option<Binding>,
+    /// The directory of its cgroup v2 group; `None`: the host has none, or an earlier release started it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cgroup_base: Option<PathBuf>,
     /// The user of its tasks and files; `None`: an earlier release started it, or there is no such user.
     #[serde(default)]
     pub user: Option<TaskUser>,
@@ -132,6 +143,9 @@ pub struct Status {
     /// See the protocol.
     #[serde(default)]
     pub run_time: Option<Duration>,
+    /// The encoded `AttemptNodeUsage` in hexadecimal digits, or empty.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub usage: String,
 }
 
 /// [`BatchAiError`] on the disk.
@@ -174,6 +188,11 @@ impl Status {
             oom_kills: status.oom_kills,
             metrics: as_texts(&status.metrics),
             run_time: status.run_time.and_then(|time| time.try_into().ok()),
+            usage: status
+                .usage
+                .as_deref()
+                .map(encode_usage)
+                .unwrap_or_default(),
         }
     }
 
@@ -232,11 +251,20 @@ impl Status {
             oom_kills: self.oom_kills,
             metrics: self.metrics(),
             run_time: self.run_time.and_then(|time| time.try_into().ok()),
+            usage: hex::decode(&self.usage)
+                .filter(|bytes| !bytes.is_empty())
+                .and_then(|bytes| prost::Message::decode(bytes.as_slice()).ok()),
             // Not stored: the runner measures it again after a restart.
             time_limit_reached: None,
             time_limit_seconds: None,
+            gpus_idle_seconds: 0,
         }
     }
+}
+
+/// The form of [`Status::usage`].
+pub(super) fn encode_usage(usage: &trainyard_proto::v1::AttemptNodeUsage) -> String {
+    hex::encode(&prost::Message::encode_to_vec(usage))
 }
 
 fn as_texts(metrics: &[PrintedMetric]) -> Vec<(String, [String; 3])> {
@@ -465,6 +493,11 @@ mod tests {
             }),
             peak_memory_bytes: 7,
             oom_kills: 2,
+            gpus_idle_seconds: 0,
+            usage: Some(Box::new(trainyard_proto::v1::AttemptNodeUsage {
+                checkpoint_seconds: 3,
+                ..Default::default()
+            })),
             run_time: Duration::from_millis(1_500).try_into().ok(),
             time_limit_reached: None,
             time_limit_seconds: None,

@@ -20,10 +20,13 @@ use crate::attempt::traces;
 use crate::container::Container;
 use crate::launch::{self, Purpose, TaskPlan};
 use crate::layout::{Layout, LayoutError, NodeFacts, last_segment};
+use crate::node::binding::Reservation;
 use crate::node::host::Host;
+use crate::node::inventory::driver::Holding;
 use crate::node::inventory::filter::JobGpus;
-use crate::os::clock;
+use crate::os::controllers::Controllers;
 use crate::os::user::TaskUser;
+use crate::os::{clock, delegation};
 use crate::process::job_files::JobFiles;
 use crate::process::shim::{Leftover, SignalFile};
 use crate::rpc::remote_run::RunnerRequest;
@@ -72,8 +75,14 @@ pub(super) struct Runner {
     pub(super) socket: Option<RunSocket>,
     /// What this runner last wrote to the signal file.
     pub(super) signals: SignalFile,
+    /// The last notice about idle GPUs in the execution log.
+    pub(super) idle_notice: String,
     /// Collects metrics from the launch until the clean-up.
     pub(super) metrics: Option<Collection>,
+    /// Marks the processes on its GPUs as those of a job, until its tasks have ended.
+    pub(super) holding: Option<Holding>,
+    /// Its share of the NUMA nodes that it is bound to.
+    pub(super) reservation: Option<Arc<Reservation>>,
 }
 
 impl Runner {
@@ -87,17 +96,20 @@ impl Runner {
         let spool = host.dirs.spool_dir(&key.uid, key.attempt);
         let log = ExecutionLog::open(&spool, log_name(&assignment));
         let resumed = found.is_some();
-        let progress = found.unwrap_or_else(|| Progress {
+        let mut progress = found.unwrap_or_else(|| Progress {
             boot_id: host.boot_id.clone(),
             begun_ns: Some(clock::boottime_ns()),
             adjustable: true,
             has_secrets: assignment.spec.iter().any(|it| !it.secrets.is_empty()),
-            gpus: super::gpus::filter_for(&host, &assignment),
             user: host.facts.user_of(&assignment).ok(),
             private: host.facts.isolation.private,
+            cgroup_base: host.controllers.as_ref().and_then(Controllers::base),
             free: Space::of(&host.dirs.jobs()).map(|space| space.free),
             ..Progress::default()
         });
+        if !resumed {
+            super::gpus::grant(&host, &assignment, &mut progress);
+        }
         let facts = facts_of(&host, &progress);
         let credentials = task_user(&facts, &assignment).credentials;
         let share = Arc::new(JobFiles::new(host.share.clone(), credentials));
@@ -106,7 +118,10 @@ impl Runner {
         if let Ok(layout) = &first_layout {
             register_mounts(&host, &assignment, layout);
         }
+        let binding = progress.binding.as_ref();
+        let reservation = binding.map(|binding| host.bindings.reserve(&assignment, binding));
         Runner {
+            reservation,
             host,
             key,
             goal,
@@ -127,13 +142,16 @@ impl Runner {
             visits: BTreeMap::new(),
             socket: None,
             signals: SignalFile::default(),
+            idle_notice: String::new(),
             metrics: None,
+            holding: None,
         }
     }
 
     /// The whole life of the attempt. All but the waits for its tasks is boxed: a future is as large as its largest step, for as long as
     /// the job runs.
     pub(super) async fn run(mut self: Box<Self>) {
+        self.holding = self.host.driver.hold(super::gpus::held(&self.assignment));
         // What was only found to be ended takes no further step.
         let ended = self.goal.borrow().stop;
         let walked = if ended { Ok(()) } else { self.walk().await };
@@ -157,6 +175,7 @@ impl Runner {
         }
         self.held_ports.clear();
         self.until_stop().await;
+        self.log_idle_notice();
         Box::pin(self.clean_up()).await;
     }
 
@@ -173,6 +192,7 @@ impl Runner {
                 }
             }
             self.forward_signals();
+            self.log_idle_notice();
             let event = tokio::select! {
                 changed = self.goal.changed() => match changed {
                     Ok(()) => continue,
@@ -257,10 +277,17 @@ impl Runner {
                 node_name(&self.assignment),
                 self.assignment.epoch
             ));
+            self.bind();
+            let restored = delegation::restore(self.host.controllers.as_ref()).await;
+            restored.map_err(|error| {
+                Problem::node(&self.assignment, "the systemd scope for jobs", &error)
+            })?;
         }
         self.check_complete()?;
         self.check_gpus()?;
+        self.log_gpu_notes();
         self.check_address().await?;
+        self.check_infiniband().await?;
         let layout = self.first_layout.clone();
         let layout = layout.map_err(|error| Problem::layout(&self.assignment, &error))?;
         self.layout = Some(Arc::clone(&layout));
@@ -301,6 +328,7 @@ impl Runner {
 
     /// After a restart of the agent: what other nodes still need of this one goes on.
     async fn attend_again(&mut self) {
+        self.record_usage();
         self.use_first_layout();
         if let Some(layout) = self.layout.clone() {
             // The release that began the attempt may have made less.
@@ -368,6 +396,7 @@ impl Runner {
     /// Stores the status and then reports it.
     pub(super) fn report(&mut self) {
         self.note_metrics();
+        self.note_usage();
         self.store();
         let status = self.progress.status.to_proto();
         self.host.observed.set_status(&self.key, &status);
@@ -396,7 +425,8 @@ fn log_name(assignment: &Assignment) -> String {
 fn facts_of(host: &Host, progress: &Progress) -> NodeFacts {
     let facts = NodeFacts {
         attempt_user: progress.user.clone(),
-        filtered_gpus: progress.gpus.as_ref().map(JobGpus::indexes),
+        filtered_gpus: (progress.gpus.as_ref().map(JobGpus::indexes))
+            .or_else(|| progress.gpu_access.order.clone()),
         ..host.facts.clone()
     };
     let inside = progress

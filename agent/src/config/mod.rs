@@ -5,11 +5,14 @@
 
 pub(crate) mod checks;
 mod error;
+mod gpu_name;
 mod hooks;
 mod http;
 mod lines;
+mod site;
 mod values;
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -25,9 +28,11 @@ use crate::node::inventory::image;
 pub use checks::Check;
 pub use error::ConfigError;
 use error::value;
+pub use gpu_name::GpuName;
 pub use hooks::{HookCommand, HookConfig};
 pub use http::{HttpPort, HttpSettings};
 use lines::line_of;
+pub use site::ContainerMount;
 use values::{check_node, directory_mode, listen_address};
 
 /// PATH of tasks where none is set.
@@ -56,6 +61,10 @@ pub struct Config {
     pub gpus: Option<u32>,
     /// Whether a device filter restricts each job to its own GPUs.
     pub gpu_filter: bool,
+    /// GPUs that jobs never get.
+    pub exclude_gpus: Vec<GpuName>,
+    /// How many times each unsplit card is offered.
+    pub gpu_replicas: u32,
     /// Class of the node; `None`: derived from the inventory.
     pub node_class: Option<String>,
     /// Where the node is in the network, from the widest part to the narrowest; `None`: unknown.
@@ -92,8 +101,14 @@ pub struct Config {
     pub allow_node_exec: bool,
     /// Longest that one mount or unmount may take.
     pub mount_deadline: Duration,
+    /// Time between two samples of what jobs use.
+    pub metrics_interval: Duration,
     /// PATH environment variable of tasks.
     pub path: String,
+    /// Environment variables of every job, which its own override.
+    pub environment: BTreeMap<String, String>,
+    /// Whether jobs are bound to the NUMA nodes of their GPUs.
+    pub numa_binding: bool,
     /// Bytes of spooled logs of ended attempts to keep.
     pub spool_keep_bytes: u64,
     /// Bytes to keep of what jobs left in their working directories.
@@ -145,6 +160,12 @@ pub struct ContainerSettings {
     /// Its general options, such as `--runtime=runc`. Default: none.
     #[serde(default)]
     pub options: Vec<String>,
+    /// Files and directories of the host that every container sees. Default: none.
+    #[serde(default)]
+    pub mounts: Vec<ContainerMount>,
+    /// Devices of the host that every container gets. Default: none.
+    #[serde(default)]
+    pub devices: Vec<String>,
 }
 
 /// The settings as one source gives them; absent ones are left to the next source.
@@ -168,6 +189,11 @@ pub struct Settings {
     pub gpus: Option<u32>,
     /// See [`Config::gpu_filter`]. Default: true.
     pub gpu_filter: Option<bool>,
+    /// See [`Config::exclude_gpus`]. Default: none.
+    #[serde(default)]
+    pub exclude_gpus: Vec<GpuName>,
+    /// See [`Config::gpu_replicas`]. Default: 1.
+    pub gpu_replicas: Option<u32>,
     /// See [`Config::node_class`].
     pub node_class: Option<String>,
     /// `row1/rack3/switch7`. See [`Config::topology`].
@@ -218,8 +244,14 @@ pub struct Settings {
     pub allow_node_exec: Option<bool>,
     /// Seconds. See [`Config::mount_deadline`]. Default: 30.
     pub mount_deadline_s: Option<u64>,
+    /// Seconds. See [`Config::metrics_interval`]. Default: 10.
+    pub metrics_interval_s: Option<u64>,
     /// See [`Config::path`]. Default: [`DEFAULT_PATH`].
     pub path: Option<String>,
+    /// See [`Config::environment`]. Default: none.
+    pub environment: Option<BTreeMap<String, String>>,
+    /// See [`Config::numa_binding`]. Default: true.
+    pub numa_binding: Option<bool>,
     /// MiB. See [`Config::spool_keep_bytes`]. Default: 1024.
     pub spool_keep_mib: Option<u64>,
     /// MiB. See [`Config::work_keep_bytes`]. Default: 10240.
@@ -307,6 +339,8 @@ impl Settings {
             address: self.address.or(below.address),
             gpus: self.gpus.or(below.gpus),
             gpu_filter: self.gpu_filter.or(below.gpu_filter),
+            exclude_gpus: first_given(self.exclude_gpus, below.exclude_gpus),
+            gpu_replicas: self.gpu_replicas.or(below.gpu_replicas),
             node_class: self.node_class.or(below.node_class),
             topology: self.topology.or(below.topology),
             labels: first_given(self.labels, below.labels),
@@ -326,6 +360,8 @@ impl Settings {
             container: ContainerSettings {
                 runtime: self.container.runtime.or(below.container.runtime),
                 options: first_given(self.container.options, below.container.options),
+                mounts: first_given(self.container.mounts, below.container.mounts),
+                devices: first_given(self.container.devices, below.container.devices),
             },
             http: self.http.or(below.http),
             traces: self.traces.or(below.traces),
@@ -337,6 +373,9 @@ impl Settings {
             allow_node_exec: self.allow_node_exec.or(below.allow_node_exec),
             mount_deadline_s: self.mount_deadline_s.or(below.mount_deadline_s),
             path: self.path.or(below.path),
+            environment: self.environment.or(below.environment),
+            numa_binding: self.numa_binding.or(below.numa_binding),
+            metrics_interval_s: self.metrics_interval_s.or(below.metrics_interval_s),
             spool_keep_mib: self.spool_keep_mib.or(below.spool_keep_mib),
             work_keep_mib: self.work_keep_mib.or(below.work_keep_mib),
             log: self.log.or(below.log),
@@ -375,6 +414,8 @@ impl Settings {
             address: self.address,
             gpus: self.gpus,
             gpu_filter: self.gpu_filter.unwrap_or(true),
+            exclude_gpus: self.exclude_gpus,
+            gpu_replicas: self.gpu_replicas.unwrap_or(1),
             node_class: self.node_class,
             topology: self.topology,
             labels: self.labels,
@@ -406,8 +447,11 @@ impl Settings {
             checks: self.checks,
             hooks,
             allow_node_exec: self.allow_node_exec.unwrap_or(false),
+            metrics_interval: Duration::from_secs(self.metrics_interval_s.unwrap_or(10)),
             mount_deadline: Duration::from_secs(self.mount_deadline_s.unwrap_or(30)),
             path: self.path.unwrap_or_else(|| DEFAULT_PATH.to_owned()),
+            environment: self.environment.unwrap_or_default(),
+            numa_binding: self.numa_binding.unwrap_or(true),
             spool_keep_bytes: mib(self.spool_keep_mib.unwrap_or(1_024)),
             work_keep_bytes: mib(self.work_keep_mib.unwrap_or(10_240)),
             log: self.log.unwrap_or_default(),

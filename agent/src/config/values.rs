@@ -11,6 +11,7 @@ use super::http::HttpSettings;
 use super::{Settings, checks};
 use crate::isolation::job_users::JobUsers;
 use crate::node::inventory::image;
+use crate::node::inventory::kinds::MAX_REPLICAS;
 
 /// Longest place in the network.
 const TOPOLOGY_MAX_BYTES: usize = 128;
@@ -44,6 +45,21 @@ impl Settings {
         }
         if self.gpus.is_some_and(|gpus| gpus > 64) {
             wrong.push(value("gpus", "a node can have at most 64"));
+        }
+        if self.gpus.is_some() && !self.exclude_gpus.is_empty() {
+            wrong.push(value(
+                "exclude_gpus",
+                "applies only to GPUs that the agent detects; remove `gpus`",
+            ));
+        }
+        if self
+            .gpu_replicas
+            .is_some_and(|it| !(1..=MAX_REPLICAS).contains(&it))
+        {
+            wrong.push(value(
+                "gpu_replicas",
+                format!("must be 1 to {MAX_REPLICAS}"),
+            ));
         }
         if self.node_class.as_deref() == Some("") {
             wrong.push(value(
@@ -102,6 +118,14 @@ impl Settings {
         wrong.extend(mode.and_then(Result::err));
         wrong.extend(checks::mistake(&self.checks).map(|why| value("checks", why)));
         wrong.extend(self.hooks().mistakes());
+        let environment = self.environment.clone().unwrap_or_default();
+        wrong.extend(super::site::mistakes(&environment, &self.container.devices));
+        if self
+            .metrics_interval_s
+            .is_some_and(|it| !(1..=30).contains(&it))
+        {
+            wrong.push(value("metrics_interval_s", "must be 1 to 30 seconds"));
+        }
         if let Some(seconds) = self.mount_deadline_s
             && !(1..=3_600).contains(&seconds)
         {

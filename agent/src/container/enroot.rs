@@ -15,8 +15,7 @@ use crate::os::user::Credentials;
 
 /// Where Docker Hub answers.
 const DOCKER_HUB: &str = "registry-1.docker.io";
-/// In place of the image's own start, whose command may take no other.
-const START: &str = "exec \"$@\"\n";
+/// Replaces the image's own start script, whose command may take no other.
 const SCRIPT: &str = "start";
 
 impl Runtime {
@@ -70,7 +69,8 @@ impl Runtime {
             .arg(&self.program)
             .args(&self.options)
             .args(words)
-            .envs(settings(files, wanted));
+            .envs(settings(files, wanted))
+            .envs(&wanted.extras.variables);
         command
     }
 }
@@ -78,7 +78,7 @@ impl Runtime {
 /// Writes what a container starts with.
 pub(super) fn write_script(files: &Path, user: &Credentials) -> io::Result<()> {
     let script = files.join(SCRIPT);
-    fs::write(&script, START)?;
+    fs::write(&script, format!("{}\n", super::preload::SCRIPT))?;
     // enroot copies it with its owner.
     chown(script, Some(user.uid), Some(user.gid))
 }
@@ -86,7 +86,11 @@ pub(super) fn write_script(files: &Path, user: &Credentials) -> io::Result<()> {
 /// What must not depend on the host's `enroot.conf`. `dir`: where it may write.
 fn settings(dir: &Path, wanted: &ContainerSpec) -> Vec<(&'static str, String)> {
     // Of the image's own wishes for devices none counts: a host without them would refuse to start it.
-    let gpus = if wanted.gpus { "all" } else { "void" };
+    let gpus = match wanted.extras.mig_uuids.join(",") {
+        _ if !wanted.gpus => "void".to_owned(),
+        uuids if uuids.is_empty() => "all".to_owned(),
+        uuids => uuids,
+    };
     let mut settings = vec![
         ("ENROOT_DATA_PATH", text(dir)),
         ("ENROOT_TEMP_PATH", text(dir)),
@@ -94,7 +98,7 @@ fn settings(dir: &Path, wanted: &ContainerSpec) -> Vec<(&'static str, String)> {
         ("ENROOT_RUNTIME_PATH", text(&dir.join("run"))),
         // For jobs that run as root: tasks enter from the host, and are that root too.
         ("ENROOT_ALLOW_SUPERUSER", "yes".to_owned()),
-        ("NVIDIA_VISIBLE_DEVICES", gpus.to_owned()),
+        ("NVIDIA_VISIBLE_DEVICES", gpus),
         ("NVIDIA_DRIVER_CAPABILITIES", "all".to_owned()),
         // Those for RDMA are the host's, as all of /dev.
         ("MELLANOX_VISIBLE_DEVICES", "void".to_owned()),
@@ -142,14 +146,20 @@ fn start_arguments(wanted: &ContainerSpec, script: &Path) -> Vec<String> {
         .to_vec();
     words.push(text(script));
     let mut mount = |line: String| words.extend(["--mount".to_owned(), line]);
+    // As in fstab.
+    let escaped = |path: &str| path.replace('\\', "\\134").replace(' ', "\\040");
+    for site in &wanted.extras.mounts {
+        let (source, target) = (escaped(&site.source), escaped(&site.target));
+        let how = if site.read_only { "ro" } else { "rw" };
+        mount(format!("{source}:{target}:none:x-create=auto,rbind,{how}"));
+    }
     // enroot resolves them as the job's user.
     let directories = wanted
         .directories
         .iter()
         .map(|directory| (directory.to_string(), "rw"));
     for (directory, how) in directories.chain([(text(&wanted.tools.dir), "ro")]) {
-        // As in fstab.
-        let path = directory.replace('\\', "\\134").replace(' ', "\\040");
+        let path = escaped(&directory);
         mount(format!("{path}:{path}:none:x-create=dir,rbind,{how}"));
     }
     words.push(ROOT.to_owned());
@@ -206,6 +216,8 @@ mod tests {
             found.next().unwrap().1
         };
         assert_eq!(gpus(&wanted), "all");
+        wanted.extras.mig_uuids = vec!["MIG-a".to_owned()];
+        assert_eq!(gpus(&wanted), "MIG-a");
         wanted.gpus = false;
         assert_eq!(gpus(&wanted), "void");
     }

@@ -11,7 +11,9 @@ use tokio::process::Command;
 use trainyard_shared::job::image::Reference;
 
 use super::command::{PATH, plain};
+use super::extras::Extras;
 use super::login::Login;
+use super::preload;
 use super::running::Container;
 use crate::isolation::paths::UserPath;
 use crate::node::inventory::memory_bytes;
@@ -71,6 +73,8 @@ pub struct ContainerSpec {
     pub own_gpus: Option<AllowedGpus>,
     /// Whether it gets the devices for RDMA.
     pub fabric: bool,
+    /// Further mounts, devices and environment variables.
+    pub extras: Extras,
 }
 
 /// The GPUs of a job that has a device filter.
@@ -139,12 +143,6 @@ impl Runtime {
         names.into_iter().filter_map(place).map(runtime).collect()
     }
 
-    /// Why containers may not get the host's GPUs, with the way out; `None`: nothing speaks against it.
-    #[must_use]
-    pub fn shortcoming(&self) -> Option<&str> {
-        self.lacks.as_deref()
-    }
-
     /// Whether it only starts containers, and keeps none.
     fn keeps_none(&self) -> bool {
         self.is_enroot() || matches!(self.name().as_str(), "apptainer" | "singularity")
@@ -182,11 +180,24 @@ impl Runtime {
         if self.keeps_none() {
             return self.start_attended(wanted, said).await;
         }
-        let known = ["image", "inspect", "--format", "ok", &wanted.image];
-        if self.ask(&known, |_| ()).await.is_err() {
-            said(&format!("pulling {}", wanted.image));
-            self.pull(wanted, &mut said).await?;
-        }
+        let known = [
+            "image",
+            "inspect",
+            "--format",
+            preload::TEMPLATE,
+            &wanted.image,
+        ];
+        let inspected = match self.ask(&known, |_| ()).await {
+            Ok(inspected) => inspected,
+            Err(_) => {
+                said(&format!("pulling {}", wanted.image));
+                self.pull(wanted, &mut said).await?;
+                self.ask(&known, |_| ()).await?
+            }
+        };
+        let mut wanted = wanted.clone();
+        wanted.extras.variables.extend(preload::renamed(&inspected));
+        let wanted = &wanted;
         let arguments = run_arguments(wanted, &self.name(), &self.label(), &limits());
         let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
         let id = self.ask(&arguments, &mut said).await?;
@@ -205,11 +216,21 @@ impl Runtime {
         let asked = ["inspect", "--format", "{{.State.Pid}}", &wanted.name];
         let answer = self.ask(&asked, |_| ()).await?;
         let pid = answer.trim().parse().unwrap_or(0);
-        Container::of(pid).map_err(|_| {
-            ContainerError(format!(
-                "the container of {} exited immediately",
-                wanted.image
-            ))
+        match Container::of(pid) {
+            Ok(container) => Ok(container),
+            Err(_) => Err(self.exited(wanted).await),
+        }
+    }
+
+    /// The error for a container of podman or docker whose first process has exited, with the last line that it wrote to stderr.
+    pub(crate) async fn exited(&self, wanted: &ContainerSpec) -> ContainerError {
+        let mut last = String::new();
+        let logs = ["logs", "--tail", "5", &wanted.name];
+        let read = self.ask(&logs, |line| keep_reason(&mut last, line)).await;
+        let exited = format!("the container of {} exited immediately", wanted.image);
+        ContainerError(match read.is_ok() && !last.is_empty() {
+            true => format!("{exited}: {}", last.replace(char::is_control, " ")),
+            false => exited,
         })
     }
 
@@ -464,11 +485,25 @@ fn run_arguments(
     for limit in limits {
         option("--ulimit", limit);
     }
-    option("--mount", &bind(&dir, ",readonly"));
+    option("--mount", &bind(&dir, &dir, ",readonly"));
+    for mount in &wanted.extras.mounts {
+        // Root follows the image's links when it creates mount points. `super::attach` makes these writable afterwards.
+        option("--mount", &bind(&mount.source, &mount.target, ",readonly"));
+    }
+    for device in &wanted.extras.devices {
+        option("--device", device);
+    }
+    for (name, value) in &wanted.extras.variables {
+        option("--env", &format!("{name}={value}"));
+    }
     match (wanted.gpus, runtime, &wanted.own_gpus) {
         // The value is a line of CSV.
         (true, "docker", Some(own)) => {
             option("--gpus", &format!("\"device={}\"", own.uuids.join(",")))
+        }
+        (true, "docker", None) if !wanted.extras.mig_uuids.is_empty() => {
+            let uuids = wanted.extras.mig_uuids.join(",");
+            option("--gpus", &format!("\"device={uuids}\""))
         }
         (true, "docker", None) => option("--gpus", "all"),
         (true, _, _) => option("--device", "nvidia.com/gpu=all"),
@@ -486,14 +521,18 @@ fn run_arguments(
     words
 }
 
-/// A directory of the host at the same path inside. `--volume` would take a colon in it for the end of the path; here the words are those of
+/// A bind mount of a path of the host. `--volume` would take a colon in it for the end of the path; here the words are those of
 /// a line of CSV, where quotes keep a comma.
-fn bind(path: &str, how: &str) -> String {
-    let word = |key: &str| match path.contains([',', '"']) {
+fn bind(source: &str, target: &str, how: &str) -> String {
+    let word = |key: &str, path: &str| match path.contains([',', '"']) {
         true => format!("\"{key}={}\"", path.replace('"', "\"\"")),
         false => format!("{key}={path}"),
     };
-    format!("type=bind,{},{}{how}", word("source"), word("destination"))
+    format!(
+        "type=bind,{},{}{how}",
+        word("source", source),
+        word("destination", target)
+    )
 }
 
 /// The command of a container's first process.

@@ -76,7 +76,7 @@ pub async fn run(config: Config, read: reload::Read) -> Result<StopSignal, Daemo
     let (tls, dir) = (node.tls.clone(), config.tls_dir.clone());
     let (servers, wanted) = (config.schedulers.clone(), node.trusted.renewal());
     spawn::spawn(renewal::keep(tls, dir, servers, wanted));
-    metrics::sampler::start(&node.host);
+    metrics::sampler::start(&node.host, config.metrics_interval);
     let recovered = recover(&config, &node).await?;
     hooks::start(&node.host);
     serve(config, node, recovered).await
@@ -157,6 +157,7 @@ async fn serve(
     } = &node;
     let registration = Registration {
         gpu_filter: host.gpu_filter.clone(),
+        gpu_replicas: host.gpu_replicas,
         inventory: node.inventory.clone(),
         hello: Hello {
             node: config.node.clone(),

@@ -183,9 +183,9 @@ fn gpus(page: &mut Page, host: &Host) {
     .is(offered.gpus.len());
     page.gauge(
         "trainyard_agent_gpus_broken",
-        "GPUs that are not available to jobs because they are faulty or split into MIG devices.",
+        "GPUs that are not available to jobs because they are faulty or in MIG mode without instances.",
     )
-    .is(offered.withheld.len());
+    .is(offered.broken());
     let mut busy = page.gauge(
         "trainyard_agent_gpu_busy_ratio",
         "Fraction of time that a GPU was busy, from 0 to 1. Like all GPU metrics, it is sampled every minute.",

@@ -18,25 +18,26 @@ use super::data_dir;
 use super::error::{DaemonError, data};
 use crate::attempt::traces;
 use crate::config::Config;
-use crate::container::Runtime;
+use crate::container::{Extras, Runtime};
 use crate::isolation::job_users::JobOwners;
 use crate::isolation::sandbox::ProbeRequest;
 use crate::isolation::task_users::{TaskUsers, TaskUsersRequest};
 use crate::isolation::{self, HostSupport};
 use crate::launch;
-use crate::layout::{Dirs, NodeFacts, link_dir};
+use crate::layout::{Dirs, NodeFacts, Site, link_dir};
+use crate::node::binding::Bindings;
 use crate::node::health::storage::HungStorage;
 use crate::node::hooks::Hooks;
 use crate::node::host::Host;
 use crate::node::inventory;
-use crate::node::inventory::driver::Driver;
+use crate::node::inventory::driver::{self, Driver};
 use crate::node::inventory::filter::GpuFilter;
 use crate::node::metrics::Metrics;
 use crate::os::confinement::Confinement;
 use crate::os::controllers::Controllers;
 use crate::os::file::replace_line;
 use crate::os::user::{Credentials, TaskUser};
-use crate::os::{clock, network, sys, systemd};
+use crate::os::{clock, delegation, network, sys, systemd};
 use crate::process::helper::Helper;
 use crate::process::job_files::JobFilesHelper;
 use crate::process::program::Program;
@@ -101,10 +102,17 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
     // It answers beside all that follows.
     let driver = match config.gpus {
         Some(_) => Driver::default(),
-        None => Driver::start(&helper, dirs.gpus_file(), &boot_id, observed.clone()),
+        None => Driver::start(driver::Settings {
+            helper: helper.clone(),
+            offer_file: dirs.gpus_file(),
+            memory_file: dirs.known_gpus_file(),
+            boot_id: boot_id.clone(),
+            excluded: config.exclude_gpus.clone(),
+            observed: observed.clone(),
+        }),
     };
     let confinement = Confinement::detect();
-    let controllers = Controllers::detect();
+    let controllers = delegation::controllers().await;
     let gpu_filter = GpuFilter::detect(config, controllers.as_ref(), &confinement);
     let address = own_address(config).await?;
     let traces = traces::start(config).map_err(DaemonError::Traces)?;
@@ -132,6 +140,10 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         tools: Some(Tools::install(dirs.tools()).map_err(data(&dirs.tools()))?),
         link_dir: link_dir(),
         traces: traces.ratio(),
+        site: Site {
+            environment: config.environment.clone(),
+            cpus: std::thread::available_parallelism().map_or(0, usize::from),
+        },
     };
     let export_program = nfs_server::find_program().filter(|_| config.file_server.enabled);
     let mut inventory = inventory::collect(&inventory::Options {
@@ -178,6 +190,12 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         share: JobFilesHelper::new(program, SHARE_MAX.min(config.mount_deadline)),
         observed,
         containers,
+        container_extras: Extras {
+            mounts: config.container.mounts.clone(),
+            devices: config.container.devices.clone(),
+            ..Extras::default()
+        },
+        bindings: Bindings::new(config.numa_binding),
         mounted: MountRecord::open(dirs.mounted(), &boot_id),
         boot_id,
         dirs,
@@ -185,6 +203,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         cluster_mounts: ClusterMounts::default(),
         driver,
         gpu_filter,
+        gpu_replicas: config.gpu_replicas,
         hooks: Hooks::new(config.hooks.clone()),
         disk: Disk::default(),
         hung_storage: HungStorage::default(),

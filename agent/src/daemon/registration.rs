@@ -9,7 +9,7 @@ use trainyard_shared::daemon::spawn;
 
 use crate::node::inventory::filter::GpuFilter;
 use crate::node::inventory::gpus::{self, Offer};
-use crate::node::inventory::{self, Gpus};
+use crate::node::inventory::{self, Gpus, withheld};
 
 /// What the node offers of its GPUs; `None` until something is known.
 type Offered = watch::Receiver<Option<Offer>>;
@@ -24,6 +24,8 @@ pub(super) struct Registration {
     pub(super) class: Option<String>,
     /// Whether jobs are restricted to their own GPUs.
     pub(super) gpu_filter: GpuFilter,
+    /// How many times each card is offered.
+    pub(super) gpu_replicas: u32,
 }
 
 impl Registration {
@@ -46,14 +48,11 @@ impl Registration {
         {
             warn!("the GPU driver has not responded yet; the node accepts no jobs until it does");
         }
-        let now = |offered: &mut Offered| {
-            let offer = offered.borrow_and_update();
-            Gpus::Found(offer.as_ref().map_or_else(Vec::new, |o| o.gpus.clone()))
-        };
-        let (hello, receiver) = watch::channel(self.hello(now(&mut offered)));
+        let now = |offered: &mut Offered| offered.borrow_and_update().clone().unwrap_or_default();
+        let (hello, receiver) = watch::channel(self.hello_with(&now(&mut offered)));
         spawn::spawn(async move {
             while offered.changed().await.is_ok() {
-                let new = self.hello(now(&mut offered));
+                let new = self.hello_with(&now(&mut offered));
                 hello.send_if_modified(|old| {
                     let differs = *old != new;
                     *old = new;
@@ -64,13 +63,28 @@ impl Registration {
         receiver
     }
 
+    /// The node keeps the class that it has with all the GPUs that it expects.
+    fn hello_with(&self, offer: &Offer) -> Hello {
+        let mut hello = self.hello(Gpus::Found(offer.gpus.clone()));
+        hello.node_class = self
+            .hello(Gpus::Found(withheld::for_class(offer)))
+            .node_class;
+        hello.inventory.get_or_insert_default().withheld_gpus = withheld::listed(offer);
+        hello
+    }
+
     fn hello(&self, gpus: Gpus) -> Hello {
-        let collected = inventory::with_gpus(
+        let mut collected = inventory::with_gpus(
             self.inventory.clone(),
-            gpus,
+            gpus.clone(),
             &self.gpu_filter,
             self.class.as_deref(),
         );
+        let cards = match &gpus {
+            Gpus::Found(cards) => cards.as_slice(),
+            Gpus::Declared(_) => &[],
+        };
+        inventory::kinds::expand(&mut collected.inventory, cards, self.gpu_replicas);
         Hello {
             inventory: Some(collected.inventory),
             node_class: collected.node_class,

@@ -88,6 +88,7 @@ fn waiting(old: &Config, new: &Config) -> Vec<&'static str> {
         "address": address,
         "gpus": gpus,
         "gpu_filter": gpu_filter,
+        "gpu_replicas": gpu_replicas,
         "node_class": node_class,
         "topology": topology,
         "labels": labels,
@@ -105,7 +106,10 @@ fn waiting(old: &Config, new: &Config) -> Vec<&'static str> {
         "checks": checks,
         "allow_node_exec": allow_node_exec,
         "mount_deadline_s": mount_deadline,
+        "metrics_interval_s": metrics_interval,
         "path": path,
+        "environment": environment,
+        "numa_binding": numa_binding,
         "spool_keep_mib": spool_keep_bytes,
         "work_keep_mib": work_keep_bytes,
     };

@@ -4,7 +4,7 @@
 //! nothing of the agent, least of all a secret, leaks into a task.
 //!
 //! The user may override everything (`PATH`, `GLOO_SOCKET_IFNAME`, `MASTER_PORT`, ...) except the reserved variables and, on a node
-//! shared with other jobs, `CUDA_VISIBLE_DEVICES` and `CUDA_DEVICE_ORDER`.
+//! shared with other jobs, `CUDA_VISIBLE_DEVICES`, `CUDA_DEVICE_ORDER` and their counterparts for AMD GPUs.
 
 use std::collections::BTreeMap;
 

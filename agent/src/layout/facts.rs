@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use trainyard_proto::v1::Assignment;
 use trainyard_shared::daemon::traces::Ratio;
+use trainyard_shared::job::gpu_sharing::card_of;
 
 use super::error::LayoutError;
 use super::mpi::Mpi;
@@ -49,7 +50,7 @@ pub struct NodeFacts {
     pub mpi: Option<Mpi>,
     /// What the job's image sets, if it has a container.
     pub image: Option<Environment>,
-    /// Under a device filter: the node's indexes of the GPUs that the job knows as 0, 1, and so on.
+    /// Under a device filter, and with MIG or AMD GPUs: the node's indexes of the GPUs that the job knows as 0, 1, and so on.
     pub filtered_gpus: Option<Vec<u32>>,
     /// This program for processes of jobs; `None`: they cannot reach other nodes through the agent.
     pub tools: Option<Tools>,
@@ -57,6 +58,17 @@ pub struct NodeFacts {
     pub link_dir: Option<PathBuf>,
     /// Which traces are sent to a collector, so that tasks can add to them; `None`: none.
     pub traces: Option<Ratio>,
+    /// What the host contributes to the environment variables of tasks.
+    pub site: Site,
+}
+
+/// See [`NodeFacts::site`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Site {
+    /// The setting `environment`, before expansion.
+    pub environment: Environment,
+    /// Number of CPUs that jobs can use; 0: unknown.
+    pub cpus: usize,
 }
 
 impl NodeFacts {
@@ -86,7 +98,10 @@ impl NodeFacts {
     /// The numbers by which tasks know the GPUs with these indexes.
     pub(super) fn gpu_numbers(&self, indexes: &[u32]) -> Vec<u32> {
         let Some(visible) = &self.filtered_gpus else {
-            return indexes.to_vec();
+            // Replicas have the number of their card.
+            let mut seen = std::collections::BTreeSet::new();
+            let cards = indexes.iter().copied().map(card_of);
+            return cards.filter(|card| seen.insert(*card)).collect();
         };
         let number = |index| (0..).zip(visible).find(|(_, other)| *other == index);
         let numbers = indexes.iter().filter_map(number);

@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use tracing::warn;
 use trainyard_shared::daemon::traces::Traces;
 
-use crate::container::Runtime;
+use crate::container::{Extras, Runtime};
 use crate::layout::{Dirs, JobTemp, NodeFacts};
+use crate::node::binding::Bindings;
 use crate::node::health::storage::HungStorage;
 use crate::node::hooks::state::Hooks;
 use crate::node::inventory::driver::Driver;
@@ -46,6 +47,10 @@ pub struct Host {
     pub observed: ObservedState,
     /// What makes containers; `None`: the host has nothing that does.
     pub containers: Option<Runtime>,
+    /// What the site gives every container.
+    pub container_extras: Extras,
+    /// Which attempts are bound to which NUMA nodes.
+    pub bindings: Bindings,
     /// Commands that nodes of one job start on each other.
     pub remote: Remote,
     /// Who uses which volume of a cluster.
@@ -56,6 +61,8 @@ pub struct Host {
     pub driver: Driver,
     /// Restricts jobs to their own GPUs.
     pub gpu_filter: GpuFilter,
+    /// How many jobs share each card.
+    pub gpu_replicas: u32,
     /// Prolog, epilog and required mounts.
     pub hooks: Hooks,
     /// The disk of the data directory.

@@ -5,6 +5,8 @@ use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
+use serde::{Deserialize, Serialize};
+
 const PROG_LOAD: i32 = 5;
 const PROG_ATTACH: i32 = 8;
 const PROG_QUERY: i32 = 16;
@@ -19,6 +21,13 @@ const AND: u8 = 0x57;
 const JUMP_IF_EQUAL: u8 = 0x15;
 const JUMP_IF_GREATER: u8 = 0x25;
 const JUMP_IF_NOT_EQUAL: u8 = 0x55;
+const JUMP_IF_LESS: u8 = 0xa5;
+const JUMPS: [u8; 4] = [
+    JUMP_IF_EQUAL,
+    JUMP_IF_GREATER,
+    JUMP_IF_NOT_EQUAL,
+    JUMP_IF_LESS,
+];
 const EXIT: u8 = 0x95;
 
 /// Registers: the verdict (1 allows), the pointer to the request, and a field of the request.
@@ -85,35 +94,55 @@ struct Query {
     rest: [u64; 12],
 }
 
-/// Denies the character devices of `major` up to `last_minor`, except the allowed minor numbers.
-fn program(major: u32, last_minor: u32, allowed: &[u32]) -> Vec<Instruction> {
+/// Character devices of one major number that are denied, except some.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeviceRange {
+    /// Their major number.
+    pub major: u32,
+    /// The lowest minor number.
+    pub first: u32,
+    /// The highest minor number.
+    pub last: u32,
+    /// The minor numbers that stay allowed.
+    pub allowed: Vec<u32>,
+}
+
+/// Denies what any of the ranges denies.
+fn program(ranges: &[DeviceRange]) -> io::Result<Vec<Instruction>> {
     let load = |offset| Instruction::new(LOAD_WORD, FIELD, REQUEST, offset, 0);
-    let verdict = |value| Instruction::new(MOVE, VERDICT, 0, 0, value);
-    let exit = || Instruction::new(EXIT, 0, 0, 0, 0);
-    // Jumps over the exit unless the field allows the request.
-    let exit_unless = |jump, value| [Instruction::new(jump, FIELD, 0, 1, value), exit()];
-    let mut program = vec![verdict(1), load(TYPE_AT)];
-    program.push(Instruction::new(AND, FIELD, 0, 0, 0xffff));
-    program.extend(exit_unless(JUMP_IF_EQUAL, CHARACTER_DEVICE));
-    program.push(load(MAJOR_AT));
-    program.extend(exit_unless(JUMP_IF_EQUAL, major));
-    program.push(load(MINOR_AT));
-    for minor in allowed {
-        program.extend(exit_unless(JUMP_IF_NOT_EQUAL, *minor));
+    let jump = |condition, value| Instruction::new(condition, FIELD, 0, 0, value);
+    let verdict = |value| {
+        [(MOVE, value), (EXIT, 0)].map(|(code, value)| Instruction::new(code, VERDICT, 0, 0, value))
+    };
+    let mut program = Vec::new();
+    for range in ranges {
+        let mut block = vec![
+            load(TYPE_AT),
+            Instruction::new(AND, FIELD, 0, 0, 0xffff),
+            jump(JUMP_IF_NOT_EQUAL, CHARACTER_DEVICE),
+            load(MAJOR_AT),
+            jump(JUMP_IF_NOT_EQUAL, range.major),
+            load(MINOR_AT),
+            jump(JUMP_IF_GREATER, range.last),
+        ];
+        block.extend(range.allowed.iter().map(|it| jump(JUMP_IF_EQUAL, *it)));
+        block.push(jump(JUMP_IF_LESS, range.first));
+        block.extend(verdict(0));
+        // Every jump leads past the end of the block.
+        for (following, instruction) in block.iter_mut().rev().enumerate() {
+            if JUMPS.contains(&instruction.code) {
+                instruction.offset = i16::try_from(following).map_err(io::Error::other)?;
+            }
+        }
+        program.extend(block);
     }
-    program.push(Instruction::new(JUMP_IF_GREATER, FIELD, 0, 1, last_minor));
-    program.extend([verdict(0), exit()]);
-    program
+    program.extend(verdict(1));
+    Ok(program)
 }
 
 /// Attaches [`program`] to a cgroup, in addition to the programs that it has.
-pub(super) fn deny_devices(
-    group: &File,
-    major: u32,
-    last_minor: u32,
-    allowed: &[u32],
-) -> io::Result<()> {
-    let instructions = program(major, last_minor, allowed);
+pub(super) fn deny_devices(group: &File, ranges: &[DeviceRange]) -> io::Result<()> {
+    let instructions = program(ranges)?;
     let mut load = Load {
         program_type: PROG_TYPE_CGROUP_DEVICE,
         count: u32::try_from(instructions.len()).map_err(io::Error::other)?,

@@ -2,8 +2,8 @@
 //!
 //! With cgroup v2 this is the group that already contains the job's tasks, below Trainyard's own top-level slice. It cannot be below the
 //! agent's group, because the kernel applies no limits below a group that contains processes. With v1 each controller has its own
-//! hierarchy, and tasks join a group in each. Must never change a cgroup that Trainyard did not create, except for enabling the
-//! controllers in the v2 root.
+//! hierarchy, and tasks join a group in each. Under systemd the v2 groups are in a scope of that slice: see [`super::delegation`]. Must
+//! never change a cgroup that Trainyard did not create, except for enabling controllers above its own v2 groups.
 
 use std::fs;
 use std::io::{self, Write};
@@ -18,7 +18,9 @@ use super::mountinfo::{self, MountEntry, cgroup_root};
 use super::user::Credentials;
 
 /// Top-level group of all jobs with cgroup v2.
-const SLICE: &str = "trainyard.slice";
+pub(super) const SLICE: &str = "trainyard.slice";
+/// The controllers that jobs need with cgroup v2.
+const NEEDED: [&str; 3] = ["cpu", "memory", "pids"];
 /// Microseconds in which a job may use its processors once.
 const PERIOD_US: u64 = 100_000;
 /// Bytes of a gigabyte, as job files count it.
@@ -54,6 +56,9 @@ pub struct LimitGroup {
     /// Minor numbers of the only GPUs that its processes may open; `None`: it has no device filter.
     #[serde(default)]
     pub gpus: Option<Vec<u32>>,
+    /// Further devices that the filter denies: other MIG instances, and other AMD GPUs.
+    #[serde(default)]
+    pub devices: Vec<device_filter::DeviceRange>,
 }
 
 impl Controllers {
@@ -64,9 +69,9 @@ impl Controllers {
             return None;
         }
         let mounts = mountinfo::table().ok()?;
-        let unified = cgroup_root(&mounts, "cgroup2", "");
-        if let Some(root) = unified
-            && let Some(base) = prepare(&root)
+        if let Some(base) = unified_root().map(|root| root.join(SLICE))
+            && fs::create_dir_all(&base).is_ok()
+            && enable(&base).is_ok()
         {
             return Some(Self::Unified(base));
         }
@@ -78,6 +83,14 @@ impl Controllers {
         let (memory, cpu, pids) = (place("memory"), place("cpu"), place("pids"));
         let any = memory.is_some() || cpu.is_some() || pids.is_some();
         any.then_some(Self::Separate { memory, cpu, pids })
+    }
+
+    /// The directory of the groups of jobs with cgroup v2.
+    pub(crate) fn base(&self) -> Option<PathBuf> {
+        match self {
+            Self::Unified(base) => Some(base.clone()),
+            Self::Separate { .. } => None,
+        }
     }
 
     /// What is bounded, as the inventory calls it.
@@ -114,6 +127,7 @@ impl Controllers {
                     settings,
                     joined: false,
                     gpus: None,
+                    devices: Vec::new(),
                 }]
             }
             Self::Separate { memory, cpu, pids } => {
@@ -137,6 +151,7 @@ impl Controllers {
                         settings,
                         joined: true,
                         gpus: None,
+                        devices: Vec::new(),
                     })
                 };
                 wanted.filter_map(bound).collect()
@@ -167,8 +182,8 @@ impl LimitGroup {
             !SWAP_FILES.contains(&name.as_str()) && !self.group.join(name).exists()
         };
         if !self.joined && self.settings.iter().any(is_missing) {
-            // systemd takes the controllers away when it changes the slice. If this fails, the missing file is reported.
-            let _ = self.group.ancestors().nth(2).and_then(prepare);
+            // systemd may take the controllers away from groups that it has not delegated. If this fails, the missing file is reported.
+            let _ = self.group.parent().map(enable);
         }
         for (name, value) in &self.settings {
             let path = self.group.join(name);
@@ -180,7 +195,7 @@ impl LimitGroup {
             }
         }
         match &self.gpus {
-            Some(allowed) => device_filter::ensure(&self.group, self.joined, allowed),
+            Some(_) => device_filter::ensure(self),
             None => Ok(()),
         }
     }
@@ -244,22 +259,26 @@ pub(super) fn own_group(mounts: &[MountEntry], own: &str, controller: &str) -> O
     Some(root.join(path.trim_start_matches('/')))
 }
 
-/// Makes the slice of all jobs below the root of v2, if the kernel bounds groups there.
-fn prepare(root: &Path) -> Option<PathBuf> {
-    let base = root.join(SLICE);
-    let there = |group: &Path| {
-        let controllers = fs::read_to_string(group.join("cgroup.controllers")).unwrap_or_default();
-        let found = |name: &&str| controllers.split_whitespace().any(|other| other == *name);
-        ["cpu", "memory", "pids"].iter().all(found)
-    };
-    // The kernel refuses what a group does not have, and asking again changes nothing.
-    let ask = |group: &Path| set(&group.join("cgroup.subtree_control"), "+cpu +memory +pids");
-    let made = there(root)
-        && ask(root).is_ok()
-        && fs::create_dir_all(&base).is_ok()
-        && there(&base)
-        && ask(&base).is_ok();
-    made.then_some(base)
+/// The root of the v2 tree, if it has the controllers that jobs need and this process is root.
+pub(super) fn unified_root() -> Option<PathBuf> {
+    let root = cgroup_root(&mountinfo::table().ok()?, "cgroup2", "")?;
+    let has_controllers = lists_needed(&root.join("cgroup.controllers"));
+    (has_controllers && Credentials::own().is_root()).then_some(root)
+}
+
+/// Enables the controllers for the groups below `base`, and above it where they are missing.
+pub(super) fn enable(base: &Path) -> io::Result<()> {
+    let groups = base.ancestors();
+    let files = groups.map(|group| group.join("cgroup.subtree_control"));
+    let files: Vec<PathBuf> = files.take_while(|file| file.exists()).collect();
+    let mut missing = files.iter().rev().filter(|file| !lists_needed(file));
+    missing.try_for_each(|file| set(file, "+cpu +memory +pids"))
+}
+
+fn lists_needed(file: &Path) -> bool {
+    let listed = fs::read_to_string(file).unwrap_or_default();
+    let is_listed = |name: &&str| listed.split_whitespace().any(|other| other == *name);
+    NEEDED.iter().all(is_listed)
 }
 
 #[cfg(test)]

@@ -1,15 +1,18 @@
-//! Denies the processes of a cgroup every NVIDIA GPU except the allowed ones: with a BPF program on cgroup v2, with `devices.deny` on v1.
+//! Denies the processes of a cgroup every GPU except the allowed ones: with a BPF program on cgroup v2, with `devices.deny` on v1.
 //!
 //! The filter covers the whole range of minor numbers that the driver reserves for GPUs, so it also denies a GPU that has failed or appears
-//! later. It must never deny any other device. The kernel keeps it until the cgroup is removed, whether or not the agent runs.
+//! later. MIG instances and AMD GPUs add ranges of their own. It must never deny any other device. The kernel keeps it until the cgroup is
+//! removed, whether or not the agent runs.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
 use super::bpf;
+pub use super::bpf::DeviceRange;
 use super::confinement::{BASE_GROUP, Confinement};
 use super::controllers::{Controllers, LimitGroup, own_group};
 use super::mountinfo::{self, cgroup_root};
@@ -87,13 +90,25 @@ impl Hierarchy {
             settings: Vec::new(),
             joined: matches!(self, Self::Devices(_)),
             gpus: Some(minors.to_vec()),
+            devices: Vec::new(),
         }
     }
 }
 
+/// Major and minor number of a character device.
+pub(crate) fn numbers(path: &Path) -> Option<(u32, u32)> {
+    let status = fs::metadata(path).ok()?;
+    let (major, minor) = (libc::major(status.rdev()), libc::minor(status.rdev()));
+    status
+        .file_type()
+        .is_char_device()
+        .then_some((major, minor))
+}
+
 /// Installs the filter on a job's cgroup, unless an earlier task of the job has done so.
-pub(super) fn ensure(group: &Path, is_v1: bool, allowed: &[u32]) -> io::Result<()> {
-    let is_installed = if is_v1 {
+pub(super) fn ensure(job: &LimitGroup) -> io::Result<()> {
+    let group = &job.group;
+    let is_installed = if job.joined {
         // The kernel does not list denied devices, but processes join only after the last rule is written.
         let read = File::open(group.join("tasks")).and_then(|mut tasks| tasks.read(&mut [0]));
         read.map(|bytes| bytes > 0)
@@ -103,7 +118,7 @@ pub(super) fn ensure(group: &Path, is_v1: bool, allowed: &[u32]) -> io::Result<(
     if is_installed.map_err(|error| failed(group, &error))? {
         return Ok(());
     }
-    install(group, is_v1, allowed)
+    install(group, job)
 }
 
 /// Adds the filter of a job to the cgroup that a runtime has made for the job's container. `pid` is the container's first process.
@@ -111,15 +126,15 @@ pub(super) fn ensure(group: &Path, is_v1: bool, allowed: &[u32]) -> io::Result<(
 /// # Errors
 /// The kernel refuses, or the cgroup is not named after the container and may therefore hold other processes.
 pub(crate) fn add_to_container(job: &LimitGroup, pid: i32, container_id: &str) -> io::Result<()> {
-    let Some(allowed) = &job.gpus else {
+    if job.gpus.is_none() {
         return Ok(());
-    };
+    }
     let group = group_of(&pid.to_string(), job.joined)?;
     if container_id.is_empty() || !group.to_string_lossy().contains(container_id) {
         let shared = "the container has no separate cgroup; enable cgroups in containers.conf";
         return Err(failed(&group, &io::Error::other(shared)));
     }
-    install(&group, job.joined, allowed)
+    install(&group, job)
 }
 
 /// The cgroup of a process, in the v1 `devices` controller or in the v2 tree.
@@ -136,18 +151,28 @@ fn group_of(process: &str, is_v1: bool) -> io::Result<PathBuf> {
     group.ok_or_else(|| io::Error::other(format!("cannot find the cgroup of process {process}")))
 }
 
-fn install(group: &Path, is_v1: bool, allowed: &[u32]) -> io::Result<()> {
-    let installed = if is_v1 {
-        write_rules(group, allowed)
+fn install(group: &Path, job: &LimitGroup) -> io::Result<()> {
+    let mut ranges = job.devices.clone();
+    ranges.push(DeviceRange {
+        major: MAJOR,
+        first: 0,
+        last: LAST_MINOR,
+        allowed: job.gpus.clone().unwrap_or_default(),
+    });
+    let installed = if job.joined {
+        ranges
+            .iter()
+            .try_for_each(|range| write_rules(group, range))
     } else {
-        File::open(group).and_then(|group| bpf::deny_devices(&group, MAJOR, LAST_MINOR, allowed))
+        File::open(group).and_then(|group| bpf::deny_devices(&group, &ranges))
     };
     installed.map_err(|error| failed(group, &error))
 }
 
-fn write_rules(group: &Path, allowed: &[u32]) -> io::Result<()> {
+fn write_rules(group: &Path, range: &DeviceRange) -> io::Result<()> {
+    let DeviceRange { major, allowed, .. } = range;
     let list = fs::read_to_string(group.join("devices.list"))?;
-    if let Some(rule) = wildcard(&list) {
+    if let Some(rule) = wildcard(&list, *major) {
         return Err(io::Error::other(format!(
             "the inherited rule `{rule}` allows all GPUs and cgroup v1 cannot narrow it; remove that rule"
         )));
@@ -156,18 +181,18 @@ fn write_rules(group: &Path, allowed: &[u32]) -> io::Result<()> {
         .write(true)
         .open(group.join("devices.deny"))?;
     // The kernel takes one rule per write.
-    (0..=LAST_MINOR)
+    (range.first..=range.last)
         .filter(|minor| !allowed.contains(minor))
-        .try_for_each(|minor| deny.write_all(format!("c {MAJOR}:{minor} rwm").as_bytes()))
+        .try_for_each(|minor| deny.write_all(format!("c {major}:{minor} rwm").as_bytes()))
 }
 
 /// A rule of an allow list that grants access to GPUs by a wildcard. On such a list `devices.deny` only removes exact matches, and reports
 /// success regardless.
-fn wildcard(list: &str) -> Option<&str> {
+fn wildcard(list: &str, of_gpus: u32) -> Option<&str> {
     list.lines().find(|rule| {
         let words: Vec<&str> = rule.split([' ', ':']).collect();
         matches!(words[..], ["c", major, minor, access]
-            if (major == "*" || (major.parse() == Ok(MAJOR) && minor == "*"))
+            if (major == "*" || (major.parse() == Ok(of_gpus) && minor == "*"))
                 && access.contains(['r', 'w']))
     })
 }
@@ -184,6 +209,7 @@ mod tests {
 
     #[test]
     fn an_allow_list_with_a_wildcard_for_gpus_cannot_be_narrowed() {
+        let wildcard = |list| wildcard(list, MAJOR);
         assert_eq!(wildcard("a *:* rwm\n"), None);
         let container = "b *:* m\nc *:* m\nc 136:* rwm\nc 195:0 rw\nc 195:255 rw\n";
         assert_eq!(wildcard(container), None);
@@ -201,6 +227,7 @@ mod tests {
                 joined,
                 // Denies nothing, should the check fail.
                 gpus: Some((0..=LAST_MINOR).collect()),
+                devices: Vec::new(),
             };
             for id in ["", "0123456789abcdef0123"] {
                 let error = add_to_container(&job, pid, id).unwrap_err().to_string();

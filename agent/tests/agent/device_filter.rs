@@ -5,7 +5,7 @@ use std::path::Path;
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
 use trainyard_agent::os::confinement::Confinement;
 use trainyard_agent::os::controllers::{Controllers, LimitGroup};
-use trainyard_agent::os::device_filter::Hierarchy;
+use trainyard_agent::os::device_filter::{DeviceRange, Hierarchy};
 
 use super::shim::{Scene, wait};
 
@@ -37,6 +37,38 @@ async fn opened(bound: &LimitGroup, nodes: &Path) -> String {
     let scene = task("open", OPEN, bound, nodes);
     assert_eq!(wait(&mut scene.spawn().await).await.exit_code, 0);
     scene.read("spool/stdout.txt")
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn further_ranges_deny_other_instances_and_render_nodes() {
+    let range = |major, first, last, allowed: &[u32]| DeviceRange {
+        major,
+        first,
+        last,
+        allowed: allowed.to_vec(),
+    };
+    for hierarchy in hierarchies() {
+        let nodes = tempfile::tempdir().unwrap();
+        let caps = [2, 3, 12, 137, 138, 300, 310].map(|minor| (508, minor));
+        for (major, minor) in [(195, 0), (195, 1), (226, 128), (226, 129)]
+            .into_iter()
+            .chain(caps)
+        {
+            let path = nodes.path().join(format!("{major}-{minor:03}"));
+            mknod(&path, SFlag::S_IFCHR, Mode::S_IRUSR, makedev(major, minor)).unwrap();
+        }
+        let mut bound = hierarchy.bound(&format!("test-ranges-{}", std::process::id()), &[1]);
+        bound.devices = vec![
+            range(508, 3, 137, &[12]),
+            range(508, 273, 407, &[310]),
+            range(226, 0, 255, &[129]),
+        ];
+        let opened = opened(&bound, nodes.path()).await;
+        std::fs::remove_dir(&bound.group).unwrap();
+        let own = "195-001 226-129 508-002 508-012 508-138 508-310 ";
+        assert_eq!(opened, own, "{hierarchy:?}");
+    }
 }
 
 #[tokio::test]

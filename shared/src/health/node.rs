@@ -5,9 +5,11 @@ use std::cmp::Reverse;
 use prost_types::Timestamp;
 use trainyard_proto::v1::{
     GpuSource, Node, NodeCondition, NodeConditionSeverity, NodeReservation, NodeState, PowerState,
+    WithheldGpuCause,
 };
 
 use super::Severity;
+use crate::job::gpu_sharing::card_of;
 use crate::names::last_segment;
 
 /// The condition that a node has once for each GPU that it withholds.
@@ -113,6 +115,7 @@ pub fn of_node(node: &Node, now: &Timestamp) -> Vec<Problem> {
         PowerState::Off | PowerState::Waking | PowerState::Stopping
     );
     let mut problems = isolation(node);
+    problems.extend(drained_gpus(node));
     if !asleep {
         problems.extend(of_state(node, now));
         problems.extend(of_conditions(&node.conditions));
@@ -220,6 +223,22 @@ pub fn silence(node: &Node, now: &Timestamp) -> Option<String> {
     ))
 }
 
+fn drained_gpus(node: &Node) -> impl Iterator<Item = Problem> {
+    let withheld = node.inventory.iter().flat_map(|it| &it.withheld_gpus);
+    let drained = withheld.filter(|it| it.cause() == WithheldGpuCause::Drained);
+    drained.filter_map(|it| {
+        let gpu = it.gpu.as_ref().filter(|it| card_of(it.index) == it.index)?;
+        let drain = node.gpu_drains.iter().find(|it| it.uuid == gpu.uuid)?;
+        let message = match drain.reason.as_str() {
+            "" => format!("GPU {} is drained", gpu.index),
+            reason => format!("GPU {} is drained: {reason}", gpu.index),
+        };
+        let remedy = format!("run `trainyard node undrain -n NODE --gpu {}`", gpu.index);
+        let problem = Problem::new(Severity::Notice, Kind::Degraded, &message, &remedy);
+        Some(problem.since(drain.time))
+    })
+}
+
 fn isolation(node: &Node) -> Vec<Problem> {
     let Some(inventory) = &node.inventory else {
         return Vec::new();
@@ -228,7 +247,7 @@ fn isolation(node: &Node) -> Vec<Problem> {
     let gaps = inventory.isolation_gaps.iter();
     let mut problems: Vec<Problem> = gaps.map(|gap| notice(&gap.problem, &gap.fix)).collect();
     if let Some(filter) = &inventory.gpu_filter
-        && inventory.gpu_source() == GpuSource::Nvml
+        && matches!(inventory.gpu_source(), GpuSource::Nvml | GpuSource::Kfd)
         && !filter.active()
     {
         problems.push(notice(

@@ -4,8 +4,9 @@
 use std::fmt;
 use std::ops::RangeInclusive;
 
-use trainyard_proto::v1::{Gpu, JobSpec, Node};
+use trainyard_proto::v1::{Gpu, JobSpec, Node, WithheldGpu};
 
+use super::gpu_sharing::{WantedGpus, divided};
 use crate::names::last_segment;
 
 /// Most labels of a node.
@@ -37,6 +38,19 @@ pub fn is_selective(spec: &JobSpec) -> bool {
     spec.node_selector.is_some() || least_gpu_memory_gb(spec) > 0
 }
 
+/// Whether a job takes whole nodes, with all their GPUs.
+#[must_use]
+pub fn takes_whole_nodes(spec: &JobSpec) -> bool {
+    let part = spec.resources_per_node.as_ref();
+    part.is_none_or(|part| part.gpus.is_none())
+}
+
+/// The GPUs that belong to the node and are out of service.
+pub fn lacking_gpus(node: &Node) -> impl Iterator<Item = &WithheldGpu> {
+    let withheld = node.inventory.iter().flat_map(|it| &it.withheld_gpus);
+    withheld.filter(|gpu| gpu.expected)
+}
+
 /// The memory of a GPU to the nearest gigabyte. Drivers report a little less than the size on the data sheet.
 #[must_use]
 pub fn memory_gb(gpu: &Gpu) -> u64 {
@@ -46,14 +60,18 @@ pub fn memory_gb(gpu: &Gpu) -> u64 {
 /// One condition that a node must meet.
 #[derive(Debug, Clone)]
 pub enum Requirement<'a> {
-    /// All GPUs are of one of these models.
+    /// All GPUs are of one of these models; on a node with divided cards, at least one is.
     GpuModel(&'a [String]),
-    /// All GPUs have so many gigabytes.
+    /// The same for so many gigabytes.
     GpuMemory(u32),
+    /// A node with divided cards has enough suitable GPUs that the job can use together.
+    UsableGpus(WantedGpus<'a>),
     /// The node has this label, or one of `a|b`.
     Label(&'a str),
     /// The node's name matches none of these.
     NotAmong(Vec<NodePattern<'a>>),
+    /// No GPU of the node is out of service.
+    AllGpus,
 }
 
 impl Requirement<'_> {
@@ -62,8 +80,12 @@ impl Requirement<'_> {
     pub fn is_met_by(&self, node: &Node) -> bool {
         let inventory = node.inventory.as_ref();
         let gpus = inventory.map_or(&[][..], |it| &it.gpus);
-        let all_gpus = |test: &dyn Fn(&Gpu) -> bool| !gpus.is_empty() && gpus.iter().all(test);
+        let all_gpus = |test: &dyn Fn(&Gpu) -> bool| match divided(node) {
+            Some(gpus) => gpus.iter().any(test),
+            None => !gpus.is_empty() && gpus.iter().all(test),
+        };
         match self {
+            Self::UsableGpus(wanted) => wanted.allows(node),
             Self::GpuModel(models) => {
                 all_gpus(&|gpu| models.iter().any(|wanted| is_model(&gpu.model, wanted)))
             }
@@ -73,6 +95,7 @@ impl Requirement<'_> {
                 labels.any(|label| wanted.split('|').any(|it| it.eq_ignore_ascii_case(label)))
             }
             Self::NotAmong(patterns) => !patterns.iter().any(|it| it.matches(&node.name)),
+            Self::AllGpus => lacking_gpus(node).next().is_none(),
         }
     }
 
@@ -82,8 +105,10 @@ impl Requirement<'_> {
         match self {
             Self::GpuModel(_) => "nodeSelector.gpuModels",
             Self::GpuMemory(_) => "resourcesPerNode.gpuMemoryGB",
+            Self::UsableGpus(_) => "resourcesPerNode.gpus",
             Self::Label(_) => "nodeSelector.labels",
             Self::NotAmong(_) => "nodeSelector.excludeNodes",
+            Self::AllGpus => "resourcesPerNode.gpus",
         }
     }
 }
@@ -94,6 +119,14 @@ impl fmt::Display for Requirement<'_> {
         match self {
             Self::GpuModel(models) => write!(f, "GPU model {}", models.join(" or ")),
             Self::GpuMemory(least) => write!(f, "at least {least} GB of GPU memory"),
+            Self::AllGpus => f.write_str("all GPUs in service"),
+            Self::UsableGpus(wanted) => match wanted.count {
+                Some(count @ 2..) => write!(
+                    f,
+                    "{count} separate GPUs (neither MIG instances nor replicas of one card)"
+                ),
+                _ => f.write_str("a GPU that has both the model and the memory"),
+            },
             Self::Label(label) => write!(f, "label {}", label.replace('|', " or ")),
             Self::NotAmong(patterns) => {
                 let names: Vec<&str> = patterns.iter().map(|it| it.text).collect();
@@ -103,9 +136,9 @@ impl fmt::Display for Requirement<'_> {
     }
 }
 
-/// All hardware requirements of a job.
+/// All hardware requirements of a job: those that it states, and what it needs of a node with divided cards.
 #[derive(Debug, Clone, Default)]
-pub struct Requirements<'a>(pub Vec<Requirement<'a>>);
+pub struct Requirements<'a>(pub Vec<Requirement<'a>>, WantedGpus<'a>);
 
 impl<'a> Requirements<'a> {
     /// Those of a valid job.
@@ -125,13 +158,14 @@ impl<'a> Requirements<'a> {
                 all.push(Requirement::NotAmong(patterns.collect()));
             }
         }
-        Self(all)
+        all.extend(takes_whole_nodes(spec).then_some(Requirement::AllGpus));
+        Self(all, WantedGpus::of(spec))
     }
 
     /// Whether the node meets all of them.
     #[must_use]
     pub fn allow(&self, node: &Node) -> bool {
-        self.0.iter().all(|it| it.is_met_by(node))
+        self.0.iter().all(|it| it.is_met_by(node)) && self.1.allows(node)
     }
 }
 
@@ -143,7 +177,7 @@ impl fmt::Display for Requirements<'_> {
 }
 
 /// Whether `wanted` is a case-insensitive part of the model's name that does not end inside a number: an A100 is no `a10`.
-fn is_model(model: &str, wanted: &str) -> bool {
+pub(super) fn is_model(model: &str, wanted: &str) -> bool {
     let (model, wanted) = (model.as_bytes(), wanted.trim().as_bytes());
     let Some(last) = wanted.last() else {
         return false;

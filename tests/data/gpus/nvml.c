@@ -6,9 +6,10 @@
  *   silent 1     the driver never answers
  *   error CODE   the driver cannot be asked, such as 18: it was upgraded while it was loaded
  *   lost INDEX   this GPU has fallen off the bus
- *   split INDEX  this GPU is split into MIG devices
+ *   split INDEX  this GPU is in MIG mode, without MIG devices
  *   joined N     NVLink joins each N GPUs in a row
  *   minors N     GPU i has the minor number (i + N) % count; without this line the driver reports none
+ * health.c and mig.c add further words.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -47,17 +48,23 @@ static FILE *open_driver(void) {
   return fopen(path, "r");
 }
 
+#include "mig.c"
+/* After mig.c, which it uses. */
+#include "health.c"
+
 int nvmlInit_v2(void) {
   FILE *driver = open_driver();
   char word[32];
   unsigned number;
   while (driver && fscanf(driver, "%31s %u", word, &number) == 2) {
+    read_health(word, number);
     if (!strcmp(word, "count")) count = number;
     if (!strcmp(word, "slow")) slow_ms = number;
     if (!strcmp(word, "silent")) for (;;) pause();
     if (!strcmp(word, "error")) error = number;
     if (!strcmp(word, "lost")) lost[number % MAX] = 1;
     if (!strcmp(word, "split")) split[number % MAX] = 1;
+    if (!strcmp(word, "mig")) split[number % MAX] = has_mig_devices[number % MAX] = 1;
     if (!strcmp(word, "joined") && number) joined = number;
     if (!strcmp(word, "minors")) has_minors = 1, first_minor = number;
   }
@@ -82,13 +89,13 @@ int nvmlDeviceGetHandleByIndex_v2(unsigned index, void **handle) {
 }
 
 int nvmlDeviceGetUUID(void *handle, char *text, unsigned length) {
-  snprintf(text, length, "GPU-%u", index_of(handle));
+  snprintf(text, length, "GPU-%u%s", index_of(handle), replaced[index_of(handle) % MAX] ? "-new" : "");
+  if (is_mig(handle)) snprintf(text, length, "MIG-%u-%u", mig_card(handle), mig_position(handle));
   return SUCCESS;
 }
 
 int nvmlDeviceGetName(void *handle, char *text, unsigned length) {
-  (void)handle;
-  snprintf(text, length, "Test GPU");
+  snprintf(text, length, "Test GPU%s", !is_mig(handle) ? "" : mig_position(handle) ? " MIG 1g.5gb" : " MIG 3g.20gb");
   return SUCCESS;
 }
 

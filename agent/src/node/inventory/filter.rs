@@ -6,10 +6,12 @@ use serde::{Deserialize, Serialize};
 use trainyard_proto::v1;
 
 use super::gpus::FoundGpu;
+use super::kinds::Held;
+use super::{amd, mig};
 use crate::config::Config;
 use crate::os::confinement::Confinement;
 use crate::os::controllers::{Controllers, LimitGroup};
-use crate::os::device_filter::Hierarchy;
+use crate::os::device_filter::{DeviceRange, Hierarchy};
 
 /// Where the node installs device filters, or why it cannot. The default is for a node with declared GPUs.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,12 +31,16 @@ pub struct JobGpus {
     hierarchy: Hierarchy,
     /// In the order in which the job's processes number them.
     gpus: Vec<JobGpu>,
+    /// What it denies besides other NVIDIA cards.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    devices: Vec<DeviceRange>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct JobGpu {
     index: u32,
-    minor: u32,
+    /// The N of `/dev/nvidiaN`; `None` for an AMD GPU.
+    minor: Option<u32>,
     uuid: String,
 }
 
@@ -84,19 +90,23 @@ impl GpuFilter {
             return None;
         }
         let hierarchy = self.hierarchy(offered).ok()?.clone();
-        let own = offered.iter().filter(|gpu| indexes.contains(&gpu.index));
-        let mut own: Vec<&FoundGpu> = own.collect();
-        // NVML numbers GPUs in PCI bus order.
-        own.sort_by_key(|gpu| gpu.number);
-        let gpus = own.into_iter().filter_map(|gpu| {
-            Some(JobGpu {
-                index: gpu.index,
-                minor: gpu.minor?,
-                uuid: gpu.uuid.clone(),
-            })
+        let own = Held::all(offered, indexes);
+        let gpus = own.iter().map(|gpu| JobGpu {
+            index: gpu.index,
+            minor: gpu.card.minor.filter(|_| gpu.amd().is_none()),
+            uuid: gpu.uuid().to_owned(),
         });
-        let gpus = gpus.collect();
-        Some(JobGpus { hierarchy, gpus })
+        let instances = own
+            .iter()
+            .filter_map(|it| it.instance?.capabilities.as_ref());
+        let mut devices = mig::ranges(offered, &instances.collect::<Vec<_>>());
+        let render_nodes: Vec<_> = own.iter().filter_map(Held::amd).collect();
+        devices.extend(amd::ranges(offered, &render_nodes));
+        Some(JobGpus {
+            hierarchy,
+            gpus: gpus.collect(),
+            devices,
+        })
     }
 }
 
@@ -116,15 +126,17 @@ impl JobGpus {
     /// The cgroup with the filter. `job` is the name of the job's cgroups.
     #[must_use]
     pub fn bound(&self, job: &str) -> LimitGroup {
-        let minors: Vec<u32> = self.gpus.iter().map(|gpu| gpu.minor).collect();
-        self.hierarchy.bound(job, &minors)
+        let minors: Vec<u32> = self.gpus.iter().filter_map(|gpu| gpu.minor).collect();
+        LimitGroup {
+            devices: self.devices.clone(),
+            ..self.hierarchy.bound(job, &minors)
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::inventory::gpus::Links;
 
     fn gpu(index: u32, number: u32, minor: Option<u32>) -> FoundGpu {
         FoundGpu {
@@ -132,11 +144,7 @@ mod tests {
             number: Some(number),
             minor,
             uuid: format!("GPU-{index}"),
-            model: String::new(),
-            memory_bytes: 0,
-            address: String::new(),
-            slowed: String::new(),
-            links: Links::default(),
+            ..FoundGpu::default()
         }
     }
 

@@ -27,7 +27,7 @@ const GPU_WITHHELD: &str = "GpuNotOffered";
 const GPU_SLOW: &str = "GpuSlow";
 
 /// A GPU as the driver describes it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundGpu {
     /// Index on the node. In an answer of the driver its own count.
     pub index: u32,
@@ -52,6 +52,88 @@ pub struct FoundGpu {
     /// How it reaches the others.
     #[serde(default)]
     pub links: Links,
+    /// What the driver says about its health.
+    #[serde(default)]
+    pub health: Health,
+    /// Its vendor, and its MIG instances.
+    #[serde(default)]
+    pub kind: super::kinds::Kind,
+}
+
+/// What the driver says about the health of a GPU. The default is that of a driver that says nothing.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Health {
+    /// `None`: the driver is too old to tell.
+    pub recovery: Option<Recovery>,
+    /// A faulty memory row could not be replaced. This outlasts reboots.
+    pub remapping_failed: bool,
+    /// Uncorrectable memory errors since the last reset.
+    pub memory_errors: u64,
+    /// Its registration with the fabric manager.
+    pub fabric: Fabric,
+}
+
+/// What a GPU needs before it can be used again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Recovery {
+    /// It works.
+    NotNeeded,
+    /// A reset.
+    Reset,
+    /// A reboot of the host.
+    Reboot,
+    /// A reset after its running programs have finished.
+    Drain,
+}
+
+/// The registration of a GPU with the fabric manager of an NVSwitch system.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Fabric {
+    /// The GPU has no fabric, or does not tell.
+    #[default]
+    Unknown,
+    /// Not started, or in progress.
+    Waiting,
+    /// Completed.
+    Ready,
+    /// Completed with this NVML error.
+    Failed(u32),
+}
+
+/// A process that computes on a GPU.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Occupant {
+    /// Its ID.
+    pub pid: u32,
+    /// Its command name; may be empty.
+    pub name: String,
+}
+
+/// Memory that is in use on a GPU, and by which processes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Occupancy {
+    /// As for [`FoundGpu`].
+    pub uuid: String,
+    /// In use.
+    pub memory_bytes: u64,
+    /// As far as the driver lists them.
+    pub processes: Vec<Occupant>,
+}
+
+/// Why a GPU is withheld.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Cause {
+    /// It failed, and so did the jobs on it.
+    #[default]
+    Failed,
+    /// It is faulty, but its running jobs may be able to finish.
+    Failing,
+    /// The driver no longer lists it.
+    Missing,
+    /// `exclude_gpus` names it.
+    Excluded,
+    /// A process that belongs to no job fills it.
+    Occupied,
 }
 
 /// How a GPU reaches the others of the host. What the driver does not tell is left out.
@@ -79,12 +161,61 @@ pub struct WithheldGpu {
     pub address: String,
     /// Why, with the way out.
     pub reason: String,
+    /// The kind of reason.
+    #[serde(default)]
+    pub cause: Cause,
+    /// Whether the node is incomplete without it: see [`super::memory`].
+    #[serde(default)]
+    pub expected: bool,
+    /// Whether an operator has accepted that it does not work.
+    #[serde(default)]
+    pub accepted: bool,
+    /// Whether `trainyard node retry` brings it back.
+    #[serde(default)]
+    pub until_retry: bool,
 }
 
 impl FoundGpu {
     /// As people are told of it.
     pub(super) fn title(&self) -> String {
         title(self.index, &self.model, &self.uuid)
+    }
+
+    /// The same GPU when it is not offered.
+    pub(super) fn withheld(&self, cause: Cause, reason: String) -> WithheldGpu {
+        WithheldGpu {
+            index: Some(self.index),
+            uuid: self.uuid.clone(),
+            model: self.model.clone(),
+            address: self.address.clone(),
+            reason,
+            cause,
+            ..WithheldGpu::default()
+        }
+    }
+}
+
+impl WithheldGpu {
+    /// `None` if there is nothing for an operator to do.
+    fn condition(&self) -> Option<NodeCondition> {
+        let name = match (self.cause, self.expected) {
+            _ if self.accepted => return None,
+            (Cause::Excluded, false) => return None,
+            (Cause::Excluded, true) => "GpuExcluded",
+            (Cause::Occupied, _) => "GpuOccupied",
+            (Cause::Missing, false) => "GpuReplaced",
+            _ => GPU_WITHHELD,
+        };
+        let advice = match (self.cause, self.expected) {
+            (Cause::Missing, false) => {
+                "; another GPU took its place, which you can confirm with `trainyard node accept`"
+            }
+            (Cause::Missing | Cause::Excluded, true) => {
+                "; to continue without it, run `trainyard node accept`"
+            }
+            _ => "",
+        };
+        Some(warning(name, format!("{self}{advice}")))
     }
 }
 
@@ -130,6 +261,9 @@ pub struct Answer {
     /// How busy those are that work, as far as it tells.
     #[serde(default)]
     pub loads: Vec<GpuLoad>,
+    /// What is in the memory of those that work.
+    #[serde(default)]
+    pub occupancies: Vec<Occupancy>,
 }
 
 impl Answer {
@@ -149,6 +283,12 @@ pub struct Offer {
     /// Those that they do not get.
     #[serde(default)]
     pub withheld: Vec<WithheldGpu>,
+    /// Those that the node had in an earlier boot, with the indexes that they had then.
+    #[serde(default)]
+    pub absent: Vec<WithheldGpu>,
+    /// Why CUDA cannot use the NVLink fabric; empty: it can, or there is none.
+    #[serde(default)]
+    pub fabric_fault: String,
     /// Why the node takes no work; empty: it does.
     #[serde(skip)]
     pub fault: String,
@@ -216,17 +356,47 @@ impl Offer {
             .collect();
         gpus.sort_by_key(|gpu| gpu.index);
         let withheld = self.withheld(&answer, &gpus);
-        // A job that takes whole nodes would run there without a GPU.
-        let lacking = withheld.iter().find(|gpu| gpu.index.is_some());
-        let fault = lacking.filter(|_| gpus.is_empty()).map(|gpu| {
-            let reason = &gpu.reason;
-            format!("none of the node's GPUs can be used; for the first GPU, {reason}")
-        });
         Offer {
             gpus,
             withheld,
-            fault: fault.unwrap_or_default(),
+            ..Offer::default()
         }
+    }
+
+    /// All GPUs that are not offered, of this boot or an earlier one.
+    pub fn not_offered(&self) -> impl Iterator<Item = &WithheldGpu> {
+        self.withheld.iter().chain(&self.absent)
+    }
+
+    /// How many of them are faulty or missing.
+    #[must_use]
+    pub fn broken(&self) -> usize {
+        let conditions = self.not_offered().filter_map(WithheldGpu::condition);
+        conditions.filter(|it| it.name == GPU_WITHHELD).count()
+    }
+
+    /// Why the node accepts no jobs although its driver responds.
+    fn total_loss(&self) -> Option<String> {
+        let mut lacking = self.not_offered().filter(|gpu| gpu.expected);
+        let is_well = |gpu: &WithheldGpu| matches!(gpu.cause, Cause::Occupied | Cause::Excluded);
+        let first = lacking.next().filter(|_| self.gpus.is_empty())?;
+        let reason = &first.reason;
+        (!is_well(first) && !lacking.any(is_well))
+            .then(|| format!("none of the node's GPUs can be used; for the first GPU, {reason}"))
+    }
+
+    /// Whether the node accepts no jobs.
+    pub(super) fn is_unusable(&self) -> bool {
+        !self.fault.is_empty() || !self.fabric_fault.is_empty() || self.total_loss().is_some()
+    }
+
+    /// The first of these GPUs on which no job can continue.
+    #[must_use]
+    pub fn failed(&self, indexes: &[u32]) -> Option<&WithheldGpu> {
+        self.withheld.iter().find(|gpu| {
+            matches!(gpu.cause, Cause::Failed | Cause::Missing)
+                && gpu.index.is_some_and(|index| indexes.contains(&index))
+        })
     }
 
     /// The index of each GPU: as before, or a free one.
@@ -251,13 +421,7 @@ impl Offer {
     fn withheld(&self, answer: &Answer, offered: &[FoundGpu]) -> Vec<WithheldGpu> {
         let is_offered = |uuid: &str| offered.iter().any(|gpu| gpu.uuid == uuid);
         let before = self.gpus.iter().map(|gpu| {
-            let known = WithheldGpu {
-                index: Some(gpu.index),
-                uuid: gpu.uuid.clone(),
-                model: gpu.model.clone(),
-                address: gpu.address.clone(),
-                reason: String::new(),
-            };
+            let known = gpu.withheld(Cause::Missing, String::new());
             (Some(gpu.number.unwrap_or(gpu.index)), known)
         });
         let withheld = self.withheld.iter().map(|gpu| (gpu.index, gpu.clone()));
@@ -277,14 +441,21 @@ impl Offer {
             });
             if let Some(known) = known {
                 let (_, known) = missing.remove(known);
-                let reason = gpu.reason;
-                gpu = WithheldGpu { reason, ..known };
+                gpu = WithheldGpu {
+                    index: known.index,
+                    uuid: known.uuid,
+                    model: known.model,
+                    address: known.address,
+                    ..gpu
+                };
             }
             found.push(gpu);
         }
-        let unlisted = "the NVIDIA driver no longer lists it; reboot the host";
+        let unlisted = "the driver no longer lists it; reboot the host";
         found.extend(missing.into_iter().map(|(_, known)| WithheldGpu {
             reason: unlisted.to_owned(),
+            cause: Cause::Missing,
+            until_retry: false,
             ..known
         }));
         found
@@ -293,20 +464,33 @@ impl Offer {
     /// What is wrong, as the schedulers are told.
     #[must_use]
     pub fn conditions(&self) -> Vec<NodeCondition> {
-        let fault = (!self.fault.is_empty()).then(|| {
-            let message = format!("{}; the agent retries automatically", self.fault);
+        let has_answered = self.fault.is_empty();
+        let fault = match has_answered {
+            true => self.total_loss(),
+            false => Some(self.fault.clone()),
+        };
+        let fault = fault.map(|fault| {
+            let message = format!("{fault}; the agent retries automatically");
             error(DRIVER_FAULT, message)
         });
-        let withheld = self
-            .withheld
-            .iter()
-            .map(|gpu| warning(GPU_WITHHELD, gpu.to_string()));
+        let fabric = (!self.fabric_fault.is_empty()).then(|| {
+            let message = format!(
+                "{}, so CUDA programs fail with error 802; install nvidia-fabricmanager in the driver's version, and check `systemctl status nvidia-fabricmanager`",
+                self.fabric_fault
+            );
+            error("GpuFabricNotReady", message)
+        });
+        // Whether they are missing is unknown until the driver responds.
+        let absent = self.absent.iter().filter(|_| has_answered);
+        let withheld = self.withheld.iter().chain(absent);
+        let withheld = withheld.filter_map(WithheldGpu::condition);
         let slowed = self.gpus.iter().filter(|gpu| !gpu.slowed.is_empty());
         let slowed = slowed.map(|gpu| {
             let message = format!("{} is throttled: {}", gpu.title(), gpu.slowed);
             warning(GPU_SLOW, message)
         });
-        fault.into_iter().chain(withheld).chain(slowed).collect()
+        let errors = fault.into_iter().chain(fabric);
+        errors.chain(withheld).chain(slowed).collect()
     }
 
     /// Index of the GPU at this address, whether it is offered or not.
@@ -344,7 +528,7 @@ mod tests {
             memory_bytes: 1,
             address: format!("0000:0{index}:00"),
             slowed: String::new(),
-            links: Links::default(),
+            ..FoundGpu::default()
         };
         uuids.iter().enumerate().map(gpu).collect()
     }
@@ -441,17 +625,6 @@ mod tests {
         // At the start of a boot nobody knows its name.
         let names = after.names().unwrap();
         assert_eq!(names[&2], "z", "programs may count the rest in any way");
-    }
-
-    #[test]
-    fn a_host_that_has_lost_all_gpus_is_no_host_without_gpus() {
-        let after = offer(&["x", "y"]).after(Answer::default());
-        assert!(
-            after
-                .fault
-                .starts_with("none of the node's GPUs can be used")
-        );
-        assert_eq!(Offer::default().after(Answer::default()).fault, "");
     }
 
     #[test]

@@ -1,12 +1,10 @@
-//! Finds GPUs in the kernel's device lists, which need no NVIDIA driver and are the only source for AMD GPUs.
+//! Finds GPUs in the kernel's device lists, which need no NVIDIA driver.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Where the kernel describes PCI devices.
 pub(super) const PCI_DEVICES: &str = "/sys/bus/pci/devices";
-/// Where it describes AMD's GPUs, and the processors beside them.
-pub(super) const KFD_NODES: &str = "/sys/class/kfd/kfd/topology/nodes";
 
 const NVIDIA: &str = "0x10de";
 /// Display controllers, 3D controllers among them.
@@ -26,14 +24,6 @@ pub(super) fn nvidia_gpus(devices: &Path) -> Option<usize> {
     };
     let devices = fs::read_dir(devices).ok()?;
     Some(devices.flatten().filter(|d| is_one(&d.path())).count())
-}
-
-/// How many GPUs of AMD the host has.
-pub(super) fn amd_gpus(nodes: &Path) -> usize {
-    let nodes = fs::read_dir(nodes).into_iter().flatten().flatten();
-    let ids = nodes.filter_map(|node| fs::read_to_string(node.path().join("gpu_id")).ok());
-    // A processor has the id 0.
-    ids.filter(|id| !matches!(id.trim(), "" | "0")).count()
 }
 
 /// The NUMA node of a device. The kernel says -1 where it does not know.
@@ -83,16 +73,6 @@ mod tests {
         std::os::unix::fs::symlink("../../drivers/vfio-pci", link).unwrap();
         assert_eq!(nvidia_gpus(dir.path()), Some(1), "the other is a guest's");
         assert_eq!(nvidia_gpus(&dir.path().join("none")), None);
-    }
-
-    #[test]
-    fn processors_are_no_gpus_of_amd() {
-        let dir = tempfile::tempdir().unwrap();
-        for (node, id) in [("0", "0\n"), ("1", "51110\n"), ("2", "3027\n")] {
-            device(dir.path(), node, &[("gpu_id", id)]);
-        }
-        assert_eq!(amd_gpus(dir.path()), 2);
-        assert_eq!(amd_gpus(&dir.path().join("none")), 0);
     }
 
     #[test]

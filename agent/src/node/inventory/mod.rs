@@ -4,14 +4,24 @@
 //! loads in a helper process because it can hang with a broken driver and would add to the agent's memory. [`driver`] queries it, and
 //! [`gpus`] decides what to offer. Must never fail: a node without GPUs, or with a hung driver, is still a node.
 
+pub mod access;
+mod amd;
 mod devices;
 pub mod driver;
 pub mod filter;
 pub mod gpus;
+mod health;
 pub mod image;
 mod kernel;
 pub mod kernel_log;
+pub mod kinds;
+mod memory;
+mod mig;
 mod nvml;
+pub(crate) mod poller;
+pub mod withheld;
+mod withholding;
+mod xid;
 
 use std::path::Path;
 use std::sync::LazyLock;
@@ -27,6 +37,7 @@ use crate::process::helper::Helper;
 
 use filter::GpuFilter;
 use gpus::FoundGpu;
+pub(crate) use health::CudaRequest;
 pub(crate) use nvml::NvmlRequest;
 
 /// Longest that somebody waits for the driver who only wants to see what there is.
@@ -98,6 +109,7 @@ pub fn collect(options: &Options<'_>) -> Inventory {
         topology: options.topology.to_owned(),
         labels: options.labels.clone(),
         isolation_gaps: Vec::new(),
+        withheld_gpus: Vec::new(),
     }
 }
 
@@ -155,6 +167,7 @@ fn to_proto(gpu: FoundGpu) -> Gpu {
         nvlinks: gpu.links.nvlinks,
         pcie_switch: gpu.links.pcie_switch,
         numa_node: gpu.links.numa_node,
+        ..Gpu::default()
     }
 }
 

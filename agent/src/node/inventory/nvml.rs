@@ -5,19 +5,19 @@
 use std::path::{Path, PathBuf};
 
 use nvml_wrapper::bitmasks::device::ThrottleReasons;
-use nvml_wrapper::enum_wrappers::device::{
-    EccCounter, MemoryError, P2pCapabilitiesIndex, P2pStatus, TemperatureSensor,
-};
+use nvml_wrapper::enum_wrappers::device::{P2pCapabilitiesIndex, P2pStatus, TemperatureSensor};
 use nvml_wrapper::error::NvmlError;
 use nvml_wrapper::{Device, Nvml};
 use serde::{Deserialize, Serialize};
 
-use super::gpus::{Answer, FoundGpu, GpuLoad, Links, WithheldGpu};
-use super::kernel::{self, KFD_NODES, PCI_DEVICES};
+use super::gpus::{Answer, Cause, FoundGpu, GpuLoad, Links, Occupancy, WithheldGpu};
+use super::health;
+use super::kernel::{self, PCI_DEVICES};
+use super::{amd, mig};
 use crate::process::helper::{Failure, Request};
 
-/// What [`Device::mig_mode`] says of a GPU that is split.
-const SPLIT: u32 = 1;
+const LOST: &str = "it fell off the bus; reboot the host";
+const NEEDS_RESET: &str = "it needs a reset; run `nvidia-smi --gpu-reset`";
 
 /// Asks for the GPUs by NVIDIA's management library.
 #[derive(Debug, Serialize, Deserialize)]
@@ -40,12 +40,7 @@ impl Request for NvmlRequest {
             Ok((count, nvml)) => ask(&nvml, count),
             Err(error) => unanswered(&error, present),
         };
-        let others = kernel::amd_gpus(Path::new(KFD_NODES));
-        answer.withheld.extend((others > 0).then(|| WithheldGpu {
-            model: format!("AMD ({others})"),
-            reason: "AMD GPUs are not offered: Trainyard supports only NVIDIA GPUs".to_owned(),
-            ..WithheldGpu::default()
-        }));
+        amd::add_to(&mut answer);
         Ok(answer)
     }
 }
@@ -83,11 +78,26 @@ fn ask(nvml: &Nvml, count: u32) -> Answer {
                 answer.gpus.push(gpu);
                 devices.push((index, device));
             }
-            Err(reason) => answer.withheld.push(WithheldGpu { reason, ..known }),
+            Err(reason) => answer.withheld.push(WithheldGpu {
+                // Any other error may pass, and must not stop a job that is still working.
+                cause: match reason.as_str() {
+                    LOST | NEEDS_RESET => Cause::Failed,
+                    _ => Cause::Failing,
+                },
+                reason,
+                ..known
+            }),
         }
     }
     for (gpu, links) in answer.gpus.iter_mut().zip(links(&devices)) {
         gpu.links = links;
+    }
+    for (gpu, (_, device)) in answer.gpus.iter().zip(&devices) {
+        answer.occupancies.push(Occupancy {
+            uuid: gpu.uuid.clone(),
+            memory_bytes: device.memory_info().map_or(0, |memory| memory.used),
+            processes: health::occupants(device),
+        });
     }
     let devices = devices.iter().map(|(_, device)| device);
     let loads = answer.gpus.iter().zip(devices);
@@ -112,16 +122,6 @@ fn look<'n>(
         Err(error @ (NvmlError::GpuLost | NvmlError::ResetRequired)) => return Err(broken(error)),
         Err(_) => 0,
     };
-    if device.mig_mode().is_ok_and(|mode| mode.current == SPLIT) {
-        return Err(split(&device));
-    }
-    // Where GPUs do not count their errors there is nothing to know.
-    let errors = device.total_ecc_errors(MemoryError::Uncorrected, EccCounter::Volatile);
-    if let Ok(count @ 1..) = errors {
-        return Err(format!(
-            "its memory had uncorrectable errors since its last reset ({count} in total); reset it with `nvidia-smi --gpu-reset -i {index}`"
-        ));
-    }
     let minor = match device.minor_number() {
         Ok(minor) => Some(minor),
         Err(
@@ -136,12 +136,14 @@ fn look<'n>(
         index,
         number: Some(index),
         minor,
+        kind: mig::kind(nvml, &device, minor)?,
         uuid: known.uuid.clone(),
         model: known.model.clone(),
         memory_bytes,
         address: known.address.clone(),
         slowed: slowed(&device),
         links: Links::default(),
+        health: health::of(&device),
     };
     Ok((gpu, device))
 }
@@ -164,8 +166,7 @@ fn address(device: &Device<'_>) -> Option<String> {
 
 /// Why a GPU is held back. That it keeps to its power limit is usual and no reason.
 fn slowed(device: &Device<'_>) -> String {
-    let reasons = device.current_throttle_reasons();
-    let reasons = reasons.unwrap_or(ThrottleReasons::empty());
+    let reasons = health::clock_events(device);
     let heat = ThrottleReasons::HW_THERMAL_SLOWDOWN | ThrottleReasons::SW_THERMAL_SLOWDOWN;
     if reasons.intersects(heat) {
         "it is too hot; check its cooling".to_owned()
@@ -178,27 +179,10 @@ fn slowed(device: &Device<'_>) -> String {
 
 fn broken(error: NvmlError) -> String {
     match error {
-        NvmlError::GpuLost => "it fell off the bus; reboot the host".to_owned(),
-        NvmlError::ResetRequired => "it needs a reset; run `nvidia-smi --gpu-reset`".to_owned(),
+        NvmlError::GpuLost => LOST.to_owned(),
+        NvmlError::ResetRequired => NEEDS_RESET.to_owned(),
         error => format!("the NVIDIA driver cannot query it: {error}"),
     }
-}
-
-/// Names the parts of a GPU: a program sees one of them at a time, so that the GPU is not what a job expects.
-fn split(device: &Device<'_>) -> String {
-    let parts = (0..device.mig_device_count().unwrap_or(0)).filter_map(|index| {
-        let name = device.mig_device_by_index(index).ok()?.name().ok()?;
-        // `NVIDIA A100-SXM4-40GB MIG 1g.5gb`
-        Some(name.rsplit(' ').next().unwrap_or_default().to_owned())
-    });
-    let parts: Vec<String> = parts.collect();
-    let parts = match parts.as_slice() {
-        [] => String::new(),
-        parts => format!(" ({})", parts.join(", ")),
-    };
-    format!(
-        "it is split into MIG devices{parts}, which are not offered; run `nvidia-smi -mig 0` to use it as one GPU"
-    )
 }
 
 /// How each GPU is linked to the others. What cannot be found out is left out: jobs run without it.

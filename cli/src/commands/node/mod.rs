@@ -1,5 +1,8 @@
-//! `trainyard node`: list, show, top, drain, undrain, reserve, release, retry, lost, exec, delete, token.
+//! `trainyard node`: list, show, top, test, drain, undrain, accept, reserve, release, retry, lost, exec, delete, token.
 
+mod acceptance;
+mod gpu_kinds;
+pub(crate) mod hardware;
 pub(crate) mod reservation;
 
 use clap::{Args, Subcommand};
@@ -22,7 +25,7 @@ use crate::output::table::{Details, Table};
 use crate::output::text::{age, bytes, ids, last_segment, now, short, time};
 use crate::remote_exec::{self, ExecTarget, StreamArgs};
 use crate::wait::deletion;
-use reservation::{DrainArgs, ReleaseArgs, ReserveArgs};
+use reservation::{DrainArgs, ReleaseArgs, ReserveArgs, UndrainArgs};
 
 /// Columns that a narrow terminal can do without, the first ones first.
 const OPTIONAL_COLUMNS: [&str; 4] = ["CLASS", "MEMORY", "CPUS", "NETWORK"];
@@ -36,15 +39,25 @@ pub(crate) enum Command {
     Show(NameArg),
     /// Show the current CPU, memory and GPU usage of nodes
     Top(ListArgs),
-    /// Drain a node for maintenance: no new jobs start on it until you undrain it
+    /// Test nodes with short jobs: CUDA on each GPU, containers, storage, and all-reduce bandwidth between pairs of nodes
+    ///
+    /// The nodes can be in the pool, in a cluster, drained or quarantined. Exits with 0 if all nodes passed, 1 if a node failed, and 3 if
+    /// nothing failed but a node was not tested or too much was skipped.
+    Test(acceptance::TestArgs),
+    /// Drain a node, or single GPUs, for maintenance: no new jobs start there until you undrain it
     Drain(DrainArgs),
-    /// Allow jobs to start on a drained node again
-    Undrain(NameArg),
+    /// Allow jobs to start on a drained node or GPU again
+    Undrain(UndrainArgs),
+    /// Accept a node's hardware as it is now: stop expecting GPUs and InfiniBand ports that are missing, replaced or broken
+    ///
+    /// Jobs that take whole nodes start on the node again, with the GPUs that are left. A class that is derived from the hardware changes
+    /// accordingly.
+    Accept(NameArg),
     /// Reserve a node for a period, for maintenance or for one workspace. Other jobs do not start if they would run into the reservation
     Reserve(ReserveArgs),
     /// Remove reservations from a node
     Release(ReleaseArgs),
-    /// Retry the setup of an unusable node, or try again to power it on
+    /// Retry the setup of an unusable node, try again to power it on, or offer its GPUs again after a reset
     Retry(NameArg),
     /// Declare that an unresponsive node is powered off or its tasks are dead, so that its jobs restart now
     ///
@@ -126,9 +139,11 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
         Command::Token(command) => {
             return join_token::run(context, JoinTokenKind::Node, command).await;
         }
+        Command::Test(args) => return acceptance::run(context, args).await,
         Command::Top(args) => top::nodes(context, args.filter).await?,
         Command::Drain(args) => reservation::drain(context, &args).await?,
-        Command::Undrain(args) => reservation::undrain(context, &args.name).await?,
+        Command::Undrain(args) => reservation::undrain(context, &args).await?,
+        Command::Accept(args) => hardware::accept(context, &args.name).await?,
         Command::Reserve(args) => reservation::reserve(context, &args).await?,
         Command::Release(args) => reservation::release(context, &args).await?,
         Command::Retry(args) => {
@@ -217,7 +232,9 @@ fn power(node: &Node) -> String {
 fn gpus(inventory: &Inventory) -> String {
     match inventory.gpu_source() {
         GpuSource::Declared => format!("{} (declared)", inventory.gpus.len()),
-        GpuSource::Nvml | GpuSource::Unspecified => inventory.gpus.len().to_string(),
+        GpuSource::Nvml | GpuSource::Kfd | GpuSource::Unspecified => {
+            inventory.gpus.len().to_string()
+        }
     }
 }
 
@@ -333,6 +350,7 @@ fn details(node: &Node, now: &Timestamp) -> String {
                     .map(|error| format!("{}: {}", error.code, error.message))
             }),
         )
+        .add("Last test", acceptance::last_test(node, now))
         .add("Power", power(node))
         .add_all(
             "Exports",
@@ -360,10 +378,12 @@ fn details(node: &Node, now: &Timestamp) -> String {
                 } else {
                     format!(", {}", bytes(gpu.memory_bytes))
                 };
-                let links = links(gpu);
+                let links = gpu_kinds::card(gpu) + &links(gpu);
                 format!("{}: {}{memory}{links} ({})", gpu.index, gpu.model, gpu.uuid)
             }),
         )
+        .add_all("GPU sharing", gpu_kinds::sharing(&inventory))
+        .add_all("Withheld GPU", hardware::lines(node))
         .add_all("GPU filter", gpu_filter(&inventory))
         .add("CPUs", inventory.cpus.to_string())
         .add("Memory", bytes(inventory.memory_bytes))

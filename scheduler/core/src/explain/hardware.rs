@@ -4,12 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trainyard_proto::v1::{
-    Blocker, Cluster, JobSpec, NoSuitableNodes, Node, NodeSelector, ParameterSweep, blocker::Reason,
+    Blocker, Cluster, Gpu, JobSpec, NoSuitableNodes, Node, NodeSelector, ParameterSweep,
+    blocker::Reason,
 };
 use trainyard_shared::job::accessors::clusters;
+use trainyard_shared::job::gpu_sharing::{self, WantedGpus};
 use trainyard_shared::job::hardware::{self, NodePattern, Requirement, Requirements};
 use trainyard_shared::job::sweep;
 use trainyard_shared::names::{WorkspaceName, last_segment};
+use trainyard_shared::text::plural;
 use trainyard_shared::validate::FieldViolation;
 
 use crate::explain::phrases::amount;
@@ -27,6 +30,10 @@ const MAX_CHECKED: usize = 64;
 const REMEDY: &str =
     "change the requirements or the cluster, or ask an administrator for suitable nodes";
 
+/// For a job that takes whole nodes and finds only nodes with GPUs that are out of service.
+pub(super) const INCOMPLETE_REMEDY: &str = "request a number of GPUs (`--gpus N`) instead of whole nodes, or wait until the GPUs are back in service \
+    or an operator runs `trainyard node accept`; `trainyard node list` shows why they are out of service";
+
 impl State {
     /// Why a new job, or a job of a new array, could never start on its clusters with its hardware requirements. The leader asks before it
     /// proposes the job; clusters that do not exist are refused when it is applied.
@@ -36,7 +43,9 @@ impl State {
         spec: &JobSpec,
         sweep: Option<&ParameterSweep>,
     ) -> Option<FieldViolation> {
-        if !hardware::is_selective(spec) || self.level < Level::HARDWARE_CHOICE {
+        let may_lack_cards = WantedGpus::of(spec).is_several() && !self.indexes.divided.is_empty();
+        if !(hardware::is_selective(spec) || may_lack_cards) || self.level < Level::HARDWARE_CHOICE
+        {
             return None;
         }
         let find = |id: &str| {
@@ -77,7 +86,11 @@ impl State {
         named: &[&Cluster],
         spec: &JobSpec,
     ) -> Option<FieldViolation> {
-        let is_unfit = |cluster: &&Cluster| Selection::new(self, cluster).excludes(Some(spec));
+        let is_unfit = |cluster: &&Cluster| {
+            Selection::new(self, cluster)
+                .after_repairs()
+                .excludes(Some(spec))
+        };
         if named.is_empty() || !named.iter().all(is_unfit) {
             return None;
         }
@@ -108,7 +121,14 @@ impl State {
         if !selection.excludes(Some(spec)) {
             return None;
         }
-        let (field, message) = self.shortage(&[cluster], spec);
+        let (field, mut message) = self.shortage(&[cluster], spec);
+        let mut remedy = REMEDY.to_owned();
+        if hardware::takes_whole_nodes(spec)
+            && let Some(lacking) = self.gpus_out_of_service(cluster)
+        {
+            message = format!("{message}; {lacking}");
+            INCOMPLETE_REMEDY.clone_into(&mut remedy);
+        }
         let reason = NoSuitableNodes {
             wanted: capacity::fewest_nodes(spec),
             suitable: selection.most_nodes(spec),
@@ -117,8 +137,23 @@ impl State {
         };
         Some(Blocker {
             reason: Some(Reason::NoSuitableNodes(reason)),
-            remedy: REMEDY.to_owned(),
+            remedy,
         })
+    }
+
+    /// `node a has only 3 of its 4 GPUs in service`, for the first nodes that the cluster has or may hold.
+    pub(super) fn gpus_out_of_service(&self, cluster: &Cluster) -> Option<String> {
+        let nodes = (self.indexes.incomplete.iter()).filter_map(|name| self.nodes.get(name));
+        let may_hold = |node: &Node| node.cluster.is_empty() && self.fit(cluster, node).is_ok();
+        let nodes = nodes.filter(|node| node.cluster == cluster.name || may_hold(node));
+        let describe = |node: &Node| {
+            let offered = node.inventory.as_ref().map_or(0, |it| it.gpus.len());
+            let all = offered + hardware::lacking_gpus(node).count();
+            let name = last_segment(&node.name);
+            format!("node {name} has only {offered} of its {all} GPUs in service")
+        };
+        let parts: Vec<String> = nodes.map(describe).collect();
+        (!parts.is_empty()).then(|| first(parts.into_iter(), LISTED))
     }
 
     /// The key of the requirement that rules out the most nodes, and what the job needs and the clusters have.
@@ -142,6 +177,7 @@ impl State {
         let mut needed = unmet(spec, &all);
         if needed.0.is_empty() {
             needed = Requirements::of(spec);
+            needed.0.retain(|it| !matches!(it, Requirement::AllGpus));
         }
         let field = needed.0.first().map_or("nodeSelector", Requirement::field);
         let mut needs: Vec<String> = needed.0.iter().map(ToString::to_string).collect();
@@ -172,6 +208,12 @@ impl State {
 pub(crate) fn unmet<'a>(spec: &'a JobSpec, nodes: &[&Node]) -> Requirements<'a> {
     let failing = |it: &Requirement<'_>| nodes.iter().filter(|node| !it.is_met_by(node)).count();
     let mut requirements = Requirements::of(spec);
+    let (wanted, stated) = (WantedGpus::of(spec), &requirements.0);
+    let lacks_only_gpus =
+        |node: &&Node| !wanted.allows(node) && stated.iter().all(|it| it.is_met_by(node));
+    if nodes.iter().any(lacks_only_gpus) {
+        requirements.0.push(Requirement::UsableGpus(wanted));
+    }
     requirements.0.retain(|it| failing(it) > 0);
     (requirements.0).sort_by_cached_key(|it| std::cmp::Reverse(failing(it)));
     requirements
@@ -208,6 +250,9 @@ fn kinds(nodes: &[&Node]) -> String {
         let gpus = inventory.gpus.len();
         let kind = match inventory.gpus.iter().min_by_key(|gpu| gpu.memory_bytes) {
             None => "no GPU".to_owned(),
+            Some(_) if inventory.gpus.iter().any(|gpu| gpu.card.is_some()) => {
+                divided_kind(&inventory.gpus)
+            }
             Some(gpu) => match hardware::memory_gb(gpu) {
                 // The agent reports this model for GPUs that are configured instead of detected.
                 0 if gpu.model == "declared" => {
@@ -231,6 +276,24 @@ fn kinds(nodes: &[&Node]) -> String {
         ),
     };
     format!("{}; {labels}", first(kinds, LISTED))
+}
+
+/// `2 cards offered as 1 × A100 MIG 3g.20gb of 21 GB + 4 × A100 of 43 GB`.
+fn divided_kind(gpus: &[Gpu]) -> String {
+    let mut counts: BTreeMap<(u64, &str), usize> = BTreeMap::new();
+    for gpu in gpus {
+        let kind = (hardware::memory_gb(gpu), gpu.model.as_str());
+        *counts.entry(kind).or_default() += 1;
+    }
+    let parts = counts.iter().map(|((memory, model), count)| match memory {
+        0 => format!("{count} × {model}"),
+        memory => format!("{count} × {model} of {memory} GB"),
+    });
+    let cards = plural::count(gpu_sharing::cards(gpus) as u64, "card");
+    format!(
+        "{cards} offered as {}",
+        parts.collect::<Vec<_>>().join(" + ")
+    )
 }
 
 /// The first entries of a list, with commas between them.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trainyard_proto::store::v1::StartNode;
 use trainyard_proto::v1::{Attempt, AttemptNode, AttemptNodePhase, JobSpec, Node, NodeState};
+use trainyard_shared::job::gpu_sharing::{self, WantedGpus};
 
 use crate::model::gpu_choice;
 use crate::model::job::node_is_involved;
@@ -122,8 +123,12 @@ pub(crate) fn has(part: Part, free: &Free) -> bool {
 }
 
 /// Takes such a part, which there must be, out of what is free of the node.
-pub(crate) fn take(part: Part, node: &Node, free: &mut Free) -> StartNode {
-    let gpus = if part.whole_node {
+pub(crate) fn take(part: Part, wanted: WantedGpus<'_>, node: &Node, free: &mut Free) -> StartNode {
+    let gpus = if let Some(all) = gpu_sharing::divided(node) {
+        let chosen = gpu_choice::choose_divided(all, &free.gpus, wanted);
+        free.gpus.retain(|gpu| !chosen.contains(gpu));
+        chosen
+    } else if part.whole_node {
         std::mem::take(&mut free.gpus)
     } else {
         let all = node.inventory.as_ref().map_or(&[][..], |i| &i.gpus);
@@ -143,8 +148,16 @@ pub(crate) fn take(part: Part, node: &Node, free: &mut Free) -> StartNode {
 /// Whether exactly this part of the node is free and is what the job asked for.
 pub(crate) fn fits(spec: &JobSpec, node: &Node, free: &Free, part: &StartNode) -> bool {
     let wanted = Part::of(spec);
+    let (divided, gpus) = (gpu_sharing::divided(node), WantedGpus::of(spec));
     if wanted.whole_node {
-        return part.whole_node && free.whole_node && part.gpus == gpu_indexes(node);
+        let mut all = gpu_indexes(node);
+        if let Some(divided) = divided {
+            all = gpu_choice::choose_divided(divided, &all, gpus);
+        }
+        return part.whole_node && free.whole_node && part.gpus == all;
+    }
+    if divided.is_some_and(|all| !gpu_choice::is_usable(all, &part.gpus, gpus)) {
+        return false;
     }
     let distinct: BTreeSet<u32> = part.gpus.iter().copied().collect();
     !part.whole_node

@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 
 use trainyard_proto::v1::Gpu;
 use trainyard_shared::job::gpu_links::{Closeness, closeness, in_order};
+use trainyard_shared::job::gpu_sharing::WantedGpus;
 
 /// With more free GPUs the first are taken, since the work grows with their third power. Hosts have 16 at most.
 const MAX_GPUS: usize = 64;
@@ -36,6 +37,35 @@ pub(crate) fn choose(all: &[Gpu], free: &[u32], wanted: usize) -> Vec<u32> {
         closeness(one, other)
     });
     ordered.into_iter().map(|gpu| gpu.index).collect()
+}
+
+/// The same on a node with MIG instances or replicas: the cards with the fewest jobs come first, then instances, then the smallest.
+pub(crate) fn choose_divided(all: &[Gpu], free: &[u32], wanted: WantedGpus<'_>) -> Vec<u32> {
+    let is_free = |gpu: &&Gpu| free.contains(&gpu.index);
+    let mut candidates = wanted.candidates(all.iter().filter(is_free));
+    let Some(count) = wanted.count.map(|count| count as usize) else {
+        return candidates.iter().map(|gpu| gpu.index).collect();
+    };
+    let rank = |gpu: &Gpu| {
+        let siblings = all
+            .iter()
+            .filter(|it| it.replicas > 0 && it.card == gpu.card);
+        let jobs = siblings.filter(|it| !is_free(it)).count();
+        (jobs, gpu.mig_profile.is_empty(), gpu.memory_bytes)
+    };
+    candidates.sort_by_cached_key(|gpu| rank(gpu));
+    let best = candidates.first().map(|gpu| rank(gpu));
+    let equals = candidates.partition_point(|gpu| Some(rank(gpu)) == best);
+    candidates.truncate(equals.max(count));
+    candidates.sort_by_key(|gpu| gpu.card.unwrap_or(gpu.index));
+    let indexes: Vec<u32> = candidates.iter().map(|gpu| gpu.index).collect();
+    choose(all, &indexes, count)
+}
+
+/// Whether a job may hold exactly these GPUs of a node with MIG instances or replicas.
+pub(crate) fn is_usable(all: &[Gpu], held: &[u32], wanted: WantedGpus<'_>) -> bool {
+    let gpus = all.iter().filter(|gpu| held.contains(&gpu.index));
+    wanted.candidates(gpus).len() == held.len()
 }
 
 /// GPUs that a job could get.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::Replacement;
+use trainyard_shared::job::gpu_sharing::WantedGpus;
 use trainyard_shared::job::hardware::Requirements;
 
 use crate::model::attempt::{is_vacant, may_take, replaceable};
@@ -49,6 +50,8 @@ pub(super) fn replacements(
         let claimed = claimed(state, cluster);
         let places = replaceable(attempt);
         let requirements = Requirements::of(spec);
+        let gpus = WantedGpus::of(spec);
+        let lacking = room.without_usable_gpus(gpus);
         let suits = |node: &str| {
             state
                 .nodes
@@ -63,10 +66,11 @@ pub(super) fn replacements(
                         && !taken.contains(node)
                         && reserved.allows(&job.name, length.limit, node)
                         && suits(node)
+                        && !lacking.contains(&node)
                         && !claimed.contains(node)
                 };
                 let node = room
-                    .place(&job.name, &one, now.seconds, length, allowed)?
+                    .place(&job.name, &one, gpus, now.seconds, length, allowed)?
                     .into_iter()
                     .next()?;
                 Some((lost, node))
@@ -91,7 +95,7 @@ fn someone_waits(state: &State, cluster: &str) -> bool {
         return false;
     };
     let bounds = ClusterSize::of(state, held);
-    if state.indexes.selective.contains_key(cluster) {
+    if !state.indexes.incomplete.is_empty() || state.indexes.selective.contains_key(cluster) {
         let selection = Selection::new(state, held);
         let queue = state.indexes.queues.get(cluster).into_iter().flatten();
         let mut specs = queue.filter_map(|(_, job)| job.model().spec.as_ref());

@@ -5,6 +5,7 @@
 //! classes, so that it can be resolved again whenever they change.
 
 use trainyard_proto::v1::{Cluster, Gpu, ImageReference, Inventory, Node, NodeClass};
+use trainyard_shared::job::gpu_sharing;
 use trainyard_shared::names::last_segment;
 
 use crate::model::capacity::{self, Part};
@@ -146,9 +147,15 @@ fn matches(class: &NodeClass, inventory: Option<&Inventory>) -> bool {
         return false;
     };
     let model = wanted.gpu_model.to_lowercase();
+    // A GPU that is out of service counts, even if its model was never known.
+    let lacking = inventory.withheld_gpus.iter().filter(|it| it.expected);
+    let lacking = lacking.map(|it| it.gpu.clone().unwrap_or_default());
+    let all: Vec<Gpu> = inventory.gpus.iter().cloned().chain(lacking).collect();
+    let is_unknown = |gpu: &&Gpu| gpu.model.is_empty() && !inventory.gpus.contains(gpu);
+    let mut known = all.iter().filter(|gpu| !is_unknown(gpu)).peekable();
     let has_model = |gpu: &Gpu| gpu.model.to_lowercase().contains(&model);
-    let gpus = u32::try_from(inventory.gpus.len()).unwrap_or(u32::MAX);
-    (model.is_empty() || (gpus > 0 && inventory.gpus.iter().all(has_model)))
+    let gpus = u32::try_from(gpu_sharing::cards(&all)).unwrap_or(u32::MAX);
+    (model.is_empty() || (known.peek().is_some() && known.all(has_model)))
         && wanted.gpu_count.is_none_or(|count| count == gpus)
         && inventory.cpus >= wanted.min_cpus
         && inventory.memory_bytes >= wanted.min_memory_bytes

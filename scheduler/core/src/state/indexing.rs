@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use trainyard_proto::v1::{ExecutionState, Job, ProvisioningState};
 use trainyard_shared::job::accessors::has_ended;
+use trainyard_shared::job::gpu_sharing;
+use trainyard_shared::job::hardware::lacking_gpus;
 
 use crate::model::attempt::missing_nodes;
 use crate::model::capacity::Holding;
@@ -235,10 +237,20 @@ impl State {
             } else {
                 self.indexes.reserved.remove(&name);
             }
+            if node.is_some_and(|node| lacking_gpus(node).next().is_some()) {
+                self.indexes.incomplete.insert(name.clone());
+            } else {
+                self.indexes.incomplete.remove(&name);
+            }
             if node.is_some_and(|node| node.quarantine.is_some()) {
                 self.indexes.quarantined.insert(name.clone());
             } else {
                 self.indexes.quarantined.remove(&name);
+            }
+            if node.and_then(gpu_sharing::divided).is_some() {
+                self.indexes.divided.insert(name.clone());
+            } else {
+                self.indexes.divided.remove(&name);
             }
             let Some(node) = node.filter(|node| !node.cluster.is_empty()) else {
                 continue;
@@ -258,6 +270,8 @@ impl State {
         self.indexes.fleets.clear();
         self.indexes.reserved.clear();
         self.indexes.quarantined.clear();
+        self.indexes.incomplete.clear();
+        self.indexes.divided.clear();
         let names: Vec<String> = self.nodes.keys().cloned().collect();
         for name in names {
             self.nodes.touch(&name);

@@ -8,7 +8,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use trainyard_proto::v1::{Cluster, JobSpec, Node, NodeSelector};
-use trainyard_shared::job::hardware::{Requirements, is_selective, least_gpu_memory_gb};
+use trainyard_shared::job::gpu_sharing::WantedGpus;
+use trainyard_shared::job::hardware::{
+    Requirement, Requirements, is_selective, least_gpu_memory_gb, takes_whole_nodes,
+};
 
 use crate::model::capacity::{self, Part, count};
 use crate::rules::scaling;
@@ -26,8 +29,12 @@ pub(crate) struct Selection<'a> {
 
 #[derive(Debug, Clone, Default)]
 struct Known {
-    /// By least GPU memory and selector.
-    supplies: BTreeMap<u32, HashMap<NodeSelector, Arc<Supply>>>,
+    /// By least GPU memory, number of GPUs (where the cluster can have nodes with divided cards), need of all GPUs, and selector.
+    supplies: BTreeMap<(u32, Option<u32>, bool), HashMap<NodeSelector, Arc<Supply>>>,
+    /// Whether the cluster can have nodes with divided cards.
+    has_divided: Option<bool>,
+    /// The same for nodes with GPUs that are out of service.
+    has_incomplete: Option<bool>,
     count: usize,
 }
 
@@ -97,18 +104,67 @@ impl<'a> Selection<'a> {
 
     /// `None` for a job without requirements.
     pub(crate) fn supply(&self, spec: Option<&JobSpec>) -> Option<Arc<Supply>> {
-        let spec = spec.filter(|spec| is_selective(spec))?;
+        let (spec, has_divided) = (spec?, self.has_divided());
+        let gpus = has_divided.then(|| WantedGpus::of(spec));
+        let needs_all = takes_whole_nodes(spec) && self.has_incomplete();
+        if !is_selective(spec) && !gpus.is_some_and(|it| it.is_several()) && !needs_all {
+            return None;
+        }
         let none = NodeSelector::default();
         let selector = spec.node_selector.as_deref().unwrap_or(&none);
         let known = &mut *self.known.borrow_mut();
-        let supplies = known.supplies.entry(least_gpu_memory_gb(spec)).or_default();
+        let key = (
+            least_gpu_memory_gb(spec),
+            gpus.and_then(|it| it.count),
+            needs_all,
+        );
+        let supplies = known.supplies.entry(key).or_default();
         if let Some(supply) = supplies.get(selector) {
             return Some(Arc::clone(supply));
         }
         known.count += 1;
-        let supply = Arc::new(self.evaluate(&Requirements::of(spec), known.count));
+        let mut requirements = Requirements::of(spec);
+        (requirements.0).retain(|it| needs_all || !matches!(it, Requirement::AllGpus));
+        let supply = Arc::new(self.evaluate(&requirements, known.count));
         supplies.insert(selector.clone(), Arc::clone(&supply));
         Some(supply)
+    }
+
+    /// Whether the cluster has or could get a node with MIG instances or replicas. Asking for several GPUs is then a requirement.
+    fn has_divided(&self) -> bool {
+        let (state, cluster) = (self.state, self.cluster);
+        let can_have = || {
+            let mut nodes = (state.indexes.divided.iter()).filter_map(|name| state.nodes.get(name));
+            nodes.any(|node| node.cluster == cluster.name || self.can_get(node))
+        };
+        !state.indexes.divided.is_empty()
+            && *self
+                .known
+                .borrow_mut()
+                .has_divided
+                .get_or_insert_with(can_have)
+    }
+
+    /// Whether the cluster has or could get a node with GPUs that are out of service. Taking whole nodes is then a requirement.
+    pub(crate) fn has_incomplete(&self) -> bool {
+        let (state, cluster) = (self.state, self.cluster);
+        let can_have = || {
+            let mut nodes =
+                (state.indexes.incomplete.iter()).filter_map(|name| state.nodes.get(name));
+            nodes.any(|node| node.cluster == cluster.name || self.can_get(node))
+        };
+        !state.indexes.incomplete.is_empty()
+            && *self
+                .known
+                .borrow_mut()
+                .has_incomplete
+                .get_or_insert_with(can_have)
+    }
+
+    /// The same selection as if all GPUs were repaired.
+    pub(crate) fn after_repairs(self) -> Self {
+        self.known.borrow_mut().has_incomplete = Some(false);
+        self
     }
 
     fn evaluate(&self, requirements: &Requirements<'_>, id: usize) -> Supply {
@@ -144,15 +200,21 @@ impl<'a> Selection<'a> {
     /// Nodes that the cluster could get without an administrator: from the pool, or from clusters that give nodes back.
     pub(crate) fn obtainable(&self) -> impl Iterator<Item = &'a Node> {
         let (state, cluster) = (self.state, self.cluster);
-        let gives_back = move |holder: &Cluster| {
-            holder.name != cluster.name
-                && (scaling::auto(holder).is_some() || scaling::is_low_priority(holder))
-        };
         let nodes = (self.vacancies() > 0).then(|| state.nodes.values());
-        nodes.into_iter().flatten().filter(move |node| {
-            (node.leaving || state.clusters.get(&node.cluster).is_none_or(gives_back))
-                && node.deletion_time.is_none()
-                && state.fit(cluster, node).is_ok()
-        })
+        (nodes.into_iter().flatten()).filter(move |node| is_available(state, cluster, node))
     }
+
+    fn can_get(&self, node: &Node) -> bool {
+        is_available(self.state, self.cluster, node) && self.vacancies() > 0
+    }
+}
+
+fn is_available(state: &State, cluster: &Cluster, node: &Node) -> bool {
+    let gives_back = |holder: &Cluster| {
+        holder.name != cluster.name
+            && (scaling::auto(holder).is_some() || scaling::is_low_priority(holder))
+    };
+    (node.leaving || state.clusters.get(&node.cluster).is_none_or(gives_back))
+        && node.deletion_time.is_none()
+        && state.fit(cluster, node).is_ok()
 }

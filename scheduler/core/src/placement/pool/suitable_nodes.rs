@@ -44,8 +44,11 @@ impl<'a> SuitableNodes<'a> {
             wanted: Vec::new(),
             lacking: 0,
         };
-        if scaling::auto(cluster).is_none() || !state.indexes.selective.contains_key(&cluster.name)
-        {
+        let indexes = &state.indexes;
+        let is_any_node = !indexes.selective.contains_key(&cluster.name)
+            && indexes.divided.is_empty()
+            && indexes.incomplete.is_empty();
+        if scaling::auto(cluster).is_none() || is_any_node {
             return intake;
         }
         let (bounds, selection) = (

@@ -84,12 +84,15 @@ pub(crate) fn queue_position(
             let names = nodes.map(|(node, _)| &*node.name);
             let unsuitable = walk.selection.unsuitable(waits.job.model().spec.as_ref());
             let names = names.filter(|name| unsuitable.binary_search(name).is_err());
+            let lacking = (walk.room).without_usable_gpus(super::walk::wanted_gpus(&waits));
+            let names = names.filter(|name| !lacking.contains(name));
             avoided.extend(names.filter(|name| all.contains(name)).map(str::to_owned));
-            room.extend(
-                walk.room
-                    .nodes()
-                    .map(|(node, free)| (node.name.to_string(), free)),
-            );
+            room.extend(walk.room.nodes().map(|(node, mut free)| {
+                if lacking.contains(&&*node.name) {
+                    free.gpus = 0;
+                }
+                (node.name.to_string(), free)
+            }));
         }
         let found = walk.next(&waits, &mut admission);
         if !is_asked {

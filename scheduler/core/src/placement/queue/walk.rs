@@ -10,6 +10,7 @@ use prost_types::Timestamp;
 use trainyard_proto::store::v1::StartNode;
 use trainyard_proto::v1::blocker::Reason;
 use trainyard_proto::v1::{Cluster, NodeState};
+use trainyard_shared::job::gpu_sharing::WantedGpus;
 
 use crate::model::capacity::{Part, Shape};
 use crate::placement::nodes::cluster_size::ClusterSize;
@@ -74,6 +75,12 @@ pub(crate) enum Decision {
     NeverFits,
     /// It waits for nodes, or for the jobs before it.
     Waits,
+}
+
+/// What a waiting job asks of the GPUs of each node.
+pub(super) fn wanted_gpus<'a>(waits: &Waiting<'a>) -> WantedGpus<'a> {
+    let spec = waits.job.model().spec.as_ref();
+    spec.map(WantedGpus::of).unwrap_or_default()
 }
 
 impl<'a> Walk<'a> {
@@ -257,7 +264,14 @@ impl<'a> Walk<'a> {
             avoided.extend(self.suspects.last_choices(waits.job.model(), &waits.shape));
             let mut place = |avoided: &[&str]| {
                 let allowed = |node: &str| !avoided.contains(&node);
-                (self.room).place(name, &waits.shape, self.now, waits.length, allowed)
+                (self.room).place(
+                    name,
+                    &waits.shape,
+                    wanted_gpus(waits),
+                    self.now,
+                    waits.length,
+                    allowed,
+                )
             };
             let mut placed = place(&avoided);
             if placed.is_none() && avoided.len() > required {
@@ -276,6 +290,7 @@ impl<'a> Walk<'a> {
     /// requirements, quarantines and reservations count.
     pub(crate) fn avoided(&self, waits: &Waiting<'a>) -> Vec<&'a str> {
         let mut avoided = self.selection.unsuitable(waits.job.model().spec.as_ref());
+        avoided.extend(self.room.without_usable_gpus(wanted_gpus(waits)));
         avoided.extend(self.suspects.closed(waits.job.model()));
         let reserved = self.reserved.against(waits.job.name(), waits.length.limit);
         avoided.extend(reserved.map(|(node, _)| node));

@@ -44,6 +44,10 @@ pub(crate) struct Indexes {
     pub(crate) reserved: BTreeSet<String>,
     /// Nodes that are quarantined or on probation. As up to date as `fleets`.
     pub(crate) quarantined: BTreeSet<String>,
+    /// Nodes with GPUs that are out of service. As up to date as `fleets`.
+    pub(crate) incomplete: BTreeSet<String>,
+    /// Nodes with MIG instances or replicas. As up to date as `fleets`.
+    pub(crate) divided: BTreeSet<String>,
     /// Nodes that no cluster holds.
     pub(crate) pool: BTreeSet<String>,
     /// Jobs whose latest attempt has not ended, and what they hold.

@@ -36,7 +36,9 @@ impl Chaos {
                                 nanos: 0,
                             }
                         }),
+                        gpus_idle_seconds: order.idle_warning_seconds * u32::from(s.d > 50),
                         time_limit_seconds: (s.d > 30).then_some(60),
+                        usage: (s.d > 40).then(|| usage(s.b, s.c)),
                         ..AttemptNodeStatus::default()
                     }),
                 }
@@ -97,7 +99,12 @@ impl Chaos {
                 gpus: (0..u32::from(s.a % 4) * 2)
                     .map(|index| Gpu {
                         index,
+                        uuid: format!("GPU-{}-{index}", s.a % 4),
                         memory_bytes: u64::from(s.a % 4) * 20_000_000_000,
+                        // Pairs of replicas, or of MIG instances for the first card.
+                        card: (s.c % 7 == 3).then_some(index / 2),
+                        replicas: if s.c % 7 == 3 && index > 1 { 2 } else { 0 },
+                        mig_profile: if s.c % 7 == 3 && index < 2 { "1g" } else { "" }.to_owned(),
                         ..Gpu::default()
                     })
                     .collect(),
@@ -134,4 +141,20 @@ impl Chaos {
             shut_down: observed.shut_down,
         }))
     }
+}
+
+/// One step in which a GPU was idle for some of the time.
+fn usage(idle: u8, checkpoint: u8) -> Box<trainyard_proto::v1::AttemptNodeUsage> {
+    let mut usage = Box::<trainyard_proto::v1::AttemptNodeUsage>::default();
+    usage.checkpoint_seconds = checkpoint.into();
+    let curve = usage.curve.insert(Default::default());
+    (curve.step_seconds, curve.end_seconds) = (256, 256.0);
+    curve.points.push(trainyard_proto::v1::UsagePoint {
+        sampled_seconds: 256.0,
+        gpu_percent: Some(50.0),
+        measured_gpu_seconds: 256.0,
+        idle_gpu_seconds: idle.into(),
+        ..Default::default()
+    });
+    usage
 }

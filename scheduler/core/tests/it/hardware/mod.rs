@@ -1,8 +1,10 @@
 //! Jobs with hardware requirements, and jobs that wait in several clusters.
 
 mod clusters;
+mod divided;
 mod random;
 mod requirements;
+mod withheld;
 
 use std::collections::BTreeSet;
 
@@ -40,6 +42,13 @@ pub(crate) fn check_new_allocations(
 ) -> Result<(), String> {
     for job in all_jobs(state) {
         let spec = job.spec.as_ref().unwrap();
+        if job.name.starts_with(trainyard_core::node_tests::EXPERIMENT) {
+            // Such a job has no cluster, and gets its nodes exactly once.
+            if job.attempts.len() != 1 || job.execution_state() == ExecutionState::Queued {
+                return Err(format!("a test job was queued: {job:?}"));
+            }
+            continue;
+        }
         for (.., name) in allocations_of(&job).filter(|it| !before.contains(it)) {
             let node = state.node(&name).unwrap();
             let cluster = spec.cluster.as_ref().unwrap();
@@ -59,7 +68,9 @@ fn suits(spec: &JobSpec, node: &Node) -> bool {
     let least = u64::from(spec.resources_per_node.unwrap_or_default().gpu_memory_gb);
     let gpu = has.gpus.first().cloned().unwrap_or_default();
     let model = gpu.model.to_lowercase();
+    let is_whole = spec.resources_per_node.unwrap_or_default().gpus.is_none();
     gpu.memory_bytes >= least * 1_000_000_000
+        && !(is_whole && has.withheld_gpus.iter().any(|it| it.expected))
         && (selector.gpu_models.is_empty()
             || selector.gpu_models.iter().any(|it| model.contains(it)))
         && selector.labels.iter().all(|it| has.labels.contains(it))

@@ -4,6 +4,7 @@
 //! reserved for waiting jobs. A job gets all of its nodes or none. A job that needs only part of a node goes to the fullest node on which
 //! it fits, so that whole nodes stay free.
 
+mod divided;
 mod earliest_start;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,6 +13,7 @@ use prost_types::Timestamp;
 use trainyard_proto::store::v1::StartNode;
 use trainyard_proto::v1::{EstimateBasis, Node};
 use trainyard_shared::health::effective_start;
+use trainyard_shared::job::gpu_sharing::WantedGpus;
 
 use crate::model::capacity::{self, Free, Part, Shape};
 use crate::model::job::workspace_of;
@@ -304,6 +306,7 @@ impl<'a> FreeCapacity<'a> {
         &mut self,
         job: &'a str,
         shape: &Shape,
+        gpus: WantedGpus<'_>,
         now: i64,
         length: ExpectedRunTime,
         allowed: impl Fn(&str) -> bool,
@@ -319,7 +322,7 @@ impl<'a> FreeCapacity<'a> {
         };
         let taken = chosen
             .into_iter()
-            .filter_map(|index| self.take(index, taken));
+            .filter_map(|index| self.take(index, taken, gpus));
         Some(taken.collect())
     }
 
@@ -362,13 +365,13 @@ impl<'a> FreeCapacity<'a> {
     }
 
     /// Takes a part of a node out of its room.
-    fn take(&mut self, index: usize, taken: Use<'a>) -> Option<StartNode> {
+    fn take(&mut self, index: usize, taken: Use<'a>, gpus: WantedGpus<'_>) -> Option<StartNode> {
         let node = self.node(index)?;
         let free = self
             .taken
             .entry(index)
             .or_insert_with(|| capacity::free(node, self.state.indexes.holdings.get(&node.name)));
-        let part = capacity::take(taken.part, node, free);
+        let part = capacity::take(taken.part, gpus, node, free);
         let left = free.left();
         self.set_free(index, left);
         self.plan_use(index, taken);

@@ -1,0 +1,183 @@
+//! Drains and undrains single GPUs, and passes operators' orders about a node's hardware to its agent.
+//!
+//! A drain moves a GPU out of the node's inventory in the same command, so that no later plan can allocate it. The agent does not know of
+//! drains. What the node remembers of its hardware is the agent's own record.
+
+use std::collections::BTreeSet;
+
+use trainyard_proto::store::v1::ChangeNodeHardware;
+use trainyard_proto::v1::{
+    Gpu, GpuDrain, HardwareAction, Node, NodeState, WithheldGpu, WithheldGpuCause,
+};
+use trainyard_shared::job::gpu_links::{closeness, in_order};
+use trainyard_shared::job::gpu_sharing::card_of;
+
+use crate::apply::context::{Applied, Context, incomplete};
+use crate::model::outcome::{Change, Refusal, Reply};
+use crate::state::State;
+
+/// Most drains of one node. Those of removed GPUs stay until the node's hardware is accepted.
+const MAX_DRAINS: usize = 256;
+
+/// Moves the drained GPUs out of the inventory, and the others back.
+pub(super) fn apply_drains(node: &mut Node) {
+    let Some(inventory) = &mut node.inventory else {
+        return;
+    };
+    let withheld = &mut inventory.withheld_gpus;
+    let was_drained = withheld.extract_if(.., |it| it.cause() == WithheldGpuCause::Drained);
+    let returning: Vec<Gpu> = was_drained.filter_map(|it| it.gpu).collect();
+    if returning.is_empty() && node.gpu_drains.is_empty() {
+        return;
+    }
+    let mut gpus = std::mem::take(&mut inventory.gpus);
+    gpus.extend(returning);
+    gpus.sort_by_key(|gpu| gpu.index);
+    let is_named = |gpu: &&Gpu| node.gpu_drains.iter().any(|drain| drain.uuid == gpu.uuid);
+    let cards: BTreeSet<u32> = gpus
+        .iter()
+        .filter(is_named)
+        .map(|gpu| card_of(gpu.index))
+        .collect();
+    let drained = gpus.extract_if(.., |gpu| cards.contains(&card_of(gpu.index)));
+    withheld.extend(drained.map(|gpu| WithheldGpu {
+        gpu: Some(gpu),
+        cause: WithheldGpuCause::Drained.into(),
+        reason: "an operator has drained it".to_owned(),
+        expected: true,
+        until_retry: false,
+    }));
+    inventory.gpus = in_order(gpus, closeness);
+}
+
+/// The GPUs that the host has now, offered or not.
+fn present(node: &Node) -> impl Iterator<Item = &Gpu> {
+    node.inventory.iter().flat_map(|inventory| {
+        let withheld = inventory.withheld_gpus.iter();
+        let withheld = withheld.filter(|it| it.cause() != WithheldGpuCause::Missing);
+        inventory
+            .gpus
+            .iter()
+            .chain(withheld.filter_map(|it| it.gpu.as_ref()))
+    })
+}
+
+/// The UUID that stands for the card with this index or UUID.
+fn uuid_of(node: &Node, name: &str) -> Result<String, Refusal> {
+    let is_named = |gpu: &&Gpu| {
+        [gpu.index, card_of(gpu.index)]
+            .iter()
+            .any(|it| name.parse() == Ok(*it))
+            || gpu.uuid.eq_ignore_ascii_case(name)
+    };
+    let card = present(node).find(is_named).map(|gpu| card_of(gpu.index));
+    let parts = present(node).filter(|gpu| Some(card_of(gpu.index)) == card);
+    let first = parts.min_by_key(|gpu| gpu.index).map(|gpu| &gpu.uuid);
+    let mut drained = node.gpu_drains.iter().map(|drain| &drain.uuid);
+    let message = match first.or_else(|| drained.find(|uuid| uuid.eq_ignore_ascii_case(name))) {
+        Some(uuid) if !uuid.is_empty() => return Ok(uuid.clone()),
+        Some(_) => format!(
+            "GPU {name} of {} has no known UUID, so it cannot be drained",
+            node.name
+        ),
+        None => format!(
+            "{} has no GPU {name:?}; `trainyard node show` lists the indexes and UUIDs of its GPUs",
+            node.name
+        ),
+    };
+    Err(Refusal::precondition(&node.name, message))
+}
+
+/// The node's drains after the command.
+fn drains_after(
+    node: &Node,
+    command: &ChangeNodeHardware,
+    context: &Context,
+) -> Result<Vec<GpuDrain>, Refusal> {
+    let refuse = |why: &str| {
+        Err(Refusal::precondition(
+            &node.name,
+            format!("{} {why}", node.name),
+        ))
+    };
+    let mut drains = node.gpu_drains.clone();
+    match command.action() {
+        HardwareAction::Unspecified => return Err(incomplete("action")),
+        HardwareAction::DrainGpus => {
+            for name in &command.gpus {
+                let uuid = uuid_of(node, name)?;
+                drains.retain(|drain| drain.uuid != uuid);
+                drains.push(GpuDrain {
+                    uuid,
+                    reason: command.reason.clone(),
+                    time: Some(context.now),
+                });
+            }
+            if drains.len() > MAX_DRAINS {
+                return refuse(
+                    "has too many drained GPUs; `trainyard node accept` forgets those that were removed",
+                );
+            }
+        }
+        HardwareAction::UndrainGpus => {
+            for name in &command.gpus {
+                let uuid = uuid_of(node, name)?;
+                if !node.gpu_drains.iter().any(|drain| drain.uuid == uuid) {
+                    return refuse(&format!(
+                        "has no drain of GPU {name}; run `trainyard node show` to see its GPUs"
+                    ));
+                }
+                drains.retain(|drain| drain.uuid != uuid);
+            }
+        }
+        HardwareAction::Accept if node.state() == NodeState::Lost => {
+            return refuse("is lost, so its hardware is unknown; start its agent first");
+        }
+        HardwareAction::Accept => {
+            drains.retain(|drain| present(node).any(|gpu| gpu.uuid == drain.uuid))
+        }
+    }
+    Ok(drains)
+}
+
+impl State {
+    pub(in crate::apply) fn change_node_hardware(
+        &mut self,
+        context: &mut Context,
+        command: &ChangeNodeHardware,
+    ) -> Applied {
+        let name = &command.name;
+        let node = self
+            .nodes
+            .get(name)
+            .ok_or_else(|| Refusal::not_found(name))?;
+        let drains = drains_after(node, command, context)?;
+        if let Some(node) = self.nodes.get_mut(name) {
+            node.gpu_drains = drains;
+            apply_drains(node);
+            if command.action() == HardwareAction::Accept {
+                node.hardware_orders.get_or_insert_default().accept_epoch = context.index;
+            }
+        }
+        context.changed(Change::Node(name.clone()));
+        context.changed(Change::Desired(name.clone()));
+        context.changed(Change::Placement);
+        let node = self.node(name).ok_or_else(|| incomplete("node"))?;
+        Ok(Reply::Node(Box::new(node)))
+    }
+
+    /// Tells the agent to offer the GPUs again that wait for a retry. Returns whether there are any.
+    pub(super) fn retry_gpus(&mut self, context: &mut Context, name: &str) -> bool {
+        let inventory = self
+            .nodes
+            .get(name)
+            .and_then(|node| node.inventory.as_ref());
+        let any = inventory.is_some_and(|it| it.withheld_gpus.iter().any(|gpu| gpu.until_retry));
+        if any && let Some(node) = self.nodes.get_mut(name) {
+            node.hardware_orders.get_or_insert_default().retry_epoch = context.index;
+            context.changed(Change::Node(name.to_owned()));
+            context.changed(Change::Desired(name.to_owned()));
+        }
+        any
+    }
+}

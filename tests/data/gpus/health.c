@@ -1,0 +1,103 @@
+/* The health and the load of the GPUs, included by nvml.c. A call is unsupported unless a line needs it. In `I*1000+N`, I is a GPU's index.
+ *   recovery I*1000+N  the recovery action: 0 none, 1 reset, 2 reboot, 3 or 4 drain
+ *   remap INDEX        a row remapping has failed
+ *   ecc INDEX          one uncorrected memory error
+ *   fabric STATE       of all GPUs: 1 not started, 2 in progress, 3 completed
+ *   fabric_status N    with this error
+ *   hot INDEX          its clocks are lowered because of heat
+ *   busy I*1000+N      utilisation in percent
+ *   used I*1000+N      used memory in percent
+ *   process INDEX      process 1 computes on it
+ *   replaced INDEX     another card, with another UUID, is in its slot
+ */
+static unsigned recovery[MAX], busy[MAX], used[MAX], fabric, fabric_status;
+static char has_recovery, has_busy, has_used, remap[MAX], ecc[MAX], hot[MAX], process[MAX], replaced[MAX];
+
+static void read_health(const char *word, unsigned number) {
+  unsigned gpu = number / 1000 % MAX, value = number % 1000;
+  if (!strcmp(word, "recovery")) has_recovery = 1, recovery[gpu] = value;
+  if (!strcmp(word, "busy")) has_busy = 1, busy[gpu] = value;
+  if (!strcmp(word, "used")) has_used = 1, used[gpu] = value;
+  if (!strcmp(word, "remap")) remap[number % MAX] = 1;
+  if (!strcmp(word, "ecc")) ecc[number % MAX] = 1;
+  if (!strcmp(word, "hot")) hot[number % MAX] = 1;
+  if (!strcmp(word, "process")) process[number % MAX] = 1;
+  if (!strcmp(word, "replaced")) replaced[number % MAX] = 1;
+  if (!strcmp(word, "fabric")) fabric = number;
+  if (!strcmp(word, "fabric_status")) fabric_status = number;
+}
+
+struct field {
+  unsigned id, scope;
+  long long time, latency;
+  unsigned type, status;
+  union { unsigned number; long long wide; } value;
+};
+
+int nvmlDeviceGetFieldValues(void *handle, int length, struct field *fields) {
+  unsigned gpu = index_of(handle) % MAX;
+  for (struct field *field = fields; field < fields + length; field++) {
+    field->type = 1;
+    field->status = field->id == 145 || (field->id == 230 && has_recovery) ? SUCCESS : NOT_SUPPORTED;
+    field->value.number = field->id == 145 ? remap[gpu] : recovery[gpu];
+  }
+  return SUCCESS;
+}
+
+int nvmlDeviceGetTotalEccErrors(void *handle, unsigned type, unsigned counter, unsigned long long *errors) {
+  *errors = type == 1 && counter == 0 && ecc[index_of(handle) % MAX];
+  return SUCCESS;
+}
+
+struct fabric {
+  unsigned version;
+  unsigned char cluster[16];
+  unsigned status, clique;
+  unsigned char state;
+  unsigned health;
+};
+
+int nvmlDeviceGetGpuFabricInfoV(void *handle, struct fabric *info) {
+  (void)handle;
+  if (info->version != (sizeof *info | 2 << 24)) return 25;
+  info->state = fabric;
+  info->status = fabric_status;
+  return fabric ? SUCCESS : NOT_SUPPORTED;
+}
+
+int nvmlDeviceGetCurrentClocksEventReasons(void *handle, unsigned long long *reasons) {
+  *reasons = hot[index_of(handle) % MAX] ? 0x40 : 0;
+  return SUCCESS;
+}
+
+int nvmlDeviceGetUtilizationRates(void *handle, unsigned *rates) {
+  rates[0] = rates[1] = busy[index_of(handle) % MAX];
+  return has_busy ? SUCCESS : NOT_SUPPORTED;
+}
+
+struct process {
+  unsigned pid;
+  unsigned long long memory;
+  unsigned instance, compute_instance;
+};
+
+int nvmlDeviceGetComputeRunningProcesses_v3(void *handle, unsigned *length, struct process *list) {
+  unsigned room = *length;
+  *length = process[index_of(handle) % MAX];
+  if (room < *length) return 7;
+  if (*length) list[0] = (struct process){1, 1 << 30, -1, -1};
+  return SUCCESS;
+}
+
+struct memory {
+  unsigned version;
+  unsigned long long total, reserved, free, used;
+};
+
+int nvmlDeviceGetMemoryInfo_v2(void *handle, struct memory *memory) {
+  memory->total = is_mig(handle) ? mig_memory(handle) : 80000000000;
+  memory->used = memory->total / 100 * used[index_of(handle) % MAX];
+  memory->free = memory->total - memory->used;
+  memory->reserved = 0;
+  return has_used || is_mig(handle) ? SUCCESS : NOT_SUPPORTED;
+}

@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 use trainyard_shared::job::gpu_sharing::card_of;
 
 use super::amd;
+use super::card::{AmdDevice, Kind};
 use super::gpus::FoundGpu;
-use super::kinds::{Held, Kind};
+use super::kinds::Held;
 use crate::layout::environment::Environment;
 
 const CUDA: &str = "CUDA_VISIBLE_DEVICES";
@@ -70,7 +71,7 @@ impl GpuAccess {
             });
             access.rocr = Some(numbers.collect::<Vec<_>>().join(","));
             access.order = order();
-            access.devices.extend(devices().map(amd::AmdDevice::path));
+            access.devices.extend(devices().map(AmdDevice::path));
             if !held.is_empty() {
                 access.devices.push(amd::KFD.to_owned());
             }
@@ -259,7 +260,7 @@ mod tests {
     fn hip_counts_within_the_gpus_that_rocr_leaves() {
         let card = |index: u32| FoundGpu {
             index,
-            kind: Kind::Amd(amd::AmdDevice {
+            kind: Kind::Amd(AmdDevice {
                 render_minor: 129 + index,
                 ordinal: 1 + index,
             }),

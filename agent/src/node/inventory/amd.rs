@@ -6,11 +6,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use serde::{Deserialize, Serialize};
-
+use super::card::{AmdDevice, Kind};
 use super::gpus::{Answer, FoundGpu, GpuLoad, Links, WithheldGpu};
 use super::kernel::{self, PCI_DEVICES};
-use super::kinds::Kind;
 use crate::os::device_filter::{self, DeviceRange};
 
 /// The compute interface, which all GPUs share. The kernel shows a process only the GPUs whose render nodes it may open.
@@ -33,15 +31,6 @@ const INTEGRATED_TARGETS: [u64; 14] = [
 const INSTINCT_TARGETS: std::ops::Range<u64> = 90400..90600;
 /// A GPU with no more memory is integrated, or only good for a display.
 const DISPLAY_MEMORY_MAX: u64 = 2 << 30;
-
-/// How programs reach an AMD GPU.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AmdDevice {
-    /// The N of `/dev/dri/renderDN`.
-    pub(super) render_minor: u32,
-    /// Its number in `ROCR_VISIBLE_DEVICES` for a process that can open all GPUs, integrated graphics included.
-    pub(super) ordinal: u32,
-}
 
 impl AmdDevice {
     pub(super) fn path(&self) -> String {

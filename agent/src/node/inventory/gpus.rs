@@ -57,7 +57,7 @@ pub struct FoundGpu {
     pub health: Health,
     /// Its vendor, and its MIG instances.
     #[serde(default)]
-    pub kind: super::kinds::Kind,
+    pub kind: super::card::Kind,
 }
 
 /// What the driver says about the health of a GPU. The default is that of a driver that says nothing.

@@ -1,33 +1,18 @@
-//! The kinds of GPU cards, and how a card becomes the GPUs that jobs get: itself, its MIG instances, or its replicas.
+//! How a GPU card becomes the GPUs that jobs get: itself, its MIG instances, or its replicas.
 //!
 //! The offer has one entry per card, so a card that is withheld takes all its instances and replicas with it. Their indexes follow from the
 //! card's index alone (see [`gpu_sharing`]), so they stay the same while other cards or instances come and go.
 
-use serde::{Deserialize, Serialize};
 use trainyard_proto::v1::{Gpu, GpuSource, Inventory};
 use trainyard_shared::job::gpu_sharing::{self, STRIDE};
 
-use super::amd::AmdDevice;
+use super::card::{AmdDevice, Instance, Kind};
 use super::gpus::FoundGpu;
-use super::mig::Instance;
 
 /// Highest value of `gpu_replicas`.
 pub const MAX_REPLICAS: u32 = 32;
 /// Most GPUs that schedulers accept from one node.
 const MAX_GPUS: usize = 256;
-
-/// What a card is.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Kind {
-    /// An NVIDIA GPU that is not split.
-    #[default]
-    Nvidia,
-    /// An NVIDIA GPU in MIG mode, with at least one instance.
-    Mig(Vec<Instance>),
-    /// An AMD GPU.
-    Amd(AmdDevice),
-}
 
 /// Replaces the cards of an inventory by what jobs can get. `found`: the same cards as the driver describes them; empty for declared GPUs.
 pub fn expand(inventory: &mut Inventory, found: &[FoundGpu], replicas: u32) {

@@ -9,11 +9,10 @@ use std::path::Path;
 
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
 use nvml_wrapper::{Device, Nvml};
-use serde::{Deserialize, Serialize};
 use trainyard_shared::job::gpu_sharing::STRIDE;
 
+use super::card::{Capabilities, Instance, Kind};
 use super::gpus::FoundGpu;
-use super::kinds::Kind;
 use crate::os::device_filter::{self, DeviceRange};
 
 /// What [`Device::mig_mode`] reports for a GPU in MIG mode.
@@ -23,28 +22,6 @@ const MINORS: &str = "/proc/driver/nvidia-caps/mig-minors";
 const DEVICES: &str = "/dev/nvidia-caps";
 /// More than the ID of any GPU instance or compute instance.
 const IDS: u32 = 100;
-
-/// One MIG instance.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Instance {
-    /// The ID of its GPU instance, plus 100 times that of its compute instance.
-    pub(super) slot: u32,
-    pub(super) uuid: String,
-    pub(super) profile: String,
-    pub(super) memory_bytes: u64,
-    /// `None`: the driver does not list them.
-    pub(super) capabilities: Option<Capabilities>,
-}
-
-/// The capability devices of an instance.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Capabilities {
-    pub(super) major: u32,
-    /// Minor numbers of the instance's own two devices.
-    pub(super) own: [u32; 2],
-    /// Lowest and highest minor number of all instances that the card can have.
-    pub(super) of_card: (u32, u32),
-}
 
 impl Instance {
     /// Its index on the node.

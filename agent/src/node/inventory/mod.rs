@@ -6,6 +6,7 @@
 
 pub mod access;
 mod amd;
+pub mod card;
 mod devices;
 pub mod driver;
 pub mod filter;

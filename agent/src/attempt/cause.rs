@@ -49,6 +49,10 @@ const KNOWN: &[(&str, &str)] = &[
         "the GPU's memory is full; use a smaller batch size, or request a GPU with more memory",
     ),
     (
+        "system not yet initialized",
+        "CUDA is waiting for the node's fabric manager (error 802); an administrator must install and start nvidia-fabricmanager",
+    ),
+    (
         "no cuda-capable device",
         "the program found no GPU; check that `resourcesPerNode.gpus` requests a GPU and that the image is compatible with the driver",
     ),
@@ -167,7 +171,7 @@ impl Runner {
         if status.exit_code == Some(0) || status.errors.iter().any(Problem::blames_gpu) {
             return;
         }
-        if let Some(fault) = told(&self.reports(), Culprit::Gpu) {
+        if let Some(fault) = told(&self.reports(), Culprit::Gpu).or_else(|| self.driver_fault()) {
             let problem = Problem::gpu(&self.assignment, &fault);
             self.log.line(&problem.error.message);
             self.progress.status.errors.push((&problem.error).into());
@@ -236,8 +240,11 @@ fn is_windows_script(beginning: &[u8]) -> bool {
 fn told(reports: &[(u32, Report)], culprit: Culprit) -> Option<String> {
     reports.iter().find_map(|(gpu, report)| {
         let (of, meaning) = report.meaning()?;
-        let xid = report.xid;
-        let said = || format!("The kernel reported Xid {xid} of GPU {gpu}: {meaning}.");
+        let name = report.name();
+        let said = || match report.of_switch {
+            true => format!("The kernel reported {name}: {meaning}."),
+            false => format!("The kernel reported {name} of GPU {gpu}: {meaning}."),
+        };
         (of == culprit).then(said)
     })
 }
@@ -346,6 +353,8 @@ mod tests {
     fn only_a_fault_of_the_gpu_is_the_gpus() {
         let report = |xid| {
             let report = Report {
+                of_switch: false,
+                is_harmless: false,
                 address: "0000:3b:00".to_owned(),
                 xid,
                 time_ns: 1,

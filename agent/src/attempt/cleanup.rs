@@ -41,6 +41,8 @@ impl Runner {
         (self.orders, self.socket) = (None, None);
         self.end_tasks().await;
         self.say_killed();
+        self.holding = None;
+        self.look_for_broken_gpus().await;
         self.say_gpu_fault();
         self.say_disk_full().await;
         self.forget_unwritten_files();
@@ -84,7 +86,6 @@ impl Runner {
             files.is_left_unchanged = left.as_ref().is_some_and(|left| left.is_unchanged);
             files.left_bytes = left.map(|left| left.bytes);
         });
-        self.look_for_broken_gpus().await;
         self.set_phase(AttemptNodePhase::Cleaned);
     }
 
@@ -110,7 +111,7 @@ impl Runner {
         let own = self.assignment.nodes.get(index);
         if own.is_some_and(|node| !node.gpus.is_empty()) && !self.progress.status.errors.is_empty()
         {
-            self.host.driver.check().await;
+            self.host.driver.check_after_failure().await;
         }
     }
 

@@ -13,6 +13,7 @@
 //! the same step while the tasks keep running under their shims. A runner never decides whether an attempt should exist; it follows its
 //! [`Goal`].
 
+mod binding;
 mod cause;
 mod cleanup;
 pub(crate) mod container;
@@ -21,7 +22,9 @@ mod event;
 mod exception;
 mod exec;
 mod gpus;
+mod hardware;
 mod hooks;
+mod idle_gpus;
 pub(crate) mod log;
 mod memory;
 mod metrics;
@@ -54,6 +57,7 @@ use crate::session::observed::AttemptFiles;
 use crate::storage::removed::Removed;
 use crate::supervisor::reconcile::{AttemptKey, Goal};
 
+pub(crate) use metrics::open_logs;
 use runner::{register_mounts, task_user};
 
 /// A runner at work. Dropping it leaves the tasks running.
@@ -74,10 +78,17 @@ impl Attempt {
             stop: false,
             fence: false,
         });
+        let idle_gpus = idle_gpus::watch(Arc::clone(host), key.clone(), goal.subscribe());
         let runner = runner::Runner::new(Arc::clone(host), key, goal.subscribe(), found);
+        let runner = Box::new(runner);
         Attempt {
             goal,
-            runner: spawn::spawn(Box::new(runner).run()),
+            runner: spawn::spawn(async move {
+                tokio::select! {
+                    () = runner.run() => {}
+                    never = idle_gpus => match never {},
+                }
+            }),
         }
     }
 

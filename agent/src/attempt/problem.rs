@@ -134,6 +134,15 @@ impl Problem {
         Problem::new(GPU_FAULT, format!("{node}: {fault}"), details)
     }
 
+    /// The agent stops the job because one of its GPUs has failed. It has the code of a failed program, for which schedulers look for
+    /// the cause.
+    pub(super) fn gpu_stops_job(assignment: &Assignment, fault: &str) -> Problem {
+        let node = node_name(assignment);
+        let details = vec![detail("node", node.as_str()), detail("cause", GPU_FAULT)];
+        let message = format!("The job was stopped on {node}. {fault}");
+        Problem::new("JobFailed", message, details)
+    }
+
     /// Whether an error that was recorded blames a GPU.
     pub(super) fn blames_gpu(error: &Recorded) -> bool {
         let mut details = error.details.iter();

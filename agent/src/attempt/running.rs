@@ -109,9 +109,10 @@ impl Runner {
         let options = self.spec_options(layout);
         let mut spec = plan.spec(layout, &self.host.confinement, &options);
         self.name_devices(&mut spec.env);
+        spec.binding.clone_from(&self.progress.binding);
         let job = self.assignment.spec.as_ref();
-        let constraints = job.and_then(|job| job.constraints.as_ref());
-        if let Some(constraints) = constraints {
+        launch::flight_recorder::add(job, layout, &mut spec.env);
+        if let Some(constraints) = job.and_then(|job| job.constraints.as_ref()) {
             spec.stop_signal = signals::number(&constraints.stop_signal);
         }
         if spec.stop_signal.is_none() && self.progress.launched {
@@ -192,8 +193,9 @@ impl Runner {
     pub(super) fn bounds(&self, layout: &Layout) -> Vec<LimitGroup> {
         let spec = self.assignment.spec.as_ref();
         let part = spec.and_then(|spec| spec.resources_per_node);
+        let base = self.progress.cgroup_base.as_ref();
         let mut bounds = match &self.host.controllers {
-            Some(controllers) => controllers.bounds(
+            Some(controllers) => crate::os::delegation::of_attempt(controllers, base).bounds(
                 &layout.group_name(),
                 &part.unwrap_or_default(),
                 most_processes(),
@@ -212,6 +214,7 @@ impl Runner {
         let mut variables = first.map_or_else(common, |task| task.env.clone());
         self.name_devices(&mut variables);
         let spec = self.assignment.spec.as_ref();
+        launch::flight_recorder::add(spec, layout, &mut variables);
         let is_secret = |name: &str| spec.is_some_and(|s| s.secrets.iter().any(|x| x.name == name));
         let text: String = variables
             .iter()
@@ -274,6 +277,7 @@ impl Runner {
         while self.tasks.any(Purpose::Work) || self.tasks.any(Purpose::Follower) {
             let master_ended = views.borrow_and_update().assignment.master_ended;
             self.forward_signals();
+            self.log_idle_notice();
             // On the master's node the master is the only work beside followers.
             let alone = !self.tasks.any(Purpose::Work);
             if alone && dismissal.is_none() && (master_ended || self.assignment.node_index == 0) {
@@ -285,6 +289,7 @@ impl Runner {
                     biased;
                     event = event::next(&mut self.tasks, &mut self.orders) => event,
                     Ok(()) = views.changed() => Event::GoalChanged,
+                    () = self.host.driver.until_failure(super::gpus::held(&self.assignment)) => Event::GoalChanged,
                     () = until(dismissal), if !dismissed => Event::FollowersOverdue,
                     never = &mut time_limit => match never {},
                     () = tokio::time::sleep(memory::CHECK_EVERY) => Event::MemoryCheck,
@@ -292,6 +297,7 @@ impl Runner {
             };
             match interruptible(&mut self.goal, event).await? {
                 Event::GoalChanged | Event::MemoryCheck => {
+                    self.check_running_gpus()?;
                     if self.note_oom_kills() {
                         self.report();
                     }

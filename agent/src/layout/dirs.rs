@@ -32,6 +32,18 @@ impl Dirs {
         self.data.join("gpus.json")
     }
 
+    /// The GPUs that the node has had, in any boot.
+    #[must_use]
+    pub fn known_gpus_file(&self) -> PathBuf {
+        self.data.join("known-gpus.json")
+    }
+
+    /// The InfiniBand ports that have been active, in any boot.
+    #[must_use]
+    pub fn infiniband_file(&self) -> PathBuf {
+        self.data.join("known-ports.json")
+    }
+
     /// The users of the host that run jobs, as it knew them last.
     #[must_use]
     pub fn users_file(&self) -> PathBuf {

@@ -91,6 +91,7 @@ pub(crate) fn facts() -> NodeFacts {
         tools: None,
         link_dir: None,
         traces: None,
+        site: Default::default(),
     }
 }
 
@@ -438,6 +439,24 @@ fn a_cluster_chooses_among_the_users_that_the_agent_allows() {
         assert_eq!(error.field, "userAccountSettings.adminUserName");
         assert!(error.message.contains("task_users"), "{error}");
     }
+}
+
+#[test]
+fn nccl_must_use_infiniband_where_the_cluster_demands_it_unless_the_job_says_otherwise() {
+    let net = |infiniband, own: Option<&str>| {
+        let mut assignment = assignment(TWO, 0, spec());
+        assignment.interconnect.get_or_insert_default().infiniband = infiniband;
+        let variables = &mut assignment.spec.as_mut().unwrap().environment_variables;
+        variables.extend(own.map(|value| trainyard_proto::v1::EnvironmentVariable {
+            name: "NCCL_NET".to_owned(),
+            value: value.to_owned(),
+        }));
+        let layout = Layout::new(&Dirs::new("/d".into()), &assignment, &facts()).unwrap();
+        layout.task_environment(&[]).get("NCCL_NET").cloned()
+    };
+    assert_eq!(net(Some(true), None).as_deref(), Some("IB"));
+    assert_eq!(net(Some(true), Some("Socket")).as_deref(), Some("Socket"));
+    assert_eq!((net(None, None), net(Some(false), None)), (None, None));
 }
 
 #[test]

@@ -6,10 +6,12 @@ use trainyard_proto::v1::{Assignment, Interconnect, volume};
 
 use super::facts::NodeFacts;
 use super::paths::last_segment;
-use super::{Layout, RUN_PROGRAM, mpi, temp};
+use super::{Layout, RUN_PROGRAM, apptainer, mpi, temp, threads};
 use crate::attempt::traces;
 use crate::isolation::paths::UserPath;
-use crate::layout::environment::{Environment, TooLarge, add_user_variables, visible_devices};
+use crate::layout::environment::{
+    Environment, TooLarge, add_user_variables, expand, visible_devices,
+};
 
 /// What frameworks read to find the network between the nodes.
 fn network(wanted: Option<&Interconnect>, facts: &NodeFacts) -> Vec<(&'static str, String)> {
@@ -32,6 +34,10 @@ fn network(wanted: Option<&Interconnect>, facts: &NodeFacts) -> Vec<(&'static st
             // Else UCX may take the bridge of containers, or the loopback.
             found.push(("UCX_NET_DEVICES", interface));
         }
+    }
+    if rdma == Some(true) {
+        // Otherwise NCCL silently falls back to TCP.
+        found.push(("NCCL_NET", "IB".to_owned()));
     }
     if rdma == Some(false) {
         found.push(("NCCL_IB_DISABLE", "1".to_owned()));
@@ -141,9 +147,19 @@ impl Layout {
         if !self.whole_node {
             variables.extend(mpi::SHARED_NODE.map(|(name, value)| (name, value.to_owned())));
         }
-        if facts.image.is_some() {
+        let of_image = |name: &str| facts.image.as_ref()?.get(name).filter(|it| !it.is_empty());
+        if let (Some(file), Some(tools)) = (of_image("BASH_ENV"), &facts.tools) {
+            // This script reads the image's file, and then the job's ~/.bashrc.
+            variables.push(("TRAINYARD_IMAGE_BASH_ENV", file.clone()));
+            variables.push(("BASH_ENV", text(&tools.bash_env())));
+        } else if facts.image.is_some() {
             // What the preparation adds to ~/.bashrc, such as the variables of an MPI, is there for every command after it.
             variables.push(("BASH_ENV", text(&self.job_root.join(".bashrc"))));
+        }
+        if let Some(threads) = threads::per_process(assignment, facts.site.cpus)
+            && of_image("OMP_NUM_THREADS").is_none()
+        {
+            variables.push(("OMP_NUM_THREADS", threads.to_string()));
         }
         if let Some(ratio) = facts.traces {
             variables.push(("TRACEPARENT", traces::parent_of_tasks(ratio, assignment)));
@@ -174,6 +190,10 @@ impl Layout {
                 .into_iter()
                 .map(|(name, value)| (name.to_owned(), value)),
         );
+        let site = facts.site.environment.iter();
+        let site = site.map(|(name, value)| (name.clone(), expand(value, &environment)));
+        let mut site: Environment = site.collect();
+        environment.append(&mut site);
         environment
     }
 
@@ -210,6 +230,9 @@ impl Layout {
         );
         // What is too large has been refused when the attempt was laid out.
         let _ = self.add_user_variables(&mut environment);
+        if self.has_apptainer_libraries {
+            apptainer::add_libraries(&mut environment);
+        }
         if self.run_program.is_some() {
             // First, whatever the user makes of the PATH: MPI looks for it there.
             let programs = self.programs.to_string_lossy();

@@ -210,6 +210,8 @@ impl Supervisor {
         self.revision = desired.revision;
         self.setup.tell(desired.setup.as_ref());
         self.exports.tell(&desired.exports);
+        let orders = desired.hardware_orders.unwrap_or_default();
+        self.host.driver.tell(orders);
         self.desired = Some(desired);
         true
     }

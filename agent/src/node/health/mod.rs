@@ -6,7 +6,9 @@
 
 mod certificate;
 pub(crate) mod clock;
+mod containers;
 pub mod custom_checks;
+pub(crate) mod infiniband;
 mod processes;
 pub mod storage;
 mod volumes;
@@ -17,8 +19,6 @@ use trainyard_shared::daemon::spawn;
 use trainyard_shared::tls::Live;
 
 use crate::config::Check;
-use crate::container::Runtime;
-use crate::node::condition::warning;
 use crate::node::host::Host;
 use crate::storage::disk;
 
@@ -28,15 +28,12 @@ pub(crate) use volumes::{VolumeRequest, broken as broken_volume};
 pub fn start(host: &Arc<Host>, checks: &[Check], tls: Live) {
     disk::check_space(host);
     spawn::spawn(disk::watch(Arc::clone(host)));
-    let lacks = host.containers.as_ref().and_then(Runtime::shortcoming);
-    let lacks = lacks.map(|lacks| {
-        let message = format!("containers may get no GPU: {lacks}; then restart the agent");
-        warning("ContainersLackGpus", message)
-    });
-    host.observed
-        .set_conditions("containers", lacks.into_iter().collect());
+    if let Some(runtime) = host.containers.clone() {
+        spawn::spawn(containers::watch(runtime, host.observed.clone()));
+    }
     let observed = || host.observed.clone();
     spawn::spawn(volumes::watch(Arc::clone(host)));
+    spawn::spawn(infiniband::watch(Arc::clone(host)));
     let program = host.helper.program().path().to_owned();
     spawn::spawn(processes::watch(program, observed()));
     let node = host.node.clone();

@@ -1,7 +1,6 @@
-//! Reads the NVIDIA driver's reports from the kernel log: Xid errors, and GPUs that fell off the bus.
+//! Reads the NVIDIA driver's reports from the kernel log: Xid and SXid errors, and GPUs that fell off the bus.
 //!
-//! Only messages from the kernel itself count, because a program can forge any other. NVIDIA's catalogue attributes each Xid to the GPU
-//! or to the program that ran on it; Xids that can be caused by either are ignored.
+//! Only messages from the kernel itself count, because a program can forge any other. [`super::xid`] says what they mean.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -9,6 +8,10 @@ use std::io::{ErrorKind, Read};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
+use serde::{Deserialize, Serialize};
+
+pub use super::xid::Culprit;
+use super::xid::{self, Class, OFF_THE_BUS, RECOVERY_ACTION};
 use crate::os::clock;
 
 /// The log, a record for each read. Only root may see it on most hosts.
@@ -17,74 +20,50 @@ pub(super) const KERNEL_LOG: &str = "/dev/kmsg";
 const RECORD_MAX: usize = 8_192;
 /// Reports that are kept.
 const REPORTS_MAX: usize = 256;
-/// Xid of a GPU that has gone.
-const OFF_THE_BUS: u32 = 79;
 
-/// Who an Xid tells of.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Culprit {
-    /// The GPU, its links or its firmware.
-    Gpu,
-    /// The program.
-    Program,
-}
-
-/// Xids that leave no doubt, and what they mean.
-const XIDS: &[(u32, Culprit, &str)] = &[
-    (
-        13,
-        Culprit::Program,
-        "an illegal instruction or access by the program",
-    ),
-    (
-        31,
-        Culprit::Program,
-        "an illegal memory access by the program",
-    ),
-    (43, Culprit::Program, "an error in the program"),
-    (
-        45,
-        Culprit::Program,
-        "its work was aborted, usually because the program had failed",
-    ),
-    (48, Culprit::Gpu, "an uncorrectable memory error"),
-    (62, Culprit::Gpu, "its firmware stopped"),
-    (
-        63,
-        Culprit::Gpu,
-        "a faulty memory row will be remapped at the next reset",
-    ),
-    (64, Culprit::Gpu, "a faulty memory row cannot be remapped"),
-    (74, Culprit::Gpu, "an NVLink error"),
-    (OFF_THE_BUS, Culprit::Gpu, "it fell off the bus"),
-    (
-        94,
-        Culprit::Gpu,
-        "an uncorrectable memory error that affected one program",
-    ),
-    (95, Culprit::Gpu, "an uncorrectable memory error"),
-    (119, Culprit::Gpu, "its firmware is not responding"),
-    (120, Culprit::Gpu, "a firmware error"),
-    (140, Culprit::Gpu, "an uncorrectable memory error"),
-];
-
-/// One Xid.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// One Xid or SXid.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// PCI address of the GPU, such as `0000:3b:00`.
+    /// PCI address of the GPU or the switch, such as `0000:3b:00`.
     pub address: String,
     /// Its number.
     pub xid: u32,
     /// When, by the clock of [`clock::boottime_ns`].
     pub time_ns: u64,
+    /// Whether it is an SXid, which concerns all GPUs of the host.
+    pub of_switch: bool,
+    /// Whether its text says that it is not fatal.
+    pub is_harmless: bool,
 }
 
 impl Report {
-    /// Whose fault it is, and what it means; `None`: it may be anybody's.
+    /// What follows from it, and what it means; `None`: nothing.
+    pub(super) fn class(&self) -> Option<(Class, &'static str)> {
+        match self.of_switch {
+            true => xid::of_switch(self.xid, self.is_harmless),
+            false => xid::of_gpu(self.xid, self.is_harmless),
+        }
+    }
+
+    /// Whose fault it is, and what it means; `None`: unknown.
     #[must_use]
     pub fn meaning(&self) -> Option<(Culprit, &'static str)> {
-        let known = XIDS.iter().find(|(xid, _, _)| *xid == self.xid)?;
-        Some((known.1, known.2))
+        self.class().map(|(class, meaning)| match class {
+            Class::Hint => (Culprit::Program, meaning),
+            Class::Fault | Class::Reset => (Culprit::Gpu, meaning),
+        })
+    }
+
+    /// `Xid 79` or `SXid 20034`.
+    #[must_use]
+    pub fn name(&self) -> String {
+        let prefix = if self.of_switch { "S" } else { "" };
+        format!("{prefix}Xid {}", self.xid)
+    }
+
+    /// Whether it concerns the GPU at this address.
+    pub(super) fn concerns(&self, address: &str) -> bool {
+        self.of_switch || self.address == address
     }
 }
 
@@ -118,6 +97,7 @@ impl KernelLog {
                 Ok(length) => {
                     let text = String::from_utf8_lossy(&record[..length]).into_owned();
                     let found = text.lines().filter_map(report);
+                    let found = found.filter(|report| report.class().is_some());
                     // The kernel's clock goes a little wrong over months.
                     let found = found.map(|report| Report {
                         time_ns: report.time_ns.clamp(self.read_ns, now),
@@ -133,6 +113,14 @@ impl KernelLog {
         }
         self.read_ns = now;
         let surplus = self.reports.len().saturating_sub(REPORTS_MAX);
+        // Programs can cause any number of hints, which must not displace the faults.
+        let mut hints = 0;
+        self.reports.retain(|report| {
+            let is_hint = matches!(report.class(), Some((Class::Hint, _)));
+            hints += usize::from(is_hint);
+            !is_hint || hints > surplus
+        });
+        let surplus = self.reports.len().saturating_sub(REPORTS_MAX);
         self.reports.drain(..surplus);
         &self.reports
     }
@@ -145,18 +133,30 @@ fn report(record: &str) -> Option<Report> {
     let priority = head.next()??;
     let time_us = head.nth(1)??;
     // Above are the facilities of programs.
-    let message = message.strip_prefix("NVRM: ").filter(|_| priority < 8)?;
-    let (address, xid) = match message.strip_prefix("Xid (") {
+    let (driver, message) = message.split_once(": ").filter(|_| priority < 8)?;
+    let of_switch = driver.starts_with("nvidia-nvswitch");
+    let prefix = match driver {
+        "NVRM" => "Xid (",
+        _ if of_switch => "SXid (",
+        _ => return None,
+    };
+    let (address, xid) = match message.strip_prefix(prefix) {
         Some(rest) => {
             let (address, rest) = rest.split_once("): ")?;
             let digits = rest.split(|c: char| !c.is_ascii_digit()).next()?;
             (address, digits.parse().ok()?)
         }
-        None if message.contains("fallen off the bus") => {
+        None if !of_switch && message.contains("fallen off the bus") => {
             let mut words = message.split([' ', '(', ')']);
             (words.find(|word| is_address(word))?, OFF_THE_BUS)
         }
         None => return None,
+    };
+    let is_harmless = match xid {
+        // An error has further lines with its number, which state no severity.
+        _ if of_switch => !message.contains(", Fatal"),
+        RECOVERY_ACTION => message.contains(" to 0x0 "),
+        _ => message.contains(" Nonfatal "),
     };
     // A part of a split GPU has a name of its own behind.
     let address = address.split(' ').next()?.trim_start_matches("PCI:");
@@ -169,6 +169,8 @@ fn report(record: &str) -> Option<Report> {
             .to_ascii_lowercase(),
         xid,
         time_ns: time_us.saturating_mul(1_000),
+        of_switch,
+        is_harmless,
     })
 }
 
@@ -214,6 +216,67 @@ mod tests {
         ] {
             assert_eq!(found(message), expected, "{message}");
         }
+    }
+
+    #[test]
+    fn the_severity_that_a_line_states_decides_its_class() {
+        let (gpu, switch) = (
+            "NVRM: Xid (PCI:0000:3b:00):",
+            "nvidia-nvswitch1: SXid (PCI:0000:06:00.0):",
+        );
+        let action = "154, GPU recovery action changed from";
+        for (message, expected) in [
+            (
+                format!("{gpu} 149, NETIR_LINK_EVT Fatal XC0 i0 Link 00"),
+                Some(Class::Reset),
+            ),
+            (format!("{gpu} 145, RLW_RX Nonfatal XC0 i0 Link 00"), None),
+            (
+                format!("{gpu} {action} 0x0 (None) to 0x1 (GPU Reset Required)"),
+                Some(Class::Reset),
+            ),
+            (
+                format!("{gpu} {action} 0x1 (GPU Reset Required) to 0x0 (None)"),
+                None,
+            ),
+            (
+                format!("{gpu} 109, pid=7, name=python, CTX SWITCH TIMEOUT"),
+                Some(Class::Hint),
+            ),
+            (format!("{gpu} 63, Row Remapper"), None),
+            (
+                format!("{switch} 20034, Fatal, Link 30 LTSSM Fault Up"),
+                Some(Class::Fault),
+            ),
+            (
+                format!("{switch} 22003, Fatal, host priv error"),
+                Some(Class::Reset),
+            ),
+            (
+                format!("{switch} 12028, Non-fatal, Link 32 egress error"),
+                None,
+            ),
+            (
+                format!("{switch} 12028, Severity 0 Engine instance 32"),
+                None,
+            ),
+        ] {
+            let report = report(&format!("4,1,1,-;{message}")).unwrap();
+            assert_eq!(report.class().map(|it| it.0), expected, "{message}");
+        }
+    }
+
+    #[test]
+    fn a_flood_of_hints_displaces_no_fault() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("kmsg");
+        let line = |xid| format!("4,2,6,-;NVRM: Xid (PCI:0000:3b:00): {xid}, x\n");
+        std::fs::write(&path, line(119) + &line(13).repeat(2 * REPORTS_MAX)).unwrap();
+        let mut log = KernelLog::open(&path);
+        assert_eq!(
+            (log.reports().len(), log.reports()[0].xid),
+            (REPORTS_MAX, 119)
+        );
     }
 
     #[test]

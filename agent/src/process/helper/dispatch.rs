@@ -13,8 +13,9 @@ use crate::isolation::sandbox::ProbeRequest;
 use crate::isolation::task_users::TaskUsersRequest;
 use crate::launch::PreflightRequest;
 use crate::node::health::VolumeRequest;
+use crate::node::health::infiniband::PortsRequest;
 use crate::node::hooks::{HookRequest, MountCheckRequest};
-use crate::node::inventory::NvmlRequest;
+use crate::node::inventory::{CudaRequest, NvmlRequest};
 use crate::process::helper::{Envelope, Failure, Request};
 use crate::process::program::write_line;
 use crate::storage::nfs_server::DirectoryRequest;
@@ -49,6 +50,8 @@ fn dispatch(Envelope { kind, request }: Envelope<Value>) -> Result<Value, Failur
         TidyRequest::KIND => perform::<TidyRequest>(request),
         PreflightRequest::KIND => perform::<PreflightRequest>(request),
         NvmlRequest::KIND => perform::<NvmlRequest>(request),
+        CudaRequest::KIND => perform::<CudaRequest>(request),
+        PortsRequest::KIND => perform::<PortsRequest>(request),
         ProbeRequest::KIND => perform::<ProbeRequest>(request),
         AttachRequest::KIND => perform::<AttachRequest>(request),
         TaskUsersRequest::KIND => perform::<TaskUsersRequest>(request),

@@ -3,11 +3,12 @@
 use clap::Args;
 use prost_types::{Duration, Timestamp};
 use trainyard_proto::v1::{
-    GetNodeRequest, Node, NodeReservation, ReserveNodeRequest, UnreserveNodeRequest,
+    GetNodeRequest, HardwareAction, Node, NodeReservation, ReserveNodeRequest, UnreserveNodeRequest,
 };
 use trainyard_shared::health::effective_start;
 use trainyard_shared::text::duration;
 
+use super::hardware::change_gpus;
 use crate::args::scope::node_name;
 use crate::context::Context;
 use crate::error::Error;
@@ -29,6 +30,24 @@ pub(crate) struct DrainArgs {
     /// Timeout after which running jobs are stopped and requeued, such as 2h or PT2H [default: running jobs finish]
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     deadline: Option<Duration>,
+    /// Drain only these GPUs, by index or UUID. Running jobs finish
+    #[arg(
+        long,
+        value_name = "GPU",
+        value_delimiter = ',',
+        conflicts_with = "deadline"
+    )]
+    gpu: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct UndrainArgs {
+    /// Name of the node
+    #[arg(short, long, alias = "node", value_name = "NODE")]
+    name: String,
+    /// Undrain these GPUs, by index or UUID [default: the node or, if it is not drained, all its drained GPUs]
+    #[arg(long, value_name = "GPU", value_delimiter = ',')]
+    gpu: Vec<String>,
 }
 
 #[derive(Debug, Args)]
@@ -72,6 +91,16 @@ pub(crate) struct ReleaseArgs {
 
 /// Lets nothing new start on the node.
 pub(crate) async fn drain(context: &Context, args: &DrainArgs) -> Result<(), Error> {
+    if !args.gpu.is_empty() {
+        return change_gpus(
+            context,
+            &args.name,
+            HardwareAction::DrainGpus,
+            &args.gpu,
+            &args.reason,
+        )
+        .await;
+    }
     // For older schedulers, which ignore `deadline_after`.
     let deadline = args.deadline.map(|after| Timestamp {
         seconds: now().seconds.saturating_add(after.seconds),
@@ -86,12 +115,20 @@ pub(crate) async fn drain(context: &Context, args: &DrainArgs) -> Result<(), Err
 }
 
 /// Lets jobs start on a drained node again.
-pub(crate) async fn undrain(context: &Context, name: &str) -> Result<(), Error> {
-    let name = node_name(name)?.to_string();
+pub(crate) async fn undrain(context: &Context, args: &UndrainArgs) -> Result<(), Error> {
+    let action = HardwareAction::UndrainGpus;
+    if !args.gpu.is_empty() {
+        return change_gpus(context, &args.name, action, &args.gpu, "").await;
+    }
+    let name = node_name(&args.name)?.to_string();
     let api = context.api()?;
     let node = api.get_node(GetNodeRequest { name: name.clone() }).await?;
     let drains = node.reservations.iter().filter(|kept| is_drain(kept));
     let Some(drain) = drains.min_by_key(|kept| effective_start(kept).seconds) else {
+        let gpus: Vec<String> = node.gpu_drains.iter().map(|it| it.uuid.clone()).collect();
+        if !gpus.is_empty() {
+            return change_gpus(context, &args.name, action, &gpus, "").await;
+        }
         return Err(Error::failure(format!("{name} is not drained")));
     };
     let start_time = drain.start_time;

@@ -170,13 +170,21 @@ fn nodes_text(nodes: &[Node], now: &Timestamp) -> String {
     let gpus: usize = gpus.map(|inventory| inventory.gpus.len()).sum();
     let free = nodes.iter().filter(is_ready).filter_map(|n| n.free_gpus);
     let broken: u64 = nodes.iter().map(health::broken_gpus).sum();
-    let gpus = gpus as u64 + broken;
+    let aside: usize = nodes
+        .iter()
+        .map(crate::commands::node::hardware::set_aside)
+        .sum();
+    let gpus = (gpus + aside) as u64 + broken;
+    let aside = match aside {
+        0 => String::new(),
+        aside => format!(", {aside} drained, excluded or occupied"),
+    };
     let broken = match broken {
         0 => String::new(),
         broken => format!(", {broken} broken"),
     };
     format!(
-        "{ready} of {} accepting jobs{kept}; {} of {} free{broken}",
+        "{ready} of {} accepting jobs{kept}; {} of {} free{broken}{aside}",
         nodes.len(),
         free.sum::<u32>(),
         count(gpus, "GPU")

@@ -129,6 +129,14 @@ impl State {
                 "the cluster keeps another {kept} for GPU jobs, which an owner of the cluster can change with `trainyard cluster policy`; {remedy}"
             );
         }
+        if let Some(lacking) = self
+            .gpus_out_of_service(cluster)
+            .filter(|_| resource.is_empty())
+        {
+            remedy = format!(
+                "{lacking}, and `trainyard node list` shows why; wait for the repair, or {remedy}"
+            );
+        }
         let reason = Reason::LargerThanNode(LargerThanNode {
             wanted,
             largest,

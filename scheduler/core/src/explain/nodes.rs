@@ -6,7 +6,7 @@ use prost_types::Timestamp;
 use trainyard_proto::v1::{
     Blocker, Cluster, Job, JobSpec, NodeState, NotEnoughNodes, blocker::Reason,
 };
-use trainyard_shared::job::hardware::Requirements;
+use trainyard_shared::job::hardware::{Requirement, Requirements};
 
 use super::blocker;
 use crate::explain::hardware;
@@ -130,6 +130,10 @@ impl State {
         } else if found.unusable > 0 {
             "repair the unusable nodes; `trainyard node list` shows what is wrong with them"
                 .to_owned()
+        } else if found.unmet == Requirement::AllGpus.to_string()
+            && let Some(lacking) = self.gpus_out_of_service(cluster)
+        {
+            format!("{lacking}; {}", hardware::INCOMPLETE_REMEDY)
         } else if found.unsuitable > 0 {
             "it starts when the cluster gets more suitable nodes".to_owned()
         } else if found.missing == 0 && found.too_small > 0 {

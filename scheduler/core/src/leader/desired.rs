@@ -34,6 +34,7 @@ impl State {
                 .get(node)
                 .is_some_and(|node| self.is_dismissed(node)),
             lost: self.nodes.get(node).is_some_and(|node| !is_live(node)),
+            hardware_orders: self.nodes.get(node).and_then(|node| node.hardware_orders),
             // Only the session knows what the node keeps.
             deleted_jobs: Vec::new(),
         }
@@ -112,7 +113,8 @@ impl State {
         let spec = self.jobs.spec(&job.name)?;
         let job_name: JobName = job.name.parse().ok()?;
         let workspace = self.workspaces.get(&job_name.workspace().to_string())?;
-        let cluster = self.clusters.get(cluster_of(job));
+        let cluster_name = self.cluster_on(node, job);
+        let cluster = self.clusters.get(cluster_name);
         let cluster_mounts = cluster
             .and_then(|c| c.node_setup.as_ref())
             .and_then(|s| s.mount_volumes.as_ref());
@@ -142,7 +144,7 @@ impl State {
             job_volumes,
             run_as_root: self.runs_as_root(workspace, job),
             rendezvous_port: port(attempt, attempt.nodes.first()),
-            cluster: cluster_of(job).to_owned(),
+            cluster: cluster_name.to_owned(),
             // The session knows the usual time, which is a setting of the leader.
             stop_grace_ms: 0,
             task_user: cluster.map_or_else(String::new, |c| node_class::user_of(c).to_owned()),
@@ -157,6 +159,8 @@ impl State {
             shortcoming: String::new(),
             user: job.user.clone(),
             signals: attempt.signals.clone(),
+            idle_warning_seconds: self.idle_warning_seconds(job, phase_of(mine)),
+            idle_notice: crate::rules::idle_gpus::notice(attempt),
         })
     }
 

@@ -108,6 +108,11 @@ impl Gpus {
         let withheld = health::broken_gpus(node);
         self.total += total + withheld;
         self.broken += withheld;
+        // Drained, excluded or occupied.
+        let aside = (trainyard_shared::job::hardware::lacking_gpus(node).count() as u64)
+            .saturating_sub(withheld);
+        self.total += aside;
+        self.away += aside;
         match Condition::of(node, now) {
             Condition::Lost => self.broken += total,
             condition => {

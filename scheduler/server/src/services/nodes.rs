@@ -9,16 +9,17 @@ use trainyard_core::{NodesQuery, Refusal, remarks};
 use trainyard_proto::store::v1::{self as store, command::Kind};
 use trainyard_proto::v1::node_service_server::NodeService;
 use trainyard_proto::v1::{
-    CreateNodeClassRequest, DeleteNodeClassRequest, DeleteNodeRequest, GetNodeClassRequest,
-    GetNodeRequest, ListNodeClassesRequest, ListNodeClassesResponse, ListNodeMetricsRequest,
-    ListNodeMetricsResponse, ListNodesRequest, ListNodesResponse, MarkNodeLostRequest, Node,
-    NodeClass, ReserveNodeRequest, RetryNodeRequest, UnreserveNodeRequest,
+    ChangeNodeHardwareRequest, CreateNodeClassRequest, DeleteNodeClassRequest, DeleteNodeRequest,
+    GetNodeClassRequest, GetNodeRequest, HardwareAction, ListNodeClassesRequest,
+    ListNodeClassesResponse, ListNodeMetricsRequest, ListNodeMetricsResponse, ListNodesRequest,
+    ListNodesResponse, MarkNodeLostRequest, Node, NodeClass, ReserveNodeRequest, RetryNodeRequest,
+    TestNodesRequest, UnreserveNodeRequest,
 };
 use trainyard_shared::names::{NodeName, WorkspaceName};
 
 use super::fields::{name, required};
 use super::reply::respond;
-use super::{node_classes, node_metrics, resource};
+use super::{node_classes, node_metrics, node_tests, resource};
 use crate::auth::Reader;
 use crate::context::Context;
 use crate::replica::peers;
@@ -28,6 +29,9 @@ use crate::rpc::status;
 
 /// Longest reason of a reservation.
 const MAX_REASON_BYTES: usize = 1_000;
+/// Most GPUs in one request, and the longest name of one.
+const MAX_GPUS: usize = 256;
+const MAX_GPU_NAME_BYTES: usize = 128;
 /// Longest relative deadline of a reservation.
 const MAX_DEADLINE_S: i64 = 3_653 * 86_400;
 
@@ -116,6 +120,49 @@ impl NodeService for Nodes {
         let _: NodeName = name("name", &request.name)?;
         let command = store::RetryNode { name: request.name };
         respond(self.0.propose(Kind::RetryNode(command)).await?)
+    }
+
+    async fn change_node_hardware(
+        &self,
+        request: Request<ChangeNodeHardwareRequest>,
+    ) -> Result<Response<Node>, Status> {
+        let request = request.into_inner();
+        let _: NodeName = name("name", &request.name)?;
+        let counts = match request.action() {
+            HardwareAction::Unspecified => {
+                return Err(status::invalid_field("action", "is missing"));
+            }
+            HardwareAction::DrainGpus | HardwareAction::UndrainGpus => 1..=MAX_GPUS,
+            HardwareAction::Accept => 0..=0,
+        };
+        let is_name = |gpu: &String| (1..=MAX_GPU_NAME_BYTES).contains(&gpu.len());
+        if !counts.contains(&request.gpus.len()) || !request.gpus.iter().all(is_name) {
+            let text = format!(
+                "must have 1 to {MAX_GPUS} indexes or UUIDs for a drain or an undrain, and none otherwise"
+            );
+            return Err(status::invalid_field("gpus", text));
+        }
+        if request.reason.len() > MAX_REASON_BYTES {
+            let text = format!("must be at most {MAX_REASON_BYTES} bytes; use one sentence");
+            return Err(status::invalid_field("reason", text));
+        }
+        let command = store::ChangeNodeHardware {
+            name: request.name,
+            action: request.action,
+            gpus: request.gpus,
+            reason: request.reason,
+        };
+        respond(self.0.propose(Kind::ChangeNodeHardware(command)).await?)
+    }
+
+    type TestNodesStream = node_tests::TestStream;
+
+    async fn test_nodes(
+        &self,
+        request: Request<TestNodesRequest>,
+    ) -> Result<Response<Self::TestNodesStream>, Status> {
+        self.0.catch_up(&MetadataMap::new()).await?;
+        node_tests::start(&self.0, request.into_inner()).map(Response::new)
     }
 
     async fn reserve_node(

@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use trainyard_e2e::cluster::{CLUSTER, Cluster, JobFile, WORKSPACE, in_experiment, text};
+use trainyard_e2e::hosts::GpuDriver;
 use trainyard_e2e::{output, wait_until};
 
 use crate::containers::{Image, TOOLS, in_image};
+use crate::gpu_health::WITH_PORT;
 
 const BAD: &str = "node-2";
 const CLIENT: &str = "admin";
@@ -38,6 +40,8 @@ struct Row {
     fails_programs: bool,
     /// Whether the agent is restarted after the fault, so that it cannot rely on a cache.
     restarts_agent: bool,
+    /// Whether the GPUs are those of an imitated driver, which says what is in the file `driver-NODE/driver`.
+    has_driver: bool,
 }
 
 /// Repairs the host when the test ends: a frozen file system would outlive it.
@@ -58,7 +62,11 @@ fn script(cluster: &mut Cluster, node: &str, script: &str) -> Command {
 }
 
 fn start(row: &Row) -> Cluster {
-    let builder = Cluster::builder().nodes(NODES).gpus(GPUS);
+    let builder = Cluster::builder().nodes(NODES);
+    let builder = match row.has_driver {
+        true => builder.gpus_of_driver(),
+        false => builder.gpus(GPUS),
+    };
     let mut cluster = builder.prepare().unwrap();
     for name in ["home/project", "logs", "data/node-2"] {
         cluster.open_folder(name).unwrap();
@@ -72,6 +80,11 @@ fn start(row: &Row) -> Cluster {
         let settings =
             fs::read_to_string(&file).unwrap() + &row.settings.replace("DIR", &directory);
         fs::write(&file, settings).unwrap();
+        if row.has_driver {
+            let directory = cluster.folder().join(format!("driver-{node}"));
+            let driver = GpuDriver::install(&cluster.node(&node).host, &directory).unwrap();
+            driver.says(&format!("count {GPUS}\n")).unwrap();
+        }
         let mut setup = script(&mut cluster, &node, row.setup);
         output(setup.env("CLIENT", CLIENT)).unwrap();
     }
@@ -372,6 +385,67 @@ fn nightly_missing_required_mount() {
         fault: "umount home",
         repair: "mount --bind home home",
         words: "is not mounted",
+        ..Row::default()
+    };
+    check(&row, plain);
+}
+
+/// `fault` adds a line to what the driver says. Programs then fail on the GPUs that match the shell pattern `broken`.
+fn check_gpu(fault: &'static str, broken: &str, words: &'static str) {
+    let row = Row {
+        fault,
+        repair: "echo count 2 >driver-node-2/driver",
+        words,
+        has_driver: true,
+        ..Row::default()
+    };
+    check(&row, |cluster| {
+        let file = format!(
+            "{}/driver-$TRAINYARD_NODE/driver",
+            cluster.folder().display()
+        );
+        JobFile::custom(&format!(
+            "grep -qv count {file} && case $CUDA_VISIBLE_DEVICES in {broken}) exit 1;; esac; {WORK}"
+        ))
+    });
+}
+
+#[test]
+fn nightly_lost_gpu() {
+    check_gpu(
+        "echo lost 0 >>driver-node-2/driver",
+        "*0",
+        "fell off the bus",
+    );
+}
+
+#[test]
+fn nightly_gpu_needs_a_reset() {
+    check_gpu(
+        "echo recovery 1 >>driver-node-2/driver",
+        "*0",
+        "needs a reset",
+    );
+}
+
+#[test]
+fn nightly_stopped_fabric_manager() {
+    check_gpu(
+        "echo fabric 2 >>driver-node-2/driver",
+        "*",
+        "GpuFabricNotReady",
+    );
+}
+
+#[test]
+fn nightly_infiniband_port_down() {
+    let row = Row {
+        setup_bad: WITH_PORT,
+        fault: "echo '1: DOWN' >ib/$(hostname)/mlx5_0/ports/1/state",
+        repair: "echo '4: ACTIVE' >ib/$(hostname)/mlx5_0/ports/1/state",
+        words: "InfinibandPortDown",
+        // The ports are read once a minute, which is as long as the test waits.
+        restarts_agent: true,
         ..Row::default()
     };
     check(&row, plain);

@@ -106,6 +106,7 @@ fn every_process_of_a_job_opens_its_own_gpus_only() {
     }
 
     gate.open().unwrap();
+    cluster.command(["node", "accept", "-n", NODE]).unwrap();
     let whole = run(&cluster, "whole", &JobFile::custom(LOOK));
     assert_eq!(
         whole, "[0,1,2] 0 2 3 ctl -modeset -uvm\n",

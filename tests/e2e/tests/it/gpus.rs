@@ -41,7 +41,7 @@ fn reason(cluster: &Cluster) -> String {
 }
 
 #[test]
-fn a_gpu_that_is_lost_fails_one_job_and_is_withdrawn() {
+fn a_gpu_that_is_lost_fails_one_attempt_and_is_withdrawn() {
     let (mut cluster, driver) = start("count 4\njoined 2\n");
     cluster.wait_ready().unwrap();
     cluster.open_workspace(1).unwrap();
@@ -52,7 +52,9 @@ fn a_gpu_that_is_lost_fails_one_job_and_is_withdrawn() {
         "case $CUDA_VISIBLE_DEVICES in 0|GPU-0) exit 1;; esac; echo has $CUDA_VISIBLE_DEVICES";
     let one = |gpus: u32| JobFile::custom(command).set("resourcesPerNode", json!({"gpus": gpus}));
     cluster.submit("unlucky", &one(1)).unwrap();
-    assert_eq!(cluster.wait("unlucky").unwrap(), 1);
+    assert_eq!(cluster.wait("unlucky").unwrap(), 0);
+    let job = cluster.show("unlucky").unwrap();
+    assert_eq!(text(&job, "/attempts/0/cause"), "gpu", "{job:#}");
     for name in ["a", "b", "c", "d"] {
         cluster.submit(name, &one(1)).unwrap();
     }
@@ -119,12 +121,12 @@ fn a_job_survives_an_agent_restart_while_the_driver_hangs_or_is_slow() {
     restart_agent(&mut cluster);
     assert_eq!(gpus(&cluster), 4, "as before in this boot");
 
-    // Three seconds for each GPU are more than a lease. One has gone meanwhile: the node says so once the driver has answered.
-    driver.says("count 3\nslow 3000\n").unwrap();
+    // Two seconds for each GPU are more than a lease. One was added meanwhile: the node says so once the driver has answered.
+    driver.says("count 5\nslow 2000\n").unwrap();
     restart_agent(&mut cluster);
     assert_eq!(gpus(&cluster), 4);
-    wait_until("the node has 3 GPUs", CHANGE_TIMEOUT, || {
-        Ok((gpus(&cluster) == 3).then_some(()))
+    wait_until("the node has 5 GPUs", CHANGE_TIMEOUT, || {
+        Ok((gpus(&cluster) == 5).then_some(()))
     })
     .unwrap();
 

@@ -1,7 +1,9 @@
 //! Commands about nodes: registration, reports, setup, health, quarantine, reservations, power, classes and deletion.
 
+pub(crate) mod acceptance;
 pub(crate) mod classes;
 pub(crate) mod deletion;
+pub(crate) mod hardware;
 pub(crate) mod health;
 pub(crate) mod power;
 pub(crate) mod quarantine;

@@ -64,6 +64,8 @@ impl State {
         command: &RetryNode,
     ) -> Applied {
         let name = &command.name;
+        let was_held = self.set_test_condition(context, name, None);
+        let retries_gpus = self.retry_gpus(context, name);
         let node = self
             .nodes
             .get_mut(name)
@@ -94,7 +96,7 @@ impl State {
         } else if setup_failed && node.state() != NodeState::Lost {
             self.forgive(context, name);
             self.order_setup(context, name);
-        } else if self.forgive(context, name) {
+        } else if self.forgive(context, name) || retries_gpus || was_held {
             // What its agent finds is told by the agent alone.
         } else if let Some(reason) = reported {
             let message = format!(

@@ -92,7 +92,11 @@ pub(crate) fn grow_clusters<'a>(
         .filter(|name| !unresponsive.contains(*name))
         .filter_map(|name| state.nodes.get(name))
         .filter(|node| capacity::is_ready(node) && node.power_state() != PowerState::Stopping);
-    let nodes: Vec<&Node> = nodes.collect();
+    let mut nodes: Vec<&Node> = nodes.collect();
+    if !state.indexes.incomplete.is_empty() {
+        // Nodes that have all their GPUs are taken first.
+        nodes.sort_by_key(|node| state.indexes.incomplete.contains(&node.name));
+    }
     let mut pool = Pool {
         state,
         admission,

@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 use trainyard_core::identity::{self, Doubt};
-use trainyard_core::levels::{Level, has_labels};
+use trainyard_core::levels::{Level, has_labels, has_level_13_fields, strip_level_13_fields};
 use trainyard_core::load::return_window;
 use trainyard_core::{Reply, State, sessions};
 use trainyard_proto::store::v1::{RegisterNode, ReportAttempts, command::Kind};
@@ -176,6 +176,11 @@ async fn serve(
     if let Some(inventory) = hello.inventory.as_mut().filter(|_| labels_withheld) {
         inventory.labels.clear();
     }
+    let hardware_withheld =
+        has_level_13_fields(&hello) && context.state().feature_level() < Level::NODE_HARDWARE;
+    if hardware_withheld {
+        strip_level_13_fields(&mut hello);
+    }
     let register = Kind::RegisterNode(RegisterNode { hello: Some(hello) });
     let epoch = match context.propose(register).await? {
         Reply::Node(node) => node.session_epoch,
@@ -202,6 +207,7 @@ async fn serve(
         ended,
         granted_ms,
         labels_withheld,
+        hardware_withheld,
         trust,
         owes_trust: true,
         named: Vec::new(),
@@ -212,6 +218,7 @@ async fn serve(
         Err(status) => Err(status),
     };
     leadership.close(&node, epoch);
+    leadership.usage.receive(&node, Default::default());
     result
 }
 
@@ -253,9 +260,7 @@ async fn hello(inbound: &mut Streaming<AgentMessage>) -> Result<Hello, Status> {
         .map_err(|_| Status::deadline_exceeded("no Hello was received within 10 seconds"))??;
     match first.and_then(|message| message.kind) {
         Some(agent_message::Kind::Hello(hello)) => Ok(hello),
-        Some(agent_message::Kind::Heartbeat(_) | agent_message::Kind::Observed(_)) | None => {
-            Err(Status::invalid_argument("the first message must be Hello"))
-        }
+        Some(_) | None => Err(Status::invalid_argument("the first message must be Hello")),
     }
 }
 
@@ -270,6 +275,8 @@ struct Session<'a> {
     granted_ms: u64,
     /// Whether the node was registered without its labels, which schedulers of an older release would not keep.
     labels_withheld: bool,
+    /// The same for the details of its hardware.
+    hardware_withheld: bool,
     /// Changes of what counts of certificates.
     trust: watch::Receiver<u64>,
     /// Whether the agent is still to be told of it.
@@ -342,6 +349,12 @@ impl Session<'_> {
                         "nodes can have labels now that all schedulers are upgraded: connect again";
                     return Err(status::unavailable("LABELS_KNOWN", why));
                 }
+                if self.hardware_withheld
+                    && self.context.state().feature_level() >= Level::NODE_HARDWARE
+                {
+                    let why = "nodes can report more of their hardware now that all schedulers are upgraded: connect again";
+                    return Err(status::unavailable("LABELS_KNOWN", why));
+                }
                 self.owes_trust |= self.named != self.context.addresses();
                 let (node, epoch) = (self.view.node(), self.view.epoch());
                 match self.leadership.renew(node, epoch).map_err(superseded)? {
@@ -362,6 +375,9 @@ impl Session<'_> {
             Some(agent_message::Kind::Observed(observed)) => {
                 check_observed(&observed)?;
                 self.view.observed(observed);
+            }
+            Some(agent_message::Kind::Usage(usage)) => {
+                self.leadership.usage.receive(self.view.node(), usage);
             }
             Some(agent_message::Kind::Hello(_)) => {
                 return Err(Status::invalid_argument(

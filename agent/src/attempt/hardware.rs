@@ -1,0 +1,76 @@
+//! Checks the GPUs and the InfiniBand ports that an attempt depends on.
+
+use std::io;
+
+use super::gpus::held;
+use super::problem::Problem;
+use super::runner::Runner;
+use super::step::{Step, interruptible};
+use crate::container::{Container, has_program};
+use crate::node::health::infiniband::{ACTIVE, PortsRequest, READ_MAX};
+use crate::os::network::has_fabric;
+
+/// The library by which NCCL uses InfiniBand, and where distributions install it.
+const VERBS: &str = "libibverbs.so.1";
+const LIBRARY_PATH: &str = "/usr/lib/x86_64-linux-gnu:/usr/lib/aarch64-linux-gnu:/usr/lib64:/usr/lib:/usr/local/lib:/lib64:/lib";
+
+impl Runner {
+    /// Fails the attempt if one of its GPUs has failed: programs often hang on such a GPU instead of exiting.
+    pub(super) fn check_running_gpus(&self) -> Step<()> {
+        match self.host.driver.failure(held(&self.assignment)) {
+            Some(fault) => Err(Problem::gpu_stops_job(&self.assignment, &fault).into()),
+            None => Ok(()),
+        }
+    }
+
+    /// What the driver knows of a fault that explains the failure of the attempt.
+    pub(super) fn driver_fault(&self) -> Option<String> {
+        let fault = self.host.driver.explanation(held(&self.assignment));
+        fault.filter(|_| !self.progress.status.errors.is_empty())
+    }
+
+    /// `None`: the cluster leaves it to the node.
+    fn wants_infiniband(&self) -> Option<bool> {
+        self.assignment.interconnect.as_ref()?.infiniband
+    }
+
+    /// Sends a gang elsewhere if its cluster demands InfiniBand and all ports of this node are down.
+    pub(super) async fn check_infiniband(&mut self) -> Step<()> {
+        let is_needed = self.wants_infiniband() == Some(true) && self.assignment.nodes.len() > 1;
+        if !is_needed || self.progress.launched || !has_fabric() {
+            return Ok(());
+        }
+        let asking = self.host.helper.ask_within(PortsRequest, READ_MAX);
+        let ports = interruptible(&mut self.goal, asking)
+            .await?
+            .unwrap_or_default();
+        if ports.is_empty() || ports.values().any(|state| state == ACTIVE) {
+            return Ok(());
+        }
+        let error = io::Error::other(
+            "the cluster demands it, but no port is active; check them with `ibstat`",
+        );
+        Err(Problem::node(&self.assignment, "InfiniBand", &error).into())
+    }
+
+    /// Warns in the execution log if NCCL cannot use the node's InfiniBand from this container.
+    pub(super) fn check_verbs(&mut self, container: &Container) {
+        if !has_fabric() || self.wants_infiniband() == Some(false) {
+            return;
+        }
+        let environment = container.environment().unwrap_or_default();
+        let own = environment
+            .get("LD_LIBRARY_PATH")
+            .map_or("", String::as_str);
+        if has_program(&container.root(), &format!("{LIBRARY_PATH}:{own}"), VERBS) {
+            return;
+        }
+        let effect = match self.wants_infiniband() {
+            Some(true) => "fail",
+            _ => "use TCP instead",
+        };
+        self.log.line(&format!(
+            "warning: this node has InfiniBand, but the image has no {VERBS}, so NCCL will {effect}; install rdma-core in the image (libibverbs1 and ibverbs-providers on Ubuntu)"
+        ));
+    }
+}

@@ -1,0 +1,180 @@
+//! Reads what NVIDIA's libraries say about the health of a GPU and of the NVLink fabric. Runs in a helper process.
+//!
+//! [`super::withholding`] decides what follows. A call that the GPU or the driver does not support must never count as a fault.
+#![allow(unsafe_code)] // nvml-wrapper has no methods for the fabric and for clock events, and CUDA's library is loaded at run time.
+
+use nvml_wrapper::Device;
+use nvml_wrapper::bitmasks::device::ThrottleReasons;
+use nvml_wrapper::enum_wrappers::device::{EccCounter, MemoryError};
+use nvml_wrapper::enums::device::SampleValue;
+use nvml_wrapper::structs::device::FieldId;
+use nvml_wrapper::sys_exports::field_id::{
+    NVML_FI_DEV_GET_GPU_RECOVERY_ACTION, NVML_FI_DEV_REMAPPED_FAILURE,
+};
+use serde::{Deserialize, Serialize};
+use trainyard_shared::text::escape;
+
+use super::gpus::{Fabric, Health, Occupant, Recovery};
+use crate::process::helper::{Failure, Request};
+
+/// `CUDA_ERROR_SYSTEM_NOT_READY`.
+const SYSTEM_NOT_READY: i32 = 802;
+/// Processes of one GPU that are named.
+const OCCUPANTS_MAX: usize = 3;
+
+pub(super) fn of(device: &Device<'_>) -> Health {
+    let errors = device.total_ecc_errors(MemoryError::Uncorrected, EccCounter::Volatile);
+    Health {
+        recovery: field(device, NVML_FI_DEV_GET_GPU_RECOVERY_ACTION).and_then(recovery),
+        remapping_failed: remapping_failed(device),
+        memory_errors: errors.unwrap_or(0),
+        fabric: fabric(device),
+    }
+}
+
+fn field(device: &Device<'_>, id: u32) -> Option<u64> {
+    let samples = device.field_values_for(&[FieldId(id)]).ok()?;
+    match samples.into_iter().next()?.ok()?.value.ok()? {
+        SampleValue::U32(value) => Some(value.into()),
+        SampleValue::U64(value) => Some(value),
+        SampleValue::I64(value) => value.try_into().ok(),
+        SampleValue::F64(_) => None,
+    }
+}
+
+/// `None` for an action that a later driver has added: the kernel's reports decide then.
+fn recovery(action: u64) -> Option<Recovery> {
+    match action {
+        0 => Some(Recovery::NotNeeded),
+        1 => Some(Recovery::Reset),
+        2 => Some(Recovery::Reboot),
+        3 | 4 => Some(Recovery::Drain),
+        _ => None,
+    }
+}
+
+fn remapping_failed(device: &Device<'_>) -> bool {
+    if field(device, NVML_FI_DEV_REMAPPED_FAILURE).is_some_and(|failed| failed != 0) {
+        return true;
+    }
+    let Ok(call) = device.nvml().lib().nvmlDeviceGetRemappedRows else {
+        return false;
+    };
+    let (mut corrected, mut uncorrected, mut pending, mut failed) = (0, 0, 0, 0);
+    // SAFETY: the handle is valid while `device` lives, and each pointer is to an integer of the declared type.
+    let code = unsafe {
+        call(
+            device.handle(),
+            &raw mut corrected,
+            &raw mut uncorrected,
+            &raw mut pending,
+            &raw mut failed,
+        )
+    };
+    code == 0 && failed != 0
+}
+
+/// `nvmlGpuFabricInfo_t`, which later versions put between a version number and further fields.
+#[repr(C)]
+#[derive(Default)]
+struct FabricInfo {
+    cluster: [u8; 16],
+    status: u32,
+    clique: u32,
+    state: u8,
+}
+
+#[repr(C)]
+#[derive(Default)]
+struct VersionedFabricInfo {
+    version: u32,
+    info: FabricInfo,
+    health: [u32; 2],
+}
+
+/// Versions 2 and 3 of the structure, each with its size.
+const FABRIC_VERSIONS: [u32; 2] = [(2 << 24) | 36, (3 << 24) | 40];
+
+fn fabric(device: &Device<'_>) -> Fabric {
+    let library = device.nvml().lib();
+    let versioned = |version| {
+        let call = library.nvmlDeviceGetGpuFabricInfoV.as_ref().ok()?;
+        let mut answer = VersionedFabricInfo {
+            version,
+            ..VersionedFabricInfo::default()
+        };
+        // SAFETY: the handle is valid while `device` lives, and the structure has the layout and size of the largest version.
+        let code = unsafe { call(device.handle(), (&raw mut answer).cast()) };
+        (code == 0).then_some(answer.info)
+    };
+    let plain = || {
+        let call = library.nvmlDeviceGetGpuFabricInfo.as_ref().ok()?;
+        let mut info = FabricInfo::default();
+        // SAFETY: as above, with the layout of the first version.
+        let code = unsafe { call(device.handle(), (&raw mut info).cast()) };
+        (code == 0).then_some(info)
+    };
+    let info = FABRIC_VERSIONS.into_iter().find_map(versioned);
+    match info.or_else(plain).map(|it| (it.state, it.status)) {
+        Some((1 | 2, _)) => Fabric::Waiting,
+        Some((3, 0)) => Fabric::Ready,
+        Some((3, status)) => Fabric::Failed(status),
+        _ => Fabric::Unknown,
+    }
+}
+
+/// Why the clocks are lowered. The older call is deprecated, and drivers before 535 lack the newer one.
+pub(super) fn clock_events(device: &Device<'_>) -> ThrottleReasons {
+    if let Ok(call) = device.nvml().lib().nvmlDeviceGetCurrentClocksEventReasons {
+        let mut bits = 0;
+        // SAFETY: the handle is valid while `device` lives, and the pointer is to an integer of the declared type.
+        if unsafe { call(device.handle(), &raw mut bits) } == 0 {
+            return ThrottleReasons::from_bits_truncate(bits);
+        }
+    }
+    let reasons = device.current_throttle_reasons();
+    reasons.unwrap_or(ThrottleReasons::empty())
+}
+
+/// The first processes that compute on the GPU.
+pub(super) fn occupants(device: &Device<'_>) -> Vec<Occupant> {
+    let processes = device.running_compute_processes().unwrap_or_default();
+    let mut pids: Vec<u32> = processes.iter().map(|process| process.pid).collect();
+    pids.sort_unstable();
+    pids.dedup();
+    let named = |pid| {
+        let name = std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
+        let name = escape::line(name.trim()).into_owned();
+        Occupant { pid, name }
+    };
+    pids.into_iter().take(OCCUPANTS_MAX).map(named).collect()
+}
+
+/// Asks whether CUDA waits for the fabric manager. GPUs before Hopper do not report the state of their fabric in any other way.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct CudaRequest;
+
+impl Request for CudaRequest {
+    type Answer = bool;
+    const KIND: &'static str = "cuda";
+
+    fn what(&self) -> String {
+        "initialising CUDA".to_owned()
+    }
+
+    fn perform(self) -> Result<bool, Failure> {
+        // SAFETY: both names end with a null byte, the library is never unloaded, and `cuInit` has this signature.
+        let code = unsafe {
+            let library = libc::dlopen(c"libcuda.so.1".as_ptr(), libc::RTLD_NOW);
+            if library.is_null() {
+                return Ok(false);
+            }
+            let symbol = libc::dlsym(library, c"cuInit".as_ptr());
+            if symbol.is_null() {
+                return Ok(false);
+            }
+            std::mem::transmute::<*mut libc::c_void, extern "C" fn(u32) -> i32>(symbol)(0)
+        };
+        Ok(code == SYSTEM_NOT_READY)
+    }
+}

@@ -1,0 +1,156 @@
+//! Decides which of the GPUs that the driver lists are withheld from jobs. The functions are pure.
+//!
+//! The driver's recovery action is the authority on a GPU's health. Only without one do the kernel's reports and the count of memory errors
+//! decide.
+
+use std::collections::BTreeSet;
+
+use super::gpus::{Cause, Fabric, FoundGpu, Occupancy, Offer, Recovery, WithheldGpu};
+use super::kernel_log::Report;
+use super::xid::{CONTAINED, OFF_THE_BUS};
+use crate::config::GpuName;
+
+/// Percentage of its memory from which a GPU without a job is occupied: with a compute process, and without one, as under a desktop.
+const FILLED_BY_PROCESS: u64 = 10;
+const FILLED: u64 = 30;
+
+/// What is known besides the driver's list.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Evidence<'a> {
+    /// The setting `exclude_gpus`.
+    pub(super) excluded: &'a [GpuName],
+    /// The kernel's recent reports.
+    pub(super) reports: &'a [Report],
+    /// Its reports that ask for a reset, since the boot or the last retry.
+    pub(super) resets: &'a [Report],
+    /// From the driver's last response.
+    pub(super) occupancies: &'a [Occupancy],
+    /// GPUs that a job held at any time since the driver was asked.
+    pub(super) held: &'a BTreeSet<u32>,
+    /// Whether CUDA said that it waits for the fabric manager.
+    pub(super) cuda_waits: bool,
+}
+
+/// Withholds the GPUs that jobs must not get, and notes a fault of the fabric.
+pub(super) fn apply(offer: &mut Offer, evidence: &Evidence<'_>) {
+    for gpu in std::mem::take(&mut offer.gpus) {
+        match fault(&gpu, evidence).or_else(|| occupied(&gpu, evidence)) {
+            Some(withheld) => offer.withheld.push(withheld),
+            None if is_excluded(evidence, gpu.index, &gpu.uuid, &gpu.address) => {
+                offer
+                    .withheld
+                    .push(gpu.withheld(Cause::Excluded, String::new()));
+            }
+            None => offer.gpus.push(gpu),
+        }
+    }
+    for gpu in &mut offer.withheld {
+        // For such a GPU the driver often reports only an unknown error.
+        let is_lost = |it: &Report| it.xid == OFF_THE_BUS && it.address == gpu.address;
+        if gpu.cause == Cause::Failing && evidence.resets.iter().any(is_lost) {
+            gpu.cause = Cause::Failed;
+        }
+        let named = |index| is_excluded(evidence, index, &gpu.uuid, &gpu.address);
+        if gpu.index.is_some_and(named) {
+            (gpu.cause, gpu.until_retry) = (Cause::Excluded, false);
+            "exclude_gpus in agent.toml names it".clone_into(&mut gpu.reason);
+        }
+    }
+    offer.withheld.sort_by_key(|gpu| gpu.index);
+    let cuda = || "CUDA is waiting for the NVLink fabric".to_owned();
+    let fabric = offer.gpus.iter().find_map(fabric_fault);
+    offer.fabric_fault = fabric
+        .or_else(|| evidence.cuda_waits.then(cuda))
+        .unwrap_or_default();
+}
+
+fn is_excluded(evidence: &Evidence<'_>, index: u32, uuid: &str, address: &str) -> bool {
+    let mut names = evidence.excluded.iter();
+    names.any(|name| name.matches(index, uuid, address))
+}
+
+fn fabric_fault(gpu: &FoundGpu) -> Option<String> {
+    let index = gpu.index;
+    match gpu.health.fabric {
+        Fabric::Unknown | Fabric::Ready => None,
+        Fabric::Waiting => Some(format!("GPU {index} has not joined the NVLink fabric")),
+        Fabric::Failed(code) => Some(format!(
+            "GPU {index} failed to join the NVLink fabric (NVML error {code})"
+        )),
+    }
+}
+
+fn fault(gpu: &FoundGpu, evidence: &Evidence<'_>) -> Option<WithheldGpu> {
+    let health = gpu.health;
+    let reset = format!(
+        "`nvidia-smi --gpu-reset -i {}`",
+        gpu.number.unwrap_or(gpu.index)
+    );
+    let failed = |reason: String| Some(gpu.withheld(Cause::Failed, reason));
+    if health.remapping_failed {
+        return failed(
+            "a faulty memory row could not be remapped; have the GPU replaced".to_owned(),
+        );
+    }
+    match health.recovery {
+        Some(Recovery::Reset) => return failed(format!("it needs a reset; run {reset}")),
+        Some(Recovery::Reboot) => {
+            return failed("its driver asks for a reboot; reboot the host".to_owned());
+        }
+        Some(Recovery::Drain) => {
+            let reason = format!("it needs a reset; run {reset} when its jobs have finished");
+            return Some(gpu.withheld(Cause::Failing, reason));
+        }
+        Some(Recovery::NotNeeded) | None => {}
+    }
+    let needs_reboot = |report: &Report| report.of_switch || report.xid == OFF_THE_BUS;
+    let mut resets = evidence
+        .resets
+        .iter()
+        .filter(|it| it.concerns(&gpu.address));
+    if let Some(report) = resets.find(|it| health.recovery.is_none() || needs_reboot(it)) {
+        let remedy = match needs_reboot(report) {
+            true => "reboot the host".to_owned(),
+            false => format!("run {reset} and then `trainyard node retry`, or reboot the host"),
+        };
+        let (name, (_, meaning)) = (report.name(), report.class()?);
+        let reason = format!("the kernel reported {name}: {meaning}; {remedy}");
+        return Some(WithheldGpu {
+            until_retry: true,
+            ..gpu.withheld(Cause::Failed, reason)
+        });
+    }
+    let was_contained = |it: &Report| it.address == gpu.address && it.xid == CONTAINED;
+    let has_errors = health.recovery.is_none() && health.memory_errors > 0;
+    (has_errors && !evidence.reports.iter().any(was_contained)).then(|| {
+        let reason = format!(
+            "its memory had uncorrectable errors since its last reset; reset it with {reset}"
+        );
+        // A program that met the error has been ended by the driver.
+        gpu.withheld(Cause::Failing, reason)
+    })
+}
+
+fn occupied(gpu: &FoundGpu, evidence: &Evidence<'_>) -> Option<WithheldGpu> {
+    if gpu.memory_bytes == 0 || evidence.held.contains(&gpu.index) {
+        return None;
+    }
+    let found = evidence.occupancies.iter().find(|it| it.uuid == gpu.uuid)?;
+    let percent = found.memory_bytes.saturating_mul(100) / gpu.memory_bytes;
+    let names = found.processes.iter().map(|it| match it.name.as_str() {
+        "" => format!("PID {}", it.pid),
+        name => format!("{name}, PID {}", it.pid),
+    });
+    let names: Vec<String> = names.collect();
+    // The amount is left out: each change of the reason registers the node again.
+    let (least, culprit) = match names.is_empty() {
+        true => (FILLED, "see `nvidia-smi`".to_owned()),
+        false => (FILLED_BY_PROCESS, names.join("; ")),
+    };
+    (percent >= least).then(|| {
+        let reason = format!(
+            "a process that belongs to no job is using its memory ({culprit}); it is offered again when that process exits"
+        );
+        gpu.withheld(Cause::Occupied, reason)
+    })
+}

@@ -20,6 +20,7 @@ mod custom_mpi;
 mod distribution;
 mod error;
 mod exec;
+pub(crate) mod flight_recorder;
 mod horovod;
 pub(crate) mod mpi;
 mod preflight;

@@ -1,9 +1,11 @@
 //! The node as a whole: its inventory, health, hooks, metrics and cluster setup. [`host::Host`] holds the parts that all attempts share.
 
+pub mod binding;
 pub(crate) mod condition;
 pub mod health;
 pub mod hooks;
 pub mod host;
 pub mod inventory;
 pub mod metrics;
+pub(crate) mod progress;
 pub mod setup;

@@ -20,6 +20,11 @@ pub(crate) fn time_limit(text: &str) -> Result<Limit<Duration>, DurationError> {
     or_none(text, duration::parse)
 }
 
+/// Parses a duration, or `none` as zero.
+pub(crate) fn time_or_zero(text: &str) -> Result<Duration, DurationError> {
+    Ok(time_limit(text)?.0.unwrap_or_default())
+}
+
 /// Parses gigabytes, or `none`.
 pub(crate) fn size_limit(text: &str) -> Result<Limit<u32>, SizeError> {
     or_none(text, size::parse_gigabytes)

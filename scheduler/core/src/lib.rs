@@ -44,16 +44,22 @@ mod state;
 pub use apply::wrong_state;
 pub use explain::queues::MOST_QUEUED_JOBS;
 pub use explain::{census, problems};
+pub use leader::node_tests;
 pub use leader::{clocks, deadlines, fence, identity, load, power, remarks, sessions};
+pub use leader::{stacks, stalls};
+pub use model::goodput;
 pub use model::levels;
 pub use model::outcome::{
     AttemptTurn, Change, Event, EventKind, Outcome, Refusal, RefusalKind, Reply,
 };
+pub use model::samples::Samples;
 pub use query::filter;
 pub use query::job_selection::{SelectedJob, Selection};
 pub use query::lists::{ClustersQuery, JobsQuery, ListCursor, Listed, NodesQuery};
 pub use query::storage::StoragePlace;
+pub use query::usage::Accounts;
 pub use rules::access::certificates::Revocations;
-pub use rules::{access, job_limits, lease, site_settings, user_limits};
+pub use rules::{access, idle_gpus, job_limits, lease, site_settings, user_limits};
 pub use state::State;
+pub use state::history::History;
 pub use state::snapshot::SnapshotError;

@@ -485,6 +485,15 @@ fn limits(c: &mut Checker, spec: &JobSpec) {
         );
     }
     if let Some(constraints) = &spec.constraints {
+        if constraints
+            .stall_timeout
+            .is_some_and(|it| it.nanos != 0 || !(0..=3650 * 86_400).contains(&it.seconds))
+        {
+            c.wrong(
+                "constraints.stallTimeout",
+                "must be a whole number of seconds up to ten years, such as PT20M, or PT0S for no timeout",
+            );
+        }
         c.within("constraints", |c| signals(c, constraints));
     }
     if let Some(part) = &spec.resources_per_node {

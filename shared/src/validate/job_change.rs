@@ -14,13 +14,14 @@ pub fn job_change(change: &JobChange) -> Vec<FieldViolation> {
     use JobAction::{Retry, Signal, Unspecified, Update};
     let mut c = Checker::new();
     let action = change.action();
-    let fields: [(&str, bool, &[JobAction]); 6] = [
+    let fields: [(&str, bool, &[JobAction]); 7] = [
         (
             "maxWallClockTime",
             change.max_wall_clock_time.is_some(),
             &[Update, Retry],
         ),
         ("maxRetryCount", change.max_retry_count.is_some(), &[Update]),
+        ("stallTimeout", change.stall_timeout.is_some(), &[Update]),
         ("stopGraceTime", change.stop_grace_time.is_some(), &[Update]),
         (
             "schedulingPriority",
@@ -72,12 +73,14 @@ pub fn changed_constraints(
 ) -> Option<Box<JobConstraints>> {
     let sets_any = change.max_wall_clock_time.is_some()
         || change.max_retry_count.is_some()
+        || change.stall_timeout.is_some()
         || change.stop_grace_time.is_some();
     let before = sets_any.then(|| before.cloned().unwrap_or_default())?;
     Some(Box::new(JobConstraints {
         max_wall_clock_time: change.max_wall_clock_time.or(before.max_wall_clock_time),
         max_retry_count: change.max_retry_count.unwrap_or(before.max_retry_count),
         stop_grace_time: change.stop_grace_time.or(before.stop_grace_time),
+        stall_timeout: change.stall_timeout.or(before.stall_timeout),
         ..before
     }))
 }

@@ -169,6 +169,9 @@ pub fn cluster(cluster: &Cluster) -> Vec<FieldViolation> {
     if let Some(limits) = &cluster.job_limits {
         c.within("jobLimits", |c| job_limits(c, limits));
     }
+    if let Some(policy) = &cluster.idle_gpu_policy {
+        c.within("idleGpuPolicy", |c| super::idle_gpus::check(c, policy));
+    }
     if let Some(user) = &cluster.user_account_settings {
         c.within("userAccountSettings", |c| user_account(c, user));
     }
@@ -329,6 +332,8 @@ fn job_limits(c: &mut Checker, limits: &JobLimits) {
     for (key, time) in [
         ("defaultTime", limits.default_time),
         ("maxTime", limits.max_time),
+        ("stallTimeout", limits.stall_timeout),
+        ("stallWarningTime", limits.stall_warning_time),
     ] {
         if time.is_some_and(|time| !within_ten_years(&time, false) || time.nanos != 0) {
             c.wrong(

@@ -53,13 +53,7 @@ struct Cursor {
 impl Logs {
     /// Reads what is new, for about `time` at most. `is_last`: nothing more will be written, so a last line needs no line feed.
     pub(super) fn read(&mut self, spool: &Path, scratch: &Path, time: Duration, is_last: bool) {
-        let logs = logs(spool).into_iter();
-        let logs = logs.filter_map(|(path, source)| Some((File::open(&path).ok()?, path, source)));
-        let mut files: Vec<_> = logs.collect();
-        // If several files have the same metric, its last value comes from the file that was written last.
-        files.sort_by_cached_key(|(file, ..)| file.metadata().and_then(|it| it.modified()).ok());
-        let own = open_own(scratch).ok();
-        files.extend(own.map(|file| (file, scratch.join(FILE), Source::MetricsFile)));
+        let files = open_logs(spool, scratch, FILES_MAX);
         let end = Instant::now() + time;
         let count = u32::try_from(files.len()).unwrap_or(u32::MAX);
         for (left, (file, path, source)) in (1..=count).rev().zip(files) {
@@ -155,8 +149,20 @@ fn bytes_before(file: &File, offset: u64) -> Vec<u8> {
     read.map(|()| bytes).unwrap_or_default()
 }
 
+/// Opens at most `most` logs of each stream, and then the script's file of metrics.
+pub(crate) fn open_logs(spool: &Path, scratch: &Path, most: usize) -> Vec<(File, PathBuf, Source)> {
+    let logs = logs(spool, most).into_iter();
+    let logs = logs.filter_map(|(path, source)| Some((File::open(&path).ok()?, path, source)));
+    let mut files: Vec<_> = logs.collect();
+    // If several files have the same metric, its last value comes from the file that was written last.
+    files.sort_by_cached_key(|(file, ..)| file.metadata().and_then(|it| it.modified()).ok());
+    let own = open_own(scratch).ok();
+    files.extend(own.map(|file| (file, scratch.join(FILE), Source::MetricsFile)));
+    files
+}
+
 /// The logs of all tasks except the preparation.
-fn logs(spool: &Path) -> Vec<(PathBuf, Source)> {
+fn logs(spool: &Path, most: usize) -> Vec<(PathBuf, Source)> {
     let entries = std::fs::read_dir(spool).into_iter().flatten().flatten();
     let mut names: Vec<String> = entries
         .filter_map(|it| it.file_name().into_string().ok())
@@ -165,9 +171,7 @@ fn logs(spool: &Path) -> Vec<(PathBuf, Source)> {
     names.sort();
     let of_stream = |(stream, source): (&'static str, Source)| {
         let names = names.iter().filter(move |name| name.starts_with(stream));
-        names
-            .take(FILES_MAX)
-            .map(move |name| (spool.join(name), source))
+        names.take(most).map(move |name| (spool.join(name), source))
     };
     let streams = [("stderr", Source::Stderr), ("stdout", Source::Stdout)];
     streams.into_iter().flat_map(of_stream).collect()

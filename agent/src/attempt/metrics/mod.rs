@@ -5,6 +5,7 @@
 
 mod logs;
 mod scalars;
+mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,6 +27,7 @@ use crate::os::clock;
 use crate::process::job_files::events::{FILES_MAX, Search};
 use crate::supervisor::reconcile::AttemptKey;
 use logs::Logs;
+pub(crate) use logs::open_logs;
 use scalars::Scalars;
 
 /// Time between passes over the logs, and between reports.
@@ -64,6 +66,7 @@ impl Runner {
         let Some(layout) = self.layout.clone().filter(|_| self.metrics.is_none()) else {
             return;
         };
+        self.record_usage();
         let begun_ns = self.progress.begun_ns.unwrap_or_default();
         let age = Duration::from_nanos(clock::boottime_ns().saturating_sub(begun_ns));
         let collector = Box::new(Collector {
@@ -186,8 +189,11 @@ impl Collector {
                 let metrics = self.metrics(false);
                 report.send_replace(metrics.clone());
                 self.host.observed.set_metrics(&self.key, metrics);
+                usage::find_checkpoint(&self.host, &self.key, &self.layout, self.search.since)
+                    .await;
             }
         };
+        usage::find_checkpoint(&self.host, &self.key, &self.layout, self.search.since).await;
         self.logs.is_cut_off = !finish.has_succeeded;
         self.read_logs(LAST_READ_TIME, true).await;
         let deadline = Instant::now() + LAST_READ_TIME;

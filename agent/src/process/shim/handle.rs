@@ -334,6 +334,7 @@ pub(crate) fn remove_groups(tasks: &Path) {
 /// A task that may run: its supervisor, and the group of its processes if it has one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Supervised {
+    pub(crate) name: String,
     pub(crate) shim: i32,
     pub(crate) group: Option<PathBuf>,
     /// The groups of its job.
@@ -348,9 +349,14 @@ pub(crate) fn supervised(tasks: &Path) -> Vec<Supervised> {
         !matches!(read_exit(task), Ok(Some(_)))
     });
     running
-        .filter_map(|task| read_pid(&task).ok()?)
-        .filter(|record| record.shim_pid > 0)
-        .map(|record| Supervised {
+        .filter_map(|task| Some((read_pid(&task).ok()??, task)))
+        .filter(|(record, _)| record.shim_pid > 0)
+        .map(|(record, task)| Supervised {
+            name: task
+                .file_name()
+                .unwrap_or_default()
+                .to_string_lossy()
+                .into_owned(),
             shim: record.shim_pid,
             group: record.group,
             bounds: record.bounds,

@@ -1,5 +1,5 @@
-//! Serves NodeInsideService: commands in jobs, connections to their ports, commands on the node itself if the agent allows them, and
-//! files on the storage of workspaces.
+//! Serves NodeInsideService: commands in jobs, connections to their ports, commands on the node itself if the agent allows them,
+//! files on the storage of workspaces, and the progress and stacks of jobs.
 //!
 //! ```text
 //! trainyard job exec ─► a scheduler ─► this service ─► the attempt's runner ─► shim ─► command
@@ -14,6 +14,7 @@ mod listener;
 mod node;
 mod port_forward;
 mod session;
+mod stacks;
 mod storage;
 mod streams;
 
@@ -24,12 +25,16 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use trainyard_proto::v1::node_inside_service_server::NodeInsideService;
 use trainyard_proto::v1::{
-    ExecResponse, ExecStart, ForwardResponse, ForwardStart, InsideTarget, NodeExecRequest,
-    NodeForwardRequest, NodeStorageRequest, StorageResponse, exec_request, forward_request,
+    ExecResponse, ExecStart, ForwardResponse, ForwardStart, GetProgressHereRequest,
+    GetProgressHereResponse, InsideTarget, NodeExecRequest, NodeForwardRequest, NodeStacks,
+    NodeStorageRequest, SaveStacksHereRequest, SaveStacksHereResponse, StorageResponse,
+    exec_request, forward_request,
 };
 use trainyard_shared::daemon::spawn;
 
+use crate::attempt::open_logs;
 use crate::node::host::Host;
+use crate::node::progress::Monitors;
 use crate::rpc::callers::admit_member;
 use crate::rpc::permits::Permits;
 use crate::supervisor::reconcile::AttemptKey;
@@ -42,6 +47,10 @@ const COMMANDS_MAX: usize = 128;
 const CONNECTIONS_MAX: usize = 1_024;
 /// Helpers that read and write files for people at a time on this node.
 const STORAGE_HELPERS_MAX: usize = 128;
+/// Attempts whose stacks users collect at a time on this node.
+const INSPECTIONS_MAX: usize = 8;
+/// Logs of each stream that are searched for progress.
+const LOGS_MAX: usize = 64;
 /// Messages on their way to the one who asked.
 const QUEUED: usize = 4;
 /// Bytes of a message at most.
@@ -60,6 +69,8 @@ pub struct InsideService {
     commands: Permits,
     connections: Permits,
     storage_helpers: Permits,
+    inspections: Permits,
+    monitors: Monitors,
 }
 
 impl InsideService {
@@ -79,6 +90,11 @@ impl InsideService {
                 STORAGE_HELPERS_MAX,
                 "this node is copying too many files, in total or for your user; try again later",
             ),
+            inspections: Permits::new(
+                INSPECTIONS_MAX,
+                "this node is already collecting stacks, in total or for your user; try again in a moment",
+            ),
+            monitors: Monitors::default(),
             connections: Permits::new(
                 CONNECTIONS_MAX,
                 "too many port connections are open on this node, in total or for your user; close some of them",
@@ -141,6 +157,72 @@ impl NodeInsideService for InsideService {
             drop(permit);
         });
         Ok(Response::new(ReceiverStream::new(answers)))
+    }
+
+    async fn get_progress_here(
+        &self,
+        request: Request<GetProgressHereRequest>,
+    ) -> Result<Response<GetProgressHereResponse>, Status> {
+        admit_member(&request, &self.cluster_id, SERVICE)?;
+        let (host, monitors) = (Arc::clone(&self.host), self.monitors.clone());
+        let sample = move || {
+            let is_running = |key: &AttemptKey| host.remote.orders(key).is_some();
+            monitors.retain(is_running);
+            let keys = request.get_ref().attempts.iter().map(key);
+            let attempts = keys.filter(is_running).filter_map(|key| {
+                let (dirs, uid, attempt) = (&host.dirs, &key.uid, key.attempt);
+                let (spool, scratch) =
+                    (dirs.spool_dir(uid, attempt), dirs.scratch_dir(uid, attempt));
+                let logs = open_logs(&spool, &scratch, LOGS_MAX);
+                monitors.sample(&key, &dirs.state_dir(uid, attempt), logs)
+            });
+            attempts.collect::<Vec<_>>()
+        };
+        let attempts = tokio::task::spawn_blocking(sample)
+            .await
+            .unwrap_or_default();
+        Ok(Response::new(GetProgressHereResponse { attempts }))
+    }
+
+    async fn get_stacks_here(
+        &self,
+        request: Request<InsideTarget>,
+    ) -> Result<Response<NodeStacks>, Status> {
+        admit_member(&request, &self.cluster_id, SERVICE)?;
+        let target = request.into_inner();
+        let key = key(&target);
+        let files = self
+            .host
+            .remote
+            .orders(&key)
+            .and(self.host.observed.files(&key));
+        let user = files.and_then(|files| files.borrow().credentials.clone());
+        let user = user.ok_or_else(|| not_running(&target))?;
+        // The leader asks without a user, once for each stalled attempt.
+        let permit = (!target.user.is_empty()).then(|| self.inspections.take(&target.user));
+        let permit = permit.transpose()?;
+        let (host, monitors) = (Arc::clone(&self.host), self.monitors.clone());
+        // A caller that disconnects must not leave programs running.
+        let found = spawn::spawn(async move {
+            let _permit = permit;
+            stacks::collect(&host, &monitors, key, user).await
+        });
+        let found = found
+            .await
+            .map_err(|error| Status::internal(error.to_string()))?;
+        Ok(Response::new(found))
+    }
+
+    async fn save_stacks_here(
+        &self,
+        request: Request<SaveStacksHereRequest>,
+    ) -> Result<Response<SaveStacksHereResponse>, Status> {
+        admit_member(&request, &self.cluster_id, SERVICE)?;
+        let request = request.into_inner();
+        let key = key(&request.target.unwrap_or_default());
+        let saved = stacks::save(&self.host, &key, &request.text).await;
+        saved.map_err(|error| Status::internal(format!("cannot save the stacks: {error}")))?;
+        Ok(Response::new(SaveStacksHereResponse {}))
     }
 
     async fn store_here(

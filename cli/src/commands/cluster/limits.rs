@@ -22,6 +22,12 @@ pub(super) struct LimitArgs {
     /// Gigabytes of memory per GPU for jobs that do not request memory. Jobs without GPUs must leave this much for each free GPU
     #[arg(long, value_name = "GB|none", value_parser = size_limit)]
     memory_per_gpu: Option<Limit<u32>>,
+    /// Stop attempts that make no progress for this long, such as 30m, unless the job sets its own timeout. Also applies to running jobs
+    #[arg(long, value_name = "DURATION|none", value_parser = time_limit)]
+    stall_timeout: Option<Limit<Duration>>,
+    /// Shortest time without progress after which a job is shown as stalled [default: 5m]
+    #[arg(long, value_name = "DURATION|none", value_parser = time_limit)]
+    stall_warning_time: Option<Limit<Duration>>,
 }
 
 impl LimitArgs {
@@ -32,12 +38,16 @@ impl LimitArgs {
             max_time: self.max_time.and_then(|it| it.0),
             cpus_per_gpu: self.cpus_per_gpu.and_then(|it| it.0).unwrap_or(0),
             memory_gb_per_gpu: self.memory_per_gpu.and_then(|it| it.0).unwrap_or(0),
+            stall_timeout: self.stall_timeout.and_then(|it| it.0),
+            stall_warning_time: self.stall_warning_time.and_then(|it| it.0),
         };
         let fields = [
             self.default_time.map(|_| "default_time"),
             self.max_time.map(|_| "max_time"),
             self.cpus_per_gpu.map(|_| "cpus_per_gpu"),
             self.memory_per_gpu.map(|_| "memory_gb_per_gpu"),
+            self.stall_timeout.map(|_| "stall_timeout"),
+            self.stall_warning_time.map(|_| "stall_warning_time"),
         ];
         let paths = fields
             .into_iter()
@@ -61,6 +71,8 @@ pub(super) fn describe(details: &mut Details, limits: &JobLimits) {
     details
         .add("Default time limit", time(limits.default_time))
         .add("Maximum time limit", time(limits.max_time))
+        .add("Stall timeout", time(limits.stall_timeout))
+        .add("Stall warning time", time(limits.stall_warning_time))
         .add("CPUs per GPU", amount(limits.cpus_per_gpu, ""))
         .add("Memory per GPU", amount(limits.memory_gb_per_gpu, " GB"));
 }

@@ -46,6 +46,9 @@ pub(crate) struct ChangeArgs {
     /// Grace period between the stop signal and killing the tasks, such as PT2M
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     stop_grace_time: Option<Duration>,
+    /// Time without progress after which an attempt is stopped, such as 20m; also for running jobs
+    #[arg(long, value_name = "DURATION|none", value_parser = crate::args::limit::time_or_zero)]
+    stall_timeout: Option<Duration>,
 }
 
 #[derive(Debug, Args)]
@@ -179,6 +182,7 @@ impl ChangeArgs {
             max_wall_clock_time: self.time.or(self.max_wall_clock_time),
             max_retry_count: self.max_retries,
             stop_grace_time: self.stop_grace_time,
+            stall_timeout: self.stall_timeout,
             ..action(JobAction::Update)
         }
     }

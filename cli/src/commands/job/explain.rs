@@ -67,6 +67,17 @@ fn text(explanation: &JobExplanation, now: &Timestamp) -> String {
         text.push_str(&format!(" on {}", explanation.location));
     }
     text.push('\n');
+    if let Some(idle) = &explanation.idle_gpus {
+        let warning = trainyard_shared::job::idle_gpus::describe(idle);
+        text.push_str(&format!("- {warning}\n"));
+    }
+    if let Some(stall) = &explanation.stall {
+        text.push_str(&format!(
+            "- stalled: {}\n  to see which rank is stuck, run `trainyard job stacks {}`\n",
+            trainyard_shared::job::stall::describe(stall),
+            ids(&explanation.job)
+        ));
+    }
     for silent in &explanation.silent_nodes {
         text.push_str(&silent_text(silent, now));
     }

@@ -1,4 +1,4 @@
-//! `trainyard job`: create, validate, show, list, export, delete, terminate, retry, update, hold, release, requeue, signal, wait, top, explain, logs, exec, shell, forward, ssh-config, file.
+//! `trainyard job`: create, validate, show, list, export, delete, terminate, retry, update, hold, release, requeue, signal, wait, top, explain, stacks, logs, exec, shell, forward, ssh-config, file.
 
 mod bulk;
 mod change;
@@ -20,6 +20,7 @@ pub(crate) mod selection;
 pub(crate) mod shortcuts;
 mod show;
 pub(crate) mod ssh;
+mod stacks;
 pub(crate) mod state;
 pub(crate) mod terminate;
 mod validate;
@@ -67,8 +68,10 @@ pub(crate) enum Command {
     Wait(wait::WaitArgs),
     /// Show the current CPU, memory and GPU usage of running jobs, and their idle GPUs
     Top(JobTopArgs),
-    /// Explain why a job is still queued (pending), or why it failed
+    /// Explain why a job is still queued (pending), whether it has stalled, or why it failed
     Explain(NameArg),
+    /// Show the stack traces of all ranks of a job that hangs (is stuck or stalled), and name the odd ranks
+    Stacks(stacks::StacksArgs),
     /// Print a job's logs (stdout and stderr)
     Logs(logs::LogsArgs),
     /// Run a command in a running job, with the job's user, environment variables, GPUs and container
@@ -107,6 +110,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
         Command::Wait(args) => wait::run(context, &args).await,
         Command::Top(args) => top::jobs(context, &args).await.map(|()| 0),
         Command::Explain(args) => explain::run(context, &args).await,
+        Command::Stacks(args) => stacks::run(context, &args).await,
         Command::Logs(args) => logs::run(context, &args).await,
         Command::Exec(args) => exec::exec(context, args).await,
         Command::Shell(args) => exec::shell(context, args).await,

@@ -8,7 +8,7 @@ from pathlib import Path
 from signal import Signals
 from typing import TYPE_CHECKING, Any
 
-from . import _download, _logs, _operations
+from . import _download, _logs, _operations, _usage
 from ._changes import Changes
 from ._job_file import Spec
 from ._logs import File
@@ -18,7 +18,7 @@ from ._scope import Scope
 from ._status import JobStatus
 from ._submit import Created, create
 from ._units import Duration
-from .v1 import job_pb2, services_pb2
+from .v1 import job_pb2, services_pb2, usage_pb2
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -67,6 +67,10 @@ class AsyncJob(JobStatus):
         """See `Job.download`."""
         return await self._schedulers.resolve(_download.download(self, path, to, directory, attempt))
 
+    async def usage(self) -> usage_pb2.JobUsage:
+        """See `Job.usage`."""
+        return await self._schedulers.resolve(_usage.of_job(self.name))
+
     async def explain(self) -> str:
         """See `Job.explain`."""
         return str((await self._schedulers.call(services_pb2.ExplainJobRequest(name=self.name))).summary)
@@ -95,9 +99,12 @@ class AsyncJob(JobStatus):
         max_retries: int | None = None,
         priority: str | None = None,
         cluster: str | None = None,
+        stall_timeout: Duration | None = None,
     ) -> AsyncJob:
         """See `Job.update`."""
-        return await self._change("update", time_limit=time_limit, max_retries=max_retries, priority=priority, cluster=cluster)
+        return await self._change(
+            "update", time_limit=time_limit, max_retries=max_retries, priority=priority, cluster=cluster, stall_timeout=stall_timeout
+        )
 
     async def retry(self, *, time_limit: Duration | None = None) -> AsyncJob:
         """See `Job.retry`."""

@@ -43,6 +43,7 @@ def change_request(
     max_retries: int | None = None,
     priority: str | None = None,
     cluster: str | None = None,
+    stall_timeout: Duration | None = None,
     signal: str | Signals | None = None,
 ) -> services_pb2.ChangeJobsRequest:
     """Builds a request that changes the named jobs and arrays, or the jobs of `parent` that match the filter."""
@@ -51,7 +52,7 @@ def change_request(
     full_names = [name if "/" in name else f"{parent}/jobs/{name}" for name in names]
     change = services_pb2.JobChange()
     keys = {"action": action, "maxWallClockTime": time_limit, "maxRetryCount": max_retries, "schedulingPriority": priority}
-    fill(change, {**keys, "cluster": cluster})
+    fill(change, {**keys, "cluster": cluster, "stallTimeout": 0 if stall_timeout == "none" else stall_timeout})
     if signal is not None:
         change.signal = signal.name if isinstance(signal, Signals) else "SIG" + signal.upper().removeprefix("SIG")
     return services_pb2.ChangeJobsRequest(names=full_names, parent="" if names else parent, filter=filter, change=change)

@@ -8,7 +8,7 @@ from pathlib import Path
 from signal import Signals
 from typing import TYPE_CHECKING, Any
 
-from . import _download, _logs, _operations
+from . import _download, _logs, _operations, _usage
 from ._changes import Changes
 from ._job_file import Spec
 from ._logs import File
@@ -18,7 +18,7 @@ from ._scope import Scope
 from ._status import JobStatus
 from ._submit import Created, create
 from ._units import Duration
-from .v1 import job_pb2, services_pb2
+from .v1 import job_pb2, services_pb2, usage_pb2
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -78,6 +78,10 @@ class Job(JobStatus):
         """
         return self._schedulers.resolve(_download.download(self, path, to, directory, attempt))
 
+    def usage(self) -> usage_pb2.JobUsage:
+        """Returns how the job's GPU-hours were spent, and the curve of GPU, CPU and memory use of each attempt."""
+        return self._schedulers.resolve(_usage.of_job(self.name))
+
     def explain(self) -> str:
         """Returns a sentence that explains why the job is waiting."""
         return str(self._schedulers.call(services_pb2.ExplainJobRequest(name=self.name)).summary)
@@ -106,9 +110,12 @@ class Job(JobStatus):
         max_retries: int | None = None,
         priority: str | None = None,
         cluster: str | None = None,
+        stall_timeout: Duration | None = None,
     ) -> Job:
-        """Changes a queued job, or the time limit and the retries of a running one."""
-        return self._change("update", time_limit=time_limit, max_retries=max_retries, priority=priority, cluster=cluster)
+        """Changes a queued job, or the time limit, stall timeout and retries of a running one."""
+        return self._change(
+            "update", time_limit=time_limit, max_retries=max_retries, priority=priority, cluster=cluster, stall_timeout=stall_timeout
+        )
 
     def retry(self, *, time_limit: Duration | None = None) -> Job:
         """Requeues the failed job, optionally with a new time limit."""

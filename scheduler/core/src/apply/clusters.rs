@@ -16,7 +16,7 @@ use crate::apply::context::{Applied, Context, Prepared, check_etag, incomplete, 
 use crate::model::levels::POLICY;
 use crate::model::outcome::{Change, Refusal, Reply};
 use crate::rules::quota::most_nodes;
-use crate::rules::{job_limits, node_class, resolve, scaling};
+use crate::rules::{idle_gpus, job_limits, node_class, resolve, scaling};
 use crate::state::State;
 
 /// Jobs that the answer to a forced deletion names.
@@ -57,6 +57,9 @@ impl State {
         }
         self.admit_cluster(&name, most_nodes(wanted))?;
         let mut cluster = wanted.clone();
+        if let Some(policy) = &mut cluster.idle_gpu_policy {
+            self.resolve_exemptions(&name, policy)?;
+        }
         cluster.shared_with.clear();
         cluster.unshared_from.clear();
         cluster.creation_time = Some(context.now);
@@ -127,8 +130,13 @@ impl State {
         let paths = paths.unwrap_or_default();
         let scales =
             |path: &String| path == "scale_settings" || path.starts_with("scale_settings.");
-        let is_limit = |path: &String| job_limits::PATHS.contains(&path.as_str());
-        let is_known = |path: &String| scales(path) || is_limit(path) || path == POLICY;
+        let is_limit = |path: &String| {
+            job_limits::PATHS.contains(&path.as_str())
+                || job_limits::STALL_PATHS.contains(&path.as_str())
+        };
+        let is_idle = |path: &String| idle_gpus::PATHS.contains(&path.as_str());
+        let is_known =
+            |path: &String| is_idle(path) || scales(path) || is_limit(path) || path == POLICY;
         if let Some(path) = paths.iter().find(|path| !is_known(path)) {
             return Err(Refusal::invalid_field(
                 name,
@@ -140,7 +148,13 @@ impl State {
         }
         let is_named = |path: &str| paths.iter().any(|named| named == path);
         let limits = job_limits::updated(current.job_limits, wanted.job_limits, is_named);
+        let (before, given) = (&current.idle_gpu_policy, &wanted.idle_gpu_policy);
+        let mut idle_policy = idle_gpus::updated(before.as_ref(), given.as_ref(), is_named);
+        if let Some(policy) = &mut idle_policy {
+            self.resolve_exemptions(name, policy)?;
+        }
         let violations = validate::cluster(&Cluster {
+            idle_gpu_policy: idle_policy.clone(),
             job_limits: limits,
             ..Cluster::default()
         });
@@ -167,7 +181,11 @@ impl State {
                 cluster.scheduling_policy = wanted.scheduling_policy;
             }
             cluster.job_limits = limits;
+            cluster.idle_gpu_policy = idle_policy;
             cluster.etag = context.etag();
+        }
+        if paths.iter().any(is_idle) {
+            self.idle_policy_changed(context, name);
         }
         self.settle_cluster(context, name);
         Ok(self

@@ -1,6 +1,6 @@
 //! Totals for monitoring: nodes and GPUs by activity, queued jobs by the reason that they wait, and usage by workspace.
 //!
-//! The totals come from the indexes and the nodes, never from single jobs, so their cost does not depend on the length of the queues. A
+//! The totals come from the indexes and the nodes, never from queued jobs, so their cost does not depend on the length of the queues. A
 //! site may have more clusters and workspaces than monitoring can handle, so the excess is combined into one row.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -68,6 +68,8 @@ pub struct WorkspaceCensus {
     pub running: u64,
     /// Jobs that wait, whatever for.
     pub queued: u64,
+    /// Running jobs that make no progress.
+    pub stalled: u64,
     /// GPUs that its jobs hold.
     pub gpus: u64,
 }
@@ -269,6 +271,10 @@ impl State {
     }
 
     fn count_workspaces(&self) -> Vec<WorkspaceCensus> {
+        let mut stalled: BTreeMap<&str, u64> = BTreeMap::new();
+        for running in self.limited().filter(|it| it.attempt.stall.is_some()) {
+            *stalled.entry(workspace_of(&running.job.name)).or_default() += 1;
+        }
         let rows = self.workspaces.keys().map(|name| {
             let runs = self.indexes.runs.by_workspace().get(name.as_str());
             let waiting = self.indexes.waiting.get(name);
@@ -276,6 +282,7 @@ impl State {
                 workspace: last_segment(name).to_owned(),
                 running: runs.map_or(0, |sum| sum.jobs - sum.queued - sum.over),
                 queued: waiting.map_or(0, |jobs| jobs.len() as u64),
+                stalled: stalled.get(name.as_str()).copied().unwrap_or(0),
                 gpus: runs.map_or(0, |sum| sum.gpus),
             }
         });
@@ -286,6 +293,7 @@ impl State {
         bounded(rows.collect(), others, |all, more| {
             all.running += more.running;
             all.queued += more.queued;
+            all.stalled += more.stalled;
             all.gpus += more.gpus;
         })
     }

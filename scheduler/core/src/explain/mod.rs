@@ -22,6 +22,7 @@ use trainyard_proto::v1::{
     SchedulingPriority, SharedNodes, StartEstimate, WaitingForJobs, blocker::Reason,
 };
 use trainyard_shared::job::accessors::is_cancelled;
+use trainyard_shared::job::stall;
 use trainyard_shared::names::last_segment;
 use trainyard_shared::text::plural;
 
@@ -57,6 +58,11 @@ impl State {
         if job.execution_state() != ExecutionState::Queued {
             explanation.location = location::of(self, job);
             explanation.summary = state_summary(job, &explanation.location);
+            explanation.stall = stall::of(job).copied();
+            if let Some(stall) = &explanation.stall {
+                explanation.summary += &format!(", but has stalled: {}", stall::describe(stall));
+            }
+            explanation.idle_gpus = trainyard_shared::job::idle_gpus::of(job).copied();
             return Some(explanation);
         }
         explanation.preemption = preemption(job);

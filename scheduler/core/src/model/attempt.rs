@@ -299,6 +299,12 @@ pub(crate) fn terminate(
     true
 }
 
+/// Fails a running attempt for a reason that the leader found.
+pub(crate) fn fail(attempt: &mut Attempt, error: BatchAiError, now: &Timestamp) {
+    stop(attempt, AttemptOutcome::Failed, None, vec![error]);
+    advance(attempt, now);
+}
+
 /// The error of a job that was ended on request.
 pub(crate) fn terminated(cause: TerminateCause) -> BatchAiError {
     let (code, message) = match cause {

@@ -1,6 +1,7 @@
 //! Classifies why an attempt ended, as one typed cause for programs and users.
 
 use trainyard_proto::v1::{Attempt, AttemptOutcome, BatchAiError, FailureCause};
+use trainyard_shared::job::stall::{JOB_STALLED, LOSS_IS_NAN};
 
 use crate::model::attempt::{JOB_FAILED, ran_too_long, was_requeued};
 use crate::model::levels::Level;
@@ -66,7 +67,7 @@ pub(crate) fn failure(attempt: &Attempt) -> Option<(Failure, &BatchAiError, &str
         _ if has_cause(error, STORAGE_TIMEOUT) => Failure::StorageTimeout,
         _ if has_cause(error, JOB_DEFINITION) => Failure::Job,
         JOB_FAILED | PREPARATION_FAILED if run_time_s(attempt) < QUICK_S => Failure::QuickExit,
-        JOB_FAILED | PREPARATION_FAILED => Failure::Job,
+        JOB_FAILED | PREPARATION_FAILED | JOB_STALLED | LOSS_IS_NAN => Failure::Job,
         TASK_LOST => Failure::Interrupted,
         _ if attempt.launch_time.is_some() || attempt.exit_code.is_some() => Failure::Interrupted,
         NODE_ERROR => Failure::Node,
@@ -144,6 +145,8 @@ pub(crate) fn of(attempt: &Attempt, level: Level) -> FailureCause {
             NODE_ERROR => FailureCause::Node,
             DIRECTORY_ERROR => FailureCause::Storage,
             TASK_LOST => FailureCause::Platform,
+            JOB_STALLED => FailureCause::Stall,
+            LOSS_IS_NAN => FailureCause::Nan,
             code if code.ends_with(MOUNT_ERROR) => FailureCause::Storage,
             _ if level < Level::QUARANTINE => FailureCause::User,
             _ if matches!(failure(attempt), Some((Failure::StorageTimeout, ..))) => {

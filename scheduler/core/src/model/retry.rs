@@ -6,6 +6,7 @@ use trainyard_proto::v1::{
     Attempt, AttemptOutcome, AttemptPhase, BatchAiError, Job, JobConstraints, ProvisioningState,
     RetryCause,
 };
+use trainyard_shared::job::stall::{JOB_STALLED, LOSS_IS_NAN};
 
 use crate::model::attempt::{JOB_FAILED, WALL_CLOCK, ran_too_long};
 use crate::model::cause::{MOUNT_ERROR, PREPARATION_FAILED};
@@ -62,6 +63,8 @@ fn cause_of(attempt: &Attempt) -> Option<RetryCause> {
             let code = attempt.errors.first().map_or("", |e| e.code.as_str());
             Some(match code {
                 JOB_FAILED => RetryCause::Exitcode,
+                JOB_STALLED => RetryCause::Stall,
+                LOSS_IS_NAN => RetryCause::Nan,
                 PREPARATION_FAILED => RetryCause::Preparation,
                 code if code.ends_with(MOUNT_ERROR) => RetryCause::Mount,
                 _ => RetryCause::Launch,

@@ -17,6 +17,7 @@ use crate::model::job::{DEFAULT_WALL_CLOCK_S, limit_s, workspace_of};
 use crate::state::State;
 
 pub use crate::model::levels::JOB_LIMIT_PATHS as PATHS;
+pub use crate::model::levels::STALL_PATHS;
 
 /// The `current` limits with the fields that `is_named` selects taken from `wanted`. `None` if no limit is left.
 pub fn updated(
@@ -24,13 +25,16 @@ pub fn updated(
     wanted: Option<JobLimits>,
     is_named: impl Fn(&str) -> bool,
 ) -> Option<JobLimits> {
-    let [default_time, max_time, cpus, memory] =
-        PATHS.map(|path| if is_named(path) { wanted } else { current }.unwrap_or_default());
+    let source = |path: &str| if is_named(path) { wanted } else { current }.unwrap_or_default();
+    let [default_time, max_time, cpus, memory] = PATHS.map(source);
+    let [stall_timeout, stall_warning] = STALL_PATHS.map(source);
     let limits = JobLimits {
         default_time: default_time.default_time,
         max_time: max_time.max_time,
         cpus_per_gpu: cpus.cpus_per_gpu,
         memory_gb_per_gpu: memory.memory_gb_per_gpu,
+        stall_timeout: stall_timeout.stall_timeout,
+        stall_warning_time: stall_warning.stall_warning_time,
     };
     (limits != JobLimits::default()).then_some(limits)
 }

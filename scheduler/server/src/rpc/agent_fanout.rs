@@ -24,17 +24,31 @@ where
     T: Send + 'static,
     F: Future<Output = Result<T, Status>> + Send + 'static,
 {
+    ask_all_within(context, nodes, (AT_ONCE, NODE_WAIT), ask).await
+}
+
+/// As [`ask_all`], for slow requests: with the number of nodes asked at the same time, and the time that one may take.
+pub async fn ask_all_within<T, F>(
+    context: &Context,
+    nodes: Vec<(String, String)>,
+    (at_once, wait): (usize, Duration),
+    ask: impl Fn(Channel) -> F,
+) -> Vec<(String, Result<T, Status>)>
+where
+    T: Send + 'static,
+    F: Future<Output = Result<T, Status>> + Send + 'static,
+{
     let mut waiting = nodes.into_iter();
     let mut running = JoinSet::new();
     let mut answers = Vec::new();
     loop {
-        while running.len() < AT_ONCE {
+        while running.len() < at_once {
             let Some((node, address)) = waiting.next() else {
                 break;
             };
             match context.channels.agent(&node, &address) {
                 Ok(channel) => {
-                    let answer = tokio::time::timeout(NODE_WAIT, ask(channel));
+                    let answer = tokio::time::timeout(wait, ask(channel));
                     running.spawn(async move { (node, answer.await) });
                 }
                 Err(error) => answers.push((node, Err(error))),
@@ -42,7 +56,12 @@ where
         }
         match running.join_next().await {
             Some(Ok((node, answer))) => {
-                let late = |_| Err(Status::deadline_exceeded("no response within 5 seconds"));
+                let late = |_| {
+                    Err(Status::deadline_exceeded(format!(
+                        "no response within {} seconds",
+                        wait.as_secs()
+                    )))
+                };
                 answers.push((node, answer.unwrap_or_else(late)));
             }
             Some(Err(error)) => tracing::error!(%error, "a request to an agent panicked (a bug)"),

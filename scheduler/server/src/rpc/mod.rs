@@ -11,4 +11,5 @@ pub mod methods;
 pub mod paging;
 pub mod request;
 pub mod router;
+pub mod stacks;
 pub mod status;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use tonic::{Request, Response, Status};
 use trainyard_core::access::Need;
 use trainyard_core::filter::Kind as FilterKind;
-use trainyard_core::job_limits;
 use trainyard_core::levels::Level;
 use trainyard_core::{ClustersQuery, MOST_QUEUED_JOBS};
+use trainyard_core::{idle_gpus, job_limits};
 use trainyard_proto::store::v1::{self as store, command::Kind};
 use trainyard_proto::v1::cluster_service_server::ClusterService;
 use trainyard_proto::v1::{
@@ -167,11 +167,21 @@ impl ClusterService for Clusters {
             &job_limits::PATHS,
             given.job_limits.is_some(),
         );
+        let mutable = update_mask::with_newer(mask, &mutable, &idle_gpus::PATHS, false);
+        let limits = given.job_limits.unwrap_or_default();
+        let has_stalls = limits.stall_timeout.or(limits.stall_warning_time).is_some();
+        let mutable = update_mask::with_newer(mask, &mutable, &job_limits::STALL_PATHS, has_stalls);
         let (paths, mask) = update_mask::named(mask, "Cluster", &mutable)?;
+        // An owner who could change the policy could exempt their own jobs.
+        if idle_gpus::PATHS.iter().any(|path| paths.contains(path)) {
+            auth::require(&self.0, Need::Role(Role::Operator), "")?;
+        }
+        let idle_policy = given.idle_gpu_policy.as_ref();
         // What the mask leaves out is not looked at, so it can be anything.
         let mut cluster = Cluster {
             name: given.name,
             etag: given.etag,
+            idle_gpu_policy: idle_gpus::updated(None, idle_policy, |path| paths.contains(path)),
             job_limits: job_limits::updated(None, given.job_limits, |path| paths.contains(path)),
             ..Cluster::default()
         };

@@ -63,6 +63,27 @@ impl NodeInsideService for Flood {
         Err(Status::aborted("reached"))
     }
 
+    async fn get_progress_here(
+        &self,
+        _: Request<trainyard_proto::v1::GetProgressHereRequest>,
+    ) -> Result<Response<trainyard_proto::v1::GetProgressHereResponse>, Status> {
+        Err(Status::aborted("reached"))
+    }
+
+    async fn get_stacks_here(
+        &self,
+        _: Request<trainyard_proto::v1::InsideTarget>,
+    ) -> Result<Response<trainyard_proto::v1::NodeStacks>, Status> {
+        Err(Status::aborted("reached"))
+    }
+
+    async fn save_stacks_here(
+        &self,
+        _: Request<trainyard_proto::v1::SaveStacksHereRequest>,
+    ) -> Result<Response<trainyard_proto::v1::SaveStacksHereResponse>, Status> {
+        Err(Status::aborted("reached"))
+    }
+
     async fn store_here(
         &self,
         _: Request<Streaming<NodeStorageRequest>>,

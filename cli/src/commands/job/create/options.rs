@@ -11,6 +11,7 @@ use trainyard_shared::text::duration;
 
 use super::hardware::HardwareArgs;
 use super::parameters::FieldFlags;
+use crate::args::limit::time_or_zero;
 use crate::args::scope::reference_to_job;
 use crate::input::placeholders::DEFAULT_ACCOUNT;
 
@@ -47,6 +48,13 @@ pub(crate) struct OptionArgs {
     /// Signal to send at --warning-time instead of SIGUSR1
     #[arg(long, value_name = "SIGNAL", requires = "warning_time")]
     warning_signal: Option<String>,
+    /// Stop an attempt that hangs: no new output, step or other work for this long, such as 20m. With --max-retries the job then runs
+    /// again [default: the cluster's setting, or none]
+    #[arg(long, value_name = "DURATION|none", value_parser = time_or_zero)]
+    stall_timeout: Option<Duration>,
+    /// Stop an attempt when a loss that it prints stays NaN or infinite
+    #[arg(long)]
+    fail_on_nan: bool,
     /// File server to mount for the job
     #[arg(long, value_name = "FILESERVER")]
     nfs: Option<String>,
@@ -89,6 +97,10 @@ pub(crate) enum Cause {
     Launch,
     // maxWallClockTime ran out.
     Wallclock,
+    // The stall timeout expired.
+    Stall,
+    // The loss was not finite.
+    Nan,
 }
 
 impl Cause {
@@ -99,6 +111,8 @@ impl Cause {
             Self::Mount => RetryCause::Mount,
             Self::Launch => RetryCause::Launch,
             Self::Wallclock => RetryCause::Wallclock,
+            Self::Stall => RetryCause::Stall,
+            Self::Nan => RetryCause::Nan,
         }
     }
 }
@@ -172,6 +186,16 @@ impl OptionArgs {
                 "constraints.maxWallClockTime".into(),
                 format!("--max-wall-clock-time {}", duration::format(&time)),
             ));
+        }
+        if let Some(time) = self.stall_timeout {
+            constraints(spec, &|it| it.stall_timeout = Some(time));
+            given.push((
+                "constraints.stallTimeout".into(),
+                format!("--stall-timeout {}", duration::format(&time)),
+            ));
+        }
+        if self.fail_on_nan {
+            constraints(spec, &|it| it.fail_on_nan = true);
         }
         if let Some(time) = self.stop_grace_time {
             constraints(spec, &|it| it.stop_grace_time = Some(time));

@@ -194,6 +194,10 @@ fn of_array(name: &str, jobs: &[&Job], now: &Timestamp) -> [String; 11] {
 fn state_of(job: &Job) -> String {
     if job.held && job.execution_state() == ExecutionState::Queued {
         "held".to_owned()
+    } else if trainyard_shared::job::stall::of(job).is_some() {
+        "stalled".to_owned()
+    } else if trainyard_shared::job::idle_gpus::of(job).is_some() {
+        "idle".to_owned()
     } else {
         shown_state(job)
     }

@@ -8,6 +8,8 @@ pub(crate) mod bulk_changes;
 pub(crate) mod changes;
 pub(crate) mod clusters;
 pub(crate) mod dependencies;
+pub(crate) mod idle_gpus;
 pub(crate) mod lifecycle;
 pub(crate) mod retention;
 pub(crate) mod running;
+pub(crate) mod stalls;

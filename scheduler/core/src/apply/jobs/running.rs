@@ -125,6 +125,8 @@ pub(in crate::apply) fn check_update(job: &Job, command: &UpdateJob) -> Result<(
     let allowed = JobConstraints {
         max_wall_clock_time: wanted.max_wall_clock_time,
         max_retry_count: wanted.max_retry_count,
+        stall_timeout: wanted.stall_timeout,
+        fail_on_nan: wanted.fail_on_nan,
         retry_on: wanted.retry_on.clone(),
         retry_exit_codes: wanted.retry_exit_codes.clone(),
         ..before

@@ -9,6 +9,7 @@
 //! resource does not have matches only `!=`. All errors are found during parsing, with their position; matching cannot fail.
 //!
 //! `cancelled` is not a state of the API, but `state = cancelled` matches the failed jobs that a user cancelled.
+//! Likewise, `state = stalled` matches the running jobs that make no progress.
 
 mod parser;
 
@@ -20,6 +21,7 @@ use trainyard_proto::v1::{
     SchedulingPriority,
 };
 use trainyard_shared::job::accessors::is_cancelled;
+use trainyard_shared::job::stall;
 use trainyard_shared::names::last_segment;
 use trainyard_shared::text::short_names::{self, spelled_out};
 
@@ -82,6 +84,8 @@ enum Field {
     State,
     /// `state`, when it is compared with `cancelled`.
     Cancelled,
+    /// `state`, when it is compared with `stalled`.
+    Stalled,
     Cluster,
     ToolType,
     User,
@@ -319,6 +323,7 @@ impl Filter {
     pub(crate) fn admits(&self, state: ExecutionState) -> bool {
         self.terms.iter().all(|term| match term.field {
             Field::State => term.matches(Actual::Enumeration(state.into())),
+            Field::Stalled => term.operator != Operator::Equal || state == ExecutionState::Running,
             Field::Cancelled => term.operator != Operator::Equal || state == ExecutionState::Failed,
             _ => true,
         })
@@ -331,6 +336,7 @@ impl Filter {
             term.matches(match term.field {
                 Field::Name => Actual::Text(&job.name),
                 Field::State => Actual::Enumeration(job.execution_state),
+                Field::Stalled => Actual::Enumeration(stall::of(job).is_some().into()),
                 Field::Cancelled => Actual::Enumeration(is_cancelled(job).into()),
                 Field::Cluster => Actual::Text(cluster_of(job)),
                 Field::ToolType => Actual::Text(&job.tool_type),

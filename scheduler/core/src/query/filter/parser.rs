@@ -67,10 +67,11 @@ impl<'a> Reader<'a> {
         let is_job_state = (kind, field) == (Kind::Job, Field::State);
         let field = match text.to_ascii_lowercase().as_str() {
             CANCELLED | "canceled" if is_job_state => Field::Cancelled,
+            "stalled" if is_job_state => Field::Stalled,
             _ => field,
         };
         let value = match field {
-            Field::Cancelled => Value::Enumeration(true.into()),
+            Field::Cancelled | Field::Stalled => Value::Enumeration(true.into()),
             Field::Name | Field::Cluster | Field::BlamedNode => {
                 Value::Name(kind.name_of(field, &text, operator).map_err(error)?)
             }

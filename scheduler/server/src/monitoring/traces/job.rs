@@ -187,6 +187,8 @@ fn with_error(span: Span, errors: &[BatchAiError], cause: FailureCause) -> Span 
         FailureCause::Platform => "platform",
         FailureCause::Preemption => "preemption",
         FailureCause::TimeLimit => "timeLimit",
+        FailureCause::Stall => "stall",
+        FailureCause::Nan => "nan",
     };
     span.failed(&error.code, &error.message)
         .with("trainyard.cause", cause)

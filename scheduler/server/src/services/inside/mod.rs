@@ -20,8 +20,8 @@ use trainyard_core::access::Need;
 use trainyard_proto::v1::inside_service_server::InsideService;
 use trainyard_proto::v1::node_inside_service_client::NodeInsideServiceClient;
 use trainyard_proto::v1::{
-    ExecRequest, ExecResponse, ForwardRequest, ForwardResponse, InsideTarget, NodeExecRequest,
-    NodeForwardRequest, Role, exec_request, forward_request,
+    ExecRequest, ExecResponse, ForwardRequest, ForwardResponse, GetJobStacksRequest, InsideTarget,
+    JobStacks, NodeExecRequest, NodeForwardRequest, Role, exec_request, forward_request,
 };
 use trainyard_shared::daemon::spawn;
 use trainyard_shared::rpc::overload;
@@ -32,7 +32,7 @@ use crate::auth::open_streams;
 use crate::context::Context;
 use crate::replica::peers;
 use crate::rpc::router::client_name;
-use crate::rpc::status;
+use crate::rpc::{stacks, status};
 use locate::Target;
 pub use storage::Storages;
 
@@ -68,6 +68,24 @@ impl InsideService for Inside {
         audit::set_resource(&job, "");
         let place = self.of_job(&metadata, &job, &node, rank).await?;
         self.exec(user, place, first, messages).await
+    }
+
+    async fn get_job_stacks(
+        &self,
+        request: Request<GetJobStacksRequest>,
+    ) -> Result<Response<JobStacks>, Status> {
+        let user = client_name(&request);
+        let (metadata, _, request) = request.into_parts();
+        audit::set_resource(&request.job, "");
+        self.of_job(&metadata, &request.job, "", None).await?;
+        let mut attempt = {
+            let state = self.0.state();
+            let job = state.job(&request.job);
+            let job = job.ok_or_else(|| status::not_found(&request.job))?;
+            state.running_attempt(&job)
+        };
+        attempt.target.user = user;
+        Ok(Response::new(stacks::collect(&self.0, &attempt).await))
     }
 
     async fn exec_node(

@@ -1,0 +1,268 @@
+//! Measures how long ago each attempt made progress on this node. The leader combines the nodes and decides.
+//!
+//! Samples are taken only when the leader polls, so an idle agent does nothing. Progress is dated to the sample that shows it, and only
+//! the monotonic clock is used: a late poll or a restart of the agent can delay a stall, but never cause one.
+
+mod lines;
+mod output;
+mod work;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
+
+use trainyard_proto::v1::AttemptProgress;
+use trainyard_shared::job::log_metrics::Source;
+
+use crate::os::file::replace;
+use crate::os::processes::{self, Process};
+use crate::process::shim;
+use crate::supervisor::reconcile::AttemptKey;
+use lines::Shown;
+use output::Output;
+
+/// File in an attempt's state directory that keeps its pace across restarts of the agent.
+const PACE_FILE: &str = "pace.json";
+/// Starts of the names of notebook servers and editors.
+const NOTEBOOKS: [&str; 5] = ["jupyter", "notebook", "marimo", "code-server", "rserver"];
+/// The same for servers that also run beside training.
+const SERVERS: [&str; 3] = ["sshd", "tensorboard", "ttyd"];
+/// How long after the last step the CPU time of a new process is work. It may also be a restarted rank that spins.
+const HELPER_MS: u64 = 30 * 60_000;
+/// How long a dump of the flight recorder may write and print.
+const DUMP_MS: u64 = 5_000;
+/// How long a job counts as computing after it last did, so that one idle sample does not shorten its timeout.
+const COMPUTING_MS: u64 = 5_000;
+
+/// The monitors of the attempts that have been polled. Cheap to share.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Monitors(Arc<Mutex<BTreeMap<AttemptKey, Arc<Mutex<Monitor>>>>>);
+
+impl Monitors {
+    fn of(&self, key: &AttemptKey) -> Arc<Mutex<Monitor>> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        Arc::clone(all.entry(key.clone()).or_default())
+    }
+
+    /// Forgets the other attempts.
+    pub(crate) fn retain(&self, is_running: impl Fn(&AttemptKey) -> bool) {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|key, _| is_running(key));
+    }
+
+    /// Takes a sample; blocks. `None`: the previous sample has not finished.
+    pub(crate) fn sample(
+        &self,
+        key: &AttemptKey,
+        state_dir: &Path,
+        logs: Vec<(File, PathBuf, Source)>,
+    ) -> Option<AttemptProgress> {
+        let monitor = self.of(key);
+        let progress = monitor.try_lock().ok()?.sample(state_dir, logs);
+        Some(AttemptProgress {
+            uid: key.uid.clone(),
+            ..progress
+        })
+    }
+
+    /// The tasks are about to write and print on request, which is no progress.
+    pub(crate) fn expect_dump(&self, key: &AttemptKey) {
+        if let Ok(mut monitor) = self.of(key).try_lock() {
+            monitor.dump_until_ms = Some(monitor.now_ms() + DUMP_MS);
+        }
+    }
+}
+
+/// What is kept across restarts of the agent.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+struct Pace {
+    longest_pause_ms: u64,
+    has_steps: bool,
+}
+
+/// One attempt. Times are milliseconds since the first sample.
+#[derive(Debug, Default)]
+struct Monitor {
+    started: Option<Instant>,
+    output: Output,
+    counters: work::Sample,
+    /// The processes that existed at the last step.
+    trainers: BTreeSet<(i32, u64)>,
+    pace: Pace,
+    sampled_ms: u64,
+    step_ms: u64,
+    progress_ms: Option<u64>,
+    output_ms: Option<u64>,
+    computed_ms: Option<u64>,
+    dump_until_ms: Option<u64>,
+}
+
+impl Monitor {
+    fn now_ms(&self) -> u64 {
+        let elapsed = self.started.map(|it| it.elapsed()).unwrap_or_default();
+        u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
+    }
+
+    fn sample(&mut self, state_dir: &Path, logs: Vec<(File, PathBuf, Source)>) -> AttemptProgress {
+        let (is_first, pace_file) = (self.started.is_none(), state_dir.join(PACE_FILE));
+        if is_first {
+            self.started = Some(Instant::now());
+            let stored = std::fs::read(&pace_file).unwrap_or_default();
+            self.pace = serde_json::from_slice(&stored).unwrap_or_default();
+        }
+        let (now_ms, pace) = (self.now_ms(), self.pace);
+        let (processes, has_session) = job_processes(state_dir);
+        let counters = work::sample(&processes);
+        let (shown, log_bytes) = self.output.read(logs, now_ms);
+        if shown == Shown::Step || is_first {
+            self.trainers = counters.keys().copied().collect();
+            self.step_ms = now_ms;
+        }
+        if !is_first {
+            let has_helpers = pace.has_steps && now_ms - self.step_ms < HELPER_MS;
+            let activity = work::between(
+                (&self.counters, &counters),
+                now_ms - self.sampled_ms,
+                log_bytes,
+                |process| has_helpers && !self.trainers.contains(process),
+            );
+            self.note(shown, activity, now_ms);
+        }
+        if shown == Shown::Step && !pace.has_steps {
+            // Starting takes longer than any later pause should.
+            self.pace = Pace {
+                longest_pause_ms: 0,
+                has_steps: true,
+            };
+        }
+        if self.pace != pace {
+            // Without the file, the pace is learned again.
+            let _ = replace(
+                &pace_file,
+                &serde_json::to_vec(&self.pace).unwrap_or_default(),
+            );
+        }
+        (self.counters, self.sampled_ms) = (counters, now_ms);
+        let programs: Vec<String> = processes.iter().map(program).collect();
+        let runs = |names: &[&str]| {
+            programs
+                .iter()
+                .any(|it| names.iter().any(|name| it.starts_with(name)))
+        };
+        // A user may open a shell in a training job to inspect its hang.
+        let is_interactive =
+            runs(&NOTEBOOKS) || !self.pace.has_steps && (has_session || runs(&SERVERS));
+        AttemptProgress {
+            uid: String::new(),
+            watched_ms: now_ms,
+            progress_age_ms: self.progress_ms.map(|at| now_ms - at),
+            output_age_ms: self.output_ms.map(|at| now_ms - at),
+            longest_pause_ms: self.pace.longest_pause_ms,
+            has_steps: self.pace.has_steps,
+            is_computing: self
+                .computed_ms
+                .is_some_and(|at| now_ms - at < COMPUTING_MS),
+            is_interactive,
+            nan_loss: self.output.nan_loss(now_ms).unwrap_or_default().to_owned(),
+            has_loss: self.output.has_loss(),
+        }
+    }
+
+    fn note(&mut self, shown: Shown, activity: work::Activity, now_ms: u64) {
+        let is_dumping = self.dump_until_ms.is_some();
+        self.dump_until_ms = self.dump_until_ms.filter(|until| *until > now_ms);
+        if activity.has_computed {
+            self.computed_ms = Some(now_ms);
+        }
+        if is_dumping && shown != Shown::Step {
+            return;
+        }
+        let has_progressed = shown >= Shown::News || activity.has_worked;
+        let has_output = shown >= Shown::Repeat || activity.has_written;
+        if has_progressed || has_output && !self.pace.has_steps {
+            let output_ms = self.output_ms.filter(|_| !self.pace.has_steps);
+            // Up to the previous sample: the progress may have come directly after it.
+            let last_ms = self.progress_ms.max(output_ms).unwrap_or(0);
+            let pause = self.sampled_ms.saturating_sub(last_ms);
+            self.pace.longest_pause_ms = self.pace.longest_pause_ms.max(pause);
+        }
+        if has_progressed {
+            self.progress_ms = Some(now_ms);
+        }
+        if has_output {
+            self.output_ms = Some(now_ms);
+        }
+    }
+}
+
+/// The name of a process, or of the module or installed program that it runs, as in `python -m jupyterlab`.
+fn program(process: &Process) -> String {
+    let name = process.name.as_str();
+    // A process that waits for storage may hold the lock that reading its memory needs.
+    if process.state == 'D' || !name.starts_with("python") {
+        return name.to_owned();
+    }
+    let line = std::fs::read(format!("/proc/{}/cmdline", process.pid)).unwrap_or_default();
+    let line = String::from_utf8_lossy(&line);
+    let first = line.split('\0').skip(1).find(|word| !word.starts_with('-'));
+    let first = first.filter(|word| !word.ends_with(".py"));
+    let program = first.and_then(|word| word.rsplit('/').next());
+    program.unwrap_or(name).to_owned()
+}
+
+/// The processes of an attempt without those of `job exec`, and whether there are such commands. Blocks.
+pub(crate) fn job_processes(state_dir: &Path) -> (Vec<Process>, bool) {
+    let tasks = shim::supervised(&state_dir.join("tasks")).into_iter();
+    let (sessions, tasks): (Vec<_>, Vec<_>) =
+        tasks.partition(|task| task.name.starts_with("exec-"));
+    let (mut host, mut found) = (None, Vec::new());
+    for task in tasks
+        .iter()
+        .filter(|task| !task.name.starts_with("stacks-"))
+    {
+        match &task.group {
+            Some(group) => {
+                let pids = std::fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
+                let pids = pids.lines().filter_map(|pid| pid.parse().ok());
+                found.extend(
+                    pids.filter(|pid| *pid != task.shim)
+                        .filter_map(processes::get),
+                );
+            }
+            None => {
+                let host = host.get_or_insert_with(processes::all);
+                found.extend(processes::descendants(host, task.shim, None));
+            }
+        }
+    }
+    (found, !sessions.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restarted_agent_keeps_the_pace_and_sees_no_progress_in_old_output() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("stdout.txt");
+        let logs = || vec![(File::open(&path).unwrap(), path.clone(), Source::Stdout)];
+        std::fs::write(&path, "step 1\nstep 2\n").unwrap();
+        let mut monitor = Monitor::default();
+        monitor.sample(directory.path(), logs());
+        let earlier = Instant::now().checked_sub(std::time::Duration::from_secs(9));
+        monitor.started = earlier;
+        assert_eq!(monitor.sample(directory.path(), logs()).longest_pause_ms, 0);
+        std::fs::write(&path, "step 1\nstep 2\nstep 3\n").unwrap();
+        let resumed = monitor.sample(directory.path(), logs());
+        assert_eq!(resumed.progress_age_ms, Some(0));
+        assert!(resumed.longest_pause_ms >= 9_000);
+
+        let restarted = Monitor::default().sample(directory.path(), logs());
+        assert_eq!(restarted.progress_age_ms, None);
+        assert_eq!(restarted.longest_pause_ms, resumed.longest_pause_ms);
+        assert!(restarted.has_steps && restarted.watched_ms < 9_000);
+    }
+}

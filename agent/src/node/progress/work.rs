@@ -1,0 +1,153 @@
+//! Tells a job that works silently from one that is stuck, by the counters of its processes.
+//!
+//! CPU time alone shows nothing, because a rank spins while it waits in a collective. Saving writes, evaluating reads and allocates, and
+//! compiling starts processes. The rates are above those of heartbeats and monitoring threads.
+
+use std::collections::BTreeMap;
+
+use crate::os::processes::Process;
+
+/// Rates for each second that count as work.
+const WRITTEN_BYTES: u64 = 16 << 10;
+const READ_BYTES: u64 = 256 << 10;
+const PAGE_FAULTS: u64 = 1_000;
+const CPU_TICKS: u64 = 20;
+/// Polling a file reads less than this in each call.
+const BYTES_PER_READ: u64 = 512;
+/// How often output may be copied on its way to the log, as by `tee`.
+const LOG_COPIES: u64 = 4;
+/// Rates are computed over at least and at most this many milliseconds.
+const WINDOW_MS: (u64, u64) = (500, 30_000);
+
+/// The counters of one process. Those of input and output include the children that it has waited for.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Counters {
+    written: u64,
+    read: u64,
+    reads: u64,
+    faults: u64,
+    ticks: u64,
+    child_ticks: u64,
+}
+
+/// By process ID and start time.
+pub(super) type Sample = BTreeMap<(i32, u64), Counters>;
+
+/// What processes did between two samples.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Activity {
+    pub(super) has_worked: bool,
+    /// They wrote something other than their logs.
+    pub(super) has_written: bool,
+    pub(super) has_computed: bool,
+}
+
+pub(super) fn sample(processes: &[Process]) -> Sample {
+    let counters = |process: &Process| {
+        let read = |file| std::fs::read_to_string(format!("/proc/{}/{file}", process.pid));
+        let (stat, io) = (read("stat").ok()?, read("io").unwrap_or_default());
+        let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+        // Numbered as in proc(5).
+        let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
+        let count = |name: &str| {
+            let value = io.lines().find_map(|line| line.strip_prefix(name));
+            value.and_then(|it| it.parse().ok()).unwrap_or(0)
+        };
+        let counters = Counters {
+            written: count("wchar: "),
+            read: count("rchar: "),
+            reads: count("syscr: "),
+            faults: field(10)? + field(12)?,
+            ticks: process.ticks,
+            child_ticks: field(16)? + field(17)?,
+        };
+        Some(((process.pid, process.start), counters))
+    };
+    processes.iter().filter_map(counters).collect()
+}
+
+/// `is_helper`: whether a process was started during the current pause, so that its CPU time is work.
+pub(super) fn between(
+    (before, after): (&Sample, &Sample),
+    elapsed_ms: u64,
+    log_bytes: u64,
+    is_helper: impl Fn(&(i32, u64)) -> bool,
+) -> Activity {
+    let mut sum = Counters::default();
+    for (process, now) in after {
+        let old = before.get(process).copied().unwrap_or_default();
+        let ticks = now.ticks.saturating_sub(old.ticks);
+        sum.written += now.written.saturating_sub(old.written);
+        sum.ticks += ticks;
+        sum.child_ticks += now.child_ticks.saturating_sub(old.child_ticks);
+        if is_helper(process) {
+            sum.child_ticks += ticks;
+        }
+        let read = now.read.saturating_sub(old.read);
+        if read / now.reads.saturating_sub(old.reads).max(1) >= BYTES_PER_READ {
+            sum.read += read;
+        }
+        // Every new process has page faults, even the `sleep` of a loop that waits.
+        if before.contains_key(process) {
+            sum.faults = sum.faults.max(now.faults.saturating_sub(old.faults));
+        }
+    }
+    let window_ms = elapsed_ms.clamp(WINDOW_MS.0, WINDOW_MS.1);
+    let exceeds = |count: u64, rate: u64| count >= rate * window_ms / 1_000;
+    let written = sum
+        .written
+        .saturating_sub(log_bytes.saturating_mul(LOG_COPIES));
+    Activity {
+        has_worked: exceeds(written, WRITTEN_BYTES)
+            || exceeds(sum.read, READ_BYTES)
+            || exceeds(sum.faults, PAGE_FAULTS)
+            || exceeds(sum.child_ticks, CPU_TICKS),
+        has_written: written > 0,
+        has_computed: exceeds(sum.ticks, CPU_TICKS / 2),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn works(change: fn(&mut Counters), log_bytes: u64, is_helper: bool) -> bool {
+        let mut counters = Counters::default();
+        let before = Sample::from([((1, 1), counters)]);
+        change(&mut counters);
+        let after = Sample::from([((1, 1), counters)]);
+        between((&before, &after), 1_000, log_bytes, |_| is_helper).has_worked
+    }
+
+    #[test]
+    fn saving_loading_and_compiling_are_work() {
+        assert!(works(|it| it.written = 1 << 20, 100, false));
+        assert!(works(|it| (it.read, it.reads) = (1 << 20, 16), 0, false));
+        assert!(works(|it| it.faults = 5_000, 0, false));
+        assert!(works(|it| it.child_ticks = 50, 0, false));
+        assert!(works(|it| it.ticks = 50, 0, true));
+    }
+
+    #[test]
+    fn spinning_polling_and_logging_are_not() {
+        assert!(!works(|it| it.ticks = 800, 0, false));
+        assert!(!works(
+            |it| (it.read, it.reads) = (1 << 20, 1 << 18),
+            0,
+            false
+        ));
+        assert!(!works(|it| it.written = 1 << 20, 1 << 20, false));
+        assert!(!works(
+            |it| (it.written, it.child_ticks) = (200, 1),
+            0,
+            false
+        ));
+    }
+
+    #[test]
+    fn the_counters_of_a_real_process_are_read() {
+        let own = crate::os::processes::get(i32::try_from(std::process::id()).unwrap()).unwrap();
+        let counters = sample(&[own]).into_values().next().unwrap();
+        assert!(counters.faults > 0 && counters.read > 0, "{counters:?}");
+    }
+}

@@ -1,0 +1,35 @@
+//! Marks an attempt as stalled or as making progress, and fails it for a stall or a NaN loss. The leader decides: see `leader::stalls`.
+
+use trainyard_proto::store::v1::ReportProgress;
+use trainyard_proto::v1::AttemptPhase;
+
+use crate::apply::context::{Applied, Context};
+use crate::model::attempt;
+use crate::model::outcome::Reply;
+use crate::state::State;
+
+impl State {
+    /// Has no effect on an attempt that has been stopped or replaced since the leader decided.
+    pub(in crate::apply) fn report_progress(
+        &mut self,
+        context: &mut Context,
+        command: &ReportProgress,
+    ) -> Applied {
+        let job = self.jobs.open(&command.job);
+        let applies = job.and_then(|job| job.attempts.last()).is_some_and(|it| {
+            it.epoch == command.epoch
+                && it.phase() == AttemptPhase::Run
+                && (it.stall != command.stall || command.error.is_some())
+        });
+        let job = applies.then(|| self.jobs.get_mut(&command.job)).flatten();
+        let Some(attempt) = job.and_then(|job| job.attempts.last_mut()) else {
+            return Ok(Reply::None);
+        };
+        attempt.stall = command.stall;
+        if let Some(error) = &command.error {
+            attempt::fail(attempt, error.clone(), &context.now);
+        }
+        self.job_changed(context, &command.job);
+        Ok(Reply::None)
+    }
+}

@@ -1,0 +1,376 @@
+//! Decides which attempts have stalled, from the progress that the leader polls from their nodes.
+//!
+//! A job is judged as a whole: progress on any node counts, and there is no verdict unless every node responds. Only monotonic clocks
+//! are compared. Time before a node was unreachable, or before this leader first saw the attempt, never counts towards a stall.
+
+use std::collections::BTreeMap;
+
+use prost_types::{Duration, Timestamp};
+use trainyard_proto::store::v1::ReportProgress;
+use trainyard_proto::v1::{
+    Attempt, AttemptNodePhase, AttemptPhase, AttemptProgress, BatchAiError, InsideTarget, Job,
+    JobStacks, Stall,
+};
+use trainyard_shared::job::accessors::detail;
+use trainyard_shared::job::log_metrics::diverged_loss;
+use trainyard_shared::job::stall::{self, JOB_STALLED, LOSS_IS_NAN};
+use trainyard_shared::text::escape;
+
+use crate::model::attempt::phase_of;
+use crate::model::job::cluster_of;
+use crate::model::levels::Level;
+use crate::model::time;
+use crate::state::State;
+
+/// Shortest time without progress that is reported, unless the cluster sets another.
+const WARNING_MS: u64 = 300_000;
+/// A stall is reported after this multiple of the longest earlier pause.
+const WARNING_PACE: u64 = 3;
+/// The timeout is at least this multiple of the longest earlier pause, up to [`LONGEST_TIMEOUT`] times its setting.
+const TIMEOUT_PACE: u64 = 2;
+const LONGEST_TIMEOUT: u64 = 3;
+/// A job that computes and has printed no step yet gets this multiple of both times, because it may be compiling.
+const STARTUP: u64 = 4;
+/// Polls within the shorter of the two times, and the bounds of their interval.
+const POLLS: u64 = 10;
+const POLL_MS: (u64, u64) = (250, 30_000);
+/// Longest interval for a job that fails on a NaN loss.
+const NAN_POLL_MS: u64 = 2_000;
+
+/// The nodes of a running attempt.
+#[derive(Debug, Clone, PartialEq)]
+pub struct RunningAttempt {
+    /// The attempt, as agents know it.
+    pub target: InsideTarget,
+    /// Resource names and agent addresses of the nodes that may run its processes.
+    pub nodes: Vec<(String, String)>,
+}
+
+/// An attempt to poll, with its settings.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Watched {
+    /// Where it runs.
+    pub running: RunningAttempt,
+    epoch: u64,
+    stall: Option<Stall>,
+    timeout_ms: Option<u64>,
+    warning_ms: u64,
+    fails_on_nan: bool,
+    /// A loss among the stored metrics that is not finite. These include TensorBoard scalars, which polls do not.
+    stored_nan: Option<String>,
+}
+
+/// What the leader must write after a poll.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Verdict {
+    /// Nothing.
+    Unchanged,
+    /// This command.
+    Write(ReportProgress),
+    /// The stall timeout has expired: write this mark, collect the stacks, and write [`timed_out`].
+    TimedOut(ReportProgress),
+}
+
+/// The attempts that the leader polls. Each new leader starts with an empty table.
+#[derive(Debug, Default)]
+pub struct Stalls {
+    /// By UUID of the job and epoch of the attempt.
+    polls: BTreeMap<(String, u64), Poll>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Poll {
+    last_ms: u64,
+    /// Since when all nodes have responded.
+    complete_ms: u64,
+    /// A node that joins or leaves an elastic attempt interrupts the others.
+    nodes: usize,
+    is_pending: bool,
+}
+
+impl Stalls {
+    /// The attempts to poll now, and when the next is due. Each is returned again only after [`Stalls::finish`].
+    pub fn due(&mut self, state: &State, now_ms: u64) -> (Vec<Watched>, Option<u64>) {
+        let (mut polls, mut due, mut next) = (BTreeMap::new(), Vec::new(), None::<u64>);
+        let is_supported = state.feature_level() >= Level::STALLS;
+        for running in state.limited().take_while(|_| is_supported) {
+            let (job, attempt) = (running.job, running.attempt);
+            if !is_launched(attempt) || job.spec.as_ref().is_some_and(stall::is_interactive) {
+                continue;
+            }
+            let key = (job.uid.clone(), attempt.epoch);
+            let nodes = attempt.nodes.iter().map(phase_of).filter(is_active).count();
+            let known = self.polls.get(&key).filter(|poll| poll.nodes == nodes);
+            let mut poll = known.copied().unwrap_or(Poll {
+                last_ms: now_ms,
+                complete_ms: now_ms,
+                nodes,
+                is_pending: false,
+            });
+            let settings = Settings::of(state, job);
+            // Multiples of the interval, so that the jobs of a node share one request.
+            let interval = settings.interval_ms();
+            let at = (poll.last_ms / interval + 1) * interval;
+            if !poll.is_pending && at <= now_ms {
+                (poll.last_ms, poll.is_pending) = (now_ms, true);
+                due.push(watched(state, job, attempt, settings));
+            } else if !poll.is_pending {
+                next = Some(next.map_or(at, |next| next.min(at)));
+            }
+            polls.insert(key, poll);
+        }
+        self.polls = polls;
+        (due, next)
+    }
+
+    /// Judges an attempt by the responses of its nodes. `now` is only stored.
+    pub fn judge(
+        &mut self,
+        watched: &Watched,
+        reports: &[AttemptProgress],
+        now: &Timestamp,
+        now_ms: u64,
+    ) -> Verdict {
+        let Some(poll) = self.polls.get_mut(&watched.key()) else {
+            return Verdict::Unchanged;
+        };
+        if reports.len() < watched.running.nodes.len() {
+            poll.complete_ms = now_ms;
+            return Verdict::Unchanged;
+        }
+        let write = |stall, error| ReportProgress {
+            job: watched.running.target.job.clone(),
+            epoch: watched.epoch,
+            stall,
+            error,
+        };
+        if let Some(loss) = nan_loss(watched, reports) {
+            return Verdict::Write(write(None, Some(nan_error(loss))));
+        }
+        let pace = Pace::of(reports);
+        let (warning_ms, timeout_ms) = pace.limits(watched);
+        let has_resumed = pace.progress_age_ms.is_some_and(|age| age < warning_ms);
+        if has_resumed || reports.iter().any(|it| it.is_interactive) {
+            return match watched.stall {
+                Some(_) => Verdict::Write(write(None, None)),
+                None => Verdict::Unchanged,
+            };
+        }
+        let quiet_ms = pace.quiet_ms.min(now_ms.saturating_sub(poll.complete_ms));
+        if quiet_ms < warning_ms {
+            return Verdict::Unchanged;
+        }
+        let stall = Some(Stall {
+            timeout_seconds: seconds(timeout_ms.unwrap_or(0)),
+            ..watched.stall.unwrap_or(Stall {
+                since: Some(time::before_ms(now, pace.quiet_ms)),
+                detection_time: Some(*now),
+                longest_pause_seconds: seconds(pace.longest_pause_ms),
+                timeout_seconds: 0,
+            })
+        });
+        // The mark is written again only for a new setting, not each time the job's CPU use changes.
+        let has_timeout = |stall: Option<Stall>| stall.map(|it| it.timeout_seconds > 0);
+        if timeout_ms.is_some_and(|timeout| quiet_ms >= timeout) {
+            Verdict::TimedOut(write(stall, None))
+        } else if has_timeout(stall) != has_timeout(watched.stall) {
+            Verdict::Write(write(stall, None))
+        } else {
+            Verdict::Unchanged
+        }
+    }
+
+    /// The verdict on this attempt has been carried out.
+    pub fn finish(&mut self, watched: &Watched) {
+        if let Some(poll) = self.polls.get_mut(&watched.key()) {
+            poll.is_pending = false;
+        }
+    }
+}
+
+impl Watched {
+    fn key(&self) -> (String, u64) {
+        (self.running.target.uid.clone(), self.epoch)
+    }
+}
+
+impl State {
+    /// The nodes of the job's latest attempt that have launched their tasks. A node without tasks may still run ranks of `mpirun`.
+    pub fn running_attempt(&self, job: &Job) -> RunningAttempt {
+        let attempt = job.attempts.last();
+        let parts = attempt.iter().flat_map(|attempt| &attempt.nodes);
+        let active = parts.filter(|part| is_active(&phase_of(part)));
+        let nodes = active.filter_map(|part| self.nodes.get(&part.node));
+        RunningAttempt {
+            target: InsideTarget {
+                user: String::new(),
+                job: job.name.clone(),
+                uid: job.uid.clone(),
+                attempt: attempt.map_or(0, |attempt| attempt.number),
+            },
+            nodes: nodes
+                .map(|node| (node.name.clone(), node.agent_address.clone()))
+                .collect(),
+        }
+    }
+}
+
+/// The command that fails an attempt after its `mark`. `is_saved`: the stacks are among its logs.
+pub fn timed_out(mark: ReportProgress, stacks: &JobStacks, is_saved: bool) -> ReportProgress {
+    let timeout = stall::seconds(mark.stall.unwrap_or_default().timeout_seconds);
+    let mut message = format!(
+        "The job made no progress for {timeout} and was stopped. {}",
+        stacks.summary
+    );
+    let odd = stacks.groups.iter().filter(|group| group.odd);
+    let odd: Vec<_> = odd.flat_map(|group| group.ranks.clone()).collect();
+    let mut details = Vec::new();
+    if !odd.is_empty() {
+        let ranks = escape::bounded(&stall::name_ranks(&odd, 8), 500);
+        details.push(detail("oddRanks", ranks));
+    }
+    if is_saved {
+        let file = stall::stacks_file(stacks.attempt);
+        message.push_str(&format!(
+            " `trainyard job stacks` shows all stacks, which are in {file}."
+        ));
+        details.push(detail("stacks", file));
+    }
+    message.push_str(" If the pause was normal, raise --stall-timeout.");
+    let error = BatchAiError {
+        code: JOB_STALLED.to_owned(),
+        message,
+        details,
+    };
+    ReportProgress {
+        error: Some(error),
+        ..mark
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Settings {
+    timeout_ms: Option<u64>,
+    warning_ms: u64,
+    fails_on_nan: bool,
+}
+
+impl Settings {
+    fn of(state: &State, job: &Job) -> Self {
+        let ms = |time: Duration| time.seconds.max(0).unsigned_abs().saturating_mul(1_000);
+        let own = job.spec.as_ref().and_then(|it| it.constraints.as_deref());
+        let cluster = state.clusters.get(cluster_of(job));
+        let limits = cluster.and_then(|it| it.job_limits).unwrap_or_default();
+        let timeout = own.and_then(|it| it.stall_timeout).or(limits.stall_timeout);
+        Self {
+            timeout_ms: timeout.map(ms).filter(|ms| *ms > 0),
+            warning_ms: limits.stall_warning_time.map_or(WARNING_MS, ms),
+            fails_on_nan: own.is_some_and(|it| it.fail_on_nan),
+        }
+    }
+
+    fn interval_ms(self) -> u64 {
+        let shortest = self.warning_ms.min(self.timeout_ms.unwrap_or(u64::MAX));
+        let longest = match self.fails_on_nan {
+            true => NAN_POLL_MS,
+            false => POLL_MS.1,
+        };
+        (shortest / POLLS).clamp(POLL_MS.0, longest)
+    }
+}
+
+fn watched(state: &State, job: &Job, attempt: &Attempt, settings: Settings) -> Watched {
+    let mut statuses = attempt.nodes.iter().filter_map(|node| node.status.as_ref());
+    let stored_nan = statuses.find_map(|status| diverged_loss(&status.metrics));
+    Watched {
+        running: state.running_attempt(job),
+        epoch: attempt.epoch,
+        stall: attempt.stall,
+        timeout_ms: settings.timeout_ms,
+        warning_ms: settings.warning_ms,
+        fails_on_nan: settings.fails_on_nan,
+        stored_nan: stored_nan.map(|metric| metric.name.clone()),
+    }
+}
+
+fn is_active(phase: &AttemptNodePhase) -> bool {
+    matches!(phase, AttemptNodePhase::Running | AttemptNodePhase::Exited)
+}
+
+/// Whether tasks are running, and no node is still starting.
+fn is_launched(attempt: &Attempt) -> bool {
+    let phases = || attempt.nodes.iter().map(phase_of);
+    attempt.phase() == AttemptPhase::Run
+        && phases().any(|phase| phase == AttemptNodePhase::Running)
+        && phases().all(|phase| is_active(&phase) || phase == AttemptNodePhase::Lost)
+}
+
+/// The progress of all nodes together.
+struct Pace {
+    /// Time since any node saw progress, if one has.
+    progress_age_ms: Option<u64>,
+    /// Time for which all nodes have been watching without seeing progress.
+    quiet_ms: u64,
+    longest_pause_ms: u64,
+    is_starting: bool,
+}
+
+impl Pace {
+    fn of(reports: &[AttemptProgress]) -> Self {
+        let has_steps = reports.iter().any(|it| it.has_steps);
+        // Without a step to compare with, a repeated line may be all that a healthy job prints.
+        let age = |it: &AttemptProgress| {
+            let output = it.output_age_ms.filter(|_| !has_steps);
+            it.progress_age_ms.into_iter().chain(output).min()
+        };
+        let quiet = |it: &AttemptProgress| age(it).unwrap_or(it.watched_ms);
+        let quiet_ms = reports.iter().map(quiet).min().unwrap_or(0);
+        // The whole job has paused no longer than any one node. A node that fell silent before the others was in a pause, too.
+        let pause = |it: &AttemptProgress| it.longest_pause_ms.max(quiet(it) - quiet_ms);
+        let stepping = reports.iter().filter(|it| it.has_steps == has_steps);
+        Self {
+            progress_age_ms: reports.iter().filter_map(age).min(),
+            quiet_ms,
+            longest_pause_ms: stepping.map(pause).min().unwrap_or(0),
+            is_starting: !has_steps && reports.iter().any(|it| it.is_computing),
+        }
+    }
+
+    /// The times without progress after which the attempt is reported, and stopped.
+    fn limits(&self, watched: &Watched) -> (u64, Option<u64>) {
+        let factor = if self.is_starting { STARTUP } else { 1 };
+        let paced = |times: u64| self.longest_pause_ms.saturating_mul(times);
+        let timeout = watched.timeout_ms.map(|set| {
+            let most = set.saturating_mul(LONGEST_TIMEOUT);
+            paced(TIMEOUT_PACE)
+                .min(most)
+                .max(set.saturating_mul(factor))
+        });
+        let warning = paced(WARNING_PACE).max(watched.warning_ms.saturating_mul(factor));
+        (warning.min(timeout.unwrap_or(u64::MAX)), timeout)
+    }
+}
+
+fn nan_loss<'a>(watched: &'a Watched, reports: &'a [AttemptProgress]) -> Option<&'a str> {
+    let mut printed = reports.iter().map(|it| it.nan_loss.as_str());
+    let stored = watched.stored_nan.as_deref();
+    let stored = stored.filter(|_| !reports.iter().any(|it| it.has_loss));
+    let found = printed.find(|name| !name.is_empty()).or(stored);
+    found.filter(|_| watched.fails_on_nan)
+}
+
+fn nan_error(loss: &str) -> BatchAiError {
+    let loss = escape::bounded(loss, 100);
+    BatchAiError {
+        code: LOSS_IS_NAN.to_owned(),
+        message: format!(
+            "The metric {loss} is NaN or infinite, so the job was stopped; check the learning rate and the data, and resume from an \
+             earlier checkpoint."
+        ),
+        details: vec![detail("metric", loss)],
+    }
+}
+
+fn seconds(ms: u64) -> u32 {
+    u32::try_from(ms / 1_000).unwrap_or(u32::MAX)
+}

@@ -1,0 +1,26 @@
+//! Finds the settings for stalls and NaN losses in the commands that existed before them.
+
+use trainyard_proto::store::v1::command::Kind;
+use trainyard_proto::v1::{Job, RetryCause};
+
+pub(super) fn has_settings(kind: &Kind) -> bool {
+    match kind {
+        Kind::CreateJob(it) => job_has_settings(it.job.as_ref()),
+        Kind::CreateJobArray(it) => job_has_settings(it.job.as_ref()),
+        Kind::UpdateJob(it) => job_has_settings(it.job.as_ref()),
+        Kind::ChangeJobs(it) => it.change.iter().any(|it| it.stall_timeout.is_some()),
+        Kind::CreateCluster(it) => {
+            let limits = it.cluster.as_ref().and_then(|it| it.job_limits);
+            limits.is_some_and(|it| it.stall_timeout.or(it.stall_warning_time).is_some())
+        }
+        _ => false,
+    }
+}
+
+fn job_has_settings(job: Option<&Job>) -> bool {
+    let constraints = job.and_then(|job| job.spec.as_ref()?.constraints.as_ref());
+    constraints.is_some_and(|it| {
+        let is_new = |cause| matches!(cause, RetryCause::Stall | RetryCause::Nan);
+        it.stall_timeout.is_some() || it.fail_on_nan || it.retry_on().any(is_new)
+    })
+}

@@ -1,0 +1,24 @@
+//! Random verdicts on the progress of attempts, including outdated ones.
+
+use trainyard_core::State;
+use trainyard_core::stalls::timed_out;
+use trainyard_proto::store::v1::ReportProgress;
+use trainyard_proto::v1::{JobStacks, Stall};
+
+use super::{Step, node};
+
+pub(super) fn report(state: &State, s: &Step) -> Option<ReportProgress> {
+    let mut desired =
+        (0..8).map(|n| state.desired(&format!("nodes/{}", node(s.a.wrapping_add(n)))));
+    let assignment = desired.find_map(|mut it| it.assignments.pop())?;
+    let mark = ReportProgress {
+        job: assignment.job,
+        epoch: assignment.epoch + u64::from(s.b.is_multiple_of(7)),
+        stall: (!s.c.is_multiple_of(3)).then(Stall::default),
+        error: None,
+    };
+    Some(match s.c % 3 {
+        2 => timed_out(mark, &JobStacks::default(), false),
+        _ => mark,
+    })
+}

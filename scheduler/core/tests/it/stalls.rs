@@ -1,0 +1,212 @@
+//! The leader's verdicts on stalled attempts, and their effect on jobs and nodes.
+
+use AttemptNodePhase::{Cleaned, Prepared, Running};
+use prost_types::Duration;
+use trainyard_core::levels::{Level, level_of};
+use trainyard_core::stalls::{Stalls, Verdict, timed_out};
+use trainyard_proto::store::v1::command::Kind;
+use trainyard_proto::v1::*;
+
+use crate::world::{self, World};
+
+/// A job `j` on two nodes, and a leader that polls it every second.
+struct Site {
+    w: World,
+    stalls: Stalls,
+    now_s: u64,
+}
+
+fn timeout(seconds: i64) -> JobConstraints {
+    JobConstraints {
+        stall_timeout: Some(Duration { seconds, nanos: 0 }),
+        max_retry_count: 1,
+        ..JobConstraints::default()
+    }
+}
+
+/// A node whose last step was at that second.
+fn stepped(at_s: u64, now_s: u64) -> AttemptProgress {
+    AttemptProgress {
+        progress_age_ms: Some(now_s.saturating_sub(at_s) * 1_000),
+        has_steps: true,
+        ..silent(now_s)
+    }
+}
+
+fn silent(now_s: u64) -> AttemptProgress {
+    AttemptProgress {
+        watched_ms: now_s * 1_000,
+        is_computing: true,
+        ..AttemptProgress::default()
+    }
+}
+
+impl Site {
+    fn new(constraints: JobConstraints) -> Self {
+        let mut w = World::new(2, 4);
+        w.rise();
+        let spec = JobSpec {
+            constraints: Some(Box::new(constraints)),
+            ..world::spec(2)
+        };
+        w.try_job("j", spec, "").unwrap();
+        let mut site = Self {
+            w,
+            stalls: Stalls::default(),
+            now_s: 0,
+        };
+        site.start();
+        site
+    }
+
+    fn start(&mut self) {
+        self.w.plan();
+        self.report(Prepared);
+        self.report(Running);
+        self.now_s = 0;
+        self.stalls.due(&self.w.state, 0);
+    }
+
+    fn report(&mut self, phase: AttemptNodePhase) {
+        self.w.report("n1", "j", phase);
+        self.w.report("n2", "j", phase);
+    }
+
+    /// Polls up to that second. Returns the seconds at which a command was written.
+    fn run(&mut self, until_s: u64, reports: impl Fn(u64) -> Vec<AttemptProgress>) -> Vec<u64> {
+        let mut written = Vec::new();
+        while self.now_s < until_s {
+            self.now_s += 1;
+            let now_ms = self.now_s * 1_000;
+            for watched in self.stalls.due(&self.w.state, now_ms).0 {
+                let (reports, now) = (reports(self.now_s), self.w.time());
+                let verdict = self.stalls.judge(&watched, &reports, &now, now_ms);
+                self.stalls.finish(&watched);
+                let command = match verdict {
+                    Verdict::Unchanged => continue,
+                    Verdict::Write(command) => command,
+                    Verdict::TimedOut(mark) => timed_out(mark, &JobStacks::default(), true),
+                };
+                self.w.ok(Kind::ReportProgress(command));
+                written.push(self.now_s);
+            }
+        }
+        written
+    }
+}
+
+#[test]
+fn by_default_a_stall_is_marked_once_and_cleared_once() {
+    let mut site = Site::new(JobConstraints::default());
+    let written = site.run(9_000, |now| vec![stepped(600, now), silent(now)]);
+    assert_eq!(written, [900]);
+    assert_eq!(site.w.execution("j"), ExecutionState::Running);
+    assert!(site.w.explain("j").summary.contains("has stalled"));
+    let restarted = site.run(9_200, |now| vec![silent(now - 9_000); 2]);
+    assert!(
+        restarted.is_empty(),
+        "a restarted agent knows of no progress"
+    );
+    let written = site.run(9_900, |now| vec![stepped(now, now), silent(now)]);
+    assert_eq!(written, [9_210]);
+    assert_eq!(site.w.attempt("j").stall, None);
+}
+
+#[test]
+fn a_stalled_attempt_fails_is_retried_and_blames_no_node() {
+    let mut site = Site::new(timeout(10));
+    assert_eq!(
+        level_of(&Kind::ReportProgress(Default::default())),
+        Level::STALLS
+    );
+    for state in [ExecutionState::Queued, ExecutionState::Failed] {
+        if state == ExecutionState::Failed {
+            site.start();
+        }
+        let written = site.run(60, |now| vec![stepped(20, now), silent(now)]);
+        assert_eq!(written, [30]);
+        site.report(Cleaned);
+        assert_eq!(site.w.execution("j"), state);
+        assert_eq!(site.w.attempt("j").cause(), FailureCause::Stall);
+    }
+    assert_eq!(site.w.error_code("j"), "JobStalled");
+    assert!(site.w.job("j").avoided_nodes.is_empty());
+    assert_eq!(site.w.state.node("nodes/n1").unwrap().faults, 0);
+    site.w.check();
+}
+
+#[test]
+fn earlier_pauses_and_a_busy_start_extend_the_timeout() {
+    let paused = |now| AttemptProgress {
+        longest_pause_ms: 8_000,
+        ..stepped(20, now)
+    };
+    assert_eq!(
+        Site::new(timeout(10)).run(99, |now| vec![paused(now), silent(now)]),
+        [36]
+    );
+    assert_eq!(
+        Site::new(timeout(10)).run(99, |now| vec![silent(now); 2]),
+        [40]
+    );
+}
+
+#[test]
+fn repeated_output_counts_only_for_a_job_without_steps() {
+    let repeats = |now| AttemptProgress {
+        output_age_ms: Some(0),
+        ..silent(now)
+    };
+    assert!(
+        Site::new(timeout(10))
+            .run(99, |now| vec![repeats(now), silent(now)])
+            .is_empty()
+    );
+    assert_eq!(
+        Site::new(timeout(10)).run(99, |now| vec![repeats(now), stepped(5, now)]),
+        [15]
+    );
+}
+
+#[test]
+fn time_in_which_a_node_was_unreachable_does_not_count() {
+    let written = Site::new(timeout(10)).run(99, |now| match now {
+        8..=50 => vec![stepped(5, now)],
+        _ => vec![stepped(5, now), silent(now)],
+    });
+    assert_eq!(written, [60]);
+}
+
+#[test]
+fn a_notebook_never_stalls() {
+    let notebook = |now| AttemptProgress {
+        is_interactive: true,
+        ..silent(now)
+    };
+    assert!(
+        Site::new(timeout(10))
+            .run(2_000, |now| vec![notebook(now), silent(now)])
+            .is_empty()
+    );
+}
+
+#[test]
+fn a_nan_loss_fails_only_a_job_that_asks_for_it() {
+    for fail_on_nan in [false, true] {
+        let mut site = Site::new(JobConstraints {
+            fail_on_nan,
+            ..JobConstraints::default()
+        });
+        let diverged = |now| AttemptProgress {
+            nan_loss: "loss".to_owned(),
+            ..stepped(now, now)
+        };
+        let written = site.run(99, |now| vec![diverged(now), silent(now)]);
+        assert_eq!(written.len(), usize::from(fail_on_nan));
+        if fail_on_nan {
+            site.report(Cleaned);
+            assert_eq!(site.w.error_code("j"), "LossIsNaN");
+            assert_eq!(site.w.attempt("j").cause(), FailureCause::Nan);
+        }
+    }
+}

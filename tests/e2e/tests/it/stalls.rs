@@ -1,0 +1,248 @@
+//! Jobs that hang are noticed, explained and restarted, and jobs that work silently are left alone.
+
+use std::fs;
+use std::io::Write;
+use std::path::Path;
+
+use serde_json::{Value, json};
+use trainyard_e2e::cluster::{CLUSTER, Cluster, JobFile, WORKSPACE, in_experiment, text};
+use trainyard_e2e::{Daemon, wait_until};
+
+use crate::containers::{Image, TOOLS, in_image};
+use crate::frameworks::interpreter;
+
+const WAIT: std::time::Duration = std::time::Duration::from_secs(300);
+const STEPS: &str = "for step in 1 2 3 4 5 6; do echo step $step; sleep 0.2; done";
+/// Imitates PyTorch's flight recorder.
+const RECORDER: &str = r#"pipe=${TORCH_NCCL_DEBUG_INFO_PIPE_FILE}0.pipe; mkfifo "$pipe"
+while read -r <"$pipe"; do echo collectives >"${TORCH_NCCL_DEBUG_INFO_TEMP_FILE}0"; done &"#;
+
+fn shell_job(command: &str, constraints: Value) -> JobFile {
+    let job = JobFile::custom(command).set("constraints", constraints);
+    job.set("resourcesPerNode", json!({"gpus": 1}))
+}
+
+fn job(cluster: &Cluster, verb: &str, rest: &[&str]) -> String {
+    cluster
+        .command(in_experiment(&["job", verb], rest))
+        .unwrap()
+}
+
+#[test]
+fn a_hang_is_reported_and_then_stopped_with_its_stacks() {
+    let cluster = Cluster::builder().nodes(1).gpus(4).start().unwrap();
+    cluster.open_workspace(1).unwrap();
+    let policy = ["cluster", "policy", "-w", WORKSPACE, "-n", CLUSTER];
+    let warning = ["--stall-warning-time", "2s"];
+    cluster.command([&policy[..], &warning].concat()).unwrap();
+    let heartbeat =
+        format!("{RECORDER}\n{STEPS}; while :; do echo \"$(date) heartbeat\"; sleep 0.3; done");
+    cluster
+        .submit("hung", &shell_job(&heartbeat, json!({})))
+        .unwrap();
+    let diverges = "while :; do echo loss=nan; sleep 0.2; done";
+    cluster
+        .submit("nan", &shell_job(diverges, json!({"failOnNan": true})))
+        .unwrap();
+
+    let is_stalled = |job: &Value| job["attempts"][0]["stall"].is_object();
+    cluster.wait_job("hung", "has stalled", is_stalled).unwrap();
+    let listed = job(
+        &cluster,
+        "list",
+        &["--filter", "state = stalled AND name = hung"],
+    );
+    assert!(
+        listed.contains("hung") && listed.contains("stalled"),
+        "{listed}"
+    );
+    for verb in ["show", "explain"] {
+        let shown = job(&cluster, verb, &["-n", "hung"]);
+        assert!(shown.contains("no progress since"), "{shown}");
+    }
+    assert!(job(&cluster, "stacks", &["-n", "hung"]).contains("on node-1:\n    kernel: "));
+    let dump = cluster.log("hung", "flight-recorder-1-rank-0").unwrap();
+    assert_eq!(dump, "collectives\n");
+
+    job(&cluster, "update", &["-n", "hung", "--stall-timeout", "2s"]);
+    for (name, code) in [("hung", "JobStalled"), ("nan", "LossIsNaN")] {
+        assert_eq!(cluster.wait(name).unwrap(), 1);
+        let ended = cluster.show(name).unwrap();
+        assert_eq!(text(&ended, "/executionInfo/errors/0/code"), code);
+    }
+    assert!(job(&cluster, "stacks", &["-n", "hung"]).contains("on node-1:\n    kernel: "));
+}
+
+#[test]
+fn nightly_silent_work_and_an_agent_restart_cause_no_stall() {
+    let mut cluster = Cluster::builder().nodes(1).gpus(4).start().unwrap();
+    cluster.open_workspace(1).unwrap();
+    let phases = [
+        ("saves", "head -c 1000000 /dev/zero >checkpoint; sleep 0.3"),
+        ("loads", "cat /bin/bash | cksum >/dev/null; sleep 0.3"),
+        ("compiles", "timeout 2 bash -c 'while :; do :; done'"),
+    ];
+    for (name, work) in phases {
+        let command = format!("{STEPS}; while ((SECONDS < 25)); do {work}; done; echo step 7");
+        cluster
+            .submit(name, &shell_job(&command, json!({"stallTimeout": "5s"})))
+            .unwrap();
+    }
+    let has_steps = || {
+        Ok(cluster
+            .log("compiles", "stdout.txt")
+            .ok()
+            .filter(|it| it.contains("step 6")))
+    };
+    wait_until("the last job has printed its steps", WAIT, has_steps).unwrap();
+    let agent = cluster.node("node-1");
+    agent.daemon.kill().unwrap();
+    agent.daemon.start().unwrap();
+    agent.wait_ready().unwrap();
+    for (name, _) in phases {
+        assert_eq!(
+            cluster.wait(name).unwrap(),
+            0,
+            "{:#}",
+            cluster.show(name).unwrap()
+        );
+    }
+}
+
+fn path(first: &Path) -> String {
+    format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", first.display())
+}
+
+/// Takes effect when the node's agent starts.
+fn install_py_spy(cluster: &mut Cluster, node: &str) {
+    let programs = cluster.folder().join("host-programs");
+    fs::create_dir(&programs).unwrap();
+    let py_spy = interpreter("py-spy").with_file_name("py-spy");
+    fs::copy(py_spy, programs.join("py-spy")).unwrap();
+    cluster.node(node).daemon.set_env("PATH", path(&programs));
+}
+
+#[test]
+#[ignore = "needs tests/setup-frameworks"]
+fn the_hosts_py_spy_reads_stacks_in_a_container() {
+    let files = [TOOLS, &["/usr/bin/python3.11"]].concat();
+    let image = Image::make("stacks", &files, &["libpython3.11-minimal"]);
+    let mut cluster = Cluster::builder().schedulers(1).nodes(1).prepare().unwrap();
+    install_py_spy(&mut cluster, "node-1");
+    cluster.scheduler(1).daemon.start().unwrap();
+    cluster.node("node-1").daemon.start().unwrap();
+    cluster.wait_ready().unwrap();
+    cluster.open_workspace(1).unwrap();
+    let script =
+        "python3.11 -c 'import time\ndef hang(): print(\"ready\"); time.sleep(1e6)\nhang()'";
+    let file = in_image(JobFile::custom(script), &image.0);
+    let mut followed = cluster.submit_and_follow("inside", &file).unwrap();
+    followed.wait_line("ready").unwrap();
+    let stacks = job(&cluster, "stacks", &["-n", "inside"]);
+    job(&cluster, "terminate", &["-n", "inside"]);
+    followed.finish(WAIT).unwrap();
+    assert!(stacks.contains("    hang (<string>:2)\n"), "{stacks}");
+}
+
+/// Prints the body of each request.
+const WEBHOOK: &str = r"
+import http.server
+class Hook(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        print(self.rfile.read(int(self.headers['Content-Length'])).decode(), flush=True)
+        self.send_response(200)
+        self.end_headers()
+server = http.server.HTTPServer(('127.0.0.1', 8555), Hook)
+server.serve_forever()
+";
+
+/// In the first attempt, rank 1 never reaches the all-reduce of step 10.
+const TRAINER: &str = r"
+import os, time, torch, torch.distributed as dist
+def load_batch(hangs):
+    time.sleep(1e6 if hangs else 0.2)
+dist.init_process_group('gloo')
+rank, path = dist.get_rank(), os.environ['CHECKPOINT']
+first = torch.load(path) + 1 if os.path.exists(path) else 0
+print(f'starting from {first}', flush=True)
+for step in range(first, 15):
+    load_batch(first == 0 and step == 10 and rank == 1)
+    dist.all_reduce(torch.ones(1))
+    if rank == 0:
+        torch.save(step, path)
+        print(f'step {step}', flush=True)
+dist.destroy_process_group()
+";
+
+#[test]
+#[ignore = "needs tests/setup-frameworks"]
+fn a_stuck_pytorch_rank_is_named_and_the_job_resumes_from_its_checkpoint() {
+    let mut cluster = Cluster::builder().schedulers(1).nodes(2).prepare().unwrap();
+    let mut config = fs::File::options()
+        .append(true)
+        .open(cluster.scheduler_config(1))
+        .unwrap();
+    writeln!(
+        config,
+        "\n[notifications]\nallowed_webhooks = [\"http://127.0.0.1:8555/\"]"
+    )
+    .unwrap();
+    let entrance = cluster.scheduler_host(1).entrance();
+    let mut webhook = Daemon::new(
+        "webhook",
+        &cluster.folder().join("webhook.log"),
+        move || {
+            let mut python = entrance.command("/usr/bin/python3");
+            python.args(["-c", WEBHOOK]);
+            python
+        },
+    );
+    webhook.start().unwrap();
+    // The first node has py-spy on its host. On the second, only the job has it.
+    install_py_spy(&mut cluster, "node-1");
+    cluster.scheduler(1).daemon.start().unwrap();
+    cluster
+        .nodes()
+        .for_each(|node| node.daemon.start().unwrap());
+    cluster.wait_ready().unwrap();
+    cluster.open_workspace(2).unwrap();
+    let subscribe = "notification create -n hook --webhook http://127.0.0.1:8555/x --on stalled";
+    cluster.command(subscribe.split(' ')).unwrap();
+
+    let shared = cluster.open_folder("training").unwrap();
+    fs::write(shared.join("train.py"), TRAINER).unwrap();
+    let settings = json!({
+        "pythonScriptFilePath": shared.join("train.py"),
+        "pythonInterpreterPath": interpreter("torch"),
+    });
+    let variables = json!([
+        {"name": "CHECKPOINT", "value": shared.join("checkpoint")},
+        {"name": "PATH", "value": path(interpreter("py-spy").parent().unwrap())},
+    ]);
+    let file = JobFile::of("torchrunSettings", settings)
+        .nodes(2)
+        .set("environmentVariables", variables)
+        .set(
+            "constraints",
+            json!({"stallTimeout": "10s", "maxRetryCount": 1}),
+        )
+        .set("resourcesPerNode", json!({"gpus": 1}));
+    let followed = cluster.submit_and_follow("train", &file).unwrap();
+    let done = followed.finish(WAIT).unwrap();
+    let ended = cluster.show("train").unwrap();
+    assert_eq!(done.status, 0, "{done:#?}\n{ended:#}");
+    assert!(done.stdout.contains("starting from 10"), "{done:#?}");
+    assert_eq!(text(&ended, "/attempts/0/errors/0/code"), "JobStalled");
+    let named = "rank 1 on node-2, in load_batch (train.py:4); 1 other rank in all_reduce";
+    assert!(
+        text(&ended, "/attempts/0/errors/0/message").contains(named),
+        "{ended:#}"
+    );
+    let stacks = job(&cluster, "stacks", &["-n", "train"]);
+    assert!(
+        stacks.contains("rank 1 on node-2 (odd):\n    load_batch"),
+        "{stacks}"
+    );
+    let is_told = || Ok(webhook.log_since_start()?.contains(named).then_some(()));
+    wait_until("the webhook has the stuck rank", WAIT, is_told).unwrap();
+}

@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::watch;
 use trainyard_proto::v1::{
-    AttemptNodePhase, AttemptNodeStatus, ExportStatus, KeptResults, NodeCondition, Observed,
-    ObservedAttempt, ObservedSetup, PrintedMetric,
+    AttemptNodePhase, AttemptNodeStatus, AttemptNodeUsage, ExportStatus, KeptResults,
+    NodeCondition, NodeUsage, Observed, ObservedAttempt, ObservedSetup, PrintedMetric,
 };
 
 use crate::attempt::record::Directory;
@@ -110,6 +110,8 @@ pub struct ObservedState {
     changed: watch::Sender<u64>,
     /// Counts those changes on which somebody waits.
     urgent: watch::Sender<u64>,
+    /// The latest sample, which is sent beside the view.
+    sample: watch::Sender<NodeUsage>,
 }
 
 impl Default for ObservedState {
@@ -119,6 +121,7 @@ impl Default for ObservedState {
             of_node: Arc::default(),
             changed: watch::Sender::new(0),
             urgent: watch::Sender::new(0),
+            sample: watch::Sender::default(),
         }
     }
 }
@@ -174,12 +177,29 @@ impl ObservedState {
         let Some(entry) = entries.get_mut(key) else {
             return;
         };
-        if entry.observed.status.as_ref() == Some(status) {
+        let before = entry.observed.status.as_ref();
+        let mut status = status.clone();
+        status.gpus_idle_seconds = before.map_or(0, |it| it.gpus_idle_seconds);
+        if before == Some(&status) {
             return;
         }
-        entry.observed.status = Some(status.clone());
+        let can_wait = can_wait(&status);
+        entry.observed.status = Some(status);
         drop(entries);
-        self.note(can_wait(status));
+        self.note(can_wait);
+    }
+
+    /// Sets for how long the GPUs of an attempt have been idle. Without effect if nothing changed.
+    pub fn set_gpus_idle(&self, key: &AttemptKey, seconds: u32) {
+        let mut entries = self.entries();
+        let status = entries
+            .get_mut(key)
+            .and_then(|it| it.observed.status.as_mut());
+        if status.is_some_and(|it| std::mem::replace(&mut it.gpus_idle_seconds, seconds) != seconds)
+        {
+            drop(entries);
+            self.note(false);
+        }
     }
 
     /// Replaces the metrics that a running attempt has printed. Without effect if nothing changed.
@@ -195,6 +215,32 @@ impl ObservedState {
         status.metrics = metrics;
         drop(entries);
         self.note(true);
+    }
+
+    /// Replaces what a running attempt has used.
+    pub fn set_usage(&self, key: &AttemptKey, usage: AttemptNodeUsage) {
+        let mut entries = self.entries();
+        let status = entries
+            .get_mut(key)
+            .and_then(|it| it.observed.status.as_mut());
+        if let Some(status) = status.filter(|it| it.phase() == AttemptNodePhase::Running) {
+            status.usage = Some(Box::new(usage));
+            drop(entries);
+            self.note(true);
+        }
+    }
+
+    /// Replaces the latest sample. An empty one is sent only once.
+    pub fn set_sample(&self, sample: NodeUsage) {
+        if !sample.attempts.is_empty() || !self.sample.borrow().attempts.is_empty() {
+            self.sample.send_replace(sample);
+        }
+    }
+
+    /// The samples that follow.
+    #[must_use]
+    pub fn samples(&self) -> watch::Receiver<NodeUsage> {
+        self.sample.subscribe()
     }
 
     /// Reports the time limit that an attempt is measured against. A changed limit has not been reached yet.

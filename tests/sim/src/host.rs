@@ -426,6 +426,11 @@ impl Host {
         let key = AttemptKey::of(assignment);
         if let Some(record) = self.disk.records.get_mut(&key) {
             record.assignment = assignment.clone();
+            // Some jobs never use their GPUs.
+            let idle_s = assignment.idle_warning_seconds;
+            if assignment.epoch.is_multiple_of(3) && record.status.gpus_idle_seconds != idle_s {
+                self.show(env, &key, |status| status.gpus_idle_seconds = idle_s);
+            }
         }
         match assignment.phase() {
             AttemptPhase::Stop | AttemptPhase::Ended => self.end(env, &key),

@@ -6,8 +6,8 @@ use trainyard_core::State;
 use trainyard_core::levels::Level;
 use trainyard_proto::store::v1::{self as store, command::Kind};
 use trainyard_proto::v1::{
-    AutoScaleSettings, Cluster, Experiment, ManualScaleSettings, PreemptionSettings, ScaleSettings,
-    SchedulingPolicy, Workspace,
+    AutoScaleSettings, Cluster, Experiment, IdleGpuPolicy, ManualScaleSettings, PreemptionSettings,
+    ScaleSettings, SchedulingPolicy, Workspace,
 };
 
 /// The workspace of every history, and the second one of those in which two share the hosts.
@@ -121,6 +121,13 @@ fn cluster(workspace: &str, nodes: u32, shared: bool, uid: String) -> Cluster {
                 node_idle_time_before_scale_down: Some(second),
                 ..AutoScaleSettings::default()
             }),
+        }),
+        idle_gpu_policy: shared.then(|| IdleGpuPolicy {
+            timeout: Some(prost_types::Duration {
+                seconds: 2,
+                nanos: 0,
+            }),
+            ..IdleGpuPolicy::default()
         }),
         scheduling_policy: shared.then(|| SchedulingPolicy {
             max_set_back: Some(second),

@@ -1,6 +1,7 @@
 //! `trainyard cluster`: create, show, list, resize, auto-scale, policy, share, unshare, node, delete.
 
 mod create;
+mod idle_gpus;
 mod limits;
 mod name;
 mod policy;

@@ -7,6 +7,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::text::duration;
 
+use super::idle_gpus::IdleArgs;
 use super::limits::LimitArgs;
 use super::name::NameArg;
 use crate::args::scope::cluster_name;
@@ -37,6 +38,8 @@ pub(crate) struct PolicyArgs {
     minimum_run_time: Option<Duration>,
     #[command(flatten)]
     limits: LimitArgs,
+    #[command(flatten)]
+    idle: IdleArgs,
 }
 
 /// See [`PolicyArgs`].
@@ -52,7 +55,7 @@ pub(crate) enum Order {
     Multifactor,
 }
 
-/// Sets the whole policy; what is not given is as the schedulers find best. Options for limits alone leave the policy as it is.
+/// Sets the whole policy; what is not given is as the schedulers find best. Options for limits or idle GPUs alone leave the policy as it is.
 pub(super) async fn run(context: &Context, args: &PolicyArgs) -> Result<(), Error> {
     let order = args
         .order
@@ -77,15 +80,19 @@ pub(super) async fn run(context: &Context, args: &PolicyArgs) -> Result<(), Erro
     let name = cluster_name(&args.name.workspace, &args.name.name)?;
     let (limits, mut paths) = args.limits.wanted();
     let job_limits = (!paths.is_empty()).then_some(limits);
+    let mut cluster = Cluster {
+        name: name.to_string(),
+        ..Cluster::default()
+    };
+    paths.extend(args.idle.apply(context, &mut cluster).await?);
     if paths.is_empty() || policy != SchedulingPolicy::default() {
         paths.push("scheduling_policy".to_owned());
     }
     let request = UpdateClusterRequest {
         cluster: Some(Cluster {
-            name: name.to_string(),
             scheduling_policy: (policy != SchedulingPolicy::default()).then_some(policy),
             job_limits,
-            ..Cluster::default()
+            ..cluster
         }),
         update_mask: Some(FieldMask { paths }),
     };

@@ -132,6 +132,9 @@ pub(super) fn details(cluster: &Cluster) -> String {
                 .map(|error| format!("{}: {}", error.code, error.message)),
         );
     super::limits::describe(&mut details, &cluster.job_limits.unwrap_or_default());
+    if let Some(policy) = &cluster.idle_gpu_policy {
+        super::idle_gpus::describe(&mut details, policy);
+    }
     details.render()
 }
 

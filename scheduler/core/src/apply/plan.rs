@@ -40,6 +40,9 @@ impl State {
         for preemption in &command.preemptions {
             self.preempt_for(context, preemption);
         }
+        for stop in &command.idle_stops {
+            self.stop_idle_job(context, stop);
+        }
         for queue in &command.queue_reservations {
             if queue.reservations.is_empty() && queue.overdue.is_empty() {
                 self.queue_reservations.remove(&queue.cluster);
@@ -347,7 +350,7 @@ impl State {
         }
     }
 
-    fn start_attempt(&mut self, context: &mut Context, start: &Start) {
+    pub(super) fn start_attempt(&mut self, context: &mut Context, start: &Start) {
         let mut nodes: Vec<AttemptNode> = start
             .nodes
             .iter()

@@ -15,6 +15,7 @@ use trainyard_proto::v1::{Attempt, AttemptPhase, Job};
 use crate::model::job::limit_s;
 use crate::model::levels::Level;
 use crate::model::time;
+use crate::rules::idle_gpus::is_overdue;
 use crate::rules::job_limits::reached_limit;
 use crate::state::State;
 
@@ -90,8 +91,12 @@ impl State {
     }
 }
 
-/// Removes from a plan the evictions whose drain deadline has not passed at `now`, the time of the majority of the schedulers.
+/// Removes from a plan the evictions and idle stops whose deadline has not passed at `now`, the time of the majority of the schedulers.
 pub fn postpone_evictions(state: &State, plan: &mut ApplyPlan, now: &Timestamp) {
+    let is_due = |name: &str| state.jobs.open(name).is_some_and(|it| is_overdue(it, now));
+    if !plan.idle_stops.iter().all(|stop| is_due(&stop.job)) {
+        plan.idle_stops.clear();
+    }
     plan.preemptions.retain(|preemption| {
         state.nodes.get(&preemption.node).is_none_or(|node| {
             let mut deadlines = node.reservations.iter().filter_map(|it| it.deadline);

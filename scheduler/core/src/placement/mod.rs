@@ -21,6 +21,7 @@
 //! | | `queue/cluster_choice` | in which of its clusters a job starts |
 //! | | `queue/reservations` | which nodes stay reserved between plans, and which job is overdue |
 //! | 6 | `queue/preemption` | which running jobs are preempted for a higher priority or for a guarantee |
+//! | | `queue/idle_gpus` | which jobs are stopped because their GPUs are idle |
 //!
 //! The walk of stage 5 is also used by `immediate_start` for a job that is being created, by `queue/position` for one job's queue
 //! position, and by `queue/forecast` for the start times of a whole queue.
@@ -50,6 +51,7 @@ use crate::model::time;
 use crate::placement::pool::growth::{Growth, grow_clusters, pooled};
 use crate::placement::pool::{releases, targets};
 use crate::placement::queue::cluster_choice::{Alternatives, Turn};
+use crate::placement::queue::idle_gpus::IdleJobs;
 use crate::placement::queue::preemption::evictions;
 use crate::placement::queue::quota_claims::admission;
 use crate::placement::queue::walk::{Decision, Walk};
@@ -96,6 +98,7 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
         preemptions: evictions(state, now),
         verdicts: nodes::suspects::verdicts(state, now),
         queue_reservations: Vec::new(),
+        idle_stops: Vec::new(),
     };
     let leaving: BTreeSet<String> = plan.releases.iter().map(|r| r.node.clone()).collect();
     plan.replacements = replacements(state, unresponsive, &leaving, now);
@@ -119,25 +122,40 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
         } else {
             0
         };
-        if asking == 0 && (walk.is_over() || walk.fits_nobody()) {
+        let mut idle = IdleJobs::of(state, cluster, &plan, now, absent);
+        if asking == 0 && !idle.is_searching() && (walk.is_over() || walk.fits_nobody()) {
             continue;
         }
         let mut users = queue::quota_claims::Users::new(state, cluster, &walk);
         let mut queue = walk.queue(now);
-        let preempted = plan.preemptions.len();
+        let stopped = plan.preemptions.len() + plan.idle_stops.len();
         while let Some(waits) = queue.next() {
             if plan.starts.len() >= MAX_STARTS || parts >= MAX_PARTS {
                 break;
             }
-            if asking == 0 && (walk.is_over() || walk.is_hopeless(&admission)) {
+            let may_stop = asking > 0 || idle.is_searching();
+            if !may_stop && (walk.is_over() || walk.is_hopeless(&admission)) {
                 break;
             }
+            idle.count();
             match alternatives.turn(name, waits.job, &plan.starts, &admission) {
                 Turn::Consider => {}
                 Turn::Skip => continue,
                 Turn::Stop => break,
             }
-            match walk.next(&waits, &mut admission) {
+            let decision = walk.next(&waits, &mut admission);
+            // One plan stops jobs for one waiting job, which may be queued in several clusters.
+            if decision == Decision::Waits
+                && idle.is_searching()
+                && plan.idle_stops.is_empty()
+                && !alternatives.is_served_elsewhere(name, waits.job, &admission)
+            {
+                plan.idle_stops = idle.stop_for(&mut walk, &waits);
+                if !plan.idle_stops.is_empty() {
+                    break;
+                }
+            }
+            match decision {
                 Decision::Starts(nodes) => {
                     parts += nodes.len();
                     plan.starts.push(start(waits.job, nodes));
@@ -159,7 +177,7 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
                 Decision::Waits | Decision::Limited(_) | Decision::NeverFits => {}
             }
         }
-        if !walk.started.is_empty() || plan.preemptions.len() > preempted {
+        if !walk.started.is_empty() || plan.preemptions.len() + plan.idle_stops.len() > stopped {
             plan.queue_reservations.extend(walk.remembered(&admission));
         }
     }
@@ -174,6 +192,7 @@ pub fn is_empty(plan: &ApplyPlan) -> bool {
         && plan.targets.is_empty()
         && plan.replacements.is_empty()
         && plan.preemptions.is_empty()
+        && plan.idle_stops.is_empty()
         && plan.verdicts.is_empty()
 }
 
@@ -223,6 +242,7 @@ pub fn next_change(state: &State, now: &Timestamp) -> Option<Timestamp> {
         state.next_quota_period(now),
         node_reservations::next_change(state, now),
         nodes::suspects::next_change(state, now),
+        queue::idle_gpus::next_change(state, now),
         queue::preemption::next_change(state, now.seconds)
             .map(|seconds| Timestamp { seconds, nanos: 0 }),
     ];

@@ -15,8 +15,10 @@
 //! | is stopping at its time limit | terminate or delete | `failed` with `JobTerminated`, never retried |
 //! | is stopping at its time limit | a node is lost | treated as reaching the time limit |
 //! | is running or queued | its cluster is deleted, or shrinks with `terminate` | `failed` with that code, never retried |
+//! | is running | the idle-GPU policy stops it | `failed` with `GpusIdle`, never retried |
 //! | is queued, or would be queued again | its user was deleted | `failed` with `UserDeleted`, never retried |
 //! | is queued, or is queued again | its user is no longer a contributor, or its cluster is no longer shared with it | held |
+//! | belongs to a node test | would be queued again | `failed` |
 //! | has succeeded on every node and is being cleaned up | any of these | `succeeded` |
 
 use std::collections::VecDeque;
@@ -39,7 +41,8 @@ use crate::apply::context::{
 };
 use crate::apply::jobs::dependencies::Waits;
 use crate::apply::nodes::health;
-use crate::model::job::{cluster_of, is_over};
+use crate::model::goodput;
+use crate::model::job::{cluster_of, is_node_test, is_over};
 use crate::model::levels::Level;
 use crate::model::outcome::{Change, Refusal, Reply};
 use crate::model::{attempt, cause, retry};
@@ -369,6 +372,7 @@ impl State {
     /// The state of the job if it has ended.
     fn settle_job(&mut self, context: &mut Context, name: &str) -> Option<ExecutionState> {
         self.hide_preemptor(name);
+        self.update_idle_warning(context, name);
         let rules = Rules {
             names_killed: self.level >= Level::STOP_GRACE,
             leaves_nodes: self.level >= Level::NODE_CONDITIONS,
@@ -376,6 +380,7 @@ impl State {
             nodes: self.nodes_to_choose(name),
             is_excused: self.assign_blame(context, name),
         };
+        let is_measured = self.level >= Level::GOODPUT && self.indexes.runs.contains(name);
         let (state, nodes, gone, cluster) = self.jobs.edit(name, |job| {
             if rules.level >= Level::WARNED_EXITS {
                 retry::time_out_warned_exit(job);
@@ -388,6 +393,9 @@ impl State {
                 attempt.set_cause(cause);
             }
             conclude(job, context, &rules);
+            if is_measured {
+                goodput::settle(job, &context.now);
+            }
             job.etag = context.etag();
             let nodes: Vec<String> = job
                 .attempts
@@ -472,7 +480,7 @@ fn conclude(job: &mut Job, context: &Context, rules: &Rules) {
         outcome,
         AttemptOutcome::NodeLost | AttemptOutcome::Preempted
     );
-    if queued_again && job.execution_state() == ExecutionState::Running {
+    if queued_again && job.execution_state() == ExecutionState::Running && !is_node_test(job) {
         set_state(job, ExecutionState::Queued, context);
     }
     if !ended || has_ended(job) {
@@ -480,6 +488,7 @@ fn conclude(job: &mut Job, context: &Context, rules: &Rules) {
     }
     let state = match outcome {
         AttemptOutcome::Succeeded => ExecutionState::Succeeded,
+        _ if is_node_test(job) => ExecutionState::Failed,
         AttemptOutcome::Failed | AttemptOutcome::Terminated => {
             // The attempt of a job that waits to run again has been looked at before.
             if job.execution_state() == ExecutionState::Queued {

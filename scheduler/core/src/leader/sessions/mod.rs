@@ -456,11 +456,17 @@ pub fn leave_out_news(observed: &mut Observed, group: Level) {
     observed.shut_down &= group >= Level::SHUTDOWN;
     let statuses = observed.attempts.iter_mut();
     for status in statuses.filter_map(|attempt| attempt.status.as_mut()) {
+        status
+            .usage
+            .take_if(|it| group < Level::GOODPUT || !crate::model::goodput::is_valid(it));
         if group < Level::NAN_AND_OOM_KILLS {
             status.oom_kills = 0;
             for metric in &mut status.metrics {
                 metric.last_is_nan = false;
             }
+        }
+        if group < Level::IDLE_GPUS {
+            status.gpus_idle_seconds = 0;
         }
         if group < Level::NODE_CLOCKS {
             (status.run_time, status.time_limit_reached) = (None, None);

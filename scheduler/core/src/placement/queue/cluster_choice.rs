@@ -102,8 +102,32 @@ impl<'a> Alternatives<'a> {
         let mut clusters = clusters_of(model).filter_map(|name| state.clusters.get(name));
         let first = clusters.find(|it| preempts(state, it) && can_hold(state, it, model));
         first.is_some_and(|first| first.name == cluster)
-            && !clusters_of(model)
-                .any(|other| other != cluster && self.starts_in(other, job, admission))
+            && !self.starts_elsewhere(cluster, job, admission)
+    }
+
+    /// Whether another of the job's clusters has room for it, or is stopping jobs for it.
+    pub(crate) fn is_served_elsewhere(
+        &mut self,
+        cluster: &str,
+        job: &'a SharedJob,
+        admission: &Admission,
+    ) -> bool {
+        let others = clusters_of(job.model()).filter(|other| *other != cluster);
+        let stored = others.filter_map(|other| self.state.queue_reservations.get(other));
+        let mut reservations = stored.flat_map(|it| &it.reservations);
+        let has_claim = reservations.any(|it| it.is_claim && it.job == job.name());
+        has_claim || self.starts_elsewhere(cluster, job, admission)
+    }
+
+    /// Whether another of the job's clusters has room for it.
+    fn starts_elsewhere(
+        &mut self,
+        cluster: &str,
+        job: &'a SharedJob,
+        admission: &Admission,
+    ) -> bool {
+        clusters_of(job.model())
+            .any(|other| other != cluster && self.starts_in(other, job, admission))
     }
 
     fn starts_in(&mut self, cluster: &'a str, job: &SharedJob, admission: &Admission) -> bool {

@@ -3,6 +3,7 @@
 
 pub(crate) mod cluster_choice;
 pub(crate) mod forecast;
+pub(crate) mod idle_gpus;
 pub(crate) mod order;
 pub(crate) mod position;
 pub(crate) mod preemption;

@@ -12,7 +12,7 @@ use trainyard_proto::store::v1::Preemption;
 use trainyard_proto::v1::{AttemptPhase, Cluster, Job, SchedulingPriority};
 
 use crate::model::capacity::Part;
-use crate::model::job::{queue_key, workspace_of};
+use crate::model::job::{is_automatic_test, queue_key, workspace_of};
 use crate::model::levels::Level;
 use crate::placement::policy::Policy;
 use crate::placement::pool::reclaim::left_alone_for;
@@ -29,14 +29,14 @@ const PRIORITY_COST: i64 = 1 << 44;
 
 /// A running job that may be preempted.
 #[derive(Debug, Clone, Copy)]
-struct Victim<'a> {
-    job: &'a Job,
+pub(super) struct Victim<'a> {
+    pub(super) job: &'a Job,
     /// GPU-seconds that it loses, and the cost of its priority; 0 if it is stopping already.
-    cost: i64,
-    for_guarantee: bool,
+    pub(super) cost: i64,
+    pub(super) for_guarantee: bool,
 }
 
-type Victims<'a> = BTreeMap<&'a str, Victim<'a>>;
+pub(super) type Victims<'a> = BTreeMap<&'a str, Victim<'a>>;
 
 /// Whether running jobs of this cluster can be preempted.
 pub(crate) fn preempts(state: &State, cluster: &Cluster) -> bool {
@@ -56,22 +56,7 @@ impl<'a> Walk<'a> {
         if victims.values().all(|victim| victim.cost == 0) {
             return Vec::new();
         }
-        // The job must not delay those before it.
-        let before = self
-            .blocked
-            .iter()
-            .position(|it| std::ptr::eq(it.job, waits.job));
-        self.keep(self.policy.depth.max(1).min(before.unwrap_or(usize::MAX)));
-        let mut avoided = self.avoided(waits);
-        avoided.extend(self.rival_claims(waits));
-        let nodes = self
-            .room
-            .unreserved(waits.shape.part, self.now, waits.length);
-        let nodes: Vec<(usize, &FleetNode)> = nodes
-            .filter(|(_, node)| !avoided.contains(&&*node.name))
-            .collect();
-        let count = usize::try_from(waits.shape.fewest).unwrap_or(usize::MAX);
-        let Some((spots, chosen)) = choose(&nodes, waits.shape.part, count, &victims) else {
+        let Some((spots, chosen)) = self.room_without(waits, &victims) else {
             return Vec::new();
         };
         let preemptions: Vec<Preemption> = chosen
@@ -89,6 +74,30 @@ impl<'a> Walk<'a> {
             self.claim(waits, spots);
         }
         preemptions
+    }
+
+    /// The nodes on which a waiting job can start if some of the victims stop, and those victims.
+    pub(super) fn room_without(
+        &mut self,
+        waits: &Waiting<'a>,
+        victims: &Victims<'a>,
+    ) -> Option<(Vec<usize>, BTreeSet<&'a str>)> {
+        // The job must not delay those before it.
+        let before = self
+            .blocked
+            .iter()
+            .position(|it| std::ptr::eq(it.job, waits.job));
+        self.keep(self.policy.depth.max(1).min(before.unwrap_or(usize::MAX)));
+        let mut avoided = self.avoided(waits);
+        avoided.extend(self.rival_claims(waits));
+        let nodes = self
+            .room
+            .unreserved(waits.shape.part, self.now, waits.length);
+        let nodes: Vec<(usize, &FleetNode)> = nodes
+            .filter(|(_, node)| !avoided.contains(&&*node.name))
+            .collect();
+        let count = usize::try_from(waits.shape.fewest).unwrap_or(usize::MAX);
+        choose(&nodes, waits.shape.part, count, victims)
     }
 
     /// The running jobs that may be preempted for this one, and those that are stopping.
@@ -120,6 +129,7 @@ impl<'a> Walk<'a> {
                 let cost = elapsed.max(1).saturating_mul(gpus).saturating_add(priority);
                 let cost = match attempt.phase() {
                     AttemptPhase::Stop => 0,
+                    _ if is_automatic_test(job) => 0,
                     _ if is_lower && elapsed >= minimum => cost,
                     _ if is_guaranteed
                         && workspace_of(name) != own
@@ -289,7 +299,7 @@ pub(crate) fn evictions(state: &State, now: &Timestamp) -> Vec<Preemption> {
 }
 
 /// The end of a job's attempt; `None`: it has been told to end already.
-fn ended(job: &Job) -> Option<Preemption> {
+pub(super) fn ended(job: &Job) -> Option<Preemption> {
     let attempt = job.attempts.last()?;
     let runs = matches!(attempt.phase(), AttemptPhase::Prepare | AttemptPhase::Run);
     runs.then(|| Preemption {

@@ -27,6 +27,15 @@ impl Rights<'_> {
 
     /// Reduces a cluster to what these rights allow to see.
     pub fn limit_cluster(self, cluster: &mut Cluster) {
+        if let Some(policy) = &mut cluster.idle_gpu_policy {
+            let sees_users = self.read(&cluster.name);
+            policy
+                .exemptions
+                .retain(|it| match it.name.starts_with("users/") {
+                    true => sees_users,
+                    false => self.read(&it.name),
+                });
+        }
         if !self.read(&cluster.name) {
             cluster.node_setup = None;
             cluster.user_account_settings = None;

@@ -19,6 +19,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::health::Severity;
 use trainyard_shared::job::accessors::{has_ended, is_cancelled};
+use trainyard_shared::job::idle_gpus;
 use trainyard_shared::job::oom_kills;
 use trainyard_shared::text::duration;
 use trainyard_shared::text::json::to_json;
@@ -73,6 +74,7 @@ pub(crate) async fn page(
                     h2 { @if has_ended(&job) { "Result" } @else { "Status" } }
                     (why(&job, explanation.as_ref(), &now))
                     @for warning in oom_kills::warnings(&job) { p.remark { (warning) } }
+                    @if let Some(idle) = idle_gpus::of(&job) { p.remark { (idle_gpus::describe(idle)) } }
                 }
                 (log::card(&job, &wanted, &files))
             }

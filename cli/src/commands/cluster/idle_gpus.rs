@@ -1,0 +1,156 @@
+//! The options of `trainyard cluster policy` for jobs whose GPUs are idle. Each changes only its own value.
+
+use clap::Args;
+use prost_types::Duration;
+use trainyard_proto::v1::{Cluster, GetClusterRequest, IdleExemption, IdleGpuPolicy};
+use trainyard_shared::job::idle_gpus::warning_seconds;
+use trainyard_shared::names::{JobName, UserName, WorkspaceName};
+use trainyard_shared::text::duration;
+
+use crate::args::limit::{Limit, time_limit};
+use crate::context::Context;
+use crate::error::Error;
+use crate::output::table::Details;
+
+#[derive(Debug, Args)]
+#[command(
+    next_help_heading = "Idle GPUs (for operators; each keeps its value until you set it again)"
+)]
+pub(super) struct IdleArgs {
+    /// Stop a job whose GPUs have all been idle for this long, such as PT2H, if a queued job needs them [default: never]
+    #[arg(long, value_name = "DURATION|none", value_parser = time_limit)]
+    idle_timeout: Option<Limit<Duration>>,
+    /// Warn the owner of a job whose GPUs have all been idle for this long [default: half of --idle-timeout]
+    #[arg(long, value_name = "DURATION|none", value_parser = time_limit)]
+    idle_warning: Option<Limit<Duration>>,
+    /// Record which jobs would be stopped, but stop none; end the dry run with --idle-dry-run=false
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    idle_dry_run: Option<bool>,
+    /// Exempt user:NAME, workspace:NAME or job:WORKSPACE/EXPERIMENT/NAME; can be repeated
+    #[arg(long, value_name = "KIND:NAME", value_parser = exempted)]
+    idle_exempt: Vec<String>,
+    /// Remove an exemption; can be repeated
+    #[arg(long, value_name = "KIND:NAME", value_parser = exempted)]
+    idle_unexempt: Vec<String>,
+}
+
+impl IdleArgs {
+    /// Sets the given values in `cluster`, and returns their paths in an update.
+    pub(super) async fn apply(
+        &self,
+        context: &Context,
+        cluster: &mut Cluster,
+    ) -> Result<Vec<String>, Error> {
+        let mut policy = IdleGpuPolicy {
+            timeout: self.idle_timeout.and_then(|it| it.0),
+            warning: self.idle_warning.and_then(|it| it.0),
+            dry_run: self.idle_dry_run.unwrap_or(false),
+            exemptions: Vec::new(),
+        };
+        let changes_exemptions = !self.idle_exempt.is_empty() || !self.idle_unexempt.is_empty();
+        if changes_exemptions {
+            let name = cluster.name.clone();
+            let current = context
+                .api()?
+                .get_cluster(GetClusterRequest { name })
+                .await?;
+            // The list is replaced as a whole, so a concurrent change must not be overwritten.
+            cluster.etag = current.etag;
+            let exemptions = current.idle_gpu_policy.unwrap_or_default().exemptions;
+            policy.exemptions = self.changed(exemptions)?;
+        }
+        let fields = [
+            self.idle_timeout.map(|_| "timeout"),
+            self.idle_warning.map(|_| "warning"),
+            self.idle_dry_run.map(|_| "dry_run"),
+            changes_exemptions.then_some("exemptions"),
+        ];
+        let fields = fields.into_iter().flatten();
+        let paths: Vec<String> = fields.map(|it| format!("idle_gpu_policy.{it}")).collect();
+        cluster.idle_gpu_policy = (!paths.is_empty()).then_some(policy);
+        Ok(paths)
+    }
+
+    fn changed(&self, mut exemptions: Vec<IdleExemption>) -> Result<Vec<IdleExemption>, Error> {
+        let is_listed = |name: &&String| exemptions.iter().any(|it| it.name == **name);
+        if let Some(name) = self.idle_unexempt.iter().find(|name| !is_listed(name)) {
+            return Err(Error::failure(format!(
+                "{name} is not exempt; `trainyard cluster show` lists the exemptions"
+            )));
+        }
+        exemptions.retain(|it| !self.idle_unexempt.contains(&it.name));
+        exemptions.extend(self.idle_exempt.iter().map(|name| IdleExemption {
+            name: name.clone(),
+            uid: String::new(),
+        }));
+        Ok(exemptions)
+    }
+}
+
+/// The resource name for `KIND:NAME`. A resource name is accepted too.
+fn exempted(text: &str) -> Result<String, &'static str> {
+    let name = match text.split_once(':') {
+        Some(("user", id)) => format!("users/{id}"),
+        Some(("workspace", id)) if !id.contains('/') => format!("workspaces/{id}"),
+        Some(("job", ids)) => match ids.split('/').collect::<Vec<_>>()[..] {
+            [workspace, experiment, job] => {
+                format!("workspaces/{workspace}/experiments/{experiment}/jobs/{job}")
+            }
+            _ => String::new(),
+        },
+        _ => text.to_owned(),
+    };
+    let is_valid = name.parse::<UserName>().is_ok()
+        || name.parse::<WorkspaceName>().is_ok()
+        || name.parse::<JobName>().is_ok();
+    is_valid
+        .then_some(name)
+        .ok_or("expected user:NAME, workspace:NAME or job:WORKSPACE/EXPERIMENT/NAME")
+}
+
+/// Adds the policy to the details of a cluster.
+pub(super) fn describe(details: &mut Details, policy: &IdleGpuPolicy) {
+    let mut text = String::new();
+    if let Some(seconds) = warning_seconds(policy) {
+        let warning = duration::format(&Duration {
+            seconds: seconds.into(),
+            nanos: 0,
+        });
+        let stop = policy.timeout.as_ref().map(duration::format);
+        let stop = stop.map(|it| format!(", stop after {it} if queued jobs need them"));
+        let dry_run = if policy.dry_run { " (dry run)" } else { "" };
+        text = format!("warn after {warning}{}{dry_run}", stop.unwrap_or_default());
+    }
+    let exemptions = policy.exemptions.iter().map(|it| it.name.clone());
+    details
+        .add("Idle GPUs", text)
+        .add_all("Idle exemptions", exemptions);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exemptions_become_resource_names() {
+        let job = "workspaces/w/experiments/e/jobs/j";
+        for (text, name) in [
+            ("user:a.b@c", "users/a.b@c"),
+            ("workspace:w", "workspaces/w"),
+            ("job:w/e/j", job),
+            (job, job),
+        ] {
+            assert_eq!(exempted(text).unwrap(), name);
+        }
+        for text in [
+            "",
+            "alice",
+            "user:",
+            "job:j",
+            "node:n",
+            "workspaces/w/clusters/c",
+        ] {
+            assert!(exempted(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! A cluster's idle-GPU policy: which jobs it covers, and which warning an attempt has.
+//!
+//! Agents measure the idle time and report only that it has reached the policy's warning time. A job is never stopped sooner after its
+//! warning than the policy promises, whatever the policy was before.
+
+use prost_types::Timestamp;
+use trainyard_proto::v1::{
+    Attempt, AttemptNodePhase, AttemptPhase, IdleExemption, IdleGpuPolicy, IdleGpus, Job,
+};
+use trainyard_shared::job::idle_gpus::{self, GPUS_IDLE, warning_seconds};
+
+use crate::model::attempt::phase_of;
+use crate::model::job::{cluster_of, workspace_of};
+use crate::model::time;
+use crate::state::State;
+
+pub use crate::model::levels::IDLE_POLICY_PATHS as PATHS;
+
+/// The `current` policy with the fields that `is_named` selects taken from `wanted`. `None` if nothing is set.
+pub fn updated(
+    current: Option<&IdleGpuPolicy>,
+    wanted: Option<&IdleGpuPolicy>,
+    is_named: impl Fn(&str) -> bool,
+) -> Option<IdleGpuPolicy> {
+    let [timeout, warning, dry_run, exemptions] =
+        PATHS.map(|path| if is_named(path) { wanted } else { current });
+    let policy = IdleGpuPolicy {
+        timeout: timeout.and_then(|it| it.timeout),
+        warning: warning.and_then(|it| it.warning),
+        dry_run: dry_run.is_some_and(|it| it.dry_run),
+        exemptions: exemptions.map_or_else(Vec::new, |it| it.exemptions.clone()),
+    };
+    (policy != IdleGpuPolicy::default()).then_some(policy)
+}
+
+/// Whether the job's warning has run out, so that it can be stopped.
+pub(crate) fn is_overdue(job: &Job, now: &Timestamp) -> bool {
+    let stop_time = idle_gpus::of(job).and_then(|idle| idle.stop_time);
+    stop_time.is_some_and(|at| time::passed(&at, now))
+}
+
+/// What the execution logs of an attempt say: its warning, or why the policy stopped it.
+pub(crate) fn notice(attempt: &Attempt) -> String {
+    let stop = attempt.errors.first().filter(|it| it.code == GPUS_IDLE);
+    let warning = || attempt.idle_gpus.as_deref().map(idle_gpus::describe);
+    (stop.map(|it| it.message.clone()).or_else(warning)).unwrap_or_default()
+}
+
+fn covers(exemption: &IdleExemption, job: &Job) -> bool {
+    let name = exemption.name.as_str();
+    name == workspace_of(&job.name)
+        || name.strip_prefix("users/") == Some(&job.user)
+        || name == job.name && exemption.uid == job.uid
+}
+
+impl State {
+    /// The policy that applies to a running job, with its warning time in seconds.
+    fn idle_policy(&self, job: &Job) -> Option<(&IdleGpuPolicy, u32)> {
+        let policy = self
+            .clusters
+            .get(cluster_of(job))?
+            .idle_gpu_policy
+            .as_ref()?;
+        let is_exempt = policy.exemptions.iter().any(|it| covers(it, job));
+        let is_running = job.attempts.last()?.phase() == AttemptPhase::Run;
+        Some((policy, warning_seconds(policy)?)).filter(|_| is_running && !is_exempt)
+    }
+
+    /// The idle time that a node in this phase must report; 0 for none. The time before the tasks start does not count.
+    pub(crate) fn idle_warning_seconds(&self, job: &Job, phase: AttemptNodePhase) -> u32 {
+        let has_started = matches!(phase, AttemptNodePhase::Running | AttemptNodePhase::Exited);
+        let policy = self.idle_policy(job).filter(|_| has_started);
+        policy.map_or(0, |(_, seconds)| seconds)
+    }
+
+    /// The warning that the job must have now. An existing warning is kept unless its terms have changed.
+    pub(crate) fn idle_warning(&self, job: &Job, now: &Timestamp) -> Option<IdleGpus> {
+        let (policy, warning_s) = self.idle_policy(job)?;
+        let nodes = job.attempts.last()?.nodes.iter();
+        // An elastic attempt holds nothing on the nodes that it has lost.
+        let held = nodes.filter(|it| !it.gpus.is_empty() && phase_of(it) != AttemptNodePhase::Lost);
+        let idle_s = held.map(|it| it.status.as_ref().map_or(0, |it| it.gpus_idle_seconds));
+        let idle_s = idle_s.min().filter(|seconds| *seconds >= warning_s)?;
+        let notice_ms = policy.timeout.map(|timeout| {
+            let seconds = timeout.seconds.saturating_sub(warning_s.into());
+            u64::try_from(seconds).unwrap_or(0).saturating_mul(1_000)
+        });
+        let stop_time = |warned: &Timestamp| notice_ms.map(|ms| time::after_ms(warned, ms));
+        let current = idle_gpus::of(job).copied();
+        let kept = current.filter(|it| {
+            it.dry_run == policy.dry_run
+                && it.stop_time == stop_time(&it.warning_time.unwrap_or_default())
+        });
+        let start_time = time::before_ms(now, u64::from(idle_s) * 1_000);
+        kept.or(Some(IdleGpus {
+            start_time: current.map_or(Some(start_time), |it| it.start_time),
+            warning_time: Some(*now),
+            stop_time: stop_time(now),
+            dry_run: policy.dry_run,
+            would_be_stopped: false,
+        }))
+    }
+}

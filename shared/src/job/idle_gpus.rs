@@ -1,0 +1,46 @@
+//! The times of a cluster's idle-GPU policy, and the wording of its warning.
+
+use prost_types::Timestamp;
+use trainyard_proto::v1::{IdleGpuPolicy, IdleGpus, Job};
+
+use crate::text::time;
+
+/// Code of the error of a job that the policy stopped.
+pub const GPUS_IDLE: &str = "GpusIdle";
+
+/// Seconds of idle time after which a job gets a warning. `None` if the policy is off.
+#[must_use]
+pub fn warning_seconds(policy: &IdleGpuPolicy) -> Option<u32> {
+    let seconds = policy.warning.map(|it| it.seconds);
+    let seconds = seconds.or(policy.timeout.map(|it| it.seconds / 2))?;
+    u32::try_from(seconds).ok().filter(|it| *it > 0)
+}
+
+/// The current warning of a job.
+#[must_use]
+pub fn of(job: &Job) -> Option<&IdleGpus> {
+    job.attempts.last()?.idle_gpus.as_deref()
+}
+
+/// The warning, for the job's owner.
+#[must_use]
+pub fn describe(idle: &IdleGpus) -> String {
+    let since = whole_seconds(idle.start_time.unwrap_or_default());
+    let consequence = match idle.stop_time.map(whole_seconds) {
+        None => "Cancel the job if you no longer need them.".to_owned(),
+        Some(_) if idle.would_be_stopped => {
+            "The job would have been stopped for a queued job, but the cluster's policy is a dry run.".to_owned()
+        }
+        Some(at) if idle.dry_run => format!(
+            "From {at} the job would be stopped for a queued job that needs them, but the cluster's policy is a dry run."
+        ),
+        Some(at) => format!(
+            "Unless the job uses them again, it can be stopped from {at} for a queued job that needs them."
+        ),
+    };
+    format!("All GPUs of the job have been idle since {since}. {consequence}")
+}
+
+fn whole_seconds(at: Timestamp) -> String {
+    time::format(&Timestamp { nanos: 0, ..at })
+}

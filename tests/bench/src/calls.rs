@@ -77,20 +77,31 @@ pub(crate) async fn prepare(client: &Client, nodes: u64) -> Result<()> {
 
 /// Lets the cluster that holds all nodes take so many.
 pub(crate) async fn scale(client: &Client, nodes: u32) -> Result<()> {
-    call(client, "scale the cluster", |channel| async move {
-        let request = UpdateClusterRequest {
-            cluster: Some(Cluster {
-                name: format!("{WORKSPACE}/clusters/{BUSY}"),
-                scale_settings: Some(target(nodes)),
-                ..Cluster::default()
-            }),
-            update_mask: Some(FieldMask {
-                paths: vec!["scale_settings".into()],
-            }),
-        };
-        ClusterServiceClient::new(channel)
-            .update_cluster(request)
-            .await
+    let cluster = Cluster {
+        scale_settings: Some(target(nodes)),
+        ..Cluster::default()
+    };
+    update_cluster(client, cluster, &["scale_settings"]).await
+}
+
+/// Changes these fields of the cluster that holds all nodes.
+pub(crate) async fn update_cluster(client: &Client, to: Cluster, paths: &[&str]) -> Result<()> {
+    let request = UpdateClusterRequest {
+        cluster: Some(Cluster {
+            name: format!("{WORKSPACE}/clusters/{BUSY}"),
+            ..to
+        }),
+        update_mask: Some(FieldMask {
+            paths: paths.iter().map(|path| (*path).to_owned()).collect(),
+        }),
+    };
+    call(client, "update the cluster", |channel| {
+        let request = request.clone();
+        async move {
+            ClusterServiceClient::new(channel)
+                .update_cluster(request)
+                .await
+        }
     })
     .await?;
     Ok(())

@@ -12,6 +12,7 @@ mod error;
 mod etcd;
 mod failover;
 mod fill;
+mod goodput;
 mod growth;
 mod http;
 mod idle;
@@ -66,6 +67,8 @@ enum Benchmark {
     Failover(failover::FailoverArgs),
     /// Trivial jobs per second, from submission to completion
     Throughput(throughput::ThroughputArgs),
+    /// Share of the healthy GPUs' time that becomes training steps, with hangs, idle jobs and faults; needs root
+    Goodput(goodput::GoodputArgs),
     /// Tasks that an agent starts per second, compared with starting the processes directly
     Spawn(spawn::SpawnArgs),
     /// Latency of a log line from a task to a client, and read speed of a long log
@@ -117,6 +120,7 @@ impl Benchmark {
             Self::Latency(args) => ("latency", latency::run(rig, args).await?),
             Self::Failover(args) => ("failover", failover::run(rig, args).await?),
             Self::Throughput(args) => ("throughput", throughput::run(rig, args).await?),
+            Self::Goodput(args) => ("goodput", goodput::run(rig, args).await?),
             Self::Spawn(args) => ("spawn", spawn::run(rig, args).await?),
             Self::Logs(args) => ("logs", logs::run(rig, args).await?),
             Self::Idle(args) => ("idle", idle::run(rig, args).await?),

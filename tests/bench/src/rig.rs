@@ -52,6 +52,19 @@ pub(crate) struct RigArgs {
     /// Whether the schedulers also serve HTTP.
     #[arg(skip)]
     pub(crate) http: bool,
+    #[arg(skip)]
+    pub(crate) extras: Extras,
+}
+
+/// Additions to the installation, for a benchmark that starts its own agents.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Extras {
+    /// Further clients.
+    pub(crate) users: &'static [&'static str],
+    /// Nodes that get their settings and certificates, but no agent.
+    pub(crate) nodes: u64,
+    /// Tables for every `scheduler.toml`.
+    pub(crate) settings: String,
 }
 
 impl RigArgs {
@@ -123,7 +136,7 @@ impl Rig {
             }
         };
         let scheduler = program(&bin_dir, "trainyard-scheduler")?;
-        let agent_program = match (nodes, &args.agent_program) {
+        let agent_program = match (nodes + args.extras.nodes, &args.agent_program) {
             (0, _) => PathBuf::new(),
             (_, Some(path)) => fs::canonicalize(path).cannot(format_args!(
                 "find {}: build with `cargo build --profile release-agent -p trainyard-agent`",
@@ -139,9 +152,23 @@ impl Rig {
         let members = usize::from(args.schedulers);
         let mut addresses = free_addresses(if args.http { 2 * members } else { members })?;
         let http = addresses.split_off(members);
-        init(&scheduler, root, &addresses, nodes)?;
+        let extras = &args.extras;
+        init(
+            &scheduler,
+            root,
+            &addresses,
+            nodes + extras.nodes,
+            extras.users,
+        )?;
+        for id in 1..=args.schedulers {
+            add_settings(root, id, &extras.settings)?;
+        }
         for (id, address) in (1..).zip(&http) {
-            answer_http(root, id, address)?;
+            add_settings(
+                root,
+                id,
+                &format!("[http]\nlisten = \"{address}\"\ntls = false\n"),
+            )?;
         }
         let identity = Identity::load(&root.join("installation/clients/bench/tls"))
             .cannot("load the identity of the benchmark")?;
@@ -200,6 +227,30 @@ impl Rig {
     /// one fails.
     pub(crate) fn client(&self) -> Result<Client> {
         self.client_of(self.addresses.clone())
+    }
+
+    /// A client of one of [`Extras::users`].
+    pub(crate) fn client_as(&self, user: &str) -> Result<Client> {
+        let dir = self.path().join(format!("installation/clients/{user}/tls"));
+        Client::new(ClientConfig {
+            servers: self.addresses.clone(),
+            credentials: Identity::load(&dir)
+                .cannot("load a user's identity")?
+                .into(),
+            timeout: DEFAULT_TIMEOUT,
+        })
+        .cannot("make a client")
+    }
+
+    /// The agent's program.
+    pub(crate) fn agent_program(&self) -> &Path {
+        &self.agent_program
+    }
+
+    /// The `agent.toml` of a node.
+    pub(crate) fn agent_config(&self, node: &str) -> PathBuf {
+        self.path()
+            .join(format!("installation/nodes/{node}/agent.toml"))
     }
 
     /// `count` clients with a connection each that stays with one member, so that a run can be repeated.
@@ -313,13 +364,22 @@ fn program(bin_dir: &Path, name: &str) -> Result<PathBuf> {
     ))
 }
 
-fn init(scheduler: &Path, root: &Path, addresses: &[String], nodes: u64) -> Result<()> {
+fn init(
+    scheduler: &Path,
+    root: &Path,
+    addresses: &[String],
+    nodes: u64,
+    users: &[&str],
+) -> Result<()> {
     let mut command = Command::new(scheduler);
     command
         .args(["init", "--client", "bench", "--out"])
         .arg(root.join("installation"));
     for (id, address) in (1..).zip(addresses) {
         command.arg("--member").arg(format!("{id}={address}"));
+    }
+    for user in users {
+        command.args(["--client", user]);
     }
     for number in 1..=nodes {
         command.arg("--node").arg(node_name(number));
@@ -338,11 +398,11 @@ fn init(scheduler: &Path, root: &Path, addresses: &[String], nodes: u64) -> Resu
     )))
 }
 
-/// Adds the port to the configuration of a member.
-fn answer_http(root: &Path, id: u8, address: &str) -> Result<()> {
+/// Adds tables to the configuration of a member.
+fn add_settings(root: &Path, id: u8, tables: &str) -> Result<()> {
     let path = config_of(root, id);
     let config = fs::read_to_string(&path).cannot(format_args!("read {}", path.display()))?;
-    let config = format!("{config}\n[http]\nlisten = \"{address}\"\ntls = false\n");
+    let config = format!("{config}\n{tables}");
     fs::write(&path, config).cannot(format_args!("write {}", path.display()))
 }
 

@@ -30,17 +30,45 @@ pub(crate) struct Slurm {
 impl Slurm {
     /// Starts it with one node that runs so many jobs at a time. Call it from the main thread.
     pub(crate) async fn start(run_dir: RunDir, slots: u64) -> Result<Self> {
+        let (root, host) = (run_dir.path().to_owned(), host_name()?);
+        let addresses = free_addresses(1)?;
+        let port = addresses.first().map_or("0", |it| port_of(it));
+        let node = format!(
+            "SlurmdPort={port}\n\
+             SlurmdSpoolDir={0}/spool\n\
+             SlurmdPidFile={0}/slurmd.pid\n\
+             MinJobAge=10\n\
+             NodeName={host} NodeAddr=127.0.0.1 CPUs={slots} State=UNKNOWN\n",
+            root.display()
+        );
+        let mut slurm = Self::start_controller(run_dir, &node).await?;
+        let settings = slurm.settings.clone();
+        let arguments = vec!["-D".into(), "-f".into(), settings.clone().into()];
+        let log = root.join("slurmd.log");
+        let mut slurmd = Daemon::new("slurmd".into(), find_program("slurmd")?, arguments, log);
+        slurmd.start()?;
+        slurm.daemons.push(slurmd);
+        let is_idle = async || Ok(ask(&settings, "sinfo", &["-h", "-o", "%T"])?.trim() == "idle");
+        wait_until(
+            "Slurm's node is idle",
+            START_TIMEOUT,
+            &mut slurm.daemons,
+            is_idle,
+        )
+        .await?;
+        Ok(slurm)
+    }
+
+    /// Starts munge and the controller, with these further lines of `slurm.conf`, which name the nodes. Call it from the main thread.
+    pub(crate) async fn start_controller(run_dir: RunDir, nodes: &str) -> Result<Self> {
         let root = run_dir.path();
-        let [munged, slurmctld, slurmd] = ["munged", "slurmctld", "slurmd"].map(find_program);
+        let [munged, slurmctld] = ["munged", "slurmctld"].map(find_program);
         let settings = root.join("slurm.conf");
         write_key(&root.join("munge.key"))?;
         for name in ["state", "spool"] {
             run_dir.make(name, 0o755)?;
         }
-        let host = nix::unistd::gethostname().cannot("read the name of this host")?;
-        let host = host.to_string_lossy();
-        let host = host.split('.').next().unwrap_or_default();
-        fs::write(&settings, text(root, host, slots)?).cannot("write slurm.conf")?;
+        fs::write(&settings, text(root, &host_name()?, nodes)?).cannot("write slurm.conf")?;
         let of_munge = [
             ("key-file", "munge.key"),
             ("socket", "munge.socket"),
@@ -64,7 +92,6 @@ impl Slurm {
             daemons: vec![
                 daemon("munged", munged?, of_munge.map(Into::into).collect()),
                 daemon("slurmctld", slurmctld?, own()),
-                daemon("slurmd", slurmd?, own()),
             ],
             settings: settings.clone(),
             _run_dir: run_dir,
@@ -79,15 +106,17 @@ impl Slurm {
         for daemon in others {
             daemon.start()?;
         }
-        let is_idle = async || Ok(ask(&settings, "sinfo", &["-h", "-o", "%T"])?.trim() == "idle");
-        wait_until(
-            "Slurm's node is idle",
-            START_TIMEOUT,
-            &mut slurm.daemons,
-            is_idle,
-        )
-        .await?;
         Ok(slurm)
+    }
+
+    /// Its `slurm.conf`.
+    pub(crate) fn settings(&self) -> &Path {
+        &self.settings
+    }
+
+    /// What one of Slurm's commands prints.
+    pub(crate) fn ask(&self, program: &str, arguments: &[&str]) -> Result<String> {
+        ask(&self.settings, program, arguments)
     }
 
     /// Submits so many jobs from so many clients, and returns how long it took until none was left.
@@ -123,7 +152,8 @@ impl Slurm {
         Ok(begun.elapsed())
     }
 
-    fn command(&self, program: &str, arguments: &[&str]) -> Command {
+    /// One of Slurm's commands, for this installation.
+    pub(crate) fn command(&self, program: &str, arguments: &[&str]) -> Command {
         command(&self.settings, program, arguments)
     }
 }
@@ -157,7 +187,19 @@ fn ask(settings: &Path, program: &str, arguments: &[&str]) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-fn find_program(name: &str) -> Result<PathBuf> {
+fn host_name() -> Result<String> {
+    let host = nix::unistd::gethostname().cannot("read the name of this host")?;
+    let host = host.to_string_lossy();
+    Ok(host.split('.').next().unwrap_or_default().to_owned())
+}
+
+/// The port of `HOST:PORT`.
+pub(crate) fn port_of(address: &str) -> &str {
+    address.rsplit(':').next().unwrap_or_default()
+}
+
+/// One of Slurm's programs on the `PATH`.
+pub(crate) fn find_program(name: &str) -> Result<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path)
         .map(|dir| dir.join(name))
@@ -183,40 +225,30 @@ fn write_key(path: &Path) -> Result<()> {
         .cannot("write munge's key")
 }
 
-fn text(root: &Path, host: &str, slots: u64) -> Result<String> {
-    let addresses = free_addresses(2)?;
-    let port = |index: usize| {
-        let address = addresses.get(index).map(String::as_str);
-        address
-            .and_then(|address| address.rsplit(':').next())
-            .unwrap_or("0")
-    };
-    let (controller, node) = (port(0), port(1));
+fn text(root: &Path, host: &str, nodes: &str) -> Result<String> {
+    let addresses = free_addresses(1)?;
+    let controller = addresses.first().map_or("0", |it| port_of(it));
     let root = root.display();
     Ok(format!(
         "ClusterName=bench\n\
          SlurmctldHost={host}(127.0.0.1)\n\
          SlurmctldPort={controller}\n\
-         SlurmdPort={node}\n\
          SlurmUser=root\n\
          SlurmdUser=root\n\
          AuthType=auth/munge\n\
-         AuthInfo=socket={root}/munge.socket\n\
+         AuthInfo=socket={root}/munge.socket,cred_expire=10\n\
          CredType=cred/munge\n\
          StateSaveLocation={root}/state\n\
-         SlurmdSpoolDir={root}/spool\n\
          SlurmctldPidFile={root}/slurmctld.pid\n\
-         SlurmdPidFile={root}/slurmd.pid\n\
          ProctrackType=proctrack/linuxproc\n\
          TaskPlugin=task/none\n\
          MpiDefault=none\n\
          SelectType=select/cons_tres\n\
          SelectTypeParameters=CR_CPU\n\
          SlurmdParameters=config_overrides\n\
-         SchedulerParameters=batch_sched_delay=0,sched_min_interval=0,sched_interval=1,default_queue_depth=10000\n\
-         MinJobAge=10\n\
+         SchedulerParameters=batch_sched_delay=0,sched_min_interval=0,sched_interval=1,default_queue_depth=10000,nohold_on_prolog_fail\n\
          MaxJobCount=100000\n\
-         NodeName={host} NodeAddr=127.0.0.1 CPUs={slots} State=UNKNOWN\n\
-         PartitionName=all Nodes={host} Default=YES MaxTime=INFINITE State=UP\n"
+         {nodes}\
+         PartitionName=all Nodes=ALL Default=YES MaxTime=INFINITE State=UP\n"
     ))
 }

@@ -40,8 +40,8 @@ pub(crate) struct ThroughputArgs {
 
 /// Another service that is measured in the same run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum Peer {
-    /// Slurm with one node, from the PATH; needs root
+pub(crate) enum Peer {
+    /// Slurm from the PATH; needs root
     Slurm,
 }
 

@@ -13,6 +13,7 @@ use prost::Message as _;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Code, Status};
+use tonic_types::StatusExt as _;
 
 use super::ids::{Ratio, TraceId};
 use super::otlp::{Export, Resource, ResourceSpans, Scope, ScopeSpans, Span};
@@ -33,6 +34,8 @@ const GATHER: Duration = Duration::from_secs(1);
 /// Pauses after a failure.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Longest pause that a collector can ask for.
+const THROTTLE_MAX: Duration = Duration::from_secs(300);
 /// How long the last spans may take at the end.
 const FINISH_MAX: Duration = Duration::from_secs(3);
 
@@ -232,7 +235,7 @@ impl Exporter {
         };
         let mut pause = PAUSE_MIN;
         loop {
-            let (why, is_final) = match self.collector.export(export.clone()).await {
+            let (why, retry) = match self.collector.export(export.clone()).await {
                 Ok(answer) => {
                     let refused = answer.partial_success.unwrap_or_default();
                     let dropped = u64::try_from(refused.rejected_spans).unwrap_or_default();
@@ -244,19 +247,19 @@ impl Exporter {
                     }
                     return;
                 }
-                Err(status) => (said(&status), is_final(status.code())),
+                Err(status) => (said(&status), retry_after(&status, pause)),
             };
-            if is_final || *self.ending.borrow_and_update() {
+            let Some(delay) = retry.filter(|_| !*self.ending.borrow_and_update()) else {
                 self.count(0, count);
                 self.tell_ill(&why, "the spans are dropped");
                 return;
-            }
+            };
             self.tell_ill(
                 &why,
                 "retrying, and buffering a few thousand spans in the meantime",
             );
             // A daemon that ends tries once more.
-            let _ = timeout(pause, self.ending.changed()).await;
+            let _ = timeout(delay, self.ending.changed()).await;
             pause = (pause * 2).min(PAUSE_MAX);
         }
     }
@@ -297,20 +300,24 @@ fn said(status: &Status) -> String {
     }
 }
 
-/// Whether sending the same again is of no use, by the rules of OTLP.
-fn is_final(code: Code) -> bool {
-    !matches!(
-        code,
+/// How long to wait before a failed export is repeated, by the rules of OTLP; `None`: it must not be repeated. `pause` is the backoff.
+fn retry_after(status: &Status, pause: Duration) -> Option<Duration> {
+    let throttle = status.get_details_retry_info();
+    let is_retryable = match status.code() {
         Code::Cancelled
-            | Code::DeadlineExceeded
-            | Code::Aborted
-            | Code::OutOfRange
-            | Code::Unavailable
-            | Code::DataLoss
-            | Code::ResourceExhausted
-            // What a connection that breaks leaves, or a proxy without a collector behind it.
-            | Code::Unknown
-    )
+        | Code::DeadlineExceeded
+        | Code::Aborted
+        | Code::OutOfRange
+        | Code::Unavailable
+        | Code::DataLoss => true,
+        // Without `RetryInfo` the collector would never accept the batch, for example because it is too large.
+        Code::ResourceExhausted => throttle.is_some(),
+        // A broken connection has a cause on this side. A response of the collector has none.
+        Code::Unknown => std::error::Error::source(status).is_some(),
+        _ => false,
+    };
+    let asked = throttle.and_then(|info| info.retry_delay);
+    is_retryable.then(|| asked.unwrap_or_default().min(THROTTLE_MAX).max(pause))
 }
 
 #[cfg(test)]
@@ -344,6 +351,43 @@ mod tests {
         let shared = traces.0.as_ref().unwrap();
         let count = |it: &AtomicU64| it.load(Ordering::Relaxed);
         (count(&shared.sent), count(&shared.dropped))
+    }
+
+    #[test]
+    fn an_export_is_repeated_only_where_otlp_allows_it_and_as_late_as_the_collector_asks() {
+        let seconds = |status: Status| retry_after(&status, PAUSE_MIN).map(|it| it.as_secs());
+        let throttled = |code, seconds| {
+            let delay = Some(Duration::from_secs(seconds));
+            Status::with_error_details(code, "", tonic_types::ErrorDetails::with_retry_info(delay))
+        };
+        assert_eq!(seconds(Status::unavailable("")), Some(1));
+        assert_eq!(seconds(throttled(Code::Unavailable, 45)), Some(45));
+        assert_eq!(seconds(Status::resource_exhausted("")), None);
+        assert_eq!(seconds(throttled(Code::ResourceExhausted, 0)), Some(1));
+        assert_eq!(
+            seconds(throttled(Code::ResourceExhausted, 9_999)),
+            Some(300)
+        );
+        assert_eq!(seconds(throttled(Code::InvalidArgument, 5)), None);
+        assert_eq!(seconds(Status::unknown("")), None);
+        let broken = Status::from_error(Box::new(std::io::Error::other("connection reset")));
+        assert_eq!((broken.code(), seconds(broken)), (Code::Unknown, Some(1)));
+    }
+
+    #[tokio::test]
+    async fn a_batch_that_is_too_large_for_the_collector_does_not_block_later_spans() {
+        let collector = TestCollector::start("127.0.0.1:0".parse().unwrap())
+            .await
+            .unwrap();
+        collector.refuse(Some(Code::ResourceExhausted));
+        let traces = Traces::start(Some(&settings(&collector.endpoint())), &[]).unwrap();
+        traces.send(spans(BATCH_MAX));
+        collector.refused().await;
+        collector.refuse(None);
+        traces.send(spans(1));
+        collector.wait(1).await;
+        traces.finish().await;
+        assert_eq!(counts(&traces), (1, BATCH_MAX as u64));
     }
 
     #[test]

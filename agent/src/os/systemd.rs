@@ -44,7 +44,19 @@ pub async fn host_goes_down() -> bool {
     runs_systemd() && systemctl(&["is-system-running"]).await.trim_end() == "stopping"
 }
 
-fn runs_systemd() -> bool {
+/// Whether a unit of the system's manager is active.
+pub(super) async fn is_active(unit: &str) -> bool {
+    systemctl(&["is-active", "--", unit]).await.trim_end() == "active"
+}
+
+/// The system service that this process runs in, or else [`OUR_UNIT`].
+pub(super) fn own_unit() -> String {
+    let own = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let unit = unit_of(&own).filter(|unit| !unit.of_user);
+    unit.map_or_else(|| OUR_UNIT.to_owned(), |unit| unit.name)
+}
+
+pub(super) fn runs_systemd() -> bool {
     Path::new("/run/systemd/system").is_dir()
 }
 

@@ -5,11 +5,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde_json::json;
-use trainyard_e2e::cluster::{Cluster, JobFile};
+use trainyard_e2e::cluster::{Cluster, JobFile, in_experiment};
+use trainyard_e2e::wait_until;
 
 const MACHINE: &str = "machine-1";
 const UNIT: &str = "trainyard-agent";
 const UNITS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/systemd");
+const SCOPE: &str = "/sys/fs/cgroup/trainyard.slice/trainyard-jobs.scope";
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn on_machine(cluster: &mut Cluster, command: &str) -> String {
@@ -69,6 +71,12 @@ fn a_job_goes_on_through_restarts_and_while_others_lack_memory(
         format!("systemctl stop {UNIT} && systemctl daemon-reload && systemctl start {UNIT}");
     on_machine(cluster, &stop_and_start);
     cluster.machine(MACHINE).wait_ready(3).unwrap();
+
+    // systemd changes the slice, and leaves the limits in the delegated scope alone.
+    let limits = format!(
+        "systemctl set-property --runtime trainyard.slice CPUWeight=90 && cd {SCOPE} && cat cgroup.subtree_control && ls */pids.max | wc -l"
+    );
+    assert_eq!(on_machine(cluster, &limits), "cpu memory pids\n2\n");
 
     // Another job takes all the memory there is. The kernel ends it, and it alone.
     let agent = format!("systemctl show --property=MainPID,Result,NRestarts {UNIT}");
@@ -142,4 +150,56 @@ fn a_unit_that_ends_tasks_is_named_and_its_jobs_are_queued_again(
     let check = "trainyard-agent check-config --config /etc/trainyard/agent/agent.toml 2>&1";
     let said = on_machine(cluster, check);
     assert!(said.contains(lacks), "{said}");
+}
+
+#[test]
+fn jobs_outside_the_scope_keep_their_limits_through_an_upgrade() {
+    const LOOK: &str = "cd /sys/fs/cgroup$(sed -n s/^0:://p /proc/self/cgroup)/.. && echo $(cat cpu.max) in $(basename $(dirname $PWD))";
+    let builder = Cluster::builder().nodes(0).machines(1).systemd();
+    let mut cluster = builder.prepare().unwrap();
+    // Without systemd-run the agent puts jobs directly into the slice, as the previous release did.
+    on_machine(&mut cluster, "mv /usr/bin/systemd-run /usr/bin/hidden");
+    cluster.scheduler(1).daemon.start().unwrap();
+    cluster.scheduler(1).wait_ready().unwrap();
+    cluster.machine(MACHINE).start_agent().unwrap();
+    cluster.open_workspace(1).unwrap();
+    let done = cluster.open_folder("open").unwrap().join("done");
+    let limited = |command: &str| {
+        JobFile::custom(command).set("resourcesPerNode", json!({"gpus": 1, "cpus": 1}))
+    };
+    let waiting = format!(
+        "{LOOK}; until [ -e {} ]; do sleep 0.2; done; {LOOK}",
+        done.display()
+    );
+    cluster.submit("old", &limited(&waiting)).unwrap();
+    let in_slice = "100000 100000 in trainyard.slice\n";
+    cluster.follow("old").unwrap().wait_line("slice").unwrap();
+
+    // That release did not record the place.
+    let upgrade = format!(
+        r#"systemctl stop {UNIT} && mv /usr/bin/hidden /usr/bin/systemd-run && record=$(find /run /var/lib -name attempt.json) &&
+           grep -q cgroup_base $record && sed -i s/cgroup_base/unknown/ $record && systemctl start {UNIT}"#
+    );
+    on_machine(&mut cluster, &upgrade.replace('\n', " "));
+    cluster.machine(MACHINE).wait_ready(2).unwrap();
+    let exec = in_experiment(&["job", "exec"], &["-n", "old", "--", "bash", "-c", LOOK]);
+    let seen = wait_until("the job can be entered", COMMAND_TIMEOUT, || {
+        Ok(cluster.attempt(exec.clone())?.success().ok())
+    });
+    assert_eq!(seen.unwrap(), in_slice);
+    fs::write(&done, "").unwrap();
+    assert_eq!(cluster.wait("old").unwrap(), 0);
+    assert_eq!(attempts(&cluster, "old"), 1);
+    let log = cluster.log("old", "stdout.txt").unwrap();
+    assert_eq!(log, in_slice.repeat(2));
+
+    // A scope that was stopped is started again for the next job.
+    on_machine(&mut cluster, "systemctl stop trainyard-jobs.scope");
+    cluster.submit("new", &limited(LOOK)).unwrap();
+    assert_eq!(cluster.wait("new").unwrap(), 0);
+    let log = cluster.log("new", "stdout.txt").unwrap();
+    assert_eq!(log, "100000 100000 in trainyard-jobs.scope\n");
+    let show = "systemctl show --property=Delegate,ActiveState trainyard-jobs.scope";
+    let shown = on_machine(&mut cluster, show);
+    assert_eq!(shown, "Delegate=yes\nActiveState=active\n");
 }

@@ -2,8 +2,12 @@
 
 use trainyard_shared::daemon::settings::key_on;
 
-/// Where a key is set: the first line of its table that starts with it.
+/// Where a key is set: the header of a table with that name, or the first line of its table that starts with it.
 pub(super) fn line_of(text: &str, key: &str) -> (usize, usize) {
+    let as_table = format!("[{key}]");
+    if let Some(index) = text.lines().position(|line| line.trim() == as_table) {
+        return (index + 1, 1);
+    }
     let (table, key) = key.rsplit_once('.').unwrap_or(("", key));
     let header = format!("[{table}]");
     let begin = text.lines().position(|line| line.trim() == header);

@@ -30,6 +30,18 @@ fn errors_name_file_line_and_key() {
             "agent.toml:1:1: address: \"h:1\" has a port",
         ),
         (
+            "\n[environment]\nCUDA_VISIBLE_DEVICES = \"0\"\n",
+            "agent.toml:2:1: environment: \"CUDA_VISIBLE_DEVICES\" is set by Trainyard",
+        ),
+        (
+            "environment = { \"A B\" = \"1\" }\n",
+            "agent.toml:1:1: environment: \"A B\" is not a valid name",
+        ),
+        (
+            "[container]\ndevices = [\"/etc/shadow\"]\n",
+            "agent.toml:2:1: container.devices: \"/etc/shadow\" must be a path below /dev",
+        ),
+        (
             "mount_deadline_s = 0\n",
             "agent.toml:1:1: mount_deadline_s: must be 1 to 3600",
         ),

@@ -8,6 +8,7 @@ use tokio::process::Command;
 use super::ATTENDED;
 use super::command::{ROOT, as_user, give, text};
 use super::login::LoginFile;
+use super::preload;
 use super::running::PREFIXES_OF_THE_RUNTIME;
 use super::runtime::{ContainerSpec, Runtime, first_process, is_source};
 use crate::os::user::TaskUser;
@@ -28,6 +29,8 @@ const CONFIG: &str = "config";
 const PROGRAMS: &str = "usr/bin";
 /// Program of the host's driver that apptainer shows there, over a file that must exist.
 const OF_DRIVER: &str = "nvidia-smi";
+/// Creates the mount point `$1` for the host's file or directory `$0`.
+const MOUNT_POINT: &str = r#"if [ -d "$0" ]; then mkdir -p "$1"; else mkdir -p "${1%/*}" && { [ -e "$1" ] || touch "$1"; }; fi"#;
 
 impl Runtime {
     /// The command that gets an image.
@@ -77,6 +80,12 @@ impl Runtime {
         places.args(["mkdir", "-p"]).arg(root.join(PROGRAMS));
         places.args(seen(wanted).map(|(directory, _)| inside(&directory)));
         let mut commands = vec![build, places];
+        for mount in &wanted.extras.mounts {
+            let mut place = as_user(&wanted.user, "");
+            place.args(["sh", "-c", MOUNT_POINT, &mount.source]);
+            place.arg(inside(&mount.target));
+            commands.push(place);
+        }
         if wanted.gpus {
             let mut program = as_user(&wanted.user, "");
             program
@@ -152,16 +161,23 @@ fn exec_arguments(wanted: &ContainerSpec, root: &Path) -> Vec<String> {
     ]
     .map(str::to_owned)
     .to_vec();
-    for (directory, how) in seen(wanted) {
+    let of_site = wanted.extras.mounts.iter().map(|mount| {
+        let how = if mount.read_only { ",ro" } else { "" };
+        (mount.source.clone(), mount.target.clone(), how)
+    });
+    let of_job = seen(wanted).map(|(directory, how)| (directory.clone(), directory, how));
+    for (source, target, how) in of_site.chain(of_job) {
         // As a line of CSV, in which quotes keep a comma.
-        let path = directory.replace('"', "\"\"");
-        let mount = format!("type=bind,\"source={path}\",\"destination={path}\"{how}");
+        let [source, target] = [source, target].map(|path| path.replace('"', "\"\""));
+        let mount = format!("type=bind,\"source={source}\",\"destination={target}\"{how}");
         words.extend(["--mount".to_owned(), mount]);
     }
     if wanted.gpus {
         words.push("--nv".to_owned());
     }
     words.push(text(root));
+    // With `-p`, bash does not read the image's `BASH_ENV`.
+    words.extend(["/bin/bash", "-pc", preload::SCRIPT, "bash"].map(str::to_owned));
     words.extend(first_process(&wanted.tools));
     words.push(ATTENDED.to_owned());
     words
@@ -193,6 +209,7 @@ pub(super) mod tests {
             gpus: true,
             own_gpus: None,
             fabric: true,
+            extras: Default::default(),
         }
     }
 
@@ -211,7 +228,8 @@ pub(super) mod tests {
             "exec --writable --no-privs --cleanenv --no-mount home,tmp,cwd,hostfs --pwd / \
              --mount type=bind,\"source=/d/a, b\",\"destination=/d/a, b\" \
              --mount type=bind,\"source=/d/tools\",\"destination=/d/tools\",ro --nv /d/c/root \
-             /d/tools/trainyard-agent hold attended"
+             /bin/bash -pc SCRIPT bash /d/tools/trainyard-agent hold attended"
+                .replace("SCRIPT", preload::SCRIPT)
         );
     }
 }

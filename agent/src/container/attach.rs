@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::running::Container;
 use super::runtime::ContainerSpec;
 use super::working_directory;
-use crate::isolation::paths::attach::Binds;
+use crate::isolation::paths::attach::{Binds, Detached};
 use crate::isolation::paths::{UserPath, beneath};
 use crate::os::mountinfo::parse_table;
 use crate::os::user::Credentials;
@@ -37,11 +37,16 @@ pub(crate) struct AttachRequest {
     directories: Vec<UserPath>,
     replaceable: Option<UserPath>,
     hides_processes: bool,
+    /// Source and target of the site's writable mounts, which the runtime has mounted read-only.
+    writable: Vec<(PathBuf, UserPath)>,
 }
 
 impl AttachRequest {
     pub(crate) fn new(container: Container, wanted: &ContainerSpec, hides_processes: bool) -> Self {
+        let writable = wanted.extras.mounts.iter().filter(|it| !it.read_only);
+        let writable = writable.map(|it| (PathBuf::from(&it.source), UserPath::from(&it.target)));
         Self {
+            writable: writable.collect(),
             container,
             user: wanted.user.clone(),
             directories: wanted.directories.clone(),
@@ -53,6 +58,11 @@ impl AttachRequest {
     fn attach(&self) -> io::Result<()> {
         let none = None::<&str>;
         let mut binds = Binds::open(&self.user, &self.directories)?;
+        let mut writable = Vec::new();
+        for (source, target) in self.writable.iter().filter(|(source, _)| source.is_dir()) {
+            let tree = Detached::of(&File::open(source)?.into())?;
+            writable.push((target.clone(), tree));
+        }
         let host_proc = beneath::open_root("/proc".as_ref())?;
         self.container.namespaces()?.enter()?;
         // If the host saw these mounts, removing the container would remove the job's files.
@@ -76,6 +86,7 @@ impl AttachRequest {
         {
             binds.remove(directory);
         }
+        binds.prepend(writable);
         let root = beneath::open_root("/".as_ref())?;
         binds.attach("/", &root, ResolveFlag::RESOLVE_IN_ROOT)
     }

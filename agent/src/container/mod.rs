@@ -16,7 +16,9 @@ mod attach;
 mod command;
 mod daemonless;
 mod enroot;
+pub(crate) mod extras;
 mod login;
+mod preload;
 mod proxy;
 mod running;
 mod runtime;
@@ -25,6 +27,7 @@ mod unpack;
 pub(crate) mod working_directory;
 
 pub(crate) use attach::AttachRequest;
+pub use extras::Extras;
 pub use login::Login;
 pub use running::Container;
 pub(crate) use running::{Namespaces, has_program};

@@ -77,10 +77,12 @@ impl Container {
         let bytes = std::fs::read(format!("/proc/{}/environ", self.pid))?;
         let text = String::from_utf8_lossy(&bytes);
         let variables = text.split('\0').filter_map(|entry| entry.split_once('='));
-        Ok(variables
+        let mut image = variables
             .filter(|(name, _)| !is_of_the_runtime(name))
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
-            .collect())
+            .collect();
+        super::preload::restore(&mut image);
+        Ok(image)
     }
 
     /// Opens what a process needs to go in.

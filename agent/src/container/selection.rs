@@ -20,8 +20,14 @@ const NOTE: &str = "runtime";
 const DESCRIPTIONS: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
 /// The devices that a description of GPUs has.
 const KIND: &str = "nvidia.com/gpu";
+const NO_CDI: &str = "podman has no CDI specification of the GPUs: create it with `nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml`";
 /// Longest that a program may take to say its version.
 const VERSION_MAX: Duration = Duration::from_secs(5);
+
+/// For this long after a boot, a missing CDI specification may still be on its way.
+const BOOTING: Duration = Duration::from_secs(300);
+/// How many seconds an agent then waits for it before it changes to another runtime.
+const CDI_WAIT_S: u32 = 30;
 
 /// A version as far as it matters here.
 type Version = (u32, u32);
@@ -32,7 +38,22 @@ struct SearchPaths {
     descriptions: Vec<PathBuf>,
 }
 
+impl SearchPaths {
+    fn of_host() -> Self {
+        Self {
+            path: PATH.to_owned(),
+            descriptions: DESCRIPTIONS.map(PathBuf::from).to_vec(),
+        }
+    }
+}
+
 impl Runtime {
+    /// Why containers may still not get the host's GPUs, with the remedy; `None`: nothing is known to be missing.
+    pub async fn shortcoming(&self) -> Option<&str> {
+        let lacks = self.lacks.as_deref()?;
+        self.lacks(&SearchPaths::of_host()).await.map(|_| lacks)
+    }
+
     /// The runtime of this host; see [`Runtime::find`].
     pub async fn choose(
         chosen: Option<&str>,
@@ -40,13 +61,14 @@ impl Runtime {
         state: PathBuf,
         has_gpus: bool,
     ) -> Option<Runtime> {
-        let places = SearchPaths {
-            path: PATH.to_owned(),
-            descriptions: DESCRIPTIONS.map(PathBuf::from).to_vec(),
-        };
+        let places = SearchPaths::of_host();
         let found = Runtime::all(chosen, options, &state, &places.path);
         let earlier = earlier(&found, &state).cloned();
         let best = if has_gpus {
+            let is_booting = Duration::from_nanos(crate::os::clock::boottime_ns()) < BOOTING;
+            if let Some(earlier) = earlier.as_ref().filter(|_| is_booting) {
+                wait_for_cdi(earlier, &found, &places).await;
+            }
             best(found, &places).await
         } else {
             found.into_iter().next()
@@ -119,6 +141,25 @@ fn earlier<'r>(found: &'r [Runtime], state: &Path) -> Option<&'r Runtime> {
     }
 }
 
+/// Gives NVIDIA's toolkit time to write the CDI specification, if the host would otherwise change from podman to another runtime and pull
+/// all images again. An agent that has running containers does not wait.
+async fn wait_for_cdi(earlier: &Runtime, found: &[Runtime], places: &SearchPaths) {
+    let is_missing = async || earlier.lacks(places).await.as_deref() == Some(NO_CDI);
+    let would_change = is_missing().await
+        && (best(found.to_vec(), places).await).is_some_and(|best| best.lacks.is_none())
+        && earlier.left().await.is_ok_and(|left| left.is_empty());
+    if !would_change {
+        return;
+    }
+    warn!("{NO_CDI}; waiting up to {CDI_WAIT_S} s for it");
+    for _ in 0..CDI_WAIT_S {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        if !is_missing().await {
+            return;
+        }
+    }
+}
+
 /// The first that can pass GPUs on; else the first, with what all of them lack.
 async fn best(found: Vec<Runtime>, places: &SearchPaths) -> Option<Runtime> {
     let mut lacking = Vec::new();
@@ -164,11 +205,15 @@ fn podman_lacks(own: Version, descriptions: &[PathBuf]) -> Option<String> {
         if own >= needed {
             return None;
         }
-        unreadable = Some(upgrade(needed, &format!("cannot read {}", path.display())));
+        let mut remedy = upgrade(needed, &format!("cannot read {}", path.display()));
+        if own >= (4, 5) {
+            remedy.push_str(
+                ", or generate the file with NVIDIA_CTK_CDI_GENERATE_FEATURE_FLAGS=no-additional-gids-for-device-nodes",
+            );
+        }
+        unreadable = Some(remedy);
     }
-    Some(unreadable.unwrap_or_else(|| {
-        "podman has no CDI specification of the GPUs: create it with `nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml`".to_owned()
-    }))
+    Some(unreadable.unwrap_or_else(|| NO_CDI.to_owned()))
 }
 
 /// The version of a description, in YAML or JSON.
@@ -276,6 +321,21 @@ mod tests {
         let (name, why) = disguised.chosen().await;
         assert_eq!(name, "podman");
         assert!(why.starts_with("podman has no CDI specification"), "{why}");
+    }
+
+    #[tokio::test]
+    async fn podman_is_kept_if_its_cdi_specification_appears_late() {
+        let host = Host::new(&[DEBIAN, DOCKER, HOOK]);
+        let found = host.found();
+        let choose = async {
+            wait_for_cdi(&found[0], &found, &host.places).await;
+            host.chosen().await.0
+        };
+        let late = async {
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            host.describe("0.5.0");
+        };
+        assert_eq!(tokio::join!(choose, late).0, "podman");
     }
 
     #[test]

@@ -36,6 +36,7 @@
 //! still uses them. The same holds for a host path, because the agent cannot distinguish a local disk from a share that the host has
 //! mounted. Each attempt has its own shared directory, because the rendezvous files of the previous attempt would mislead its ranks.
 
+mod apptainer;
 mod dirs;
 pub mod environment;
 mod error;
@@ -45,6 +46,7 @@ mod mpi;
 mod paths;
 mod scratch;
 mod temp;
+mod threads;
 mod variables;
 
 use std::path::{Path, PathBuf};
@@ -60,8 +62,8 @@ use crate::process::tools::Tools;
 
 pub use dirs::{Dirs, attempt_of};
 pub use error::LayoutError;
-pub use facts::NodeFacts;
 pub(crate) use facts::USER;
+pub use facts::{NodeFacts, Site};
 pub use mounts::{MountPoint, cluster_volumes};
 use mounts::{check_relative, check_separate, mount_points};
 pub use mpi::Mpi;
@@ -150,6 +152,8 @@ pub struct Layout {
     chosen_mounts: Vec<PathBuf>,
     /// Whether the user may choose among the node's GPUs.
     whole_node: bool,
+    /// Whether apptainer has put the directory of the driver's libraries on `LD_LIBRARY_PATH`.
+    has_apptainer_libraries: bool,
 }
 
 impl Layout {
@@ -223,6 +227,7 @@ impl Layout {
             mount_targets: Vec::new(),
             chosen_mounts: Vec::new(),
             whole_node: node.whole_node,
+            has_apptainer_libraries: facts.image.as_ref().is_some_and(apptainer::has_libraries),
             gpus: facts.gpu_numbers(&node.gpus),
             uid,
             job_root,
@@ -507,7 +512,8 @@ fn run_program(tools: &Tools, job_root: &Path) -> String {
     let socket = job_root.join(RUN_SOCKET);
     let socket = quote(&socket.to_string_lossy());
     format!(
-        "#!/bin/sh\nexec {} call {socket} \"$0\" \"$@\"\n",
+        // A library that an image preloads may not work with the host's C library.
+        "#!/bin/sh\nunset LD_PRELOAD\nexec {} call {socket} \"$0\" \"$@\"\n",
         tools.command()
     )
 }

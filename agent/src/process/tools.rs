@@ -3,18 +3,27 @@
 //! A container has a different C library or none, so the copy includes the program's loader and libraries. The directory contains nothing
 //! else and nothing secret, and every user of the host may read it.
 
+use std::ffi::{CStr, OsStr};
 use std::fs;
 use std::io;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{AT_FDCWD, AtFlags};
 
 use crate::layout::environment::quote;
+use crate::os::file::replace;
 
 /// This program, whatever an upgrade does to its file.
 const SELF: &str = "/proc/self/exe";
 const PROGRAM: &str = "trainyard-agent";
+/// `BASH_ENV` in a container whose image has its own. bash expands that value before it uses it as a file name, and so does this.
+const BASH_ENV: &str = r#"eval "trainyard_file=\"${TRAINYARD_IMAGE_BASH_ENV-}\""
+if [ -r "$trainyard_file" ]; then . "$trainyard_file"; fi
+unset trainyard_file
+if [ -r "${AZ_BATCHAI_JOB_TEMP-}/.bashrc" ]; then . "${AZ_BATCHAI_JOB_TEMP-}/.bashrc"; fi
+"#;
 
 /// Where the program lies for jobs, and how it is started from there.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -35,7 +44,7 @@ impl Tools {
         fs::set_permissions(&dir, fs::Permissions::from_mode(0o755))?;
         place(Path::new(SELF), &dir.join(PROGRAM))?;
         let mut loader = None;
-        for library in libraries(&fs::read_to_string("/proc/self/maps")?) {
+        for library in libraries() {
             let Some(name) = library.file_name().and_then(|name| name.to_str()) else {
                 continue;
             };
@@ -44,7 +53,18 @@ impl Tools {
                 loader = Some(name.to_owned());
             }
         }
-        Ok(Tools { dir, loader })
+        let tools = Tools { dir, loader };
+        let script = tools.bash_env();
+        if !fs::read(&script).is_ok_and(|text| text == BASH_ENV.as_bytes()) {
+            replace(&script, BASH_ENV.as_bytes())?;
+        }
+        fs::set_permissions(&script, fs::Permissions::from_mode(0o644))?;
+        Ok(tools)
+    }
+
+    /// The script that reads an image's `BASH_ENV`, and then the job's `.bashrc`.
+    pub(crate) fn bash_env(&self) -> PathBuf {
+        self.dir.join("bash-env")
     }
 
     /// Words for a shell that start the program.
@@ -58,19 +78,29 @@ impl Tools {
     }
 }
 
-/// The shared libraries that a process has mapped, by its `maps`.
-fn libraries(maps: &str) -> Vec<PathBuf> {
-    let mut found: Vec<PathBuf> = maps
-        .lines()
-        .filter_map(|line| line.find('/').map(|at| Path::new(&line[at..])))
-        .filter(|path| {
-            let name = path.file_name().map(|name| name.to_string_lossy());
-            name.is_some_and(|name| name.contains(".so"))
-        })
-        .map(Path::to_owned)
-        .collect();
-    found.sort();
-    found.dedup();
+/// The shared libraries of this process, under the names by which the loader looks for them. `/proc/self/maps` has the targets of those
+/// links, such as `libc-2.28.so` for `libc.so.6`.
+#[allow(unsafe_code)]
+fn libraries() -> Vec<PathBuf> {
+    unsafe extern "C" fn add(
+        info: *mut libc::dl_phdr_info,
+        _: libc::size_t,
+        found: *mut libc::c_void,
+    ) -> libc::c_int {
+        // SAFETY: the loader passes a valid entry, whose name is null or NUL-terminated, and the vector below.
+        unsafe {
+            if !(*info).dlpi_name.is_null() {
+                let name = OsStr::from_bytes(CStr::from_ptr((*info).dlpi_name).to_bytes());
+                (*found.cast::<Vec<PathBuf>>()).push(name.into());
+            }
+        }
+        0
+    }
+    let mut found: Vec<PathBuf> = Vec::new();
+    // SAFETY: `add` takes the pointer for what it is, and only during this call.
+    unsafe { libc::dl_iterate_phdr(Some(add), (&raw mut found).cast()) };
+    // The program itself and the kernel's vDSO have no path.
+    found.retain(|path| path.components().count() > 1);
     found
 }
 
@@ -127,16 +157,12 @@ mod tests {
     }
 
     #[test]
-    fn libraries_are_what_is_mapped_and_called_so() {
-        let maps = "5581-5582 r--p 0000 fe:00 12  /usr/bin/agent\n\
-            7f01-7f02 r--p 0000 fe:00 13  /lib/x86_64-linux-gnu/libc.so.6\n\
-            7f02-7f03 r-xp 0000 fe:00 13  /lib/x86_64-linux-gnu/libc.so.6\n\
-            7f04-7f05 r--p 0000 fe:00 14  /lib64/ld-linux-x86-64.so.2\n\
-            7ffc-7ffd rw-p 0000 00:00 0   [stack]\n";
-        let expected = [
-            "/lib/x86_64-linux-gnu/libc.so.6",
-            "/lib64/ld-linux-x86-64.so.2",
-        ];
-        assert_eq!(libraries(maps), expected.map(PathBuf::from));
+    fn libraries_have_their_sonames() {
+        let found = libraries();
+        assert!(
+            found.iter().any(|it| it.ends_with("libc.so.6")),
+            "{found:?}"
+        );
+        assert!(found.iter().all(|path| path.is_file()), "{found:?}");
     }
 }

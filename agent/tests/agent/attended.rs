@@ -93,6 +93,7 @@ impl Host {
             gpus: false,
             own_gpus: None,
             fabric: false,
+            extras: Default::default(),
         }
     }
 

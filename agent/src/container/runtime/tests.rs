@@ -23,11 +23,11 @@ fn images_without_a_registry_are_docker_hubs() {
 #[test]
 fn paths_may_have_colons_and_commas() {
     assert_eq!(
-        bind("/runs/12:30", ""),
+        bind("/runs/12:30", "/runs/12:30", ""),
         "type=bind,source=/runs/12:30,destination=/runs/12:30"
     );
     assert_eq!(
-        bind("/a,b", ",readonly"),
+        bind("/a,b", "/a,b", ",readonly"),
         "type=bind,\"source=/a,b\",\"destination=/a,b\",readonly"
     );
 }
@@ -67,6 +67,7 @@ fn a_runtime_that_is_root_gets_no_directory_of_the_job() {
         gpus: true,
         own_gpus: None,
         fabric: true,
+        extras: Extras::default(),
     };
     let line =
         |runtime| run_arguments(&wanted, runtime, "a=b", &["nofile=1:2".to_owned()]).join(" ");

@@ -85,6 +85,11 @@ impl Binds {
         Ok(Self { trees, descriptors })
     }
 
+    /// Adds directories that the administrator chose, each with its path in the other namespace. They are attached first.
+    pub(crate) fn prepend(&mut self, trees: Vec<(UserPath, Detached)>) {
+        self.trees.splice(..0, trees);
+    }
+
     /// Leaves a directory out.
     pub(crate) fn remove(&mut self, directory: &UserPath) {
         self.trees.retain(|(path, _)| path != directory);

@@ -196,7 +196,7 @@ fn every_mpi_finds_the_way_to_the_other_nodes() {
         layout.run_program.as_deref(),
         Some(
             format!(
-                "#!/bin/sh\nexec /d/tools/ld.so --library-path /d/tools /d/tools/trainyard-agent call {root}/run.sock \
+                "#!/bin/sh\nunset LD_PRELOAD\nexec /d/tools/ld.so --library-path /d/tools /d/tools/trainyard-agent call {root}/run.sock \
                  \"$0\" \"$@\"\n"
             )
             .as_str()

@@ -46,8 +46,19 @@ pub(crate) struct Image(pub(crate) String);
 impl Image {
     /// Of these files, and those of Debian packages.
     pub(crate) fn make(name: &str, files: &[&str], packages: &[&str]) -> Image {
+        Image::with_variables(name, files, packages, "")
+    }
+
+    /// The same with environment variables: `NAME=VALUE`, separated by spaces.
+    pub(crate) fn with_variables(
+        name: &str,
+        files: &[&str],
+        packages: &[&str],
+        variables: &str,
+    ) -> Image {
         let image = format!("localhost/trainyard-test-{name}:{}", std::process::id());
         let mut command = Command::new(data("make-image"));
+        command.env("IMAGE_ENV", variables);
         command.arg(&image).args(files).arg("--").args(packages);
         output(&mut command).unwrap();
         Image(image)

@@ -49,6 +49,7 @@ impl Runner {
         };
         let mut spec = plan.spec(&layout, &self.host.confinement, &options);
         self.name_devices(&mut spec.env);
+        spec.binding.clone_from(&self.progress.binding);
         streams.lead(&mut spec);
         let handle = match shim::spawn(self.host.helper.program(), &spec).await {
             Ok(handle) => handle,

@@ -122,6 +122,7 @@ impl TaskPlan {
             lease_file: options.lease_file.clone(),
             attempt: layout.attempt,
             stop_grace_ms: options.stop_grace_ms,
+            binding: None,
             stop_signal: None,
             warning: None,
             signal_file: None,

@@ -52,6 +52,7 @@ impl Scene {
             lease_file: None,
             attempt: 1,
             stop_grace_ms: 5_000,
+            binding: None,
             stop_signal: None,
             warning: None,
             signal_file: None,

@@ -88,6 +88,7 @@ async fn run(make: impl Fn(&Path) -> JobSpec) -> Vec<String> {
         tools: None,
         link_dir: None,
         traces: None,
+        site: Default::default(),
     };
     let mut started = Vec::new();
     let mut streams: Vec<PathBuf> = Vec::new();

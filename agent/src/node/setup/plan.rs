@@ -147,6 +147,7 @@ impl Plan {
             lease_file: None,
             attempt: run_number,
             stop_grace_ms: STOP_GRACE_MS,
+            binding: None,
             stop_signal: None,
             warning: None,
             signal_file: None,

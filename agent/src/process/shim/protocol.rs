@@ -9,6 +9,7 @@ use crate::container::Container;
 use crate::isolation::paths::UserPath;
 use crate::isolation::sandbox::Sandbox;
 use crate::os::controllers::LimitGroup;
+use crate::os::numa::Binding;
 use crate::os::user::Credentials;
 use crate::process::program::write_line;
 
@@ -80,6 +81,9 @@ pub struct TaskSpec {
     /// Groups that hold its job to what it asked for.
     #[serde(default)]
     pub bounds: Vec<LimitGroup>,
+    /// The NUMA nodes that it runs on; `None`: all.
+    #[serde(default)]
+    pub binding: Option<Binding>,
     /// Deadline of the node's lease: nanoseconds of `CLOCK_BOOTTIME`, u64 little-endian. Absent: no lease.
     pub lease_file: Option<PathBuf>,
     /// Number of the attempt: from the second on, older files on the share are kept under another name.

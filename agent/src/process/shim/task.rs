@@ -218,6 +218,9 @@ fn enter(image: &Image<'_>, procs: Option<&CString>) -> Result<(), StartError> {
             write_file(procs.as_ptr(), b"0")
                 .map_err(|error| StartError::Join(procs.to_string_lossy().into_owned(), error))?;
         }
+        if let Some(binding) = &spec.binding {
+            binding.apply();
+        }
         for (from, to) in [(&image.stdin, 0), (&image.stdout, 1), (&image.stderr, 2)] {
             check(libc::dup2(from.as_raw_fd(), to))?;
         }

@@ -54,6 +54,7 @@ pub(super) async fn enter(host: &Host, entry: ExecCommand) -> Result<RunningComm
         // An administrator may be here because the schedulers are not reached.
         lease_file: None,
         attempt: 1,
+        binding: None,
         stop_signal: None,
         warning: None,
         signal_file: None,

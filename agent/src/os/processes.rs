@@ -23,6 +23,8 @@ pub struct Process {
     pub start: u64,
     /// Clock ticks of processor time that it has had.
     pub ticks: u64,
+    /// Clock ticks of CPU time of the children that it has waited for.
+    pub child_ticks: u64,
     /// What it is called.
     pub name: Name,
     /// Signals that it ignores: bit 0 is signal 1. Without real-time signals.
@@ -145,7 +147,9 @@ fn parse(stat: &str) -> Option<Process> {
     // Fields 14 and 15 of the line: user and system time. The start is field 22, what follows are 33 and 34.
     let user: u64 = fields.nth(7)?.parse().ok()?;
     let system: u64 = fields.next()?.parse().ok()?;
-    let start = fields.nth(6)?.parse().ok()?;
+    let child_user: u64 = fields.next()?.parse().unwrap_or(0);
+    let child_system: u64 = fields.next()?.parse().unwrap_or(0);
+    let start = fields.nth(4)?.parse().ok()?;
     let ignored = fields.nth(10)?.parse().ok()?;
     let caught = fields.next()?.parse().ok()?;
     Some(Process {
@@ -155,6 +159,7 @@ fn parse(stat: &str) -> Option<Process> {
         session,
         start,
         ticks: user.saturating_add(system),
+        child_ticks: child_user.saturating_add(child_system),
         name: Name::new(name),
         ignored,
         caught,
@@ -177,6 +182,7 @@ mod tests {
                 session: 41,
                 start: 98765,
                 ticks: 11,
+                child_ticks: 15,
                 name: Name::new("a) b (c"),
                 ignored: 4096,
                 caught: 16386,
@@ -202,6 +208,7 @@ mod tests {
             session: 1,
             start: 0,
             ticks: 0,
+            child_ticks: 0,
             name: Name::new("x"),
             ignored: 0,
             caught: 0,

@@ -375,6 +375,7 @@ impl Session<'_> {
         let debounce = tokio::time::sleep(Duration::ZERO);
         tokio::pin!(debounce);
         let mut owes_report = false;
+        let mut samples = self.context.observed.samples();
         loop {
             let step = tokio::select! {
                 biased;
@@ -401,6 +402,10 @@ impl Session<'_> {
                 () = &mut debounce, if owes_report => {
                     owes_report = false;
                     self.report().await
+                }
+                Ok(()) = samples.changed() => {
+                    let sample = samples.borrow_and_update().clone();
+                    self.send(agent_message::Kind::Usage(sample)).await
                 }
                 () = &mut quiet => Err(Ended::Silent(silence)),
                 () = self.context.events.closed() => Err(Ended::Stopping),

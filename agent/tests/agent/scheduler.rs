@@ -183,6 +183,7 @@ impl AgentService for Service {
                                     let _ = say(scheduler_message::Kind::HeartbeatAck(HeartbeatAck { sequence, time: None })).await;
                                 }
                             }
+                            agent_message::Kind::Usage(_) => {}
                             agent_message::Kind::Observed(observed) => {
                                 let _ = service.got.send(Got::Observed(Box::new(observed)));
                             }

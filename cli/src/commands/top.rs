@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use trainyard_proto::v1::{
-    AttemptMetrics, GetJobRequest, GpuMetrics, ListNodeMetricsRequest, NodeMetrics,
+    AttemptMetrics, GetJobRequest, GetJobUsageRequest, GpuMetrics, ListNodeMetricsRequest,
+    NodeMetrics,
 };
 use trainyard_shared::job::accessors::has_ended;
 
@@ -26,6 +27,9 @@ pub(crate) struct JobTopArgs {
     /// Show one job, with its usage on each node [default: all running jobs]
     #[arg(short, long, short_alias = 'j', alias = "job", value_name = "JOB")]
     name: Option<String>,
+    /// Show the job's usage over time, also after it has finished
+    #[arg(long)]
+    history: bool,
 }
 
 /// Shows what the nodes that match a filter use.
@@ -44,6 +48,9 @@ pub(crate) async fn jobs(context: &Context, args: &JobTopArgs) -> Result<(), Err
         Some(name) => find(context, &args.experiment, name).await?.to_string(),
         None => String::new(),
     };
+    if args.history {
+        return history(context, job).await;
+    }
     let is_one = !job.is_empty();
     let request = ListNodeMetricsRequest {
         job: job.clone(),
@@ -57,13 +64,28 @@ pub(crate) async fn jobs(context: &Context, args: &JobTopArgs) -> Result<(), Err
         && has_ended(&api.get_job(GetJobRequest { name: job.clone() }).await?)
     {
         note(&format!(
-            "{job} has finished, so it uses no resources now; `trainyard job show` shows what it used"
+            "{job} has finished, so it uses no resources now; `trainyard job show` shows what it used, and --history its usage over time"
         ));
         return Ok(());
     }
     context.output().list(&nodes, |nodes| match is_one {
         true => part_table(nodes),
         false => job_table(nodes),
+    })
+}
+
+/// Shows the curves of a job's attempts.
+async fn history(context: &Context, name: String) -> Result<(), Error> {
+    if name.is_empty() {
+        return Err(Error::usage("--history shows one job: pass -n JOB"));
+    }
+    let request = GetJobUsageRequest { name };
+    let usage = context.api()?.get_job_usage(request).await?;
+    context.output().one(&usage, |usage| {
+        super::goodput::table(usage).unwrap_or_else(|| {
+            note("nothing was measured: the job has not run for more than a few seconds");
+            String::new()
+        })
     })
 }
 
@@ -244,6 +266,7 @@ mod tests {
             total_memory_bytes: 512 << 30,
             gpus: vec![gpu(0, 90, 0), gpu(1, 0, 1_500)],
             attempts: vec![AttemptMetrics {
+                usage: None,
                 job: JOB.into(),
                 attempt: 1,
                 cpus: 2.0,

@@ -5,12 +5,14 @@ use prost_types::{FieldMask, Timestamp};
 use serde_json::json;
 use trainyard_proto::v1::{
     GetQuotaRequest, ListUsagesRequest, Quota, ReportUsageRequest, ReportUsageResponse,
-    SchedulingPriority, UpdateQuotaRequest, Usage, UsageGrouping, UserLimits,
+    SchedulingPriority, UpdateQuotaRequest, Usage, UsageGrouping, UsageRow, UserLimits,
 };
 use trainyard_shared::names::QuotaName;
 use trainyard_shared::text::duration;
 use trainyard_shared::validate;
 
+use super::goodput::{self, number};
+use super::usage_history::{self, HistoryArgs};
 use crate::api::errors::{describe, missing_reader};
 use crate::args::limit::{Limit, limit};
 use crate::args::scope::workspace_name;
@@ -27,8 +29,12 @@ use crate::output::write;
 pub(crate) enum Command {
     /// Show current usage against each quota: for one workspace, for each workspace (`-w -`), or in total
     List(WorkspaceArg),
-    /// Report the GPU-hours and node-hours used in a period
+    /// Report the GPU-hours and node-hours used in a period, and how the GPU-hours were spent
     Report(ReportArgs),
+    /// Show allocation, use and queue length over time, for up to 90 days
+    History(HistoryArgs),
+    /// Show which jobs hold GPUs, and whether those GPUs are idle
+    Gpus(WorkspaceArg),
     /// Show or set quotas (limits)
     #[command(subcommand)]
     Quota(QuotaCommand),
@@ -56,6 +62,9 @@ pub(crate) struct ReportArgs {
     /// End of the period, exclusive [default: now]
     #[arg(long, value_name = "TIME", value_parser = trainyard_shared::text::time::parse)]
     to: Option<Timestamp>,
+    /// Report on one calendar month in UTC, such as 2026-11
+    #[arg(long, value_name = "MONTH", value_parser = month, conflicts_with_all = ["from", "to"])]
+    month: Option<std::ops::Range<i64>>,
     /// Print the report as CSV
     #[arg(long)]
     csv: bool,
@@ -73,6 +82,11 @@ pub(crate) enum GroupBy {
     Job,
     // One row per user.
     User,
+    // One row per GPU model.
+    #[value(alias = "model")]
+    GpuModel,
+    // One row per calendar month.
+    Month,
 }
 
 #[derive(Debug, Args)]
@@ -169,6 +183,8 @@ async fn execute(context: &Context, command: Command) -> Result<u8, Error> {
             }
         }
         Command::Report(args) => report(context, args).await?,
+        Command::History(args) => usage_history::history(context, args).await?,
+        Command::Gpus(args) => usage_history::gpus(context, &args).await?,
         Command::Quota(QuotaCommand::Show(args)) => {
             let name = quota_name(&args)?.to_string();
             let quota = context.api()?.get_quota(GetQuotaRequest { name }).await?;
@@ -262,16 +278,15 @@ async fn report(context: &Context, args: ReportArgs) -> Result<(), Error> {
         GroupBy::Experiment => UsageGrouping::Experiment,
         GroupBy::Job => UsageGrouping::Job,
         GroupBy::User => UsageGrouping::User,
+        GroupBy::GpuModel => UsageGrouping::GpuModel,
+        GroupBy::Month => UsageGrouping::Month,
     };
-    let parent = match args.workspace.workspace.as_deref() {
-        None | Some("-") => String::new(),
-        Some(name) => workspace_name(name)?.to_string(),
-    };
+    let at = |seconds| Timestamp { seconds, nanos: 0 };
     let request = ReportUsageRequest {
-        start_time: args.from,
-        end_time: args.to,
+        start_time: args.from.or(args.month.as_ref().map(|it| at(it.start))),
+        end_time: args.to.or(args.month.as_ref().map(|it| at(it.end))),
         group_by: group_by.into(),
-        parent,
+        parent: usage_history::parent(&args.workspace)?,
     };
     let report = context.api()?.report_usage(request).await?;
     if let Some(since) = &report.complete_since {
@@ -295,9 +310,20 @@ async fn report(context: &Context, args: ReportArgs) -> Result<(), Error> {
     }
 }
 
-fn number(value: f64) -> String {
-    let text = format!("{value:.3}");
-    text.trim_end_matches('0').trim_end_matches('.').to_owned()
+fn month(text: &str) -> Result<std::ops::Range<i64>, &'static str> {
+    let first = trainyard_shared::text::time::parse(&format!("{text}-01")).ok();
+    let first = first.filter(|_| text.len() == "2026-11".len());
+    first
+        .and_then(|first| trainyard_shared::text::time::month_of(first.seconds))
+        .ok_or("write a year and a month, such as 2026-11")
+}
+
+/// The parts of a row's GPU-hours. They are empty if the scheduler is too old to know them.
+fn parts(row: &UsageRow) -> [String; 6] {
+    let parts = row
+        .goodput
+        .map(|it| goodput::rounded(goodput::parts(&it), row.gpu_hours));
+    parts.unwrap_or_default()
 }
 
 fn usages_table(usages: &[Usage]) -> String {
@@ -320,9 +346,13 @@ fn usages_table(usages: &[Usage]) -> String {
 }
 
 fn report_table(report: &ReportUsageResponse) -> String {
-    let mut table = Table::new(&["NAME", ">GPU-HOURS", ">NODE-HOURS", ">ATTEMPTS"]);
+    let mut columns = ["NAME", ">GPU-HOURS", ">NODE-HOURS", ">ATTEMPTS"]
+        .map(str::to_owned)
+        .to_vec();
+    columns.extend(goodput::PARTS.map(|part| format!(">{}", part.to_uppercase())));
+    let mut table = Table::new(&columns);
     for row in &report.rows {
-        table.row([
+        let totals = [
             if row.name.is_empty() {
                 "(others)".to_owned()
             } else {
@@ -331,21 +361,24 @@ fn report_table(report: &ReportUsageResponse) -> String {
             number(row.gpu_hours),
             number(row.node_hours),
             row.attempts.to_string(),
-        ]);
+        ];
+        table.row(totals.into_iter().chain(parts(row)));
     }
     table.render()
 }
 
 /// As RFC 4180 has it. A name is never a formula.
 fn csv(report: &ReportUsageResponse) -> String {
-    let mut text = "name,gpu_hours,node_hours,attempts\n".to_owned();
+    let columns = goodput::PARTS.map(|part| format!("{part}_gpu_hours"));
+    let mut text = format!("name,gpu_hours,node_hours,attempts,{}\n", columns.join(","));
     for row in &report.rows {
         text.push_str(&format!(
-            "{},{},{},{}\n",
+            "{},{},{},{},{}\n",
             trainyard_shared::text::escape::csv_cell(&row.name),
             number(row.gpu_hours),
             number(row.node_hours),
-            row.attempts
+            row.attempts,
+            parts(row).join(",")
         ));
     }
     text
@@ -405,7 +438,7 @@ fn user_text(limits: &UserLimits) -> String {
 #[cfg(test)]
 mod tests {
     use clap::Parser;
-    use trainyard_proto::v1::UsageRow;
+    use trainyard_proto::v1::Goodput;
 
     use super::*;
     use crate::commands::{Arguments, Noun};
@@ -459,14 +492,27 @@ mod tests {
                 gpu_hours: 1.5,
                 node_hours: 0.25,
                 attempts: 2,
+                goodput: Some(Goodput {
+                    productive_gpu_hours: 1.0,
+                    lost_gpu_hours: 0.5,
+                    ..Goodput::default()
+                }),
             }],
             ..ReportUsageResponse::default()
         };
         assert_eq!(
             csv(&report),
-            "name,gpu_hours,node_hours,attempts\nworkspaces/w,1.5,0.25,2\n"
+            "name,gpu_hours,node_hours,attempts,productive_gpu_hours,idle_gpu_hours,startup_gpu_hours,lost_gpu_hours,\
+             stalled_gpu_hours,unmeasured_gpu_hours\nworkspaces/w,1.5,0.25,2,1,0,0,0.5,0,0\n"
         );
         assert!(report_table(&report).contains("1.5"));
+    }
+
+    #[test]
+    fn a_month_has_its_own_length() {
+        let days = |text| month(text).map(|it| (it.end - it.start) / 86_400).ok();
+        assert_eq!((days("2028-02"), days("2026-12")), (Some(29), Some(31)));
+        assert_eq!((days("2026-13"), days("2026-11-02")), (None, None));
     }
 
     #[test]

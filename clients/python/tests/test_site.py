@@ -32,6 +32,16 @@ class Site(unittest.TestCase):
         with self.assertRaises(NotFoundError):
             self.client.jobs.get(job.name)
 
+    def test_usage_is_reported_for_a_job_a_month_and_over_time(self) -> None:
+        job = self.client.run("true", gpus=0).wait()
+        self.assertEqual([attempt.number for attempt in job.usage().attempts], [1])
+        month = self.client.usage_report("month")[-1].name
+        self.assertIn(job.name, [row.name for row in self.client.usage_report("job", month=month)])
+        self.assertEqual(self.client.usage_report("gpu_model", month="2001-12"), [])
+        self.assertEqual(self.client.usage_history().step.seconds, 300)
+        with self.assertRaisesRegex(InvalidArgumentError, "month"):
+            self.client.usage_report(month="November")
+
     def test_a_failure_is_an_exception_with_its_cause(self) -> None:
         job = self.client.run("exit 3", gpus=0)
         with self.assertRaisesRegex(JobFailedError, job.id) as caught:

@@ -52,6 +52,15 @@ pub fn http(seconds: i64) -> String {
     text.unwrap_or_else(|_| "Thu, 01 Jan 1970 00:00:00 GMT".to_owned())
 }
 
+/// The calendar month in UTC that contains a time, in seconds since 1970. `None` outside of the supported years.
+#[must_use]
+pub fn month_of(seconds: i64) -> Option<std::ops::Range<i64>> {
+    let time = jiff::Timestamp::from_second(seconds).ok()?;
+    let date = jiff::tz::Offset::UTC.to_datetime(time).date();
+    let start = (seconds.div_euclid(86_400) - i64::from(date.day() - 1)) * 86_400;
+    Some(start..start + i64::from(date.days_in_month()) * 86_400)
+}
+
 /// Whole seconds from one time to another, or 0 if `to` is earlier than `from`.
 #[must_use]
 pub fn seconds_between(from: &Timestamp, to: &Timestamp) -> u64 {

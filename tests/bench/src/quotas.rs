@@ -193,6 +193,7 @@ fn snapshot(args: &QuotasArgs, limits: u32) -> Snapshot {
                 end_time: at(PERIOD + done * 28 * 86_400 / used + 3_600),
                 gpus: 4,
                 milli_nodes: 500,
+                ..UsageRecord::default()
             })
             .collect(),
         ..Snapshot::default()

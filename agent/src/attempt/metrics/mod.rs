@@ -3,9 +3,9 @@
 //! Logs are read every ten seconds for a limited time, so a job that prints without end takes only a part of one CPU. Metrics are
 //! reported once a minute, because each change is an entry in the schedulers' log. A last pass follows when the tasks have exited.
 
+mod checkpoints;
 mod logs;
 mod scalars;
-mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use std::time::{Duration, SystemTime};
 use tokio::sync::{oneshot, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
-use trainyard_proto::v1::PrintedMetric;
+use trainyard_proto::v1::{AttemptNodePhase, PrintedMetric};
 use trainyard_shared::daemon::spawn;
 use trainyard_shared::job::log_metrics::METRICS_MAX;
 
@@ -81,6 +81,27 @@ impl Runner {
         let (finish, finishing) = oneshot::channel();
         spawn::spawn(collector.run(report, finishing));
         self.metrics = Some(Collection { latest, finish });
+    }
+
+    /// Starts or continues the curve of an attempt that has launched its tasks.
+    pub(super) fn record_usage(&self) {
+        let Some(begun_ns) = self.progress.begun_ns else {
+            return;
+        };
+        let dir = self.host.dirs.state_dir(&self.key.uid, self.key.attempt);
+        let saved = self.resumed.then_some(dir.as_path());
+        let metrics = &self.host.metrics;
+        metrics.record(&self.key, &self.assignment, begun_ns, saved);
+    }
+
+    /// Copies the curve into the attempt's status.
+    pub(super) fn note_usage(&mut self) {
+        let status = &mut self.progress.status;
+        let has_exited = status.phase != AttemptNodePhase::Running.as_str_name();
+        let run_time = status.run_time.filter(|_| has_exited);
+        if let Some(usage) = self.host.metrics.usage(&self.key, run_time) {
+            status.usage = super::record::encode_usage(&usage);
+        }
     }
 
     /// Copies the metrics that were last reported into the attempt's status.
@@ -189,11 +210,16 @@ impl Collector {
                 let metrics = self.metrics(false);
                 report.send_replace(metrics.clone());
                 self.host.observed.set_metrics(&self.key, metrics);
-                usage::find_checkpoint(&self.host, &self.key, &self.layout, self.search.since)
-                    .await;
+                checkpoints::find_checkpoint(
+                    &self.host,
+                    &self.key,
+                    &self.layout,
+                    self.search.since,
+                )
+                .await;
             }
         };
-        usage::find_checkpoint(&self.host, &self.key, &self.layout, self.search.since).await;
+        checkpoints::find_checkpoint(&self.host, &self.key, &self.layout, self.search.since).await;
         self.logs.is_cut_off = !finish.has_succeeded;
         self.read_logs(LAST_READ_TIME, true).await;
         let deadline = Instant::now() + LAST_READ_TIME;

@@ -37,6 +37,7 @@ pub(super) fn tasks(attempts: &[&Path]) -> Vec<Usage> {
             memory_bytes: of_group
                 .unwrap_or_else(|| found.values().filter_map(process_memory).sum()),
             processes: found.values().map(sample).collect(),
+            reaped_ms: found.values().map(|it| it.child_ticks * tick_ms()).sum(),
         }
     };
     supervised.iter().map(of_attempt).collect()

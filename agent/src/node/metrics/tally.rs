@@ -21,6 +21,8 @@ pub(super) struct Sample {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Usage {
     pub(super) processes: Vec<Sample>,
+    /// CPU time of the exited children of these processes.
+    pub(super) reaped_ms: u64,
     /// Memory without the page cache. Shared pages count once.
     pub(super) memory_bytes: u64,
 }
@@ -51,6 +53,10 @@ pub(super) struct Tally {
 pub(super) struct AttemptUsage {
     known: BTreeMap<(i32, u64), u64>,
     recent: VecDeque<f64>,
+    /// CPU time of the processes and their exited children in the last sample.
+    tree_ms: u64,
+    /// CPU time of all processes that were seen.
+    pub(super) cpu_ms: u64,
     /// Processors, lately.
     pub(super) cpus: f64,
     /// Memory now.
@@ -83,6 +89,10 @@ impl AttemptUsage {
             used_ms += sample.cpu_ms.saturating_sub(before);
             known.insert(sample.process, sample.cpu_ms);
         }
+        // Includes processes that started and exited between two samples, but falls when a whole task exits.
+        let tree_ms = known.values().sum::<u64>() + usage.reaped_ms;
+        used_ms = used_ms.max(tree_ms.saturating_sub(self.tree_ms));
+        self.tree_ms = tree_ms;
         // The first time, nobody knows when the processes had their time.
         if let Some(passed_ms) = passed_ms.filter(|_| !self.known.is_empty()) {
             self.cpus = ratio(used_ms, passed_ms);
@@ -92,6 +102,7 @@ impl AttemptUsage {
             }
         }
         self.known = known;
+        self.cpu_ms += used_ms;
         self.processes = samples.len();
         self.memory_bytes = usage.memory_bytes;
         self.peak_memory_bytes = self.peak_memory_bytes.max(self.memory_bytes);
@@ -184,6 +195,7 @@ mod tests {
         };
         Usage {
             processes: processes.iter().map(sample).collect(),
+            reaped_ms: 0,
             memory_bytes,
         }
     }
@@ -213,6 +225,23 @@ mod tests {
         assert_eq!((used.memory_bytes, used.peak_memory_bytes), (50, 160));
         tally.take(20_000, totals(30_000), Vec::new());
         assert!(tally.of(&key("a")).is_none());
+    }
+
+    #[test]
+    fn the_cpu_time_of_an_exited_child_counts_once() {
+        let mut tally = Tally::default();
+        tally.take(
+            0,
+            totals(0),
+            vec![(key("a"), usage(&[(1, 0), (2, 4_000)], 1))],
+        );
+        let later = Usage {
+            reaped_ms: 9_000,
+            ..usage(&[(1, 0)], 1)
+        };
+        tally.take(10_000, totals(0), vec![(key("a"), later)]);
+        let used = tally.of(&key("a")).unwrap();
+        assert_eq!((used.cpus, used.cpu_ms), (0.5, 9_000));
     }
 
     #[test]

@@ -17,6 +17,7 @@ use nix::sys::stat::Mode;
 use serde::{Deserialize, Serialize};
 use trainyard_shared::text::file_name;
 
+use super::checkpoints;
 use super::events::{self, NewScalars, Search};
 use super::listing::{PAGE_ENTRIES, Page, list_at};
 use super::{follow, set_log_aside};
@@ -85,6 +86,8 @@ pub enum Operation {
     },
     /// Read what is new in a job's TensorBoard event files.
     Events(Search),
+    /// Find the time of a job's newest checkpoint.
+    Checkpoint(checkpoints::Search),
     /// Send a file: after the answer its bytes follow on stdout, and the process ends.
     Read {
         /// The output directory.
@@ -114,6 +117,8 @@ pub enum Answer {
     },
     /// The response to `Events`.
     Scalars(Vec<NewScalars>),
+    /// The response to `Checkpoint`.
+    Checkpoint(Option<std::time::SystemTime>),
     /// The file or directory is not there.
     Missing {
         /// For a person.
@@ -188,6 +193,11 @@ fn serve(input: &mut impl BufRead, output: &mut impl Write) -> io::Result<()> {
                     )
                 });
                 answer(listed.map_err(|error| root.join(&directory).error(error)))
+            }
+            Operation::Checkpoint(search) => {
+                let found =
+                    AsUser::during(credentials, |user| Ok(checkpoints::find(user, &search)));
+                found.map_or_else(|error| answer(Err(error)), Answer::Checkpoint)
             }
             Operation::Events(search) => {
                 let read = AsUser::during(credentials, |user| Ok(events::read(user, &search)));

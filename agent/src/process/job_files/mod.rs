@@ -5,6 +5,7 @@
 //!
 //! The agent itself must never touch a job's paths. [`helper`] is the other side.
 
+pub mod checkpoints;
 mod event_format;
 pub mod events;
 mod follow;
@@ -241,6 +242,24 @@ impl JobFilesHelper {
         }
     }
 
+    /// Finds when a job last saved a checkpoint.
+    ///
+    /// # Errors
+    /// See [`JobFilesError`].
+    pub async fn find_checkpoint(
+        &self,
+        credentials: &Credentials,
+        search: checkpoints::Search,
+    ) -> Result<Option<std::time::SystemTime>, JobFilesError> {
+        let (operation, what) = (Operation::Checkpoint(search), "searching for checkpoints");
+        let (conversation, answer) = self.ask(credentials, operation, what.to_owned()).await?;
+        self.keep(conversation);
+        match answer {
+            Answer::Checkpoint(time) => Ok(time),
+            other => done(other).map(|_| None),
+        }
+    }
+
     /// Opens a file of a job for reading.
     ///
     /// # Errors
@@ -346,7 +365,7 @@ pub(crate) fn set_log_aside(
 fn done(answer: Answer) -> Result<Page, JobFilesError> {
     match answer {
         Answer::Done { page } => Ok(page),
-        Answer::Scalars(_) => Ok(Page::default()),
+        Answer::Scalars(_) | Answer::Checkpoint(_) => Ok(Page::default()),
         Answer::Missing { message } => Err(JobFilesError::Missing(message)),
         Answer::Failed { message } => Err(JobFilesError::Failed(message)),
     }

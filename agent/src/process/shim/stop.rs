@@ -278,6 +278,7 @@ mod tests {
                 session: 1,
                 start: 0,
                 ticks: 0,
+                child_ticks: 0,
                 name: Name::new(name),
                 ignored: if marks.contains('&') { BACKGROUND } else { 0 },
                 caught: match marks {

@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import os
+from datetime import datetime
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 from google.protobuf.message import Message
 
-from . import _aio, _submit
+from . import _aio, _submit, _usage
 from ._aio import AsyncJob, AsyncJobArray, AsyncJobs
 from ._command import Command
 from ._config import Config
 from ._jobs import Job, JobArray, Jobs, job_or_array
 from ._options import CommandOptions, Params, RunOptions
 from ._schedulers import AsyncSchedulers, Schedulers
+from .v1 import usage_pb2
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -61,6 +63,27 @@ class Client:
         """Returns the job file that `run` would submit, without the values of secrets. Uploads and creates nothing."""
         return self._schedulers.resolve(_submit.dry_run(self.config, command, options))
 
+    def usage_report(
+        self,
+        by: str = "workspace",
+        *,
+        workspace: str | None = None,
+        start: datetime | None = None,
+        end: datetime | None = None,
+        month: str | None = None,
+    ) -> list[usage_pb2.UsageRow]:
+        """Returns GPU-hours and their `goodput` by `workspace`, `experiment`, `job`, `user`, `gpu_model` or `month`.
+
+        The period is from `start` to `end`, or one `month` such as `2026-11`. A time without a time zone is in UTC.
+        """
+        return self._schedulers.resolve(_usage.report(by, workspace, start, end, month))
+
+    def usage_history(
+        self, *, workspace: str | None = None, cluster: str | None = None, start: datetime | None = None, end: datetime | None = None
+    ) -> usage_pb2.UsageHistory:
+        """Returns allocation, use and queue length over time. Default: the last day, of everything that you can read."""
+        return self._schedulers.resolve(_usage.history(workspace, cluster, start, end))
+
     def call(self, request: Message) -> Any:
         """Sends any other API request, for example `client.call(services_pb2.ListNodesRequest()).nodes`.
 
@@ -104,6 +127,24 @@ class AsyncClient:
     async def dry_run(self, command: Command, **options: Unpack[RunOptions]) -> dict[str, Any]:
         """See `Client.dry_run`."""
         return await self._schedulers.resolve(_submit.dry_run(self.config, command, options))
+
+    async def usage_report(
+        self,
+        by: str = "workspace",
+        *,
+        workspace: str | None = None,
+        start: datetime | None = None,
+        end: datetime | None = None,
+        month: str | None = None,
+    ) -> list[usage_pb2.UsageRow]:
+        """See `Client.usage_report`."""
+        return await self._schedulers.resolve(_usage.report(by, workspace, start, end, month))
+
+    async def usage_history(
+        self, *, workspace: str | None = None, cluster: str | None = None, start: datetime | None = None, end: datetime | None = None
+    ) -> usage_pb2.UsageHistory:
+        """See `Client.usage_history`."""
+        return await self._schedulers.resolve(_usage.history(workspace, cluster, start, end))
 
     async def call(self, request: Message) -> Any:
         """See `Client.call`."""

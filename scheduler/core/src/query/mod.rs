@@ -4,7 +4,9 @@
 //! This file returns plain pages of resources, and tells whether an agent's report differs from the state.
 
 pub mod filter;
+pub(crate) mod history;
 pub(crate) mod job_selection;
+pub(crate) mod job_usage;
 pub(crate) mod lists;
 pub(crate) mod storage;
 pub(crate) mod usage;
@@ -18,12 +20,15 @@ use trainyard_proto::v1::{
 
 use crate::apply::nodes::deletion::AgentResources;
 use crate::query::lists::{JobsQuery, ListCursor};
+use crate::rules::node_tests::WORKSPACE_UID;
 use crate::state::State;
 
 impl State {
-    /// At most `limit` workspaces after the resource name `after` (exclusive; empty: from the start).
+    /// At most `limit` workspaces after the resource name `after` (exclusive; empty: from the start), without that of node tests.
     pub fn workspaces(&self, after: &str, limit: usize) -> Vec<Workspace> {
-        page(&self.workspaces, "", after, limit)
+        page(&self.workspaces, "", after, limit.saturating_add(1))
+            .filter(|(_, w)| w.uid != WORKSPACE_UID)
+            .take(limit)
             .map(|(_, w)| w.clone())
             .collect()
     }

@@ -3,60 +3,72 @@
 //! Totals are exact: times are clipped to the period in nanoseconds and converted to hours only at the end.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::UsageRecord;
-use trainyard_proto::v1::{ReportUsageRequest, ReportUsageResponse, UsageGrouping, UsageRow};
+use trainyard_proto::v1::{
+    Goodput, ReportUsageRequest, ReportUsageResponse, UsageGrouping, UsageRow,
+};
+use trainyard_shared::text::time;
 
+use crate::model::goodput;
 use crate::model::job::workspace_of;
+use crate::model::samples::Samples;
 use crate::state::State;
-use crate::state::ledger::{Record, Sum, hours, timestamp};
+use crate::state::ledger::{Ledger, Moment, Record, Sum, hours, nanoseconds, timestamp};
 
 /// Most rows of a report, the one for the rest included.
 const MAX_ROWS: usize = 10_000;
 
-/// What stands for a user that is not known.
-const NOBODY: &str = "-";
+/// The name of an unknown user or GPU model.
+const UNKNOWN: &str = "-";
+
+/// The records of finished and running attempts at one moment. Reports are computed from this copy, without a lock on the state.
+#[derive(Debug)]
+pub struct Accounts {
+    ledger: Ledger,
+    live: Vec<Record>,
+    now: Moment,
+}
+
+/// Identifies a row: a name, or the start of a month.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Group<'a> {
+    Name(&'a str),
+    Month(i64),
+}
+
+/// The totals of a row. The unmeasured time is computed last, as the remainder.
+#[derive(Debug, Default)]
+struct Totals {
+    sum: Sum,
+    goodput: Goodput,
+}
 
 impl State {
-    /// Sums of a period, grouped. Attempts that have not ended count up to `now`.
+    /// The records now. Attempts that have not ended count up to `now`.
+    pub fn accounts(&self, samples: &Samples, now: &Timestamp) -> Accounts {
+        let mut live = self.live_usage(now);
+        for record in live.iter_mut().filter(|record| record.gpus > 0) {
+            let job = self.jobs.open(&record.job);
+            let detail = job.and_then(|job| self.usage_detail(job, samples, now));
+            record.detail = detail.map(Arc::new);
+        }
+        Accounts {
+            ledger: self.usage.clone(),
+            live,
+            now: (now.seconds, now.nanos),
+        }
+    }
+
+    /// A report from the state alone, without the nodes' latest samples.
     pub fn report_usage(
         &self,
         request: &ReportUsageRequest,
         now: &Timestamp,
     ) -> ReportUsageResponse {
-        let prefix = match request.parent.as_str() {
-            "" => String::new(),
-            parent => format!("{parent}/"),
-        };
-        let to = request.end_time.as_ref().unwrap_or(now);
-        let to = (to.seconds, to.nanos);
-        let live = self.live_usage(now);
-        let from = match request.start_time.as_ref() {
-            Some(start) => (start.seconds, start.nanos),
-            None => self
-                .usage
-                .from(0)
-                .chain(&live)
-                .map(|r| r.start)
-                .min()
-                .unwrap_or(to)
-                .min(to),
-        };
-        let mut sums: BTreeMap<&str, Sum> = BTreeMap::new();
-        let ended = self.usage.ended_before(from);
-        for record in self.usage.from(ended).chain(&live) {
-            if record.touches(from, to) && record.job.starts_with(&prefix) {
-                let group = group(record, request.group_by());
-                record.add_to(sums.entry(group).or_default(), from, to);
-            }
-        }
-        ReportUsageResponse {
-            rows: rows(sums),
-            start_time: Some(timestamp(from)),
-            end_time: Some(timestamp(to)),
-            complete_since: self.usage.complete_since(),
-        }
+        self.accounts(&Samples::default(), now).report(request)
     }
 
     /// Records that `DropUsage` with `before` would drop, in order of end.
@@ -77,39 +89,133 @@ impl State {
     }
 }
 
-fn group(record: &Record, by: UsageGrouping) -> &str {
-    match by {
-        UsageGrouping::Unspecified | UsageGrouping::Workspace => workspace_of(&record.job),
-        UsageGrouping::Experiment => record
-            .job
-            .split_once("/jobs/")
-            .map_or(&*record.job, |(experiment, _)| experiment),
-        UsageGrouping::Job => &record.job,
-        UsageGrouping::User if record.user.is_empty() => NOBODY,
-        UsageGrouping::User => &record.user,
+impl Accounts {
+    /// Sums of a period, grouped.
+    pub fn report(&self, request: &ReportUsageRequest) -> ReportUsageResponse {
+        let prefix = match request.parent.as_str() {
+            "" => String::new(),
+            parent => format!("{parent}/"),
+        };
+        let to = request
+            .end_time
+            .map_or(self.now, |it| (it.seconds, it.nanos));
+        let from = match request.start_time.as_ref() {
+            Some(start) => (start.seconds, start.nanos),
+            None => {
+                let all = self.ledger.from(0).chain(&self.live);
+                all.map(|record| record.start).fold(to, Moment::min)
+            }
+        };
+        let mut rows = BTreeMap::new();
+        let ended = self.ledger.ended_before(from);
+        for record in self.ledger.from(ended).chain(&self.live) {
+            if record.touches(from, to) && record.job.starts_with(&prefix) {
+                add(&mut rows, record, request.group_by(), from, to);
+            }
+        }
+        ReportUsageResponse {
+            rows: sorted(rows),
+            start_time: Some(timestamp(from)),
+            end_time: Some(timestamp(to)),
+            complete_since: self.ledger.complete_since(),
+        }
     }
 }
 
-/// Greatest first; what is too much becomes one row without a name.
-fn rows(sums: BTreeMap<&str, Sum>) -> Vec<UsageRow> {
-    let mut sums: Vec<(&str, Sum)> = sums.into_iter().collect();
-    // Stable: by name among equals.
-    sums.sort_by_key(|(_, sum)| std::cmp::Reverse((sum.gpu_ns, sum.milli_node_ns)));
-    if sums.len() > MAX_ROWS {
-        let rest = sums.split_off(MAX_ROWS - 1);
-        let sum = rest.iter().fold(Sum::default(), |a, (_, b)| Sum {
-            gpu_ns: a.gpu_ns + b.gpu_ns,
-            milli_node_ns: a.milli_node_ns + b.milli_node_ns,
-            attempts: a.attempts + b.attempts,
-        });
-        sums.push(("", sum));
+/// Adds a record to its rows: to several if it spans months, or has GPUs of several models.
+fn add<'a>(
+    rows: &mut BTreeMap<Group<'a>, Totals>,
+    record: &'a Record,
+    by: UsageGrouping,
+    from: Moment,
+    to: Moment,
+) {
+    let known = |name: &'a str| if name.is_empty() { UNKNOWN } else { name };
+    let name = match (by, &record.detail) {
+        (UsageGrouping::Unspecified | UsageGrouping::Workspace, _) => workspace_of(&record.job),
+        (UsageGrouping::Experiment, _) => record.job.split("/jobs/").next().unwrap_or_default(),
+        (UsageGrouping::Job, _) => &record.job,
+        (UsageGrouping::User, _) => known(&record.user),
+        (UsageGrouping::GpuModel, None) => UNKNOWN,
+        (UsageGrouping::GpuModel, Some(detail)) => {
+            for (model, gpus) in &detail.models.counts {
+                let row = rows.entry(Group::Name(known(model))).or_default();
+                row.add(record, *gpus, from, to);
+            }
+            return;
+        }
+        (UsageGrouping::Month, _) => {
+            let mut start = from.max(record.start);
+            while let Some(month) = time::month_of(start.0) {
+                let end = to.min((month.end, 0));
+                let row = rows.entry(Group::Month(month.start)).or_default();
+                row.add(record, record.gpus, start, end);
+                if end >= to.min(record.end) {
+                    break;
+                }
+                start = end;
+            }
+            return;
+        }
+    };
+    let row = rows.entry(Group::Name(name)).or_default();
+    row.add(record, record.gpus, from, to);
+}
+
+impl Totals {
+    /// Adds what `gpus` of the record's GPUs used within the period.
+    fn add(&mut self, record: &Record, gpus: u32, from: Moment, to: Moment) {
+        let mut sum = Sum::default();
+        record.add_to(&mut sum, from, to);
+        let share = |all: u128| (all * u128::from(gpus)).checked_div(record.gpus.into());
+        self.sum.gpu_ns += share(sum.gpu_ns).unwrap_or(0);
+        self.sum.milli_node_ns += share(sum.milli_node_ns).unwrap_or(sum.milli_node_ns);
+        self.sum.attempts += 1;
+        let whole = record.detail.as_ref().and_then(|it| it.goodput.as_ref());
+        if let Some(whole) = whole.filter(|_| sum.gpu_ns > 0) {
+            let length = nanoseconds(record.start, record.end) as f64;
+            let fraction = |at: Moment| nanoseconds(record.start, at) as f64 / length;
+            let part = goodput::between(whole, fraction(from), fraction(to));
+            let share = f64::from(gpus) / f64::from(record.gpus);
+            goodput::add(&mut self.goodput, &part, share);
+        }
     }
-    sums.into_iter()
-        .map(|(name, sum)| UsageRow {
-            name: name.to_owned(),
+}
+
+/// Months in order, other rows greatest first. Rows beyond the limit become one row without a name.
+fn sorted(rows: BTreeMap<Group<'_>, Totals>) -> Vec<UsageRow> {
+    let mut rows: Vec<(Group<'_>, Totals)> = rows.into_iter().collect();
+    // Stable: by name among equals.
+    rows.sort_by_key(|(group, Totals { sum, .. })| match group {
+        Group::Name(_) => std::cmp::Reverse((sum.gpu_ns, sum.milli_node_ns)),
+        Group::Month(_) => std::cmp::Reverse((0, 0)),
+    });
+    if rows.len() > MAX_ROWS {
+        let mut rest = Totals::default();
+        for (_, more) in rows.drain(MAX_ROWS - 1..) {
+            rest.sum.gpu_ns += more.sum.gpu_ns;
+            rest.sum.milli_node_ns += more.sum.milli_node_ns;
+            rest.sum.attempts += more.sum.attempts;
+            goodput::add(&mut rest.goodput, &more.goodput, 1.0);
+        }
+        rows.push((Group::Name(""), rest));
+    }
+    let row = |(group, Totals { sum, mut goodput }): (Group<'_>, Totals)| {
+        let known: f64 = goodput::parts(&goodput)[..5].iter().sum();
+        goodput.unmeasured_gpu_hours = (hours(sum.gpu_ns) - known).max(0.0);
+        UsageRow {
+            name: match group {
+                Group::Name(name) => name.to_owned(),
+                Group::Month(start) => time::format(&timestamp((start, 0)))
+                    .chars()
+                    .take("2026-11".len())
+                    .collect(),
+            },
             gpu_hours: hours(sum.gpu_ns),
             node_hours: hours(sum.milli_node_ns) / 1000.0,
             attempts: sum.attempts,
-        })
-        .collect()
+            goodput: Some(goodput),
+        }
+    };
+    rows.into_iter().map(row).collect()
 }

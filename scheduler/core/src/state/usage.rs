@@ -1,21 +1,26 @@
 //! Records in the ledger what attempts used, and adds what running attempts have used so far.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use prost_types::Timestamp;
-use trainyard_proto::store::v1::DropUsage;
-use trainyard_proto::v1::Attempt;
+use trainyard_proto::store::v1::{DropUsage, GpuModels};
+use trainyard_proto::v1::{Attempt, Job};
 
 use crate::model::attempt::is_vacant;
 use crate::model::capacity;
+use crate::model::goodput;
+use crate::model::job::is_node_test;
 use crate::model::job::period;
+use crate::model::levels::Level;
+use crate::model::samples::Samples;
 use crate::state::State;
-use crate::state::ledger::{Moment, Record, UserHistories, moment};
+use crate::state::ledger::{Detail, Moment, Record, UserHistories, moment};
 
 impl State {
     /// Writes the latest attempt of a job, which has ended just now, into the ledger.
     pub(crate) fn record_usage(&mut self, name: &str) {
-        let Some(job) = self.jobs.lean(name) else {
+        let Some(job) = self.jobs.lean(name).filter(|job| !is_node_test(job)) else {
             return;
         };
         let Some(attempt) = job.attempts.last() else {
@@ -23,6 +28,11 @@ impl State {
         };
         let end = moment(attempt.end_time.as_ref());
         let (start, gpus, milli_nodes) = self.held(attempt);
+        let detail = attempt
+            .end_time
+            .filter(|_| self.level >= Level::GOODPUT && gpus > 0);
+        let detail = detail.and_then(|end| self.usage_detail(&job, &Samples::default(), &end));
+        let detail = detail.and_then(|detail| self.usage.detail(detail));
         let user = job.user.clone();
         let Some(job) = self.jobs.key(name) else {
             return;
@@ -35,6 +45,7 @@ impl State {
             end: end.max(start),
             gpus,
             milli_nodes,
+            detail,
         };
         self.usage.push(record.clone());
         self.indexes.spent.add(&self.usage, &record);
@@ -89,9 +100,39 @@ impl State {
                     end: now.max(start),
                     gpus,
                     milli_nodes,
+                    detail: None,
                 })
             })
             .collect()
+    }
+
+    /// The GPU models and the goodput of a job's latest attempt.
+    pub(crate) fn usage_detail(
+        &self,
+        job: &Job,
+        samples: &Samples,
+        now: &Timestamp,
+    ) -> Option<Detail> {
+        let attempt = job.attempts.last()?;
+        let mut models = GpuModels::default();
+        for part in attempt.nodes.iter().filter(|part| !is_vacant(part)) {
+            let node = self.nodes.get(&part.node);
+            let inventory = node.and_then(|node| node.inventory.as_ref());
+            for index in &part.gpus {
+                let mut gpus = inventory.iter().flat_map(|it| &it.gpus);
+                let model = gpus.find(|gpu| gpu.index == *index).map(|gpu| &gpu.model);
+                let model = model.cloned().unwrap_or_default();
+                *models.counts.entry(model).or_default() += 1;
+            }
+        }
+        let usage = goodput::usage_of(attempt, now, |part| {
+            samples.of(&part.node, job)?.usage.as_ref()
+        });
+        let is_known = |it: &_| goodput::parts(it)[..5].iter().any(|hours| *hours > 0.0);
+        Some(Detail {
+            models: Arc::new(models),
+            goodput: usage.goodput.filter(is_known),
+        })
     }
 
     /// Since when, how many GPUs, and thousandths of nodes. A part of a node that is gone counts as a whole one.

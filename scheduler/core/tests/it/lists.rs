@@ -418,6 +418,7 @@ fn a_finished_job_costs_less_than_one_kib() {
                         end_time: job.attempts[0].end_time,
                         gpus: 8,
                         milli_nodes: 2000,
+                        ..Default::default()
                     }
                 })
                 .collect(),

@@ -175,6 +175,7 @@ fn a_report_has_at_most_ten_thousand_rows_and_loses_nothing() {
             end_time: Some(at(3_600)),
             gpus: 1 + u32::from(i < 9_999),
             milli_nodes: 1000,
+            ..Default::default()
         })
         .collect();
     let snapshot = store::Snapshot {

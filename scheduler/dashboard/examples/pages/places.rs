@@ -148,6 +148,7 @@ pub fn report(grouping: UsageGrouping) -> ReportUsageResponse {
         gpu_hours: 48_211.4 / f64::from(place + 1),
         node_hours: 6_100.2 / f64::from(place + 1),
         attempts: 1_204 / u64::from(place + 1),
+        goodput: None,
     });
     ReportUsageResponse {
         rows: rows.collect(),

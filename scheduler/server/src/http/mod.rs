@@ -4,6 +4,7 @@
 //! Everything else requires an API token. Connections, headers and bodies are limited, and a response must start before a timeout.
 
 mod batchai;
+mod goodput;
 mod local_user;
 mod metrics;
 mod sign_in;

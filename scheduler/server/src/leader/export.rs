@@ -238,6 +238,7 @@ mod tests {
             }),
             gpus: 4,
             milli_nodes: 500,
+            ..UsageRecord::default()
         };
         usage(dir.path(), &NOW, std::slice::from_ref(&record)).unwrap();
         usage(dir.path(), &NOW, &[record]).unwrap();

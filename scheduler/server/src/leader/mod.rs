@@ -5,3 +5,4 @@ pub mod loops;
 pub mod power_hooks;
 pub mod sessions;
 pub mod term;
+pub mod usage;

@@ -17,6 +17,8 @@ use trainyard_core::sessions::{Remark, SessionTable, StillHeard};
 use trainyard_proto::store::v1::LostNode;
 use trainyard_proto::v1::Hello;
 
+use crate::leader::usage::LiveUsage;
+
 /// See the module.
 #[derive(Debug)]
 pub struct Leadership {
@@ -28,6 +30,8 @@ pub struct Leadership {
     pub lease: LeaseTimes,
     /// What the fencing loop wants administrators to know.
     pub fence_warnings: watch::Sender<Vec<String>>,
+    /// Samples of usage.
+    pub usage: LiveUsage,
     began: Instant,
     table: Mutex<SessionTable<CancellationToken>>,
 }
@@ -40,6 +44,7 @@ impl Leadership {
             ended: CancellationToken::new(),
             lease,
             fence_warnings: watch::Sender::default(),
+            usage: LiveUsage::default(),
             began: Instant::now(),
             table: Mutex::new(SessionTable::new(lease, 0)),
         }

@@ -116,6 +116,7 @@ impl MemberService for Members {
         let mut log = self.0.log.status();
         let own = log.borrow().member_id;
         if to != Some(own) {
+            crate::leader::loops::history::write_last(&self.0).await;
             let transferred = self.0.log.transfer_leadership(to).await;
             transferred.map_err(|error| self.transfer_error(&error))?;
         }

@@ -59,7 +59,9 @@ pub(super) async fn list(
     let asked = asked.map(|(node, _)| (node.name.clone(), node.agent_address.clone()));
     let answers = ask_all(context, asked.collect(), |channel| async move {
         let mut agent = NodeMetricsServiceClient::new(channel);
-        let answer = agent.get_node_metrics(GetNodeMetricsRequest {}).await?;
+        let answer = agent
+            .get_node_metrics(GetNodeMetricsRequest::default())
+            .await?;
         Ok(answer.into_inner())
     });
     let complete = |(name, answer): (String, Result<NodeMetrics, Status>)| {

@@ -9,15 +9,17 @@ use trainyard_core::{Refusal, State, user_limits};
 use trainyard_proto::store::v1::{self as store, command::Kind};
 use trainyard_proto::v1::usage_service_server::UsageService;
 use trainyard_proto::v1::{
-    GetQuotaRequest, ListUsagesRequest, ListUsagesResponse, Quota, ReportUsageRequest,
-    ReportUsageResponse, UpdateQuotaRequest, Usage, UsageGrouping,
+    GetJobUsageRequest, GetQuotaRequest, GetUsageHistoryRequest, JobUsage,
+    ListGpuAllocationsRequest, ListGpuAllocationsResponse, ListUsagesRequest, ListUsagesResponse,
+    Quota, ReportUsageRequest, ReportUsageResponse, UpdateQuotaRequest, Usage, UsageGrouping,
+    UsageHistory,
 };
 use trainyard_shared::names::{ExperimentName, QuotaName, WorkspaceName};
 use trainyard_shared::validate;
 
 use super::fields::{check, check_etag, name, required};
 use super::reply::respond;
-use super::update_mask;
+use super::{update_mask, usage_history};
 use crate::auth::Reader;
 use crate::context::Context;
 use crate::rpc::status;
@@ -112,13 +114,41 @@ impl UsageService for Usages {
         let context = Arc::clone(&self.0);
         // Adds up whatever ran in the period, which may be years: other calls go on meanwhile.
         let report = tokio::task::spawn_blocking(move || {
-            let now = context.clock.now();
-            context.state().report_usage(&request, &now)
+            let (samples, now) = (usage_history::samples(&context), context.clock.now());
+            let accounts = context.state().accounts(&samples, &now);
+            accounts.report(&request)
         });
         match report.await {
             Ok(report) => Ok(Response::new(report)),
             Err(error) => Err(status::internal(format!("the report failed: {error}"))),
         }
+    }
+
+    async fn get_job_usage(
+        &self,
+        request: Request<GetJobUsageRequest>,
+    ) -> Result<Response<JobUsage>, Status> {
+        self.0.catch_up(request.metadata()).await?;
+        let usage = usage_history::of_job(&self.0, &request.get_ref().name).await;
+        usage.map(Response::new)
+    }
+
+    async fn get_usage_history(
+        &self,
+        request: Request<GetUsageHistoryRequest>,
+    ) -> Result<Response<UsageHistory>, Status> {
+        self.0.catch_up(request.metadata()).await?;
+        let request = request.into_inner();
+        check_period(request.start_time, request.end_time)?;
+        usage_history::history(&self.0, &request).map(Response::new)
+    }
+
+    async fn list_gpu_allocations(
+        &self,
+        request: Request<ListGpuAllocationsRequest>,
+    ) -> Result<Response<ListGpuAllocationsResponse>, Status> {
+        self.0.catch_up(request.metadata()).await?;
+        usage_history::allocations(&self.0, request.get_ref()).map(Response::new)
     }
 }
 
@@ -155,16 +185,17 @@ fn check_report(request: &ReportUsageRequest) -> Result<(), Status> {
         );
         return Err(status::invalid_field("group_by", text));
     }
-    for (field, time) in [
-        ("start_time", &request.start_time),
-        ("end_time", &request.end_time),
-    ] {
+    check_period(request.start_time, request.end_time)
+}
+
+fn check_period(start: Option<Timestamp>, end: Option<Timestamp>) -> Result<(), Status> {
+    for (field, time) in [("start_time", start), ("end_time", end)] {
         if time.is_some_and(|time| !is_time(&time)) {
             let text = "must be a time between the years 1 and 9999";
             return Err(status::invalid_field(field, text));
         }
     }
-    if let (Some(start), Some(end)) = (&request.start_time, &request.end_time)
+    if let (Some(start), Some(end)) = (start, end)
         && (start.seconds, start.nanos) >= (end.seconds, end.nanos)
     {
         let text = "must be after start_time, which is included in the period";

@@ -191,7 +191,7 @@ impl Duties {
                 }
             }
             Some(agent_message::Kind::Observed(observed)) => session.observed(observed),
-            Some(agent_message::Kind::Hello(_)) | None => {}
+            Some(agent_message::Kind::Hello(_) | agent_message::Kind::Usage(_)) | None => {}
         }
         false
     }

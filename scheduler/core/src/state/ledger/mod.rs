@@ -11,7 +11,8 @@ use std::sync::Arc;
 
 use imbl::Vector;
 use prost_types::Timestamp;
-use trainyard_proto::store::v1::UsageRecord;
+use trainyard_proto::store::v1::{GpuModels, UsageRecord};
+use trainyard_proto::v1::Goodput;
 
 pub(crate) use period_totals::PeriodTotals;
 pub(crate) use user_history::{RunTimes, UserHistories, UserHistory};
@@ -37,6 +38,16 @@ pub(crate) struct Record {
     pub(crate) end: Moment,
     pub(crate) gpus: u32,
     pub(crate) milli_nodes: u32,
+    /// `None`: the attempt had no GPUs, or ended before the feature level for this.
+    pub(crate) detail: Option<Arc<Detail>>,
+}
+
+/// Which GPUs an attempt held and how it spent their time. Consecutive records share equal details.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct Detail {
+    pub(crate) models: Arc<GpuModels>,
+    /// `None`: all of the time is unmeasured.
+    pub(crate) goodput: Option<Goodput>,
 }
 
 /// GPU × ns and thousandths of nodes × ns.
@@ -50,7 +61,17 @@ pub(crate) struct Sum {
 impl Ledger {
     /// For the snapshot.
     pub(crate) fn records(&self) -> Vec<UsageRecord> {
-        self.records.iter().map(Record::to_message).collect()
+        let mut previous = GpuModels::default();
+        let records = self.records.iter().map(|record| {
+            let mut message = record.to_message();
+            let models = message.gpu_models.take().unwrap_or_default();
+            if models != previous {
+                message.gpu_models = Some(models.clone());
+                previous = models;
+            }
+            message
+        });
+        records.collect()
     }
 
     /// Records that ended before were dropped; `None`: none were.
@@ -68,7 +89,15 @@ impl Ledger {
             complete_since,
             ..Self::default()
         };
+        let mut models = Arc::<GpuModels>::default();
         for record in records {
+            if let Some(own) = record.gpu_models {
+                models = Arc::new(own);
+            }
+            let detail = ledger.detail(Detail {
+                models: Arc::clone(&models),
+                goodput: record.goodput,
+            });
             let job = share(&record.job).unwrap_or_else(|| record.job.as_str().into());
             let user = ledger.user(&record.user);
             ledger.records.push_back(Record {
@@ -78,6 +107,7 @@ impl Ledger {
                 end: moment(record.end_time.as_ref()),
                 gpus: record.gpus,
                 milli_nodes: record.milli_nodes,
+                detail,
             });
         }
         ledger
@@ -106,6 +136,17 @@ impl Ledger {
                 user
             }
         }
+    }
+
+    /// A detail as the ledger keeps it: shared with the last record as far as they are equal.
+    pub(crate) fn detail(&self, mut detail: Detail) -> Option<Arc<Detail>> {
+        match self.records.last().and_then(|last| last.detail.as_ref()) {
+            _ if detail.models.counts.is_empty() => return None,
+            Some(last) if **last == detail => return Some(Arc::clone(last)),
+            Some(last) if last.models == detail.models => detail.models = Arc::clone(&last.models),
+            Some(_) | None => {}
+        }
+        Some(Arc::new(detail))
     }
 
     /// Adds a record. A leader's clock may be behind its predecessor's, so that it may belong before the last.
@@ -148,6 +189,8 @@ impl Record {
             end_time: Some(timestamp(self.end)),
             gpus: self.gpus,
             milli_nodes: self.milli_nodes,
+            goodput: self.detail.as_ref().and_then(|it| it.goodput),
+            gpu_models: self.detail.as_ref().map(|it| GpuModels::clone(&it.models)),
         }
     }
 
@@ -170,7 +213,8 @@ pub(crate) fn hours(ns: u128) -> f64 {
     ns as f64 / 3.6e12
 }
 
-fn nanoseconds(from: Moment, to: Moment) -> u128 {
+/// Nanoseconds between two moments, or 0 if `to` is earlier.
+pub(crate) fn nanoseconds(from: Moment, to: Moment) -> u128 {
     let at = |m: Moment| i128::from(m.0) * 1_000_000_000 + i128::from(m.1);
     u128::try_from(at(to) - at(from)).unwrap_or(0)
 }

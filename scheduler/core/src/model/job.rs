@@ -38,6 +38,19 @@ pub(crate) fn clusters_of(job: &Job) -> impl Iterator<Item = &str> {
         .chain(several.iter().map(|cluster| cluster.id.as_str()))
 }
 
+/// The cluster that the jobs of node tests name. It does not exist, so they count against no cluster.
+pub(crate) const NODE_TEST_CLUSTER: &str = "workspaces/trainyard-node-test/clusters/none";
+
+/// Whether the job belongs to a node test: see `rules::node_tests`.
+pub(crate) fn is_node_test(job: &Job) -> bool {
+    cluster_of(job) == NODE_TEST_CLUSTER
+}
+
+/// Whether the job belongs to a node test that stops as soon as a user's job is waiting.
+pub(crate) fn is_automatic_test(job: &Job) -> bool {
+    is_node_test(job) && queue_key(job).0.0 < 0
+}
+
 /// Whether a job may start in more than one cluster.
 pub(crate) fn has_several_clusters(job: &Job) -> bool {
     let spec = job.spec.as_ref();

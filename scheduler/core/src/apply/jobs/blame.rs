@@ -25,7 +25,7 @@ use crate::model::attempt::{is_vacant, phase_of};
 use crate::model::cause::{
     Failure, MOUNT_ERROR, NODE_ERROR, QUICK_S, blamed_node, failure, hidden_cause, run_time_s,
 };
-use crate::model::job::cluster_of;
+use crate::model::job::{cluster_of, is_node_test};
 use crate::model::levels::Level;
 use crate::model::time;
 use crate::state::State;
@@ -43,7 +43,8 @@ impl State {
         if self.level < Level::QUARANTINE || !self.indexes.runs.contains(name) {
             return false;
         }
-        let Some(attempt) = self.jobs.open(name).and_then(|job| job.attempts.last()) else {
+        let job = self.jobs.open(name).filter(|job| !is_node_test(job));
+        let Some(attempt) = job.and_then(|job| job.attempts.last()) else {
             return false;
         };
         let (has_ended, outcome) = (attempt.phase() == AttemptPhase::Ended, attempt.outcome());

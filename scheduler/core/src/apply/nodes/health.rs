@@ -22,6 +22,7 @@ use crate::model::cause::{
 use crate::model::job::cluster_of;
 use crate::model::levels::Level;
 use crate::model::outcome::Change;
+use crate::rules::node_tests::NODE_TEST_FAILS;
 use crate::state::State;
 use crate::state::index::failed_checks::is_doubtful;
 
@@ -48,7 +49,7 @@ pub(in crate::apply) fn state(node: &Node) -> Option<(NodeState, String)> {
 
 /// Whether an agent finds such a condition, and not the schedulers.
 fn is_agents(condition: &NodeCondition) -> bool {
-    condition.name != JOBS_FAIL
+    condition.name != JOBS_FAIL && condition.name != NODE_TEST_FAILS
 }
 
 /// The node that is to blame for a job's latest attempt, which has failed; and whether that is certain.

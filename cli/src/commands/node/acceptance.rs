@@ -1,0 +1,360 @@
+//! `trainyard node test`: asks the leader to test nodes, shows its progress, and prints its report.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use clap::Args;
+use prost_types::Timestamp;
+use tokio::signal::unix::{SignalKind, signal};
+use trainyard_proto::v1::node_service_client::NodeServiceClient;
+use trainyard_proto::v1::{
+    GetClusterRequest, ListJobsRequest, Node, NodeCheckOutcome, NodeTestReport, NodeTestResult,
+    TestNodesRequest,
+};
+use trainyard_shared::client::MAX_MESSAGE_BYTES;
+use trainyard_shared::job::hardware::{NodePattern, split_node_list};
+use trainyard_shared::text::{duration, json, plural};
+
+use crate::api::Api;
+use crate::args::scope::{cluster_name, node_name, or_only_workspace};
+use crate::args::{Format, WorkspaceArg};
+use crate::context::Context;
+use crate::error::{Error, FAILURE};
+use crate::output::console::{Console, note};
+use crate::output::table::Table;
+use crate::output::text::{age, last_segment, short};
+use crate::output::{self, Output};
+
+/// Exit status when nothing failed, but a node was not tested or too much was skipped.
+const INCOMPLETE: u8 = 3;
+/// How long the command waits after Ctrl-C for the test's jobs to be deleted.
+const CLEANUP: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Args)]
+pub(crate) struct TestArgs {
+    /// Nodes to test, such as `gpu01 gpu02` or `gpu[01-04]` [default: all nodes]
+    #[arg(short, long, alias = "node", value_name = "NODE", num_args = 1..)]
+    name: Vec<String>,
+    /// Test the nodes of this cluster
+    #[arg(short, long, value_name = "CLUSTER", conflicts_with = "name")]
+    cluster: Option<String>,
+    #[command(flatten)]
+    workspace: WorkspaceArg,
+    /// Test all nodes, which is the default
+    #[arg(long, conflicts_with_all = ["name", "cluster"])]
+    all: bool,
+    /// Image for the container check. If it contains PyTorch or nccl-tests, the all-reduce runs in it too
+    #[arg(long, value_name = "IMAGE")]
+    image: Option<String>,
+    /// Directory that jobs must be able to write to, besides the cluster's volumes; can be repeated
+    #[arg(long, value_name = "DIR")]
+    storage: Vec<String>,
+    /// Python interpreter on the hosts [default: the first of python3, python and /usr/bin/python3 that has PyTorch]
+    #[arg(long, value_name = "PATH")]
+    python: Option<String>,
+    /// Lowest acceptable all-reduce bandwidth of a pair of nodes, in Gbit/s
+    #[arg(long, value_name = "GBPS")]
+    min_bandwidth: Option<f64>,
+    /// Run level of `dcgmi diag`: 1 takes seconds, 2 minutes, 3 and 4 up to hours [default: 1]
+    #[arg(long, value_name = "LEVEL", value_parser = clap::value_parser!(u32).range(1..=4))]
+    dcgm_level: Option<u32>,
+    /// How long to wait for a node that is running jobs [default: 1m]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    wait: Option<prost_types::Duration>,
+    /// Print the report as JSON with versions and hardware, for a bug report. Same as `-o json`
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) async fn run(context: &Context, args: TestArgs) -> Result<u8, Error> {
+    let api = context.api()?;
+    let request = TestNodesRequest {
+        nodes: chosen(context, &api, &args).await?,
+        image: args.image.unwrap_or_default(),
+        storage: args.storage,
+        python: args.python.unwrap_or_default(),
+        min_bandwidth_gbps: args.min_bandwidth.unwrap_or_default(),
+        wait: args.wait,
+        dcgm_level: args.dcgm_level.unwrap_or_default(),
+    };
+    let mut prefix = String::new();
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let report = tokio::select! {
+        report = follow(&api, request, &mut prefix) => Some(report?),
+        _ = interrupt.recv() => None,
+    };
+    let Some(mut report) = report else {
+        note("trainyard: stopping the test and deleting its jobs");
+        tokio::select! {
+            () = deleted(&api, &prefix) => {}
+            () = tokio::time::sleep(CLEANUP) => {}
+            _ = interrupt.recv() => {}
+        }
+        return Err(Error::Interrupted);
+    };
+    env!("TRAINYARD_VERSION").clone_into(&mut report.client_version);
+    let format = if args.json {
+        Format::Json
+    } else {
+        context.output().format()
+    };
+    match format {
+        Format::Table => output::write(&render(&report))?,
+        Format::Json | Format::Yaml => Output::new(format).value(&json::to_json(&report))?,
+        Format::Name => {
+            let others = report
+                .nodes
+                .iter()
+                .filter(|it| it.result() != NodeTestResult::Passed);
+            output::write(
+                &others
+                    .map(|it| format!("{}\n", it.name))
+                    .collect::<String>(),
+            )?;
+        }
+    }
+    Ok(match report.result() {
+        NodeTestResult::Passed => 0,
+        NodeTestResult::Failed => FAILURE,
+        _ => INCOMPLETE,
+    })
+}
+
+/// Resource names of the nodes; none for all.
+async fn chosen(context: &Context, api: &Api, args: &TestArgs) -> Result<Vec<String>, Error> {
+    if let Some(cluster) = &args.cluster {
+        let workspace = match cluster.contains('/') {
+            true => args.workspace.clone(),
+            false => or_only_workspace(context, &args.workspace).await?,
+        };
+        let name = cluster_name(&workspace, cluster)?.to_string();
+        let cluster = api.get_cluster(GetClusterRequest { name }).await?;
+        if cluster.nodes.is_empty() {
+            return Err(Error::failure(format!(
+                "{} has no nodes; name the nodes, or test all of them with --all",
+                cluster.name
+            )));
+        }
+        return Ok(cluster.nodes);
+    }
+    let mut nodes = Vec::new();
+    for name in args.name.iter().flat_map(|list| split_node_list(list)) {
+        let Some(pattern) = NodePattern::parse(name).filter(|_| name.contains('[')) else {
+            nodes.push(node_name(name)?.to_string());
+            continue;
+        };
+        let (all, before) = (api.all_nodes("").await?, nodes.len());
+        nodes.extend(
+            all.into_iter()
+                .map(|it| it.name)
+                .filter(|it| pattern.matches(last_segment(it))),
+        );
+        if nodes.len() == before {
+            return Err(Error::failure(format!(
+                "no node matches {name}; see `trainyard node list`"
+            )));
+        }
+    }
+    match nodes.is_empty() && !args.name.is_empty() {
+        true => Err(Error::usage("--name is empty; name a node, or use --all")),
+        false => Ok(nodes),
+    }
+}
+
+async fn follow(
+    api: &Api,
+    request: TestNodesRequest,
+    prefix: &mut String,
+) -> Result<NodeTestReport, Error> {
+    let call = api.client().unary(|channel| {
+        let request = request.clone();
+        let mut stub = NodeServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
+        async move { stub.test_nodes(request).await }
+    });
+    let mut messages = call.await?;
+    let mut console = Console::standard();
+    let stopped = |why: &str| {
+        Error::failure(format!(
+            "the test stopped before it finished ({why}); its jobs are deleted automatically, so run it again"
+        ))
+    };
+    while let Some(message) = messages
+        .message()
+        .await
+        .map_err(|status| stopped(status.message()))?
+    {
+        *prefix = message.job_prefix;
+        match message.report {
+            Some(report) => return Ok(report),
+            None => console.waiting(&message.progress),
+        }
+    }
+    Err(stopped("the scheduler sent no report"))
+}
+
+/// Waits until the leader has deleted the jobs of a test that was stopped.
+async fn deleted(api: &Api, prefix: &str) {
+    let Some((parent, _)) = prefix.split_once("/jobs/") else {
+        return;
+    };
+    loop {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        let jobs = api
+            .list(ListJobsRequest {
+                parent: parent.to_owned(),
+                ..ListJobsRequest::default()
+            })
+            .await;
+        if !jobs.is_ok_and(|jobs| jobs.iter().any(|job| job.name.starts_with(prefix))) {
+            return;
+        }
+    }
+}
+
+/// Names of nodes, at most eight.
+fn listed(nodes: &[String]) -> String {
+    match nodes.split_at_checked(8) {
+        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => nodes.join(", "),
+    }
+}
+
+fn result_word(result: NodeTestResult) -> String {
+    short(result.as_str_name(), "NODE_TEST_RESULT_")
+}
+
+/// The line `Last test` of `node show`.
+pub(super) fn last_test(node: &Node, now: &Timestamp) -> String {
+    // A condition describes a pending test.
+    let Some(test) = node
+        .last_test
+        .as_ref()
+        .filter(|it| it.result() != NodeTestResult::Pending)
+    else {
+        return String::new();
+    };
+    let line = format!(
+        "{} {} ago",
+        result_word(test.result()),
+        age(test.time.as_ref(), now)
+    );
+    match test.reason.as_str() {
+        "" => line,
+        reason => format!("{line}: {reason}"),
+    }
+}
+
+fn render(report: &NodeTestReport) -> String {
+    let mut parts = vec![overview(report)];
+    parts.extend((!report.pairs.is_empty()).then(|| pairs(report)));
+    for (outcome, title) in [
+        (NodeCheckOutcome::Skipped, "Skipped"),
+        (NodeCheckOutcome::Warning, "Warnings"),
+        (NodeCheckOutcome::Failed, "Failed"),
+    ] {
+        let mut found: BTreeMap<_, Vec<String>> = BTreeMap::new();
+        for node in &report.nodes {
+            for check in node.checks.iter().filter(|it| it.outcome() == outcome) {
+                let nodes = found
+                    .entry((&check.name, &check.subject, &check.message))
+                    .or_default();
+                nodes.push(last_segment(&node.name).to_owned());
+            }
+        }
+        let lines = found.into_iter().map(|((name, subject, message), nodes)| {
+            let check = format!("{name} {subject}");
+            format!("  {} on {}: {message}\n", check.trim_end(), listed(&nodes))
+        });
+        let lines: String = lines.collect();
+        parts.extend((!lines.is_empty()).then(|| format!("{title}:\n{lines}")));
+    }
+    parts.push(summary(report));
+    parts.join("\n")
+}
+
+/// One row for each node, with the worst outcome of each check.
+fn overview(report: &NodeTestReport) -> String {
+    let mut names: Vec<&str> = Vec::new();
+    // The node with the most checks sets the order of the columns.
+    let fullest = report.nodes.iter().max_by_key(|node| node.checks.len());
+    let nodes = fullest.into_iter().chain(&report.nodes);
+    for check in nodes.flat_map(|node| &node.checks) {
+        if !names.contains(&check.name.as_str()) {
+            names.push(&check.name);
+        }
+    }
+    let columns = ["node", "result"]
+        .iter()
+        .chain(&names)
+        .map(|it| it.to_uppercase());
+    let mut table = Table::new(&columns.collect::<Vec<_>>());
+    for node in &report.nodes {
+        let cell = |name: &&str| {
+            let checks = node.checks.iter().filter(|it| it.name == *name);
+            match checks.map(|it| it.outcome()).max() {
+                Some(NodeCheckOutcome::Passed) => "ok",
+                Some(NodeCheckOutcome::Skipped) => "skipped",
+                Some(NodeCheckOutcome::Warning) => "warning",
+                Some(NodeCheckOutcome::Failed) => "FAILED",
+                Some(NodeCheckOutcome::Unspecified) | None => "",
+            }
+            .to_owned()
+        };
+        let first = [
+            last_segment(&node.name).to_owned(),
+            result_word(node.result()),
+        ];
+        table.row(first.into_iter().chain(names.iter().map(cell)));
+    }
+    table.render()
+}
+
+fn pairs(report: &NodeTestReport) -> String {
+    let mut table = Table::new(&["ALL-REDUCE", ">GBIT/S", "TRANSPORT", "NOTE"]);
+    for pair in &report.pairs {
+        let nodes: Vec<&str> = pair.nodes.iter().map(|it| last_segment(it)).collect();
+        let (bandwidth, note) = match pair.error.is_empty() {
+            true => (
+                format!("{:.2}", pair.bandwidth_gbps),
+                if pair.slow { "slow" } else { "" },
+            ),
+            false => (String::new(), "failed"),
+        };
+        table.row([
+            nodes.join(" + "),
+            bandwidth,
+            pair.transport.clone(),
+            note.to_owned(),
+        ]);
+    }
+    table.render()
+}
+
+fn summary(report: &NodeTestReport) -> String {
+    let with = |result| -> Vec<String> {
+        let nodes = report.nodes.iter().filter(|it| it.result() == result);
+        nodes.map(|it| last_segment(&it.name).to_owned()).collect()
+    };
+    let all = plural::count(report.nodes.len() as u64, "node");
+    let checks = report.nodes.iter().flat_map(|node| &node.checks);
+    let skipped = checks
+        .filter(|it| it.outcome() == NodeCheckOutcome::Skipped)
+        .count();
+    let outliers: Vec<&str> = report.outliers.iter().map(|it| last_segment(it)).collect();
+    let outliers = match outliers.is_empty() {
+        true => String::new(),
+        false => format!("Outliers: {}\n", outliers.join(", ")),
+    };
+    let nodes = with(report.result());
+    let some = format!("{} of {all} ({})", nodes.len(), listed(&nodes));
+    let verdict = match report.result() {
+        NodeTestResult::Passed if skipped == 0 => format!("PASSED: {all}"),
+        NodeTestResult::Passed => format!(
+            "PASSED: {all}, with {} skipped",
+            plural::count(skipped as u64, "check")
+        ),
+        NodeTestResult::Failed => format!("FAILED: {some}"),
+        _ => format!("INCOMPLETE: too much was skipped on {some}"),
+    };
+    format!("{outliers}{verdict}\n")
+}

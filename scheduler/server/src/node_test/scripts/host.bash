@@ -1,0 +1,137 @@
+# The checks of one node that run directly on its host.
+
+# check_directory CHECK SUBJECT DIRECTORY OUTCOME: OUTCOME is reported if the job is not permitted to write there.
+check_directory() {
+    # The file is removed first, so that a job that is stopped leaves nothing behind.
+    # shellcheck disable=SC2016
+    if LC_ALL=C limited 30 bash -ec '
+        file=$(mktemp -p "$1" .trainyard-test.XXXXXX)
+        exec 3>"$file" 4<"$file"
+        rm "$file"
+        dd if=/dev/zero bs=64k count=16 conv=fsync status=none >&3
+        cmp -n 1048576 /dev/zero - <&4' write "$3"; then
+        report passed "$1" "$2" "writable"
+    elif [[ $last == *"Permission denied" || $last == *"Read-only file system" ]]; then
+        report "$4" "$1" "$2" "not writable by the account $USER: ${last##*: }"
+    else
+        report failed "$1" "$2" "not writable: ${last##*: }"
+    fi
+}
+
+check_storage() {
+    local path
+    check_directory disk "" "$AZ_BATCHAI_JOB_TEMP_DIR" failed
+    while IFS= read -r path; do
+        # A volume may be read-only on purpose.
+        if [[ -n $path ]]; then check_directory storage "$path" "$AZ_BATCHAI_MOUNT_ROOT/$path" warning; fi
+    done <<<"$TEST_VOLUMES"
+    while IFS= read -r path; do
+        if [[ -n $path ]]; then check_directory storage "$path" "$path" failed; fi
+    done <<<"$TEST_STORAGE"
+    if [[ -z $TEST_VOLUMES$TEST_STORAGE ]]; then
+        report skipped storage "" "the node has no cluster volumes; name a shared directory with --storage"
+    fi
+}
+
+# Each GPU gets its own process, because a process sees only one MIG instance and one GPU may hang. Sets $works if all GPUs do.
+check_cuda() {
+    local visible names=() place=0
+    works=''
+    if [[ -z $python ]]; then
+        report skipped cuda "" "${TEST_PYTHON:-python3} does not run on the host; install python3, or name an interpreter with --python"
+        return
+    fi
+    IFS=, read -ra names <<<"$TEST_GPUS"
+    for visible in ${CUDA_VISIBLE_DEVICES//,/ }; do
+        local subject="GPU ${names[place++]-$visible}"
+        if [[ $TEST_GPU_KIND == amd ]]; then
+            HIP_VISIBLE_DEVICES=$visible limited 90 "$python" -c "$CUDA_PY"
+        else
+            CUDA_VISIBLE_DEVICES=$visible limited 90 "$python" -c "$CUDA_PY"
+        fi
+        case $?:$last in
+        0:CUDA* | 0:HIP*)
+            report passed cuda "$subject" "initialised; memory written and read back"
+            fact gpu_api "$last"
+            works=${works:-yes}
+            ;;
+        3:*)
+            if [[ $TEST_GPU_KIND == declared ]]; then last="the GPUs are only declared in agent.toml, and $last"; fi
+            report skipped cuda "" "$last"
+            return
+            ;;
+        *)
+            report failed cuda "$subject" "$last"
+            works=no
+            ;;
+        esac
+    done
+}
+
+check_dcgm() {
+    local failures
+    if ! have dcgmi; then
+        report skipped dcgm "" "dcgmi is not installed; install NVIDIA's datacenter-gpu-manager"
+        return
+    fi
+    limited 20 dcgmi --version && fact dcgm "${last##*: }"
+    limited "$TEST_DCGM_SECONDS" dcgmi diag -r "$TEST_DCGM_LEVEL"
+    local status=$?
+    failures=$(grep -E '\|[^|]*\<Fail\>|^\| *(Error|Warning)' <<<"$said" | tr -s '| ' ' ')
+    if [[ $said == *"unable to establish a connection"* ]]; then
+        report skipped dcgm "" "DCGM's host engine is not running; run systemctl enable --now nvidia-dcgm"
+    elif ((status != 0)) || [[ $failures == *Fail* ]]; then
+        report failed dcgm "" "dcgmi diag -r $TEST_DCGM_LEVEL: ${failures:-$last}"
+    else
+        report passed dcgm "" "dcgmi diag -r $TEST_DCGM_LEVEL"
+    fi
+}
+
+# An all-reduce between the GPUs of this node. The scheduler reads the bandwidth from the output.
+check_nccl() {
+    if have all_reduce_perf; then
+        limited 120 all_reduce_perf "${PERF_ARGUMENTS[@]}"
+    elif [[ $torch == pytorch && $works == yes ]]; then
+        TEST_BACKEND=nccl TEST_SOURCE=$ALL_REDUCE_PY limited 180 "$python" -c "$ALL_REDUCE_PY"
+    else
+        report skipped nccl "" "this needs working GPUs, and all_reduce_perf of nccl-tests in the PATH or PyTorch for GPUs (see --python)"
+        return
+    fi
+    local status=$?
+    echo "$said"
+    if ((status == 0)); then
+        report passed nccl "" "all-reduce between the node's GPUs"
+    else
+        report failed nccl "" "the all-reduce between the node's GPUs failed: $last"
+    fi
+}
+
+report_network() {
+    local port ports='' interface=${GLOO_SOCKET_IFNAME-}
+    for port in /sys/class/infiniband/*/ports/*; do
+        if [[ $(cat "$port/link_layer" 2>/dev/null) == InfiniBand ]]; then
+            local device=${port%/ports/*} state
+            state=$(cat "$port/state")
+            ports+="${ports:+, }${device##*/}:${port##*/} ${state#*: } $(cat "$port/rate" 2>/dev/null)"
+        fi
+    done
+    fact infiniband "$ports"
+    fact infiniband_disabled "${NCCL_IB_DISABLE-}"
+    fact interface "$interface"
+    fact interface_mbps "$(cat "/sys/class/net/$interface/speed" 2>/dev/null)"
+}
+
+check_storage
+find_python
+if [[ -n $python ]] && limited 20 "$python" --version; then fact python "$last"; fi
+report_tool host_tool
+report_network
+if [[ $AZ_BATCHAI_GPU_COUNT == 0 ]]; then
+    report skipped cuda "" "the node offers no GPUs"
+else
+    if have nvidia-smi && limited 30 nvidia-smi --query-gpu=driver_version --format=csv,noheader; then fact driver "$last"; fi
+    check_cuda
+    if [[ $TEST_GPU_KIND != amd ]]; then check_dcgm; fi
+    if [[ $AZ_BATCHAI_GPU_COUNT != 1 && $TEST_GPU_KIND != mig ]]; then check_nccl; fi
+fi
+exit 0

@@ -1,0 +1,310 @@
+//! `trainyard node test`, with imitated GPUs, real containers, and gloo over a rate-limited link.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use trainyard_e2e::cluster::{Cluster, JobFile, text};
+use trainyard_e2e::hosts::GpuDriver;
+use trainyard_e2e::{output, wait_until};
+
+use crate::containers::{Image, TOOLS};
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+const CUDA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../data/gpus/node-test-cuda.c");
+
+/// The exit status and the report.
+fn test(site: &Cluster, flags: &[&str]) -> (i32, Value) {
+    let command = site.background([&["node", "test", "--json"], flags].concat());
+    let finished = command.unwrap().finish(4 * TIMEOUT).unwrap();
+    let report = serde_json::from_str(&finished.stdout).unwrap_or_else(|_| panic!("{finished:#?}"));
+    (finished.status, report)
+}
+
+/// `OUTCOME SUBJECT: MESSAGE` of each check with this name.
+fn checks(report: &Value, node: usize, name: &str) -> Vec<String> {
+    let all = report["nodes"][node]["checks"].as_array().unwrap().iter();
+    let line = |it| {
+        format!(
+            "{} {}: {}",
+            text(it, "/outcome"),
+            text(it, "/subject"),
+            text(it, "/message")
+        )
+    };
+    all.filter(|it| it["name"] == name).map(line).collect()
+}
+
+fn program(directory: &Path, name: &str, body: &str) -> String {
+    let path = directory.join(name);
+    fs::write(&path, format!("#!/bin/sh\n{body}\n")).unwrap();
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+    path.display().to_string()
+}
+
+fn edit(file: &Path, before: &str, after: &str) {
+    let settings = fs::read_to_string(file).unwrap();
+    let key = before.split_inclusive('=').next().unwrap_or("=");
+    let kept: Vec<&str> = settings.lines().filter(|it| !it.starts_with(key)).collect();
+    let settings = kept.join("\n");
+    fs::write(file, format!("{before}\n{settings}\n{after}\n")).unwrap();
+}
+
+fn start(site: &mut Cluster) {
+    site.scheduler(1).daemon.start().unwrap();
+    for node in site.nodes() {
+        node.daemon.start().unwrap();
+    }
+    site.wait_ready().unwrap();
+    let has_level = || {
+        let finished = site.attempt(["node", "test", "-n", "none"])?;
+        Ok((!finished.stderr.contains("feature level")).then_some(()))
+    };
+    wait_until("the feature level is raised", TIMEOUT, has_level).unwrap();
+}
+
+fn jobs(site: &Cluster) -> String {
+    site.command(["job", "list", "-w", "trainyard-node-test", "-o", "name"])
+        .unwrap()
+}
+
+fn limit_link(site: &mut Cluster, node: &str) {
+    let limit = "tc qdisc add dev eth0 root tbf rate 40mbit burst 32k latency 200ms";
+    output(site.node(node).host.command("sh").args(["-c", limit])).unwrap();
+}
+
+fn wait_shown(site: &Cluster, node: &str, words: &str) -> String {
+    let shown =
+        || Ok(Some(site.command(["node", "show", "-n", node])?).filter(|it| it.contains(words)));
+    wait_until(words, TIMEOUT, shown).unwrap()
+}
+
+#[test]
+fn a_gpu_host_in_the_pool_is_checked_and_nothing_is_left() {
+    let mut site = Cluster::builder()
+        .nodes(1)
+        .gpus_of_driver()
+        .prepare()
+        .unwrap();
+    let (driver, tools) = (
+        site.folder().join("driver"),
+        site.open_folder("tools").unwrap(),
+    );
+    let driver = GpuDriver::install_with_devices(&site.node("node-1").host, &driver).unwrap();
+    driver.says("count 4\nminors 1\n").unwrap();
+    let mut compiler = Command::new("gcc");
+    output(
+        compiler
+            .args(["-shared", "-fPIC", CUDA, "-o"])
+            .arg(tools.join("libcuda.so.1")),
+    )
+    .unwrap();
+    let directory = tools.display().to_string();
+    edit(
+        &site.install().join("nodes/node-1/agent.toml"),
+        &format!("path = \"{directory}:/usr/bin:/bin\""),
+        "",
+    );
+    start(&mut site);
+    let python = |broken| {
+        format!("BROKEN_GPU={broken} LD_LIBRARY_PATH={directory} exec /usr/bin/python3 -S \"$@\"")
+    };
+    program(&tools, "dcgmi", "echo '| software | Pass |'");
+    program(
+        &tools,
+        "all_reduce_perf",
+        "echo '# Avg bus bandwidth    : 450.25 '",
+    );
+    let image = Image::make("node-test", TOOLS, &[]);
+
+    let good = program(&tools, "good", &python("none"));
+    let (status, report) = test(
+        &site,
+        &[
+            "--python",
+            &good,
+            "--storage",
+            &directory,
+            "--image",
+            &image.0,
+        ],
+    );
+    assert_eq!(status, 0, "{report:#}");
+    assert_eq!(checks(&report, 0, "cuda").len(), 4);
+    assert_eq!(
+        checks(&report, 0, "container"),
+        ["passed : a container sees its GPU and no other"]
+    );
+    assert_eq!(
+        checks(&report, 0, "nccl"),
+        ["passed : 3602.0 Gbit/s between the node's GPUs"]
+    );
+    assert_eq!(text(&report, "/nodes/0/facts/gpu_api"), "CUDA 12.4");
+    assert!(checks(&report, 0, "network")[0].starts_with("skipped"));
+
+    site.command(["node", "drain", "-n", "node-1"]).unwrap();
+    program(&tools, "dcgmi", "echo '| memory | Fail |'; exit 226");
+    let bad = program(&tools, "bad", &python("2"));
+    let failed = site
+        .attempt([
+            "node",
+            "test",
+            "node-1",
+            "--python",
+            &bad,
+            "--storage",
+            "/no/where",
+        ])
+        .unwrap();
+    assert_eq!(failed.status, 1, "{failed:#?}");
+    for words in [
+        "cuda GPU 2 on node-1: cuInit failed with error 802",
+        "memory Fail",
+        "storage /no/where on",
+        "FAILED: 1 of 1",
+    ] {
+        assert!(failed.stdout.contains(words), "{words}: {failed:#?}");
+    }
+    assert!(!wait_shown(&site, "node-1", "Last test:").contains("NodeTestFails"));
+
+    program(
+        &tools,
+        "dcgmi",
+        &format!("touch {directory}/started; sleep 600"),
+    );
+    let running = site
+        .background(["node", "test", "--python", &good])
+        .unwrap();
+    wait_until("dcgmi runs", TIMEOUT, || {
+        Ok(tools.join("started").exists().then_some(()))
+    })
+    .unwrap();
+    assert_ne!(jobs(&site), "");
+    output(Command::new("kill").args(["-INT", &running.pid().to_string()])).unwrap();
+    assert_eq!(running.finish(TIMEOUT).unwrap().status, 130);
+    wait_until("the jobs are deleted", TIMEOUT, || {
+        Ok(jobs(&site).is_empty().then_some(()))
+    })
+    .unwrap();
+    assert_eq!(
+        site.command(["workspace", "list", "-o", "name"]).unwrap(),
+        ""
+    );
+}
+
+#[test]
+fn a_rate_limited_link_is_found_with_gloo() {
+    let mut site = Cluster::builder().nodes(2).prepare().unwrap();
+    start(&mut site);
+    let (status, report) = test(&site, &["--python", "/no/python"]);
+    assert_eq!(
+        (status, text(&report, "/result")),
+        (3, "incomplete"),
+        "{report:#}"
+    );
+    limit_link(&mut site, "node-2");
+    let (status, report) = test(&site, &[]);
+    assert_eq!(status, 1, "{report:#}");
+    assert_eq!(report["pairs"][0]["slow"], true, "{report:#}");
+    assert_eq!(text(&report, "/pairs/0/transport"), "gloo over TCP (eth0)");
+    assert!(
+        report["pairs"][0]["bandwidthGbps"].as_f64().unwrap() < 0.06,
+        "{report:#}"
+    );
+}
+
+#[test]
+fn nightly_the_node_with_the_rate_limited_link_is_named() {
+    let mut site = Cluster::builder().nodes(3).prepare().unwrap();
+    start(&mut site);
+    site.open_workspace(3).unwrap();
+    let (status, report) = test(&site, &[]);
+    assert_eq!(status, 0, "{report:#}");
+    limit_link(&mut site, "node-2");
+    let (status, report) = test(&site, &["-c", trainyard_e2e::cluster::CLUSTER]);
+    assert_eq!(
+        (status, &report["outliers"]),
+        (1, &json!(["nodes/node-2"])),
+        "{report:#}"
+    );
+    let results = [0, 1, 2].map(|node| text(&report["nodes"][node], "/result"));
+    assert_eq!(results, ["passed", "failed", "passed"]);
+}
+
+/// A site with `[node_test]` whose test needs the directory `tools/shared`, and hangs while `tools/hang` exists.
+fn automatic(setting: &str, agent: impl Fn(&Path) -> String) -> (Cluster, std::path::PathBuf) {
+    let mut site = Cluster::builder().nodes(1).prepare().unwrap();
+    let tools = site.open_folder("tools").unwrap();
+    let directory = tools.display();
+    let python = program(
+        &tools,
+        "python",
+        &format!(
+            "if [ -e {directory}/hang ]; then touch {directory}/hangs; sleep 55; touch {directory}/waited; fi; echo CUDA 12.4"
+        ),
+    );
+    let table = format!(
+        "[node_test]\n{setting}\npython = \"{python}\"\nstorage = [\"{directory}/shared\"]"
+    );
+    edit(&site.install().join("members/1/scheduler.toml"), "", &table);
+    edit(
+        &site.install().join("nodes/node-1/agent.toml"),
+        &agent(&tools),
+        "",
+    );
+    start(&mut site);
+    site.open_workspace(1).unwrap();
+    (site, tools)
+}
+
+#[test]
+fn a_periodic_test_keeps_a_bad_node_out_and_stops_for_a_job() {
+    let (site, tools) = automatic("interval = \"1s\"", |_| String::new());
+    let shown = wait_shown(
+        &site,
+        "node-1",
+        "NodeTestFails: it failed a node test: storage",
+    );
+    assert!(shown.contains("unusable"), "{shown}");
+    assert!(
+        site.attempt(["status"])
+            .unwrap()
+            .stdout
+            .contains("No such file or directory")
+    );
+    site.open_folder("tools/shared").unwrap();
+    site.wait_node("node-1", "ready").unwrap();
+
+    fs::write(tools.join("hang"), "").unwrap();
+    wait_until("a test hangs", TIMEOUT, || {
+        Ok(tools.join("hangs").exists().then_some(()))
+    })
+    .unwrap();
+    site.submit("urgent", &JobFile::custom("true")).unwrap();
+    assert_eq!(site.wait("urgent").unwrap(), 0);
+    assert!(!tools.join("waited").exists());
+    let node = site.show_node("node-1").unwrap();
+    assert_eq!(text(&node, "/lastTest/result"), "passed", "{node:#}");
+}
+
+#[test]
+fn nightly_a_quarantined_node_returns_only_after_it_passes() {
+    let prolog = |tools: &Path| {
+        let body = format!(
+            "case $TRAINYARD_JOB in *node-test*) exit 0; esac; test -d {}/shared",
+            tools.display()
+        );
+        format!("prolog = \"{}\"", program(tools, "prolog", &body))
+    };
+    let (site, _) = automatic("after_quarantine = true", prolog);
+    site.submit("job", &JobFile::custom("true")).unwrap();
+    wait_shown(&site, "node-1", "NodeTestFails: it failed a node test");
+    let shown = wait_shown(&site, "node-1", "on probation");
+    assert!(shown.contains("unusable"), "{shown}");
+    site.open_folder("tools/shared").unwrap();
+    assert_eq!(site.wait("job").unwrap(), 0);
+    assert!(!wait_shown(&site, "node-1", "passed").contains("NodeTestFails"));
+}

@@ -485,6 +485,7 @@ mod tests {
                 "Revoke",
                 "Retry",
                 "ChangeJobs",
+                "ChangeNodeHardware",
                 "Add",
                 "Replace",
                 "Remove",

@@ -92,6 +92,7 @@ MemberService/ListMembers ROA
 MemberService/RemoveMember A
 MemberService/ReplaceMember A
 MemberService/TransferLeadership A
+NodeService/ChangeNodeHardware OA
 NodeService/CreateNodeClass OA
 NodeService/DeleteNode OA
 NodeService/DeleteNodeClass OA
@@ -105,7 +106,6 @@ NodeService/ReserveNode OA
 NodeService/RetryNode OA
 NodeService/TestNodes OA
 NodeService/UnreserveNode OA
-NodeService/ChangeNodeHardware OA
 NotificationService/CreateSubscription A
 NotificationService/DeleteSubscription A
 NotificationService/ListSubscriptions A

@@ -93,9 +93,6 @@ impl Hosts {
                 Some(&*options),
             )
             .cannot("mount a node's disk")?;
-            hosts
-                .run_dir
-                .make(&format!("{}/disk/scratch", node_name(node)), 0o1777)?;
         }
         Ok(hosts)
     }

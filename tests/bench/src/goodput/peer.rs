@@ -62,12 +62,15 @@ impl Peer {
             workload.seconds(job.limit()),
             self.hosts.command_line(workload, job),
         );
-        let end = if job.kind == Kind::Idle { "; true" } else { "" };
+        let (requeue, end) = match job.kind {
+            Kind::Idle => ("--no-requeue", "; true"),
+            _ => ("--requeue", ""),
+        };
         let script = format!("timeout {limit} {line}{end}");
         let output = format!("{}/work/{}.out", self.hosts.root().display(), job.name);
         let options = [
             "--exclusive",
-            "--requeue",
+            requeue,
             "-J",
             &job.name,
             "-o",

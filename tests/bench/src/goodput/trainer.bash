@@ -19,7 +19,8 @@ gpus() {
 # Takes the time of one step, and fails on broken hardware.
 compute() {
   [[ -e $node/broken ]] && { echo "RuntimeError: CUDA error: unknown error" >&2; exit 1; }
-  ((++written % 64)) || : >"$scratch"
+  # A real write could fit into the little space that a daemon frees, and steps on an unhealthy node must never count.
+  [[ -e $node/disk/filler ]] && { echo "OSError: [Errno 28] No space left on device" >&2; exit 1; }
   ((due += step_us, left = due - ${EPOCHREALTIME/[.,]/}, left > 0)) || return 0
   printf -v left '%d.%06d' $((left / 1000000)) $((left % 1000000))
   read -r -t "$left" -u "$never"
@@ -30,7 +31,7 @@ if [[ $kind == idle ]]; then
   read -r -u "$never"
 fi
 
-step=0 scratch=$node/disk/scratch/$name due=${EPOCHREALTIME/[.,]/}
+step=0 due=${EPOCHREALTIME/[.,]/}
 [[ -s $work.checkpoint ]] && read -r step <"$work.checkpoint"
 case $kind in
 compile) silent_from=0 ;;

@@ -13,9 +13,7 @@ use trainyard_shared::job::accessors::has_ended;
 use trainyard_shared::job::idle_gpus::GPUS_IDLE;
 
 use super::hosts::{self, Hosts, node_name};
-use super::workload::{
-    GPUS, HEALTH_INTERVAL, IDLE_TIMEOUT, Job, Kind, NODES, STALL_TIMEOUT, USERS, Workload,
-};
+use super::workload::{GPUS, IDLE_TIMEOUT, Job, Kind, NODES, STALL_TIMEOUT, USERS, Workload};
 use crate::calls;
 use crate::daemon::wait_until;
 use crate::error::{Context, Result};
@@ -56,7 +54,7 @@ impl Own {
             let config = format!(
                 "{config}\n[[checks]]\nname = \"Unhealthy\"\ncommand = [\"{}/check\"]\ninterval_s = {}\n",
                 hosts.root().display(),
-                workload.seconds(HEALTH_INTERVAL)
+                workload.health_interval_s()
             );
             hosts::write(&path, &config, 0o600)?;
             hosts.boot(vec![

@@ -4,7 +4,7 @@ use std::os::unix::process::CommandExt;
 use std::time::Duration;
 
 use super::hosts::{self, Hosts, node_name};
-use super::workload::{HEALTH_INTERVAL, Job, Kind, NODES, Workload};
+use super::workload::{Job, Kind, NODES, Workload};
 use crate::daemon::wait_until;
 use crate::error::Result;
 use crate::place::free_addresses;
@@ -113,7 +113,7 @@ fn settings(hosts: &Hosts, workload: &Workload) -> Result<String> {
          KillWait=1\n\
          MinJobAge=100000\n",
         workload.node_timeout_s(),
-        workload.seconds(HEALTH_INTERVAL),
+        workload.health_interval_s(),
     );
     for (node, address) in free_addresses(NODES)?.iter().enumerate() {
         let (name, port) = (node_name(node), port_of(address));

@@ -9,7 +9,7 @@ pub(super) const DAY: u32 = 600;
 
 /// Both schedulers' default for a silent node, and the usual interval of a health check.
 pub(super) const NODE_TIMEOUT: u32 = 5;
-pub(super) const HEALTH_INTERVAL: u32 = 5;
+const HEALTH_INTERVAL: u32 = 5;
 pub(super) const STALL_TIMEOUT: u32 = 15;
 pub(super) const IDLE_TIMEOUT: u32 = 30;
 
@@ -141,6 +141,11 @@ impl Workload {
     /// Seconds after which a silent node is given up. Below four, a busy machine would lose healthy nodes.
     pub(super) fn node_timeout_s(&self) -> u32 {
         self.seconds(NODE_TIMEOUT).max(4)
+    }
+
+    /// Seconds between two health checks. With one in every second, Slurm would never ping its nodes, and none would return.
+    pub(super) fn health_interval_s(&self) -> u32 {
+        self.seconds(HEALTH_INTERVAL).max(3)
     }
 
     /// The steps that the healthy nodes could do in a run.

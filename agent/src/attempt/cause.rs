@@ -368,7 +368,8 @@ mod tests {
         );
         assert!(told(&reports[..2], Culprit::Gpu).is_none());
         assert!(told(&reports[..2], Culprit::Program).is_some());
-        assert!(told(&reports[1..2], Culprit::Program).is_none());
+        assert!(told(&reports[1..2], Culprit::Program).is_some());
+        assert!(told(&[report(9999)], Culprit::Program).is_none());
     }
 
     #[test]

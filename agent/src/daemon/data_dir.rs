@@ -209,6 +209,7 @@ fn known(name: &str) -> Option<EntryKind> {
         "lock" | "lease" | "boot" | "term" => EntryKind::Bytes(SHORT),
         // Of an agent whose note was removed.
         "gpus.json" | "mounted.json" | "users.json" => EntryKind::Bytes(RECORD),
+        "known-gpus.json" | "known-ports.json" => EntryKind::Bytes(RECORD),
         "attempts" | "spool" => {
             EntryKind::Entries(|name| attempt_of(name).is_some_and(|(uid, _)| is_uuid(uid)))
         }

@@ -149,16 +149,21 @@ async fn every_changing_method_is_recorded_exactly_once() {
     crate::access::user(&group, "chief", &[(Role::Administrator, "")]).await;
     let paths = changing_methods();
     assert!(paths.len() > 40, "{paths:?}");
-    for path in &paths {
-        assert_ne!(Method::audit(path).1, Audited::Denied, "{path}");
-        // This would replace the authority of the certificates in use.
-        if !path.ends_with("/ReplaceAuthority") {
-            call(&group, "chief", path, ()).await;
+    let mut records = Vec::new();
+    // One report tells at most 100 refusals apart.
+    for (number, batch) in paths.chunks(45).enumerate() {
+        for path in batch {
+            assert_ne!(Method::audit(path).1, Audited::Denied, "{path}");
+            // This would replace the authority of the certificates in use.
+            if !path.ends_with("/ReplaceAuthority") {
+                call(&group, "chief", path, ()).await;
+            }
+            call(&group, "stranger", path, ()).await;
         }
-        call(&group, "stranger", path, ()).await;
+        let last = format!("last-{number}");
+        call(&group, &last, "/trainyard.v1.JobService/GetJob", ()).await;
+        records = trail_with(&group, &last).await;
     }
-    call(&group, "last", "/trainyard.v1.JobService/GetJob", ()).await;
-    let records = trail_with(&group, "last").await;
     for path in &paths {
         let action = path.rsplit('/').next().unwrap();
         let calls = |user: &str| -> u64 {

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 const FILES: &[&str] = &[
     "trainyard/v1/common.proto",
+    "trainyard/v1/maintenance.proto",
     "trainyard/v1/resources.proto",
     "trainyard/v1/notification.proto",
     "trainyard/v1/job.proto",
@@ -12,12 +13,19 @@ const FILES: &[&str] = &[
     "trainyard/v1/inside.proto",
     "trainyard/v1/services.proto",
     "trainyard/v1/usage.proto",
+    "trainyard/v1/site_file.proto",
     "trainyard/v1/watch.proto",
     "trainyard/v1/backup.proto",
     "trainyard/v1/certificate.proto",
     "trainyard/v1/access.proto",
+    "trainyard/v1/summary.proto",
+    "trainyard/v1/login.proto",
     "trainyard/v1/agent.proto",
+    "trainyard/v1/groups.proto",
+    "trainyard/v1/vouching.proto",
+    "trainyard/store/v1/groups.proto",
     "trainyard/v1/peer.proto",
+    "trainyard/store/v1/login.proto",
     "trainyard/store/v1/notifications.proto",
     "trainyard/store/v1/store.proto",
 ];
@@ -66,6 +74,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         config.boxed(format!(".trainyard.v1.JobSpec.{field}"));
     }
     config.boxed(".trainyard.v1.Attempt.idle_gpus");
+    config.boxed(".trainyard.v1.Node.reboot");
     config.boxed(".trainyard.v1.Attempt.usage");
     config.boxed(".trainyard.v1.AttemptNodeStatus.usage");
     tonic_prost_build::configure()

@@ -282,6 +282,8 @@ impl Options {
             task_users: self.task_users,
             isolate_jobs: None,
             job_users: None,
+            accept_jobs: None,
+            job_credentials: None,
             private_shm: None,
             private_tmp: None,
             job_directory_mode: None,
@@ -306,6 +308,8 @@ impl Options {
             numa_binding: None,
             spool_keep_mib: self.spool_keep_mib,
             work_keep_mib: self.work_keep_mib,
+            image_keep_days: None,
+            reboot_command: None,
             log: None,
         };
         let file = match &self.config {

@@ -1,4 +1,4 @@
-//! The settings `prolog`, `epilog`, `hook_deadline_s` and `required_mounts`.
+//! The settings `prolog`, `epilog`, `hook_deadline_s`, `required_mounts` and `reboot_command`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -25,6 +25,8 @@ pub struct HookConfig {
     pub deadline: Duration,
     /// Mount points without which the node accepts no jobs.
     pub required_mounts: Vec<PathBuf>,
+    /// Program and arguments that reboot the host for `trainyard node reboot`; empty: the agent never reboots it.
+    pub reboot: Vec<String>,
 }
 
 impl Default for HookConfig {
@@ -61,6 +63,7 @@ impl Settings {
             epilog: words(self.epilog.as_ref()),
             deadline: Duration::from_secs(self.hook_deadline_s.unwrap_or(DEADLINE_S)),
             required_mounts: self.required_mounts.clone(),
+            reboot: words(self.reboot_command.as_ref()),
         }
     }
 }
@@ -68,7 +71,11 @@ impl Settings {
 impl HookConfig {
     /// The hooks that are set, each with its key and its program.
     pub(crate) fn programs(&self) -> impl Iterator<Item = (&'static str, &String)> {
-        let hooks = [("prolog", &self.prolog), ("epilog", &self.epilog)];
+        let hooks = [
+            ("prolog", &self.prolog),
+            ("epilog", &self.epilog),
+            ("reboot_command", &self.reboot),
+        ];
         hooks
             .into_iter()
             .filter_map(|(key, command)| Some((key, command.first()?)))

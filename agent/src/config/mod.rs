@@ -77,6 +77,10 @@ pub struct Config {
     pub task_users: Vec<String>,
     /// Who runs the jobs of single clients; `None`: nobody of their own.
     pub job_users: Option<JobUsers>,
+    /// Whether the host is a node. Otherwise the agent only identifies the users of a login node.
+    pub accept_jobs: bool,
+    /// Whether jobs get a credential of their user.
+    pub job_credentials: bool,
     /// Whether each attempt has its own `/dev/shm`.
     pub private_shm: bool,
     /// Whether each attempt has its own `/tmp`.
@@ -113,6 +117,8 @@ pub struct Config {
     pub spool_keep_bytes: u64,
     /// Bytes to keep of what jobs left in their working directories.
     pub work_keep_bytes: u64,
+    /// Days after which unused images that the agent pulled are removed; 0: never.
+    pub image_keep_days: u32,
     /// What is logged, as `TRAINYARD_LOG`, which comes first; empty: the usual.
     pub log: String,
 }
@@ -210,6 +216,10 @@ pub struct Settings {
     pub isolate_jobs: Option<bool>,
     /// `auto`, `same` or a table. See [`Config::job_users`]. Default: `auto` with `isolate_jobs`, else none.
     pub job_users: Option<JobUsers>,
+    /// See [`Config::accept_jobs`]. Default: true.
+    pub accept_jobs: Option<bool>,
+    /// See [`Config::job_credentials`]. Default: true.
+    pub job_credentials: Option<bool>,
     /// See [`Config::private_shm`]. Default: as `isolate_jobs`.
     pub private_shm: Option<bool>,
     /// See [`Config::private_tmp`]. Default: false.
@@ -256,6 +266,10 @@ pub struct Settings {
     pub spool_keep_mib: Option<u64>,
     /// MiB. See [`Config::work_keep_bytes`]. Default: 10240.
     pub work_keep_mib: Option<u64>,
+    /// See [`Config::image_keep_days`]. Default: 0.
+    pub image_keep_days: Option<u32>,
+    /// See [`HookConfig::reboot`]. Default: none.
+    pub reboot_command: Option<HookCommand>,
     /// See [`Config::log`].
     pub log: Option<String>,
 }
@@ -348,6 +362,8 @@ impl Settings {
             task_users: first_given(self.task_users, below.task_users),
             isolate_jobs: self.isolate_jobs.or(below.isolate_jobs),
             job_users: self.job_users.or(below.job_users),
+            accept_jobs: self.accept_jobs.or(below.accept_jobs),
+            job_credentials: self.job_credentials.or(below.job_credentials),
             private_shm: self.private_shm.or(below.private_shm),
             private_tmp: self.private_tmp.or(below.private_tmp),
             job_directory_mode: self.job_directory_mode.or(below.job_directory_mode),
@@ -378,6 +394,8 @@ impl Settings {
             metrics_interval_s: self.metrics_interval_s.or(below.metrics_interval_s),
             spool_keep_mib: self.spool_keep_mib.or(below.spool_keep_mib),
             work_keep_mib: self.work_keep_mib.or(below.work_keep_mib),
+            image_keep_days: self.image_keep_days.or(below.image_keep_days),
+            reboot_command: self.reboot_command.or(below.reboot_command),
             log: self.log.or(below.log),
         }
     }
@@ -421,6 +439,8 @@ impl Settings {
             labels: self.labels,
             task_user: self.task_user,
             task_users: self.task_users,
+            accept_jobs: self.accept_jobs.unwrap_or(true),
+            job_credentials: self.job_credentials.unwrap_or(true),
             private_shm: self.private_shm.unwrap_or(isolate_jobs),
             private_tmp: self.private_tmp.unwrap_or(false),
             job_directory_mode: match &self.job_directory_mode {
@@ -454,6 +474,7 @@ impl Settings {
             numa_binding: self.numa_binding.unwrap_or(true),
             spool_keep_bytes: mib(self.spool_keep_mib.unwrap_or(1_024)),
             work_keep_bytes: mib(self.work_keep_mib.unwrap_or(10_240)),
+            image_keep_days: self.image_keep_days.unwrap_or(0),
             log: self.log.unwrap_or_default(),
         })
     }

@@ -43,6 +43,10 @@ impl Settings {
                 ));
             }
         }
+        if self.image_keep_days.is_some_and(|days| days > 36_500) {
+            let text = "must be at most 36500 (a hundred years); 0 keeps all images";
+            wrong.push(value("image_keep_days", text));
+        }
         if self.gpus.is_some_and(|gpus| gpus > 64) {
             wrong.push(value("gpus", "a node can have at most 64"));
         }

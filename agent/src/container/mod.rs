@@ -20,6 +20,7 @@ pub(crate) mod extras;
 mod login;
 mod preload;
 mod proxy;
+mod pulled;
 mod running;
 mod runtime;
 mod selection;

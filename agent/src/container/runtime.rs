@@ -144,7 +144,7 @@ impl Runtime {
     }
 
     /// Whether it only starts containers, and keeps none.
-    fn keeps_none(&self) -> bool {
+    pub(super) fn keeps_none(&self) -> bool {
         self.is_enroot() || matches!(self.name().as_str(), "apptainer" | "singularity")
     }
 
@@ -174,6 +174,8 @@ impl Runtime {
         wanted: &ContainerSpec,
         mut said: impl FnMut(&str),
     ) -> Result<Container, ContainerError> {
+        let _in_use = super::pulled::IMAGE_USE.read().await;
+        self.note_use(&wanted.image);
         self.remove(&wanted.name).await?;
         let noted = self.note();
         noted.map_err(|error| ContainerError(format!("{}: {error}", self.state.display())))?;
@@ -192,6 +194,7 @@ impl Runtime {
             Err(_) => {
                 said(&format!("pulling {}", wanted.image));
                 self.pull(wanted, &mut said).await?;
+                self.note_pull(&wanted.image).await;
                 self.ask(&known, |_| ()).await?
             }
         };
@@ -324,7 +327,7 @@ impl Runtime {
     }
 
     /// As [`Runtime::run`], with a deadline: a runtime that hangs must not hold the attempt for ever.
-    async fn ask(
+    pub(super) async fn ask(
         &self,
         arguments: &[&str],
         said: impl FnMut(&str),

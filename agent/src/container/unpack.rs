@@ -77,7 +77,7 @@ impl Runtime {
         fs::create_dir(files)?;
         if !wanted.image.starts_with('/') {
             // The user may read this image, and no other.
-            fs::hard_link(self.image(wanted), files.join(IMAGE))?;
+            fs::hard_link(self.image_file(&wanted.image), files.join(IMAGE))?;
         }
         if self.is_enroot() {
             write_script(files, &wanted.user)?;
@@ -86,9 +86,9 @@ impl Runtime {
     }
 
     /// The file of an image that was got.
-    fn image(&self, wanted: &ContainerSpec) -> PathBuf {
+    pub(super) fn image_file(&self, image: &str) -> PathBuf {
         let form = if self.is_enroot() { "sqsh" } else { "sif" };
-        let name = format!("{}.{form}", wanted.image.replace('/', "+"));
+        let name = format!("{}.{form}", image.replace('/', "+"));
         self.state.join(IMAGES).join(name)
     }
 
@@ -100,7 +100,7 @@ impl Runtime {
         said: &mut impl FnMut(&str),
     ) -> Result<(), ContainerError> {
         let cannot = |error: io::Error| directory.refuses(&error);
-        let image = self.image(wanted);
+        let image = self.image_file(&wanted.image);
         if image.exists() {
             return Ok(());
         }
@@ -120,6 +120,7 @@ impl Runtime {
         fs::create_dir_all(&images).map_err(cannot)?;
         set_mode(&images, 0o700).map_err(cannot)?;
         fs::rename(beside, &image).map_err(cannot)?;
+        self.note_pull(&wanted.image).await;
         discard(scratch).await.map_err(cannot)
     }
 }

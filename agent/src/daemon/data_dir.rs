@@ -206,10 +206,11 @@ enum EntryKind {
 /// What agents lay down, see [`crate::layout`].
 fn known(name: &str) -> Option<EntryKind> {
     Some(match name.strip_suffix(".new").unwrap_or(name) {
-        "lock" | "lease" | "boot" | "term" => EntryKind::Bytes(SHORT),
+        "lock" | "lease" | "boot" | "reboot" | "term" => EntryKind::Bytes(SHORT),
         // Of an agent whose note was removed.
         "gpus.json" | "mounted.json" | "users.json" => EntryKind::Bytes(RECORD),
         "known-gpus.json" | "known-ports.json" => EntryKind::Bytes(RECORD),
+        "reboot.log" => EntryKind::Bytes(RECORD),
         "attempts" | "spool" => {
             EntryKind::Entries(|name| attempt_of(name).is_some_and(|(uid, _)| is_uuid(uid)))
         }
@@ -220,9 +221,9 @@ fn known(name: &str) -> Option<EntryKind> {
         "caches" => EntryKind::Entries(is_number),
         "mounts" => EntryKind::Entries(|name| !name.starts_with('.')),
         "file-servers" => EntryKind::Entries(is_uuid),
-        "containers" => {
-            EntryKind::Entries(|name| name == "images" || name.starts_with("trainyard-"))
-        }
+        "containers" => EntryKind::Entries(|name| {
+            matches!(name, "images" | "pulled") || name.starts_with("trainyard-")
+        }),
         "setup" => EntryKind::Entries(|name| {
             let name = name.strip_suffix(".new").unwrap_or(name);
             let run = name.strip_prefix("run-").is_some_and(is_number);

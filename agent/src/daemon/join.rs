@@ -6,20 +6,23 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use trainyard_proto::v1::JoinGroupRequest;
+use trainyard_proto::v1::{JoinGroupRequest, JoinGroupResponse};
 use trainyard_shared::client::join::{self, agent_toml};
+use trainyard_shared::client::site_file;
 use trainyard_shared::daemon::atomic_file;
 use trainyard_shared::outln;
 use trainyard_shared::tls::JoinToken;
 
-use crate::config::host_name;
+use crate::config::{Settings, host_name};
 use crate::daemon::PROGRAM;
 use crate::node::inventory;
 use crate::process::helper::Helper;
+use crate::sign_in::write_site_file;
 
 /// Where the unit expects the files of the agent.
 const DIR: &str = "/etc/trainyard/agent";
 const UNIT: &str = "trainyard-agent";
+const SYSTEMCTL: &str = "/usr/bin/systemctl";
 
 /// Arguments of `join`.
 #[derive(Debug, Args)]
@@ -38,6 +41,9 @@ pub struct JoinArgs {
     /// Name of the node. Default: the host name.
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
+    /// Join as a login node: the agent identifies the host's users, and accepts no jobs.
+    #[arg(long)]
+    no_jobs: bool,
     /// Directory for the settings and the certificate.
     #[arg(long, value_name = "DIR", default_value = DIR)]
     dir: PathBuf,
@@ -62,24 +68,44 @@ pub async fn run(args: &JoinArgs) -> Result<(), String> {
     let file = args.dir.join("agent.toml");
     if file.exists() {
         outln!(
-            "{} already exists and was not changed: it must contain node = \"{node}\" and schedulers = {}",
+            "{} already exists and was not changed: it must contain node = \"{node}\" and schedulers = {}{}",
             file.display(),
-            join::list(&answer.schedulers)
+            join::list(&answer.schedulers),
+            if args.no_jobs {
+                ", and accept_jobs = false"
+            } else {
+                ""
+            }
         );
     } else {
-        let text = agent_toml(&node, &answer.schedulers);
+        let mut text = agent_toml(&node, &answer.schedulers);
+        if args.no_jobs {
+            text.push_str("# A login node.\naccept_jobs = false\n");
+        } else if args.dir == Path::new(DIR) && Path::new(SYSTEMCTL).exists() {
+            // An agent in another directory may be a trial, which must not be able to reboot the host.
+            text.push_str(&format!(
+                "# Run by `trainyard node reboot`.\nreboot_command = [\"{SYSTEMCTL}\", \"reboot\"]\n"
+            ));
+        }
         atomic_file::replace_durably(&file, text.as_bytes(), 0o644)
             .map_err(|error| format!("cannot write {}: {error}", file.display()))?;
     }
-    let helper = Helper::new(PathBuf::from(PROGRAM), Duration::from_secs(30));
-    outln!(
-        "this host is node {node} and offers {}",
-        inventory::summary(&helper).await
-    );
-    if args.dir == Path::new(DIR) && join::start_unit(UNIT) {
+    publish(&args.dir, &file, &answer)?;
+    let check = if args.no_jobs {
         outln!(
-            "{UNIT} is running and will start at boot; check the node with `trainyard node list`"
+            "this host is login node {node}; its users can sign in once an administrator has run `trainyard trusted-host add -n {node}`"
         );
+        ""
+    } else {
+        let helper = Helper::new(PathBuf::from(PROGRAM), Duration::from_secs(30));
+        outln!(
+            "this host is node {node} and offers {}",
+            inventory::summary(&helper).await
+        );
+        "; check the node with `trainyard node list`"
+    };
+    if args.dir == Path::new(DIR) && join::start_unit(UNIT) {
+        outln!("{UNIT} is running and will start at boot{check}");
     } else {
         outln!(
             "start the agent with: trainyard-agent run --config {}",
@@ -87,4 +113,24 @@ pub async fn run(args: &JoinArgs) -> Result<(), String> {
         );
     }
     Ok(())
+}
+
+/// Writes the client configuration for the host's users: into `/etc/trainyard`, or into a directory that was chosen with `--dir`.
+fn publish(dir: &Path, settings: &Path, joined: &JoinGroupResponse) -> Result<(), String> {
+    // The agent reports what is wrong with existing settings when it starts.
+    let Ok(config) = Settings::read(settings).and_then(Settings::finish) else {
+        return Ok(());
+    };
+    let dir = match dir == Path::new(DIR) {
+        true => Path::new(site_file::DIR),
+        false => dir,
+    };
+    let written = site_file::open_directory(dir).and_then(|()| {
+        let data = std::path::absolute(&config.data_dir)?;
+        write_site_file(dir, &joined.schedulers, &joined.authority, data)
+    });
+    written.map_err(|error| {
+        let file = dir.join(site_file::FILE);
+        format!("cannot write {}: {error}", file.display())
+    })
 }

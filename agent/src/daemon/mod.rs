@@ -8,6 +8,7 @@ mod data_dir;
 mod error;
 pub mod join;
 pub mod leftovers;
+mod login_node;
 pub mod monitoring;
 mod prepare;
 mod registration;
@@ -27,6 +28,7 @@ use tracing::{info, warn};
 use trainyard_proto::v1::Hello;
 use trainyard_proto::v1::node_file_service_server::NodeFileServiceServer;
 use trainyard_proto::v1::node_inside_service_server::NodeInsideServiceServer;
+use trainyard_proto::v1::node_maintenance_service_server::NodeMaintenanceServiceServer;
 use trainyard_proto::v1::node_metrics_service_server::NodeMetricsServiceServer;
 use trainyard_proto::v1::node_task_service_server::NodeTaskServiceServer;
 use trainyard_shared::client::renewal;
@@ -43,9 +45,11 @@ use crate::node::{health, hooks, metrics};
 use crate::os::{clock, network, systemd};
 use crate::rpc::exec::InsideService;
 use crate::rpc::logs::Files;
+use crate::rpc::maintenance::Maintenance;
 use crate::rpc::remote_run::service::TaskService;
 use crate::session::lease::Lease;
 use crate::session::{self, Context, TermFile};
+use crate::sign_in;
 use crate::storage::nfs_server::{self, Exports};
 use crate::supervisor::{Limits, Supervisor};
 
@@ -69,6 +73,9 @@ const FREE_PART: u64 = 20;
 /// See [`DaemonError`].
 pub async fn run(config: Config, read: reload::Read) -> Result<StopSignal, DaemonError> {
     let changed = Reload::listen()?;
+    if !config.accept_jobs {
+        return login_node::run(config, changed, read).await;
+    }
     let node = prepare(&config).await?;
     let (tls, host) = (node.tls.clone(), Arc::clone(&node.host));
     spawn::spawn(reload::follow(changed, config.clone(), read, tls, host));
@@ -77,6 +84,14 @@ pub async fn run(config: Config, read: reload::Read) -> Result<StopSignal, Daemo
     let (servers, wanted) = (config.schedulers.clone(), node.trusted.renewal());
     spawn::spawn(renewal::keep(tls, dir, servers, wanted));
     metrics::sampler::start(&node.host, config.metrics_interval);
+    let parts = sign_in::Parts {
+        dirs: node.host.dirs.clone(),
+        helper: node.host.helper.clone(),
+        tls: node.tls.clone(),
+        trusted: Arc::clone(&node.trusted),
+        observed: node.host.observed.clone(),
+    };
+    sign_in::start(&config, parts);
     let recovered = recover(&config, &node).await?;
     hooks::start(&node.host);
     serve(config, node, recovered).await
@@ -262,6 +277,7 @@ async fn start_services(
         Err(_) => true,
     });
     let cluster_id = identity.cluster_id().to_owned();
+    let maintenance = Maintenance::new(host, cluster_id.clone(), config);
     let inside = InsideService::new(Arc::clone(host), cluster_id, config.allow_node_exec);
     let serving = spawn::spawn(
         http2::server(tonic::transport::Server::builder())
@@ -271,6 +287,7 @@ async fn start_services(
             .layer(status_size::layer())
             .add_service(NodeFileServiceServer::new(files))
             .add_service(NodeInsideServiceServer::new(inside))
+            .add_service(NodeMaintenanceServiceServer::new(maintenance))
             .add_service(NodeMetricsServiceServer::new(metrics))
             .add_service(NodeTaskServiceServer::new(tasks))
             .serve_with_incoming(incoming),

@@ -142,6 +142,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         traces: traces.ratio(),
         site: Site {
             environment: config.environment.clone(),
+            job_socket: config.job_credentials.then(|| dirs.job_socket()),
             cpus: std::thread::available_parallelism().map_or(0, usize::from),
         },
     };
@@ -160,6 +161,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         can_export: export_program.is_some(),
     });
     inventory.isolation_gaps = isolation_gaps;
+    inventory.image_keep_days = config.image_keep_days;
     spawn::spawn(async {
         for shortcoming in systemd::shortcomings().await {
             warn!("{shortcoming}");
@@ -279,7 +281,7 @@ async fn own_address(config: &Config) -> Result<String, DaemonError> {
     }
 }
 
-fn lock(dirs: &Dirs) -> Result<Flock<File>, DaemonError> {
+pub(super) fn lock(dirs: &Dirs) -> Result<Flock<File>, DaemonError> {
     let path = dirs.data.join("lock");
     let file = File::options()
         .write(true)

@@ -69,6 +69,7 @@ impl Registration {
         hello.node_class = self
             .hello(Gpus::Found(withheld::for_class(offer)))
             .node_class;
+        hello.inventory.get_or_insert_default().driver_version = offer.driver_version.clone();
         hello.inventory.get_or_insert_default().withheld_gpus = withheld::listed(offer);
         hello
     }

@@ -57,6 +57,7 @@ fn take(host: &Host, old: &Config, new: &Config, certificate: Result<bool, TlsEr
     let hooks = [
         (before.prolog != now.prolog).then_some("prolog"),
         (before.epilog != now.epilog).then_some("epilog"),
+        (before.reboot != now.reboot).then_some("reboot_command"),
         (before.deadline != now.deadline).then_some("hook_deadline_s"),
         (before.required_mounts != now.required_mounts).then_some("required_mounts"),
     ];
@@ -94,6 +95,8 @@ fn waiting(old: &Config, new: &Config) -> Vec<&'static str> {
         "labels": labels,
         "task_user": task_user,
         "task_users": task_users,
+        "accept_jobs": accept_jobs,
+        "job_credentials": job_credentials,
         "job_users": job_users,
         "private_shm": private_shm,
         "private_tmp": private_tmp,
@@ -112,6 +115,7 @@ fn waiting(old: &Config, new: &Config) -> Vec<&'static str> {
         "numa_binding": numa_binding,
         "spool_keep_mib": spool_keep_bytes,
         "work_keep_mib": work_keep_bytes,
+        "image_keep_days": image_keep_days,
     };
     differing.into_iter().flatten().collect()
 }

@@ -8,4 +8,5 @@ pub mod host;
 pub mod inventory;
 pub mod metrics;
 pub(crate) mod progress;
+pub(crate) mod reboot;
 pub mod setup;

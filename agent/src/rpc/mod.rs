@@ -3,5 +3,6 @@
 pub(crate) mod callers;
 pub mod exec;
 pub mod logs;
+pub(crate) mod maintenance;
 pub(crate) mod permits;
 pub mod remote_run;

@@ -96,6 +96,8 @@ struct NodeWideState {
     exports: Vec<ExportStatus>,
     /// By who found them.
     conditions: BTreeMap<String, Vec<NodeCondition>>,
+    /// The finders that have reported at least once.
+    finders: BTreeSet<String>,
     /// Whether the schedulers want no more of the node.
     dismissed: bool,
     shut_down: bool,
@@ -326,6 +328,7 @@ impl ObservedState {
     /// Replaces what somebody finds wrong with the host. Without effect if nothing changed.
     pub fn set_conditions(&self, finder: &str, found: Vec<NodeCondition>) {
         let mut of_node = self.of_node();
+        of_node.finders.insert(finder.to_owned());
         let known = of_node
             .conditions
             .get(finder)
@@ -338,6 +341,11 @@ impl ObservedState {
             drop(of_node);
             self.touch();
         }
+    }
+
+    /// Whether this finder has reported its conditions since the agent started.
+    pub(crate) fn has_reported(&self, finder: &str) -> bool {
+        self.of_node().finders.contains(finder)
     }
 
     /// Says that the agent has read whether its node was deleted. Without effect if nothing changed.

@@ -11,8 +11,10 @@ use trainyard_proto::v1::certificate_service_client::CertificateServiceClient;
 use trainyard_proto::v1::cluster_service_client::ClusterServiceClient;
 use trainyard_proto::v1::experiment_service_client::ExperimentServiceClient;
 use trainyard_proto::v1::file_server_service_client::FileServerServiceClient;
+use trainyard_proto::v1::group_service_client::GroupServiceClient;
 use trainyard_proto::v1::inside_service_client::InsideServiceClient;
 use trainyard_proto::v1::job_service_client::JobServiceClient;
+use trainyard_proto::v1::login_service_client::LoginServiceClient;
 use trainyard_proto::v1::member_service_client::MemberServiceClient;
 use trainyard_proto::v1::node_service_client::NodeServiceClient;
 use trainyard_proto::v1::notification_service_client::NotificationServiceClient;
@@ -163,6 +165,8 @@ impl Api {
             reserve_node(ReserveNodeRequest) -> Node;
             unreserve_node(UnreserveNodeRequest) -> Node;
             change_node_hardware(ChangeNodeHardwareRequest) -> Node;
+            reboot_nodes(RebootNodesRequest) -> RebootNodesResponse;
+            cancel_reboots(CancelRebootsRequest) -> CancelRebootsResponse;
             get_node_class(GetNodeClassRequest) -> NodeClass;
             list_node_classes(ListNodeClassesRequest) -> ListNodeClassesResponse;
             create_node_class(CreateNodeClassRequest) -> NodeClass;
@@ -186,6 +190,19 @@ impl Api {
             list_tokens(ListTokensRequest) -> ListTokensResponse;
             list_audit_records(ListAuditRecordsRequest) -> ListAuditRecordsResponse;
             who_am_i(WhoAmIRequest) -> WhoAmIResponse;
+        }
+        GroupServiceClient {
+            list_groups(ListGroupsRequest) -> ListGroupsResponse;
+            grant_group_role(GrantGroupRoleRequest) -> Group;
+            revoke_group_role(RevokeGroupRoleRequest) -> Group;
+            create_trusted_host(CreateTrustedHostRequest) -> TrustedHost;
+            list_trusted_hosts(ListTrustedHostsRequest) -> ListTrustedHostsResponse;
+        }
+        LoginServiceClient {
+            create_invitation(CreateInvitationRequest) -> CreateInvitationResponse;
+            delete_invitations(DeleteInvitationsRequest) -> ();
+            link_user(LinkUserRequest) -> User;
+            get_login_options(GetLoginOptionsRequest) -> LoginOptions;
         }
         NotificationServiceClient {
             create_subscription(CreateSubscriptionRequest) -> CreateSubscriptionResponse;
@@ -222,6 +239,7 @@ impl Api {
         NodeServiceClient: delete_node(DeleteNodeRequest);
         NodeServiceClient: delete_node_class(DeleteNodeClassRequest);
         AccessServiceClient: delete_token(DeleteTokenRequest);
+        GroupServiceClient: delete_trusted_host(DeleteTrustedHostRequest);
         NotificationServiceClient: delete_subscription(DeleteSubscriptionRequest);
         MemberServiceClient: remove_member(RemoveMemberRequest);
     }

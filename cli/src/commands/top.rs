@@ -32,13 +32,18 @@ pub(crate) struct JobTopArgs {
     history: bool,
 }
 
-/// Shows what the nodes that match a filter use.
-pub(crate) async fn nodes(context: &Context, filter: String) -> Result<(), Error> {
+/// Shows the usage of the nodes that match a filter and whose resource names are wanted.
+pub(crate) async fn nodes(
+    context: &Context,
+    filter: String,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Result<(), Error> {
     let request = ListNodeMetricsRequest {
         filter,
         ..ListNodeMetricsRequest::default()
     };
-    let nodes = context.api()?.list_node_metrics(request).await?.nodes;
+    let mut nodes = context.api()?.list_node_metrics(request).await?.nodes;
+    nodes.retain(|it| is_wanted(&it.node));
     context.output().list(&nodes, node_table)
 }
 

@@ -45,6 +45,7 @@ pub use apply::wrong_state;
 pub use explain::queues::MOST_QUEUED_JOBS;
 pub use explain::{census, problems};
 pub use leader::node_tests;
+pub use leader::reboots;
 pub use leader::{clocks, deadlines, fence, identity, load, power, remarks, sessions};
 pub use leader::{stacks, stalls};
 pub use model::goodput;
@@ -54,8 +55,10 @@ pub use model::outcome::{
 };
 pub use model::samples::Samples;
 pub use query::filter;
+pub use query::housekeeping;
 pub use query::job_selection::{SelectedJob, Selection};
 pub use query::lists::{ClustersQuery, JobsQuery, ListCursor, Listed, NodesQuery};
+pub use query::search::{Search, SearchOrder, SearchQuery};
 pub use query::storage::StoragePlace;
 pub use query::usage::Accounts;
 pub use rules::access::certificates::Revocations;

@@ -172,7 +172,7 @@ async fn ask_one(
         })
 }
 
-fn repeatable(status: &Status) -> bool {
+pub(super) fn repeatable(status: &Status) -> bool {
     status.source().is_some()
         || matches!(
             status.code(),
@@ -181,7 +181,7 @@ fn repeatable(status: &Status) -> bool {
 }
 
 /// TLS reports what it does not accept as invalid data.
-fn is_refused_by_tls(error: &(dyn Error + 'static)) -> bool {
+pub(super) fn is_refused_by_tls(error: &(dyn Error + 'static)) -> bool {
     let mut next = Some(error);
     while let Some(error) = next {
         let io = error.downcast_ref::<io::Error>();
@@ -204,7 +204,9 @@ pub fn agent_toml(node: &str, schedulers: &[String]) -> String {
         "# Trainyard agent. Paths are relative to this file.\n\
          node = \"{node}\"\nschedulers = {}\ntls_dir = \"tls\"\ndata_dir = \"{data}\"\n\
          # Jobs run under their users' own accounts where the host has them, each with its own /dev/shm.\n\
-         isolate_jobs = true\n",
+         isolate_jobs = true\n\
+         # Images that the agent pulled are removed when no job has used them for this many days. 0 keeps them.\n\
+         image_keep_days = 30\n",
         list(schedulers)
     );
     if one_host {

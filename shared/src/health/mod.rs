@@ -4,6 +4,7 @@
 //! They must never decide for themselves what is a problem. Pure: the time is a parameter.
 
 mod node;
+pub mod reboot;
 mod schedulers;
 #[cfg(test)]
 mod tests;

@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 use trainyard_proto::v1::{Gpu, JobSpec, Node, WithheldGpu};
 
 use super::gpu_sharing::{WantedGpus, divided};
+use crate::names::host_list::{number, range};
 use crate::names::last_segment;
 
 /// Most labels of a node.
@@ -239,17 +240,6 @@ impl<'a> NodePattern<'a> {
             is_padded && range.contains(&found)
         })
     }
-}
-
-fn number(digits: &str) -> Option<u64> {
-    let is_plain = digits.bytes().all(|byte| byte.is_ascii_digit());
-    digits.parse().ok().filter(|_| is_plain)
-}
-
-fn range(text: &str) -> Option<(RangeInclusive<u64>, usize)> {
-    let (first, last) = text.split_once('-').unwrap_or((text, text));
-    let range = number(first)?..=number(last)?;
-    (!range.is_empty()).then_some((range, first.len()))
 }
 
 /// Splits `a,gpu[1,3]` at the commas outside brackets.

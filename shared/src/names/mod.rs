@@ -161,7 +161,10 @@ macro_rules! name_type {
 }
 
 // Behind the macro, which it uses.
+mod groups;
+pub mod host_list;
 mod people;
+pub use groups::{GroupName, TrustedHostName};
 pub use people::{TokenName, UserName, check_user_id};
 
 name_type!(

@@ -74,6 +74,11 @@ int nvmlInit_v2(void) {
 
 int nvmlShutdown(void) { return SUCCESS; }
 
+int nvmlSystemGetDriverVersion(char *answer, unsigned room) {
+  snprintf(answer, room, "550.54.15");
+  return SUCCESS;
+}
+
 int nvmlDeviceGetCount_v2(unsigned *answer) {
   *answer = count;
   return SUCCESS;

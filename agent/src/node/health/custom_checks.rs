@@ -18,10 +18,14 @@ const OUTPUT_MAX: u64 = 4_096;
 /// Letters of it that are told.
 const MESSAGE_MAX: usize = 200;
 
+/// The name under which a check reports its condition. No other finder has a name like this.
+pub(crate) fn finder(check: &Check) -> String {
+    format!("check {}", check.name)
+}
+
 /// Runs one check for ever, and shows what it finds.
 pub(super) async fn watch(check: Check, observed: ObservedState) {
-    // No other finder has a name like this.
-    let finder = format!("check {}", check.name);
+    let finder = finder(&check);
     let mut before = None;
     loop {
         let found = run(&check).await;

@@ -208,7 +208,12 @@ impl WithheldGpu {
         };
         let advice = match (self.cause, self.expected) {
             (Cause::Missing, false) => {
-                "; another GPU took its place, which you can confirm with `trainyard node accept`"
+                let reason = "it is gone and another GPU took its place, which you can confirm with `trainyard node accept`";
+                let replaced = Self {
+                    reason: reason.to_owned(),
+                    ..self.clone()
+                };
+                return Some(warning(name, replaced.to_string()));
             }
             (Cause::Missing | Cause::Excluded, true) => {
                 "; to continue without it, run `trainyard node accept`"
@@ -264,6 +269,9 @@ pub struct Answer {
     /// What is in the memory of those that work.
     #[serde(default)]
     pub occupancies: Vec<Occupancy>,
+    /// Version of the driver; empty: unknown.
+    #[serde(default)]
+    pub driver_version: String,
 }
 
 impl Answer {
@@ -286,9 +294,15 @@ pub struct Offer {
     /// Those that the node had in an earlier boot, with the indexes that they had then.
     #[serde(default)]
     pub absent: Vec<WithheldGpu>,
+    /// How many GPUs the node had before an operator accepted it with fewer; 0: it never had more.
+    #[serde(default)]
+    pub former_count: usize,
     /// Why CUDA cannot use the NVLink fabric; empty: it can, or there is none.
     #[serde(default)]
     pub fabric_fault: String,
+    /// Version of the driver; empty: unknown.
+    #[serde(default)]
+    pub driver_version: String,
     /// Why the node takes no work; empty: it does.
     #[serde(skip)]
     pub fault: String,
@@ -359,6 +373,7 @@ impl Offer {
         Offer {
             gpus,
             withheld,
+            driver_version: answer.driver_version,
             ..Offer::default()
         }
     }

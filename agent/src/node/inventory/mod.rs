@@ -111,6 +111,8 @@ pub fn collect(options: &Options<'_>) -> Inventory {
         labels: options.labels.clone(),
         isolation_gaps: Vec::new(),
         withheld_gpus: Vec::new(),
+        driver_version: String::new(),
+        image_keep_days: 0,
     }
 }
 

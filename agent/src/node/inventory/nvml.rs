@@ -41,6 +41,14 @@ impl Request for NvmlRequest {
             Err(error) => unanswered(&error, present),
         };
         amd::add_to(&mut answer);
+        if answer.driver_version.is_empty() && !answer.gpus.is_empty() {
+            // The amdgpu driver that is part of the kernel has no version of its own.
+            let mut modules = ["nvidia", "amdgpu"].into_iter();
+            let read =
+                |module| std::fs::read_to_string(format!("/sys/module/{module}/version")).ok();
+            let version = modules.find_map(read).unwrap_or_default();
+            version.trim().clone_into(&mut answer.driver_version);
+        }
         Ok(answer)
     }
 }
@@ -66,7 +74,10 @@ fn unanswered(error: &NvmlError, present: Option<usize>) -> Answer {
 }
 
 fn ask(nvml: &Nvml, count: u32) -> Answer {
-    let mut answer = Answer::default();
+    let mut answer = Answer {
+        driver_version: nvml.sys_driver_version().unwrap_or_default(),
+        ..Answer::default()
+    };
     let mut devices = Vec::new();
     for index in 0..count {
         let mut known = WithheldGpu {

@@ -7,6 +7,7 @@
 mod attributes;
 mod channel;
 mod common;
+mod expire;
 mod list;
 mod pieces;
 mod read;
@@ -139,7 +140,15 @@ fn perform(
     match start.operation {
         Some(Operation::List(list)) => list::list(&storage, root, &path, list.recursive, channel),
         Some(Operation::Read(read)) => read::read(&storage, root, &path, read.offset, channel),
-        Some(Operation::Write(write)) => write::write(&storage, &path, &write, channel),
+        Some(Operation::Write(mut write)) => {
+            if path.starts_with(CONTEXTS) {
+                expire::renew(&storage, &path, &mut write);
+            }
+            write::write(&storage, &path, &write, channel)
+        }
+        Some(Operation::Expire(old)) => {
+            expire::expire(&storage, &path, old.before_seconds, channel)
+        }
         Some(Operation::Delete(delete)) => {
             remove::remove(&storage, &path, delete.recursive, channel)
         }

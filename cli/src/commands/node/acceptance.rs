@@ -12,11 +12,11 @@ use trainyard_proto::v1::{
     TestNodesRequest,
 };
 use trainyard_shared::client::MAX_MESSAGE_BYTES;
-use trainyard_shared::job::hardware::{NodePattern, split_node_list};
 use trainyard_shared::text::{duration, json, plural};
 
+use super::targets::NodesArg;
 use crate::api::Api;
-use crate::args::scope::{cluster_name, node_name, or_only_workspace};
+use crate::args::scope::{cluster_name, or_only_workspace};
 use crate::args::{Format, WorkspaceArg};
 use crate::context::Context;
 use crate::error::{Error, FAILURE};
@@ -32,16 +32,15 @@ const CLEANUP: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]
 pub(crate) struct TestArgs {
-    /// Nodes to test, such as `gpu01 gpu02` or `gpu[01-04]` [default: all nodes]
-    #[arg(short, long, alias = "node", value_name = "NODE", num_args = 1..)]
-    name: Vec<String>,
+    #[command(flatten)]
+    nodes: NodesArg,
     /// Test the nodes of this cluster
-    #[arg(short, long, value_name = "CLUSTER", conflicts_with = "name")]
+    #[arg(short, long, value_name = "CLUSTER", conflicts_with_all = ["name", "filter"])]
     cluster: Option<String>,
     #[command(flatten)]
     workspace: WorkspaceArg,
     /// Test all nodes, which is the default
-    #[arg(long, conflicts_with_all = ["name", "cluster"])]
+    #[arg(long, conflicts_with_all = ["name", "filter", "cluster"])]
     all: bool,
     /// Image for the container check. If it contains PyTorch or nccl-tests, the all-reduce runs in it too
     #[arg(long, value_name = "IMAGE")]
@@ -137,27 +136,9 @@ async fn chosen(context: &Context, api: &Api, args: &TestArgs) -> Result<Vec<Str
         }
         return Ok(cluster.nodes);
     }
-    let mut nodes = Vec::new();
-    for name in args.name.iter().flat_map(|list| split_node_list(list)) {
-        let Some(pattern) = NodePattern::parse(name).filter(|_| name.contains('[')) else {
-            nodes.push(node_name(name)?.to_string());
-            continue;
-        };
-        let (all, before) = (api.all_nodes("").await?, nodes.len());
-        nodes.extend(
-            all.into_iter()
-                .map(|it| it.name)
-                .filter(|it| pattern.matches(last_segment(it))),
-        );
-        if nodes.len() == before {
-            return Err(Error::failure(format!(
-                "no node matches {name}; see `trainyard node list`"
-            )));
-        }
-    }
-    match nodes.is_empty() && !args.name.is_empty() {
-        true => Err(Error::usage("--name is empty; name a node, or use --all")),
-        false => Ok(nodes),
+    match args.nodes.is_empty() {
+        true => Ok(Vec::new()),
+        false => Ok(args.nodes.targets(context).await?.names),
     }
 }
 
@@ -336,10 +317,15 @@ fn summary(report: &NodeTestReport) -> String {
         nodes.map(|it| last_segment(&it.name).to_owned()).collect()
     };
     let all = plural::count(report.nodes.len() as u64, "node");
-    let checks = report.nodes.iter().flat_map(|node| &node.checks);
-    let skipped = checks
-        .filter(|it| it.outcome() == NodeCheckOutcome::Skipped)
-        .count();
+    let count = |outcome| {
+        let checks = report.nodes.iter().flat_map(|node| &node.checks);
+        checks.filter(|it| it.outcome() == outcome).count() as u64
+    };
+    let skipped = count(NodeCheckOutcome::Skipped);
+    let warnings = match count(NodeCheckOutcome::Warning) {
+        0 => String::new(),
+        warnings => format!("; {}", plural::count(warnings, "warning")),
+    };
     let outliers: Vec<&str> = report.outliers.iter().map(|it| last_segment(it)).collect();
     let outliers = match outliers.is_empty() {
         true => String::new(),
@@ -351,10 +337,10 @@ fn summary(report: &NodeTestReport) -> String {
         NodeTestResult::Passed if skipped == 0 => format!("PASSED: {all}"),
         NodeTestResult::Passed => format!(
             "PASSED: {all}, with {} skipped",
-            plural::count(skipped as u64, "check")
+            plural::count(skipped, "check")
         ),
         NodeTestResult::Failed => format!("FAILED: {some}"),
         _ => format!("INCOMPLETE: too much was skipped on {some}"),
     };
-    format!("{outliers}{verdict}\n")
+    format!("{outliers}{verdict}{warnings}\n")
 }

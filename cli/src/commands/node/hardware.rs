@@ -6,8 +6,7 @@ use trainyard_proto::v1::{
     ChangeNodeHardwareRequest, GetNodeRequest, HardwareAction, Node, WithheldGpu, WithheldGpuCause,
 };
 
-use crate::args::scope::node_name;
-use crate::context::Context;
+use crate::api::Api;
 use crate::error::Error;
 use crate::output::text::short;
 
@@ -19,37 +18,36 @@ const ACCEPTABLE: [&str; 3] = ["GpuNotOffered", "GpuReplaced", "InfinibandPortDo
 
 /// Drains or undrains GPUs.
 pub(super) async fn change_gpus(
-    context: &Context,
-    name: &str,
+    api: &Api,
+    name: String,
     action: HardwareAction,
     gpus: &[String],
     reason: &str,
-) -> Result<(), Error> {
+) -> Result<(Node, String), Error> {
     let request = ChangeNodeHardwareRequest {
-        name: node_name(name)?.to_string(),
+        name,
         action: action.into(),
         gpus: gpus.to_vec(),
         reason: reason.to_owned(),
     };
-    let node = context.api()?.change_node_hardware(request).await?;
+    let node = api.change_node_hardware(request).await?;
     let done = match action {
         HardwareAction::DrainGpus => "draining",
         _ => "undrained",
     };
-    let text = |node: &Node| format!("{done} GPU {} of {}\n", gpus.join(", "), node.name);
-    context.output().one(&node, text)
+    let text = format!("{done} GPU {} of {}\n", gpus.join(", "), node.name);
+    Ok((node, text))
 }
 
 /// Accepts the node's hardware, and waits briefly for the agent.
-pub(super) async fn accept(context: &Context, name: &str) -> Result<(), Error> {
-    let (api, name) = (context.api()?, node_name(name)?.to_string());
+pub(super) async fn accept(api: &Api, name: String) -> Result<(Node, String), Error> {
     let request = ChangeNodeHardwareRequest {
         name: name.clone(),
         action: HardwareAction::Accept.into(),
         ..ChangeNodeHardwareRequest::default()
     };
     let mut node = api.change_node_hardware(request).await?;
-    let class = node.node_class.clone();
+    let before = node.clone();
     for _ in 0..ACCEPT_LOOKS {
         if !is_pending(&node) {
             break;
@@ -59,17 +57,44 @@ pub(super) async fn accept(context: &Context, name: &str) -> Result<(), Error> {
     }
     let note = if is_pending(&node) {
         "; its agent has not confirmed that yet, see `trainyard node show`".to_owned()
-    } else if node.node_class == class {
-        String::new()
     } else {
-        format!(
-            "; its class is now {}, so clusters of class {class} no longer take it from the pool",
-            node.node_class
-        )
+        changes(&before, &node)
     };
-    context.output().one(&node, |_| {
-        format!("accepted the hardware of {name}{note}\n")
-    })
+    Ok((node, format!("accepted the hardware of {name}{note}\n")))
+}
+
+/// What accepting the hardware has changed for jobs and clusters, one line for each.
+fn changes(before: &Node, after: &Node) -> String {
+    let count = |node: &Node| {
+        let offered = node.inventory.iter().flat_map(|it| it.gpus.clone());
+        let lacking = withheld(node).filter(|it| it.expected);
+        let lacking = lacking.map(|it| it.gpu.clone().unwrap_or_default());
+        trainyard_shared::job::gpu_sharing::cards(&offered.chain(lacking).collect::<Vec<_>>())
+    };
+    let (had, has) = (count(before), count(after));
+    let mut lines = Vec::new();
+    if has < had {
+        lines.push(format!(
+            "Jobs that take whole nodes start on it again, with {has} of the former {had} GPUs and a warning in their execution log."
+        ));
+    }
+    let (old, new) = (&before.node_class, &after.node_class);
+    if old != new {
+        lines.push(format!(
+            "Its class is now {new}, so clusters of class {old} no longer take it from the pool. To keep the class, set node_class = \
+             \"{old}\" in its agent.toml."
+        ));
+        if !after.cluster.is_empty() {
+            lines.push(format!(
+                "It stays in {} until that cluster releases it.",
+                after.cluster
+            ));
+        }
+    }
+    lines
+        .iter()
+        .flat_map(|line| ["\n", line.as_str()])
+        .collect()
 }
 
 fn withheld(node: &Node) -> impl Iterator<Item = &WithheldGpu> {

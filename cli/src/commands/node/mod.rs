@@ -1,31 +1,35 @@
-//! `trainyard node`: list, show, top, test, drain, undrain, accept, reserve, release, retry, lost, exec, delete, token.
+//! `trainyard node`: list, show, top, test, drain, undrain, accept, reboot, reserve, release, retry, lost, exec, delete, token.
 
 mod acceptance;
+mod drain_wait;
 mod gpu_kinds;
 pub(crate) mod hardware;
+mod reboot;
+mod removal;
 pub(crate) mod reservation;
+mod targets;
 
 use clap::{Args, Subcommand};
 use prost_types::Timestamp;
 use trainyard_proto::v1::{
-    DeleteNodeRequest, ExecStart, GetNodeRequest, Gpu, GpuSource, Inventory, JoinTokenKind,
-    MarkNodeLostRequest, Node, NodeSetupPhase, NodeState, PowerState, RetryNodeRequest,
+    ExecStart, GetNodeRequest, Gpu, GpuSource, Inventory, JoinTokenKind, Node, NodeSetupPhase,
+    NodeState, PowerState, RetryNodeRequest,
 };
 use trainyard_shared::health;
 use trainyard_shared::rpc::redact;
 
-use crate::args::scope::node_name;
-use crate::args::{WaitArg, YesArg};
+use crate::api::Api;
+use crate::args::{Format, OutputFlag};
 use crate::commands::join_token;
 use crate::commands::top;
 use crate::context::Context;
-use crate::error::Error;
-use crate::output::console::{Console, confirm, confirm_delete};
+use crate::error::{Error, INTERRUPTED};
+use crate::output::console::note;
 use crate::output::table::{Details, Table};
 use crate::output::text::{age, bytes, ids, last_segment, now, short, time};
 use crate::remote_exec::{self, ExecTarget, StreamArgs};
-use crate::wait::deletion;
 use reservation::{DrainArgs, ReleaseArgs, ReserveArgs, UndrainArgs};
+use targets::{NodesArg, done};
 
 /// Columns that a narrow terminal can do without, the first ones first.
 const OPTIONAL_COLUMNS: [&str; 4] = ["CLASS", "MEMORY", "CPUS", "NETWORK"];
@@ -33,12 +37,12 @@ const OPTIONAL_COLUMNS: [&str; 4] = ["CLASS", "MEMORY", "CPUS", "NETWORK"];
 /// See the head of this file.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// List the nodes with their state, GPUs, CPUs and memory
-    List(ListArgs),
+    /// List the nodes with their state, GPUs, CPUs and memory. `-o wide` adds the versions of driver, agent and kernel
+    List(NodesArg),
     /// Show the details of a node
-    Show(NameArg),
+    Show(NodesArg),
     /// Show the current CPU, memory and GPU usage of nodes
-    Top(ListArgs),
+    Top(NodesArg),
     /// Test nodes with short jobs: CUDA on each GPU, containers, storage, and all-reduce bandwidth between pairs of nodes
     ///
     /// The nodes can be in the pool, in a cluster, drained or quarantined. Exits with 0 if all nodes passed, 1 if a node failed, and 3 if
@@ -52,41 +56,43 @@ pub(crate) enum Command {
     ///
     /// Jobs that take whole nodes start on the node again, with the GPUs that are left. A class that is derived from the hardware changes
     /// accordingly.
-    Accept(NameArg),
+    Accept(NodesArg),
+    /// Reboot nodes in turn: drain each node, reboot it when its jobs have finished, and undrain it when its checks pass
+    ///
+    /// A node that does not come back or fails its checks stays drained and stops the reboot. The schedulers carry the reboot out, so it
+    /// continues if you interrupt this command. Each agent needs the setting `reboot_command`.
+    Reboot(reboot::RebootArgs),
     /// Reserve a node for a period, for maintenance or for one workspace. Other jobs do not start if they would run into the reservation
     Reserve(ReserveArgs),
     /// Remove reservations from a node
     Release(ReleaseArgs),
     /// Retry the setup of an unusable node, try again to power it on, or offer its GPUs again after a reset
-    Retry(NameArg),
+    Retry(NodesArg),
     /// Declare that an unresponsive node is powered off or its tasks are dead, so that its jobs restart now
     ///
     /// A node that stops responding keeps its jobs until its lease expires, because they may still be running. If you know that they are
     /// not, use this command instead of waiting. If the tasks are in fact still running, the jobs run twice until the lease expires.
-    Lost(ConfirmedNodeArgs),
+    Lost(removal::ConfirmedArgs),
     /// Run a command directly on a node as the agent's user, or open a shell if no command is given. The agent must allow this
     Exec(ExecArgs),
     /// Delete a node: it accepts no new jobs, and is removed when its running jobs have finished
     ///
     /// To move those jobs sooner, use `trainyard node drain --deadline`. To cancel the deletion, use `trainyard node undrain`. The node's
     /// agent does not register again until it is restarted. A lost node is removed immediately.
-    Delete(DeleteArgs),
+    Delete(removal::DeleteArgs),
     /// Manage join tokens, with which new nodes join
     #[command(subcommand)]
     Token(join_token::Command),
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct NameArg {
-    /// Name of the node
-    #[arg(short, long, alias = "node", value_name = "NODE")]
-    name: String,
-}
-
-#[derive(Debug, Args)]
 pub(crate) struct ExecArgs {
-    #[command(flatten)]
-    name: NameArg,
+    /// Name of the node, or a host list such as 'gpu[01-04]' to run the command on one node after another
+    #[arg(short, long, alias = "node", value_name = "NODE")]
+    name: Option<String>,
+    /// Only the nodes that match, such as `state = drained`
+    #[arg(long, value_name = "FILTER")]
+    filter: Option<String>,
     #[command(flatten)]
     streams: StreamArgs,
     /// Program to run and its arguments; a single argument with spaces is a bash command line
@@ -94,99 +100,113 @@ pub(crate) struct ExecArgs {
     command: Vec<String>,
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct ListArgs {
-    /// Show only nodes that match, such as `state = unusable` or `cluster = "workspaces/w/clusters/c"`
-    #[arg(
-        long,
-        value_name = "FILTER",
-        default_value = "",
-        hide_default_value = true
-    )]
-    filter: String,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct ConfirmedNodeArgs {
-    #[command(flatten)]
-    name: NameArg,
-    #[command(flatten)]
-    yes: YesArg,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct DeleteArgs {
-    #[command(flatten)]
-    sure: ConfirmedNodeArgs,
-    #[command(flatten)]
-    wait: WaitArg,
-}
-
 /// Runs the command.
 pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error> {
     match command {
-        Command::List(args) => {
-            let nodes = context.api()?.all_nodes(&args.filter).await?;
-            let width = context.width().unwrap_or(usize::MAX);
-            let table = |nodes: &[Node]| listed(nodes).fit(width, &OPTIONAL_COLUMNS).render();
-            context.output().list(&nodes, table)?;
-        }
+        Command::List(args) => list(context, &args).await.map(|()| 0),
         Command::Show(args) => {
-            let name = node_name(&args.name)?.to_string();
-            let node = context.api()?.get_node(GetNodeRequest { name }).await?;
-            context.output().one(&node, |node| details(node, &now()))?;
+            let targets = args.targets(context).await?;
+            let show = async |api: &Api, name: String| {
+                let gap = if targets.names.first() == Some(&name) {
+                    ""
+                } else {
+                    "\n"
+                };
+                let node = api.get_node(GetNodeRequest { name }).await?;
+                let text = format!("{gap}{}", details(&node, &now()));
+                Ok((node, text))
+            };
+            targets.each(context, show).await
         }
-        Command::Token(command) => {
-            return join_token::run(context, JoinTokenKind::Node, command).await;
+        Command::Token(command) => join_token::run(context, JoinTokenKind::Node, command).await,
+        Command::Test(args) => acceptance::run(context, args).await,
+        Command::Top(args) => usage(context, &args).await.map(|()| 0),
+        Command::Drain(args) => reservation::drain(context, &args).await,
+        Command::Undrain(args) => reservation::undrain(context, &args).await,
+        Command::Accept(args) => {
+            args.targets(context)
+                .await?
+                .each(context, hardware::accept)
+                .await
         }
-        Command::Test(args) => return acceptance::run(context, args).await,
-        Command::Top(args) => top::nodes(context, args.filter).await?,
-        Command::Drain(args) => reservation::drain(context, &args).await?,
-        Command::Undrain(args) => reservation::undrain(context, &args).await?,
-        Command::Accept(args) => hardware::accept(context, &args.name).await?,
-        Command::Reserve(args) => reservation::reserve(context, &args).await?,
-        Command::Release(args) => reservation::release(context, &args).await?,
+        Command::Reboot(args) => reboot::run(context, args).await.map(|()| 0),
+        Command::Reserve(args) => reservation::reserve(context, &args).await,
+        Command::Release(args) => reservation::release(context, &args).await,
         Command::Retry(args) => {
-            let name = node_name(&args.name)?.to_string();
-            let node = context.api()?.retry_node(RetryNodeRequest { name }).await?;
-            context.output().done("retrying", &node)?;
-        }
-        Command::Exec(args) => {
-            let start = ExecStart {
-                node: node_name(&args.name.name)?.to_string(),
-                command: remote_exec::command(args.command),
-                ..ExecStart::default()
+            let retry = async |api: &Api, name: String| {
+                Ok(done(
+                    "retrying",
+                    api.retry_node(RetryNodeRequest { name }).await?,
+                ))
             };
-            return remote_exec::run(&context.api()?, ExecTarget::Node, start, args.streams).await;
+            args.targets(context).await?.each(context, retry).await
         }
-        Command::Lost(args) => {
-            let name = node_name(&args.name.name)?.to_string();
-            let api = context.api()?;
-            let question = format!(
-                "Is the host of {name} powered off, or are its tasks certainly dead? If they are still running, its jobs will run twice."
-            );
-            if !confirm(args.yes.yes, &question)? {
-                return Err(Error::failure(format!("{name} was not changed")));
-            }
-            let node = api.mark_node_lost(MarkNodeLostRequest { name }).await?;
-            context.output().done("lost", &node)?;
+        Command::Exec(args) => exec(context, args).await,
+        Command::Lost(args) => removal::lost(context, &args).await,
+        Command::Delete(args) => removal::delete(context, &args).await,
+    }
+}
+
+async fn list(context: &Context, args: &NodesArg) -> Result<(), Error> {
+    let nodes = args.matching(&context.api()?).await?;
+    if nodes.is_empty() && !args.is_empty() && context.output().format() == Format::Table {
+        note(&args.no_match());
+    }
+    let width = context.width().unwrap_or(usize::MAX);
+    let is_wide = context.global().output == OutputFlag::Wide;
+    let table = |nodes: &[Node]| {
+        listed(nodes, is_wide)
+            .fit(width, &OPTIONAL_COLUMNS)
+            .render()
+    };
+    context.output().list(&nodes, table)
+}
+
+async fn usage(context: &Context, args: &NodesArg) -> Result<(), Error> {
+    if args.is_empty() {
+        return top::nodes(context, String::new(), |_| true).await;
+    }
+    let nodes = args.matching(&context.api()?).await?;
+    if nodes.is_empty() && context.output().format() == Format::Table {
+        note(&args.no_match());
+    }
+    let names: Vec<String> = nodes.into_iter().map(|it| it.name).collect();
+    let filter = match args.filter.clone().filter(|it| !it.trim().is_empty()) {
+        Some(filter) => filter,
+        None => targets::range_filter(&names),
+    };
+    top::nodes(context, filter, |name| names.iter().any(|it| it == name)).await
+}
+
+/// Returns the highest exit status.
+async fn exec(context: &Context, args: ExecArgs) -> Result<u8, Error> {
+    let nodes = NodesArg {
+        name: args.name.into_iter().collect(),
+        filter: args.filter,
+    };
+    let (targets, streams) = (nodes.targets(context).await?, args.streams);
+    if !targets.is_single && (args.command.is_empty() || streams.interactive || streams.tty) {
+        return Err(Error::usage(
+            "a shell, -i and -t need a single node; for several nodes, give a command after --",
+        ));
+    }
+    let (api, mut highest) = (context.api()?, 0);
+    for node in &targets.names {
+        if !targets.is_single {
+            crate::output::write(&format!("==> {} <==\n", last_segment(node)))?;
         }
-        Command::Delete(args) => {
-            let name = node_name(&args.sure.name.name)?;
-            let api = context.api()?;
-            confirm_delete(args.sure.yes.yes, name.as_str())?;
-            let request = DeleteNodeRequest {
-                name: name.to_string(),
-            };
-            api.delete_node(request).await?;
-            if args.wait.no_wait {
-                return Ok(0);
-            }
-            deletion::wait(&api, &name, &mut Console::standard()).await?;
-            context.output().deleted(name.as_str())?;
+        let start = ExecStart {
+            node: node.clone(),
+            command: remote_exec::command(args.command.clone()),
+            ..ExecStart::default()
+        };
+        let status = remote_exec::run(&api, ExecTarget::Node, start, streams).await;
+        highest = highest.max(status.or_else(|error| targets.tolerate(error))?);
+        if highest == INTERRUPTED {
+            break;
         }
     }
-    Ok(0)
+    Ok(highest)
 }
 
 /// State of a node in one word, and what goes with it.
@@ -265,10 +285,10 @@ fn free_gpus(node: &Node) -> String {
 /// What people see of a list; `FREE` are GPUs. The column `NETWORK` is there where any node says where it is, and `LABELS`
 /// where any has labels.
 pub(crate) fn table(nodes: &[Node]) -> String {
-    listed(nodes).render()
+    listed(nodes, false).render()
 }
 
-fn listed(nodes: &[Node]) -> Table {
+fn listed(nodes: &[Node], is_wide: bool) -> Table {
     let is_placed = |node: &Node| {
         let inventory = node.inventory.as_ref();
         inventory.is_some_and(|inventory| !inventory.topology.is_empty())
@@ -281,6 +301,9 @@ fn listed(nodes: &[Node]) -> Table {
     ];
     columns.extend(network.then_some("NETWORK"));
     columns.extend(labels.then_some("LABELS"));
+    if is_wide {
+        columns.extend(["DRIVER", "AGENT", "KERNEL"]);
+    }
     columns.push("REASON");
     let mut table = Table::new(&columns);
     let now = now();
@@ -298,6 +321,13 @@ fn listed(nodes: &[Node]) -> Table {
         ];
         cells.extend(network.then(|| inventory.topology.clone()));
         cells.extend(labels.then(|| inventory.labels.join(",")));
+        if is_wide {
+            cells.extend([
+                inventory.driver_version,
+                node.agent_version.clone(),
+                inventory.kernel,
+            ]);
+        }
         cells.push(health::reason(node, &now));
         table.row(cells);
     }
@@ -351,6 +381,7 @@ fn details(node: &Node, now: &Timestamp) -> String {
             }),
         )
         .add("Last test", acceptance::last_test(node, now))
+        .add("Reboot", reboot::progress(node))
         .add("Power", power(node))
         .add_all(
             "Exports",
@@ -382,6 +413,7 @@ fn details(node: &Node, now: &Timestamp) -> String {
                 format!("{}: {}{memory}{links} ({})", gpu.index, gpu.model, gpu.uuid)
             }),
         )
+        .add("GPU driver", &inventory.driver_version)
         .add_all("GPU sharing", gpu_kinds::sharing(&inventory))
         .add_all("Withheld GPU", hardware::lines(node))
         .add_all("GPU filter", gpu_filter(&inventory))

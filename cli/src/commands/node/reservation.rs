@@ -8,17 +8,18 @@ use trainyard_proto::v1::{
 use trainyard_shared::health::effective_start;
 use trainyard_shared::text::duration;
 
+use super::drain_wait;
 use super::hardware::change_gpus;
-use crate::args::scope::node_name;
+use super::targets::{NodesArg, done};
+use crate::api::Api;
 use crate::context::Context;
 use crate::error::Error;
 use crate::output::text::{last_segment, now, time};
 
 #[derive(Debug, Args)]
 pub(crate) struct DrainArgs {
-    /// Name of the node
-    #[arg(short, long, alias = "node", value_name = "NODE")]
-    name: String,
+    #[command(flatten)]
+    nodes: NodesArg,
     /// Reason, which is shown to users who ask why their job is queued
     #[arg(
         long,
@@ -38,23 +39,27 @@ pub(crate) struct DrainArgs {
         conflicts_with = "deadline"
     )]
     gpu: Vec<String>,
+    /// Wait until no job is running on the nodes
+    #[arg(long, conflicts_with = "gpu")]
+    wait: bool,
+    /// Stop waiting after this time and exit with status 1; the nodes stay drained [default: no limit]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse, requires = "wait")]
+    timeout: Option<Duration>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct UndrainArgs {
-    /// Name of the node
-    #[arg(short, long, alias = "node", value_name = "NODE")]
-    name: String,
-    /// Undrain these GPUs, by index or UUID [default: the node or, if it is not drained, all its drained GPUs]
+    #[command(flatten)]
+    nodes: NodesArg,
+    /// Undrain these GPUs, by index or UUID, instead of the node. Without this option, drained GPUs stay drained
     #[arg(long, value_name = "GPU", value_delimiter = ',')]
     gpu: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ReserveArgs {
-    /// Name of the node
-    #[arg(short, long, alias = "node", value_name = "NODE")]
-    name: String,
+    #[command(flatten)]
+    nodes: NodesArg,
     /// Start time, such as 2031-05-17T08:30:00Z [default: now]
     #[arg(long, value_name = "TIME", value_parser = time_with_offset)]
     from: Option<Timestamp>,
@@ -81,26 +86,16 @@ pub(crate) struct ReserveArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct ReleaseArgs {
-    /// Name of the node
-    #[arg(short, long, alias = "node", value_name = "NODE")]
-    name: String,
+    #[command(flatten)]
+    nodes: NodesArg,
     /// Start time of the reservation to remove [default: remove all]
     #[arg(long, value_name = "TIME", value_parser = time_with_offset)]
     from: Option<Timestamp>,
 }
 
-/// Lets nothing new start on the node.
-pub(crate) async fn drain(context: &Context, args: &DrainArgs) -> Result<(), Error> {
-    if !args.gpu.is_empty() {
-        return change_gpus(
-            context,
-            &args.name,
-            HardwareAction::DrainGpus,
-            &args.gpu,
-            &args.reason,
-        )
-        .await;
-    }
+/// Lets nothing new start on the nodes.
+pub(crate) async fn drain(context: &Context, args: &DrainArgs) -> Result<u8, Error> {
+    let targets = args.nodes.targets(context).await?;
     // For older schedulers, which ignore `deadline_after`.
     let deadline = args.deadline.map(|after| Timestamp {
         seconds: now().seconds.saturating_add(after.seconds),
@@ -111,34 +106,57 @@ pub(crate) async fn drain(context: &Context, args: &DrainArgs) -> Result<(), Err
         deadline,
         ..NodeReservation::default()
     };
-    reserve_node(context, &args.name, reservation, args.deadline, "draining").await
-}
-
-/// Lets jobs start on a drained node again.
-pub(crate) async fn undrain(context: &Context, args: &UndrainArgs) -> Result<(), Error> {
-    let action = HardwareAction::UndrainGpus;
-    if !args.gpu.is_empty() {
-        return change_gpus(context, &args.name, action, &args.gpu, "").await;
-    }
-    let name = node_name(&args.name)?.to_string();
-    let api = context.api()?;
-    let node = api.get_node(GetNodeRequest { name: name.clone() }).await?;
-    let drains = node.reservations.iter().filter(|kept| is_drain(kept));
-    let Some(drain) = drains.min_by_key(|kept| effective_start(kept).seconds) else {
-        let gpus: Vec<String> = node.gpu_drains.iter().map(|it| it.uuid.clone()).collect();
-        if !gpus.is_empty() {
-            return change_gpus(context, &args.name, action, &gpus, "").await;
+    let drain = async |api: &Api, name: String| match args.gpu.is_empty() {
+        true => reserve_node(api, name, &reservation, args.deadline, "draining").await,
+        false => {
+            change_gpus(
+                api,
+                name,
+                HardwareAction::DrainGpus,
+                &args.gpu,
+                &args.reason,
+            )
+            .await
         }
-        return Err(Error::failure(format!("{name} is not drained")));
     };
-    let start_time = drain.start_time;
-    let request = UnreserveNodeRequest { name, start_time };
-    let node = api.unreserve_node(request).await?;
-    context.output().done("undrained", &node)
+    let status = targets.each(context, drain).await?;
+    if args.wait && status == 0 {
+        drain_wait::until_idle(&context.api()?, &targets.names, args.timeout).await?;
+    }
+    Ok(status)
 }
 
-/// Keeps the node for some time.
-pub(crate) async fn reserve(context: &Context, args: &ReserveArgs) -> Result<(), Error> {
+/// Lets jobs start on drained nodes again. In a list, a node that is not drained is no error.
+pub(crate) async fn undrain(context: &Context, args: &UndrainArgs) -> Result<u8, Error> {
+    let targets = args.nodes.targets(context).await?;
+    let action = HardwareAction::UndrainGpus;
+    let undrain = async |api: &Api, name: String| {
+        if !args.gpu.is_empty() {
+            return change_gpus(api, name, action, &args.gpu, "").await;
+        }
+        let node = api.get_node(GetNodeRequest { name: name.clone() }).await?;
+        let drains = node.reservations.iter().filter(|kept| is_drain(kept));
+        if let Some(drain) = drains.min_by_key(|kept| effective_start(kept).seconds) {
+            let start_time = drain.start_time;
+            let request = UnreserveNodeRequest { name, start_time };
+            return Ok(done("undrained", api.unreserve_node(request).await?));
+        }
+        let text = match node.gpu_drains.is_empty() {
+            true => format!("{name} is not drained"),
+            false => {
+                format!("{name} is not drained, but some of its GPUs are; name them with --gpu")
+            }
+        };
+        match targets.is_single {
+            true => Err(Error::failure(text)),
+            false => Ok((node, format!("{text}\n"))),
+        }
+    };
+    targets.each(context, undrain).await
+}
+
+/// Keeps the nodes for some time.
+pub(crate) async fn reserve(context: &Context, args: &ReserveArgs) -> Result<u8, Error> {
     let workspace = match args.workspace.as_str() {
         "" => String::new(),
         full if full.contains('/') => full.to_owned(),
@@ -151,32 +169,43 @@ pub(crate) async fn reserve(context: &Context, args: &ReserveArgs) -> Result<(),
         reason: args.reason.clone(),
         ..NodeReservation::default()
     };
-    reserve_node(context, &args.name, reservation, None, "reserved").await
+    let reserve = async |api: &Api, name: String| {
+        reserve_node(api, name, &reservation, None, "reserved").await
+    };
+    args.nodes
+        .targets(context)
+        .await?
+        .each(context, reserve)
+        .await
 }
 
 /// Takes reservations away.
-pub(crate) async fn release(context: &Context, args: &ReleaseArgs) -> Result<(), Error> {
-    let request = UnreserveNodeRequest {
-        name: node_name(&args.name)?.to_string(),
-        start_time: args.from,
+pub(crate) async fn release(context: &Context, args: &ReleaseArgs) -> Result<u8, Error> {
+    let release = async |api: &Api, name: String| {
+        let start_time = args.from;
+        let request = UnreserveNodeRequest { name, start_time };
+        Ok(done("released", api.unreserve_node(request).await?))
     };
-    let node = context.api()?.unreserve_node(request).await?;
-    context.output().done("released", &node)
+    args.nodes
+        .targets(context)
+        .await?
+        .each(context, release)
+        .await
 }
 
 async fn reserve_node(
-    context: &Context,
-    name: &str,
-    reservation: NodeReservation,
+    api: &Api,
+    name: String,
+    reservation: &NodeReservation,
     deadline_after: Option<Duration>,
     done: &str,
-) -> Result<(), Error> {
+) -> Result<(Node, String), Error> {
     let request = ReserveNodeRequest {
-        name: node_name(name)?.to_string(),
-        reservation: Some(reservation),
+        name,
+        reservation: Some(reservation.clone()),
         deadline_after,
     };
-    let node = context.api()?.reserve_node(request).await?;
+    let node = api.reserve_node(request).await?;
     let deadline = current(&node, &now()).and_then(|kept| kept.deadline);
     let eviction = match deadline_after.and(deadline) {
         Some(at) => format!(
@@ -185,8 +214,8 @@ async fn reserve_node(
         ),
         None => String::new(),
     };
-    let text = |node: &Node| format!("{done} {}{eviction}\n", node.name);
-    context.output().one(&node, text)
+    let text = format!("{done} {}{eviction}\n", node.name);
+    Ok((node, text))
 }
 
 /// Kept from everybody, for nobody knows how long.

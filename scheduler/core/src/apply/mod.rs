@@ -55,7 +55,7 @@ impl State {
                 }
                 Outcome {
                     reply: Ok(reply),
-                    events: self.events(index, &context.changes, made.as_deref()),
+                    events: self.events(index, &context.changes, made.as_deref(), &context.now),
                     changes: context.changes.into_iter().collect(),
                     attempts,
                 }
@@ -115,6 +115,9 @@ impl State {
             Kind::ChangeNodeHardware(c) => self.change_node_hardware(context, c),
             Kind::StartNodeTest(c) => self.start_node_test(context, c),
             Kind::RecordNodeTest(c) => self.record_node_test(context, c),
+            Kind::RebootNodes(c) => self.reboot_nodes(context, c),
+            Kind::AdvanceReboot(c) => self.advance_reboot(context, c),
+            Kind::CancelReboots(c) => self.cancel_reboots(context, c),
             Kind::ReserveNode(c) => self.reserve_node(context, c),
             Kind::UnreserveNode(c) => self.unreserve_node(context, c),
             Kind::UpdateJob(c) => self.update_job(context, c),
@@ -128,7 +131,14 @@ impl State {
             Kind::DeleteUser(c) => self.delete_user(context, c),
             Kind::CreateToken(c) => self.create_token(context, c),
             Kind::DeleteToken(c) => self.delete_token(c),
+            Kind::CreateInvitation(c) => self.create_invitation(context, c),
+            Kind::DeleteInvitations(c) => self.delete_invitations(c),
+            Kind::Login(c) => self.login(context, c),
+            Kind::LinkUser(c) => self.link_user(context, c),
             Kind::ChangeRole(c) => self.change_role(context, c),
+            Kind::ChangeGroupRole(c) => self.change_group_role(context, c),
+            Kind::TrustHost(c) => self.trust_host(context, c),
+            Kind::RecordMemberships(c) => self.record_memberships(context, c),
             Kind::EnforceRoles(c) => self.enforce_roles(context, c),
             Kind::TakeAudit(c) => {
                 self.take_audit(context.index, &context.now, &c.records);

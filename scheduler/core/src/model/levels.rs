@@ -146,10 +146,16 @@ impl Level {
     pub const STALLS: Self = Self(13);
     /// Nodes can be tested with jobs that bypass the queues, and remember the result.
     pub const NODE_TESTS: Self = Self(13);
+    /// Users sign in with invitations and with OpenID Connect.
+    pub const LOGIN: Self = Self(13);
     /// A cluster can warn about jobs whose GPUs are idle, and stop them.
     pub const IDLE_GPUS: Self = Self(13);
     /// The state knows which GPUs a node withholds, single GPUs can be drained, and a node's hardware can be accepted.
     pub const NODE_HARDWARE: Self = Self(13);
+    /// Nodes can be rebooted in turn.
+    pub const REBOOTS: Self = Self(13);
+    /// Groups have roles, trusted hosts identify their users, and jobs have credentials.
+    pub const GROUPS: Self = Self(13);
 
     /// The level of this number; 0, which is what an older release says, is the lowest.
     pub fn new(number: u32) -> Self {
@@ -218,10 +224,18 @@ pub fn level_of(kind: &Kind) -> Level {
         | Kind::WarnOfTimeLimits(_) => Level::NOTIFICATIONS,
         _ if asks_for_notifications(kind) => Level::NOTIFICATIONS,
         Kind::ReportProgress(_) => Level::STALLS,
+        Kind::ChangeGroupRole(_) | Kind::TrustHost(_) | Kind::RecordMemberships(_) => Level::GROUPS,
+        Kind::CreateUser(it) if it.user.as_ref().is_some_and(|it| it.unix_uid > 0) => Level::GROUPS,
+        Kind::UpdateUser(it) if names_any(&it.update_mask, &["unix_uid"]) => Level::GROUPS,
+        Kind::CreateInvitation(_)
+        | Kind::DeleteInvitations(_)
+        | Kind::Login(_)
+        | Kind::LinkUser(_) => Level::LOGIN,
         Kind::UpdateCluster(it) if names_any(&it.update_mask, &STALL_PATHS) => Level::STALLS,
         _ if stalls::has_settings(kind) => Level::STALLS,
         _ if concerns_idle_gpus(kind) => Level::IDLE_GPUS,
         Kind::ChangeNodeHardware(_) => Level::NODE_HARDWARE,
+        Kind::RebootNodes(_) | Kind::AdvanceReboot(_) | Kind::CancelReboots(_) => Level::REBOOTS,
         Kind::RegisterNode(it) if it.hello.as_ref().is_some_and(has_level_13_fields) => {
             Level::NODE_HARDWARE
         }
@@ -385,7 +399,10 @@ pub fn has_level_13_fields(hello: &Hello) -> bool {
     let Some(inventory) = &hello.inventory else {
         return false;
     };
-    gpu_sharing::has_kinds(inventory) || !inventory.withheld_gpus.is_empty()
+    gpu_sharing::has_kinds(inventory)
+        || !inventory.withheld_gpus.is_empty()
+        || !inventory.driver_version.is_empty()
+        || inventory.image_keep_days > 0
 }
 
 /// Removes the fields of [`has_level_13_fields`].
@@ -394,6 +411,8 @@ pub fn strip_level_13_fields(hello: &mut Hello) {
         return;
     };
     inventory.withheld_gpus.clear();
+    inventory.driver_version.clear();
+    inventory.image_keep_days = 0;
     gpu_sharing::remove_kinds(inventory);
 }
 

@@ -4,10 +4,13 @@
 //! This file returns plain pages of resources, and tells whether an agent's report differs from the state.
 
 pub mod filter;
+pub(crate) mod finished_jobs;
 pub(crate) mod history;
+pub mod housekeeping;
 pub(crate) mod job_selection;
 pub(crate) mod job_usage;
 pub(crate) mod lists;
+pub(crate) mod search;
 pub(crate) mod storage;
 pub(crate) mod usage;
 

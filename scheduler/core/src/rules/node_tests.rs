@@ -29,6 +29,8 @@ pub enum Obstacle {
     Silent,
     /// It is joining or leaving a cluster, or cleaning up.
     InTransit,
+    /// A rolling reboot has taken it out of service.
+    Rebooting,
     /// A job runs on it.
     Busy,
     /// Users' jobs are waiting for it. This stops only automatic tests.
@@ -42,6 +44,7 @@ impl Obstacle {
             Self::Offline => "is lost, switched off or deleted",
             Self::Silent => "does not respond",
             Self::InTransit => "is joining or leaving a cluster",
+            Self::Rebooting => "is being rebooted",
             Self::Busy => "is running a job",
             Self::Wanted => "is needed for queued jobs",
         }
@@ -55,7 +58,9 @@ impl State {
         let Some(node) = node.filter(|it| is_live(it) && it.deletion_time.is_none()) else {
             return Some(Obstacle::Offline);
         };
-        if self.is_busy(name) {
+        if health::reboot::is_active(node) {
+            Some(Obstacle::Rebooting)
+        } else if self.is_busy(name) {
             Some(Obstacle::Busy)
         } else if node.leaving || matches!(node.state(), NodeState::Preparing | NodeState::Cleaning)
         {

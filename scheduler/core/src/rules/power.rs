@@ -1,6 +1,7 @@
 //! Decides whether a node may be powered off.
 
 use trainyard_proto::v1::{Node, NodeState, file_server};
+use trainyard_shared::health::reboot;
 use trainyard_shared::names::last_segment;
 
 use crate::state::State;
@@ -11,6 +12,7 @@ pub(crate) fn may_stop(state: &State, node: &Node) -> bool {
         && node.state() == NodeState::Ready
         && !state.indexes.holdings.contains_key(&node.name)
         && !serves_files(state, node)
+        && !reboot::is_active(node)
 }
 
 fn serves_files(state: &State, node: &Node) -> bool {

@@ -13,13 +13,14 @@ use prost_types::Timestamp;
 use trainyard_proto::store::v1::{CreateJoinToken, KeptJoinToken};
 use trainyard_proto::v1::{JoinGroupRequest, JoinToken as Token, JoinTokenKind, PortableSettings};
 use trainyard_replication::store::data_dir;
-use trainyard_shared::client::ConfigFile;
 use trainyard_shared::client::join::{self, JoinError, client_toml, list, what_to_keep};
+use trainyard_shared::client::{ConfigFile, site_file};
 use trainyard_shared::outln;
 use trainyard_shared::tls::{Authority, JoinToken, Role, Site, write_key};
 
 use crate::admin::init::{InitError, create_private_dir, new_authority, save_identity, write};
 use crate::admin::settings_transfer::{self, ADMINISTRATOR};
+use crate::config::housekeeping::NEW_SITE;
 use crate::config::{check_address, listen_at};
 use crate::leader::loops::FIRST_TOKENS;
 use crate::pki::secrets::{KEY_FILE, new_key};
@@ -164,7 +165,7 @@ pub fn init_host(place: &HostArgs, site: Option<&Site>) -> Result<(), InitError>
         std::slice::from_ref(&address),
     )?;
     let settings = format!(
-        "{}restrict_local_metrics = true\nadministrators = [\"{ADMINISTRATOR}\"]\n\n[[members]]\nid = 1\naddress = \"{address}\"\n",
+        "{}{NEW_SITE}restrict_local_metrics = true\nadministrators = [\"{ADMINISTRATOR}\"]\n\n[[members]]\nid = 1\naddress = \"{address}\"\n",
         place.settings(1, &address)
     );
     // The last one: a scheduler that is half made does not start.
@@ -226,6 +227,12 @@ pub(crate) fn create_client_files(
     create_private_dir(dir)?;
     save_identity(authority, &Role::Client(name.to_owned()), dir)?;
     write(&file, &client_toml(schedulers))?;
+    if place.is_default() {
+        let site = Path::new(site_file::DIR);
+        site_file::open_directory(site)
+            .and_then(|()| site_file::write(site, schedulers, authority.certificate(), None))
+            .map_err(unwritable(site))?;
+    }
     Ok(format!(
         "the `trainyard` command acts as the administrator {name}, using {}",
         file.display()

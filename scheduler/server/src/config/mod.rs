@@ -6,8 +6,10 @@ mod address;
 mod administrators;
 mod batchai;
 mod error;
+pub(crate) mod housekeeping;
 mod http;
 mod lease;
+pub mod login;
 mod members;
 pub mod node_test;
 mod notifications;
@@ -31,6 +33,7 @@ pub(crate) use address::listen_at;
 pub use batchai::BatchAiConfig;
 pub use error::ConfigError;
 use error::{ErrorAt, ErrorList, explain};
+pub use housekeeping::Housekeeping;
 pub use http::{HttpConfig, is_loopback};
 use members::{check_join, check_members};
 pub use notifications::{NotificationsConfig, SmtpTls};
@@ -63,6 +66,8 @@ pub struct Config {
     pub stop_grace_ms: u64,
     /// Directory for what retention removes; made when it is needed.
     pub export_dir: PathBuf,
+    /// When old contexts and exports are removed.
+    pub housekeeping: Housekeeping,
     /// Days for which records of usage are kept.
     pub usage_retention_days: u32,
     /// How long a new workspace keeps finished jobs unless it says so itself.
@@ -79,6 +84,8 @@ pub struct Config {
     pub traces: Option<TraceSettings>,
     /// Where notifications may go.
     pub notifications: NotificationsConfig,
+    /// How users get and keep API tokens.
+    pub login: login::LoginConfig,
     /// Names of clients who are administrators whatever the log says. Roles count as soon as one is named.
     pub administrators: Vec<String>,
     /// Whether programs on this host need the metrics token too, unless they run as root or as the scheduler's account. It is not in
@@ -204,6 +211,9 @@ struct File {
     limits: Option<Spanned<LimitsConfig>>,
     stop_grace_ms: Option<Spanned<u64>>,
     export_dir: Option<PathBuf>,
+    context_keep_days: Option<Spanned<u32>>,
+    export_keep_days: Option<Spanned<u32>>,
+    audit_keep_days: Option<Spanned<u32>>,
     usage_retention_days: Option<Spanned<u32>>,
     keep_jobs_for: Option<Spanned<String>>,
     keep_jobs: Option<u32>,
@@ -212,6 +222,8 @@ struct File {
     http: Option<Spanned<http::FileHttp>>,
     traces: Option<Spanned<TraceTable>>,
     notifications: Option<Spanned<NotificationsConfig>>,
+    max_token_lifetime: Option<Spanned<String>>,
+    oidc: Option<Spanned<login::OidcConfig>>,
     #[serde(default)]
     administrators: Vec<Spanned<String>>,
     #[serde(default)]
@@ -350,6 +362,15 @@ impl Config {
                 *days.get_ref()
             }
         };
+        let mut days = |key: &str, value: &Option<Spanned<u32>>| {
+            let checked = housekeeping::days(key, value.as_ref(), &at);
+            wrong.unless(checked).flatten()
+        };
+        let housekeeping = Housekeeping {
+            context_days: days("context_keep_days", &file.context_keep_days),
+            export_days: days("export_keep_days", &file.export_keep_days),
+            audit_days: days("audit_keep_days", &file.audit_keep_days),
+        };
         let base = path.parent().unwrap_or_else(|| Path::new(""));
         let kept = retention::check(file.keep_jobs_for.as_ref(), file.keep_jobs, &at);
         let retention = wrong.unless(kept);
@@ -358,6 +379,8 @@ impl Config {
         let traces = wrong.unless(traces::check(file.traces.as_ref(), base, &at));
         let notifications =
             wrong.unless(notifications::check(file.notifications.as_ref(), base, &at));
+        let max_lifetime = file.max_token_lifetime.as_ref();
+        let login = wrong.unless(login::check(max_lifetime, file.oidc.as_ref(), base, &at));
         let administrators = wrong.unless(administrators::check(&file.administrators, &at));
         let node_test = wrong.unless(node_test::check(file.node_test, &at));
         let batchai = wrong.unless(batchai::check(file.batchai, &at));
@@ -408,6 +431,7 @@ impl Config {
             limits,
             stop_grace_ms,
             export_dir,
+            housekeeping,
             usage_retention_days,
             node_test: node_test.unwrap_or_default(),
             administrators,
@@ -419,6 +443,7 @@ impl Config {
             traces,
             batchai,
             notifications: notifications.unwrap_or_default(),
+            login: login.unwrap_or_default(),
             log: file.log.map_or_else(String::new, Spanned::into_inner),
             feature_level: overrides.feature_level.map_or(Level::NEWEST, Level::new),
             source: Source {

@@ -2,5 +2,6 @@
 
 pub(crate) mod error;
 pub mod join;
+pub mod old_exports;
 pub mod reload;
 pub mod run;

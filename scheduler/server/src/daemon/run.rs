@@ -62,8 +62,8 @@ use crate::services::backup::Backups;
 use crate::services::inside::{Inside, Storages};
 use crate::services::watch::stream::Watches;
 use crate::services::{
-    Accesses, Certificates, Clusters, Experiments, FileServers, Jobs, Members, Nodes, Usages,
-    Workspaces,
+    Accesses, Certificates, Clusters, Experiments, FileServers, Groups, Jobs, Members, Nodes,
+    Usages, Vouching, Workspaces,
 };
 
 /// Largest message of an agent: a whole view.
@@ -207,11 +207,13 @@ impl Daemon {
             meters: Meters::new(&config.data_dir),
             traces: traces::start(&config).map_err(RunError::Traces)?,
             notifier: Notifier::new(&config.notifications).map_err(RunError::Notifications)?,
+            logins: crate::login::Logins::new(&config.login).map_err(RunError::Login)?,
             secrets: secrets.unwrap_or_default(),
             audit: AuditBuffer::default(),
             stopping: CancellationToken::new(),
             clock: Clock::default(),
             clocks: Clocks::default(),
+            dashboard_url: std::sync::OnceLock::new(),
             starting: tokio::sync::Mutex::default(),
             config,
         });
@@ -225,6 +227,7 @@ impl Daemon {
         let reports = spawn::spawn(auth::audit::report::run(Arc::clone(&context)));
         let drain = CancellationToken::new();
         spawn::spawn(certificates::run(Arc::clone(&context)));
+        spawn::spawn(super::old_exports::run(Arc::clone(&context)));
         spawn::spawn(authority::follow(Arc::clone(&context)));
         let open = context.connections.clone();
         let (incoming, listening) = connections::accept(listener, max_connections(), open);
@@ -406,6 +409,9 @@ fn serve(
         proto::experiment_service_server::ExperimentServiceServer::new(Experiments(shared()));
     let nodes = proto::node_service_server::NodeServiceServer::new(Nodes(shared()));
     let usages = proto::usage_service_server::UsageServiceServer::new(Usages(shared()));
+    let summaries = proto::summary_service_server::SummaryServiceServer::new(
+        crate::services::Summaries(shared()),
+    );
     let members = proto::member_service_server::MemberServiceServer::new(Members(shared()));
     let backups = proto::backup_service_server::BackupServiceServer::new(Backups::new(shared()));
     let accesses = proto::access_service_server::AccessServiceServer::new(Accesses(shared()));
@@ -413,6 +419,10 @@ fn serve(
         proto::certificate_service_server::CertificateServiceServer::new(Certificates(shared()));
     let subscriptions =
         proto::notification_service_server::NotificationServiceServer::new(Subscriptions(shared()));
+    let logins =
+        proto::login_service_server::LoginServiceServer::new(crate::services::Logins(shared()));
+    let groups = proto::group_service_server::GroupServiceServer::new(Groups(shared()));
+    let vouching = proto::vouch_service_server::VouchServiceServer::new(Vouching(shared()));
     let watches = proto::watch_service_server::WatchServiceServer::new(Watches(shared()));
     let inside = proto::inside_service_server::InsideServiceServer::new(Inside(shared()));
     let storages = proto::storage_service_server::StorageServiceServer::new(Storages(shared()));
@@ -432,10 +442,14 @@ fn serve(
         .add_service(experiments.max_decoding_message_size(MAX_CLIENT_BYTES))
         .add_service(nodes.max_decoding_message_size(MAX_CLIENT_BYTES))
         .add_service(usages.max_decoding_message_size(MAX_CLIENT_BYTES))
+        .add_service(summaries.max_decoding_message_size(MAX_CLIENT_BYTES))
         .add_service(members.max_decoding_message_size(MAX_CLIENT_BYTES))
         .add_service(accesses.max_decoding_message_size(MAX_CLIENT_BYTES))
         .add_service(certificates.max_decoding_message_size(MAX_CLIENT_BYTES))
         .add_service(subscriptions.max_decoding_message_size(MAX_CLIENT_BYTES))
+        .add_service(logins.max_decoding_message_size(MAX_CLIENT_BYTES))
+        .add_service(groups.max_decoding_message_size(MAX_CLIENT_BYTES))
+        .add_service(vouching.max_decoding_message_size(MAX_AGENT_BYTES))
         .add_service(backups)
         .add_service(watches.max_decoding_message_size(MAX_CLIENT_BYTES))
         .add_service(inside.max_decoding_message_size(MAX_CLIENT_BYTES))

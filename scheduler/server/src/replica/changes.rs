@@ -35,6 +35,8 @@ pub struct Changes {
     pub retention: Notify,
     /// A node or a cluster changed: a host may have to be switched on or off.
     pub power: Notify,
+    /// A node changed: a rolling reboot may have been requested.
+    pub reboots: Notify,
     /// A queue of notifications has a new message, or was removed.
     pub notifications: Notify,
     /// The time of a warning before a time limit may have changed.
@@ -113,7 +115,9 @@ impl Changes {
                         bump(topics.jobs.get(name));
                     }
                     Change::Desired(name) => bump(topics.desired.get(name)),
-                    Change::Node(_) => wake.extend([&self.nodes, &self.power, &self.sweep]),
+                    Change::Node(_) => {
+                        wake.extend([&self.nodes, &self.power, &self.sweep, &self.reboots])
+                    }
                     Change::Notifications => wake.push(&self.notifications),
                     Change::TimeLimitWarnings => wake.push(&self.time_limit_warnings),
                     Change::Placement => wake.extend([&self.placement, &self.node_tests]),
@@ -168,6 +172,7 @@ impl Changes {
         for notify in [
             &self.placement,
             &self.nodes,
+            &self.reboots,
             &self.deadlines,
             &self.sweep,
             &self.retention,

@@ -98,11 +98,18 @@ const JOIN: Method = Method {
     need: Need::Nothing,
     at: "",
 };
+/// A step of a sign-in that needs the identity provider, and not the leader.
+const SIGN_ON: Method = Method {
+    answered_by: AnsweredBy::Asked,
+    ..JOIN
+};
 /// How he gets the next one.
 const RENEW: Method = Method {
     callers: Callers::All,
     ..JOIN
 };
+/// An agent asks for a credential. The service checks that the certificate is a node's.
+const VOUCH: Method = RENEW;
 /// A way into a job or a node. The first message names it, so that the service asks for the role. A change of the leader does not disturb it.
 const ENTER: Method = of_clients(AnsweredBy::Asked, RequestClass::Inside);
 /// A stream during which the leader runs jobs on nodes.
@@ -203,6 +210,17 @@ const SERVICES: &[(&str, &[(&str, Method)])] = &[
         ],
     ),
     (
+        "GroupService",
+        &[
+            ("ListGroups", LIST.needs(READER, "")),
+            ("GrantGroupRole", CHANGE.needs(Need::GiveRole, "workspace")),
+            ("RevokeGroupRole", CHANGE.needs(Need::GiveRole, "workspace")),
+            ("CreateTrustedHost", CHANGE),
+            ("ListTrustedHosts", LIST.needs(READER, "")),
+            ("DeleteTrustedHost", CHANGE),
+        ],
+    ),
+    (
         "InsideService",
         &[
             ("ExecJob", ENTER.needs(Need::AnyRole, "")),
@@ -218,6 +236,8 @@ const SERVICES: &[(&str, &[(&str, Method)])] = &[
             ("CreateJobArray", CHANGE.needs(CONTRIBUTOR, "parent")),
             ("GetJob", READ.needs(READER, "name")),
             ("ListJobs", LIST.needs(Need::List, "parent")),
+            ("SearchJobs", LIST.needs(Need::List, "parent")),
+            ("PreviewJob", LIST.needs(CONTRIBUTOR, "parent")),
             ("ExplainJob", LIST.needs(READER, "name")),
             ("WatchJob", WATCH.needs(READER, "name")),
             ("ListJobFiles", FILES.needs(READER, "name")),
@@ -229,6 +249,18 @@ const SERVICES: &[(&str, &[(&str, Method)])] = &[
             // The service checks the rights for each job.
             ("ChangeJobs", CHANGE.needs(Need::List, "parent")),
             ("DeleteJob", CHANGE.needs(Need::DeleteJob, "name")),
+        ],
+    ),
+    (
+        "LoginService",
+        &[
+            ("CreateInvitation", CHANGE),
+            ("DeleteInvitations", CHANGE),
+            ("LinkUser", CHANGE),
+            ("GetLoginOptions", READ.needs(Need::Nothing, "")),
+            ("StartSingleSignOn", SIGN_ON),
+            ("FinishSingleSignOn", SIGN_ON),
+            ("Login", JOIN),
         ],
     ),
     (
@@ -255,6 +287,8 @@ const SERVICES: &[(&str, &[(&str, Method)])] = &[
             ("ReserveNode", CHANGE.needs(OPERATOR, "")),
             ("UnreserveNode", CHANGE.needs(OPERATOR, "")),
             ("ChangeNodeHardware", CHANGE.needs(OPERATOR, "")),
+            ("RebootNodes", CHANGE.needs(OPERATOR, "")),
+            ("CancelReboots", CHANGE.needs(OPERATOR, "")),
             ("MarkNodeLost", CHANGE.needs(OPERATOR, "")),
             ("ListNodeMetrics", FILES.needs(READER, "job")),
             ("GetNodeClass", READ.needs(Need::AnyRole, "")),
@@ -289,6 +323,16 @@ const SERVICES: &[(&str, &[(&str, Method)])] = &[
         ],
     ),
     (
+        "SummaryService",
+        &[
+            ("ListFinishedJobs", LIST.needs(Need::List, "parent")),
+            ("ListRecentEvents", LIST.needs(Need::List, "")),
+            ("GetClusterSchedule", LIST.needs(Need::See, "name")),
+            ("ListQueueLengths", LIST.needs(Need::List, "")),
+            ("ListWorkspaceMembers", LIST.needs(READER, "workspace")),
+        ],
+    ),
+    (
         "UsageService",
         &[
             ("GetQuota", READ.needs(READER, "name")),
@@ -298,6 +342,14 @@ const SERVICES: &[(&str, &[(&str, Method)])] = &[
             ("GetJobUsage", LIST.needs(READER, "name")),
             ("GetUsageHistory", LIST.needs(Need::List, "name")),
             ("ListGpuAllocations", LIST.needs(Need::List, "parent")),
+        ],
+    ),
+    (
+        "VouchService",
+        &[
+            ("VouchForUser", VOUCH),
+            ("VouchForJob", VOUCH),
+            ("SyncAccounts", VOUCH),
         ],
     ),
     ("WatchService", &[("Watch", WATCH.needs(Need::AnyRole, ""))]),
@@ -441,6 +493,7 @@ mod tests {
                 ![
                     "NodeFileService",
                     "NodeInsideService",
+                    "NodeMaintenanceService",
                     "NodeMetricsService",
                     "NodeTaskService",
                 ]
@@ -492,9 +545,12 @@ mod tests {
                 "Transfer",
                 "Reserve",
                 "Unreserve",
+                "RebootNodes",
+                "CancelReboots",
                 "Grant",
                 "Share",
                 "Enforce",
+                "Link",
                 "TestSubscription",
                 "TestNodes",
             ]

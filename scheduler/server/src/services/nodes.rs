@@ -9,17 +9,18 @@ use trainyard_core::{NodesQuery, Refusal, remarks};
 use trainyard_proto::store::v1::{self as store, command::Kind};
 use trainyard_proto::v1::node_service_server::NodeService;
 use trainyard_proto::v1::{
-    ChangeNodeHardwareRequest, CreateNodeClassRequest, DeleteNodeClassRequest, DeleteNodeRequest,
-    GetNodeClassRequest, GetNodeRequest, HardwareAction, ListNodeClassesRequest,
-    ListNodeClassesResponse, ListNodeMetricsRequest, ListNodeMetricsResponse, ListNodesRequest,
-    ListNodesResponse, MarkNodeLostRequest, Node, NodeClass, ReserveNodeRequest, RetryNodeRequest,
+    CancelRebootsRequest, CancelRebootsResponse, ChangeNodeHardwareRequest, CreateNodeClassRequest,
+    DeleteNodeClassRequest, DeleteNodeRequest, GetNodeClassRequest, GetNodeRequest, HardwareAction,
+    ListNodeClassesRequest, ListNodeClassesResponse, ListNodeMetricsRequest,
+    ListNodeMetricsResponse, ListNodesRequest, ListNodesResponse, MarkNodeLostRequest, Node,
+    NodeClass, RebootNodesRequest, RebootNodesResponse, ReserveNodeRequest, RetryNodeRequest,
     TestNodesRequest, UnreserveNodeRequest,
 };
 use trainyard_shared::names::{NodeName, WorkspaceName};
 
 use super::fields::{name, required};
 use super::reply::respond;
-use super::{node_classes, node_metrics, node_tests, resource};
+use super::{node_classes, node_metrics, node_tests, reboots, resource};
 use crate::auth::Reader;
 use crate::context::Context;
 use crate::replica::peers;
@@ -153,6 +154,22 @@ impl NodeService for Nodes {
             reason: request.reason,
         };
         respond(self.0.propose(Kind::ChangeNodeHardware(command)).await?)
+    }
+
+    async fn reboot_nodes(
+        &self,
+        request: Request<RebootNodesRequest>,
+    ) -> Result<Response<RebootNodesResponse>, Status> {
+        let started = reboots::start(&self.0, request.into_inner()).await;
+        started.map(Response::new)
+    }
+
+    async fn cancel_reboots(
+        &self,
+        request: Request<CancelRebootsRequest>,
+    ) -> Result<Response<CancelRebootsResponse>, Status> {
+        let cancelled = reboots::cancel(&self.0, request.into_inner()).await;
+        cancelled.map(Response::new)
     }
 
     type TestNodesStream = node_tests::TestStream;

@@ -511,6 +511,7 @@ fn methods() -> Vec<String> {
             let others = [
                 "NodeFileService",
                 "NodeInsideService",
+                "NodeMaintenanceService",
                 "NodeMetricsService",
                 "NodeTaskService",
                 "PeerService",

@@ -3,12 +3,14 @@
 
 use trainyard_proto::store::v1::{ReserveNode, UnreserveNode};
 use trainyard_proto::v1::{Node, NodeReservation};
+use trainyard_shared::health::reboot;
 
 use crate::apply::context::{Applied, Context, incomplete};
 use crate::model::levels::Level;
 use crate::model::outcome::{Change, Refusal, Reply};
 use crate::model::time;
 use crate::rules::node_reservations::{self, is_drain};
+use crate::rules::reboots::has_drain;
 use crate::state::State;
 
 /// Most reservations of a node.
@@ -135,6 +137,14 @@ impl State {
                     "{name} has no such reservation; run `trainyard node show` to list its reservations"
                 ),
             ));
+        }
+        if reboot::is_active(node) && !has_drain(&left, &context.now) {
+            let remedy = match reboot::is_ordered(node) {
+                true => "wait until `trainyard node reboot --status` shows that it has finished",
+                false => "cancel that with `trainyard node reboot --cancel`",
+            };
+            let text = format!("{name} must stay drained while it is being rebooted; {remedy}");
+            return Err(Refusal::precondition(name, text));
         }
         Ok(self.set_reservations(context, name, left))
     }

@@ -9,8 +9,11 @@
 //! resource does not have matches only `!=`. All errors are found during parsing, with their position; matching cannot fail.
 //!
 //! `cancelled` is not a state of the API, but `state = cancelled` matches the failed jobs that a user cancelled.
-//! Likewise, `state = stalled` matches the running jobs that make no progress.
+//! Likewise, `state = stalled` matches the running jobs that make no progress, `state = idle` those with an idle-GPU warning, and
+//! `state = held` the queued jobs that are on hold.
 
+mod digest;
+mod glob;
 mod parser;
 
 use std::cmp::Ordering;
@@ -21,13 +24,14 @@ use trainyard_proto::v1::{
     SchedulingPriority,
 };
 use trainyard_shared::job::accessors::is_cancelled;
-use trainyard_shared::job::stall;
-use trainyard_shared::names::last_segment;
+use trainyard_shared::names::{ids, last_segment};
 use trainyard_shared::text::short_names::{self, spelled_out};
 
 use crate::model::cause::blamed_node;
+use crate::model::digest::Status;
 use crate::model::job::cluster_of;
 use crate::query::filter::parser::{Reader, at, shorten};
+use crate::rules::node_reservations::is_drain;
 
 /// Longest filter, in bytes.
 const MAX_LENGTH: usize = 4096;
@@ -86,6 +90,12 @@ enum Field {
     Cancelled,
     /// `state`, when it is compared with `stalled`.
     Stalled,
+    /// `state`, when it is compared with `held`.
+    Held,
+    /// `state`, when it is compared with `idle`.
+    Idle,
+    /// `workspace/experiment/job`.
+    Path,
     Cluster,
     ToolType,
     User,
@@ -97,6 +107,12 @@ enum Field {
     BlamedNode,
     NodeClass,
     PowerState,
+    /// `state`, when it is compared with `drained`.
+    Drained,
+    Label,
+    DriverVersion,
+    AgentVersion,
+    Kernel,
     VmSize,
     AllocationState,
     ProvisioningState,
@@ -111,6 +127,8 @@ enum Operator {
     Greater,
     GreaterOrEqual,
     Contains,
+    /// `~`.
+    Matches,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -148,6 +166,7 @@ impl Kind {
                 ("exit_code", Field::ExitCode),
                 ("array", Field::Array),
                 ("blamed_node", Field::BlamedNode),
+                ("path", Field::Path),
             ],
             Self::Node => &[
                 ("name", Field::Name),
@@ -155,6 +174,10 @@ impl Kind {
                 ("cluster", Field::Cluster),
                 ("node_class", Field::NodeClass),
                 ("power_state", Field::PowerState),
+                ("label", Field::Label),
+                ("driver_version", Field::DriverVersion),
+                ("agent_version", Field::AgentVersion),
+                ("kernel", Field::Kernel),
             ],
             Self::Cluster => &[
                 ("name", Field::Name),
@@ -167,10 +190,14 @@ impl Kind {
 
     /// The name that a text means: as it is, or made of the ids that stand for it in tables.
     fn name_of(self, field: Field, text: &str, operator: Operator) -> Result<String, String> {
-        let allowed = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
+        let allowed = |c: char| {
+            c.is_ascii_alphanumeric()
+                || "-_./".contains(c)
+                || operator == Operator::Matches && "*?".contains(c)
+        };
         if let Some(wrong) = text.chars().find(|c| !allowed(*c)) {
             return Err(format!(
-                "a name cannot contain {wrong:?}: names consist of letters, digits, `-`, `_` and `.`; use `:` to match part of a name"
+                "a name cannot contain {wrong:?}: names consist of letters, digits, `-`, `_` and `.`; use `:` to match part of a name, or `~` for a pattern"
             ));
         }
         let collections: &[&str] = match (self, field) {
@@ -323,7 +350,10 @@ impl Filter {
     pub(crate) fn admits(&self, state: ExecutionState) -> bool {
         self.terms.iter().all(|term| match term.field {
             Field::State => term.matches(Actual::Enumeration(state.into())),
-            Field::Stalled => term.operator != Operator::Equal || state == ExecutionState::Running,
+            Field::Stalled | Field::Idle => {
+                term.operator != Operator::Equal || state == ExecutionState::Running
+            }
+            Field::Held => term.operator != Operator::Equal || state == ExecutionState::Queued,
             Field::Cancelled => term.operator != Operator::Equal || state == ExecutionState::Failed,
             _ => true,
         })
@@ -332,11 +362,19 @@ impl Filter {
     /// Whether the job matches.
     pub fn matches_job(&self, job: &Job) -> bool {
         let spec = job.spec.as_ref();
+        let is = |status| Actual::Enumeration((Status::of(job) == status).into());
         self.terms.iter().all(|term| {
+            let path;
             term.matches(match term.field {
+                Field::Path => {
+                    path = ids(&job.name);
+                    Actual::Text(&path)
+                }
                 Field::Name => Actual::Text(&job.name),
                 Field::State => Actual::Enumeration(job.execution_state),
-                Field::Stalled => Actual::Enumeration(stall::of(job).is_some().into()),
+                Field::Stalled => is(Status::Stalled),
+                Field::Held => is(Status::Held),
+                Field::Idle => is(Status::Idle),
                 Field::Cancelled => Actual::Enumeration(is_cancelled(job).into()),
                 Field::Cluster => Actual::Text(cluster_of(job)),
                 Field::ToolType => Actual::Text(&job.tool_type),
@@ -370,8 +408,24 @@ impl Filter {
 
     /// Whether the node matches.
     pub fn matches_node(&self, node: &Node) -> bool {
+        let inventory = node.inventory.as_ref();
         self.terms.iter().all(|term| {
             term.matches(match term.field {
+                Field::Label => {
+                    let mut labels = inventory.iter().flat_map(|it| &it.labels);
+                    let matches = |label: &String| term.matches(Actual::Text(label));
+                    return match term.operator {
+                        Operator::NotEqual => labels.all(matches),
+                        _ => labels.any(matches),
+                    };
+                }
+                Field::Drained => {
+                    let mut all = node.reservations.iter();
+                    Actual::Enumeration(all.any(|it| it.immediate && is_drain(it)).into())
+                }
+                Field::DriverVersion => Actual::Text(inventory.map_or("", |it| &it.driver_version)),
+                Field::AgentVersion => Actual::Text(&node.agent_version),
+                Field::Kernel => Actual::Text(inventory.map_or("", |it| &it.kernel)),
                 Field::Name => Actual::Text(&node.name),
                 Field::State => Actual::Enumeration(node.state),
                 Field::Cluster => Actual::Text(&node.cluster),
@@ -408,11 +462,17 @@ impl Term {
                 if self.operator == Operator::Contains {
                     return name.contains(wanted.as_str());
                 }
+                if self.operator == Operator::Matches {
+                    return glob::matches(wanted, name);
+                }
                 name.cmp(wanted.as_str())
             }
             (Value::Text(wanted), Actual::Text(text)) => {
                 if self.operator == Operator::Contains {
                     return text.contains(wanted.as_str());
+                }
+                if self.operator == Operator::Matches {
+                    return glob::matches(wanted, text);
                 }
                 (*text).cmp(wanted.as_str())
             }
@@ -430,7 +490,7 @@ impl Term {
             Operator::LessOrEqual => order != Ordering::Greater,
             Operator::Greater => order == Ordering::Greater,
             Operator::GreaterOrEqual => order != Ordering::Less,
-            Operator::Contains => false,
+            Operator::Contains | Operator::Matches => false,
         }
     }
 }

@@ -28,7 +28,7 @@ impl<'a> Reader<'a> {
     pub(super) fn word(&mut self) -> &'a str {
         let rest = self.rest();
         let end = rest
-            .find(|c: char| c.is_whitespace() || "\"=!<>:()".contains(c))
+            .find(|c: char| c.is_whitespace() || "\"=!<>:~()".contains(c))
             .unwrap_or(rest.len());
         self.offset += end;
         &rest[..end]
@@ -68,10 +68,15 @@ impl<'a> Reader<'a> {
         let field = match text.to_ascii_lowercase().as_str() {
             CANCELLED | "canceled" if is_job_state => Field::Cancelled,
             "stalled" if is_job_state => Field::Stalled,
+            "drained" if (kind, field) == (Kind::Node, Field::State) => Field::Drained,
+            "held" if is_job_state => Field::Held,
+            "idle" if is_job_state => Field::Idle,
             _ => field,
         };
         let value = match field {
-            Field::Cancelled | Field::Stalled => Value::Enumeration(true.into()),
+            Field::Cancelled | Field::Drained | Field::Stalled | Field::Held | Field::Idle => {
+                Value::Enumeration(true.into())
+            }
             Field::Name | Field::Cluster | Field::BlamedNode => {
                 Value::Name(kind.name_of(field, &text, operator).map_err(error)?)
             }
@@ -105,7 +110,7 @@ impl<'a> Reader<'a> {
         let wrong = match (&value, operator) {
             (Value::Enumeration(_), Operator::Equal | Operator::NotEqual) => None,
             (Value::Enumeration(_), _) => Some("= and !="),
-            (Value::Number(_) | Value::Time(_), Operator::Contains) => {
+            (Value::Number(_) | Value::Time(_), Operator::Contains | Operator::Matches) => {
                 Some("=, !=, <, <=, > and >=")
             }
             _ => None,
@@ -133,6 +138,7 @@ impl<'a> Reader<'a> {
             ("<", Operator::Less),
             (">", Operator::Greater),
             (":", Operator::Contains),
+            ("~", Operator::Matches),
         ] {
             if self.rest().starts_with(text) {
                 self.offset += text.len();
@@ -140,7 +146,7 @@ impl<'a> Reader<'a> {
             }
         }
         Err(self.error(format!(
-            "expected a comparison after {field}: one of =, !=, <, <=, >, >=, :"
+            "expected a comparison after {field}: one of =, !=, <, <=, >, >=, :, ~"
         )))
     }
 

@@ -92,9 +92,18 @@ impl State {
     }
 }
 
-/// What a change of several jobs did, and to which of them. Empty for other commands.
+/// What a change of several jobs did and to which of them, or the new groups of a user. Empty for other commands.
 fn details(command: &Command, reply: &Reply) -> String {
     const NAMED: usize = 20;
+    if let Some(Kind::RecordMemberships(command)) = &command.kind {
+        let memberships = command
+            .updates
+            .iter()
+            .filter_map(|it| it.membership.as_ref());
+        let groups = memberships.flat_map(|it| &it.groups).take(NAMED);
+        let groups: Vec<&str> = groups.map(String::as_str).collect();
+        return format!("groups: [{}]", groups.join(", "));
+    }
     let (Some(Kind::ChangeJobs(command)), Reply::Skipped(skipped)) = (&command.kind, reply) else {
         return String::new();
     };
@@ -188,6 +197,11 @@ fn asked(kind: &Kind) -> Option<(&'static str, &str)> {
         Kind::DeleteNode(c) => ("DeleteNode", &c.name),
         Kind::RetryNode(c) => ("RetryNode", &c.name),
         Kind::ChangeNodeHardware(c) => ("ChangeNodeHardware", &c.name),
+        Kind::RebootNodes(c) => {
+            let first = c.request.as_ref().and_then(|it| it.nodes.first());
+            ("RebootNodes", first.map_or("", String::as_str))
+        }
+        Kind::CancelReboots(c) => ("CancelReboots", c.nodes.first().map_or("", String::as_str)),
         Kind::ReserveNode(c) => ("ReserveNode", &c.node),
         Kind::UnreserveNode(c) => ("UnreserveNode", &c.node),
         Kind::MarkNodesLost(c) => {
@@ -202,12 +216,27 @@ fn asked(kind: &Kind) -> Option<(&'static str, &str)> {
         Kind::DeleteUser(c) => ("DeleteUser", &c.name),
         Kind::ChangeRole(c) if c.revoke => ("RevokeRole", &c.user),
         Kind::ChangeRole(c) => ("GrantRole", &c.user),
+        Kind::ChangeGroupRole(c) if c.revoke => ("RevokeGroupRole", &c.group),
+        Kind::ChangeGroupRole(c) => ("GrantGroupRole", &c.group),
+        Kind::TrustHost(c) if c.revoke => ("DeleteTrustedHost", &c.name),
+        Kind::TrustHost(c) => ("CreateTrustedHost", &c.name),
+        Kind::RecordMemberships(c) => {
+            let first = c.updates.first();
+            ("RecordMemberships", first.map_or("", |it| it.user.as_str()))
+        }
         Kind::EnforceRoles(_) => ("EnforceRoles", ""),
         Kind::CreateToken(c) => {
             let kept = c.token.as_ref().and_then(|kept| kept.token.as_ref());
             ("CreateToken", kept.map_or("", |token| token.name.as_str()))
         }
         Kind::DeleteToken(c) => ("DeleteToken", &c.name),
+        Kind::CreateInvitation(c) => {
+            let user = c.permit.as_ref().map_or("", |it| it.user.as_str());
+            ("CreateInvitation", user)
+        }
+        Kind::DeleteInvitations(c) => ("DeleteInvitations", &c.name),
+        Kind::Login(c) => ("Login", name!(c, token)),
+        Kind::LinkUser(c) => ("LinkUser", &c.user),
         Kind::CreateJoinToken(c) => {
             let kept = c.token.as_ref().and_then(|kept| kept.token.as_ref());
             (
@@ -231,6 +260,7 @@ fn asked(kind: &Kind) -> Option<(&'static str, &str)> {
         | Kind::Sweep(_)
         | Kind::RemoveJobs(_)
         | Kind::SetPower(_)
+        | Kind::AdvanceReboot(_)
         | Kind::StartNodeTest(_)
         | Kind::RecordNodeTest(_)
         | Kind::DropUsage(_)

@@ -3,6 +3,7 @@
 #![allow(unreachable_pub, missing_docs)]
 
 mod agents;
+mod groups;
 mod notifications;
 mod stalls;
 mod wishes;
@@ -152,6 +153,7 @@ impl Chaos {
         self.is_fresh_plan = false;
         let kind = self.kind(step)?;
         let caller = (step.d % 5 == 1 && !self.is_fresh_plan).then(|| store::Caller {
+            job: String::new(),
             user: format!("u{}", step.b % 3),
             address: "10.0.0.1".to_owned(),
         });
@@ -418,6 +420,7 @@ impl Chaos {
             94 => Kind::RetryNode(store::RetryNode {
                 name: format!("nodes/{}", node(a)),
             }),
+            95 if d % 4 == 2 => crate::reboots::random(&self.state, [b, c], [node(a), node(b)]),
             95 if d % 2 == 1 => crate::node_tests::random([a, b, c], [node(a), node(b)]),
             95 => Kind::SetPower(store::SetPower {
                 node: format!("nodes/{}", node(a)),
@@ -425,6 +428,7 @@ impl Chaos {
                 from: i32::from(c % 7),
                 reason: "because".to_owned(),
             }),
+            96 if s.d % 4 == 3 => groups::command(s, self.after(0)),
             96 => people(s, self.after(0), request_id),
             97 if c % 4 == 1 => Kind::StartRecovery(store::StartRecovery { wait_ms: b.into() }),
             97 if c % 4 == 2 => Kind::SetSiteSettings(store::SetSiteSettings {

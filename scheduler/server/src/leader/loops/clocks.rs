@@ -8,7 +8,7 @@ use crate::replica::clock_trust::note;
 use crate::replica::peers;
 
 /// Whether what is too old by this member's clock may be removed.
-pub(super) async fn are_sure(context: &Context) -> bool {
+pub(crate) async fn are_sure(context: &Context) -> bool {
     let others = peers::voters(context);
     let found = if others.is_empty() {
         look_alone(context).await

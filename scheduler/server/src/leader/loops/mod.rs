@@ -5,19 +5,21 @@
 
 mod administrators;
 mod audit;
-mod clocks;
+pub(crate) mod clocks;
 mod confirm;
 mod deadlines;
 mod deletions;
 mod fence;
 mod first_tokens;
 pub(crate) mod history;
+mod housekeeping;
 mod leases;
 mod levels;
 mod node_tests;
 mod notifications;
 mod placement;
 mod power;
+pub(crate) mod reboots;
 pub(crate) mod recovery;
 mod retention;
 mod retry;
@@ -85,6 +87,9 @@ fn all(context: &Arc<Context>, leadership: &Arc<Leadership>) -> Vec<Boxed<()>> {
         boxed(deadlines::run(context(), leadership())),
         boxed(stalls::run(context(), leadership())),
         boxed(node_tests::run(context(), leadership())),
+        boxed(reboots::run(context(), leadership())),
+        boxed(housekeeping::images::run(context())),
+        boxed(housekeeping::contexts::run(context())),
         boxed(deletions::run(context())),
         boxed(notifications::run(context())),
         boxed(notifications::time_limits(context())),

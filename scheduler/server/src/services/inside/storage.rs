@@ -141,6 +141,7 @@ fn name_of(operation: &Operation) -> &'static str {
         Operation::Read(_) => "read",
         Operation::Write(_) | Operation::Join(_) => "write",
         Operation::Delete(_) => "delete",
+        Operation::Expire(_) => "delete if old",
         Operation::Make(_) | Operation::Directory(_) => "create directory",
         Operation::Link(_) => "create link",
         Operation::Blank(_) => "create empty file",

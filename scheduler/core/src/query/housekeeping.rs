@@ -1,0 +1,80 @@
+//! What housekeeping must keep: the images and context archives that jobs need.
+
+use std::collections::BTreeSet;
+use std::ops::Bound::Unbounded;
+
+use trainyard_proto::v1::{ExecutionState, Job};
+
+use crate::model::job::workspace_of;
+use crate::rules::resolve;
+use crate::state::State;
+use crate::state::jobs::Scan;
+use crate::state::nodes::is_live;
+
+/// The directory of a storage that has a directory of context archives for each user.
+pub const CONTEXTS: &str = ".trainyard/contexts";
+
+/// The SHA-256 in the name of a context archive; `None` for any other name.
+pub fn archive_digest(name: &str) -> Option<&str> {
+    let digest = name.strip_suffix(".tar")?;
+    let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+    (digest.len() == 64 && digest.bytes().all(is_digit)).then_some(digest)
+}
+
+/// The archives that a job's preparation reads, as `USER/SHA256.tar`.
+fn archives(job: &Job) -> impl Iterator<Item = &str> {
+    let preparation = job.spec.iter().flat_map(|it| &it.job_preparation);
+    let mentions = preparation.flat_map(|it| it.command_line.split(CONTEXTS).skip(1));
+    mentions.filter_map(|rest| {
+        let rest = rest.strip_prefix('/')?;
+        let path = rest.get(..rest.find('/')? + 1 + 64 + ".tar".len())?;
+        archive_digest(path.split_once('/')?.1).map(|_| path)
+    })
+}
+
+impl State {
+    /// The context archives to keep, as `USER/SHA256.tar`: those of all jobs, except jobs that succeeded before this time. Failed jobs
+    /// count because they can be retried. All workspaces count because they can bind the same directory. Works on a [`State::capture`].
+    pub fn needed_contexts(&self, before_s: i64) -> BTreeSet<String> {
+        let mut needed = BTreeSet::new();
+        for (name, slot) in self.jobs.by_name(Unbounded, Unbounded, Scan::default()) {
+            let Some(job) = slot.job(name) else { continue };
+            let end = job.execution_state_transition_time;
+            if slot.state() != ExecutionState::Succeeded
+                || end.is_none_or(|end| end.seconds >= before_s)
+            {
+                needed.extend(archives(&job).map(str::to_owned));
+            }
+        }
+        needed
+    }
+
+    /// The images of all unfinished jobs. Works on a [`State::capture`].
+    pub fn needed_images(&self) -> BTreeSet<String> {
+        let scan = Scan {
+            only_open: true,
+            descending: false,
+        };
+        let jobs = self.jobs.by_name(Unbounded, Unbounded, scan);
+        jobs.filter_map(|(name, slot)| {
+            let workspace = self.workspaces.get(workspace_of(name))?;
+            resolve::image(workspace, slot.job(name)?.spec.as_ref()?)
+        })
+        .collect()
+    }
+
+    /// The connected nodes that remove unused images: name, address of the agent, and session epoch.
+    pub fn image_removers(&self) -> impl Iterator<Item = (&str, &str, u64)> {
+        let nodes = self
+            .nodes
+            .values()
+            .filter(|node| is_live(node) && node.inventory.iter().any(|it| it.image_keep_days > 0));
+        nodes.map(|it| {
+            (
+                it.name.as_str(),
+                it.agent_address.as_str(),
+                it.session_epoch,
+            )
+        })
+    }
+}

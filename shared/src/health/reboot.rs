@@ -1,0 +1,38 @@
+//! The phases of a node's reboot, as the schedulers and clients group them.
+
+use trainyard_proto::v1::{Node, NodeRebootPhase};
+
+/// The phase of the node's latest reboot.
+#[must_use]
+pub fn phase(node: &Node) -> NodeRebootPhase {
+    node.reboot
+        .as_ref()
+        .map(|it| it.phase())
+        .unwrap_or_default()
+}
+
+/// Whether the reboot can still be cancelled.
+#[must_use]
+pub fn is_before_order(node: &Node) -> bool {
+    use NodeRebootPhase::{Draining, Waiting};
+    matches!(phase(node), Waiting | Draining)
+}
+
+/// Whether the host was ordered to reboot and has not passed or failed its checks yet.
+#[must_use]
+pub fn is_ordered(node: &Node) -> bool {
+    use NodeRebootPhase::{Checking, Rebooting};
+    matches!(phase(node), Rebooting | Checking)
+}
+
+/// Whether the reboot keeps the node out of service now.
+#[must_use]
+pub fn is_active(node: &Node) -> bool {
+    is_ordered(node) || phase(node) == NodeRebootPhase::Draining
+}
+
+/// Whether the node's reboot has not finished.
+#[must_use]
+pub fn is_pending(node: &Node) -> bool {
+    is_before_order(node) || is_ordered(node)
+}

@@ -42,6 +42,15 @@ pub(super) fn grant(host: &Host, assignment: &Assignment, progress: &mut Progres
         replicas: host.gpu_replicas,
     };
     progress.gpu_access = GpuAccess::new(offered, own);
+    let former = offer.as_ref().and_then(|it| it.as_ref());
+    let former = former.map_or(0, |it| it.former_count);
+    if has_whole_node(assignment) && former > offered.len() {
+        progress.gpu_access.notes.push(format!(
+            "warning: the job has this whole node, but only {} of the {former} GPUs that the node once had; an operator has accepted it \
+             without the others",
+            offered.len()
+        ));
+    }
     if let Some(user) = &mut progress.user {
         for group in progress.gpu_access.groups() {
             if !user.credentials.groups.contains(&group) {
@@ -54,6 +63,11 @@ pub(super) fn grant(host: &Host, assignment: &Assignment, progress: &mut Progres
 impl Runner {
     /// Fails the attempt if one of its GPUs was withdrawn after placement: the filter would deny it.
     pub(super) fn check_gpus(&self) -> Step<()> {
+        let occupied = self.host.driver.occupied(held(&self.assignment));
+        if let Some((index, reason)) = occupied.filter(|_| !self.progress.launched) {
+            let error = std::io::Error::other(reason);
+            return Err(Problem::node(&self.assignment, &format!("GPU {index}"), &error).into());
+        }
         let filtered = self.progress.gpus.as_ref().map(JobGpus::indexes);
         let Some(allowed) = filtered.or_else(|| self.progress.gpu_access.order.clone()) else {
             return Ok(());

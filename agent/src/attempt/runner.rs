@@ -151,7 +151,11 @@ impl Runner {
     /// The whole life of the attempt. All but the waits for its tasks is boxed: a future is as large as its largest step, for as long as
     /// the job runs.
     pub(super) async fn run(mut self: Box<Self>) {
-        self.holding = self.host.driver.hold(super::gpus::held(&self.assignment));
+        let gpus = super::gpus::held(&self.assignment);
+        if !self.progress.launched && !self.progress.prepared {
+            Box::pin(self.host.driver.check_before_start(gpus)).await;
+        }
+        self.holding = self.host.driver.hold(gpus);
         // What was only found to be ended takes no further step.
         let ended = self.goal.borrow().stop;
         let walked = if ended { Ok(()) } else { self.walk().await };

@@ -16,6 +16,11 @@ const LAUNCHERS: [&str; 8] = [
     "mpiexec",
 ];
 
+/// Programs that do not run their arguments.
+const MENTIONING: [&str; 11] = [
+    "echo", "printf", "pip", "pip3", "cd", "ls", "cat", "grep", "mkdir", "which", "source",
+];
+
 /// Threads for each process. `None`: the libraries' own default is at least as good. `host_cpus` is 0 if unknown.
 pub(super) fn per_process(assignment: &Assignment, host_cpus: usize) -> Option<usize> {
     let spec = assignment.spec.as_ref()?;
@@ -38,9 +43,7 @@ fn processes(spec: &JobSpec, nodes: usize, gpus: usize) -> Option<usize> {
         });
     }
     if let Some(custom) = &spec.custom_toolkit_settings {
-        let mut words =
-            (custom.command_line).split(|c: char| c.is_whitespace() || "/;&|('\"".contains(c));
-        return match words.any(|word| LAUNCHERS.contains(&word)) {
+        return match runs_launcher(&custom.command_line) {
             true => (gpus > 0).then_some(gpus),
             false => Some(1),
         };
@@ -60,6 +63,22 @@ fn processes(spec: &JobSpec, nodes: usize, gpus: usize) -> Option<usize> {
     ];
     let total = counts.into_iter().flatten().next().unwrap_or(0) as usize;
     Some(total.div_ceil(nodes.max(1)).max(1))
+}
+
+/// Whether a script runs a launcher, as opposed to naming one in a comment, a message or a directory.
+fn runs_launcher(script: &str) -> bool {
+    let commands = script.lines().map(|line| {
+        let is_comment = |(at, _): &(usize, &str)| *at == 0 || line[..*at].ends_with([' ', '\t']);
+        let comment = line.match_indices('#').find(is_comment);
+        &line[..comment.map_or(line.len(), |(at, _)| at)]
+    });
+    let mut commands = commands.flat_map(|line| line.split([';', '&', '|', '(']));
+    commands.any(|command| {
+        let words = command.split(|c: char| c.is_whitespace() || "'\"".contains(c));
+        let names = words.filter_map(|word| word.rsplit('/').next());
+        let mut run = names.take_while(|name| !MENTIONING.contains(name));
+        run.any(|name| LAUNCHERS.contains(&name))
+    })
 }
 
 #[cfg(test)]
@@ -125,5 +144,24 @@ mod tests {
         };
         assert_eq!(threads(mpi, Some(12)), Some(4));
         assert_eq!(threads(command("./train.sh"), None), None);
+    }
+
+    #[test]
+    fn a_launcher_that_is_only_mentioned_does_not_count() {
+        for script in [
+            "python a.py # no torchrun here",
+            "# torchrun a.py\npython a.py",
+            "echo 'without torchrun'; python a.py",
+            "python -m pip install accelerate && python a.py",
+            "python /src/deepspeed/a.py",
+        ] {
+            assert!(!runs_launcher(script), "{script}");
+        }
+        for script in [
+            "echo $#; X=1 exec torchrun a.py",
+            "# start\ncd a && bash -c 'python -m torch.distributed.run a.py'",
+        ] {
+            assert!(runs_launcher(script), "{script}");
+        }
     }
 }

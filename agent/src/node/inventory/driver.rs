@@ -18,6 +18,9 @@ use crate::layout::environment::Environment;
 
 /// Longest that the end of an attempt waits for the driver.
 const CHECK_MAX: Duration = Duration::from_secs(10);
+/// Before an attempt starts, the driver is queried if the GPUs were last seen this long ago. The attempt waits at most this long.
+const FRESH: Duration = Duration::from_secs(5);
+const START_MAX: Duration = Duration::from_secs(2);
 /// Attempts that wait for an answer; more do not wait.
 const CHECKS: usize = 64;
 
@@ -45,6 +48,7 @@ impl Drop for Holding {
                 holdings.now.swap_remove(place);
             }
             holdings.released.insert(*card);
+            holdings.seen = Some(tokio::time::Instant::now());
         }
     }
 }
@@ -88,6 +92,23 @@ impl Driver {
         let (shared, cards) = (&self.0.as_ref()?.shared, cards(gpus));
         shared.holdings().now.extend(&cards);
         Some(Holding(Arc::clone(shared), cards))
+    }
+
+    /// Looks for foreign processes before an attempt holds these GPUs. Jobs in quick succession do not wait for a query.
+    pub async fn check_before_start(&self, gpus: &[u32]) {
+        let seen = self.0.as_ref().and_then(|it| it.shared.holdings().seen);
+        if !gpus.is_empty() && seen.is_some_and(|at| at.elapsed() > FRESH) {
+            let _ = tokio::time::timeout(START_MAX, self.check()).await;
+        }
+    }
+
+    /// The index of the first of these GPUs that a foreign process fills, and the reason.
+    #[must_use]
+    pub fn occupied(&self, gpus: &[u32]) -> Option<(u32, String)> {
+        let (offer, cards) = (self.0.as_ref()?.offer.borrow(), cards(gpus));
+        let withheld = offer.as_ref()?.withheld.iter();
+        let mut occupied = withheld.filter(|it| it.cause == Cause::Occupied);
+        occupied.find_map(|it| Some((it.index.filter(|it| cards.contains(it))?, it.reason.clone())))
     }
 
     /// A sentence about the first of these GPUs on which no job can continue.

@@ -21,6 +21,9 @@ pub(super) struct Memory {
     cards: Vec<Card>,
     /// The most that it had at one time.
     count: usize,
+    /// The most that it had before its hardware was accepted.
+    #[serde(default)]
+    former_count: usize,
     /// GPUs that did not work when the hardware was accepted.
     written_off: Vec<Card>,
     /// The last orders that were carried out.
@@ -107,6 +110,7 @@ impl Memory {
                     |gpu: &&WithheldGpu| matches!(gpu.cause, Cause::Occupied | Cause::Excluded);
                 let broken = offer.withheld.iter().filter(|gpu| !is_well(gpu));
                 self.written_off = broken.filter_map(Card::of).collect();
+                self.former_count = self.former_count.max(self.count);
                 (self.cards, self.count) = (Vec::new(), 0);
             }
         }
@@ -143,6 +147,10 @@ impl Memory {
             self.count = self.count.max(all.len());
         }
         self.count = self.count.max(present.len());
+        if self.count >= self.former_count {
+            self.former_count = 0;
+        }
+        offer.former_count = self.former_count;
         self.learn(&all);
         let is_listed = |card: &&Card| {
             offered

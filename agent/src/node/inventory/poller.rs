@@ -68,6 +68,8 @@ pub(super) struct Holdings {
     pub(super) now: Vec<u32>,
     /// Released since the last query started.
     pub(super) released: BTreeSet<u32>,
+    /// When a query last started, or an attempt last released GPUs.
+    pub(super) seen: Option<Instant>,
 }
 
 impl Shared {
@@ -209,6 +211,7 @@ impl Poller {
     /// Queries the driver once. Returns the pause before the next time, and whether the driver hung.
     async fn ask(&mut self) -> (Duration, bool) {
         self.shared.holdings().released.clear();
+        self.shared.holdings().seen = Some(Instant::now());
         let is_resuming = Instant::now() < self.resuming_until;
         let job_failed = self.shared.job_failed.swap(false, Ordering::Relaxed);
         let is_fresh = |(time, waits): (Instant, bool)| !waits && time.elapsed() < INTERVAL;

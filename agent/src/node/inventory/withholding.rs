@@ -82,10 +82,12 @@ fn fabric_fault(gpu: &FoundGpu) -> Option<String> {
 
 fn fault(gpu: &FoundGpu, evidence: &Evidence<'_>) -> Option<WithheldGpu> {
     let health = gpu.health;
-    let reset = format!(
-        "`nvidia-smi --gpu-reset -i {}`",
-        gpu.number.unwrap_or(gpu.index)
-    );
+    // After a replacement, the driver's number for a GPU can be the node's index of another.
+    let name = match gpu.number.is_none_or(|number| number == gpu.index) {
+        true => gpu.index.to_string(),
+        false => gpu.uuid.clone(),
+    };
+    let reset = format!("`nvidia-smi --gpu-reset -i {name}`");
     let failed = |reason: String| Some(gpu.withheld(Cause::Failed, reason));
     if health.remapping_failed {
         return failed(

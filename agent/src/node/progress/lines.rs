@@ -2,6 +2,8 @@
 //!
 //! A line has a shape, which is its words, and a position, which is its numbers. It shows progress if its shape is new, or if its
 //! position differs from the last ones of that shape. If a line has counters, only they are its position; times never are.
+//!
+//! The numbers of a hardware monitor go up and down. In such a line, only a number that is higher than ever before shows progress.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -19,7 +21,18 @@ const BEFORE_TIME: &str = "elapsed eta time uptime timestamp ts t for after sinc
 const AFTER_TIME: &str = "s ms sec secs second seconds min mins minute minutes h am pm";
 /// Words of lines that a job prints whether or not it works.
 const NOISE: &str = "warn warning userwarning error wait waiting retry retrying reconnecting timeout timed heartbeat alive keepalive \
-                     watchdog still stuck ping tick util utilization utilisation temperature mem memory";
+                     watchdog still stuck ping tick monitor";
+/// Words before a measurement of the hardware.
+const GAUGES: &str = "util utilization utilisation temp temperature power fan clock clocks mem memory ram vram rss swap cpu load";
+/// Units that only a hardware monitor prints, and units of sizes.
+const GAUGE_UNITS: &str = "c w watts mhz ghz rpm";
+const SIZE_UNITS: &str = "k m g kb mb gb tb kib mib gib tib";
+/// A line without words is a monitor's if it has this many numbers, as in the output of `nvidia-smi dmon`.
+const TABLE_COLUMNS: usize = 6;
+/// Most numbers of a monitor's line that are compared.
+const COLUMNS_MAX: usize = 32;
+/// Fewest characters of a hexadecimal identifier.
+const ID_LENGTH: usize = 7;
 
 /// What a line shows, in ascending order.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,27 +51,47 @@ pub(super) enum Shown {
 /// The recent lines of one log.
 #[derive(Debug, Default)]
 pub(super) struct Lines {
-    shapes: BTreeMap<u64, [u64; POSITIONS]>,
+    shapes: BTreeMap<u64, Known>,
+}
+
+/// What is remembered of a shape.
+#[derive(Debug)]
+struct Known {
+    positions: [u64; POSITIONS],
+    highest: Vec<f64>,
 }
 
 impl Lines {
-    pub(super) fn read(&mut self, line: &str) -> Shown {
-        let line = Line::of(line);
+    pub(super) fn read(&mut self, text: &str) -> Shown {
+        if is_dots(text) {
+            return Shown::News;
+        }
+        let line = Line::of(text);
         if self.shapes.len() >= SHAPES_MAX && !self.shapes.contains_key(&line.shape) {
             self.shapes.pop_first();
         }
         let Some(known) = self.shapes.get_mut(&line.shape) else {
-            self.shapes.insert(line.shape, [line.position; POSITIONS]);
+            let known = Known {
+                positions: [line.position; POSITIONS],
+                highest: line.columns,
+            };
+            self.shapes.insert(line.shape, known);
             return Shown::News;
         };
-        if known.contains(&line.position) {
-            return match line.is_noise {
-                true => Shown::Nothing,
-                false => Shown::Repeat,
+        let mut has_risen = false;
+        for (highest, value) in known.highest.iter_mut().zip(line.columns) {
+            has_risen |= value > *highest;
+            *highest = highest.max(value);
+        }
+        if known.positions.contains(&line.position) {
+            return match (has_risen, line.is_background) {
+                (true, _) => Shown::News,
+                (false, true) => Shown::Nothing,
+                (false, false) => Shown::Repeat,
             };
         }
-        known.rotate_right(1);
-        known[0] = line.position;
+        known.positions.rotate_right(1);
+        known.positions[0] = line.position;
         match line.has_step {
             true => Shown::Step,
             false => Shown::News,
@@ -66,33 +99,69 @@ impl Lines {
     }
 }
 
+/// What a line shows that has grown and has not ended yet. `is_alone`: no other line came with it.
+pub(super) fn unfinished(text: &str, is_alone: bool) -> Shown {
+    match is_alone {
+        _ if is_dots(text) => Shown::News,
+        true if Line::of(text).is_background => Shown::Repeat,
+        true => Shown::News,
+        false => Shown::Nothing,
+    }
+}
+
+/// Whether a line has a step that is not zero.
+pub(super) fn is_after_first_step(text: &str) -> bool {
+    let lower = text.to_ascii_lowercase();
+    tokens(&lower).windows(2).any(|pair| {
+        is_among(pair[0], STEPS) && pair[1].starts_with(|c: char| ('1'..='9').contains(&c))
+    })
+}
+
+fn is_dots(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|it| it == b'.')
+}
+
+fn is_among(word: &str, list: &str) -> bool {
+    list.split(' ').any(|it| it == word)
+}
+
 struct Line {
     shape: u64,
     position: u64,
+    /// The numbers of a monitor's line that may be counters.
+    columns: Vec<f64>,
     has_step: bool,
-    is_noise: bool,
+    /// A warning, a heartbeat or a monitor's line.
+    is_background: bool,
 }
 
 impl Line {
     fn of(line: &str) -> Self {
         let lower = line.to_ascii_lowercase();
         let tokens = tokens(&lower);
-        let is_among = |word: &str, list: &str| list.split(' ').any(|it| it == word);
         let is_noise = tokens.iter().any(|word| is_among(word, NOISE));
+        let is_number = |token: &str| token.starts_with(|c: char| c.is_ascii_digit());
+        let is_monitor = is_monitor(&tokens, lower.contains('%'));
         let mut shape = DefaultHasher::new();
-        let (mut steps, mut fractions, mut others) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut steps, mut fractions) = (Vec::new(), Vec::new());
+        let (mut ids, mut others) = (Vec::new(), Vec::new());
         for (index, &token) in tokens.iter().enumerate() {
             let neighbour =
                 |at: Option<usize>| at.and_then(|at| tokens.get(at)).map_or("", |it| it);
             let (before, after) = (neighbour(index.checked_sub(1)), neighbour(Some(index + 1)));
-            let is_number = token.starts_with(|c: char| c.is_ascii_digit());
-            if !is_number
-                || is_among(before, WRITERS) && !is_among(after, "util") && token.len() < 3
+            let has_unit = is_among(after, GAUGE_UNITS) || is_among(after, SIZE_UNITS);
+            if is_id(token) {
+                ids.push(token);
+            } else if !is_number(token)
+                || is_among(before, WRITERS) && after != "util" && !has_unit && token.len() < 3
             {
                 token.hash(&mut shape);
             } else if is_among(before, STEPS) && !token.contains(':') {
                 steps.push(token);
-            } else if is_time(token) || is_among(before, BEFORE_TIME) || is_among(after, AFTER_TIME)
+            } else if is_time(token)
+                || is_among(before, BEFORE_TIME)
+                || is_among(after, AFTER_TIME)
+                || is_monitor && (has_unit || is_among(before, GAUGES))
             {
                 continue;
             } else if token.contains('/') && !after.ends_with('b') {
@@ -101,33 +170,72 @@ impl Line {
                 others.push(token);
             }
         }
-        let has_step = !steps.is_empty();
-        // A warning may count its retries, and a training line may mention memory.
+        let (has_step, has_fraction) = (!steps.is_empty(), !fractions.is_empty());
+        // A warning may count its retries.
         let is_bar = lower.contains("it/s") || lower.contains("s/it");
         if !is_noise || is_bar {
             steps.append(&mut fractions);
         }
-        if !is_noise && steps.is_empty() {
-            steps = others;
+        let mut columns = Vec::new();
+        if !is_noise {
+            steps.append(&mut ids);
+            if is_monitor {
+                let values = others.iter().filter_map(|it| it.parse::<f64>().ok());
+                columns.extend(values.take(COLUMNS_MAX));
+            } else if !has_fraction {
+                // An evaluation counts its samples while the epoch stands still. A number with a point may be a speed.
+                steps.extend(others.iter().filter(|it| !has_step || !it.contains('.')));
+            }
         }
         let mut position = DefaultHasher::new();
         steps.hash(&mut position);
         Self {
             shape: shape.finish(),
             position: position.finish(),
+            columns,
             has_step,
-            is_noise,
+            is_background: is_noise || is_monitor,
         }
     }
 }
 
-/// Words, and numbers with their inner punctuation. Identifiers that mix both, such as addresses and UUIDs, are left out.
+/// Whether a line has measurements of the hardware, or is a row of a table of them.
+fn is_monitor(tokens: &[&str], has_percent: bool) -> bool {
+    let is_number = |token: &str| token.starts_with(|c: char| c.is_ascii_digit());
+    let numbers = tokens.iter().filter(|it| is_number(it)).count();
+    let sizes = tokens.iter().filter(|it| is_among(it, SIZE_UNITS)).count();
+    let is_measurement = |pair: &[&str]| is_number(pair[0]) && is_among(pair[1], GAUGE_UNITS);
+    let is_table =
+        numbers + sizes == tokens.len() && (numbers >= TABLE_COLUMNS || has_percent && sizes > 0);
+    is_table
+        || tokens.iter().any(|word| is_among(word, GAUGES))
+        || tokens.windows(2).any(is_measurement)
+}
+
+/// An address, a hash or a UUID.
+fn is_id(run: &str) -> bool {
+    let is_hex = |c: char| c.is_ascii_hexdigit() || c == '-';
+    // Such as 1e-05.
+    let is_float = run.contains("e-") && run.parse::<f64>().is_ok();
+    run.starts_with("0x")
+        || run.len() >= ID_LENGTH
+            && !is_float
+            && run.chars().all(is_hex)
+            && run.contains(|c: char| c.is_ascii_digit())
+            && run.contains(|c: char| c.is_ascii_alphabetic())
+}
+
+/// Words, identifiers, and numbers with their inner punctuation.
 fn tokens(line: &str) -> Vec<&str> {
     let mut found = Vec::new();
     let is_part = |c: char| c.is_ascii_alphanumeric() || ".:/-".contains(c);
     for run in line.split(|c| !is_part(c)) {
+        let bare = run.trim_matches(|c: char| !c.is_ascii_alphanumeric());
+        if is_id(bare) {
+            found.push(bare);
+            continue;
+        }
         let mut rest = run;
-        let first = found.len();
         while let Some(start) = rest.find(|c: char| c.is_ascii_alphanumeric()) {
             rest = &rest[start..];
             let is_word = rest.starts_with(|c: char| c.is_ascii_alphabetic());
@@ -135,10 +243,6 @@ fn tokens(line: &str) -> Vec<&str> {
             let (token, after) = rest.split_at(end.unwrap_or(rest.len()));
             found.push(token.trim_end_matches(|c: char| !c.is_ascii_alphanumeric()));
             rest = after;
-        }
-        let is_hex = |c: char| c.is_ascii_hexdigit() || "x-".contains(c);
-        if found.len() - first > 2 && run.chars().all(is_hex) || run.starts_with("0x") {
-            found.truncate(first);
         }
     }
     found
@@ -171,6 +275,8 @@ mod tests {
             "{'loss': 0.#, 'epoch': 0.1}",
             "Epoch 3:  #%|###  | #/500 [00:#<01:00, 2.0it/s]",
             "heartbeat step #",
+            "epoch 3 evaluated # samples",
+            "epoch 3: #/500 mem 3GB",
         ] {
             assert_eq!(last(line), Shown::Step, "{line}");
         }
@@ -179,6 +285,12 @@ mod tests {
             "processed # rows",
             "#",
             "saved shard-#.bin",
+            "scored sample 3fa#c09b1e7d",
+            "done: 123e45#-e89b-12d3-a456-426614174000.",
+            "processed # rows, mem 3GB",
+            "writing temp file #",
+            "# 0.5 0.4 0.3 0.2 0.1",
+            "........",
         ] {
             assert_eq!(last(line), Shown::News, "{line}");
         }
@@ -192,6 +304,10 @@ mod tests {
             "still at step 40, elapsed #s",
             "Waiting in store based barrier for rank: 0 (timeout=0:30:#)",
             "gpu util #% mem #00/8000 MB",
+            "gpu temp #C power 3#W",
+            "GPU 0: #°C, 3#.5 W",
+            "cpu #% rss #00 MiB",
+            "heartbeat 3fa#c09b1e7d",
         ] {
             assert_eq!(last(line), Shown::Nothing, "{line}");
         }
@@ -215,5 +331,24 @@ mod tests {
         };
         assert_eq!(round(), Some(Shown::News));
         assert_eq!(round(), Some(Shown::Nothing));
+    }
+
+    #[test]
+    fn numbers_that_go_up_and_down_in_a_monitor_are_no_progress() {
+        for pattern in [
+            "    0   3#    #     -   100    #     0     0",
+            "| N/A   #C    P0   3#W / 400W |  1#MiB / 40960MiB |   #%  Default |",
+            "# %, #00 MiB",
+            "load average: 7.#, 7.#, 6.#",
+        ] {
+            let mut lines = Lines::default();
+            let mut read = |n: u32| lines.read(&pattern.replace('#', &n.to_string()));
+            assert_eq!(read(69), Shown::News);
+            assert_eq!(
+                [61, 64, 62, 68, 65].map(read),
+                [Shown::Nothing; 5],
+                "{pattern}"
+            );
+        }
     }
 }

@@ -3,7 +3,9 @@
 //! Samples are taken only when the leader polls, so an idle agent does nothing. Progress is dated to the sample that shows it, and only
 //! the monotonic clock is used: a late poll or a restart of the agent can delay a stall, but never cause one.
 
+mod files;
 mod lines;
+mod losses;
 mod output;
 mod work;
 
@@ -18,8 +20,10 @@ use trainyard_shared::job::log_metrics::Source;
 
 use crate::os::file::replace;
 use crate::os::processes::{self, Process};
+use crate::process::job_files::tails::Tail;
 use crate::process::shim;
 use crate::supervisor::reconcile::AttemptKey;
+use files::Files;
 use lines::Shown;
 use output::Output;
 
@@ -35,6 +39,8 @@ const HELPER_MS: u64 = 30 * 60_000;
 const DUMP_MS: u64 = 5_000;
 /// How long a job counts as computing after it last did, so that one idle sample does not shorten its timeout.
 const COMPUTING_MS: u64 = 5_000;
+/// For how many samples after the job's last write a change of a file is its own. Other jobs may use the same directory.
+const WRITE_SAMPLES: u8 = 4;
 
 /// The monitors of the attempts that have been polled. Cheap to share.
 #[derive(Debug, Clone, Default)]
@@ -67,6 +73,23 @@ impl Monitors {
         })
     }
 
+    /// Whether to read the attempt's files now. If so, [`Monitors::add_files`] must follow.
+    pub(crate) fn wants_files(&self, key: &AttemptKey) -> bool {
+        self.of(key).try_lock().is_ok_and(|mut it| {
+            // Before the first step, every write counts.
+            let is_quiet = it.pace.has_steps && it.progress_ms != Some(it.sampled_ms);
+            is_quiet && it.recent_writes > 0 && !std::mem::replace(&mut it.is_reading_files, true)
+        })
+    }
+
+    /// Takes the ends of the attempt's files, which count in its next sample. `None`: they could not be read. Blocks.
+    pub(crate) fn add_files(&self, key: &AttemptKey, tails: Option<Vec<Tail>>) {
+        let monitor = self.of(key);
+        let mut monitor = monitor.lock().unwrap_or_else(PoisonError::into_inner);
+        monitor.is_reading_files = false;
+        monitor.has_file_progress = tails.is_some_and(|tails| monitor.files.read(tails));
+    }
+
     /// The tasks are about to write and print on request, which is no progress.
     pub(crate) fn expect_dump(&self, key: &AttemptKey) {
         if let Ok(mut monitor) = self.of(key).try_lock() {
@@ -87,6 +110,11 @@ struct Pace {
 struct Monitor {
     started: Option<Instant>,
     output: Output,
+    files: Files,
+    is_reading_files: bool,
+    has_file_progress: bool,
+    /// Counts down from [`WRITE_SAMPLES`].
+    recent_writes: u8,
     counters: work::Sample,
     /// The processes that existed at the last step.
     trainers: BTreeSet<(i32, u64)>,
@@ -128,6 +156,14 @@ impl Monitor {
                 log_bytes,
                 |process| has_helpers && !self.trainers.contains(process),
             );
+            self.recent_writes = match activity.may_have_written {
+                true => WRITE_SAMPLES,
+                false => self.recent_writes.saturating_sub(1),
+            };
+            let shown = match std::mem::take(&mut self.has_file_progress) {
+                true => shown.max(Shown::News),
+                false => shown,
+            };
             self.note(shown, activity, now_ms);
         }
         if shown == Shown::Step && !pace.has_steps {
@@ -165,8 +201,13 @@ impl Monitor {
                 .computed_ms
                 .is_some_and(|at| now_ms - at < COMPUTING_MS),
             is_interactive,
-            nan_loss: self.output.nan_loss(now_ms).unwrap_or_default().to_owned(),
-            has_loss: self.output.has_loss(),
+            nan_loss: self
+                .output
+                .losses
+                .diverged(now_ms)
+                .unwrap_or_default()
+                .to_owned(),
+            has_loss: !self.output.losses.is_empty(),
         }
     }
 

@@ -7,28 +7,21 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
-use trainyard_proto::v1::PrintedMetric;
-use trainyard_shared::job::log_metrics::{Parser, Source, diverged_loss};
+use trainyard_shared::job::log_metrics::{Parser, Source};
 use trainyard_shared::text::escape::without_terminal_codes;
 
-use super::lines::{Lines, Shown};
+use super::lines::{self, Lines, Shown};
+use super::losses::Losses;
 
 /// Most bytes of one file in one sample, and of all files together.
 const FILE_BYTES: u64 = 64 << 10;
 const SAMPLE_BYTES: u64 = 512 << 10;
-/// A loss has diverged after this many values in a row that are not finite, or when such a value has been its last for this long.
-/// Mixed precision produces single ones.
-const NAN_VALUES: u32 = 3;
-const NAN_MS: u64 = 10_000;
-/// Most losses that are remembered.
-const LOSSES_MAX: usize = 32;
 
 /// The logs of one attempt.
 #[derive(Debug, Default)]
 pub(super) struct Output {
     files: BTreeMap<PathBuf, Log>,
-    /// For each loss: how many of its last values were not finite, and when the first of them was seen.
-    losses: BTreeMap<String, (u32, u64)>,
+    pub(super) losses: Losses,
 }
 
 #[derive(Debug, Default)]
@@ -73,57 +66,23 @@ impl Output {
                 if line.trim().is_empty() {
                     continue;
                 }
-                shown = shown.max(log.lines.read(&line));
+                let of_line = log.lines.read(&line);
+                shown = shown.max(of_line);
                 if line.to_ascii_lowercase().contains("loss") {
-                    for reading in parser.line(&line) {
-                        note_loss(&mut self.losses, reading.name, reading.value, now_ms);
-                    }
+                    let readings = parser.line(&line).into_iter();
+                    let readings = readings.map(|it| (it.name, it.value)).collect();
+                    self.losses.note(&line, readings, of_line, now_ms);
                 }
             }
-            // Such as a row of dots.
-            if end == 0 {
-                shown = shown.max(Shown::Repeat);
-            }
+            let rest = without_terminal_codes(&String::from_utf8_lossy(&block[end..]));
+            shown = shown.max(lines::unfinished(&rest, end == 0));
         }
         (shown, bytes)
-    }
-
-    pub(super) fn has_loss(&self) -> bool {
-        !self.losses.is_empty()
-    }
-
-    /// The name of a loss that has diverged.
-    pub(super) fn nan_loss(&self, now_ms: u64) -> Option<&str> {
-        let has_diverged = |(count, since_ms): (u32, u64)| {
-            count >= NAN_VALUES || count > 0 && now_ms.saturating_sub(since_ms) >= NAN_MS
-        };
-        let mut losses = self.losses.iter();
-        let (name, _) = losses.find(|(_, state)| has_diverged(**state))?;
-        Some(name)
     }
 }
 
 fn is_line_end(byte: &u8) -> bool {
     matches!(byte, b'\n' | b'\r')
-}
-
-fn note_loss(losses: &mut BTreeMap<String, (u32, u64)>, name: String, value: f64, now_ms: u64) {
-    let diverged = [PrintedMetric {
-        name,
-        last: f64::INFINITY,
-        ..PrintedMetric::default()
-    }];
-    let Some(loss) = diverged_loss(&diverged) else {
-        return;
-    };
-    if losses.len() < LOSSES_MAX || losses.contains_key(&loss.name) {
-        let state = losses.entry(loss.name.clone()).or_default();
-        *state = match *state {
-            _ if value.is_finite() => (0, 0),
-            (0, _) => (1, now_ms),
-            (count, since_ms) => (count.saturating_add(1), since_ms),
-        };
-    }
 }
 
 #[cfg(test)]
@@ -151,6 +110,11 @@ mod tests {
         assert_eq!(show(&"heartbeat\n".repeat(100_001)), Shown::Nothing);
         assert_eq!(show("heartbeat\nste"), Shown::Nothing);
         assert_eq!(show("p 3\n"), Shown::Step);
+        for part in ["evaluating ", ".", ".", "#"] {
+            assert_eq!(show(part), Shown::News);
+        }
+        show("\nwaiting");
+        assert_eq!(show("."), Shown::Repeat);
     }
 
     #[test]
@@ -159,9 +123,67 @@ mod tests {
         let (path, mut output) = (directory.path().join("stdout.txt"), Output::default());
         let text = "loss=nan\nloss=nan\nloss=0.5 best_loss=inf\nloss=nan\n";
         append(&mut output, &path, text, 1_000);
-        assert_eq!(output.nan_loss(2_000), None);
-        assert_eq!(output.nan_loss(11_000), Some("loss"));
+        assert_eq!(output.losses.diverged(2_000), None);
+        assert_eq!(output.losses.diverged(11_000), Some("loss"));
         append(&mut output, &path, "loss=nan\nloss=inf\n", 2_000);
-        assert_eq!(output.nan_loss(2_000), Some("loss"));
+        assert_eq!(output.losses.diverged(2_000), Some("loss"));
+    }
+
+    /// The loss that has diverged a minute after these lines, of which one is printed each second.
+    fn diverged(lines: &[&str]) -> Option<String> {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, mut output) = (directory.path().join("stdout.txt"), Output::default());
+        for (line, second) in lines.iter().zip(1..) {
+            append(&mut output, &path, &format!("{line}\n"), second * 1_000);
+        }
+        output.losses.diverged(60_000).map(str::to_owned)
+    }
+
+    #[test]
+    fn placeholders_and_single_values_are_no_divergence() {
+        let steps = ["step 1 loss 0.3", "step 2 loss 0.2", "step 3 loss 0.1"];
+        for first in [
+            "config: max_loss=inf",
+            "Initial best val loss: inf",
+            "epoch 0 val_loss: nan",
+            "epoch 0 loss: nan",
+            "skipping a batch with nan loss",
+        ] {
+            assert_eq!(diverged(&[first]), None, "{first}");
+            assert_eq!(diverged(&[&[first][..], &steps].concat()), None, "{first}");
+        }
+        assert_eq!(diverged(&["config: max_loss=inf"; 8]), None);
+        let placeholders = steps.map(|it| format!("{it} val_loss nan"));
+        assert_eq!(diverged(&placeholders.each_ref().map(|it| &**it)), None);
+        assert_eq!(diverged(&["val_loss 0.5", "val_loss nan", steps[0]]), None);
+    }
+
+    #[test]
+    fn real_divergence_is_found() {
+        for lines in [
+            &["step 1 loss 0.3", "step 2 loss nan"][..],
+            &["step 1 loss nan"],
+            &["loss=inf"; 3],
+            &["loss=nan aux_loss=0.1"; 3],
+            &["12: -nan, -nan avg loss, 0.001 rate"; 3],
+            &[
+                "loss_cls: 0.2, loss_box: 0.1",
+                "loss_cls: nan, loss_box: 0.1",
+                "loss_cls: nan, loss_box: 0.1",
+                "loss_cls: nan, loss_box: 0.1",
+            ],
+        ] {
+            assert!(diverged(lines).is_some(), "{lines:?}");
+        }
+    }
+
+    #[test]
+    fn a_job_that_logs_slowly_gets_time_for_its_next_value() {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, mut output) = (directory.path().join("stdout.txt"), Output::default());
+        append(&mut output, &path, "step 1 loss 0.3\n", 0);
+        append(&mut output, &path, "step 2 loss nan\n", 60_000);
+        assert_eq!(output.losses.diverged(130_000), None);
+        assert_eq!(output.losses.diverged(180_000), Some("loss"));
     }
 }

@@ -39,6 +39,8 @@ pub(super) struct Activity {
     pub(super) has_worked: bool,
     /// They wrote something other than their logs.
     pub(super) has_written: bool,
+    /// They wrote more than their logs, which may also be copies of them.
+    pub(super) may_have_written: bool,
     pub(super) has_computed: bool,
 }
 
@@ -103,6 +105,7 @@ pub(super) fn between(
             || exceeds(sum.faults, PAGE_FAULTS)
             || exceeds(sum.child_ticks, CPU_TICKS),
         has_written: written > 0,
+        may_have_written: sum.written > log_bytes,
         has_computed: exceeds(sum.ticks, CPU_TICKS / 2),
     }
 }

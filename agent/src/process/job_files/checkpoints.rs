@@ -5,7 +5,7 @@
 
 use std::collections::BinaryHeap;
 use std::os::fd::OwnedFd;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 use nix::dir::Dir;
@@ -48,18 +48,28 @@ pub(super) fn find(user: &AsUser<'_>, search: &Search) -> Option<SystemTime> {
     found.max().flatten()
 }
 
-/// Searches the directories that changed last first.
 fn newest(root: &OwnedFd, is_own: bool) -> Option<SystemTime> {
-    let (deadline, latest) = (Instant::now() + SEARCH_TIME, SystemTime::now() + CLOCK_SKEW);
+    let files = files(root).into_iter();
+    let found = files.filter(|(_, path)| is_checkpoint(&path.to_string_lossy(), is_own));
+    found.map(|(time, _)| time).max()
+}
+
+/// Opens a path below `root` for reading.
+pub(super) fn open(root: &OwnedFd, path: &Path, flags: OFlag) -> nix::Result<OwnedFd> {
     let resolve = ResolveFlag::RESOLVE_BENEATH
         | ResolveFlag::RESOLVE_NO_SYMLINKS
         | ResolveFlag::RESOLVE_NO_XDEV;
-    let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
+    let flags = flags | OFlag::O_RDONLY | OFlag::O_CLOEXEC;
+    openat2(root, path, OpenHow::new().flags(flags).resolve(resolve))
+}
+
+/// The files below `root`, with the times of their last changes. Searches the directories that changed last first.
+pub(super) fn files(root: &OwnedFd) -> Vec<(SystemTime, PathBuf)> {
+    let (deadline, latest) = (Instant::now() + SEARCH_TIME, SystemTime::now() + CLOCK_SKEW);
     let mut directories = BinaryHeap::from([(None, PathBuf::from("."))]);
-    let (mut newest, mut left) = (None, ENTRIES_MAX);
+    let (mut found, mut left) = (Vec::new(), ENTRIES_MAX);
     while let Some((_, path)) = directories.pop().filter(|_| left > 0) {
-        let how = OpenHow::new().flags(flags).resolve(resolve);
-        let Ok(mut directory) = openat2(root, &path, how).and_then(Dir::from_fd) else {
+        let Ok(mut directory) = open(root, &path, OFlag::O_DIRECTORY).and_then(Dir::from_fd) else {
             continue;
         };
         let entries = directory.iter().take(DIRECTORY_ENTRIES_MAX).flatten();
@@ -67,7 +77,7 @@ fn newest(root: &OwnedFd, is_own: bool) -> Option<SystemTime> {
         let names = names.filter(|name| !name.starts_with('.') && !SKIPPED.contains(&&**name));
         for name in names.take(left).collect::<Vec<_>>() {
             if Instant::now() >= deadline {
-                return newest;
+                return found;
             }
             left -= 1;
             let Ok(stat) = fstatat(&directory, name.as_str(), AtFlags::AT_SYMLINK_NOFOLLOW) else {
@@ -81,12 +91,12 @@ fn newest(root: &OwnedFd, is_own: bool) -> Option<SystemTime> {
             let path = path.join(name);
             if kind == SFlag::S_IFDIR {
                 directories.push((time, path));
-            } else if kind == SFlag::S_IFREG && is_checkpoint(&path.to_string_lossy(), is_own) {
-                newest = newest.max(time.filter(|time| *time <= latest));
+            } else if kind == SFlag::S_IFREG {
+                found.extend(time.filter(|time| *time <= latest).map(|time| (time, path)));
             }
         }
     }
-    newest
+    found
 }
 
 fn is_checkpoint(path: &str, is_own: bool) -> bool {

@@ -17,9 +17,9 @@ use nix::sys::stat::Mode;
 use serde::{Deserialize, Serialize};
 use trainyard_shared::text::file_name;
 
-use super::checkpoints;
 use super::events::{self, NewScalars, Search};
 use super::listing::{PAGE_ENTRIES, Page, list_at};
+use super::{checkpoints, tails};
 use super::{follow, set_log_aside};
 use crate::isolation::paths::job_dirs::{self, JobDirectory};
 use crate::isolation::paths::{AsUser, UserPath, beneath};
@@ -88,6 +88,11 @@ pub enum Operation {
     Events(Search),
     /// Find the time of a job's newest checkpoint.
     Checkpoint(checkpoints::Search),
+    /// Read the ends of the files that a job changed last.
+    Tails {
+        /// The job's directories.
+        roots: Vec<UserPath>,
+    },
     /// Send a file: after the answer its bytes follow on stdout, and the process ends.
     Read {
         /// The output directory.
@@ -119,6 +124,8 @@ pub enum Answer {
     Scalars(Vec<NewScalars>),
     /// The response to `Checkpoint`.
     Checkpoint(Option<std::time::SystemTime>),
+    /// The response to `Tails`.
+    Tails(Vec<tails::Tail>),
     /// The file or directory is not there.
     Missing {
         /// For a person.
@@ -198,6 +205,10 @@ fn serve(input: &mut impl BufRead, output: &mut impl Write) -> io::Result<()> {
                 let found =
                     AsUser::during(credentials, |user| Ok(checkpoints::find(user, &search)));
                 found.map_or_else(|error| answer(Err(error)), Answer::Checkpoint)
+            }
+            Operation::Tails { roots } => {
+                let read = AsUser::during(credentials, |user| Ok(tails::read(user, &roots)));
+                read.map_or_else(|error| answer(Err(error)), Answer::Tails)
             }
             Operation::Events(search) => {
                 let read = AsUser::during(credentials, |user| Ok(events::read(user, &search)));

@@ -11,6 +11,7 @@ pub mod events;
 mod follow;
 pub mod helper;
 pub mod listing;
+pub mod tails;
 
 use std::ffi::OsStr;
 use std::os::fd::OwnedFd;
@@ -260,6 +261,24 @@ impl JobFilesHelper {
         }
     }
 
+    /// Reads the ends of the files that changed last in these directories.
+    ///
+    /// # Errors
+    /// See [`JobFilesError`].
+    pub async fn read_tails(
+        &self,
+        credentials: &Credentials,
+        roots: Vec<UserPath>,
+    ) -> Result<Vec<tails::Tail>, JobFilesError> {
+        let (operation, what) = (Operation::Tails { roots }, "searching for progress");
+        let (conversation, answer) = self.ask(credentials, operation, what.to_owned()).await?;
+        self.keep(conversation);
+        match answer {
+            Answer::Tails(tails) => Ok(tails),
+            other => done(other).map(|_| Vec::new()),
+        }
+    }
+
     /// Opens a file of a job for reading.
     ///
     /// # Errors
@@ -365,7 +384,7 @@ pub(crate) fn set_log_aside(
 fn done(answer: Answer) -> Result<Page, JobFilesError> {
     match answer {
         Answer::Done { page } => Ok(page),
-        Answer::Scalars(_) | Answer::Checkpoint(_) => Ok(Page::default()),
+        Answer::Scalars(_) | Answer::Checkpoint(_) | Answer::Tails(_) => Ok(Page::default()),
         Answer::Missing { message } => Err(JobFilesError::Missing(message)),
         Answer::Failed { message } => Err(JobFilesError::Failed(message)),
     }

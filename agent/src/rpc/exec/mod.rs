@@ -174,7 +174,11 @@ impl NodeInsideService for InsideService {
                 let (spool, scratch) =
                     (dirs.spool_dir(uid, attempt), dirs.scratch_dir(uid, attempt));
                 let logs = open_logs(&spool, &scratch, LOGS_MAX);
-                monitors.sample(&key, &dirs.state_dir(uid, attempt), logs)
+                let progress = monitors.sample(&key, &dirs.state_dir(uid, attempt), logs);
+                if monitors.wants_files(&key) {
+                    spawn::spawn(read_files(Arc::clone(&host), monitors.clone(), key));
+                }
+                progress
             });
             attempts.collect::<Vec<_>>()
         };
@@ -262,6 +266,20 @@ fn forward_start(first: NodeForwardRequest) -> Result<(InsideTarget, ForwardStar
         (Some(target), Some(forward_request::Kind::Start(start))) => Ok((target, start)),
         _ => Err(no_begin()),
     }
+}
+
+/// Reads the ends of an attempt's files for its monitor. A poll does not wait for this, because storage can hang.
+async fn read_files(host: Arc<Host>, monitors: Monitors, key: AttemptKey) {
+    let files = host.observed.files(&key).map(|it| it.borrow().clone());
+    let files = files.unwrap_or_default();
+    let directories = files.directories.into_iter();
+    let roots = directories.filter(|it| it.id != "stdouterr");
+    let roots = roots.map(|it| it.path).collect();
+    let tails = match &files.credentials {
+        Some(user) => host.share.read_tails(user, roots).await.ok(),
+        None => None,
+    };
+    let _ = tokio::task::spawn_blocking(move || monitors.add_files(&key, tails)).await;
 }
 
 fn key(target: &InsideTarget) -> AttemptKey {

@@ -2,14 +2,18 @@
 
 use clap::Args;
 use prost_types::Duration;
-use trainyard_proto::v1::{Cluster, GetClusterRequest, IdleExemption, IdleGpuPolicy};
+use trainyard_proto::v1::{
+    Cluster, GetClusterRequest, GetWorkspaceRequest, IdleExemption, IdleGpuPolicy, ListUsersRequest,
+};
 use trainyard_shared::job::idle_gpus::warning_seconds;
 use trainyard_shared::names::{JobName, UserName, WorkspaceName};
 use trainyard_shared::text::duration;
 
+use crate::api::errors::is_not_found;
 use crate::args::limit::{Limit, time_limit};
 use crate::context::Context;
 use crate::error::Error;
+use crate::output::console::warn;
 use crate::output::table::Details;
 
 #[derive(Debug, Args)]
@@ -58,6 +62,7 @@ impl IdleArgs {
             cluster.etag = current.etag;
             let exemptions = current.idle_gpu_policy.unwrap_or_default().exemptions;
             policy.exemptions = self.changed(exemptions)?;
+            self.warn_of_unknown_names(context).await?;
         }
         let fields = [
             self.idle_timeout.map(|_| "timeout"),
@@ -69,6 +74,29 @@ impl IdleArgs {
         let paths: Vec<String> = fields.map(|it| format!("idle_gpu_policy.{it}")).collect();
         cluster.idle_gpu_policy = (!paths.is_empty()).then_some(policy);
         Ok(paths)
+    }
+
+    /// Such an exemption is kept, because the user or workspace may be created later.
+    async fn warn_of_unknown_names(&self, context: &Context) -> Result<(), Error> {
+        let api = context.api()?;
+        for name in &self.idle_exempt {
+            let is_unknown = if name.starts_with("users/") {
+                let users = api.list(ListUsersRequest::default()).await;
+                users.is_ok_and(|users| users.iter().all(|it| it.name != *name))
+            } else if name.parse::<WorkspaceName>().is_ok() {
+                let request = GetWorkspaceRequest { name: name.clone() };
+                let found = api.get_workspace(request).await;
+                found.is_err_and(|status| is_not_found(&status))
+            } else {
+                false
+            };
+            if is_unknown {
+                warn(&[format!(
+                    "{name} is unknown; if the name is wrong, remove it with --idle-unexempt"
+                )]);
+            }
+        }
+        Ok(())
     }
 
     fn changed(&self, mut exemptions: Vec<IdleExemption>) -> Result<Vec<IdleExemption>, Error> {

@@ -84,7 +84,9 @@ pub(super) async fn run(context: &Context, args: &PolicyArgs) -> Result<(), Erro
         name: name.to_string(),
         ..Cluster::default()
     };
-    paths.extend(args.idle.apply(context, &mut cluster).await?);
+    let idle_paths = args.idle.apply(context, &mut cluster).await?;
+    let needs_operator = !idle_paths.is_empty();
+    paths.extend(idle_paths);
     if paths.is_empty() || policy != SchedulingPolicy::default() {
         paths.push("scheduling_policy".to_owned());
     }
@@ -96,6 +98,13 @@ pub(super) async fn run(context: &Context, args: &PolicyArgs) -> Result<(), Erro
         }),
         update_mask: Some(FieldMask { paths }),
     };
-    let updated = context.api()?.update_cluster(request).await?;
+    let updated = match context.api()?.update_cluster(request).await {
+        // The role owner, which the scheduler asks for first, would not be enough.
+        Err(status) if needs_operator && status.message().contains("the role owner") => {
+            let text = "changing the idle-GPU policy needs the role operator; an administrator can grant it with `trainyard user update`";
+            return Err(tonic::Status::new(status.code(), text).into());
+        }
+        updated => updated?,
+    };
     context.output().done("updated", &updated)
 }

@@ -25,6 +25,7 @@ pub(crate) mod state;
 pub(crate) mod terminate;
 mod validate;
 pub(crate) mod wait;
+mod whole_nodes;
 
 use clap::Subcommand;
 use trainyard_proto::v1::JobAction;

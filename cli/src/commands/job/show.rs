@@ -91,6 +91,14 @@ pub(super) async fn run(context: &Context, args: &ShowArgs) -> Result<u8, Error>
     context
         .output()
         .one(&job, |job| details(job, &explained, &files, &now()))?;
+    if context.output().format() == Format::Table {
+        let warnings = super::whole_nodes::warnings(&api, &job).await;
+        let lines: Vec<String> = warnings
+            .iter()
+            .map(|it| format!("Warning: {it}\n"))
+            .collect();
+        crate::output::write(&lines.concat())?;
+    }
     Ok(0)
 }
 

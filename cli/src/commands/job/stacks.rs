@@ -71,6 +71,12 @@ fn saved(job: &Job, wanted: Option<u32>) -> Result<Option<u32>, Error> {
             "{} has no attempt {number} that was stopped as stalled; `trainyard job show` lists its attempts",
             job.name
         ))),
+        (None, None) if trainyard_shared::job::accessors::has_ended(job) => {
+            Err(Error::failure(format!(
+                "{} has finished, and no stacks were saved; they are saved only when --stall-timeout stops an attempt",
+                job.name
+            )))
+        }
         _ => Ok(stalled.map(|attempt| attempt.number)),
     }
 }

@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::AddAssign;
 
 use prost_types::Timestamp;
-use trainyard_proto::v1::{Cluster, Node, NodeState, PowerState};
+use trainyard_proto::v1::{Cluster, Node, NodeState, PowerState, WithheldGpu, WithheldGpuCause};
 use trainyard_shared::health;
+use trainyard_shared::job::hardware::lacking_gpus;
 use trainyard_shared::names::last_segment;
 
 use crate::model::capacity::{self, Shape};
@@ -129,7 +130,7 @@ sums! {
         used,
         /// A job could have it.
         free,
-        /// Its node takes no jobs.
+        /// Its node takes no jobs, or it is drained, excluded or occupied.
         unavailable,
         /// It does not work, and its node goes on without it.
         broken,
@@ -339,6 +340,11 @@ impl ClusterCensus {
             self.gpus.unavailable += free;
         }
         self.gpus.broken += health::broken_gpus(node);
+        let is_aside = |it: &&WithheldGpu| {
+            use WithheldGpuCause::{Drained, Excluded, Occupied};
+            matches!(it.cause(), Drained | Excluded | Occupied)
+        };
+        self.gpus.unavailable += lacking_gpus(node).filter(is_aside).count() as u64;
     }
 
     fn add(&mut self, more: Self) {

@@ -147,8 +147,11 @@ impl State {
         let may_hold = |node: &Node| node.cluster.is_empty() && self.fit(cluster, node).is_ok();
         let nodes = nodes.filter(|node| node.cluster == cluster.name || may_hold(node));
         let describe = |node: &Node| {
-            let offered = node.inventory.as_ref().map_or(0, |it| it.gpus.len());
-            let all = offered + hardware::lacking_gpus(node).count();
+            // In cards, because the instances of a card that has failed are unknown.
+            let cards = trainyard_shared::job::gpu_sharing::cards;
+            let offered = node.inventory.as_ref().map_or(0, |it| cards(&it.gpus));
+            let lacking = hardware::lacking_gpus(node).map(|it| it.gpu.clone().unwrap_or_default());
+            let all = offered + cards(&lacking.collect::<Vec<_>>());
             let name = last_segment(&node.name);
             format!("node {name} has only {offered} of its {all} GPUs in service")
         };

@@ -9,7 +9,7 @@ use prost_types::{Duration, Timestamp};
 use trainyard_proto::store::v1::ReportProgress;
 use trainyard_proto::v1::{
     Attempt, AttemptNodePhase, AttemptPhase, AttemptProgress, BatchAiError, InsideTarget, Job,
-    JobStacks, Stall,
+    JobStacks, PrintedMetric, Stall,
 };
 use trainyard_shared::job::accessors::detail;
 use trainyard_shared::job::log_metrics::diverged_loss;
@@ -281,7 +281,7 @@ impl Settings {
 
 fn watched(state: &State, job: &Job, attempt: &Attempt, settings: Settings) -> Watched {
     let mut statuses = attempt.nodes.iter().filter_map(|node| node.status.as_ref());
-    let stored_nan = statuses.find_map(|status| diverged_loss(&status.metrics));
+    let stored_nan = statuses.find_map(|status| stored_divergence(&status.metrics));
     Watched {
         running: state.running_attempt(job),
         epoch: attempt.epoch,
@@ -291,6 +291,20 @@ fn watched(state: &State, job: &Job, attempt: &Attempt, settings: Settings) -> W
         fails_on_nan: settings.fails_on_nan,
         stored_nan: stored_nan.map(|metric| metric.name.clone()),
     }
+}
+
+/// A loss that is not finite, unless it may be a placeholder: it never was finite, while another loss is.
+fn stored_divergence(metrics: &[PrintedMetric]) -> Option<&PrintedMetric> {
+    let is_loss = |it: &PrintedMetric| {
+        let diverged = PrintedMetric {
+            last: f64::INFINITY,
+            ..it.clone()
+        };
+        diverged_loss(&[diverged]).is_some()
+    };
+    let has_finite = || metrics.iter().any(|it| it.last.is_finite() && is_loss(it));
+    let mut diverged = metrics.chunks(1).filter_map(diverged_loss);
+    diverged.find(|it| it.lowest.is_finite() || it.last_is_nan && !has_finite())
 }
 
 fn is_active(phase: &AttemptNodePhase) -> bool {
@@ -373,4 +387,25 @@ fn nan_error(loss: &str) -> BatchAiError {
 
 fn seconds(ms: u64) -> u32 {
     u32::try_from(ms / 1_000).unwrap_or(u32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stored_placeholder_is_no_divergence() {
+        let metric = |name: &str, lowest: f64, last: f64| PrintedMetric {
+            name: name.to_owned(),
+            lowest,
+            last,
+            last_is_nan: !last.is_finite(),
+            ..PrintedMetric::default()
+        };
+        let (never, finite) = (f64::INFINITY, metric("loss", 0.1, 0.1));
+        let placeholder = metric("val_loss", never, never);
+        assert!(stored_divergence(&[finite.clone(), placeholder]).is_none());
+        assert!(stored_divergence(&[finite, metric("val_loss", 0.2, never)]).is_some());
+        assert!(stored_divergence(&[metric("loss", never, never)]).is_some());
+    }
 }

@@ -75,8 +75,12 @@ impl State {
         }
         for node in self.nodes.values() {
             if !matches!(node.state(), NodeState::Lost | NodeState::Unusable) {
-                let cluster = Some(node.cluster.as_str()).filter(|it| !it.is_empty());
-                for name in cluster.into_iter().chain([SITE]) {
+                let cluster = self.clusters.get(&node.cluster).into_iter();
+                let users = cluster.flat_map(|it| {
+                    let shared = it.shared_with.iter().map(String::as_str);
+                    shared.chain([it.name.as_str(), workspace_of(&it.name)])
+                });
+                for name in users.chain([SITE]) {
                     rows.entry(name).or_default()[GPUS] += u64::from(capacity::gpu_count(node));
                 }
             }

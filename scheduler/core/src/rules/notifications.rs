@@ -37,9 +37,14 @@ impl State {
                     .any(|to| it.name.rsplit('/').next() == Some(to));
                 is_named || it.workspace.is_empty() && asks(it)
             }));
-            for address in named.iter().filter(|to| to.contains('@')) {
+            // The case of a domain has no meaning.
+            let normal = |to: &str| {
+                let (name, domain) = to.split_once('@')?;
+                Some(format!("{name}@{}", domain.to_ascii_lowercase()))
+            };
+            for address in named.iter().filter_map(|to| normal(to)) {
                 let mut own = chosen.iter().filter(|it| subscriber(&it.name) == job.user);
-                if !own.any(|it| it.destination == *address) {
+                if !own.any(|it| normal(&it.destination).as_ref() == Some(&address)) {
                     names.push(format!("users/{}/addresses/{address}", job.user));
                 }
             }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::{DropUsage, GpuModels};
-use trainyard_proto::v1::{Attempt, Job};
+use trainyard_proto::v1::{Attempt, Inventory, Job};
+use trainyard_shared::job::gpu_sharing::card_of;
 
 use crate::model::attempt::is_vacant;
 use crate::model::capacity;
@@ -16,6 +17,16 @@ use crate::model::levels::Level;
 use crate::model::samples::Samples;
 use crate::state::State;
 use crate::state::ledger::{Detail, Moment, Record, UserHistories, moment};
+
+/// The model of a GPU, which may have been drained or have failed since it was allocated. Of a failed card, only the card itself is listed.
+fn model_of(inventory: &Inventory, index: u32) -> Option<&String> {
+    let withheld = inventory.withheld_gpus.iter().flat_map(|it| &it.gpu);
+    let all = inventory.gpus.iter().chain(withheld);
+    let mut named = all.filter(|gpu| !gpu.model.is_empty());
+    let exact = named.clone().find(|gpu| gpu.index == index);
+    let found = exact.or_else(|| named.find(|gpu| card_of(gpu.index) == card_of(index)));
+    found.map(|gpu| &gpu.model)
+}
 
 impl State {
     /// Writes the latest attempt of a job, which has ended just now, into the ledger.
@@ -119,8 +130,7 @@ impl State {
             let node = self.nodes.get(&part.node);
             let inventory = node.and_then(|node| node.inventory.as_ref());
             for index in &part.gpus {
-                let mut gpus = inventory.iter().flat_map(|it| &it.gpus);
-                let model = gpus.find(|gpu| gpu.index == *index).map(|gpu| &gpu.model);
+                let model = inventory.and_then(|it| model_of(it, *index));
                 let model = model.cloned().unwrap_or_default();
                 *models.counts.entry(model).or_default() += 1;
             }

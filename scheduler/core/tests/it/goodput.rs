@@ -76,7 +76,7 @@ fn succeed(w: &mut World, status: AttemptNodeStatus) {
 }
 
 /// Rows with productive, idle, start-up, lost, stalled and unmeasured GPU-seconds.
-fn rows(state: &State, by: UsageGrouping) -> Vec<(String, [i64; 6])> {
+pub(crate) fn rows(state: &State, by: UsageGrouping) -> Vec<(String, [i64; 6])> {
     let request = ReportUsageRequest {
         group_by: by.into(),
         ..ReportUsageRequest::default()

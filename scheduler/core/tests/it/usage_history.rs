@@ -66,7 +66,7 @@ fn the_history_has_averages_and_gaps_and_invents_no_utilisation() {
     record(&mut w, &Samples::default(), [START + 180]);
     let state = State::from_snapshot(&w.state.to_snapshot()).unwrap();
     let cluster = w.state.clusters(WORKSPACE, "", 1).remove(0).name;
-    for (name, gpus) in [("", 4.0), (WORKSPACE, 0.0), (&cluster, 4.0)] {
+    for (name, gpus) in [("", 4.0), (WORKSPACE, 4.0), (&cluster, 4.0)] {
         let unmeasured = UsageHistoryPoint {
             time: Some(at(START + 180)),
             sampled_seconds: 5,

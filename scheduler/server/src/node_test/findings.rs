@@ -7,6 +7,7 @@ use trainyard_proto::v1::NodeCheckOutcome::{Failed, Passed, Skipped, Warning};
 use trainyard_proto::v1::{
     Inventory, Node, NodeCheck, NodeCheckOutcome, NodeConditionSeverity, NodeTestResult, TestedNode,
 };
+use trainyard_shared::job::hardware::lacking_gpus;
 use trainyard_shared::text::escape;
 
 use super::specs::gpu_kind;
@@ -19,6 +20,8 @@ const MOST: usize = 200;
 const MESSAGE_MAX: usize = 700;
 /// Checks that pass on any host that can run a job. They do not show that a node is fit for training.
 const BASIC: [&str; 3] = ["health", "job", "disk"];
+/// The check that is skipped for each GPU that is out of service. It does not fail, which would take the other GPUs out of service too.
+const GPUS: &str = "gpus";
 /// The fraction of the best NCCL bandwidth below which a node or a pair is slow.
 pub(super) const NCCL_TOLERANCE: f64 = 0.7;
 /// The fact with the bandwidth between a node's own GPUs.
@@ -127,6 +130,11 @@ pub(super) fn describe(node: &Node) -> TestedNode {
     if checks.is_empty() {
         checks.push(check("health", "", Passed, "the agent reports no problem"));
     }
+    checks.extend(lacking_gpus(node).take(MOST).map(|it| {
+        let gpu = it.gpu.as_ref().map(|gpu| format!("GPU {}", gpu.index));
+        let message = format!("not tested, because it is out of service: {}", it.reason);
+        check(GPUS, &gpu.unwrap_or_default(), Skipped, &message)
+    }));
     let facts = [("agent", &node.agent_version), ("class", &node.node_class)];
     TestedNode {
         name: node.name.clone(),
@@ -252,7 +260,7 @@ pub(super) fn has(node: &TestedNode, name: &str, outcome: NodeCheckOutcome) -> b
         .any(|it| it.name == name && it.outcome() == outcome)
 }
 
-/// A node passes only if more than the basic checks ran, and if CUDA was checked on its real GPUs.
+/// A node passes only if more than the basic checks ran, and if CUDA was checked on all of its real GPUs.
 pub(super) fn result(node: &TestedNode) -> NodeTestResult {
     let has_gpus = node
         .inventory
@@ -264,6 +272,7 @@ pub(super) fn result(node: &TestedNode) -> NodeTestResult {
     } else if passed.all(|it| BASIC.contains(&it.name.as_str()))
         || has_gpus && !has(node, "cuda", Passed)
         || has(node, "job", Skipped)
+        || has(node, GPUS, Skipped)
     {
         NodeTestResult::Incomplete
     } else {
@@ -377,5 +386,27 @@ mod tests {
                 .count()
         };
         assert_eq!(nodes.each_ref().map(failed), [0, 2]);
+    }
+
+    #[test]
+    fn a_node_with_a_gpu_out_of_service_does_not_pass() {
+        for (expected, outcome) in [
+            (true, NodeTestResult::Incomplete),
+            (false, NodeTestResult::Passed),
+        ] {
+            let withheld = trainyard_proto::v1::WithheldGpu {
+                expected,
+                ..Default::default()
+            };
+            let mut tested = describe(&Node {
+                inventory: Some(Inventory {
+                    withheld_gpus: vec![withheld],
+                    ..Inventory::default()
+                }),
+                ..Node::default()
+            });
+            add_host(&mut tested, said(&["passed|cuda||ok"]));
+            assert_eq!(result(&tested), outcome);
+        }
     }
 }

@@ -96,6 +96,7 @@ impl Content {
         }
         if let Some(cause) = &it.cause {
             body["cause"] = json!({ "code": escape::line(&cause.code), "message": escape::lines(&cause.message) });
+            body["cause"]["kind"] = json!(kind(it));
             body["lastLines"] = json!(self.last_lines);
         }
         body
@@ -209,12 +210,22 @@ fn state(it: &Notification) -> &'static str {
     }
 }
 
+/// What is blamed for the end of the attempt, such as `gpu` or `user`.
+fn kind(it: &Notification) -> Option<&str> {
+    let mut details = it.cause.iter().flat_map(|cause| &cause.details);
+    details.find(|it| it.name == "kind").map(|it| &*it.value)
+}
+
 /// It contains only names and codes, never a job's output.
 fn summary(it: &Notification) -> String {
     let code = it
         .cause
         .as_ref()
         .map_or_else(String::new, |it| format!(": {}", it.code));
+    let code = match kind(it) {
+        Some("gpu") => format!("{code} (a GPU failed)"),
+        _ => code,
+    };
     let what = match it.event() {
         Event::Unspecified => return "Test message".to_owned(),
         Event::Node => return node_summary(it),
@@ -272,9 +283,11 @@ fn results(array: &ArraySummary) -> String {
 
 fn node_summary(it: &Notification) -> String {
     let node = last_segment(&it.resource);
-    let names: Vec<&str> = it.problems.iter().map(|it| it.name.as_str()).collect();
+    let mut names: Vec<&str> = it.problems.iter().map(|it| it.name.as_str()).collect();
+    names.sort_unstable();
+    names.dedup();
     match names[..] {
-        [] => format!("Node {node} has recovered from: {}", it.cleared.join(", ")),
+        [] => format!("Node {node} no longer reports: {}", it.cleared.join(", ")),
         _ => format!("Node {node} has a problem: {}", names.join(", ")),
     }
 }
@@ -378,5 +391,32 @@ mod tests {
             Content::new("q", facts.clone(), "other output").id
         );
         assert_ne!(content.id, Content::new("r", facts, "").id);
+    }
+
+    #[test]
+    fn a_fault_of_a_gpu_is_told_from_an_error_of_the_program() {
+        let mut facts = failure();
+        let kind = trainyard_shared::job::accessors::detail("kind", "gpu");
+        facts.cause.as_mut().unwrap().details.push(kind);
+        let body = Content::new("q", facts, "").json();
+        assert_eq!(body["cause"]["kind"], "gpu");
+        assert_eq!(
+            body["summary"],
+            "Job w/e/j-1 failed: JobFailed (a GPU failed)"
+        );
+    }
+
+    #[test]
+    fn a_problem_of_several_gpus_is_named_once() {
+        let problem = trainyard_proto::v1::NodeCondition {
+            name: "GpuNotOffered".to_owned(),
+            ..Default::default()
+        };
+        let facts = Notification {
+            resource: "nodes/a".to_owned(),
+            problems: vec![problem; 2],
+            ..Notification::default()
+        };
+        assert_eq!(node_summary(&facts), "Node a has a problem: GpuNotOffered");
     }
 }

@@ -117,6 +117,11 @@ fn a_gpu_that_is_gone_after_a_boot_keeps_whole_node_jobs_away_until_it_is_accept
 
     site.node(&["accept"]);
     assert_eq!(site.output_of("whole"), "0,1,2");
+    let show = in_experiment(&["job", "show"], &["-n", "whole"]);
+    let log = site.cluster.log("whole", "execution.log").unwrap();
+    for told in [site.cluster.command(show).unwrap(), log] {
+        assert!(told.contains("only 3 of the 4 GPUs"), "{told}");
+    }
     assert_eq!(text(&site.expect(3, &[]), "/nodeClass"), "gpu3-test-gpu");
 
     site.restart("count 3\nreplaced 1\n", true);
@@ -194,8 +199,21 @@ fn drained_excluded_and_occupied_gpus_are_not_given_out() {
     ] {
         assert!(shown.contains(words), "{shown}");
     }
+    let undrain = site.cluster.command(["node", "undrain", "-n", "node-1"]);
+    assert!(undrain.is_err(), "only --gpu undrains a GPU");
     site.node(&["undrain", "--gpu", "GPU-2"]);
     assert_eq!(site.output_of("two"), "GPU-2,GPU-3");
+}
+
+#[test]
+fn nightly_a_gpu_that_was_filled_since_the_last_query_is_not_given_out() {
+    let site = Site::start("count 2\n");
+    site.expect(2, &[]);
+    site.driver.says("count 2\nused 90\nprocess 0\n").unwrap();
+    // The agent trusts a response that is younger.
+    std::thread::sleep(Duration::from_secs(6));
+    site.cluster.submit("one", &with_gpus(DEVICES, 1)).unwrap();
+    assert_eq!(site.output_of("one"), "GPU-1");
 }
 
 #[test]

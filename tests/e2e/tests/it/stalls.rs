@@ -80,6 +80,7 @@ fn nightly_silent_work_and_an_agent_restart_cause_no_stall() {
     let phases = [
         ("saves", "head -c 1000000 /dev/zero >checkpoint; sleep 0.3"),
         ("loads", "cat /bin/bash | cksum >/dev/null; sleep 0.3"),
+        ("logs", "echo sample $((++i)) >>eval.txt; sleep 0.3"),
         ("compiles", "timeout 2 bash -c 'while :; do :; done'"),
     ];
     for (name, work) in phases {

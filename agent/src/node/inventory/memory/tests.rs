@@ -154,6 +154,7 @@ fn a_failed_gpu_can_be_accepted_and_counts_again_once_it_works() {
     node.expects(answer("a!-"), 1, 0, "");
     node.boots();
     node.expects(answer("a!-"), 1, 0, "");
+    assert_eq!(node.offer.former_count, 3);
     node.expects(answer("ab-"), 2, 0, "");
     node.expects(answer("a!-"), 1, 1, "GpuNotOffered");
 }

@@ -111,6 +111,7 @@ impl State {
                 true => "StopIdleJobDryRun".to_owned(),
                 false => "StopIdleJob".to_owned(),
             },
+            address: "scheduler".to_owned(),
             resource: stop.job.clone(),
             result: OK.to_owned(),
             message: format!(

@@ -80,6 +80,10 @@ fn uuid_of(node: &Node, name: &str) -> Result<String, Refusal> {
             "GPU {name} of {} has no known UUID, so it cannot be drained",
             node.name
         ),
+        None if name.contains(':') => format!(
+            "schedulers do not know PCI addresses; give the UUID that `nvidia-smi -i ADDRESS --query-gpu=uuid --format=csv` prints on {}",
+            node.name
+        ),
         None => format!(
             "{} has no GPU {name:?}; `trainyard node show` lists the indexes and UUIDs of its GPUs",
             node.name

@@ -13,7 +13,7 @@ use trainyard_proto::v1::{
     AttemptOutcome, AttemptPhase, BatchAiError, ExecutionState, Job, JobArrayMember,
     NotificationEvent as Event,
 };
-use trainyard_shared::job::accessors::{array_name, has_ended, is_cancelled, is_final};
+use trainyard_shared::job::accessors::{array_name, detail, has_ended, is_cancelled, is_final};
 use trainyard_shared::job::idle_gpus::{self, GPUS_IDLE};
 use trainyard_shared::job::notifications::event_name;
 use trainyard_shared::job::stall::{self, JOB_STALLED};
@@ -291,10 +291,15 @@ fn message(job: &Job, event: Event) -> Notification {
         .map(|it| it.node.clone());
     let cause = cause(job).filter(|_| !is_deleted).map(|error| {
         let files = error.details.iter().filter(|it| it.name == "file");
+        let of_attempt = attempt.filter(|it| it.errors.iter().any(|it| it.code == error.code));
+        let kind = of_attempt.map(|it| it.cause().as_str_name());
+        let kind = kind.and_then(|it| it.strip_prefix("FAILURE_CAUSE_"));
+        let kind = kind.filter(|it| *it != "UNSPECIFIED");
+        let kind = kind.map(|it| detail("kind", it.to_ascii_lowercase()));
         BatchAiError {
             code: error.code.clone(),
             message: shorten::cut(&error.message, MAX_CAUSE).into_owned(),
-            details: files.take(1).cloned().collect(),
+            details: files.take(1).cloned().chain(kind).collect(),
         }
     });
     let state = if is_deleted {

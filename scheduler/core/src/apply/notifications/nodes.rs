@@ -32,6 +32,8 @@ impl State {
             });
         }
         gone.retain(|old| new.iter().all(|it| it.name != old.name));
+        gone.sort_by(|a, b| a.name.cmp(&b.name));
+        gone.dedup_by(|a, b| a.name == b.name);
         if new.is_empty() && gone.is_empty() {
             return;
         }

@@ -157,3 +157,18 @@ fn retry_and_accept_reach_the_agent() {
     w.lose("n1");
     assert!(change(&mut w, HardwareAction::Accept, &[]).is_err());
 }
+
+#[test]
+fn usage_keeps_the_model_of_a_gpu_that_is_drained_or_fails() {
+    let mut w = site();
+    register(&mut w, "n1", false);
+    cluster(&mut w, "a", fixed(1), None);
+    submit(&mut w, "whole", spec("a", 1));
+    change(&mut w, HardwareAction::DrainGpus, &["0"]).unwrap();
+    register(&mut w, "n1", true);
+    w.now += 100;
+    finish(&mut w, "whole");
+    let rows = crate::goodput::rows(&w.state, trainyard_proto::v1::UsageGrouping::GpuModel);
+    let models: Vec<&str> = rows.iter().map(|(model, _)| model.as_str()).collect();
+    assert_eq!(models, ["H100"]);
+}

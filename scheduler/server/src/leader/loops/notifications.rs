@@ -184,7 +184,8 @@ async fn last_output(context: &Arc<Context>, message: &Notification) -> String {
     let Some(cause) = message.cause.as_ref().filter(|_| is_wanted) else {
         return String::new();
     };
-    let file = cause.details.first().map(|it| it.value.as_str());
+    let file = cause.details.iter().find(|it| it.name == "file");
+    let file = file.map(|it| it.value.as_str());
     let tail = logs::tail(
         context,
         &message.resource,

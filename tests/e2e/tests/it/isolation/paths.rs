@@ -148,6 +148,7 @@ const TABLE: &[(&str, Try)] = &[
     ("PrivateRegistryCredentials.username PrivateRegistryCredentials.password", Not("it goes to the registry")),
     ("NodeSelector.gpu_models NodeSelector.labels NodeSelector.exclude_nodes", Not("schedulers compare it with what nodes report")),
     ("JobNotifications.to", Not("schedulers compare it with subscriptions and allowed domains")),
+    ("IdleExemption.name IdleExemption.uid", Not("schedulers compare it with the names and UUIDs of jobs, users and workspaces")),
     ("FileLink.target", Not("it is stored in a link, which is followed only like a link that a job made")),
     ("ListJobFilesRequest.after", Not("it is only compared with names")),
     ("StorageBlock.id StorageJoin.ids", Not("only its hash names a file")),

@@ -14,6 +14,7 @@
 //! | [`isolation`] | the users of jobs, their sandboxes, and safe access to paths that users supply |
 //! | [`node`] | inventory, health checks, prolog and epilog, metrics and cluster setup |
 //! | [`rpc`] | the gRPC services: logs, `job exec`, workspace storage and `trainyard-run` |
+//! | `sign_in` | credentials for the users and jobs of this host |
 //! | [`process`] | the agent's child processes: shims and helpers |
 //! | [`os`] | system calls, cgroups, clocks, users and the mount table |
 //!
@@ -35,5 +36,6 @@ pub mod os;
 pub mod process;
 pub mod rpc;
 pub mod session;
+mod sign_in;
 pub mod storage;
 pub mod supervisor;

@@ -72,6 +72,13 @@ impl Runner {
         {
             return Err(refuse(&error.to_string()).of_definition().into());
         }
+        if self.host.facts.site.job_socket.is_some() {
+            let tools = tools.clone();
+            let installed = tokio::task::spawn_blocking(move || tools.install_client()).await;
+            if let Ok(Err(error)) = installed {
+                tracing::warn!(%error, "cannot provide the trainyard command to containers");
+            }
+        }
         let image = qualified(&self.assignment.image);
         let mut needed = layout.host_directories(&self.assignment, None);
         needed.push((&tools.dir).into());

@@ -9,6 +9,7 @@
 use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io;
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
 use crate::attempt::record;
@@ -141,7 +142,10 @@ fn foreign(dir: &Path) -> io::Result<Option<PathBuf>> {
         let inside: fn(&str) -> bool = match holds {
             EntryKind::Bytes(most) if path.is_file() && path.metadata()?.len() <= most => continue,
             EntryKind::Entries(inside) if path.is_dir() => inside,
-            EntryKind::Bytes(_) | EntryKind::Entries(_) => return Ok(Some(name.into())),
+            EntryKind::Socket if path.metadata()?.file_type().is_socket() => continue,
+            EntryKind::Bytes(_) | EntryKind::Entries(_) | EntryKind::Socket => {
+                return Ok(Some(name.into()));
+            }
         };
         for below in entries(&path)? {
             let place = Path::new(&name).join(&below);
@@ -201,16 +205,19 @@ enum EntryKind {
     Bytes(u64),
     /// A directory with entries of such names.
     Entries(fn(&str) -> bool),
+    /// A Unix socket.
+    Socket,
 }
 
 /// What agents lay down, see [`crate::layout`].
 fn known(name: &str) -> Option<EntryKind> {
     Some(match name.strip_suffix(".new").unwrap_or(name) {
-        "lock" | "lease" | "boot" | "reboot" | "term" => EntryKind::Bytes(SHORT),
+        "lock" | "lease" | "boot" | "reboot" | "term" | "vouched" => EntryKind::Bytes(SHORT),
         // Of an agent whose note was removed.
         "gpus.json" | "mounted.json" | "users.json" => EntryKind::Bytes(RECORD),
         "known-gpus.json" | "known-ports.json" => EntryKind::Bytes(RECORD),
         "reboot.log" => EntryKind::Bytes(RECORD),
+        "sign-in.sock" => EntryKind::Socket,
         "attempts" | "spool" => {
             EntryKind::Entries(|name| attempt_of(name).is_some_and(|(uid, _)| is_uuid(uid)))
         }
@@ -234,9 +241,11 @@ fn known(name: &str) -> Option<EntryKind> {
             name.starts_with("ganesha.")
                 || matches!(name, "recovery" | "server.json" | "wanted.pb" | "ids.json")
         }),
-        "tools" => {
-            EntryKind::Entries(|name| name.starts_with("trainyard-agent") || name.contains(".so"))
-        }
+        "tools" => EntryKind::Entries(|name| {
+            name.starts_with("trainyard")
+                || name.contains(".so")
+                || matches!(name, "bash-env" | "bin")
+        }),
         // Some keep the agent's settings beside its data.
         "agent.toml" => EntryKind::Bytes(RECORD),
         "tls" => EntryKind::Entries(|name| name.ends_with(".pem")),

@@ -92,6 +92,24 @@ impl Dirs {
         self.data.join("tools")
     }
 
+    /// The socket from which jobs get their credentials.
+    #[must_use]
+    pub fn job_socket(&self) -> PathBuf {
+        self.tools().join("job.sock")
+    }
+
+    /// The socket from which users get their credentials.
+    #[must_use]
+    pub fn sign_in_socket(&self) -> PathBuf {
+        self.data.join("sign-in.sock")
+    }
+
+    /// Exists while the agent reports the groups of users who have signed in here.
+    #[must_use]
+    pub fn vouched_file(&self) -> PathBuf {
+        self.data.join("vouched")
+    }
+
     /// Caches of users without a home, which outlast jobs.
     #[must_use]
     pub fn caches(&self) -> PathBuf {

@@ -69,6 +69,8 @@ pub struct Site {
     pub environment: Environment,
     /// Number of CPUs that jobs can use; 0: unknown.
     pub cpus: usize,
+    /// Where jobs get their credentials; `None`: they get none.
+    pub job_socket: Option<std::path::PathBuf>,
 }
 
 impl NodeFacts {

@@ -10,6 +10,7 @@
 //! DATA/lease                           deadline of the node's lease
 //! DATA/mounts/W/C/...                  volumes of a cluster            $AZ_BATCHAI_MOUNT_ROOT
 //! DATA/tools/                          this program for processes of jobs
+//! DATA/sign-in.sock, tools/job.sock    credentials of users and jobs   $TRAINYARD_JOB_SOCKET
 //! DATA/containers/                     containers of apptainer and enroot, and their images
 //! DATA/setup/                          setup for a cluster, see crate::node::setup
 //! DATA/visits/                         commands that administrators run on the node itself

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use trainyard_proto::v1::{Assignment, Interconnect, volume};
+use trainyard_shared::client::local::JOB_SOCKET_VARIABLE;
 
 use super::facts::NodeFacts;
 use super::paths::last_segment;
@@ -163,6 +164,13 @@ impl Layout {
         }
         if let Some(ratio) = facts.traces {
             variables.push(("TRACEPARENT", traces::parent_of_tasks(ratio, assignment)));
+        }
+        if let Some(socket) = &facts.site.job_socket {
+            variables.push((JOB_SOCKET_VARIABLE, text(socket)));
+            if let (Some(_), Some(tools)) = (&facts.image, &facts.tools) {
+                // Last, so that an image's own `trainyard` takes precedence.
+                variables.push(("PATH", format!("{}:{}", facts.path, text(&tools.bin()))));
+            }
         }
         if let Some(cache) = &self.cache {
             variables.push(("XDG_CACHE_HOME", text(cache)));

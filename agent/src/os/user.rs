@@ -142,9 +142,9 @@ impl TaskUser {
             std::ffi::CString::new(name).map_err(|_| UserError::NoUser(name.to_owned()))?;
         let groups = getgrouplist(&c_name, user.gid).map_err(database)?;
         Ok(Some(Self {
+            is_locked: is_locked(&user),
             name: user.name,
             home: Some(user.dir).filter(|home| home.is_dir()),
-            is_locked: user.shell.ends_with("nologin") || user.shell.ends_with("false"),
             credentials: Credentials {
                 uid: user.uid.as_raw(),
                 gid: user.gid.as_raw(),
@@ -152,6 +152,11 @@ impl TaskUser {
             },
         }))
     }
+}
+
+/// Whether the account's shell is `nologin` or `false`.
+pub(crate) fn is_locked(user: &User) -> bool {
+    user.shell.ends_with("nologin") || user.shell.ends_with("false")
 }
 
 /// The first directory on the way to `path` through which a user may not pass. What does not exist yet stops nobody.

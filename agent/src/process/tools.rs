@@ -1,7 +1,7 @@
 //! Installs this program where the processes of jobs can run it, also in containers. `trainyard-run` starts this copy.
 //!
-//! A container has a different C library or none, so the copy includes the program's loader and libraries. The directory contains nothing
-//! else and nothing secret, and every user of the host may read it.
+//! A container has a different C library or none, so the copy includes the program's loader and libraries. The directory also has the
+//! `trainyard` command and the socket for job credentials. It contains nothing secret, and every user of the host may read it.
 
 use std::ffi::{CStr, OsStr};
 use std::fs;
@@ -9,6 +9,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 
 use nix::fcntl::{AT_FDCWD, AtFlags};
 
@@ -18,6 +19,8 @@ use crate::os::file::replace;
 /// This program, whatever an upgrade does to its file.
 const SELF: &str = "/proc/self/exe";
 const PROGRAM: &str = "trainyard-agent";
+/// The command line program, which packages install beside this one.
+const CLIENT: &str = "trainyard";
 /// `BASH_ENV` in a container whose image has its own. bash expands that value before it uses it as a file name, and so does this.
 const BASH_ENV: &str = r#"eval "trainyard_file=\"${TRAINYARD_IMAGE_BASH_ENV-}\""
 if [ -r "$trainyard_file" ]; then . "$trainyard_file"; fi
@@ -70,10 +73,39 @@ impl Tools {
     /// Words for a shell that start the program.
     #[must_use]
     pub fn command(&self) -> String {
+        self.command_of(PROGRAM)
+    }
+
+    /// The directory with `trainyard` for containers.
+    pub(crate) fn bin(&self) -> PathBuf {
+        self.dir.join("bin")
+    }
+
+    /// Makes the host's `trainyard` available in containers, if it is installed beside this program. Blocks.
+    pub(crate) fn install_client(&self) -> io::Result<()> {
+        static INSTALLING: Mutex<()> = Mutex::new(());
+        let _installing = INSTALLING.lock();
+        let client = std::env::current_exe()?.with_file_name(CLIENT);
+        if !client.is_file() {
+            return Ok(());
+        }
+        place(&client, &self.dir.join(CLIENT))?;
+        let (script, command) = (self.bin().join(CLIENT), self.command_of(CLIENT));
+        // A library that an image preloads may not work with the host's C library.
+        let text = format!("#!/bin/sh\nunset LD_PRELOAD\nexec {command} \"$@\"\n");
+        fs::create_dir_all(self.bin())?;
+        if !fs::read_to_string(&script).is_ok_and(|old| old == text) {
+            replace(&script, text.as_bytes())?;
+        }
+        fs::set_permissions(self.bin(), fs::Permissions::from_mode(0o755))?;
+        fs::set_permissions(&script, fs::Permissions::from_mode(0o755))
+    }
+
+    fn command_of(&self, program: &str) -> String {
         let dir = quote(&self.dir.to_string_lossy());
         match &self.loader {
-            Some(loader) => format!("{dir}/{loader} --library-path {dir} {dir}/{PROGRAM}"),
-            None => format!("{dir}/{PROGRAM}"),
+            Some(loader) => format!("{dir}/{loader} --library-path {dir} {dir}/{program}"),
+            None => format!("{dir}/{program}"),
         }
     }
 }

@@ -56,6 +56,8 @@ lists! {
     list_jobs(ListJobsRequest) -> ListJobsResponse { jobs: Job }
     list_nodes(ListNodesRequest) -> ListNodesResponse { nodes: Node }
     list_users(ListUsersRequest) -> ListUsersResponse { users: User }
+    list_groups(ListGroupsRequest) -> ListGroupsResponse { groups: Group }
+    list_trusted_hosts(ListTrustedHostsRequest) -> ListTrustedHostsResponse { trusted_hosts: TrustedHost }
     list_audit_records(ListAuditRecordsRequest) -> ListAuditRecordsResponse { records: AuditRecord }
     list_tokens(ListTokensRequest) -> ListTokensResponse { tokens: Token }
     list_node_classes(ListNodeClassesRequest) -> ListNodeClassesResponse { node_classes: NodeClass }

@@ -16,18 +16,22 @@ mod experiment;
 mod file;
 mod file_server;
 mod goodput;
+mod group;
 pub(crate) mod job;
 mod join_token;
+mod login;
 mod member;
 mod node;
 mod node_class;
 mod notification;
 mod run;
 mod scheduler_addresses;
+mod site;
 mod status;
 mod support_bundle;
 mod token;
 mod top;
+mod trusted_host;
 mod usage;
 mod usage_history;
 mod user;
@@ -131,12 +135,26 @@ pub(crate) enum Noun {
     /// Show resource usage and accounting reports, and set quotas
     #[command(subcommand)]
     Usage(usage::Command),
+    /// Sign in with an invitation or single sign-on, and store the credentials on this computer
+    Login(login::LoginArgs),
+    /// Revoke and remove the credentials that `login` stored
+    Logout,
     /// Manage users and their roles (permissions)
     #[command(subcommand)]
     User(user::Command),
+    /// Grant roles to Unix groups and to groups of the OpenID provider
+    #[command(subcommand)]
+    Group(group::Command),
+    /// Manage the hosts on which users are identified by their uid, such as login nodes
+    #[command(subcommand)]
+    TrustedHost(trusted_host::Command),
     /// Manage API tokens, which authenticate a user without a certificate
     #[command(subcommand)]
     Token(token::Command),
+    /// Make workspaces, clusters, file servers, roles, quotas and policies match a site file
+    Apply(site::ApplyArgs),
+    /// Print the site's settings as a site file for `trainyard apply`
+    Export,
     /// Print the audit trail: who requested each change, from where, and with what result
     Audit(audit::AuditArgs),
     /// Manage the schedulers: list, add, remove and replace them
@@ -175,6 +193,7 @@ pub(crate) async fn execute(arguments: Arguments) -> Result<u8, Error> {
     if !completes {
         cert::renew_if_due(&context).await;
         scheduler_addresses::learn(&context);
+        login::warn_of_expiry(&context);
     }
     result
 }
@@ -201,8 +220,14 @@ async fn dispatch(context: &Context, noun: Noun) -> Result<u8, Error> {
         Noun::Node(command) => node::run(context, command).await,
         Noun::NodeClass(command) => node_class::run(context, command).await,
         Noun::Usage(command) => usage::run(context, command).await,
+        Noun::Login(args) => login::login(context, args).await,
+        Noun::Logout => login::logout(context).await,
         Noun::User(command) => user::run(context, command).await,
+        Noun::Group(command) => group::run(context, command).await,
+        Noun::TrustedHost(command) => trusted_host::run(context, command).await,
         Noun::Token(command) => token::run(context, command).await,
+        Noun::Apply(args) => site::apply(context, &args).await,
+        Noun::Export => site::export(context).await,
         Noun::Audit(args) => audit::run(context, args).await,
         Noun::Member(command) => member::run(context, command).await,
         Noun::Cert(command) => cert::run(context, command).await,

@@ -1,17 +1,19 @@
-//! `trainyard user`: create, list, show, update, enforce, delete. A user is a person or a program that sends requests to the schedulers.
+//! `trainyard user`: create, invite, link, list, show, update, enforce, delete. A user is a person or a program that sends requests to the schedulers.
 
 use clap::{Args, Subcommand};
 use prost_types::{FieldMask, Timestamp};
 use tonic::metadata::MetadataMap;
 use trainyard_proto::v1::{
     CreateUserRequest, DeleteUserRequest, EnforceRolesRequest, GetUserRequest, GrantRoleRequest,
-    ListUsersRequest, RevokeRoleRequest, Role, RoleGrant, UpdateUserRequest, User, WhoAmIRequest,
+    ListUsersRequest, Membership, RevokeRoleRequest, Role, RoleGrant, UpdateUserRequest, User,
+    WhoAmIRequest,
 };
 use trainyard_shared::client::{CANCELLED_JOBS, RUNNING_JOB, RUNNING_JOBS, new_request_id};
-use trainyard_shared::names::{UserName, WorkspaceName};
+use trainyard_shared::names::{GroupName, UserName, WorkspaceName};
 
 use crate::api::Api;
 use crate::args::YesArg;
+use crate::commands::login::invite;
 use crate::context::Context;
 use crate::error::Error;
 use crate::output::console::{confirm, confirm_delete, note};
@@ -23,6 +25,11 @@ use crate::output::text::{age, last_segment, now, short, time};
 pub(crate) enum Command {
     /// Create a user and grant roles
     Create(CreateArgs),
+    /// Print a `trainyard login` line that signs a user in once; also creates the user and grants roles
+    #[command(after_help = ROLES)]
+    Invite(invite::InviteArgs),
+    /// Link a user to an account at the identity provider, for single sign-on
+    Link(invite::LinkArgs),
     /// List users
     List,
     /// Show a user; without a name, show who you are authenticated as (whoami)
@@ -47,7 +54,7 @@ pub(crate) struct NameArg {
 }
 
 /// What each role may do.
-const ROLES: &str = "Roles in a workspace, written as owner:WORKSPACE:\n  reader         can read resources, including job logs\n  contributor    can \
+pub(crate) const ROLES: &str = "Roles in a workspace, written as owner:WORKSPACE:\n  reader         can read resources, including job logs\n  contributor    can \
     create experiments and jobs, and cancel their own jobs\n  owner          can cancel and delete any user's jobs, scale clusters, \
     and grant roles in the workspace\nRoles for the whole site:\n  reader         can read everything\n  operator       can manage \
     nodes, clusters, workspaces and all jobs\n  administrator  can do everything, including managing users, backups and schedulers";
@@ -79,6 +86,9 @@ pub(crate) struct UpdateArgs {
     /// Role to revoke; can be repeated
     #[arg(long = "revoke", value_name = "ROLE[:WORKSPACE]", value_parser = parse_grant)]
     revoked: Vec<RoleGrant>,
+    /// Let the Unix account with the same name and this uid sign in as the user on trusted hosts; 0 removes the uid
+    #[arg(long, value_name = "UID")]
+    unix_uid: Option<u32>,
 }
 
 #[derive(Debug, Args)]
@@ -105,7 +115,7 @@ pub(crate) fn parse_user(text: &str) -> Result<UserName, String> {
 }
 
 /// Reads `reader` or `owner:demo`.
-fn parse_grant(text: &str) -> Result<RoleGrant, String> {
+pub(crate) fn parse_grant(text: &str) -> Result<RoleGrant, String> {
     let (role, workspace) = text.split_once(':').unwrap_or((text, ""));
     let role = Role::from_str_name(&format!("ROLE_{}", role.to_ascii_uppercase()))
         .filter(|role| *role != Role::Unspecified)
@@ -127,7 +137,7 @@ fn parse_grant(text: &str) -> Result<RoleGrant, String> {
 }
 
 /// As [`parse_grant`] reads it.
-fn shown(grant: &RoleGrant) -> String {
+pub(crate) fn shown(grant: &RoleGrant) -> String {
     let role = short(grant.role().as_str_name(), "ROLE_");
     match grant.workspace.as_str() {
         "" => role,
@@ -158,6 +168,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
             };
             output.done("created", &api.create_user(request).await?)?;
         }
+        Command::Invite(args) => invite::invite(&api, output, args).await?,
+        Command::Link(args) => invite::link(&api, output, args).await?,
         Command::List => {
             let users = api.list(ListUsersRequest::default()).await?;
             output.list(&users, |users| table(users, &now()))?;
@@ -246,16 +258,20 @@ fn jobs_of_deleted(answer: &MetadataMap) -> Vec<String> {
 async fn update(api: &Api, args: UpdateArgs) -> Result<User, Error> {
     let name = args.name.name.to_string();
     let mut updated = None;
-    if let Some(description) = args.description {
+    let paths = [
+        args.description.as_ref().map(|_| "description".to_owned()),
+        args.unix_uid.map(|_| "unix_uid".to_owned()),
+    ];
+    let paths: Vec<String> = paths.into_iter().flatten().collect();
+    if !paths.is_empty() {
         let request = UpdateUserRequest {
             user: Some(User {
                 name: name.clone(),
-                description,
+                description: args.description.unwrap_or_default(),
+                unix_uid: args.unix_uid.unwrap_or_default(),
                 ..User::default()
             }),
-            update_mask: Some(FieldMask {
-                paths: vec!["description".to_owned()],
-            }),
+            update_mask: Some(FieldMask { paths }),
         };
         updated = Some(api.update_user(request).await?);
     }
@@ -280,8 +296,28 @@ async fn update(api: &Api, args: UpdateArgs) -> Result<User, Error> {
 }
 
 fn roles(user: &User) -> String {
-    let roles: Vec<String> = user.grants.iter().map(shown).collect();
+    let mut roles: Vec<String> = user.grants.iter().map(shown).collect();
+    for role in current(user).flat_map(|it| &it.grants).map(shown) {
+        if !roles.contains(&role) {
+            roles.push(role);
+        }
+    }
     roles.join(",")
+}
+
+/// The memberships that have not expired.
+fn current(user: &User) -> impl Iterator<Item = &Membership> {
+    let now_s = now().seconds;
+    let all = user.memberships.iter();
+    all.filter(move |it| it.expire_time.is_some_and(|end| end.seconds > now_s))
+}
+
+fn groups(user: &User) -> Vec<String> {
+    let names = current(user).flat_map(|it| {
+        let names = it.groups.iter();
+        names.filter_map(|name| GroupName::of(it.kind(), name))
+    });
+    names.map(|name| name.id().to_owned()).collect()
 }
 
 fn table(users: &[User], now: &Timestamp) -> String {
@@ -304,6 +340,16 @@ fn details(user: &User) -> String {
         .add("Roles", roles(user))
         .add("Description", &user.description)
         .add("Created", time(user.creation_time.as_ref()));
+    if user.unix_uid > 0 {
+        details.add("Unix uid", user.unix_uid.to_string());
+    }
+    if !user.memberships.is_empty() {
+        details.add("Groups", groups(user).join(", "));
+    }
+    if let Some(account) = &user.oidc_identity {
+        let text = format!("{} at {}", account.subject, account.issuer);
+        details.add("Single sign-on", text);
+    }
     details.render()
 }
 

@@ -38,6 +38,8 @@ macro_rules! resources {
     };
 }
 resources!(
+    trainyard_proto::v1::Group,
+    trainyard_proto::v1::TrustedHost,
     Certificate,
     Cluster,
     Experiment,

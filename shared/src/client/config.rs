@@ -7,6 +7,7 @@ use serde::Deserialize;
 
 use super::config_error::ConfigError;
 use super::credentials::{ApiToken, Credentials, check_private};
+use super::local::AgentCredential;
 
 /// How long a call goes on trying unless the configuration says otherwise.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -39,6 +40,8 @@ pub struct ConfigFile {
     pub token: Option<ApiToken>,
     /// A file that holds the API token. Relative as `tls_dir`.
     pub token_file: Option<PathBuf>,
+    /// The socket of this host's agent, which identifies the user if there is no API token. Relative as `tls_dir`.
+    pub sign_in_socket: Option<PathBuf>,
 }
 
 /// Checks that `address` is `HOST:PORT`.
@@ -98,7 +101,7 @@ impl ConfigFile {
             }
             (None, named) => named.is_some() || ApiToken::of_environment().is_some(),
         };
-        if !has_token && file.tls_dir.as_os_str().is_empty() {
+        if !has_token && file.sign_in_socket.is_none() && file.tls_dir.as_os_str().is_empty() {
             let what = "tls_dir is missing: set it to the directory with this client's ca.pem, cert.pem and key.pem, or provide an API token \
                 with token or token_file";
             return Err(content(what.to_owned()));
@@ -106,6 +109,7 @@ impl ConfigFile {
         if let Some(folder) = path.parent() {
             file.tls_dir = folder.join(&file.tls_dir);
             file.token_file = file.token_file.map(|file| folder.join(file));
+            file.sign_in_socket = file.sign_in_socket.map(|file| folder.join(file));
         }
         Ok(file)
     }
@@ -121,9 +125,13 @@ impl ConfigFile {
 
     /// Loads certificate or token; the rest is taken over.
     pub fn client_config(&self) -> Result<ClientConfig, ConfigError> {
+        let credentials = match (self.token()?, &self.sign_in_socket) {
+            (None, Some(socket)) => Credentials::Agent(AgentCredential::get(socket)?),
+            (token, _) => Credentials::load(&self.tls_dir, token)?,
+        };
         Ok(ClientConfig {
             servers: self.servers.clone(),
-            credentials: Credentials::load(&self.tls_dir, self.token()?)?,
+            credentials,
             timeout: DEFAULT_TIMEOUT,
         })
     }

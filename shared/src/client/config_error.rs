@@ -63,6 +63,12 @@ pub enum ConfigError {
         /// What the system said.
         error: std::io::Error,
     },
+    /// The agent of this host gave no credential.
+    #[error("{0}")]
+    SignIn(
+        /// The reason, with the way out.
+        String,
+    ),
     /// An address is malformed.
     #[error(
         "{0:?} is not the address of a scheduler; write HOST:PORT, such as 10.0.0.4:7070 or [fd00::4]:7070"

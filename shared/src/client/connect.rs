@@ -8,7 +8,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::config::check_address;
 use super::config_error::ConfigError;
-use super::credentials::{CallMetadata, Calls, Credentials};
+use super::credentials::{Calls, Credentials};
 use super::failure::{Failure, chain};
 use crate::rpc::coalesce::connector;
 use crate::rpc::http2;
@@ -44,7 +44,7 @@ pub(super) struct Connection {
 pub(super) struct Servers {
     addresses: Vec<String>,
     endpoints: Vec<Endpoint>,
-    shown: CallMetadata,
+    credentials: Credentials,
     state: Mutex<State>,
 }
 
@@ -78,7 +78,7 @@ impl Servers {
                 next_serial: 0,
             }),
             endpoints,
-            shown: credentials.shown(),
+            credentials: credentials.clone(),
         })
     }
 
@@ -91,6 +91,9 @@ impl Servers {
     /// share one connection.
     pub(super) async fn get(&self) -> Result<Connection, Failure> {
         let mut state = self.state.lock().await;
+        if let Credentials::Agent(credential) = &self.credentials {
+            credential.refresh().await;
+        }
         let preferred = state.preferred;
         if state.kept[preferred].is_none() {
             let (index, channel) = self.race(&state).await?;
@@ -103,7 +106,7 @@ impl Servers {
         let index = state.preferred;
         match &state.kept[index] {
             Some((serial, channel)) => Ok(Connection {
-                channel: Calls::new(channel.clone(), self.shown.clone()),
+                channel: Calls::new(channel.clone(), self.credentials.shown()),
                 address: self.addresses[index].clone(),
                 index,
                 serial: *serial,

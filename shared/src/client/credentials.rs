@@ -6,6 +6,7 @@ use std::fmt;
 use std::fs::File;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
+use std::sync::Arc;
 
 use serde::Deserialize;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -15,6 +16,7 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig};
 use tonic::{Request, Status};
 
 use super::config_error::ConfigError;
+use super::local::AgentCredential;
 use crate::text::{file, token};
 use crate::tls::{Identity, Server};
 
@@ -37,6 +39,8 @@ pub enum Credentials {
         /// What stands in each call.
         header: MetadataValue<Ascii>,
     },
+    /// The user or job that the agent of this host identifies.
+    Agent(Arc<AgentCredential>),
 }
 
 impl From<Identity> for Credentials {
@@ -65,7 +69,7 @@ impl ApiToken {
     }
 
     /// Reads a file that holds nothing else.
-    pub(super) fn read(path: &Path) -> Result<Self, ConfigError> {
+    pub fn read(path: &Path) -> Result<Self, ConfigError> {
         let text = File::open(path).and_then(|opened| file::read(opened, MAX_FILE_BYTES));
         let text = text.map_err(|error| ConfigError::Token {
             path: path.to_owned(),
@@ -105,7 +109,7 @@ impl Credentials {
         let header = format!("Bearer {value}").parse::<MetadataValue<Ascii>>();
         let mut header = header
             .ok()
-            .filter(|_| value.starts_with("ty_"))
+            .filter(|_| value.starts_with("ty_") || value.starts_with("tyv_"))
             .ok_or(ConfigError::NoToken)?;
         header.set_sensitive(true);
         Ok(Self::Token { authority, header })
@@ -118,6 +122,9 @@ impl Credentials {
             Self::Token { authority, .. } => ClientTlsConfig::new()
                 .domain_name(Server::Member.domain_name())
                 .ca_certificate(Certificate::from_pem(authority)),
+            Self::Agent(credential) => ClientTlsConfig::new()
+                .domain_name(Server::Member.domain_name())
+                .ca_certificate(Certificate::from_pem(&credential.authority)),
         }
     }
 
@@ -126,6 +133,7 @@ impl Credentials {
         let token = match self {
             Self::Certificate(_) => None,
             Self::Token { header, .. } => Some(header.clone()),
+            Self::Agent(credential) => Some(credential.header()),
         };
         CallMetadata {
             token,

@@ -26,9 +26,13 @@ mod credentials;
 mod failure;
 #[cfg(feature = "client")]
 pub mod join;
+pub mod local;
+#[cfg(feature = "client")]
+pub mod login;
 #[cfg(feature = "client")]
 pub mod renewal;
 mod retry;
+pub mod site_file;
 mod streams;
 mod watch;
 
@@ -60,6 +64,8 @@ pub const AUTHORITIES: &str = "trainyard-authorities";
 pub const SCHEDULERS: &str = "trainyard-schedulers";
 /// Header of answers: the clock of the scheduler that answered, in seconds since 1970.
 pub const TIME: &str = "trainyard-time";
+/// Header of responses to a request whose API token expires soon: when it expires, in seconds since 1970.
+pub const TOKEN_EXPIRY: &str = "trainyard-token-expiry";
 /// Metadata of a stale `ListMembers`: the scheduler asks the others itself, so that `healthy` is right without a leader.
 pub const PROBE: &str = "trainyard-probe";
 /// Metadata of the answer to `DeleteUser`: how many queued jobs were cancelled.
@@ -105,6 +111,8 @@ struct ServerInfo {
     from: String,
     /// Seconds by which [`TIME`] was ahead of this host's clock.
     ahead_s: i64,
+    /// In [`TOKEN_EXPIRY`].
+    token_expiry_s: Option<i64>,
 }
 
 impl Client {
@@ -148,6 +156,12 @@ impl Client {
         self.server_info().ahead_s
     }
 
+    /// When this client's API token expires, in seconds since 1970, if the schedulers have said that this is soon.
+    #[must_use]
+    pub fn token_expiry_s(&self) -> Option<i64> {
+        self.server_info().token_expiry_s
+    }
+
     fn server_info(&self) -> MutexGuard<'_, ServerInfo> {
         let server_info = self.inner.server_info.lock();
         server_info.unwrap_or_else(PoisonError::into_inner)
@@ -156,6 +170,7 @@ impl Client {
     fn record_server_info(&self, from: &str, metadata: &MetadataMap) {
         let said = |name| metadata.get(name).and_then(|value| value.to_str().ok());
         let mut server_info = self.server_info();
+        server_info.token_expiry_s = said(TOKEN_EXPIRY).and_then(|time| time.parse().ok());
         if let Some(ids) = said(AUTHORITIES) {
             ids.clone_into(&mut server_info.authorities);
         }

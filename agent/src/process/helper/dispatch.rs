@@ -18,6 +18,7 @@ use crate::node::hooks::{HookRequest, MountCheckRequest};
 use crate::node::inventory::{CudaRequest, NvmlRequest};
 use crate::process::helper::{Envelope, Failure, Request};
 use crate::process::program::write_line;
+use crate::sign_in::accounts::AccountsRequest;
 use crate::storage::nfs_server::DirectoryRequest;
 use crate::storage::volumes::{InterruptRequest, MountRequest, UnmountRequest};
 use crate::storage::workdir::{RemoveRequest, TidyRequest};
@@ -56,6 +57,7 @@ fn dispatch(Envelope { kind, request }: Envelope<Value>) -> Result<Value, Failur
         AttachRequest::KIND => perform::<AttachRequest>(request),
         TaskUsersRequest::KIND => perform::<TaskUsersRequest>(request),
         UsersRequest::KIND => perform::<UsersRequest>(request),
+        AccountsRequest::KIND => perform::<AccountsRequest>(request),
         VolumeRequest::KIND => perform::<VolumeRequest>(request),
         DirectoryRequest::KIND => perform::<DirectoryRequest>(request),
         HookRequest::KIND => perform::<HookRequest>(request),

@@ -105,7 +105,7 @@ async fn until_dropped(goal: &mut watch::Receiver<Goal>) {
 }
 
 /// A name of the socket that is short enough for the system, whatever its path, for as long as the file is open.
-pub(super) fn shorten(path: &Path) -> io::Result<(PathBuf, File)> {
+pub(crate) fn shorten(path: &Path) -> io::Result<(PathBuf, File)> {
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(io::ErrorKind::InvalidInput.into());
     };

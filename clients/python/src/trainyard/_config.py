@@ -5,14 +5,18 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
+
+from ._agent import ask
 
 if sys.version_info >= (3, 11):
     import tomllib
 else:
     import tomli as tomllib
+
+SITE_FILE = Path("/etc/trainyard/client.toml")
 
 
 @dataclass(frozen=True)
@@ -37,6 +41,8 @@ class Config:
     """The default cluster."""
     logs: str = "$AZ_BATCHAI_JOB_TEMP_DIR"
     """Directory on the nodes below which jobs of `Client.run` write their logs."""
+    sign_in_socket: Path | None = None
+    """The socket of this host's agent, which supplies the credential instead of `token` or a certificate."""
     path: Path | None = field(default=None, init=False, compare=False)
     """The file that the configuration was read from, if any."""
 
@@ -44,40 +50,61 @@ class Config:
     def load(cls, path: str | os.PathLike[str] | None = None) -> Config:
         """Reads the configuration from `path`. The default is `$TRAINYARD_CONFIG` if set, otherwise `~/.config/trainyard/config.toml`.
 
-        Raises OSError if a file cannot be read, and ValueError if its contents are invalid.
+        Without that file, a job uses its own credential, and a user of a login node is identified by the host's agent.
+        Raises OSError if a file cannot be read or the agent refuses, and ValueError if the contents of a file are invalid.
         """
-        file = Path(path) if path is not None else default_path()
-        said = read(file)
+        own = Path(path) if path is not None else default_path()
+        file, said = locate(own) if path is None else (own, read(own))
         folder = file.parent / str(said.get("tls_dir", ""))
         token = os.environ.get("TRAINYARD_TOKEN") or said.get("token")
         if not token and "token_file" in said:
             token = (file.parent / str(said["token_file"])).read_text().strip()
-        certificate, key = folder / "cert.pem", folder / "key.pem"
-        if not token and not certificate.is_file():
-            raise ValueError(f"{file}: no credentials: found neither a certificate in {folder} nor an API token")
-        servers = said.get("servers")
-        if not isinstance(servers, list) or not servers:
-            raise ValueError(f'{file}: no scheduler is configured; add servers = ["HOST:PORT"]')
-        beside = file.with_name("defaults.toml")
-        usual = read(beside) if beside.is_file() else {}
+        beside = own.with_name("defaults.toml")
+        usual = read(beside) if os.path.isfile(beside) else {}
 
         def default(name: str) -> str | None:
             value = os.environ.get(f"TRAINYARD_{name.upper()}") or usual.get(name)
             return str(value) if value else None
 
-        config = cls(
-            servers=tuple(str(server) for server in servers),
-            authority=(folder / "ca.pem").read_bytes(),
-            certificate=None if token else certificate.read_bytes(),
-            key=None if token else key.read_bytes(),
-            token=str(token) if token else None,
+        if not token and "sign_in_socket" in said:
+            socket = file.parent / str(said["sign_in_socket"])
+            answer = ask(socket)
+            config = cls(tuple(answer["servers"]), answer["authority"].encode(), sign_in_socket=socket)
+        else:
+            certificate, key = folder / "cert.pem", folder / "key.pem"
+            if not token and not certificate.is_file():
+                raise ValueError(f"{file}: no credentials: found neither a certificate in {folder} nor an API token")
+            servers = said.get("servers")
+            if not isinstance(servers, list) or not servers:
+                raise ValueError(f'{file}: no scheduler is configured; add servers = ["HOST:PORT"]')
+            config = cls(
+                servers=tuple(str(server) for server in servers),
+                authority=(folder / "ca.pem").read_bytes(),
+                certificate=None if token else certificate.read_bytes(),
+                key=None if token else key.read_bytes(),
+                token=str(token) if token else None,
+            )
+        config = replace(
+            config,
             workspace=default("workspace"),
             experiment=default("experiment"),
             cluster=default("cluster"),
             logs=default("logs") or cls.logs,
         )
-        object.__setattr__(config, "path", file.absolute())
+        if path is not None or not config.sign_in_socket:
+            object.__setattr__(config, "path", file.absolute())
         return config
+
+
+def locate(own: Path) -> tuple[Path, Mapping[str, Any]]:
+    """Returns the default configuration and its path: the user's own, else that of the current job, else that of the host."""
+    if not os.environ.get("TRAINYARD_CONFIG") and not os.path.exists(own):
+        job_socket = os.environ.get("TRAINYARD_JOB_SOCKET")
+        if job_socket and not os.environ.get("TRAINYARD_TOKEN"):
+            return own, {"sign_in_socket": job_socket}
+        if os.path.exists(SITE_FILE):
+            return SITE_FILE, read(SITE_FILE)
+    return own, read(own)
 
 
 def default_path() -> Path:

@@ -17,6 +17,7 @@ import grpc
 import grpc.aio
 from google.protobuf.message import Message
 
+from ._agent import Credential
 from ._config import Config
 from ._errors import Refusal
 from ._protocol import method_of
@@ -47,9 +48,10 @@ OPTIONS = [
 class Connections:
     """Connections to the schedulers, opened on first use, and the choice of the scheduler to use."""
 
-    def __init__(self, config: Config | Path, timeout: float) -> None:
+    def __init__(self, config: Config | Path | None, timeout: float) -> None:
         self.timeout = timeout
         self._source = config
+        self._credential: Credential | None = None
         self._channels: dict[int, Any] = {}
         self._preferred = random.randrange(1 << 30)
         self._lock = threading.Lock()
@@ -57,6 +59,9 @@ class Connections:
     def __reduce__(self) -> tuple[Any, ...]:
         # A pickle refers to the configuration file, so that it contains no credentials.
         source = self._source
+        if isinstance(source, Config) and source.sign_in_socket and not source.path:
+            # Where it is unpickled, such as in a job, another agent identifies the process.
+            source = None
         return type(self), (source.path or source if isinstance(source, Config) else source, self.timeout)
 
     @property
@@ -68,7 +73,11 @@ class Connections:
 
     def metadata(self) -> tuple[tuple[str, str], ...]:
         """Returns the headers of a request."""
-        headers = [("authorization", f"Bearer {self.config.token}")] if self.config.token else []
+        token = self.config.token
+        if self.config.sign_in_socket:
+            self._credential = self._credential or Credential(self.config.sign_in_socket)
+            token = self._credential.token()
+        headers = [("authorization", f"Bearer {token}")] if token else []
         parent = os.environ.get("TRACEPARENT", "").strip()
         if re.fullmatch(r"[0-9a-f-]{55}", parent):
             headers.append(("traceparent", parent))

@@ -90,6 +90,9 @@ impl State {
             users: self.access.users.values().cloned().collect(),
             tokens: self.access.tokens().cloned().collect(),
             roles_enforced: self.access.enforced,
+            groups: self.access.groups.values().cloned().collect(),
+            trusted_hosts: self.access.trusted_hosts.values().cloned().collect(),
+            login_permits: self.access.permits.values().cloned().collect(),
             audit: self.access.audit.records(),
             join_tokens: self.certificates.tokens.values().cloned().collect(),
             certificates: self.certificates.issued.values().cloned().collect(),
@@ -186,6 +189,12 @@ impl State {
         state.similar = snapshot.similar_jobs.into_iter().collect();
         state.access = Access::new(snapshot.users, snapshot.tokens, snapshot.roles_enforced);
         state.access.audit = Audit::new(snapshot.audit);
+        let groups = snapshot.groups.into_iter();
+        state.access.groups = groups.map(|it| (it.name.clone(), it)).collect();
+        let hosts = snapshot.trusted_hosts.into_iter();
+        state.access.trusted_hosts = hosts.map(|it| (it.name.clone(), it)).collect();
+        let permits = snapshot.login_permits.into_iter();
+        state.access.permits = permits.map(|it| (it.id.clone(), it)).collect();
         state.access.limited = snapshot.limited_users.into_iter().collect();
         state.access.unlimited = snapshot.unlimited_users.into_iter().collect();
         let deleted = snapshot.deleted_users.into_iter();

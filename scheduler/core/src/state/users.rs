@@ -6,7 +6,7 @@ use std::ops::Bound;
 
 use imbl::{OrdMap, OrdSet};
 use trainyard_proto::store::v1::ApiToken;
-use trainyard_proto::v1::{Token, User};
+use trainyard_proto::v1::{Group, Token, TrustedHost, User};
 use trainyard_shared::names::last_segment;
 
 use crate::state::audit::Audit;
@@ -27,6 +27,12 @@ pub(crate) struct Access {
     /// For each user name (not resource name) that was ever deleted, the index of its latest deletion. Older jobs do not belong to a later
     /// user of that name.
     pub(crate) deleted: OrdMap<String, u64>,
+    /// Invitations and recent single sign-ons, by ID.
+    pub(crate) permits: OrdMap<String, trainyard_proto::store::v1::LoginPermit>,
+    /// The groups that have a role, by resource name.
+    pub(crate) groups: OrdMap<String, Group>,
+    /// The hosts that may identify their users, by resource name.
+    pub(crate) trusted_hosts: OrdMap<String, TrustedHost>,
     pub(crate) audit: Audit,
     /// By resource name, so that those of a user stand together.
     tokens: OrdMap<String, ApiToken>,

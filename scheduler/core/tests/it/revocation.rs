@@ -51,6 +51,7 @@ fn ask(w: &mut World, user: &str, kind: Kind) -> Result<Reply, Refusal> {
     let caller = store::Caller {
         user: user.into(),
         address: String::new(),
+        job: String::new(),
     };
     let command = levels::asked_by(caller, levels::command(kind, w.time()));
     w.log.push(command.clone());

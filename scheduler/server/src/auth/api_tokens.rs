@@ -12,7 +12,9 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 use tonic::Status;
 use trainyard_core::access::TokenRefusal;
 use trainyard_proto::store::v1::Caller;
+use trainyard_shared::client::TOKEN_EXPIRY;
 
+use super::token_lifetime;
 use crate::context::Context;
 use crate::replica::peers;
 use crate::rpc::backpressure::RequestClass;
@@ -95,12 +97,32 @@ impl PresentedToken {
 
     /// UNAUTHENTICATED if the token was deleted or has expired.
     pub fn check(&self, context: &Context) -> Result<(), Status> {
-        let now = context.clock.now();
-        let found = context
-            .state()
-            .token_holder(&self.id, &self.hash, &now)
-            .map(drop);
+        let found = holder(context, &self.id, &self.hash).map(drop);
         found.map_err(|why| status::unauthenticated(why.to_string()))
+    }
+
+    /// Adds a warning to the headers of a response if the token expires soon.
+    pub fn warn(&self, context: &Context, headers: &mut HeaderMap) {
+        let (now, state) = (context.clock.now(), context.state());
+        let token = state.token(&self.id, &self.hash);
+        let end = token.and_then(|it| token_lifetime::warning(&context.config.login, it, now));
+        if let Some(end) = end {
+            headers.insert(TOKEN_EXPIRY, end.seconds.into());
+        }
+    }
+}
+
+/// The name of the token's user, unless the token has expired or has outlived `max_token_lifetime`.
+fn holder(context: &Context, id: &str, hash: &[u8]) -> Result<String, TokenRefusal> {
+    let (now, state) = (context.clock.now(), context.state());
+    let user = state.token_holder(id, hash, &now)?;
+    match state.token(id, hash) {
+        Some(token)
+            if token_lifetime::end_of(&context.config.login, token).seconds <= now.seconds =>
+        {
+            Err(TokenRefusal::Expired(token.name.clone()))
+        }
+        _ => Ok(user.to_owned()),
     }
 }
 
@@ -126,6 +148,7 @@ pub async fn sign_in(
         let caller = Caller {
             user: token.map_or("", user_of).to_owned(),
             address: from.clone(),
+            job: String::new(),
         };
         let status = status::unauthenticated(why);
         let what = ("SignIn", token.unwrap_or_default());
@@ -138,11 +161,7 @@ pub async fn sign_in(
         return Err(refused(None, why.to_owned()));
     };
     let hash = hash(value);
-    let look = || {
-        let now = context.clock.now();
-        let state = context.state();
-        state.token_holder(id, &hash, &now).map(str::to_owned)
-    };
+    let look = || holder(context, id, &hash);
     let mut found = look();
     if found == Err(TokenRefusal::Unknown) {
         // It is made up, or too new to be known here. Those who guess have the places of one caller.

@@ -9,6 +9,8 @@ mod api_tokens;
 pub mod audit;
 pub(crate) mod current_user;
 pub mod open_streams;
+pub mod tickets;
+pub mod token_lifetime;
 
 use std::sync::Arc;
 
@@ -31,7 +33,42 @@ fn rights<'a>(context: &Context, state: &'a State, user: &str) -> Rights<'a> {
         return Rights::All;
     }
     // Until the leader has brought the setting into the log, it counts here.
-    state.rights(user, !administrators.is_empty())
+    state.rights_at(user, !administrators.is_empty(), &context.clock.now())
+}
+
+/// What a request may do: a job's credential allows less than its user may.
+fn rights_of<'a>(context: &Context, state: &'a State, caller: &Caller) -> Rights<'a> {
+    let rights = rights(context, state, &caller.user);
+    match caller.job.as_str() {
+        "" => rights,
+        job => state.rights_of_job(rights, job),
+    }
+}
+
+/// Refuses a request of this caller that needs this for the resource.
+pub fn authorize_caller(
+    context: &Context,
+    caller: &Caller,
+    need: Need,
+    resource: &str,
+) -> Result<(), Status> {
+    if caller.job.is_empty() {
+        return authorize(context, &caller.user, need, resource);
+    }
+    let state = context.state();
+    let rights = rights_of(context, &state, caller);
+    let Err(denied) = state.authorize(&caller.user, rights, need, resource) else {
+        return Ok(());
+    };
+    let workspace = state.workspace_for(&caller.job);
+    if denied.in_any_workspace || denied.workspace == workspace && denied.role <= Role::Contributor
+    {
+        return Err(status::denied(&denied));
+    }
+    let text = format!(
+        "the credential of a job can only act as a contributor in {workspace}; send this request from a login node, or with an API token"
+    );
+    Err(status::forbidden("JOB_CREDENTIAL", text))
 }
 
 /// Whether somebody may do everything.
@@ -52,7 +89,7 @@ pub fn authorize(context: &Context, user: &str, need: Need, resource: &str) -> R
 /// As [`authorize`], for what a service finds to be needed beyond the table of methods.
 pub fn require(context: &Context, need: Need, resource: &str) -> Result<(), Status> {
     match caller() {
-        Some(caller) => authorize(context, &caller.user, need, resource),
+        Some(caller) => authorize_caller(context, &caller, need, resource),
         None => Ok(()),
     }
 }
@@ -75,12 +112,12 @@ impl Reader {
     /// What they may do now.
     pub fn rights<'a>(&self, context: &Context, state: &'a State) -> Rights<'a> {
         let caller = self.0.as_ref();
-        caller.map_or(Rights::All, |caller| rights(context, state, &caller.user))
+        caller.map_or(Rights::All, |caller| rights_of(context, state, caller))
     }
 
     /// Whether he may see this resource now.
     pub fn sees(&self, context: &Context, state: &State, resource: &str) -> bool {
         let user = self.0.as_ref().map(|caller| &caller.user);
-        user.is_none_or(|user| state.shows(rights(context, state, user), user, resource))
+        user.is_none_or(|user| state.shows(self.rights(context, state), user, resource))
     }
 }

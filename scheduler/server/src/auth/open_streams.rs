@@ -20,17 +20,18 @@ use tonic::body::Body;
 use tonic::transport::server::TlsConnectInfo;
 use tower::{Layer, Service};
 use trainyard_core::access::Need;
-use trainyard_proto::store::v1::Caller;
+use trainyard_proto::store::v1::{Caller, Ticket};
 use trainyard_shared::daemon::spawn;
 use trainyard_shared::names::last_segment;
 use trainyard_shared::tls::{Role, peer_role};
 
-use crate::auth::{self, PresentedToken};
+use crate::auth::{self, PresentedToken, tickets};
 use crate::context::Context;
 use crate::pki::certificates::is_expired_client;
 use crate::rpc::backpressure::RequestClass;
 use crate::rpc::connections::Owner;
 use crate::rpc::methods::Method;
+use crate::rpc::status;
 
 /// Time between two checks.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -66,6 +67,8 @@ struct Call {
     /// Whether it is also checked before each message of the response. A shell is not: it must not wait while a long command is applied.
     checks_messages: bool,
     token: Option<PresentedToken>,
+    /// The credential of a job, or of a user of a login node.
+    ticket: Option<Ticket>,
     needs: Mutex<Vec<(Arc<Caller>, Need, String)>>,
     /// Why it was ended.
     refusal: OnceLock<Status>,
@@ -90,6 +93,10 @@ impl Call {
     }
 
     fn check_token(&self) -> Result<(), Status> {
+        if let Some(ticket) = &self.ticket {
+            let checked = self.context.state().check_ticket(ticket, None);
+            return checked.map_err(|refusal| status::unauthenticated(refusal.message));
+        }
         let token = self.token.as_ref();
         token.map_or(Ok(()), |token| token.check(&self.context))
     }
@@ -100,7 +107,7 @@ impl Call {
         let needs = lock(&self.needs).clone();
         let checked = self.check_token().and_then(|()| {
             needs.iter().try_for_each(|(caller, need, resource)| {
-                auth::authorize(context, &caller.user, *need, resource)
+                auth::authorize_caller(context, caller, *need, resource)
             })
         });
         let Err(refusal) = checked else {
@@ -281,6 +288,8 @@ where
             context: Arc::clone(&self.layer.context),
             checks_messages: method.demand != Some(RequestClass::Inside),
             token: token_of(&request),
+            ticket: auth::bearer(request.headers())
+                .and_then(|value| tickets::open(&self.layer.context, value)),
             needs: Mutex::default(),
             refusal: OnceLock::new(),
             request: Mutex::default(),

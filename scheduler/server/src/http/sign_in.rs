@@ -26,6 +26,7 @@ impl SignIn for Tokens {
         let caller = Caller {
             user: user.to_owned(),
             address: caller_address().map_or_else(String::new, |address| address.to_string()),
+            job: String::new(),
         };
         let now = self.0.clock.now();
         self.0.audit.note(now, &caller, (action, ""), Err(status));

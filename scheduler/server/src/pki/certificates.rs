@@ -89,6 +89,7 @@ pub fn admit(context: &Context, shown: &Certified, from: Option<IpAddr>) -> Resu
     let caller = Caller {
         user: name,
         address: from.map_or_else(String::new, |from| from.to_string()),
+        job: String::new(),
     };
     let what = ("SignIn", &*format!("serial/{}", shown.serial));
     context.audit.note(now, &caller, what, Err(&refused));

@@ -8,7 +8,8 @@ use prost::Message;
 use tonic::Status;
 use trainyard_core::{ListCursor, Listed};
 use trainyard_proto::v1::{
-    AuditRecord, Cluster, Experiment, FileServer, Job, Node, NodeClass, Token, User, Workspace,
+    AuditRecord, Cluster, Experiment, FileServer, Group, Job, Node, NodeClass, Token, TrustedHost,
+    User, Workspace,
 };
 
 use crate::rpc::status;
@@ -44,6 +45,7 @@ macro_rules! paged_by_name {
 paged_by_name!(
     Workspace, Cluster, FileServer, Experiment, Node, NodeClass, User, Token
 );
+paged_by_name!(Group, TrustedHost);
 
 impl Paged for AuditRecord {
     fn cursor(&self) -> ListCursor {

@@ -41,6 +41,8 @@ const USER: &str = "trainyard-user";
 const ADDRESS: &str = "trainyard-address";
 /// Header of a request that another member passed on: the role in the certificate of who sent it.
 const CERTIFIED: &str = "trainyard-certified";
+/// Header of a request with a job's credential: the resource name of the job. Like [`USER`], it is trusted only from schedulers.
+const JOB: &str = "trainyard-job";
 /// Refusal of a call without credentials.
 const NO_CREDENTIALS: &str =
     "this request has neither a client certificate nor an API token (authorization: Bearer ty_...)";
@@ -64,6 +66,7 @@ fn asker(request: &Request<Body>) -> Asker {
     Asker {
         user: name_of(request.extensions(), header(USER)),
         address: header(ADDRESS).unwrap_or_default().to_owned(),
+        job: header(JOB).unwrap_or_default().to_owned(),
     }
 }
 
@@ -77,8 +80,23 @@ fn audited_caller(request: &Request<Body>) -> Asker {
     if let Some(node @ Role::Node(_)) = role {
         asker.user = node.to_string();
     }
+    if matches!(role, Some(Role::Member(_))) && is_vouching(request) {
+        let certified = request.headers().get(CERTIFIED);
+        if let Some(node) = certified.and_then(|role| role.to_str().ok()) {
+            node.clone_into(&mut asker.user);
+        }
+    }
     asker
 }
+
+fn is_vouching(request: &Request<Body>) -> bool {
+    let path = request.uri().path();
+    path.starts_with("/trainyard.v1.VouchService/")
+}
+
+/// The job whose credential a request carries.
+#[derive(Debug, Clone)]
+struct CallerJob(HeaderValue);
 
 fn name_of(extensions: &Extensions, passed_on: Option<&str>) -> String {
     match extensions.get::<Caller>().map(|caller| &*caller.0) {
@@ -176,6 +194,7 @@ where
         let patience = request::request_timeout(request.headers());
         let answer = async move {
             let method = Method::of(request.uri().path());
+            let token = auth::bearer(request.headers()).map(auth::PresentedToken::new);
             let (mut place, route) = match router.pass(method, &mut request).await {
                 Ok(passed) => passed,
                 Err(status) => return Ok(status.into_http()),
@@ -216,6 +235,9 @@ where
             };
             if method.callers == Callers::Clients {
                 router.name_group(&mut answer);
+                if let Some(token) = token {
+                    token.warn(&router.context, answer.headers_mut());
+                }
             }
             Ok(answer)
         };
@@ -283,6 +305,10 @@ impl Router {
         } else {
             request.headers_mut().remove(USER);
             request.headers_mut().remove(ADDRESS);
+            request.headers_mut().remove(JOB);
+            if let Some(CallerJob(job)) = request.extensions_mut().remove() {
+                request.headers_mut().insert(JOB, job);
+            }
             let address = address.and_then(|address| address.to_string().parse().ok());
             if let Some(address) = address {
                 request.headers_mut().insert(ADDRESS, address);
@@ -320,7 +346,7 @@ impl Router {
     ) -> Result<Request<Body>, Status> {
         let (request, about) = request::checked(request, method.at).await?;
         if !asker.user.is_empty() {
-            auth::authorize(&self.context, &asker.user, method.need, &about)?;
+            auth::authorize_caller(&self.context, asker, method.need, &about)?;
         }
         Ok(request)
     }
@@ -350,7 +376,12 @@ impl Router {
     /// Records a call that is refused before it is routed.
     fn refused(&self, request: &Request<Body>, user: String, action: &str, status: &Status) {
         let address = address_of(request).map_or_else(String::new, |address| address.to_string());
-        let (now, caller) = (self.context.clock.now(), Asker { user, address });
+        let caller = Asker {
+            user,
+            address,
+            ..Asker::default()
+        };
+        let now = self.context.clock.now();
         self.context
             .audit
             .note(now, &caller, (action, ""), Err(status));
@@ -403,7 +434,7 @@ impl Router {
         if let Some(user) = client_of(&request) {
             request.headers_mut().insert(USER, user);
         }
-        if request.uri().path().ends_with("/RenewCertificate") {
+        if request.uri().path().ends_with("/RenewCertificate") || is_vouching(&request) {
             let connection = request.extensions().get::<TlsConnectInfo<Arc<Owner>>>();
             let shown = connection.and_then(TlsConnectInfo::peer_certs);
             let shown = shown.and_then(|shown| Certified::read(&shown).ok());
@@ -450,11 +481,22 @@ impl Router {
         let owner = connection.get_ref();
         let Some(certificates) = connection.peer_certs() else {
             let token = auth::bearer(request.headers()).ok_or_else(unknown)?;
-            let user = auth::sign_in(&self.context, token, owner.address()).await?;
+            let address = owner.address();
+            let (user, job) = if auth::tickets::is_ticket(token) {
+                let ticket = auth::tickets::sign_in(&self.context, token, address).await?;
+                (ticket.user, ticket.job)
+            } else {
+                let user = auth::sign_in(&self.context, token, address).await?;
+                (user, String::new())
+            };
             let caller = Caller(Arc::new(Role::Client(user)));
             // Each call says anew whose it is; the connection counts as that of the first.
             owner.caller(|| Ok(caller.clone()))?;
-            return Ok((caller, owner.address()));
+            if !job.is_empty() {
+                let job = HeaderValue::try_from(job).map_err(|_| unknown())?;
+                request.extensions_mut().insert(CallerJob(job));
+            }
+            return Ok((caller, address));
         };
         let caller = owner.caller(|| {
             let shown = Certified::read(&certificates)

@@ -31,6 +31,9 @@ pub const REVISION_TOO_OLD: &str = "REVISION_TOO_OLD";
 /// When the log may have room again after it was full.
 const LOG_PAUSE: Duration = Duration::from_millis(200);
 
+/// With FAILED_PRECONDITION: an invitation or a single sign-on is not accepted.
+pub const SIGN_IN_REFUSED: &str = "SIGN_IN_REFUSED";
+
 /// With PERMISSION_DENIED: the caller lacks a role. `user`, `role` and `workspace` (empty: the site) are in the metadata of the details.
 pub const ROLE_MISSING: &str = "ROLE_MISSING";
 
@@ -180,6 +183,11 @@ pub fn denied(denied: &Denied) -> Status {
     ]);
     let details = ErrorDetails::with_error_info(ROLE_MISSING, DOMAIN, facts);
     Status::with_error_details(Code::PermissionDenied, denied.to_string(), details)
+}
+
+/// The request is denied for another reason than a missing role.
+pub fn forbidden(reason: &str, message: impl Into<String>) -> Status {
+    Status::with_error_details(Code::PermissionDenied, message, reasoned(reason))
 }
 
 /// A defect of the daemon. The text is for its log and a bug report.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use prost_types::Timestamp;
 use tonic::{Request, Response, Status};
-use trainyard_core::access::{Need, OK};
+use trainyard_core::access::{Need, OK, Rights};
 use trainyard_core::{Listed, Reply};
 use trainyard_proto::store::v1::{self as store, command::Kind};
 use trainyard_proto::v1::access_service_server::AccessService;
@@ -13,7 +13,7 @@ use trainyard_proto::v1::{
     DeleteUserRequest, EnforceRolesRequest, EnforceRolesResponse, GetUserRequest, GrantRoleRequest,
     ListAuditRecordsRequest, ListAuditRecordsResponse, ListTokensRequest, ListTokensResponse,
     ListUsersRequest, ListUsersResponse, ReportCallsRequest, RevokeRoleRequest, Role, RoleGrant,
-    Token, UpdateUserRequest, User, WhoAmIRequest, WhoAmIResponse,
+    UpdateUserRequest, User, WhoAmIRequest, WhoAmIResponse,
 };
 use trainyard_shared::client::{CANCELLED_JOBS, RUNNING_JOB, RUNNING_JOBS};
 use trainyard_shared::names::{TokenName, UserName, WorkspaceName};
@@ -22,7 +22,7 @@ use super::fields::{check_request_id, child, name, required};
 use super::reply::{respond, unexpected};
 use super::resource::listing;
 use super::{resource, update_mask};
-use crate::auth::{self, NewToken};
+use crate::auth::{self, NewToken, Reader, token_lifetime};
 use crate::context::Context;
 use crate::rpc::paging::{Listing, Paged};
 use crate::rpc::router::client_name;
@@ -32,11 +32,6 @@ use crate::rpc::status;
 const MAX_NAMED: usize = 100;
 /// Most running jobs that the answer to a deletion names: metadata is limited in size.
 const MAX_JOBS: usize = 20;
-const DAY_S: i64 = 24 * 3600;
-/// How long an API token lasts that does not say it.
-const DEFAULT_LIFETIME_S: i64 = 90 * DAY_S;
-/// Longest life of an API token.
-const MAX_LIFETIME_S: i64 = 3653 * DAY_S;
 
 /// See the module.
 #[derive(Debug, Clone)]
@@ -91,7 +86,14 @@ impl AccessService for Accesses {
         let request = request.into_inner();
         let user = required("user", request.user)?;
         let _: UserName = name("user.name", &user.name)?;
-        let (_, mask) = update_mask::named(request.update_mask.as_ref(), "User", &["description"])?;
+        // `*` keeps its meaning for clients that do not know the uid.
+        let mask = request.update_mask.as_ref();
+        let is_all = mask.is_some_and(|mask| mask.paths.iter().any(|path| path == "*"));
+        let fields: &[&str] = match is_all {
+            true => &["description"],
+            false => &["description", "unix_uid"],
+        };
+        let (_, mask) = update_mask::named(mask, "User", fields)?;
         let command = store::UpdateUser {
             user: Some(user),
             update_mask: Some(mask),
@@ -189,7 +191,12 @@ impl AccessService for Accesses {
                 nanos: 0,
             });
         }
-        token.expire_time = Some(end_of(&token, now)?);
+        token.expire_time = Some(token_lifetime::end_of_new(
+            &self.0.config.login,
+            &token,
+            now,
+        )?);
+        token.single_sign_on = false;
         let new = NewToken::make(user.as_str(), &request.request_id)?;
         token.name = child("parent", TokenName::new(&user, &new.id))?.to_string();
         let command = Kind::CreateToken(store::CreateToken {
@@ -218,7 +225,11 @@ impl AccessService for Accesses {
         }
         let listing = listing!("tokens", &request.parent, request);
         let page = resource::list_by_name(&self.0, &metadata, listing, |state, after, limit| {
-            state.tokens(&request.parent, after, limit)
+            let mut tokens = state.tokens(&request.parent, after, limit);
+            for token in &mut tokens {
+                token.expire_time = Some(token_lifetime::end_of(&self.0.config.login, token));
+            }
+            tokens
         })
         .await?;
         Ok(Response::new(ListTokensResponse {
@@ -289,12 +300,32 @@ impl AccessService for Accesses {
         let caller = client_name(&request);
         let name = format!("users/{caller}");
         let known = self.0.state().user(&name).cloned();
-        let user = known.unwrap_or_else(|| User {
+        let mut user = known.unwrap_or_else(|| User {
             name,
             ..User::default()
         });
+        let is_job = match Reader::current().rights(&self.0, &self.0.state()) {
+            Rights::All => false,
+            Rights::Job(role, workspace) => {
+                let grant = RoleGrant {
+                    role: role.into(),
+                    workspace: workspace.to_owned(),
+                };
+                user.grants = Vec::from_iter((role != Role::Unspecified).then_some(grant));
+                true
+            }
+            rights => {
+                user.grants.clear();
+                for grant in rights.grants() {
+                    if !user.grants.contains(grant) {
+                        user.grants.push(grant.clone());
+                    }
+                }
+                false
+            }
+        };
         Ok(Response::new(WhoAmIResponse {
-            unrestricted: auth::is_unrestricted(&self.0, &caller),
+            unrestricted: !is_job && auth::is_unrestricted(&self.0, &caller),
             user: Some(user),
         }))
     }
@@ -338,21 +369,5 @@ impl Accesses {
 
     async fn user(&self, command: Kind) -> Result<Response<User>, Status> {
         respond(self.0.propose(command).await?)
-    }
-}
-
-/// When a new token ends.
-fn end_of(token: &Token, now: Timestamp) -> Result<Timestamp, Status> {
-    let after = |seconds| Timestamp {
-        seconds: now.seconds.saturating_add(seconds),
-        nanos: 0,
-    };
-    match token.expire_time {
-        None => Ok(after(DEFAULT_LIFETIME_S)),
-        Some(end) if end.seconds <= after(MAX_LIFETIME_S).seconds => Ok(end),
-        Some(_) => Err(status::invalid_field(
-            "token.expire_time",
-            "is more than ten years in the future; choose an earlier time",
-        )),
     }
 }

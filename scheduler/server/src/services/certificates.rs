@@ -402,6 +402,7 @@ impl Certificates {
                 let caller = store::Caller {
                     user: name,
                     address: from.to_owned(),
+                    job: String::new(),
                 };
                 auth::answer(caller, issued).await?
             }

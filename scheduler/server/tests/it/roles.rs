@@ -69,6 +69,12 @@ FileServerService/CreateFileServer OA
 FileServerService/DeleteFileServer OA
 FileServerService/GetFileServer rcoROA
 FileServerService/ListFileServers rcoROA
+GroupService/CreateTrustedHost A
+GroupService/DeleteTrustedHost A
+GroupService/GrantGroupRole oOA
+GroupService/ListGroups ROA
+GroupService/ListTrustedHosts ROA
+GroupService/RevokeGroupRole oOA
 InsideService/ExecJob rcoROA
 InsideService/ExecNode A
 InsideService/ForwardJob rcoROA

@@ -13,5 +13,5 @@ mod uml;
 
 pub use ganesha::Ganesha;
 pub use gpus::GpuDriver;
-pub use net::{Host, Net};
+pub use net::{Entrance, Host, Net};
 pub use uml::{CommandId, Manager, Uml};

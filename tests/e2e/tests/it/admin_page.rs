@@ -5,7 +5,8 @@ use std::path::Path;
 
 const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/admin");
 /// The pages whose commands the tests run. Each heading that a test looks up is unique among them.
-const PAGES: [&str; 7] = [
+const PAGES: [&str; 8] = [
+    "login-nodes.md",
     "install.md",
     "schedulers.md",
     "backup-restore.md",
@@ -25,7 +26,8 @@ impl Page {
         Self(PAGES.map(read).concat())
     }
 
-    fn block(&self, title: &str, language: &str) -> &str {
+    /// The first block of this language below a title.
+    pub(crate) fn block(&self, title: &str, language: &str) -> &str {
         let below = self.0.split_once(&format!("\n## {title}\n"));
         let section = below
             .unwrap_or_else(|| panic!("no title {title:?}"))
@@ -55,9 +57,14 @@ impl Page {
 
 /// Packages the programs under test, as `deploy/package` does.
 pub(crate) fn make_packages(out: &Path) {
+    make_packages_with(out, &["--format", "deb"]);
+}
+
+/// The same with options of `deploy/package`.
+pub(crate) fn make_packages_with(out: &Path, options: &[&str]) {
     let program = trainyard_e2e::cluster::binary(trainyard_e2e::cluster::Binary::Command).unwrap();
     let mut package = std::process::Command::new(PACKAGE);
-    package.args(["--profile", "dev", "--bin"]);
+    package.args(options).args(["--profile", "dev", "--bin"]);
     package.arg(program.parent().unwrap()).arg("--out").arg(out);
     trainyard_e2e::output(&mut package).unwrap();
 }

@@ -49,7 +49,7 @@ fn the_program_in_python_connects_as_it_is_printed() {
 }
 
 /// The package with its modules, in a folder of the test's own.
-fn python_package(folder: &Path) -> PathBuf {
+pub(crate) fn python_package(folder: &Path) -> PathBuf {
     let source = repository().join("clients/python");
     let mut copy = Command::new("cp");
     copy.arg("-r")

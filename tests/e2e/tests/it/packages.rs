@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use trainyard_e2e::cluster::{Binary, binary};
 use trainyard_e2e::hosts::{Manager, Net, Uml};
 
-use crate::admin_page::{Page, make_packages};
+use crate::admin_page::{Page, make_packages, make_packages_with};
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(240);
 const MEMORY_MIB: u32 = 2048;
@@ -20,14 +20,14 @@ const PIDS: &str = "systemctl show --property=MainPID --value trainyard-agent tr
 const STATUS: &str = "trainyard status";
 
 /// A host with its own kernel.
-struct Machine {
+pub(crate) struct Machine {
     uml: Uml,
     /// The packages lie there, and the page begins there.
     folder: PathBuf,
 }
 
 impl Machine {
-    fn boot(net: &Net, name: &str, folder: &Path) -> Self {
+    pub(crate) fn boot(net: &Net, name: &str, folder: &Path) -> Self {
         let uml = Uml::boot_with(Manager::Packages, net, name, folder, MEMORY_MIB);
         let mut machine = Self {
             uml: uml.unwrap(),
@@ -38,7 +38,7 @@ impl Machine {
     }
 
     /// Runs commands as root there.
-    fn run(&mut self, commands: &str) -> String {
+    pub(crate) fn run(&mut self, commands: &str) -> String {
         let script = self.folder.join(format!("{}.commands", self.uml.name()));
         fs::write(&script, commands).unwrap();
         let command = format!(
@@ -76,7 +76,9 @@ fn the_life_of_a_site_with_its_own_kernel_goes_as_it_is_printed() {
     }
     let said = s1.run(page.commands("Drain a node for maintenance"));
     assert!(said.contains("new disks"), "{said}");
-    a_job_outlives_an_upgrade(&page, &mut s1, &mut gpu01);
+    // For dpkg an installation over itself is an upgrade like any other.
+    let upgrade = ["Upgrade or downgrade", "Install the packages"].map(|it| page.commands(it));
+    a_job_outlives_an_upgrade(upgrade, &mut s1, &mut gpu01);
 
     s1.run(page.commands("Keep the files that a recovery needs"));
     s1.run(
@@ -90,6 +92,66 @@ fn the_life_of_a_site_with_its_own_kernel_goes_as_it_is_printed() {
     let said = s1.run("trainyard run -- hostname");
     assert!(said.contains("\ngpu01\n"), "{said}");
     a_removal_leaves_data_and_names_it(&page, &mut s1, &mut gpu01);
+}
+
+/// Debian's rpm has no record of the installed libraries, and needs a writable place for its database.
+const RPM: &str = "rpm --dbpath /var/lib/rpm --nodeps";
+
+#[test]
+fn nightly_rpm_packages_are_installed_upgraded_and_erased_with_their_own_kernel() {
+    let page = Page::read();
+    let net = Net::new().unwrap();
+    let directory = TempDir::with_prefix("trainyard-packages-").unwrap();
+    for (name, version) in [("old", "0.1.0~git1"), ("new", "0.1.0")] {
+        let options = ["--format", "rpm,tar", "--package-version", version];
+        make_packages_with(&directory.path().join(name), &options);
+    }
+    let mut s1 = Machine::boot(&net, "s1", directory.path());
+    let mut gpu01 = Machine::boot(&net, "gpu01", directory.path());
+    for machine in [&mut s1, &mut gpu01] {
+        machine.run(&format!("{RPM} -U old/trainyard*.rpm"));
+        let installed = machine.run(
+            "stat -c %a /etc/trainyard/agent /etc/trainyard/scheduler; id -un trainyard trainyard-scheduler\n\
+             systemctl is-enabled trainyard-agent || true; echo '# edited' >>/etc/default/trainyard-agent",
+        );
+        assert_eq!(
+            installed,
+            "700\n700\ntrainyard\ntrainyard-scheduler\ndisabled\n"
+        );
+    }
+    let title = "Start the first scheduler and join nodes";
+    let lines = s1.run(page.commands(title));
+    gpu01.run(page.line_of(title, &lines));
+    let said = s1.run(page.commands("Run a first job"));
+    assert!(said.contains("hello from gpu01\n"), "{said}");
+
+    let upgrade = format!("{RPM} -U new/trainyard*.rpm");
+    a_job_outlives_an_upgrade([&upgrade, &upgrade], &mut s1, &mut gpu01);
+    let changed = s1.run(&format!(
+        "{RPM} -V trainyard trainyard-agent trainyard-scheduler || true"
+    ));
+    assert_eq!(changed, "S.5....T.  c /etc/default/trainyard-agent\n");
+    assert_eq!(
+        gpu01.run("systemctl is-enabled trainyard-agent"),
+        "enabled\n"
+    );
+
+    for (machine, kept) in [
+        (
+            &mut s1,
+            "/etc/trainyard/scheduler/scheduler.toml /var/lib/trainyard-scheduler/*",
+        ),
+        (
+            &mut gpu01,
+            "/etc/trainyard/agent/agent.toml /etc/default/trainyard-agent.rpmsave",
+        ),
+    ] {
+        machine.run(&format!(
+            "{RPM} -e trainyard trainyard-agent trainyard-scheduler; ls {kept}"
+        ));
+        let left = "pgrep -l trainyard || true; find /usr/bin /usr/lib/systemd /etc/systemd -name 'trainyard*'";
+        assert_eq!(machine.run(left), "");
+    }
 }
 
 /// As the README of the oldest release had it, with a job that goes on until there is a file.
@@ -157,15 +219,15 @@ fn the_programs_are_there_with_manual_and_completion(machine: &mut Machine) {
     assert_eq!(lines[6..], ["disabled", "disabled"], "{packaged}");
 }
 
-fn a_job_outlives_an_upgrade(page: &Page, s1: &mut Machine, gpu01: &mut Machine) {
+/// `upgrade` has the commands for the two machines.
+fn a_job_outlives_an_upgrade(upgrade: [&str; 2], s1: &mut Machine, gpu01: &mut Machine) {
     s1.run(
         "trainyard run --detach -n long -- 'id -un; until [ -e /run/go-on ]; do sleep 0.2; done; echo done'\n\
          until trainyard job logs -w demo -e runs -n long | grep -x trainyard; do sleep 0.2; done",
     );
     let before = (s1.run(PIDS), gpu01.run(PIDS));
-    // For dpkg an installation over itself is an upgrade like any other.
-    s1.run(page.commands("Upgrade or downgrade"));
-    gpu01.run(page.commands("Install the packages"));
+    s1.run(upgrade[0]);
+    gpu01.run(upgrade[1]);
     let after = (s1.run(PIDS), gpu01.run(PIDS));
     assert!(before.0 != after.0 && before.1 != after.1, "{after:?}");
     gpu01.run("touch /run/go-on");

@@ -235,6 +235,7 @@ impl State {
                 )));
             }
             self.check_newcomer(holder)?;
+            self.check_trusted_name(holder, &token.user)?;
             token.joined.push(holder.to_owned());
             kept.keys.push(command.key_hash.clone());
         }

@@ -2,6 +2,8 @@
 
 pub(crate) mod authorities;
 pub(crate) mod certificates;
+mod groups;
+pub(crate) mod login;
 pub(crate) mod revocation;
 pub(crate) mod roles;
 pub(crate) mod users;

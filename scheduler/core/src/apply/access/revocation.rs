@@ -45,10 +45,20 @@ impl State {
 
     /// Holds the queued jobs that a user could not create any more.
     pub(in crate::apply) fn hold_jobs_without_role(&mut self, context: &mut Context, user: &str) {
+        self.hold_jobs_of_users_without_role(context, &[user]);
+    }
+
+    /// The same for several users, in sorted order.
+    pub(in crate::apply) fn hold_jobs_of_users_without_role(
+        &mut self,
+        context: &mut Context,
+        users: &[&str],
+    ) {
         if self.level < Level::REVOCATION {
             return;
         }
-        for name in self.queued_jobs(|job| job.user == user && self.lacks_role(job)) {
+        let is_theirs = |job: &Job| users.binary_search(&job.user.as_str()).is_ok();
+        for name in self.queued_jobs(|job| is_theirs(job) && self.lacks_role(job)) {
             self.hold(context, &name);
         }
     }

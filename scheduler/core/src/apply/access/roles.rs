@@ -11,7 +11,7 @@ use crate::rules::access::{Rights, name_of};
 use crate::state::State;
 
 /// Most roles of a user.
-const MAX_GRANTS: usize = 1_000;
+pub(super) const MAX_GRANTS: usize = 1_000;
 
 /// One order for the same roles.
 pub(in crate::apply) fn sort_grants(grants: &mut Vec<RoleGrant>) {
@@ -193,6 +193,7 @@ impl State {
 
     /// A workspace is gone: one that is made anew under its name is another's.
     pub(in crate::apply) fn forget_grants(&mut self, workspace: &str) {
+        self.forget_group_grants(workspace);
         let has = |user: &&User| user.grants.iter().any(|grant| grant.workspace == workspace);
         let users: Vec<User> = self.access.users.values().filter(has).cloned().collect();
         for mut user in users {

@@ -1,7 +1,7 @@
 //! Creates, updates and deletes users and their API tokens.
 
 use trainyard_proto::store::v1::{ApiToken, CreateToken, CreateUser, Delete, UpdateUser};
-use trainyard_proto::v1::User;
+use trainyard_proto::v1::{GroupKind, User};
 use trainyard_shared::names::{TokenName, UserName, last_segment};
 
 use crate::apply::access::roles::{last_administrator, sort_grants};
@@ -46,8 +46,11 @@ impl State {
             name: name.clone(),
             description: wanted.description.clone(),
             grants,
+            unix_uid: wanted.unix_uid,
+            memberships: Vec::new(),
             creation_time: Some(context.now),
             etag: context.etag(),
+            oidc_identity: None,
         };
         self.requests
             .remember(&command.request_id, &name, &context.now.to_string());
@@ -70,6 +73,14 @@ impl State {
         for path in mask.map(|mask| mask.paths.as_slice()).unwrap_or_default() {
             match path.as_str() {
                 "description" => updated.description.clone_from(&wanted.description),
+                "unix_uid" if self.level >= Level::GROUPS => {
+                    if updated.unix_uid != wanted.unix_uid {
+                        updated
+                            .memberships
+                            .retain(|it| it.kind() != GroupKind::Unix);
+                    }
+                    updated.unix_uid = wanted.unix_uid;
+                }
                 other => {
                     let text =
                         format!("{other} cannot be changed; only the description can be changed");
@@ -108,6 +119,7 @@ impl State {
             self.access.revoke(&token);
         }
         self.access.users.remove(name);
+        self.drop_permits_of(name);
         Ok(match revokes {
             true => Reply::Count(self.revoke_user(context, id)),
             false => Reply::None,

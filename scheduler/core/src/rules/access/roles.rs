@@ -5,10 +5,12 @@
 
 use std::fmt;
 
-use trainyard_proto::v1::{Role, RoleGrant, User};
+use prost_types::Timestamp;
+use trainyard_proto::v1::{Membership, Role, RoleGrant, User};
 use trainyard_shared::names::last_segment;
 
 use crate::model::job::workspace_of;
+use crate::model::time;
 use crate::state::State;
 
 /// What a call needs of its caller.
@@ -43,14 +45,33 @@ pub enum Rights<'a> {
     All,
     /// What these roles allow.
     Roles(&'a [RoleGrant]),
+    /// What a user's own roles and those of their groups allow. With a time, memberships that have expired by then do not count.
+    Member(&'a [RoleGrant], &'a [Membership], Option<Timestamp>),
+    /// The credential of a job: this role in this workspace, and nothing that concerns the user.
+    Job(Role, &'a str),
 }
 
-impl Rights<'_> {
+impl<'a> Rights<'a> {
+    /// The roles of a user and of their groups. Empty for [`Rights::All`] and [`Rights::Job`].
+    pub fn grants(self) -> impl Iterator<Item = &'a RoleGrant> {
+        let (own, memberships, now): (&[RoleGrant], &[Membership], _) = match self {
+            Self::All | Self::Job(..) => (&[], &[], None),
+            Self::Roles(own) => (own, &[], None),
+            Self::Member(own, memberships, now) => (own, memberships, now),
+        };
+        let is_current = move |it: &&Membership| {
+            now.is_none_or(|now| it.expire_time.is_some_and(|end| !time::passed(&end, &now)))
+        };
+        let of_groups = memberships.iter().filter(is_current);
+        own.iter().chain(of_groups.flat_map(|it| &it.grants))
+    }
+
     /// Whether he has at least this role for what belongs to the workspace; an empty one is the site.
     pub fn include(self, role: Role, workspace: &str) -> bool {
         match self {
             Self::All => true,
-            Self::Roles(grants) => grants.iter().any(|grant| {
+            Self::Job(own, within) => own >= role && within == workspace,
+            Self::Roles(_) | Self::Member(..) => self.grants().any(|grant| {
                 let counts = grant.workspace.is_empty() || grant.workspace == workspace;
                 counts && grant.role() >= role
             }),
@@ -63,7 +84,11 @@ impl Rights<'_> {
     }
 
     fn is_any(self) -> bool {
-        self != Self::Roles(&[])
+        match self {
+            Self::All => true,
+            Self::Job(role, _) => role != Role::Unspecified,
+            Self::Roles(_) | Self::Member(..) => self.grants().next().is_some(),
+        }
     }
 }
 
@@ -89,7 +114,8 @@ impl std::error::Error for Denied {}
 impl fmt::Display for Denied {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let user = &self.user;
-        if let Some(owner) = &self.owner {
+        // `-` stands for all users.
+        if let Some(owner) = self.owner.as_ref().filter(|it| *it != "-") {
             let subject = match self.resource.contains("/jobs/") {
                 true => self.resource.as_str(),
                 false => "this",
@@ -149,13 +175,17 @@ impl State {
         };
         match !enforced && !access.enforced && is_unlimited {
             true => Rights::All,
-            false => Rights::Roles(grants),
+            false => match known.filter(|user| !user.memberships.is_empty()) {
+                Some(user) => Rights::Member(grants, &user.memberships, None),
+                None => Rights::Roles(grants),
+            },
         }
     }
 
-    /// Whether the log says that this user is an administrator.
+    /// Whether the log says that this user is an administrator, whatever their groups are.
     pub fn is_administrator(&self, user: &str) -> bool {
-        self.rights(user, true).include(Role::Administrator, "")
+        let own = self.access.users.get(&format!("users/{user}"));
+        own.is_some_and(|user| Rights::Roles(&user.grants).include(Role::Administrator, ""))
     }
 
     /// Resource names of the first administrators that the log has.
@@ -277,7 +307,8 @@ impl State {
             },
             Need::BeUser => {
                 let owner = resource.split('/').nth(1).unwrap_or_default();
-                if owner == user || rights.include(Role::Administrator, "") {
+                let is_user = owner == user && !matches!(rights, Rights::Job(..));
+                if is_user || rights.include(Role::Administrator, "") {
                     return Ok(());
                 }
                 denied(Role::Administrator, "", Some(owner))

@@ -16,6 +16,8 @@ use trainyard_core::access::{OK, escape_record};
 use trainyard_proto::store::v1::Caller;
 use trainyard_proto::v1::AuditRecord;
 
+use crate::rpc::status::SIGN_IN_REFUSED;
+
 /// Different refusals that a report tells apart. Further ones are counted in one record.
 const MAX_REFUSALS: usize = 100;
 /// Successful calls that are reported without waiting for the pause, and most records in one log entry.
@@ -76,8 +78,10 @@ impl AuditBuffer {
     /// Returns whether the record is the first of its kind, and is kept apart from the others.
     pub(crate) fn add(&self, mut record: AuditRecord) -> bool {
         let is_change = record.result == OK;
+        // One result stands for many reasons and users there, and callers cannot choose the text.
+        let is_detailed = is_change || record.result == SIGN_IN_REFUSED;
         let detail = |text: &String| {
-            if is_change {
+            if is_detailed {
                 text.clone()
             } else {
                 String::new()
@@ -175,6 +179,7 @@ mod tests {
             let caller = Caller {
                 user,
                 address: "10.0.0.1".into(),
+                job: String::new(),
             };
             let now = Timestamp::default();
             notes.note(now, &caller, ("GetJob", resource), Err(&refusal));
@@ -201,6 +206,7 @@ mod tests {
             let stranger = Caller {
                 user: String::new(),
                 address: format!("a{n}"),
+                job: String::new(),
             };
             notes.note(now, &stranger, ("SignIn", ""), Err(&refusal));
             for operation in ["write", "delete"] {

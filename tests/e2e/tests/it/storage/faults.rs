@@ -187,7 +187,19 @@ fn a_server_that_stops_and_comes_back_fails_no_job_and_its_node_says_why_it_wait
 
 /// Serves a folder as `/export`, and takes root for nobody. It looks anew who owns a file each time.
 pub(crate) fn squash(cluster: &Cluster, export: &Path) -> Daemon {
-    let (host, folder) = (cluster.host("storage"), cluster.folder().join("nfs"));
+    squash_on(
+        cluster.host("storage"),
+        cluster.folder().join("nfs"),
+        export,
+    )
+}
+
+/// The same on any host, with its files in a new directory.
+pub(crate) fn squash_on(
+    host: &trainyard_e2e::hosts::Host,
+    folder: std::path::PathBuf,
+    export: &Path,
+) -> Daemon {
     fs::create_dir(&folder).unwrap();
     let (address, place, export) = (host.address(), folder.display(), export.display());
     let text = format!(

@@ -1,0 +1,157 @@
+//! Looks up accounts and their groups in a helper process, because a directory service can hang.
+
+use std::collections::BTreeMap;
+use std::ffi::CString;
+
+use nix::unistd::{Gid, Group, Uid, User, getgrouplist};
+use serde::{Deserialize, Serialize};
+use trainyard_proto::v1::HostAccount;
+
+use crate::config::Config;
+use crate::isolation::job_users::JobUsers;
+use crate::os::user::is_locked;
+use crate::process::helper::{Failure, Request};
+
+/// Most groups of an account that are reported.
+const GROUPS_MAX: usize = 2_000;
+
+/// Names of the accounts that this agent runs the jobs of other users under.
+pub(super) fn shared(config: &Config) -> Vec<String> {
+    let mut names = config.task_users.clone();
+    names.push((config.task_user.clone()).unwrap_or_else(|| "trainyard".to_owned()));
+    if let Some(JobUsers::Table(table)) = &config.job_users {
+        let of_others = table.iter().filter(|(client, account)| client != account);
+        names.extend(of_others.map(|(_, account)| account.clone()));
+    }
+    names
+}
+
+/// Which accounts to look up.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Wanted {
+    /// One account, with all its groups: one of them may just have got a role.
+    Uid(u32),
+    /// These accounts, with those of their groups that have a role.
+    Names(Vec<String>),
+}
+
+/// See the module.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct AccountsRequest {
+    pub(super) wanted: Wanted,
+    /// Names of the groups that have a role.
+    pub(super) role_groups: Vec<String>,
+}
+
+/// One entry for each wanted account.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Accounts {
+    accounts: Vec<Account>,
+    unresolved_groups: Vec<String>,
+}
+
+/// See [`HostAccount`].
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Account {
+    name: String,
+    uid: u32,
+    groups: Vec<String>,
+    disabled: bool,
+}
+
+impl Accounts {
+    /// `shared`: see [`shared`].
+    pub(super) fn into_messages(self, shared: &[String]) -> Vec<HostAccount> {
+        let message = |account: Account| HostAccount {
+            shared: shared.contains(&account.name),
+            name: account.name,
+            uid: account.uid,
+            groups: account.groups,
+            disabled: account.disabled,
+            unresolved_groups: self.unresolved_groups.clone(),
+        };
+        self.accounts.into_iter().map(message).collect()
+    }
+}
+
+impl Request for AccountsRequest {
+    type Answer = Accounts;
+    const KIND: &'static str = "accounts";
+
+    fn what(&self) -> String {
+        "looking up accounts".to_owned()
+    }
+
+    fn perform(self) -> Result<Accounts, Failure> {
+        let is_one = matches!(self.wanted, Wanted::Uid(_));
+        let mut found = Vec::new();
+        match self.wanted {
+            Wanted::Uid(uid) => {
+                let user = entry(User::from_uid(Uid::from_raw(uid)))?;
+                let missing = Account {
+                    uid,
+                    ..Account::default()
+                };
+                found.push(with_gids(user, missing)?);
+            }
+            Wanted::Names(names) => {
+                for name in names {
+                    let user = entry(User::from_name(&name))?;
+                    let missing = Account {
+                        name,
+                        ..Account::default()
+                    };
+                    found.push(with_gids(user, missing)?);
+                }
+            }
+        }
+        // After the accounts: if the directory service failed meanwhile, their missing groups count as unresolved.
+        let (mut resolved, mut unresolved_groups) = (BTreeMap::new(), Vec::new());
+        for name in self.role_groups {
+            match Group::from_name(&name) {
+                Ok(Some(group)) => drop(resolved.insert(name, group.gid)),
+                Ok(None) | Err(_) => unresolved_groups.push(name),
+            }
+        }
+        let accounts = found.into_iter().map(|(mut account, gids)| {
+            let with_role = resolved.iter().filter(|(_, gid)| gids.contains(gid));
+            account.groups = with_role.map(|(name, _)| name.clone()).collect();
+            if is_one {
+                let all = gids.iter().take(GROUPS_MAX);
+                let all = all.filter_map(|gid| Group::from_gid(*gid).ok().flatten());
+                account.groups.extend(all.map(|group| group.name));
+            }
+            account
+        });
+        Ok(Accounts {
+            accounts: accounts.collect(),
+            unresolved_groups,
+        })
+    }
+}
+
+/// Lookup modules report a missing entry in several ways.
+fn entry(found: nix::Result<Option<User>>) -> Result<Option<User>, Failure> {
+    match found {
+        Err(nix::Error::ENOENT | nix::Error::ESRCH) => Ok(None),
+        other => other.map_err(|error| Failure::new(error.to_string())),
+    }
+}
+
+fn with_gids(user: Option<User>, missing: Account) -> Result<(Account, Vec<Gid>), Failure> {
+    let Some(user) = user else {
+        return Ok((missing, Vec::new()));
+    };
+    let name = CString::new(user.name.as_str()).unwrap_or_default();
+    let gids = getgrouplist(&name, user.gid).map_err(|error| Failure::new(error.to_string()))?;
+    let account = Account {
+        disabled: is_locked(&user),
+        uid: user.uid.as_raw(),
+        // The name that was asked for, which a directory service may spell in another case.
+        name: Some(missing.name)
+            .filter(|name| !name.is_empty())
+            .unwrap_or(user.name),
+        groups: Vec::new(),
+    };
+    Ok((account, gids))
+}

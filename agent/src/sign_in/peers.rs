@@ -1,0 +1,86 @@
+//! Finds the attempt that a process belongs to. The uid is not enough, because jobs of different users can share an account.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+
+use crate::layout::{self, Dirs};
+use crate::os::processes;
+use crate::process::shim::{self, Supervised};
+use crate::supervisor::reconcile::AttemptKey;
+
+/// Most ancestors of a process that are followed.
+const DEPTH_MAX: usize = 4_096;
+
+/// The attempt that has this process below one of its shims, or in the cgroup of one of its tasks. Blocks.
+///
+/// # Errors
+/// The process is gone, so that nothing can be said about it.
+pub(super) fn attempt_of(dirs: &Dirs, uid: u32, pid: i32) -> io::Result<Option<AttemptKey>> {
+    let attempts = fs::read_dir(dirs.attempts())?.flatten();
+    let attempts: Vec<_> = attempts.collect();
+    if attempts.is_empty() {
+        return Ok(None);
+    }
+    let cgroups = fs::read_to_string(format!("/proc/{pid}/cgroup"))?;
+    let cgroup = cgroups.lines().find_map(|line| line.strip_prefix("0::/"));
+    let parent = |pid: &i32| {
+        processes::get(*pid)
+            .map(|it| it.parent)
+            .filter(|it| *it > 0)
+    };
+    let ancestors = std::iter::successors(Some(pid), parent).take(DEPTH_MAX);
+    let ancestors: Vec<i32> = ancestors.collect();
+    // Last, because the number may by now be that of another user's process.
+    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let uids = status.lines().find_map(|line| line.strip_prefix("Uid:"));
+    if uids.and_then(|uids| uids.split_whitespace().nth(1)?.parse().ok()) != Some(uid) {
+        return Err(io::ErrorKind::NotFound.into());
+    }
+    let has_process = |task: &Supervised| {
+        let group = task.group.as_deref().zip(cgroup);
+        ancestors.contains(&task.shim) || group.is_some_and(|(group, own)| contains(group, own))
+    };
+    Ok(attempts.iter().find_map(|entry| {
+        let name = entry.file_name();
+        let (uid, attempt) = layout::attempt_of(name.to_str()?)?;
+        let tasks = shim::supervised(&entry.path().join("tasks"));
+        tasks.iter().any(has_process).then(|| AttemptKey {
+            uid: uid.to_owned(),
+            attempt,
+        })
+    }))
+}
+
+/// Whether the cgroup `own`, relative to the root of the hierarchy, is the directory `group` or lies below it. Users can name the
+/// cgroups that are delegated to them, so the whole path must match.
+fn contains(group: &Path, own: &str) -> bool {
+    let mut roots = group.ancestors().skip(1);
+    let root = roots.find(|dir| !dir.with_file_name("cgroup.procs").exists());
+    root.is_some_and(|root| root.join(own).starts_with(group))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cgroup_with_the_same_name_elsewhere_is_not_the_tasks() {
+        let dir = tempfile::tempdir().unwrap();
+        let group = dir.path().join("root/agent/tasks/n.1");
+        fs::create_dir_all(&group).unwrap();
+        for level in group.ancestors().take(4) {
+            fs::write(level.join("cgroup.procs"), "").unwrap();
+        }
+        assert!(contains(&group, "agent/tasks/n.1"));
+        assert!(contains(&group, "agent/tasks/n.1/own"));
+        for other in [
+            "",
+            "agent/tasks",
+            "agent/tasks/n.10",
+            "user/agent/tasks/n.1",
+        ] {
+            assert!(!contains(&group, other), "{other}");
+        }
+    }
+}

@@ -2,17 +2,18 @@
 
 use maud::{Markup, html};
 use trainyard_proto::v1::Job;
-use trainyard_shared::job::log_metrics::short;
 
-use crate::view::chart::cloud;
-use crate::view::text::last;
+use crate::view::chart::{Axis, Chart, Kind, Series};
+use crate::view::text::{cut, href, ids, last};
 
 /// Jobs that are drawn.
 const JOBS: usize = 500;
-/// Parameters that get a plane.
-const PLANES: usize = 3;
+/// Parameters that get a plot.
+const PLOTS: usize = 6;
 /// Parameters that are looked at, of a job and of all: a job file can have thousands, each job others.
 const NAMES: usize = 32;
+/// Most values of a parameter that is not a number.
+const CATEGORIES: usize = 8;
 
 /// Names and values of a job's parameters.
 pub(crate) fn of(job: &Job) -> impl Iterator<Item = (&str, &str)> {
@@ -20,58 +21,102 @@ pub(crate) fn of(job: &Job) -> impl Iterator<Item = (&str, &str)> {
     variables.filter_map(|it| Some((it.name.strip_prefix("PARAM_")?, it.value.as_str())))
 }
 
-/// Results of jobs with their parameters, as far as these are numbers.
+/// The ID of a job, with its workspace and experiment if another of the jobs has the same ID.
+pub(super) fn label<'a>(job: &Job, mut all: impl Iterator<Item = &'a Job>) -> String {
+    match all.any(|other| other.name != job.name && last(&other.name) == last(&job.name)) {
+        true => ids(&job.name),
+        false => last(&job.name).to_owned(),
+    }
+}
+
+/// Results of jobs with their parameters.
 #[derive(Debug, Default)]
-pub(crate) struct Results(Vec<JobResult>);
+pub(super) struct Results(Vec<JobResult>);
 
 #[derive(Debug)]
 struct JobResult {
     job: String,
     value: f64,
-    parameters: Vec<(String, f64)>,
+    parameters: Vec<(String, String)>,
 }
 
 impl Results {
     /// Adds a job with its best value.
-    pub(crate) fn add(&mut self, job: &Job, value: f64) {
-        if self.0.len() == JOBS {
-            return;
+    pub(super) fn add(&mut self, job: &Job, value: f64) {
+        if self.0.len() < JOBS {
+            let parameters = of(job)
+                .take(NAMES)
+                .map(|(name, value)| (name.to_owned(), cut(value, 200)));
+            self.0.push(JobResult {
+                job: job.name.clone(),
+                value,
+                parameters: parameters.collect(),
+            });
         }
-        let numbers = of(job).filter_map(|(name, value)| {
-            let value = value.parse().ok().filter(|value: &f64| value.is_finite())?;
-            Some((name.to_owned(), value))
-        });
-        self.0.push(JobResult {
-            job: last(&job.name).to_owned(),
-            value,
-            parameters: numbers.take(NAMES).collect(),
-        });
     }
 
-    /// A plane for each parameter that differs.
-    pub(crate) fn draw(&self, metric: &str) -> Markup {
+    /// A plot for each parameter that differs between the jobs.
+    pub(super) fn draw(&self, metric: &str) -> Markup {
         let mut names: Vec<&str> = Vec::new();
         for (name, _) in self.0.iter().flat_map(|one| &one.parameters) {
             if names.len() < NAMES && !names.contains(&name.as_str()) {
                 names.push(name);
             }
         }
-        let points = |name: &str| -> Vec<(f64, f64, String)> {
-            let points = self.0.iter().filter_map(|one| {
-                let (_, number) = one.parameters.iter().find(|(own, _)| own == name)?;
-                let (value, with) = (short(one.value), short(*number));
-                let label = format!("{}: {metric} {value} with {name} {with}", one.job);
-                Some((*number, one.value, label))
-            });
-            points.collect()
-        };
-        let planes = names.into_iter().map(|name| (name, points(name)));
-        let planes = planes.filter(|(_, points)| points.iter().any(|(x, _, _)| *x != points[0].0));
-        html! {
-            @for (name, points) in planes.take(PLANES) {
-                section.card { h2 { (metric) " by " (name) } (cloud(&points, name)) }
-            }
+        html! { @for plot in names.into_iter().filter_map(|name| self.plot(metric, name)).take(PLOTS) { (plot) } }
+    }
+
+    fn plot(&self, metric: &str, name: &str) -> Option<Markup> {
+        let own = self.0.iter().filter_map(|one| {
+            Some((
+                one,
+                one.parameters
+                    .iter()
+                    .find(|(own, _)| own == name)?
+                    .1
+                    .as_str(),
+            ))
+        });
+        let own: Vec<(&JobResult, &str)> = own.collect();
+        let mut values: Vec<&str> = own.iter().map(|(_, value)| *value).collect();
+        values.sort_unstable();
+        values.dedup();
+        let number = |text: &str| text.parse().ok().filter(|value: &f64| value.is_finite());
+        let is_numeric = values.iter().all(|value| number(value).is_some());
+        if values.len() < 2 || !is_numeric && values.len() > CATEGORIES {
+            return None;
         }
+        let series = own.iter().filter_map(|(one, value)| {
+            let x = if is_numeric {
+                number(value)?
+            } else {
+                values.binary_search(value).ok()? as f64
+            };
+            Some(
+                Series::new(last(&one.job), vec![(x, one.value)])
+                    .link(href(&one.job))
+                    .tone("used"),
+            )
+        });
+        let labels: Vec<String> = values
+            .iter()
+            .map(|value| cut(value, 40 / values.len()))
+            .collect();
+        let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
+        let title = format!("{metric} by {name}");
+        let chart = Chart {
+            id: &format!("parameter-{name}"),
+            title: &title,
+            kind: Kind::Points,
+            x: if is_numeric {
+                Axis::Number(name)
+            } else {
+                Axis::Categories(&labels)
+            },
+            series: series.collect(),
+            ..Chart::default()
+        };
+        Some(html! { section.card { h2.name { (title) } (chart.draw()) } })
     }
 }
 
@@ -80,6 +125,33 @@ mod tests {
     use trainyard_proto::v1::{EnvironmentVariable, JobSpec};
 
     use super::*;
+
+    #[test]
+    fn a_parameter_that_is_no_number_gets_an_axis_of_its_values() {
+        let mut results = Results::default();
+        for value in ["sgd", "<adam>", "sgd"] {
+            let variable = EnvironmentVariable {
+                name: "PARAM_OPT".to_owned(),
+                value: value.to_owned(),
+            };
+            let spec = JobSpec {
+                environment_variables: vec![variable],
+                ..JobSpec::default()
+            };
+            results.add(
+                &Job {
+                    spec: Some(spec),
+                    ..Job::default()
+                },
+                1.0,
+            );
+        }
+        let drawn = results.draw("loss").into_string();
+        assert!(
+            drawn.contains(">&lt;adam&gt;</text>") && drawn.matches(">sgd</text>").count() == 1,
+            "{drawn}"
+        );
+    }
 
     #[test]
     fn thousands_of_parameters_cost_no_more_than_some() {
@@ -103,6 +175,6 @@ mod tests {
         }
         assert!(results.0.iter().all(|one| one.parameters.len() == NAMES));
         let drawn = results.draw("loss").into_string();
-        assert_eq!(drawn.matches("loss by ").count(), 1, "{drawn}");
+        assert_eq!(drawn.matches(">loss by ").count(), 1, "{drawn}");
     }
 }

@@ -12,8 +12,8 @@ use trainyard_proto::v1::job_service_client::JobServiceClient;
 use trainyard_proto::v1::{ExecutionState, FileInfo, Job};
 use trainyard_shared::job::log_metrics::{COUNTERS, Evidence, METRICS_MAX, Parser, Source};
 
-use super::files::{self, FileQuery};
-use super::log;
+use super::address::FileQuery;
+use super::{read, streams};
 use crate::data::cache::Cache;
 
 /// A log up to this size is read whole.
@@ -41,6 +41,10 @@ static READERS: Semaphore = Semaphore::const_new(4);
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Curves {
     pub(crate) all: Vec<Curve>,
+    /// The last value of each counter.
+    pub(crate) counters: Vec<(&'static str, f64)>,
+    /// Only parts of the log were read.
+    pub(crate) is_sampled: bool,
 }
 
 /// The values of one number.
@@ -50,6 +54,18 @@ pub(crate) struct Curve {
     /// The counter on the x-axis; empty: the position in the log.
     pub(crate) along: &'static str,
     pub(crate) points: Vec<(f64, f64)>,
+    /// The x from which no value is finite.
+    pub(crate) diverged_at: Option<f64>,
+}
+
+impl Curve {
+    /// The name of the x-axis.
+    pub(crate) fn axis(&self) -> &'static str {
+        match self.along {
+            "" => "bytes of log",
+            counter => counter,
+        }
+    }
 }
 
 impl Curves {
@@ -73,28 +89,40 @@ pub(crate) async fn of(
     known: &CurveCache,
     job: &Job,
 ) -> Result<Arc<Curves>, Status> {
-    let key = format!("{} {}", job.name, job.attempts.len());
+    let key = format!(
+        "{} {} {} {}",
+        job.name,
+        job.uid,
+        job.attempts.len(),
+        job.execution_state
+    );
     let ask = async || {
         let late = Status::unavailable("The node that has the log is not responding.");
-        let read = tokio::time::timeout(PATIENCE, read(calls, job)).await;
+        let read = tokio::time::timeout(PATIENCE, read_logs(calls, job)).await;
         read.unwrap_or(Err(late)).map(Arc::new)
     };
     known.get(&key, ask).await
 }
 
-async fn read(calls: &Calls, job: &Job) -> Result<Curves, Status> {
+async fn read_logs(calls: &Calls, job: &Job) -> Result<Curves, Status> {
     let _turn = READERS.acquire().await;
-    let wanted = FileQuery::read(&[], job);
-    let files = files::list(calls, job, &wanted).await?;
-    let Some(file) = log::shown(&files, "") else {
+    let wanted = FileQuery::default().within(job);
+    let files = read::list(calls, job, &wanted).await?;
+    let rank = streams::ranks(&files).first().copied().unwrap_or_default();
+    let [stdout, stderr] =
+        streams::STREAMS.map(|it| streams::find(&files, &streams::name(it, rank)));
+    let Some(file) = stdout else {
         return Ok(Curves::default());
     };
     let mut curves = read_file(calls, job, &wanted, file, Source::Stdout).await?;
-    let stderr = log::shown(&files, &file.name.replacen("stdout", "stderr", 1));
     if let Some(file) = stderr.filter(|file| file.size_bytes > 0) {
         let mut more = read_file(calls, job, &wanted, file, Source::Stderr).await?;
         more.all.retain(|curve| curves.find(&curve.name).is_none());
+        curves.is_sampled |= more.is_sampled && !more.all.is_empty();
         curves.all.append(&mut more.all);
+        if curves.counters.is_empty() {
+            curves.counters = more.counters;
+        }
     }
     Ok(curves)
 }
@@ -130,7 +158,10 @@ async fn read_file(
     if job.execution_state() == ExecutionState::Succeeded {
         reading.end_line();
     }
-    Ok(reading.curves())
+    Ok(Curves {
+        is_sampled: file.size_bytes > WHOLE,
+        ..reading.curves()
+    })
 }
 
 /// Offset and length of what is read of a log.
@@ -182,6 +213,8 @@ struct Series {
     /// Its value has changed, or there is other evidence that it is not a setting.
     is_metric: bool,
     last: Point,
+    /// The first of the values that are not finite, if they continue to the last one.
+    diverged: Option<Point>,
 }
 
 impl CurveBuilder {
@@ -253,6 +286,7 @@ impl CurveBuilder {
                     passed: 0,
                     is_metric,
                     last: point,
+                    diverged: (!value.is_finite()).then_some(point),
                 });
             }
         }
@@ -266,10 +300,18 @@ impl CurveBuilder {
             None => Some(point.offset as f64),
         };
         let curve = |series: Series| {
-            let points = series.points.iter().chain([&series.last]);
+            let is_kept = series
+                .points
+                .last()
+                .is_some_and(|it| it.offset == series.last.offset);
+            let points = series
+                .points
+                .iter()
+                .chain((!is_kept).then_some(&series.last));
             let points = points.filter_map(|point| Some((place(point)?, point.value)));
             Curve {
                 points: points.collect(),
+                diverged_at: series.diverged.as_ref().and_then(place),
                 name: series.name,
                 along: along.map_or("", |(_, (_, name))| name),
             }
@@ -277,6 +319,12 @@ impl CurveBuilder {
         let metrics = self.series.into_iter().filter(|series| series.is_metric);
         Curves {
             all: metrics.take(METRICS_MAX).map(curve).collect(),
+            counters: COUNTERS
+                .into_iter()
+                .zip(self.counters)
+                .filter_map(|(name, it)| Some((name, it.now?)))
+                .collect(),
+            is_sampled: false,
         }
     }
 }
@@ -284,6 +332,10 @@ impl CurveBuilder {
 impl Series {
     fn add(&mut self, point: Point) {
         self.last = point;
+        self.diverged = self
+            .diverged
+            .or(Some(point))
+            .filter(|_| !point.value.is_finite());
         self.passed += 1;
         if self.passed < self.stride {
             return;
@@ -322,11 +374,25 @@ mod tests {
             let loss = curves.find("loss").unwrap();
             assert_eq!(
                 loss.points,
-                [(1.0, 3.0), (1.0, 2.0), (1.0, 1.5), (2.0, 1.0), (2.0, 1.0)]
+                [(1.0, 3.0), (1.0, 2.0), (1.0, 1.5), (2.0, 1.0)]
             );
             assert_eq!(curves.all.len(), 1);
         }
         assert_eq!(read("loss=3\nloss=1\n", 9).all[0].along, "");
+    }
+
+    #[test]
+    fn a_curve_knows_since_when_it_has_diverged() {
+        let curves = read(
+            "step=1 loss=nan\nstep=2 loss=1\nstep=3 loss=nan\nstep=4 loss=inf\n",
+            9,
+        );
+        assert_eq!(curves.all[0].diverged_at, Some(3.0));
+        assert_eq!(curves.counters, [("step", 4.0)]);
+        assert_eq!(
+            read("step=1 loss=nan\nstep=2 loss=1\n", 9).all[0].diverged_at,
+            None
+        );
     }
 
     #[test]
@@ -370,6 +436,6 @@ mod tests {
             .iter()
             .map(|(_, value)| *value)
             .collect();
-        assert_eq!(values, [1.0, 2.0, 2.0]);
+        assert_eq!(values, [1.0, 2.0]);
     }
 }

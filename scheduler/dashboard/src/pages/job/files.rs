@@ -1,261 +1,179 @@
-//! A job's files: directory listings, and downloads that are streamed with little memory.
+//! The Files tab: a directory of the job, and a preview of one text file or image.
 
-use std::io;
-use std::time::Duration;
-
-use axum::body::Body;
-use axum::extract::{Path, Query};
-use axum::response::{IntoResponse, Response};
-use http::HeaderValue;
-use http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use maud::{Markup, html};
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Status};
+use prost_types::Timestamp;
+use tonic::Code;
 use trainyard_http::Calls;
-use trainyard_proto::v1::job_service_client::JobServiceClient;
-use trainyard_proto::v1::{
-    FileInfo, Job, ListJobFilesRequest, StreamLogsRequest, StreamLogsResponse,
-};
-use trainyard_shared::daemon::spawn;
+use trainyard_proto::v1::{FileInfo, Job};
+use trainyard_shared::job::files::WORKDIR;
+use trainyard_shared::text::escape;
 
-use super::lookup::{Ids, name};
-use crate::auth::visitor::Visitor;
-use crate::data::calls::is_broken;
-use crate::failure::Failure;
-use crate::view::text::{bytes, href};
+use super::address::{FileQuery, Pairs, value};
+use super::download::image_type;
+use super::{read, streams};
+use crate::view::text::{ago, bytes, now};
 use crate::view::widgets::refused;
 
-/// How long a page waits for a node to say which files it has.
-const PATIENCE: Duration = Duration::from_secs(3);
-/// Files that are listed.
+/// Entries on a page.
 const FILES: usize = 200;
-/// How often a download goes on after the loss of a scheduler.
-const RESUMED: u32 = 20;
+/// Bytes of a text that are shown.
+const PREVIEW: u64 = 64 << 10;
+/// Largest image that is shown.
+const IMAGE: u64 = 32 << 20;
 
-/// The file and directory that an address names.
-#[derive(Debug, Clone, Default)]
-pub(super) struct FileQuery {
-    pub(super) file: String,
-    pub(super) attempt: u32,
-    pub(super) output: String,
-    pub(super) directory: String,
-}
-
-impl FileQuery {
-    /// What is not named is the latest attempt's stdout.
-    pub(super) fn read(query: &[(String, String)], job: &Job) -> Self {
-        let mut wanted = Self::default();
-        for (key, value) in query {
-            match key.as_str() {
-                "file" => wanted.file.clone_from(value),
-                "attempt" => wanted.attempt = value.parse().unwrap_or_default(),
-                "output" => wanted.output.clone_from(value),
-                "directory" => wanted.directory.clone_from(value),
-                _ => {}
+pub(super) async fn tab(calls: &Calls, job: &Job, query: &Pairs) -> Markup {
+    let (wanted, after) = (FileQuery::read(query).within(job), value(query, "after"));
+    let (mut listing, mut shown) = (
+        html! { p.quiet { "The job has not started, so it has no files." } },
+        html! {},
+    );
+    if !job.attempts.is_empty() {
+        let found = read::page(calls, &job.name, &wanted, after).await;
+        let files = found.as_ref().map_or(&[][..], |page| &page.files);
+        if !wanted.file.is_empty() {
+            shown = preview(calls, job, &wanted, streams::find(files, &wanted.file)).await;
+        }
+        listing = html! {
+            (places(job, &wanted))
+            @match &found {
+                Err(status) if status.code() == Code::NotFound => p.quiet { (crate::view::text::sentence(status.message())) },
+                Err(status) => (refused(status)),
+                Ok(page) => (table(job, &wanted, files, after, &page.continue_after)),
             }
-        }
-        if wanted.attempt == 0 {
-            wanted.attempt = job.attempts.last().map_or(0, |attempt| attempt.number);
-        }
-        wanted
-    }
-
-    /// Address of a file, or of what else is done with it.
-    pub(super) fn address(&self, job: &str, what: &str, file: &str) -> String {
-        let mut query = form_urlencoded::Serializer::new(String::new());
-        let attempt = self.attempt.to_string();
-        for (key, value) in [
-            ("file", file),
-            ("attempt", attempt.as_str()),
-            ("output", &self.output),
-            ("directory", &self.directory),
-        ] {
-            if !value.is_empty() {
-                query.append_pair(key, value);
-            }
-        }
-        format!("{}{what}?{}", href(job), query.finish())
-    }
-
-    /// What the schedulers are asked for.
-    pub(super) fn request(&self, job: &str, offset: u64, follow: bool) -> StreamLogsRequest {
-        StreamLogsRequest {
-            name: job.to_owned(),
-            file: self.file.clone(),
-            offset,
-            follow,
-            attempt: self.attempt,
-            output_directory_id: self.output.clone(),
-            directory: self.directory.clone(),
-        }
-    }
-
-    /// Another file of the same directory.
-    pub(super) fn of_file(&self, file: &str) -> Self {
-        Self {
-            file: file.to_owned(),
-            ..self.clone()
-        }
-    }
-
-    fn below(&self, directory: &str) -> Self {
-        let directory = match self.directory.as_str() {
-            "" => directory.to_owned(),
-            above => format!("{above}/{directory}"),
         };
-        Self {
-            directory,
-            file: String::new(),
-            ..self.clone()
+    }
+    html! {
+        div.file-browser {
+            section.card #files data-part { (listing) }
+            @if !wanted.file.is_empty() { section.card #preview data-part { (shown) } }
         }
     }
 }
 
-/// What the directory holds.
-pub(super) async fn list(
-    calls: &Calls,
-    job: &Job,
-    wanted: &FileQuery,
-) -> Result<Vec<FileInfo>, Status> {
-    if job.attempts.is_empty() {
-        return Ok(Vec::new());
-    }
-    let mut client = JobServiceClient::new(calls.clone());
-    let request = ListJobFilesRequest {
-        name: job.name.clone(),
-        output_directory_id: wanted.output.clone(),
-        directory: wanted.directory.clone(),
-        attempt: wanted.attempt,
-        ..ListJobFilesRequest::default()
-    };
-    match tokio::time::timeout(PATIENCE, client.list_job_files(request)).await {
-        Ok(Ok(found)) => Ok(found.into_inner().files),
-        // Nothing was written yet.
-        Ok(Err(status)) if status.code() == Code::NotFound => Ok(Vec::new()),
-        Ok(Err(status)) => Err(status),
-        Err(_) => Err(Status::unavailable(
-            "The node that has the files is not responding.",
-        )),
-    }
-}
-
-/// The list.
-pub(super) fn card(job: &Job, wanted: &FileQuery, files: &Result<Vec<FileInfo>, Status>) -> Markup {
+/// The job's directories, and the path to the current one.
+fn places(job: &Job, wanted: &FileQuery) -> Markup {
     let outputs = job
         .spec
-        .as_ref()
-        .map_or(&[][..], |spec| &spec.output_directories);
+        .iter()
+        .flat_map(|spec| &spec.output_directories)
+        .map(|it| it.id.as_str());
+    let outputs = outputs.filter(|id| *id != WORKDIR).map(|id| (id, id));
+    let roots = [("", "Logs")]
+        .into_iter()
+        .chain(outputs)
+        .chain([(WORKDIR, "Working directory")]);
     let root = |output: &str| FileQuery {
         output: output.to_owned(),
-        attempt: wanted.attempt,
-        ..FileQuery::default()
+        ..FileQuery::logs(wanted.attempt)
     };
-    let is_here = |output: &str| (wanted.output == output).then_some("true");
+    let address = |directory: &str| wanted.of_directory(directory).tab(&job.name, "files");
+    let parts: Vec<&str> = wanted
+        .directory
+        .split('/')
+        .filter(|it| !it.is_empty())
+        .collect();
+    let path = |depth: usize| parts.get(..depth).unwrap_or_default().join("/");
     html! {
-        @if !outputs.is_empty() {
-            p.tabs {
-                a href=(root("").address(&job.name, "", "")) aria-current=[is_here("")] { "Logs" } " "
-                @for output in outputs {
-                    a href=(root(&output.id).address(&job.name, "", "")) aria-current=[is_here(&output.id)] { (output.id) } " "
-                }
+        p.tabs {
+            @for (id, label) in roots {
+                a href=(root(id).tab(&job.name, "files")) aria-current=[(wanted.output == id).then_some("true")] { (label) }
             }
         }
-        @if !wanted.directory.is_empty() {
-            p { a href=(root(&wanted.output).address(&job.name, "", "")) { "Up" } " " code { (wanted.directory) } }
-        }
-        @match files {
-            Err(status) => (refused(status)),
-            Ok(files) if files.is_empty() => p.quiet { "There are no files yet." },
-            Ok(files) => {
-                table.plain {
-                    tbody { @for file in files.iter().take(FILES) { (row(job, wanted, file)) } }
-                }
-                @if files.len() > FILES { p.quiet { "And " (files.len() - FILES) " more: see " code { "trainyard job file list" } "." } }
-            },
+        @if !parts.is_empty() {
+            p.file-path {
+                a.button.small rel="up" href=(address(&path(parts.len() - 1))) { "↑ Up" }
+                @for (depth, part) in parts.iter().enumerate() { span.quiet { "/" } a href=(address(&path(depth + 1))) { (escape::line(part)) } }
+            }
         }
     }
 }
 
-fn row(job: &Job, wanted: &FileQuery, file: &FileInfo) -> Markup {
+fn table(
+    job: &Job,
+    wanted: &FileQuery,
+    files: &[FileInfo],
+    after: &str,
+    continue_after: &str,
+) -> Markup {
+    let mut shown: Vec<&FileInfo> = files.iter().take(FILES).collect();
+    let next = match shown.last() {
+        Some(last) if files.len() > FILES => last.name.as_str(),
+        _ => continue_after,
+    };
+    shown.sort_by_key(|file| !file.is_directory);
+    let page = |after: &str| {
+        wanted
+            .of_file("")
+            .address(&job.name, "", &[("tab", "files"), ("after", after)])
+    };
+    let now = now();
     html! {
-        tr {
+        @if shown.is_empty() { p.quiet { "This directory is empty." } } @else {
+            table.plain {
+                thead { tr { th { "Name" } th.number { "Size" } th.number.wide { "Modified" } th {} } }
+                tbody { @for file in shown { (row(job, wanted, file, after, &now)) } }
+            }
+        }
+        @if !after.is_empty() || !next.is_empty() {
+            p.pages {
+                @if !after.is_empty() { a href=(page("")) { "First page" } }
+                @if !next.is_empty() { a rel="next" href=(page(next)) { "Next page" } }
+            }
+        }
+    }
+}
+
+fn row(job: &Job, wanted: &FileQuery, file: &FileInfo, after: &str, now: &Timestamp) -> Markup {
+    let (name, own) = (escape::line(&file.name), wanted.of_file(&file.name));
+    let modified = (file.modified_seconds > 0).then_some(Timestamp {
+        seconds: file.modified_seconds,
+        nanos: 0,
+    });
+    html! {
+        tr aria-current=[(file.name == wanted.file).then_some("true")] {
             td.name {
                 @if file.is_directory {
-                    a href=(wanted.below(&file.name).address(&job.name, "", "")) { (file.name) "/" }
+                    @let path = format!("{}/{}", wanted.directory.trim_end_matches('/'), file.name);
+                    a href=(wanted.of_directory(path.trim_start_matches('/')).tab(&job.name, "files")) { strong { (name) "/" } }
                 } @else {
-                    a href=(format!("{}#log", wanted.address(&job.name, "", &file.name))) title="Show this file" { (file.name) }
+                    a href=(own.address(&job.name, "", &[("tab", "files"), ("after", after)])) { (name) }
                 }
             }
             td.number { @if !file.is_directory { (bytes(file.size_bytes)) } }
-            td { @if !file.is_directory {
-                a href=(wanted.address(&job.name, "/file", &file.name)) download=(file.name)
-                    aria-label=(format!("Download {}", file.name)) { "Download" }
+            td.number.wide.quiet { (ago(modified.as_ref(), now)) }
+            td.number { @if !file.is_directory {
+                a href=(own.address(&job.name, "/file", &[])) download=(file.name) aria-label=(format!("Download {name}")) { "Download" }
             } }
         }
     }
 }
 
-/// Sends a file as it is.
-pub(crate) async fn download(
-    visitor: Visitor,
-    Path(ids): Path<Ids>,
-    Query(query): Query<Vec<(String, String)>>,
-) -> Result<Response, Failure> {
-    let job = name(&ids)?;
-    let wanted = FileQuery::read(&query, &Job::default());
-    let mut client = JobServiceClient::new(visitor.calls());
-    // A refusal is told before the first byte.
-    let mut pieces = client
-        .stream_logs(wanted.request(&job, 0, false))
-        .await?
-        .into_inner();
-    let mut next = pieces.message().await?.map(Ok);
-    let (sender, receiver) = mpsc::channel::<Result<_, io::Error>>(1);
-    spawn::spawn(async move {
-        let mut offset = 0;
-        let mut resumed = 0;
-        loop {
-            let piece = match next.take() {
-                Some(piece) => piece.map(Some),
-                None => pieces.message().await,
-            };
-            let error = match piece {
-                Ok(None) => return,
-                Ok(Some(StreamLogsResponse {
-                    offset: at, data, ..
-                })) => {
-                    offset = at + data.len() as u64;
-                    if sender.send(Ok(data)).await.is_err() {
-                        return;
-                    }
-                    continue;
-                }
-                Err(status) => status,
-            };
-            // The browser must see a broken download, and never a short file.
-            if !is_broken(&error) || resumed == RESUMED {
-                let _ = sender
-                    .send(Err(io::Error::other(error.message().to_owned())))
-                    .await;
-                return;
+async fn preview(calls: &Calls, job: &Job, wanted: &FileQuery, info: Option<&FileInfo>) -> Markup {
+    let start = read::bytes(calls, &job.name, wanted, 0, PREVIEW).await;
+    let name = escape::line(&wanted.file);
+    // Changes with the file, so that the browser loads an image again.
+    let version = info.map_or(1, |it| it.modified_seconds).to_string();
+    html! {
+        div.title {
+            h2.name { (name) }
+            span.space {}
+            a href=(wanted.address(&job.name, "/file", &[])) download=(wanted.file) { "Download" }
+        }
+        @match start.as_deref() {
+            Err(status) => (refused(status)),
+            Ok([]) => p.quiet { "This file is empty." },
+            Ok(data) if image_type(data).is_some() => {
+                @if info.is_some_and(|it| it.size_bytes > IMAGE) { p.quiet { "Images larger than " (bytes(IMAGE)) " are not shown." } }
+                @else { img src=(wanted.address(&job.name, "/file", &[("inline", &version)])) alt=(name); }
             }
-            resumed += 1;
-            tokio::time::sleep(Duration::from_millis(500)).await;
-            let request = wanted.request(&job, offset, false);
-            match client.stream_logs(request).await {
-                Ok(again) => pieces = again.into_inner(),
-                // The old stream would now say that it has ended, as if the file were whole.
-                Err(status) => next = Some(Err(status)),
+            Ok(data) if data.contains(&0) => p.quiet { "This is a binary file, which has no preview." },
+            Ok(data) => {
+                pre.excerpt tabindex="0" { (read::plain_lines(data).join("\n")) }
+                p.quiet {
+                    @if data.len() as u64 == PREVIEW { "These are the first " (bytes(PREVIEW)) ". " }
+                    a href=(wanted.tab(&job.name, "log")) { "Follow or search the whole file" }
+                }
             }
         }
-    });
-    let mut response = Body::from_stream(ReceiverStream::new(receiver)).into_response();
-    let headers = response.headers_mut();
-    headers.insert(
-        CONTENT_TYPE,
-        HeaderValue::from_static("application/octet-stream"),
-    );
-    headers.insert(CONTENT_DISPOSITION, HeaderValue::from_static("attachment"));
-    Ok(response)
+    }
 }

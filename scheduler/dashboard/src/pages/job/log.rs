@@ -1,204 +1,135 @@
-//! A job's live log: its card on the page, and the event stream that fills it.
-//!
-//! Each event carries text and the offset after it, so a browser that lost its connection can resume on any scheduler. The page renders
-//! colours and progress bars (`assets/job.js`).
+//! The Log tab: the choice of stream, rank and attempt, the search form, and the terminal that `assets/log.js` fills.
 
-use std::convert::Infallible;
-use std::time::Duration;
-
-use axum::extract::{Path, Query};
-use axum::response::sse::Event;
-use http::HeaderMap;
 use maud::{Markup, html};
-use tokio::sync::mpsc;
-use tonic::{Code, Status};
 use trainyard_http::Calls;
-use trainyard_proto::v1::job_service_client::JobServiceClient;
 use trainyard_proto::v1::{FileInfo, Job};
-use trainyard_shared::daemon::spawn;
 
-use super::files::FileQuery;
-use super::lookup::{Ids, is_live, name};
-use crate::auth::visitor::Visitor;
-use crate::data::calls::is_broken;
-use crate::failure::Failure;
-use crate::live::{self, Events};
-use crate::view::text::bytes;
+use super::address::{FileQuery, Pairs, value};
+use super::follow::PAGE;
+use super::lookup::is_live;
+use super::search::LONGEST_QUERY;
+use super::streams::{self, STREAMS};
+use super::{attempts, read};
+use crate::assets;
+use crate::view::text::{bytes, href};
+use crate::view::widgets::refused;
 
-/// What is shown of the end of a long file.
-const TAIL: u64 = 256 * 1024;
-/// When a browser asks again for a log that too many read.
-const LATER: Duration = Duration::from_secs(5);
-/// When it asks again for one that is not there yet, or after the loss of a scheduler.
-const SOON: Duration = Duration::from_secs(1);
-
-/// The place of the log. The script fills it.
-pub(super) fn card(job: &Job, wanted: &FileQuery, files: &Result<Vec<FileInfo>, Status>) -> Markup {
-    let files = files.as_ref().map_or(&[][..], Vec::as_slice);
-    let shown = shown(files, &wanted.file);
-    let file = shown.map_or(wanted.file.as_str(), |file| &file.name);
-    let size = shown.map_or(0, |file| file.size_bytes);
-    let from = size.saturating_sub(TAIL);
-    let follow = format!("{}&from={from}", wanted.address(&job.name, "/follow", file));
+pub(super) async fn tab(calls: &Calls, job: &Job, query: &Pairs) -> Markup {
+    let mut wanted = FileQuery::read(query).within(job);
+    if wanted.file.is_empty() {
+        wanted = FileQuery::logs(wanted.attempt);
+    }
+    let listed = read::list(calls, job, &wanted).await;
+    let files = listed.as_deref().unwrap_or_default();
+    let attempt = job.attempts.iter().find(|it| it.number == wanted.attempt);
+    let errors = attempt.map_or(&[][..], |it| &it.errors);
+    let chosen = streams::choose(files, errors, STREAMS);
+    // Without any task, the execution log tells what happened.
+    let chosen = chosen.or_else(|| {
+        files
+            .iter()
+            .find(|it| !is_live(job) && it.name.starts_with("execution"))
+    });
+    let named = streams::find(files, &wanted.file);
+    // Another attempt may have run on other nodes, whose names are in those of its files.
+    let is_missing = named.is_none() && wanted.output.is_empty() && !is_live(job);
+    let shown = if wanted.file.is_empty() || is_missing {
+        chosen
+    } else {
+        named
+    };
+    if let Some(file) = shown {
+        wanted.file.clone_from(&file.name);
+    }
+    let from = shown
+        .map_or(0, |file| file.size_bytes)
+        .saturating_sub(PAGE)
+        .to_string();
+    let has_log = attempt.is_some() && (is_live(job) || listed.is_ok());
+    let source = has_log.then(|| wanted.address(&job.name, "/follow", &[("from", &from)]));
+    let text = value(query, "q");
+    let all = value(query, "all");
     html! {
         section.card.log #log {
-            div.title {
-                h2 { "Log " @if !file.is_empty() { code { (file) } } }
-                span.space {}
-                span #log-state.quiet role="status" {}
-                label { input #log-follow type="checkbox" checked; " Follow" }
-                @if !file.is_empty() { a href=(wanted.address(&job.name, "/file", file)) download=(file) { "Download" } }
+            div.log-bar {
+                div.log-choice #log-choice data-part {
+                    @if attempt.is_none() {
+                        p.quiet { @if is_live(job) { "The log appears here when the job starts." } @else { "The job never ran, so it has no log." } }
+                    } @else {
+                        (choice(job, &wanted, files, value(query, "attempt").is_empty()))
+                    }
+                    @if let Err(status) = &listed { (refused(status)) }
+                }
+                form.log-search #log-search role="search" action=(href(&job.name)) {
+                    input type="search" name="q" value=(text) maxlength=(LONGEST_QUERY) placeholder="Search the whole file" aria-label="Search the whole file";
+                    label { input type="checkbox" name="all" value="1" checked[!all.is_empty()]; " All ranks and streams" }
+                    button type="submit" { "Search" }
+                }
             }
-            @if from > 0 { p.quiet { "Showing the last " (bytes(TAIL)) " of " (bytes(size)) "." } }
-            @if job.attempts.is_empty() && !is_live(job) { p.quiet { "The job never ran." } }
-            @else {
-                pre.terminal #terminal tabindex="0" role="log" aria-live="off" aria-label="Log" data-source=(follow) {}
-                noscript { p { "The live log needs JavaScript. You can download the log without it." } }
+            div #matches aria-live="polite" {}
+            div.log-view {
+                div.log-status {
+                    button.small #log-earlier type="button" hidden { "Load earlier" }
+                    button.small #log-later type="button" hidden { "Load later" }
+                    span.quiet #log-range {}
+                    span.space {}
+                    span.tag #log-state role="status" hidden {}
+                    label { input #log-follow type="checkbox" checked; " Follow" }
+                    a #log-download href=(wanted.address(&job.name, "/file", &[])) download=(wanted.file) { "Download" }
+                }
+                pre.terminal #terminal tabindex="0" role="log" aria-live="off" aria-label="Log" data-source=[source] {}
+            }
+            noscript { p { "The log view needs JavaScript. The Files tab works without it." } }
+        }
+        (attempts::card(job))
+        script src=(assets::address("terminal.js")) defer {}
+        script src=(assets::address("log.js")) defer {}
+    }
+}
+
+/// With `is_latest`, links continue to follow the latest attempt.
+fn choice(job: &Job, wanted: &FileQuery, files: &[FileInfo], is_latest: bool) -> Markup {
+    let ranks = streams::ranks(files);
+    let parsed = streams::parse(&wanted.file).filter(|_| wanted.output.is_empty());
+    let (stream, rank) = parsed.unwrap_or(("stdout", ranks.first().copied().unwrap_or_default()));
+    let logs = FileQuery::logs(if is_latest { 0 } else { wanted.attempt });
+    let address = |file: &str| logs.of_file(file).address(&job.name, "", &[]);
+    let own = STREAMS
+        .iter()
+        .filter_map(|it| Some((*it, streams::find(files, &streams::name(it, rank))?)));
+    let own: Vec<_> = own.filter(|_| wanted.output.is_empty()).collect();
+    let node = own.first().map(|(_, file)| &file.node);
+    let execution = files
+        .iter()
+        .filter(|it| wanted.output.is_empty() && it.name.starts_with("execution"));
+    let execution = execution.min_by_key(|it| (it.name != wanted.file, Some(&it.node) != node));
+    let offered: Vec<_> = own
+        .iter()
+        .copied()
+        .chain(execution.map(|file| ("Execution log", file)))
+        .collect();
+    html! {
+        p.tabs {
+            @for (label, file) in &offered {
+                a href=(address(&file.name)) title=(file.name) aria-current=[(file.name == wanted.file).then_some("true")] {
+                    (label) " " span.quiet { (bytes(file.size_bytes)) }
+                }
+            }
+            @if !wanted.file.is_empty() && !offered.iter().any(|(_, file)| file.name == wanted.file) {
+                a href=(wanted.tab(&job.name, "log")) aria-current="true" { (wanted.file) }
             }
         }
-    }
-}
-
-/// The file of this name; for an empty one, the first stdout.
-pub(super) fn shown<'a>(files: &'a [FileInfo], name: &str) -> Option<&'a FileInfo> {
-    let named = |name: &str| files.iter().find(|file| file.name == name);
-    match name {
-        "" => named("stdout.txt")
-            .or_else(|| files.iter().find(|file| file.name.starts_with("stdout"))),
-        name => named(name),
-    }
-}
-
-/// Streams it.
-pub(crate) async fn follow(
-    visitor: Visitor,
-    Path(ids): Path<Ids>,
-    headers: HeaderMap,
-    Query(query): Query<Vec<(String, String)>>,
-) -> Result<Events, Failure> {
-    let job = name(&ids)?;
-    let wanted = FileQuery::read(&query, &Job::default());
-    let number = |text: &str| text.parse::<u64>().ok();
-    let last = headers.get("last-event-id").and_then(|id| id.to_str().ok());
-    let from = query.iter().find(|(key, _)| key == "from");
-    let offset = last
-        .and_then(number)
-        .or_else(|| from.and_then(|(_, from)| number(from)))
-        .unwrap_or_default();
-    let (sender, receiver) = mpsc::channel(1);
-    spawn::spawn(async move {
-        let gone = sender.clone();
-        let reader = Reader {
-            calls: visitor.calls(),
-            page: sender,
-            offset,
-        };
-        tokio::select! {
-            () = gone.closed() => {}
-            () = reader.run(&job, &wanted) => {}
-        }
-    });
-    Ok(live::events(receiver))
-}
-
-/// One page that reads.
-struct Reader {
-    calls: Calls,
-    page: mpsc::Sender<Result<Event, Infallible>>,
-    /// Behind what was sent.
-    offset: u64,
-}
-
-impl Reader {
-    async fn run(mut self, job: &str, wanted: &FileQuery) {
-        let end = self.read(job, wanted).await;
-        let event = match end {
-            Ok(()) => Event::default().event("end").data("ended"),
-            Err(status) => {
-                let (said, retry) = match status.code() {
-                    Code::NotFound => ("no output yet".to_owned(), SOON),
-                    _ if is_broken(&status) => ("reconnecting".to_owned(), SOON),
-                    _ => (status.message().replace(['\r', '\n'], " "), LATER),
-                };
-                Event::default().event("pause").data(said).retry(retry)
-            }
-        };
-        // Who has left needs no reason.
-        let _ = self.page.send(Ok(event)).await;
-    }
-
-    async fn read(&mut self, job: &str, wanted: &FileQuery) -> Result<(), Status> {
-        let mut client = JobServiceClient::new(self.calls.clone());
-        let request = wanted.request(job, self.offset, true);
-        let mut pieces = client.stream_logs(request).await?.into_inner();
-        let mut text = Utf8::default();
-        while let Some(piece) = pieces.message().await? {
-            let said = text.take(&piece.data);
-            self.offset = piece.offset + piece.data.len() as u64 - text.rest.len() as u64;
-            let event = Event::default().id(self.offset.to_string());
-            // As JSON, since a progress bar is made of carriage returns, which end a line of an event.
-            let event = event.data(serde_json::Value::from(said).to_string());
-            if self.page.send(Ok(event)).await.is_err() {
-                return Ok(());
+        @if ranks.len() > 1 && wanted.output.is_empty() {
+            select name="file" aria-label="Rank" {
+                @for other in &ranks { option value=(streams::name(stream, other)) selected[*other == rank] { (streams::label(other)) } }
             }
         }
-        Ok(())
-    }
-}
-
-/// Pieces of bytes as text: a character that is cut in two waits for its other half.
-#[derive(Debug, Default)]
-struct Utf8 {
-    rest: Vec<u8>,
-}
-
-impl Utf8 {
-    fn take(&mut self, data: &[u8]) -> String {
-        self.rest.extend_from_slice(data);
-        let cut = match self.rest.utf8_chunks().last() {
-            Some(last) if self.rest.ends_with(last.invalid()) && is_begin(last.invalid()) => {
-                self.rest.len() - last.invalid().len()
+        @if job.attempts.len() > 1 {
+            select name="attempt" aria-label="Attempt" {
+                @for attempt in job.attempts.iter().rev() {
+                    option value=(attempt.number) selected[attempt.number == wanted.attempt] { "Attempt " (attempt.number) ": " (attempts::outcome(attempt).0) }
+                }
             }
-            _ => self.rest.len(),
-        };
-        let rest = self.rest.split_off(cut);
-        let text = String::from_utf8_lossy(&self.rest).into_owned();
-        self.rest = rest;
-        text
-    }
-}
-
-/// Whether these bytes may be the begin of a character.
-fn is_begin(bytes: &[u8]) -> bool {
-    let wanted = match bytes.first() {
-        Some(0xc2..=0xdf) => 2,
-        Some(0xe0..=0xef) => 3,
-        Some(0xf0..=0xf4) => 4,
-        _ => 0,
-    };
-    bytes.len() < wanted
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_character_that_is_cut_in_two_arrives_whole() {
-        let all = "a█é🚂z".as_bytes();
-        for size in 1..=all.len() {
-            let mut text = Utf8::default();
-            let said: String = all.chunks(size).map(|piece| text.take(piece)).collect();
-            assert_eq!(said, "a█é🚂z", "{size}");
-            assert!(text.rest.is_empty());
         }
-    }
-
-    #[test]
-    fn what_is_no_text_holds_nothing_up() {
-        let mut text = Utf8::default();
-        assert_eq!(text.take(b"a\xff\xfe"), "a\u{fffd}\u{fffd}");
-        assert_eq!(text.take(b"\x80b\xe2"), "\u{fffd}b");
-        assert_eq!(text.take(b"c"), "\u{fffd}c");
     }
 }

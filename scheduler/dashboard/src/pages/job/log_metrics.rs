@@ -1,36 +1,31 @@
-//! The Metrics card: a curve for each metric that a job prints, with its last, lowest and highest value.
+//! The Metrics tab: a curve for each metric that a job prints, with its last, lowest and highest value.
+//!
+//! The numbers are those that `job show` prints. While the job runs, the log can be newer than its node's last report, and then counts.
 
 use axum::Extension;
 use axum::extract::Path;
 use axum::response::Html;
 use maud::{Markup, html};
-use trainyard_proto::v1::Job;
-use trainyard_shared::job::log_metrics::{
-    COUNTERS, diverged_loss, last_value, metrics, range, short,
-};
+use trainyard_proto::v1::{Job, PrintedMetric};
+use trainyard_shared::job::log_metrics::{COUNTERS, last_value, metrics, range, relevance, short};
 
-use super::curves::{self, CurveCache, Curves};
+use super::curves::{self, Curve, CurveCache, Curves};
 use super::lookup::{Ids, get, is_live, name};
 use crate::auth::visitor::Visitor;
 use crate::failure::Failure;
-use crate::view::chart::chart;
+use crate::view::chart::{Axis, Chart, Series};
 use crate::view::text::href;
 use crate::view::widgets::refused;
 
-/// The place of the curves. They are fetched by the page, since a log takes longer than the rest.
-pub(super) fn card(job: &Job) -> Markup {
+/// The page loads the curves separately, because a log takes longer to read than the rest.
+pub(super) fn tab(job: &Job) -> Markup {
     let every = if is_live(job) { "20 s" } else { "" };
     html! {
-        @if !metrics(job).is_empty() || is_live(job) {
-            section.card #printed {
-                h2 { "Metrics" }
-                div #scripts data-load=(format!("{}/curves", href(&job.name))) data-every=(every) { p.quiet { "Reading the log…" } }
-            }
-        }
+        div #printed data-load=(format!("{}/curves", href(&job.name))) data-every=(every) { (draw(job, None)) }
     }
 }
 
-/// The curves.
+/// The content of the tab.
 pub(crate) async fn curves(
     visitor: Visitor,
     Extension(known): Extension<CurveCache>,
@@ -38,54 +33,88 @@ pub(crate) async fn curves(
 ) -> Result<Html<String>, Failure> {
     let calls = visitor.calls();
     let job = get(&calls, &name(&ids)?).await?;
-    let curves = curves::of(&calls, &known, &job).await;
-    let drawn = html! {
-        @match &curves {
-            Ok(curves) => (draw(&job, curves)),
-            Err(status) => { (draw(&job, &Curves::default())) (refused(status)) },
-        }
+    let drawn = match curves::of(&calls, &known, &job).await {
+        Ok(curves) => draw(&job, Some(curves.as_ref())),
+        Err(status) => html! { (refused(&status)) (draw(&job, None)) },
     };
     Ok(Html(drawn.into_string()))
 }
 
-fn draw(job: &Job, curves: &Curves) -> Markup {
-    let kept = metrics(job);
-    let diverged = diverged_loss(&kept).cloned();
-    let is_counter = |name: &str| COUNTERS.contains(&name);
-    let (counters, numbers): (Vec<_>, Vec<_>) = kept
+/// `curves` is `None` if the log has not been read.
+fn draw(job: &Job, curves: Option<&Curves>) -> Markup {
+    let stored = metrics(job);
+    let find = |name: &str| stored.iter().find(|it| it.name == name);
+    let read = curves
         .into_iter()
-        .partition(|metric| is_counter(&metric.name));
-    let new = curves
-        .all
+        .flat_map(|it| &it.all)
+        .map(|it| it.name.as_str());
+    let mut names: Vec<&str> = stored
         .iter()
-        .filter(|curve| !numbers.iter().any(|metric| metric.name == curve.name));
-    let plot = |name: &str| {
-        let curve = curves.find(name);
-        curve.map(|curve| chart("", &[(name, curve.points.as_slice())], curve.along))
-    };
+        .map(|it| it.name.as_str())
+        .chain(read.filter(|name| find(name).is_none()))
+        .collect();
+    names.retain(|name| !COUNTERS.contains(name));
+    names.sort_by_key(|name| relevance(name));
+    let counters = COUNTERS.into_iter().filter_map(|name| {
+        let read = curves
+            .into_iter()
+            .flat_map(|it| &it.counters)
+            .find(|(own, _)| *own == name);
+        Some((
+            name,
+            latest(job, find(name), read.map(|(_, value)| *value))?,
+        ))
+    });
     html! {
-        @if numbers.is_empty() && curves.all.is_empty() {
-            p.quiet { "The job has not printed any metrics yet. Metrics printed as " code { "loss=0.1" } " or as JSON lines are plotted here." }
+        @if names.is_empty() {
+            p.card.quiet { "The job has not printed any metrics. Metrics printed as " code { "loss=0.1" } " or as JSON lines are plotted here." }
         }
-        @if let Some(loss) = &diverged {
-            p.problem { "The job has diverged: " (loss.name) " is " (short(last_value(loss))) "." }
+        div.cards.halves.job-cards {
+            @for name in &names { (card(job, name, find(name), curves.and_then(|it| it.find(name)))) }
         }
-        @if !counters.is_empty() {
-            p.quiet { @for metric in &counters { (metric.name) " " strong { (short(last_value(metric))) } " " } }
+        p.quiet {
+            @for (name, value) in counters { "Last " (name) ": " strong { (short(value)) } ". " }
+            @if curves.is_some_and(|it| it.is_sampled) { "The log is long, so the curves are drawn from evenly spaced parts of it. " }
+            @if job.attempts.len() > 1 && !names.is_empty() { "Curves show the latest attempt; lowest and highest values cover all attempts." }
         }
-        @for metric in &numbers {
+    }
+}
+
+fn latest(job: &Job, stored: Option<&PrintedMetric>, read: Option<f64>) -> Option<f64> {
+    let stored = stored.map(last_value);
+    if is_live(job) {
+        read.or(stored)
+    } else {
+        stored.or(read)
+    }
+}
+
+fn card(job: &Job, name: &str, stored: Option<&PrintedMetric>, curve: Option<&Curve>) -> Markup {
+    let points = curve.map_or(&[][..], |it| &it.points);
+    let last = latest(job, stored, points.last().map(|(_, value)| *value)).unwrap_or(f64::NAN);
+    let values = points
+        .iter()
+        .map(|(_, value)| (*value, *value))
+        .filter(|(value, _)| value.is_finite());
+    let extremes = values
+        .chain(stored.and_then(range))
+        .reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
+    let since = curve
+        .filter(|it| !it.along.is_empty())
+        .and_then(|it| Some((it.along, it.diverged_at?)));
+    html! {
+        section.card {
             p.metric {
-                span.name { (metric.name) } strong { (short(last_value(metric))) }
-                @if let Some((lowest, highest)) = range(metric) { span.quiet { (short(lowest)) " to " (short(highest)) } }
+                span.name { (name) }
+                @if let Some((lowest, highest)) = extremes { span.quiet { (short(lowest)) " to " (short(highest)) } " " }
+                strong.diverged[!last.is_finite()] title="Last value" {
+                    (short(last))
+                    @if let Some((counter, at)) = since.filter(|_| !last.is_finite()) { " since " (counter) " " (short(at)) }
+                }
             }
-            @if let Some(plot) = plot(&metric.name) { (plot) }
-        }
-        @for curve in new {
-            p.metric {
-                span.name { (curve.name) }
-                @if let Some((_, value)) = curve.points.last() { strong { (short(*value)) } }
+            @if let Some(curve) = curve {
+                (Chart { id: name, title: name, x: Axis::Number(curve.axis()), series: vec![Series::new(name, points.to_vec())], ..Chart::default() }.draw())
             }
-            @if let Some(plot) = plot(&curve.name) { (plot) }
         }
     }
 }

@@ -32,3 +32,9 @@ pub(crate) async fn get(calls: &Calls, name: &str) -> Result<Job, Status> {
 pub(super) fn is_live(job: &Job) -> bool {
     !has_ended(job)
 }
+
+/// The IDs of a job's workspace and experiment.
+pub(super) fn place(job: &Job) -> (&str, &str) {
+    let id = |index| job.name.split('/').nth(index).unwrap_or_default();
+    (id(1), id(3))
+}

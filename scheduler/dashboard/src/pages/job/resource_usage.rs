@@ -1,73 +1,233 @@
-//! A job's current GPU, CPU and memory usage. The page draws curves of these values while it is open; schedulers do not store them.
+//! The Resources tab: how a job's GPU-hours were spent, its curves of GPU, CPU and memory use, and what each GPU does now.
 
-use axum::Json;
 use axum::extract::Path;
+use axum::response::Html;
 use maud::{Markup, html};
-use serde_json::{Value, json};
+use tonic::Status;
+use trainyard_http::Calls;
 use trainyard_proto::v1::node_service_client::NodeServiceClient;
-use trainyard_proto::v1::{Job, ListNodeMetricsRequest};
+use trainyard_proto::v1::usage_service_client::UsageServiceClient;
+use trainyard_proto::v1::{
+    ExecutionState, GetJobUsageRequest, Job, JobUsage, ListNodeMetricsRequest, UsagePoint,
+};
+use trainyard_shared::job::curve::spans;
+use trainyard_shared::job::log_metrics::short;
 
-use super::lookup::{Ids, is_live, name};
+use super::attempts;
+use super::lookup::{Ids, name};
 use crate::auth::visitor::Visitor;
 use crate::failure::Failure;
-use crate::view::text::{href, last};
+use crate::view::chart::{Chart, Series, Unit};
+use crate::view::text::{bytes, href, length, link};
+use crate::view::widgets::{bar, goodput, refused};
 
-/// GPUs that get a curve.
-const CURVES: usize = 64;
+/// GPUs that get a row.
+const GPUS: usize = 128;
+/// Attempts that are drawn, the latest ones.
+const ATTEMPTS: usize = 16;
+const MIB: f64 = 1_048_576.0;
 
-/// The place of the curves. The script fills it.
-pub(super) fn card(job: &Job) -> Markup {
-    html! {
-        @if is_live(job) {
-            section.card #metrics data-source=(format!("{}/metrics", href(&job.name))) {
-                h2 { "Resource usage" }
-                div #curves { p.quiet { "Loading…" } }
-                p.quiet { "From 0 to 100 %, since this page was opened." }
+/// Reads one value of a sample.
+type Measure = fn(&UsagePoint) -> Option<f64>;
+
+pub(crate) const GPU_PERCENT: Measure = |it| it.gpu_percent.map(f64::from);
+const CHARTS: [(&str, &str, Unit<'static>, Measure); 4] = [
+    ("gpu", "GPU utilisation", Unit::Percent, GPU_PERCENT),
+    ("gpu-memory", "Memory per GPU", Unit::Bytes, |it| {
+        it.gpu_percent.map(|_| f64::from(it.gpu_memory_mib) * MIB)
+    }),
+    ("cpus", "Busy CPUs", Unit::Count("CPUs"), |it| {
+        Some(it.cpus.into())
+    }),
+    ("memory", "Memory", Unit::Bytes, |it| {
+        Some(f64::from(it.memory_mib) * MIB)
+    }),
+];
+
+pub(crate) async fn read(calls: &Calls, job: &Job) -> Result<JobUsage, Status> {
+    let request = GetJobUsageRequest {
+        name: job.name.clone(),
+    };
+    Ok(UsageServiceClient::new(calls.clone())
+        .get_job_usage(request)
+        .await?
+        .into_inner())
+}
+
+/// A measure over Unix time. Each step is a plateau, and time without samples is a gap.
+pub(crate) fn points(usage: &JobUsage, measure: Measure) -> Vec<(f64, f64)> {
+    let mut points: Vec<(f64, f64)> = Vec::new();
+    for attempt in usage.attempts.iter().rev().take(ATTEMPTS).rev() {
+        let start = attempt.start_time.unwrap_or_default().seconds as f64;
+        for (from, to, point) in attempt
+            .usage
+            .iter()
+            .flat_map(|it| &it.curve)
+            .flat_map(spans)
+        {
+            let Some(value) = measure(point) else {
+                continue;
+            };
+            if points.last().is_some_and(|(end, _)| *end < start + from) {
+                points.push((start + from, f64::NAN));
             }
+            points.extend([(start + from, value), (start + to, value)]);
+        }
+    }
+    points
+}
+
+/// The average over the sampled time, and the peak.
+fn summary(usage: &JobUsage, measure: Measure) -> Option<[f64; 2]> {
+    let curves = usage
+        .attempts
+        .iter()
+        .filter_map(|it| it.usage.as_ref()?.curve.as_ref());
+    let samples = curves
+        .flat_map(|it| &it.points)
+        .filter_map(|it| Some((measure(it)?, f64::from(it.sampled_seconds))));
+    let (sum, seconds, peak) =
+        samples.fold((0.0, 0.0, 0.0_f64), |(sum, all, peak), (value, seconds)| {
+            (sum + value * seconds, all + seconds, peak.max(value))
+        });
+    (seconds > 0.0).then(|| [sum / seconds, peak])
+}
+
+pub(super) async fn tab(calls: &Calls, job: &Job) -> Markup {
+    let usage = read(calls, job).await;
+    let every = if job.execution_state() == ExecutionState::Running {
+        "20 s"
+    } else {
+        ""
+    };
+    html! {
+        div #resources data-part {
+            @match &usage {
+                Ok(usage) => (history(job, usage)),
+                Err(status) => section.card { (refused(status)) },
+            }
+        }
+        div #gpus-now data-load=(format!("{}/gpus", href(&job.name))) data-every=(every) {}
+        (attempts::card(job))
+    }
+}
+
+fn history(job: &Job, usage: &JobUsage) -> Markup {
+    let statuses = job
+        .attempts
+        .iter()
+        .flat_map(|it| &it.nodes)
+        .filter_map(|it| it.status.as_ref());
+    let peak = statuses
+        .map(|it| it.peak_memory_bytes)
+        .max()
+        .filter(|peak| *peak > 0);
+    let curves = usage
+        .attempts
+        .iter()
+        .filter_map(|it| it.usage.as_ref()?.curve.as_ref());
+    let step = curves.map(|it| it.step_seconds).max();
+    html! {
+        @if let Some(split) = usage.goodput.as_ref().filter(|_| usage.gpu_hours >= 0.000_5) {
+            section.card { h2 { "Goodput of " (short((usage.gpu_hours * 1_000.0).round() / 1_000.0)) " GPU-hours" } (goodput(split)) }
+        }
+        div.cards.halves.job-cards {
+            @for (id, title, unit, measure) in CHARTS {
+                @if let Some(values) = summary(usage, measure) {
+                    @let [average, peak] = values.map(|value| match unit {
+                        Unit::Percent => format!("{value:.0} %"),
+                        Unit::Bytes => bytes(value as u64),
+                        _ => format!("{value:.1}"),
+                    });
+                    section.card {
+                        p.metric { span.name { (title) } span.quiet { "average " (average) ", peak " (peak) } }
+                        (Chart { id, title, unit, series: vec![Series::new(title, points(usage, measure)).filled()], ..Chart::default() }.draw())
+                    }
+                }
+            }
+        }
+        p.quiet {
+            @if let Some(step) = step { "Each step is an average over up to " (length(step.into())) ". " }
+            @else if job.attempts.is_empty() { "Resource usage is recorded while the job runs. " }
+            @else { "No usage has been recorded. Nodes take a sample every few seconds while the job runs. " }
+            @if let Some(peak) = peak { "The highest memory usage on a node was " (bytes(peak)) "." }
         }
     }
 }
 
-/// The numbers.
-pub(crate) async fn metrics(
-    visitor: Visitor,
-    Path(ids): Path<Ids>,
-) -> Result<Json<Value>, Failure> {
+/// What the job's GPUs do now. The page loads this separately, because it asks the nodes.
+pub(crate) async fn gpus(visitor: Visitor, Path(ids): Path<Ids>) -> Result<Html<String>, Failure> {
     let job = name(&ids)?;
-    let mut client = NodeServiceClient::new(visitor.calls());
     let request = ListNodeMetricsRequest {
         job: job.clone(),
         ..ListNodeMetricsRequest::default()
     };
-    let nodes = client.list_node_metrics(request).await?.into_inner().nodes;
-    let mut series = Vec::new();
-    for node in &nodes {
-        let label = last(&node.node);
-        for gpu in node.gpus.iter().filter(|gpu| gpu.job == job) {
-            series.push(json!({
-                "label": format!("{label} GPU {}", gpu.index),
-                "percent": gpu.busy_percent,
-                "memory": gpu.memory_bytes,
-                "totalMemory": gpu.total_memory_bytes,
-            }));
-        }
-        for attempt in node.attempts.iter().filter(|attempt| attempt.job == job) {
-            let share = attempt.cpus / f64::from(node.total_cpus.max(1));
-            series.push(json!({
-                "label": format!("{label} CPU"),
-                "percent": (share * 100.0).round(),
-                "cpus": attempt.cpus,
-                "memory": attempt.memory_bytes,
-                "totalMemory": node.total_memory_bytes,
-            }));
-        }
-    }
-    series.truncate(CURVES);
-    let problems: Vec<&str> = nodes
+    let nodes = match NodeServiceClient::new(visitor.calls())
+        .list_node_metrics(request)
+        .await
+    {
+        // The job is not running.
+        Err(status) if status.code() == tonic::Code::FailedPrecondition => Vec::new(),
+        found => found?.into_inner().nodes,
+    };
+    let all = nodes
         .iter()
-        .map(|node| node.error.as_str())
-        .filter(|error| !error.is_empty())
-        .take(3)
-        .collect();
-    Ok(Json(json!({ "series": series, "problems": problems })))
+        .flat_map(|node| node.gpus.iter().map(move |gpu| (node, gpu)));
+    let own: Vec<_> = all.filter(|(_, gpu)| gpu.job == job).collect();
+    let drawn = html! {
+        @if !own.is_empty() { section.card {
+            h2 { "GPUs now" }
+            table.plain {
+                thead { tr { th { "Node" } th { "GPU" } th.number { "Utilisation" } th.bars.wide {} th.number { "Memory" } } }
+                tbody { @for (node, gpu) in own.iter().take(GPUS) { tr {
+                    @let busy = u64::from(gpu.busy_percent.min(100));
+                    td { (link(&node.node)) } td { (gpu.index) } td.number { (busy) " %" }
+                    td.bars.wide { (bar(&[("used", busy), ("none", 100 - busy)])) }
+                    td.number { (bytes(gpu.memory_bytes)) " of " (bytes(gpu.total_memory_bytes)) }
+                } } }
+            }
+            @if own.len() > GPUS { p.quiet { "And " (own.len() - GPUS) " more; " code { "trainyard job top" } " lists all." } }
+        } }
+        @for node in nodes.iter().filter(|node| !node.error.is_empty()).take(3) { p.remark { (link(&node.node)) ": " (node.error) } }
+    };
+    Ok(Html(drawn.into_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use trainyard_proto::v1::{AttemptUsage, JobAttemptUsage, UsageCurve};
+
+    use super::*;
+
+    #[test]
+    fn time_without_samples_is_a_gap_and_no_part_of_the_average() {
+        let point = |offset_seconds, percent, sampled_seconds| UsagePoint {
+            offset_seconds,
+            sampled_seconds,
+            gpu_percent: Some(percent),
+            ..UsagePoint::default()
+        };
+        let curve = UsageCurve {
+            step_seconds: 10,
+            points: vec![point(0, 90.0, 10.0), point(30, 0.0, 5.0)],
+            end_seconds: 35.0,
+        };
+        let attempt = JobAttemptUsage {
+            usage: Some(AttemptUsage {
+                curve: Some(curve),
+                ..AttemptUsage::default()
+            }),
+            ..JobAttemptUsage::default()
+        };
+        let usage = JobUsage {
+            attempts: vec![attempt],
+            ..JobUsage::default()
+        };
+        let drawn = format!("{:?}", points(&usage, GPU_PERCENT));
+        assert_eq!(
+            drawn,
+            "[(0.0, 90.0), (10.0, 90.0), (30.0, NaN), (30.0, 0.0), (35.0, 0.0)]"
+        );
+        assert_eq!(summary(&usage, GPU_PERCENT), Some([60.0, 90.0]));
+    }
 }

@@ -1,0 +1,180 @@
+//! Reads the jobs to compare, chooses a metric if the address names none, and ranks the jobs as `job list` does.
+
+use tokio::task::JoinSet;
+use tonic::{Code, Status};
+use trainyard_http::Calls;
+use trainyard_proto::v1::{Job, ListJobsRequest};
+use trainyard_shared::job::log_metrics::{
+    COUNTERS, Score, is_less_better, metrics, relevance, resolve,
+};
+
+use super::parameters::{self, Results};
+use super::query::{CompareQuery, ROWS};
+use crate::data::calls::{self, MOST};
+use crate::pages::job;
+
+/// Pages of jobs that are read.
+const PAGES: usize = 10;
+/// Metrics that can be chosen.
+const METRICS: usize = 48;
+
+#[derive(Debug, Default)]
+pub(super) struct Ranking {
+    /// The metrics of the jobs, the most relevant first.
+    pub(super) names: Vec<String>,
+    pub(super) metric: String,
+    pub(super) is_least: bool,
+    /// Jobs that were read, and how many of them have printed the metric.
+    pub(super) jobs: u64,
+    pub(super) printed: u64,
+    /// The experiment has more jobs than were read.
+    pub(super) is_partial: bool,
+    /// The best jobs, the best first.
+    pub(super) best: Vec<(Score, Job)>,
+    /// Chosen jobs that have not printed the metric.
+    pub(super) unranked: Vec<Job>,
+    pub(super) results: Results,
+}
+
+/// The jobs that exist and that the visitor may read, in the given order.
+pub(super) async fn get_all(calls: &Calls, names: &[String]) -> Result<Vec<Job>, Status> {
+    let mut asked = JoinSet::new();
+    for (place, name) in names.iter().cloned().enumerate() {
+        let calls = calls.clone();
+        asked.spawn(async move { (place, job::get(&calls, &name).await) });
+    }
+    let mut found = asked.join_all().await;
+    found.sort_by_key(|(place, _)| *place);
+    let is_hidden =
+        |status: &Status| matches!(status.code(), Code::NotFound | Code::PermissionDenied);
+    found
+        .into_iter()
+        .map(|(_, job)| job)
+        .filter(|job| !job.as_ref().is_err_and(is_hidden))
+        .collect()
+}
+
+/// Sort key of a metric: results on validation data, other results, the rest, and last what is named like a parameter.
+fn preference(name: &str, parameters: &[&str]) -> (bool, bool, u8) {
+    let lower = name.to_ascii_lowercase();
+    let mut words = lower.split(|c: char| !c.is_ascii_alphabetic());
+    let is_held_out =
+        words.any(|word| ["val", "valid", "validation", "eval", "dev", "test"].contains(&word));
+    let is_parameter = parameters.iter().any(|it| it.eq_ignore_ascii_case(name));
+    let relevance = relevance(name);
+    (
+        is_parameter && relevance > 1,
+        !(is_held_out && relevance <= 1),
+        relevance,
+    )
+}
+
+impl Ranking {
+    pub(super) async fn read(calls: &Calls, wanted: &CompareQuery) -> Result<Self, Status> {
+        let mut ranking = Self::default();
+        let Some(parent) = wanted.parent() else {
+            ranking.add(get_all(calls, &wanted.jobs).await?, wanted);
+            return Ok(ranking);
+        };
+        let mut request = ListJobsRequest {
+            parent,
+            page_size: MOST,
+            filter: match wanted.array.as_str() {
+                "" => String::new(),
+                array => format!("array = \"{}\"", array.replace(['"', '\\'], "")),
+            },
+            ..ListJobsRequest::default()
+        };
+        for _ in 0..PAGES {
+            let page = calls::jobs(calls, request.clone()).await?;
+            ranking.add(page.jobs, wanted);
+            ranking.is_partial = !page.next_page_token.is_empty();
+            if !ranking.is_partial {
+                break;
+            }
+            request.page_token = page.next_page_token;
+        }
+        Ok(ranking)
+    }
+
+    fn add(&mut self, jobs: Vec<Job>, wanted: &CompareQuery) {
+        for metric in jobs.iter().flat_map(metrics) {
+            let is_new =
+                !COUNTERS.contains(&metric.name.as_str()) && !self.names.contains(&metric.name);
+            if is_new && self.names.len() < METRICS {
+                self.names.push(metric.name);
+            }
+        }
+        let parameters: Vec<&str> = jobs
+            .iter()
+            .flat_map(parameters::of)
+            .map(|(name, _)| name)
+            .take(64)
+            .collect();
+        self.names
+            .sort_by_cached_key(|name| preference(name, &parameters));
+        if self.printed == 0 {
+            let chosen = match wanted.metric.as_str() {
+                "" => self.names.first(),
+                metric => resolve(metric, &self.names),
+            };
+            self.metric.clone_from(chosen.unwrap_or(&wanted.metric));
+            self.is_least = wanted.is_least.unwrap_or(is_less_better(&self.metric));
+        }
+        for job in jobs {
+            self.jobs += 1;
+            let Some(score) = Score::of(&job, &self.metric, self.is_least) else {
+                self.unranked
+                    .extend((!wanted.jobs.is_empty()).then_some(job));
+                continue;
+            };
+            self.printed += 1;
+            if !score.has_diverged {
+                self.results.add(&job, score.best);
+            }
+            self.best.push((score, job));
+        }
+        self.best.sort_by(|(a, _), (b, _)| a.rank(b));
+        self.best.truncate(ROWS);
+    }
+
+    /// The metrics that are shown beside the chosen one. Schedules and timings are left out.
+    pub(super) fn others(&self) -> impl Iterator<Item = &String> {
+        self.names
+            .iter()
+            .filter(|name| **name != self.metric && relevance(name) <= 2)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn validation_results_come_first_and_parameters_last() {
+        let mut names = [
+            "temp",
+            "lr",
+            "accuracy",
+            "eval_runtime",
+            "gain",
+            "loss",
+            "val/accuracy",
+            "val_loss",
+        ];
+        names.sort_by_key(|name| preference(name, &["TEMP"]));
+        assert_eq!(
+            names,
+            [
+                "val_loss",
+                "val/accuracy",
+                "loss",
+                "accuracy",
+                "gain",
+                "lr",
+                "eval_runtime",
+                "temp"
+            ]
+        );
+    }
+}

@@ -1,0 +1,70 @@
+//! The ranking as a table: parameters, the chosen metric and a few others, and check boxes that choose jobs to compare.
+
+use maud::{Markup, html};
+use trainyard_proto::v1::Job;
+use trainyard_shared::job::log_metrics::{Score, is_less_better, short};
+
+use super::parameters::{self, label};
+use super::query::CompareQuery;
+use super::ranking::Ranking;
+use crate::view::chart::{LINES, sample};
+use crate::view::job_state::{badge, duration};
+use crate::view::text::{count, cut, href, ids, now, number};
+
+/// Parameters and other metrics that have a column.
+const PARAMETERS: usize = 6;
+const OTHERS: usize = 4;
+
+pub(super) fn draw(wanted: &CompareQuery, ranking: &Ranking) -> Markup {
+    let ranked = ranking.best.iter().map(|(score, job)| (Some(score), job));
+    let rows: Vec<(Option<&Score>, &Job)> = ranked
+        .chain(ranking.unranked.iter().map(|job| (None, job)))
+        .collect();
+    let jobs = || rows.iter().map(|(_, job)| *job);
+    let mut names: Vec<&str> = Vec::new();
+    for (name, _) in jobs().flat_map(parameters::of) {
+        if names.len() < PARAMETERS && !names.contains(&name) {
+            names.push(name);
+        }
+    }
+    let others: Vec<&String> = ranking.others().take(OTHERS).collect();
+    let direction = |is_least: bool| if is_least { "lowest" } else { "highest" };
+    let now = now();
+    html! {
+        @if !rows.is_empty() { form.ranking action=(wanted.path()) {
+            input type="hidden" name="metric" value=(ranking.metric);
+            input type="hidden" name="best" value=(direction(ranking.is_least));
+            @if !wanted.array.is_empty() { input type="hidden" name="array" value=(wanted.array); }
+            div.title {
+                span.quiet {
+                    (number(ranking.printed)) " of " (count(ranking.jobs, "job")) " printed " code { (ranking.metric) } "."
+                    @if ranking.printed > ranking.best.len() as u64 { " The table has the best " (ranking.best.len()) "." }
+                }
+                span.space {}
+                button type="submit" { "Compare selected" }
+            }
+            div.scroll { table.list {
+                thead { tr {
+                    th { span.hidden-label { "Select" } } th { "Job" }
+                    th.number { (ranking.metric) br; (direction(ranking.is_least)) } th.number { (ranking.metric) br; "last" }
+                    @for name in &names { th.number { (cut(name, 30)) } }
+                    @for name in &others { th.number { a href=(wanted.address(name, "")) title="Rank by this metric" { (name) br; (direction(is_less_better(name))) } } }
+                    th.number { "Duration" } th { "State" }
+                } }
+                tbody { @for (place, (score, job)) in rows.iter().enumerate() { tr {
+                    @let label = label(job, jobs());
+                    td { input type="checkbox" name="job" value=(ids(&job.name)) aria-label=(format!("Select {label}")); }
+                    td.nowrap { @if place < LINES && score.is_some() { (sample(place)) " " } a href=(href(&job.name)) { (label) } }
+                    td.number { @if let Some(score) = score { strong { (short(score.best)) } } }
+                    td.number.diverged[score.is_some_and(|it| !it.last.is_finite())] { @if let Some(score) = score { (short(score.last)) } }
+                    @for name in &names {
+                        td.number { @if let Some((_, value)) = parameters::of(job).find(|(own, _)| own == name) { (cut(value, 40)) } }
+                    }
+                    @for name in &others { td.number { @if let Some(other) = Score::of(job, name, is_less_better(name)) { (short(other.best)) } } }
+                    td.number { (duration(job, &now)) }
+                    td.nowrap { (badge(job)) @if score.is_some_and(|it| it.has_diverged) { " " span.tag.bad { "diverged" } } }
+                } } }
+            } }
+        } }
+    }
+}

@@ -1,0 +1,70 @@
+//! The table of a job's attempts, each with its nodes and a link to its log.
+
+use maud::{Markup, html};
+use trainyard_proto::v1::{Attempt, AttemptOutcome, Job};
+
+use super::address::FileQuery;
+use crate::view::text::{ago, count, gpus, length, link, now, seconds, sentence};
+
+/// Attempts that are listed, the latest first.
+const ATTEMPTS: usize = 20;
+/// Nodes that are named of an attempt.
+const NODES: usize = 6;
+
+/// The outcome in words, and the class of its symbol.
+pub(super) fn outcome(attempt: &Attempt) -> (&'static str, &'static str) {
+    match attempt.outcome() {
+        AttemptOutcome::Unspecified => ("running", "running"),
+        AttemptOutcome::Succeeded => ("succeeded", "succeeded"),
+        AttemptOutcome::Failed => ("failed", "failed"),
+        AttemptOutcome::Terminated => ("terminated", "cancelled"),
+        AttemptOutcome::NodeLost => ("node lost", "lost"),
+        AttemptOutcome::Preempted => ("preempted", "queued"),
+    }
+}
+
+/// The nodes of an attempt with their GPUs.
+pub(super) fn nodes(attempt: &Attempt) -> Markup {
+    let nodes: Vec<_> = attempt
+        .nodes
+        .iter()
+        .filter(|it| !it.node.is_empty())
+        .collect();
+    html! {
+        @for (index, node) in nodes.iter().take(NODES).enumerate() {
+            @if index > 0 { ", " }
+            (link(&node.node))
+            @if !node.gpus.is_empty() { " " span.quiet.nowrap { (gpus(&node.gpus)) } }
+        }
+        @if nodes.len() > NODES { span.quiet { " and " (count((nodes.len() - NODES) as u64, "more node")) } }
+    }
+}
+
+/// Empty unless the header leaves something out: there are several attempts, or the job waits for another one.
+pub(super) fn card(job: &Job) -> Markup {
+    let now = now();
+    let is_requeued =
+        super::lookup::is_live(job) && job.attempts.last().is_some_and(|it| it.end_time.is_some());
+    html! {
+        div #attempts data-part { @if job.attempts.len() > 1 || is_requeued { section.card {
+            h2 { "Attempts" }
+            table.plain {
+                thead { tr { th { "Attempt" } th { "Result" } th.wide { "Nodes" } th.number.wide { "Started" } th.number { "Duration" } } }
+                tbody { @for attempt in job.attempts.iter().rev().take(ATTEMPTS) {
+                    @let (word, sign) = outcome(attempt);
+                    tr {
+                        td.nowrap { (attempt.number) " · " a href=(FileQuery::logs(attempt.number).address(&job.name, "", &[])) { "Log" } }
+                        td.name {
+                            span class=(format!("state {sign}")) { (word) }
+                            @if let Some(error) = attempt.errors.first() { br; span.quiet { (sentence(&super::error::message(error))) } }
+                        }
+                        td.wide { (nodes(attempt)) }
+                        td.number.wide { (ago(attempt.start_time.as_ref(), &now)) }
+                        td.number { @if let Some(start) = &attempt.start_time { (length(seconds(start, attempt.end_time.as_ref().unwrap_or(&now)))) } }
+                    }
+                } }
+            }
+            @if job.attempts.len() > ATTEMPTS { p.quiet { "And " (count((job.attempts.len() - ATTEMPTS) as u64, "earlier attempt")) "." } }
+        } } }
+    }
+}

@@ -1,0 +1,150 @@
+//! What a job runs, and text to copy: its command, its job file as YAML and JSON, and the commands that connect to it.
+
+use maud::{Markup, html};
+use serde_json::Value;
+use trainyard_proto::v1::Job;
+use trainyard_shared::job::shell::quote;
+use trainyard_shared::job::toolkit::Toolkit;
+use trainyard_shared::text::json::to_json;
+
+use super::lookup::{is_live, place};
+use crate::view::text::last;
+
+/// The command line, or the script with its arguments.
+fn command_line(job: &Job) -> Option<String> {
+    let spec = job.spec.as_ref()?;
+    let all = to_json(spec);
+    let settings = all.get(Toolkit::of(spec).ok()?.key())?;
+    let field = |key: &str| settings.get(key).and_then(Value::as_str);
+    let program = field("pythonScriptFilePath").or(field("pythonModule"));
+    let words = [
+        field("commandLine"),
+        program.map(|_| field("pythonInterpreterPath").unwrap_or("python")),
+        field("pythonInterpreterArgs"),
+        field("pythonModule").map(|_| "-m"),
+        program.or(field("configFilePath")),
+        field("commandLineArgs").or(field("masterCommandLineArgs")),
+    ];
+    Some(words.into_iter().flatten().collect::<Vec<_>>().join(" "))
+}
+
+/// Text with a button that copies it. The line break keeps a leading one of the text, which HTML would drop.
+fn copyable(id: &str, label: &str, text: &str) -> Markup {
+    html! {
+        div.copyable {
+            pre id=(id) tabindex="0" aria-label=(label) { "\n" (text) }
+            button.small.script-only type="button" data-copy=(id) aria-label=(format!("Copy: {label}")) { "Copy" }
+        }
+    }
+}
+
+/// The job's command.
+pub(super) fn command(job: &Job) -> Markup {
+    html! { @if let Some(line) = command_line(job) { div.command { (copyable("command", "Command", &line)) } } }
+}
+
+/// The Definition tab.
+pub(super) fn tab(job: &Job) -> Markup {
+    let spec = job.spec.as_ref().map(to_json).unwrap_or_default();
+    let yaml = serde_yaml_ng::to_string(&spec).unwrap_or_default();
+    html! {
+        div.cards.halves.job-cards #definition data-part {
+            section.card { h2 { "Job file (YAML)" } (copyable("yaml", "Job file as YAML", &yaml)) }
+            section.card { h2 { "Job file (JSON)" } (copyable("json", "Job file as JSON", &format!("{spec:#}"))) }
+        }
+        details.card {
+            summary { "Full job record (JSON)" }
+            div #record data-part { (copyable("record-json", "Job record", &format!("{:#}", to_json(job)))) }
+        }
+    }
+}
+
+/// The Connect tab.
+pub(super) fn connect(job: &Job) -> Markup {
+    let (workspace, experiment) = place(job);
+    let flags = format!(
+        "-w {} -e {} -n {}",
+        quote(workspace),
+        quote(experiment),
+        quote(last(&job.name))
+    );
+    let run = |verb: &str, rest: &str| format!("trainyard job {verb} {flags}{rest}");
+    let serve = |program: &str, port: u16| {
+        format!(
+            "{} &\n{}",
+            run("exec", &format!(" -- {program} --port {port}")),
+            run("forward", &format!(" {port}"))
+        )
+    };
+    let mut commands = Vec::new();
+    if is_live(job) {
+        commands.extend([
+            (
+                "Shell",
+                "Has the job's user, environment variables, GPUs and container.",
+                run("shell", ""),
+            ),
+            (
+                "TensorBoard",
+                "Must be installed in the job. Then open http://127.0.0.1:6006.",
+                serve("tensorboard --logdir .", 6006),
+            ),
+            (
+                "Jupyter",
+                "Must be installed in the job. Then open the URL that it prints.",
+                serve("jupyter lab --no-browser", 8888),
+            ),
+            (
+                "Stacks",
+                "Shows where each rank is, and which ranks differ.",
+                run("stacks", ""),
+            ),
+        ]);
+    }
+    commands.push(("Logs", "Prints the output of all ranks.", run("logs", "")));
+    let outputs = job.spec.iter().flat_map(|spec| &spec.output_directories);
+    commands.extend(outputs.take(4).map(|it| {
+        (
+            "Download",
+            "Copies an output directory to your computer.",
+            run("file get", &format!(" -d {} --to {0}", quote(&it.id))),
+        )
+    }));
+    html! {
+        section.card.connect #connect data-part {
+            p.quiet {
+                "Run these commands on your computer."
+                @if !is_live(job) { " A shell, TensorBoard and Jupyter need a running job." }
+            }
+            @for (number, (title, note, command)) in commands.iter().enumerate() {
+                p { strong { (title) } " " span.quiet { (note) } }
+                (copyable(&format!("connect-{number}"), title, command))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trainyard_proto::v1::{JobSpec, TorchrunSettings};
+
+    use super::*;
+
+    #[test]
+    fn a_toolkit_has_the_command_of_its_script() {
+        let settings = TorchrunSettings {
+            python_module: "train".to_owned(),
+            command_line_args: "--lr 1".to_owned(),
+            ..TorchrunSettings::default()
+        };
+        let spec = JobSpec {
+            torchrun_settings: Some(Box::new(settings)),
+            ..JobSpec::default()
+        };
+        let job = Job {
+            spec: Some(spec),
+            ..Job::default()
+        };
+        assert_eq!(command_line(&job).unwrap(), "python -m train --lr 1");
+    }
+}

@@ -1,0 +1,122 @@
+//! Sends a job's file, as a download or as an image, with little memory.
+//!
+//! A job chooses the names and contents of its files, so only raster images, recognised by their first bytes, are ever sent inline.
+
+use std::io;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::{Path, Query};
+use axum::response::{IntoResponse, Response};
+use http::HeaderValue;
+use http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use trainyard_proto::v1::StreamLogsResponse;
+use trainyard_proto::v1::job_service_client::JobServiceClient;
+use trainyard_shared::daemon::spawn;
+
+use super::address::{FileQuery, value};
+use super::lookup::{Ids, name};
+use crate::auth::visitor::Visitor;
+use crate::data::calls::is_broken;
+use crate::failure::Failure;
+
+/// How often a download resumes after the loss of a scheduler.
+const RESUMED: u32 = 20;
+
+/// The media type of a raster image that starts with these bytes. SVG is left out, because it can contain scripts.
+pub(super) fn image_type(start: &[u8]) -> Option<&'static str> {
+    match start {
+        [0x89, b'P', b'N', b'G', ..] => Some("image/png"),
+        [0xff, 0xd8, 0xff, ..] => Some("image/jpeg"),
+        [b'G', b'I', b'F', b'8', b'7' | b'9', b'a', ..] => Some("image/gif"),
+        [
+            b'R',
+            b'I',
+            b'F',
+            b'F',
+            _,
+            _,
+            _,
+            _,
+            b'W',
+            b'E',
+            b'B',
+            b'P',
+            ..,
+        ] => Some("image/webp"),
+        _ => None,
+    }
+}
+
+/// Sends a file unchanged. With `inline`, the browser may display it if it is an image.
+pub(crate) async fn download(
+    visitor: Visitor,
+    Path(ids): Path<Ids>,
+    Query(query): Query<Vec<(String, String)>>,
+) -> Result<Response, Failure> {
+    let job = name(&ids)?;
+    let wanted = FileQuery::read(&query);
+    let mut client = JobServiceClient::new(visitor.calls());
+    // A refusal is told before the first byte.
+    let mut pieces = client
+        .stream_logs(wanted.request(&job, 0, false))
+        .await?
+        .into_inner();
+    let first = pieces.message().await?;
+    let inline = first
+        .as_ref()
+        .filter(|_| !value(&query, "inline").is_empty());
+    let image = inline.and_then(|piece| image_type(&piece.data));
+    let mut next = first.map(Ok);
+    let (sender, receiver) = mpsc::channel::<Result<_, io::Error>>(1);
+    spawn::spawn(async move {
+        let mut offset = 0;
+        let mut resumed = 0;
+        loop {
+            let piece = match next.take() {
+                Some(piece) => piece.map(Some),
+                None => pieces.message().await,
+            };
+            let error = match piece {
+                Ok(None) => return,
+                Ok(Some(StreamLogsResponse {
+                    offset: at, data, ..
+                })) => {
+                    offset = at + data.len() as u64;
+                    if sender.send(Ok(data)).await.is_err() {
+                        return;
+                    }
+                    continue;
+                }
+                Err(status) => status,
+            };
+            // The browser must see a broken download, and never a short file.
+            if !is_broken(&error) || resumed == RESUMED {
+                let _ = sender
+                    .send(Err(io::Error::other(error.message().to_owned())))
+                    .await;
+                return;
+            }
+            resumed += 1;
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            let request = wanted.request(&job, offset, false);
+            match client.stream_logs(request).await {
+                Ok(again) => pieces = again.into_inner(),
+                // The old stream would now say that it has ended, as if the file were whole.
+                Err(status) => next = Some(Err(status)),
+            }
+        }
+    });
+    let mut response = Body::from_stream(ReceiverStream::new(receiver)).into_response();
+    let headers = response.headers_mut();
+    headers.insert(
+        CONTENT_TYPE,
+        HeaderValue::from_static(image.unwrap_or("application/octet-stream")),
+    );
+    if image.is_none() {
+        headers.insert(CONTENT_DISPOSITION, HeaderValue::from_static("attachment"));
+    }
+    Ok(response)
+}

@@ -1,0 +1,108 @@
+//! The title of a job's page with its actions, and the facts that every tab shows.
+
+use maud::{Markup, html};
+use prost_types::Timestamp;
+use trainyard_proto::v1::{ExecutionState, Job, SchedulingPriority};
+use trainyard_shared::job::accessors::array_name;
+
+use super::attempts;
+use super::lookup::place;
+use crate::auth::rights::workspace_of;
+use crate::auth::visitor::Visitor;
+use crate::pages::compare::parameters;
+use crate::view::job_state::{badge, cluster, size};
+use crate::view::text::{
+    ago, compare_address, cut, href, ids, jobs_of, last, length, link, seconds,
+};
+use crate::view::widgets::button;
+
+/// Parameters and dependencies that are named.
+const NAMED: usize = 12;
+
+pub(super) fn title(visitor: &Visitor, job: &Job, now: &Timestamp) -> Markup {
+    let (address, rights, state) = (href(&job.name), visitor.rights(), job.execution_state());
+    let (workspace, experiment) = place(job);
+    let action = |verb: &str, text: &str, question| {
+        button(visitor, &format!("{address}/{verb}"), text, question)
+    };
+    let array = job.array.as_ref().map_or("", |array| &array.uid);
+    html! {
+        p.crumbs {
+            a href="/ui/jobs" { "Jobs" } " / "
+            a href=(href(workspace_of(&job.name))) { (workspace) } " / "
+            a href=(href(&format!("workspaces/{workspace}/experiments/{experiment}"))) { (experiment) }
+        }
+        div.title #head data-part {
+            h1 { (last(&job.name)) }
+            (badge(job))
+            @if state == ExecutionState::Terminating { span.quiet { "since " (ago(job.execution_state_transition_time.as_ref(), now)) } }
+            span.space {}
+            div.job-actions {
+                a.button href=(compare_address(workspace, experiment, array)) { @if array.is_empty() { "Compare" } @else { "Compare the sweep" } }
+                @if rights.submit(workspace_of(&job.name)) { a.button href=(format!("/ui/submit?like={}", ids(&job.name))) { "Submit again…" } }
+                @if rights.retry(job) && state == ExecutionState::Queued {
+                    @if job.held { (action("release", "Release", None)) } @else { (action("hold", "Hold", None)) }
+                }
+                @if rights.end(job) && matches!(state, ExecutionState::Queued | ExecutionState::Running) {
+                    (action("terminate", "Terminate", Some("Terminate this job?")))
+                }
+                @if rights.retry(job) && state == ExecutionState::Failed { (action("retry", "Retry", None)) }
+            }
+        }
+    }
+}
+
+pub(super) fn facts(job: &Job, now: &Timestamp) -> Markup {
+    let info = job.execution_info.clone().unwrap_or_default();
+    let spec = job.spec.clone().unwrap_or_default();
+    let fact = |name: &str, value: Markup| html! { div { dt { (name) } dd { (value) } } };
+    let registry = spec
+        .container_settings
+        .as_ref()
+        .and_then(|it| it.image_source_registry.as_ref());
+    let constraints = spec.constraints.clone().unwrap_or_default();
+    let limit = constraints
+        .max_wall_clock_time
+        .and_then(|it| u64::try_from(it.seconds).ok());
+    let is_queued = job.execution_state() == ExecutionState::Queued;
+    let attempt = job.attempts.last().filter(|_| !is_queued);
+    let running = attempt
+        .filter(|it| it.end_time.is_none())
+        .and_then(|it| it.start_time);
+    html! {
+        dl.job-facts {
+            (fact("User", html! { a href=(jobs_of(&job.user)) { (job.user) } }))
+            (fact("Cluster", link(cluster(job))))
+            (fact("Size", html! { (size(job)) }))
+            @if let Some(attempt) = attempt { (fact("Nodes", attempts::nodes(attempt))) }
+            @if let Some(registry) = registry { (fact("Image", html! { (registry.image) })) }
+            (fact("Toolkit", html! { (job.tool_type) }))
+            (fact("Priority", html! { (match spec.scheduling_priority() {
+                SchedulingPriority::Low => "low",
+                SchedulingPriority::High => "high",
+                _ => "normal",
+            }) }))
+            (fact("Created", ago(job.creation_time.as_ref(), now)))
+            @if info.start_time.is_some() && !is_queued { (fact("Started", ago(info.start_time.as_ref(), now))) }
+            @if info.end_time.is_some() { (fact("Finished", ago(info.end_time.as_ref(), now))) }
+            @if let Some(limit) = limit {
+                (fact("Time limit", html! {
+                    (length(limit))
+                    @if let Some(start) = running { span.quiet { ", " (length(limit.saturating_sub(seconds(&start, now)))) " left" } }
+                }))
+            }
+            @if constraints.max_retry_count > 0 { (fact("Retries", html! { (job.retry_count) " of " (constraints.max_retry_count) })) }
+            @if let Some(array) = &job.array {
+                (fact("Array", html! {
+                    a href=(format!("/ui/jobs?array={}", array.uid)) { (array_name(last(&job.name)).unwrap_or_default()) "-*" }
+                    span.quiet { ", " (array.size) " jobs" }
+                }))
+            }
+            @for (name, value) in parameters::of(job).take(NAMED) { (fact(name, html! { code { (cut(value, 80)) } })) }
+            @for dependency in job.waiting_for.iter().take(NAMED) {
+                // An array has no page of its own.
+                (fact("Waiting for", if dependency.contains('*') { html! { (ids(dependency)) } } else { link(dependency) }))
+            }
+        }
+    }
+}

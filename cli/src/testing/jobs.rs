@@ -94,6 +94,20 @@ impl JobService for FakeScheduler {
         self.job(&request.into_inner().name).map(Response::new)
     }
 
+    async fn search_jobs(
+        &self,
+        _: Request<trainyard_proto::v1::SearchJobsRequest>,
+    ) -> Result<Response<trainyard_proto::v1::SearchJobsResponse>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn preview_job(
+        &self,
+        _: Request<trainyard_proto::v1::PreviewJobRequest>,
+    ) -> Result<Response<trainyard_proto::v1::JobPreview>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn list_jobs(
         &self,
         request: Request<ListJobsRequest>,

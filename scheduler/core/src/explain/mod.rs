@@ -10,8 +10,10 @@ mod limits;
 pub(crate) mod location;
 mod nodes;
 mod phrases;
+mod preview;
 pub mod problems;
 pub(crate) mod queues;
+mod schedule;
 
 use std::collections::BTreeSet;
 

@@ -5,6 +5,7 @@
 pub(crate) mod attempt;
 pub(crate) mod capacity;
 pub(crate) mod cause;
+pub(crate) mod digest;
 pub(crate) mod file_server;
 pub mod goodput;
 pub(crate) mod gpu_choice;

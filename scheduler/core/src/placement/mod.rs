@@ -39,7 +39,7 @@ mod policy;
 pub(crate) mod pool;
 pub(crate) mod queue;
 mod replacements;
-mod run_time;
+pub(crate) mod run_time;
 
 use std::collections::BTreeSet;
 

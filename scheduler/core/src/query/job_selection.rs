@@ -70,7 +70,7 @@ impl State {
                     .job(name)
                     .filter(|job| job.array.is_some() && array_name(name) == Some(array)),
                 Selection::Matching(_, filter) => filter
-                    .admits(slot.state())
+                    .admits_job(name, *slot)
                     .then(|| slot.job(name))?
                     .filter(|job| filter.matches_job(job)),
             };

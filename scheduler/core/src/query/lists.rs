@@ -88,7 +88,7 @@ impl State {
             descending: query.order.descending,
         };
         let take = |name: &str, slot: Slot<'_>| {
-            let job = filter.admits(slot.state()).then(|| slot.job(name))??;
+            let job = filter.admits_job(name, slot).then(|| slot.job(name))??;
             filter
                 .matches_job(&job)
                 .then(|| slot.complete(job).into_owned())

@@ -11,8 +11,9 @@ use trainyard_proto::v1::job_service_server::JobService;
 use trainyard_proto::v1::{
     ChangeJobsRequest, ChangeJobsResponse, CreateJobArrayRequest, CreateJobArrayResponse,
     CreateJobRequest, DeleteJobRequest, ExecutionState, ExplainJobRequest, GetJobRequest, Job,
-    JobExplanation, JobSpec, ListJobFilesRequest, ListJobFilesResponse, ListJobsRequest,
-    ListJobsResponse, ParameterSweep, RetryJobRequest, Role, SchedulingPriority, StreamLogsRequest,
+    JobExplanation, JobPreview, JobSpec, ListJobFilesRequest, ListJobFilesResponse,
+    ListJobsRequest, ListJobsResponse, ParameterSweep, PreviewJobRequest, RetryJobRequest, Role,
+    SchedulingPriority, SearchJobsRequest, SearchJobsResponse, StreamLogsRequest,
     TerminateJobRequest, TerminateJobsRequest, TerminateJobsResponse, UpdateJobRequest,
     WatchJobRequest,
 };
@@ -25,7 +26,7 @@ use trainyard_shared::validate;
 
 use super::fields::{check, check_etag, check_request_id, child, name, required};
 use super::reply::unexpected;
-use super::{job_changes, resource, update_mask};
+use super::{job_changes, job_search, resource, update_mask};
 use crate::auth;
 use crate::context::{Context, new_uid, wants_stale};
 use crate::monitoring::traces::Submission;
@@ -180,6 +181,24 @@ impl JobService for Jobs {
             next_page_token: page.next_page_token,
             revision: page.revision,
         }))
+    }
+
+    async fn search_jobs(
+        &self,
+        request: Request<SearchJobsRequest>,
+    ) -> Result<Response<SearchJobsResponse>, Status> {
+        job_search::search(&self.0, request)
+            .await
+            .map(Response::new)
+    }
+
+    async fn preview_job(
+        &self,
+        request: Request<PreviewJobRequest>,
+    ) -> Result<Response<JobPreview>, Status> {
+        job_search::preview(&self.0, request)
+            .await
+            .map(Response::new)
     }
 
     async fn delete_job(&self, request: Request<DeleteJobRequest>) -> Result<Response<()>, Status> {

@@ -133,6 +133,20 @@ impl JobService for Scheduler {
     async fn get_job(&self, _: Request<GetJobRequest>) -> Result<Response<Job>, Status> {
         Err(Status::unimplemented(""))
     }
+    async fn search_jobs(
+        &self,
+        _: Request<trainyard_proto::v1::SearchJobsRequest>,
+    ) -> Result<Response<trainyard_proto::v1::SearchJobsResponse>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn preview_job(
+        &self,
+        _: Request<trainyard_proto::v1::PreviewJobRequest>,
+    ) -> Result<Response<trainyard_proto::v1::JobPreview>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn list_jobs(
         &self,
         _: Request<ListJobsRequest>,

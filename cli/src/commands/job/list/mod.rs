@@ -36,10 +36,11 @@ const AGE_EVERY: Duration = Duration::from_secs(1);
 /// See the head of this file.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "FILTER is one or more comparisons joined by AND. The operators are = != < <= > >= and : (contains). The fields are name, \
+    after_help = "FILTER is one or more comparisons joined by AND. The operators are = != < <= > >=, : (contains) and ~ \
+        (case-insensitive pattern with * and ?). The fields are name, path (workspace/experiment/job), \
         state, cluster, tool_type, user, node_count, priority, creation_time, exit_code, array and blamed_node. `state = cancelled` matches cancelled \
         jobs; `state = failed` includes them. `state = stalled` matches running jobs that \
-        make no progress. Example:\n  --filter \
+        make no progress, `state = idle` those with an idle-GPU warning, and `state = held` jobs on hold. Example:\n  --filter \
         'state = running AND cluster = gpu AND creation_time > \"2031-05-17T08:30:00Z\"'\n\nOn a terminal, the jobs of an array share \
         one row and columns that do not fit are hidden; `-o wide` shows everything.\n\nWith --watch, a terminal shows a live table. \
         Otherwise the list is printed first, followed by one line for each change. With -o json each line is a job, or {\"name\": ..., \

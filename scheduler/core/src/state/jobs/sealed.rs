@@ -4,7 +4,7 @@
 //! Sealing must never lose a field. The compressed bytes depend on the neighbour, so they must not affect comparisons or snapshots.
 
 use std::borrow::Cow;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use lz4_flex::block::{compress_prepend_size_with_dict, decompress_size_prepended_with_dict};
 use prost::Message;
@@ -12,6 +12,7 @@ use prost_types::Timestamp;
 use trainyard_proto::v1::{AttemptPhase, ExecutionState, Job, JobArrayMember};
 use trainyard_shared::job::accessors::is_final;
 
+use crate::model::digest::Digest;
 use crate::model::job::{EndKey, derived_segment, is_derived, is_segment_of};
 use crate::model::wire_fields::{append, field, text, without};
 
@@ -33,6 +34,8 @@ pub(crate) struct Sealed {
     /// The output directory's segment is made of name and UUID, and is not in the bytes.
     is_derived: bool,
     is_of_array: bool,
+    /// Computed by the first search that reads the job.
+    digest: OnceLock<Arc<Digest<Arc<str>>>>,
 }
 
 impl Sealed {
@@ -67,6 +70,7 @@ impl Sealed {
             state,
             is_derived,
             is_of_array: field(bytes, ARRAY).is_some(),
+            digest: OnceLock::new(),
         }
     }
 
@@ -83,6 +87,25 @@ impl Sealed {
     /// How it ended. Costs nothing.
     pub(crate) fn state(&self) -> ExecutionState {
         self.state
+    }
+
+    /// The digest, if a search has computed it.
+    pub(crate) fn known_digest(&self) -> Option<&Digest<Arc<str>>> {
+        self.digest.get().map(|digest| &**digest)
+    }
+
+    /// What searches read. `share` stores a text that other jobs may have too.
+    pub(crate) fn digest(
+        &self,
+        name: &str,
+        mut share: impl FnMut(&str) -> Arc<str>,
+    ) -> Option<&Digest<Arc<str>>> {
+        if let Some(digest) = self.known_digest() {
+            return Some(digest);
+        }
+        let job = self.job(name)?;
+        let digest = Digest::of(&job).map(|text| share(text));
+        Some(self.digest.get_or_init(|| Arc::new(digest)))
     }
 
     /// The job as it was.

@@ -1,0 +1,60 @@
+//! Matches a filter against a job's [`Digest`], with the same result as [`Filter::matches_job`].
+
+use trainyard_shared::names::ids;
+
+use super::{Actual, Field, Filter};
+use crate::model::digest::{Digest, Status};
+use crate::state::jobs::Slot;
+
+impl Filter {
+    /// Whether the job could match, judging by what is known without decoding it.
+    pub(crate) fn admits_job(&self, name: &str, slot: Slot<'_>) -> bool {
+        let digest = match slot {
+            Slot::Sealed(job, _) if !self.is_empty() => job.known_digest(),
+            Slot::Sealed(..) | Slot::Open(..) => None,
+        };
+        let matches = || self.matches_digest(name, &digest?.map(|text| &**text));
+        self.admits(slot.state()) && matches() != Some(false)
+    }
+
+    /// Whether the job matches. `None` if that depends on a field that only the whole job has.
+    pub(crate) fn matches_digest(&self, name: &str, digest: &Digest<&str>) -> Option<bool> {
+        let facts = &digest.facts;
+        let is = |status| Actual::Enumeration((facts.status == status).into());
+        let mut is_decided = true;
+        for term in &self.terms {
+            let path;
+            let actual = match term.field {
+                Field::Name => Actual::Text(name),
+                Field::Path => {
+                    path = ids(name);
+                    Actual::Text(&path)
+                }
+                Field::State => Actual::Enumeration(facts.state.into()),
+                Field::Stalled => is(Status::Stalled),
+                Field::Cancelled => is(Status::Cancelled),
+                Field::Held => is(Status::Held),
+                Field::Idle => is(Status::Idle),
+                Field::Cluster => Actual::Text(digest.cluster),
+                Field::ToolType => Actual::Text(digest.tool_type),
+                Field::User => Actual::Text(digest.user),
+                Field::NodeCount => Actual::Number(facts.node_count.into()),
+                Field::Priority => Actual::Enumeration(facts.priority.into()),
+                Field::CreationTime => facts.creation_time.map_or(Actual::Absent, Actual::Time),
+                Field::ExitCode => {
+                    (facts.exit_code).map_or(Actual::Absent, |code| Actual::Number(code.into()))
+                }
+                Field::Array if digest.array.is_empty() => Actual::Absent,
+                Field::Array => Actual::Text(digest.array),
+                _ => {
+                    is_decided = false;
+                    continue;
+                }
+            };
+            if !term.matches(actual) {
+                return Some(false);
+            }
+        }
+        is_decided.then_some(true)
+    }
+}

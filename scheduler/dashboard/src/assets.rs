@@ -9,11 +9,16 @@ use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use crate::failure::Failure;
 use crate::view::text::hex;
 
-const FILES: [(&str, &str, &str); 4] = [
+const FILES: &[(&str, &str, &str)] = &[
     (
         "style.css",
         "text/css; charset=utf-8",
         include_str!("../assets/style.css"),
+    ),
+    (
+        "site.css",
+        "text/css; charset=utf-8",
+        include_str!("../assets/site.css"),
     ),
     (
         "page.js",
@@ -24,6 +29,46 @@ const FILES: [(&str, &str, &str); 4] = [
         "job.js",
         "text/javascript; charset=utf-8",
         include_str!("../assets/job.js"),
+    ),
+    (
+        "job.css",
+        "text/css; charset=utf-8",
+        include_str!("../assets/job.css"),
+    ),
+    (
+        "terminal.js",
+        "text/javascript; charset=utf-8",
+        include_str!("../assets/terminal.js"),
+    ),
+    (
+        "log.js",
+        "text/javascript; charset=utf-8",
+        include_str!("../assets/log.js"),
+    ),
+    (
+        "chart.css",
+        "text/css; charset=utf-8",
+        include_str!("../assets/chart.css"),
+    ),
+    (
+        "chart.js",
+        "text/javascript; charset=utf-8",
+        include_str!("../assets/chart.js"),
+    ),
+    (
+        "list.css",
+        "text/css; charset=utf-8",
+        include_str!("../assets/list.css"),
+    ),
+    (
+        "list.js",
+        "text/javascript; charset=utf-8",
+        include_str!("../assets/list.js"),
+    ),
+    (
+        "submit.js",
+        "text/javascript; charset=utf-8",
+        include_str!("../assets/submit.js"),
     ),
     (
         "icon.svg",

@@ -33,6 +33,7 @@ use trainyard_http::Site;
 pub fn router(site: Site) -> Router {
     const JOB: &str = "/ui/jobs/{workspace}/{experiment}/{job}";
     const COMPARE: &str = "/ui/compare/{workspace}/{experiment}";
+    const CLUSTER: &str = "/ui/clusters/{workspace}/{cluster}";
     const NODE: &str = "/ui/nodes/{node}";
     let of_job = |what: &str| format!("{JOB}/{what}");
     let of_node = |what: &str| format!("{NODE}/{what}");
@@ -45,19 +46,39 @@ pub fn router(site: Site) -> Router {
             get(auth::session::form).post(auth::session::sign_in),
         )
         .route("/ui/sign-out", post(auth::session::sign_out))
+        .route(auth::form::START, get(auth::single_sign_on::start))
+        .route(
+            auth::single_sign_on::CALLBACK,
+            get(auth::single_sign_on::callback),
+        )
         .route("/ui/assets/{name}", get(assets::file))
         .route("/ui/live", get(live::stream))
-        .route("/ui/jobs", get(pages::job_list::page))
+        .route("/ui/schedulers", get(live::schedulers))
+        .route(
+            "/ui/jobs",
+            get(pages::job_list::page).post(pages::job_list::bulk::act),
+        )
         .route(JOB, get(pages::job::page))
-        .route(&of_job("follow"), get(pages::job::follow))
-        .route(&of_job("file"), get(pages::job::download))
-        .route(&of_job("metrics"), get(pages::job::metrics))
+        .route(&of_job("follow"), get(pages::job::follow::follow))
+        .route(&of_job("text"), get(pages::job::follow::part))
+        .route(&of_job("search"), get(pages::job::search::search))
+        .route(&of_job("file"), get(pages::job::download::download))
+        .route(&of_job("gpus"), get(pages::job::resource_usage::gpus))
+        .route(&of_job("hold"), post(pages::job::actions::set_held::<true>))
+        .route(
+            &of_job("release"),
+            post(pages::job::actions::set_held::<false>),
+        )
         .route(&of_job("curves"), get(pages::job::log_metrics::curves))
         .route(&of_job("terminate"), post(actions::terminate))
         .route(&of_job("retry"), post(actions::retry))
         .route(COMPARE, get(pages::compare::page))
-        .route(&format!("{COMPARE}/curves"), get(pages::compare::curves))
-        .route(&format!("{COMPARE}/use"), get(pages::compare::usage))
+        .route(
+            &format!("{COMPARE}/curves"),
+            get(pages::compare::plots::curves),
+        )
+        .route("/ui/compare", get(pages::compare::page))
+        .route("/ui/compare/curves", get(pages::compare::plots::curves))
         .route(
             "/ui/submit",
             get(pages::submit::form).post(pages::submit::submit),
@@ -69,14 +90,21 @@ pub fn router(site: Site) -> Router {
         .route(&of_node("undrain"), post(actions::undrain))
         .route(&of_node("retry"), post(actions::retry_node))
         .route("/ui/clusters", get(pages::clusters::page))
+        .route(CLUSTER, get(pages::clusters::one))
+        .route(&format!("{CLUSTER}/hold"), post(pages::clusters::hold))
         .route(
-            "/ui/clusters/{workspace}/{cluster}",
-            get(pages::clusters::one),
+            &format!("{CLUSTER}/release"),
+            post(pages::clusters::release),
         )
         .route("/ui/storage", get(pages::storage::page))
         .route("/ui/usage", get(pages::usage::page))
+        .route("/ui/usage.csv", get(pages::usage::csv))
+        .route("/ui/gpus", get(pages::gpus::page))
+        .route("/ui/workspaces", get(pages::workspaces::page))
+        .route("/ui/workspaces/{workspace}", get(pages::workspaces::one))
         .route("/ui/events", get(pages::events::page))
-        .route("/ui/members", get(pages::schedulers::page))
+        .route("/ui/health", get(pages::health::page))
+        .route("/ui/members", get(pages::health::page))
         .route("/ui/{*other}", get(async || failure::Failure::no_page()))
         .layer(Extension(data::waiting::labels()))
         .layer(Extension(pages::job::curves::known()))

@@ -7,17 +7,16 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use serde_json::{Value, json};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use trainyard_shared::client::Client;
 
 use crate::calls::{self, ListOf};
+use crate::connection::Connection;
 use crate::error::{BenchError, Context, Result};
-use crate::fill;
 use crate::rig::{Rig, RigArgs, Target};
 use crate::site::Site;
 use crate::stats::{Samples, round};
+use crate::{fill, pages};
 
 /// Jobs of a list over REST and over gRPC.
 const PAGE: u32 = 100;
@@ -40,6 +39,9 @@ pub(crate) struct HttpArgs {
     /// Number of nodes in the site whose metrics scrape is measured
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(10..=100_000))]
     nodes: u32,
+    /// Number of busy nodes in the site whose dashboard pages are measured
+    #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    agents: u32,
 }
 
 /// Runs the benchmark.
@@ -90,6 +92,7 @@ pub(crate) async fn run(rig_args: &RigArgs, args: &HttpArgs) -> Result<Value> {
         let askers = clients.into_iter().map(asker).collect();
         measure(&mut report, name, askers, args).await?;
     }
+    report["pages"] = pages::run(&rig, &token, args.jobs, args.agents).await?;
     Ok(report)
 }
 
@@ -115,7 +118,7 @@ enum Asker {
 impl Asker {
     async fn ask(&mut self) -> Result<()> {
         match self {
-            Self::Http(connection) => connection.ask().await,
+            Self::Http(connection) => connection.ask().await.map(drop),
             Self::Get(client, job) => match calls::try_job(client, job).await.flatten() {
                 Some(_) => Ok(()),
                 None => Err(BenchError::new(format!("{job} cannot be read"))),
@@ -165,55 +168,4 @@ async fn measure(
     report[format!("{name}_p50_ms")] = times.percentile_ms(50).into();
     report[format!("{name}_p99_ms")] = times.percentile_ms(99).into();
     Ok(())
-}
-
-/// A connection that stays open, and the request that is sent on it.
-struct Connection {
-    stream: BufReader<TcpStream>,
-    request: Vec<u8>,
-}
-
-impl Connection {
-    async fn open(address: &str, request: &str) -> Result<Self> {
-        let stream = TcpStream::connect(address)
-            .await
-            .cannot(format_args!("connect to {address}"))?;
-        stream
-            .set_nodelay(true)
-            .cannot("set an option of a socket")?;
-        Ok(Self {
-            stream: BufReader::new(stream),
-            request: request.into(),
-        })
-    }
-
-    async fn ask(&mut self) -> Result<()> {
-        let sent = self.stream.get_mut().write_all(&self.request).await;
-        sent.cannot("send a request")?;
-        let mut length = None;
-        let mut first = true;
-        loop {
-            let mut line = String::new();
-            let read = self.stream.read_line(&mut line).await;
-            read.cannot("read an answer")?;
-            let line = line.trim_end();
-            if first && !line.starts_with("HTTP/1.1 200") {
-                return Err(BenchError::new(format!("the answer is {line:?}")));
-            }
-            first = false;
-            match line.split_once(": ") {
-                Some((name, value)) if name.eq_ignore_ascii_case("content-length") => {
-                    length = Some(value.parse().cannot("read the length of an answer")?);
-                }
-                Some(_) => {}
-                None if line.is_empty() => break,
-                None => {}
-            }
-        }
-        let length: usize = length.ok_or_else(|| BenchError::new("an answer has no length"))?;
-        let mut body = vec![0; length];
-        let read = self.stream.read_exact(&mut body).await;
-        read.cannot("read an answer to its end")?;
-        Ok(())
-    }
 }

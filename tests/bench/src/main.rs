@@ -6,6 +6,7 @@
 
 mod agents;
 mod calls;
+mod connection;
 mod daemon;
 mod disk;
 mod error;
@@ -20,6 +21,7 @@ mod latency;
 mod list;
 mod logs;
 mod outage;
+mod pages;
 mod place;
 mod placement;
 mod policies;

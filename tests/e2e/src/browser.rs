@@ -105,6 +105,28 @@ impl Browser {
         .map(drop)
     }
 
+    /// Shows pages as a screen of this width does, in CSS pixels.
+    pub fn set_width(&self, width: u32) -> Result<()> {
+        let screen =
+            json!({ "width": width, "height": 900, "deviceScaleFactor": 1, "mobile": false });
+        let command = json!({ "cmd": "Emulation.setDeviceMetricsOverride", "params": screen });
+        self.call("POST", "/goog/cdp/execute", &command).map(drop)
+    }
+
+    /// By how many pixels the page is wider than the screen.
+    pub fn overflow(&self) -> Result<u64> {
+        let script =
+            "const page = document.documentElement; return page.scrollWidth - page.clientWidth";
+        let pixels = self.call(
+            "POST",
+            "/execute/sync",
+            &json!({ "script": script, "args": [] }),
+        )?;
+        pixels
+            .as_u64()
+            .ok_or_else(|| RigError::new(format!("{pixels} is not a width")))
+    }
+
     /// Answers the question that a page asks with yes.
     pub fn agree(&self) -> Result<()> {
         self.call("POST", "/alert/accept", &json!({})).map(drop)

@@ -12,9 +12,12 @@
 
 mod cluster;
 mod grpc;
+mod job_files;
 mod people;
 mod places;
 mod sample;
+mod search;
+mod summaries;
 
 use sample::Sample;
 

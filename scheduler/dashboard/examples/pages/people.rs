@@ -34,6 +34,7 @@ impl SignIn for Tokens {
 /// The site as the dashboard sees it.
 pub async fn site(sample: Sample) -> Site {
     Site::new(grpc::serve(sample).await, Arc::new(Tokens))
+        .with_schedulers(Arc::new(crate::summaries::TwoOfThree))
 }
 
 pub fn who_am_i(user: &str) -> WhoAmIResponse {
@@ -73,6 +74,7 @@ pub fn instead(user: &str, verb: &str) -> Option<Answer> {
         "new" | "nobody" if verb.starts_with("List") && verb != "ListMembers" => {
             Some(many(vec![Vec::new()], false))
         }
+        "new" | "nobody" if verb == "SearchJobs" => Some(many(vec![Vec::new()], false)),
         "nobody" => refused("reader"),
         "new" if verb == "ReportUsage" => Some(many(vec![Vec::new()], false)),
         _ => None,

@@ -6,7 +6,7 @@ use tonic::Status;
 use trainyard_proto::v1::blocker::Reason;
 use trainyard_proto::v1::*;
 
-use crate::cluster::{EVIL, ago, array, job, node, now, odd_jobs};
+use crate::cluster::{ago, array, job, node, now, odd_jobs};
 use crate::grpc::{Answer, Schedulers, many, one};
 use crate::{people, places};
 
@@ -170,9 +170,18 @@ impl Schedulers for Sample {
         if let Some(answer) = people::instead(user, verb) {
             return answer;
         }
+        if let Some(answer) = crate::job_files::instead(path, request) {
+            return answer;
+        }
         if is_change {
             let change = (user.to_owned(), verb.to_owned(), request.to_vec());
             self.changes.send(change).unwrap();
+        }
+        if let Some(answer) = crate::search::answer(&self.jobs, user, path, request) {
+            return answer;
+        }
+        if let Some(answer) = crate::summaries::answer(&self.jobs, path, request) {
+            return answer;
         }
         let no = |name: &str| Err(Status::not_found(format!("{name} does not exist")));
         match path {
@@ -376,21 +385,7 @@ impl Schedulers for Sample {
                     r#type: WatchEventType::Progress.into(),
                     ..WatchEvent::default()
                 };
-                let mut events = vec![progress.encode_to_vec()];
-                if request.until_now && request.start_revision > 0 {
-                    events.extend(self.jobs.iter().take(60).map(|job| {
-                        let summary = format!("running on nodes/gpu0001 {EVIL}");
-                        WatchEvent {
-                            name: job.name.clone(),
-                            time: job.creation_time,
-                            summary,
-                            r#type: WatchEventType::Updated.into(),
-                            ..WatchEvent::default()
-                        }
-                        .encode_to_vec()
-                    }));
-                }
-                many(events, !request.until_now)
+                many(vec![progress.encode_to_vec()], !request.until_now)
             }
             other => Err(Status::unimplemented(other.to_owned())),
         }

@@ -2,4 +2,6 @@
 
 pub(crate) mod cache;
 pub(crate) mod calls;
+pub(crate) mod holdings;
+pub(crate) mod search;
 pub(crate) mod waiting;

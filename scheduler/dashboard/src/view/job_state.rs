@@ -4,27 +4,37 @@ use maud::{Markup, html};
 use prost_types::Timestamp;
 use trainyard_proto::v1::{ExecutionState, Job};
 use trainyard_shared::job::accessors::{CANCELLED, is_cancelled};
+use trainyard_shared::job::{idle_gpus, stall};
 
 use crate::view::text::{count, length, seconds};
 
-/// In one word.
-fn word(state: ExecutionState) -> &'static str {
-    match state {
+/// The job's state in one word, as `trainyard job list` shows it.
+pub(crate) fn word(job: &Job) -> &'static str {
+    match job.execution_state() {
         ExecutionState::Unspecified => "unknown",
+        ExecutionState::Queued if job.held => "held",
         ExecutionState::Queued => "queued",
+        ExecutionState::Running if stall::of(job).is_some() => "stalled",
+        ExecutionState::Running if idle_gpus::of(job).is_some() => "idle",
         ExecutionState::Running => "running",
         ExecutionState::Terminating => "terminating",
         ExecutionState::Succeeded => "succeeded",
+        ExecutionState::Failed if is_cancelled(job) => CANCELLED,
         ExecutionState::Failed => "failed",
     }
 }
 
 /// Sign and word for a job.
 pub(crate) fn badge(job: &Job) -> Markup {
-    badge_of(match is_cancelled(job) {
-        true => CANCELLED,
-        false => word(job.execution_state()),
-    })
+    job_badge(word(job))
+}
+
+/// Sign and word for the name of a job's state. An idle job is a warning, unlike an idle node.
+pub(crate) fn job_badge(word: &str) -> Markup {
+    match word {
+        "idle" => html! { span.state.warning { "idle" } },
+        word => badge_of(word),
+    }
 }
 
 /// Sign and word for the name of a state.
@@ -50,13 +60,16 @@ pub(crate) fn size(job: &Job) -> String {
     }
 }
 
-/// For how long it has run, or ran; for one that waits, how long it has waited.
+/// The run time of the latest attempt or, for a queued job, its time in the queue.
 pub(crate) fn duration(job: &Job, now: &Timestamp) -> String {
     let info = job.execution_info.as_ref();
     let (start, end) = match job.execution_state() {
         ExecutionState::Queued => (job.creation_time.as_ref(), None),
         _ => (
-            info.and_then(|info| info.start_time.as_ref()),
+            (job.attempts
+                .last()
+                .and_then(|attempt| attempt.start_time.as_ref()))
+            .or(info.and_then(|info| info.start_time.as_ref())),
             info.and_then(|info| info.end_time.as_ref()),
         ),
     };
@@ -65,15 +78,39 @@ pub(crate) fn duration(job: &Job, now: &Timestamp) -> String {
     })
 }
 
-/// Why it failed, in a few words; empty unless it did.
-pub(crate) fn fault(job: &Job) -> String {
-    let info = job.execution_info.as_ref();
-    if job.execution_state() != ExecutionState::Failed || is_cancelled(job) {
-        return String::new();
+/// A failure in a few plain words, from the job's exit code and the code of its first error.
+pub(crate) fn cause(exit_code: Option<i32>, error_code: &str) -> String {
+    match (error_code, exit_code) {
+        ("JobWallClockTimeExceeded", _) => "time limit reached".to_owned(),
+        ("LossIsNaN", _) => "loss is NaN".to_owned(),
+        ("GpusIdle", _) => "stopped for idle GPUs".to_owned(),
+        ("AZFMountError", _) => "mount failed".to_owned(),
+        ("JobFailed" | "", Some(code)) if code != 0 => format!("exit code {code}"),
+        // The other codes are words already, such as `DependencyFailed`.
+        (code, _) => {
+            let mut words = String::new();
+            for letter in code.chars() {
+                if letter.is_ascii_uppercase() && !words.is_empty() {
+                    words.push(' ');
+                }
+                words.push(letter.to_ascii_lowercase());
+            }
+            words
+        }
     }
-    match info.map(|info| (info.exit_code, info.errors.first())) {
-        Some((Some(code), _)) if code != 0 => format!("exit code {code}"),
-        Some((_, Some(error))) => error.code.clone(),
-        _ => String::new(),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::cause;
+
+    #[test]
+    fn a_failure_is_named_by_its_cause_and_not_by_the_signal_that_followed() {
+        assert_eq!(
+            cause(Some(143), "JobWallClockTimeExceeded"),
+            "time limit reached"
+        );
+        assert_eq!(cause(Some(3), "JobFailed"), "exit code 3");
+        assert_eq!(cause(None, "DependencyFailed"), "dependency failed");
     }
 }

@@ -13,12 +13,22 @@
 mod cluster;
 #[path = "../../examples/pages/grpc.rs"]
 mod grpc;
+#[path = "../../examples/pages/job_files.rs"]
+mod job_files;
+mod job_page;
 #[path = "../../examples/pages/people.rs"]
 mod people;
 #[path = "../../examples/pages/places.rs"]
 mod places;
 #[path = "../../examples/pages/sample.rs"]
 mod sample;
+#[path = "../../examples/pages/search.rs"]
+mod search;
+mod site;
+#[path = "../../examples/pages/summaries.rs"]
+mod summaries;
+
+mod job_list;
 
 use std::sync::Mutex;
 
@@ -98,7 +108,7 @@ impl Pages {
     }
 }
 
-const PAGES: [&str; 17] = [
+const PAGES: &[&str] = &[
     "/ui",
     "/ui/jobs",
     "/ui/jobs?state=running&user=alice",
@@ -116,6 +126,11 @@ const PAGES: [&str; 17] = [
     "/ui/usage",
     "/ui/events",
     "/ui/members",
+    "/ui/health",
+    "/ui/gpus",
+    "/ui/nodes?view=table",
+    "/ui/workspaces",
+    "/ui/workspaces/vision",
 ];
 
 #[tokio::test]
@@ -148,7 +163,7 @@ async fn an_array_is_one_row_and_the_list_goes_on_behind_it() {
     let pages = Pages::open().await;
     let first = pages.get("ty_alice", "/ui/jobs").await.text;
     assert_eq!(first.matches(">lr-*</a>").count(), 1, "{first}");
-    assert!(first.contains("1,000 jobs") && first.contains("8 running, 9 failed"));
+    assert!(first.contains("1,000 jobs") && first.contains("692 queued, 8 running, 9 failed"));
     assert_eq!(first.matches("<tr").count(), 51);
     let (_, next) = first.split_once("rel=\"next\" href=\"").unwrap();
     let next = next.split_once('"').unwrap().0.replace("&amp;", "&");
@@ -174,17 +189,22 @@ async fn what_scripts_print_becomes_curves_and_the_best_jobs_come_first() {
     let one = pages
         .get("ty_alice", "/ui/jobs/vision/sweeps/lr-5/curves")
         .await;
-    assert_eq!(one.text.matches("<polyline").count(), 2, "{}", one.text);
-    assert!(one.text.contains("epoch 1</span><span>40<"), "{}", one.text);
+    assert_eq!(
+        one.text.matches("class=\"line\"").count(),
+        2,
+        "{}",
+        one.text
+    );
+    assert!(
+        one.text.contains(">epoch</span>") && one.text.contains("span&quot;:[1.0,40.0]"),
+        "{}",
+        one.text
+    );
     let address = "/ui/compare/vision/sweeps";
     let page = pages
         .get("ty_alice", &format!("{address}?array=sweep-1"))
         .await;
-    let rows: Vec<&str> = page
-        .text
-        .split("href=\"/ui/jobs/vision/sweeps/")
-        .skip(1)
-        .collect();
+    let rows: Vec<&str> = page.text.split("value=\"vision/sweeps/").skip(1).collect();
     assert!(
         rows.len() == 50 && rows[0].contains("<strong>0.1</strong>"),
         "{}",
@@ -201,12 +221,9 @@ async fn what_scripts_print_becomes_curves_and_the_best_jobs_come_first() {
     assert!(most.text.contains("<strong>4.3</strong>"), "{}", most.text);
     let curves = format!("{address}/curves?metric=loss&job=lr-1&job=lr-2&job=gone&job=lr-3");
     let curves = pages.get("ty_alice", &curves).await.text;
-    assert_eq!(curves.matches("<polyline").count(), 3, "{curves}");
-    let usage = pages
-        .get("ty_alice", &format!("{address}/use?job=lr-1"))
-        .await
-        .text;
-    assert!(usage.contains("\"label\":\"lr-1\""), "{usage}");
+    let (loss, usage) = curves.split_once("<h2>GPU utilisation").unwrap();
+    assert_eq!(loss.matches("class=\"line\"").count(), 3, "{loss}");
+    assert!(usage.contains("<title>lr-1</title>"), "{usage}");
 }
 
 #[tokio::test]
@@ -268,7 +285,7 @@ async fn nobody_is_offered_what_would_be_refused() {
     ] {
         let page = pages.get(user, "/ui").await.text;
         assert_eq!(page.contains("href=\"/ui/submit\""), submits, "{user}");
-        assert_eq!(page.contains("href=\"/ui/members\""), reads_site, "{user}");
+        assert_eq!(page.contains("href=\"/ui/health\""), reads_site, "{user}");
     }
     let refused = pages.get("ty_reader", "/ui/submit").await;
     assert_eq!(refused.status, StatusCode::FORBIDDEN);
@@ -444,6 +461,7 @@ async fn what_is_gone_has_a_page_that_says_so() {
         ("/ui/jobs/vision/resnet/gone", "does not exist"),
         ("/ui/jobs/vision/resnet/gone?file=x", "does not exist"),
         ("/ui/jobs/vision/.../x", "page does not exist"),
+        ("/ui/workspaces/gone", "does not exist"),
         ("/ui/nodes/gone", "does not exist"),
         ("/ui/odd/page", "page does not exist"),
     ] {

@@ -11,9 +11,13 @@ use trainyard_e2e::wait_until;
 const PORT: u16 = 7480;
 
 /// A cluster whose schedulers serve pages, and a host with a browser.
-fn start(schedulers: u64, nodes: usize) -> Cluster {
+pub(crate) fn start(schedulers: u64, nodes: usize) -> Cluster {
     let builder = Cluster::builder().schedulers(schedulers).nodes(nodes);
-    let mut cluster = builder.host("desk").prepare().unwrap();
+    serve(builder.host("desk").prepare().unwrap(), nodes)
+}
+
+/// Gives the schedulers of a prepared cluster an HTTP port, and starts everything.
+pub(crate) fn serve(mut cluster: Cluster, nodes: usize) -> Cluster {
     for (id, address) in cluster.members().to_vec() {
         let file = cluster
             .install()
@@ -33,13 +37,13 @@ fn start(schedulers: u64, nodes: usize) -> Cluster {
 }
 
 /// Where a member serves its pages.
-fn site(cluster: &Cluster, member: u64) -> String {
+pub(crate) fn site(cluster: &Cluster, member: u64) -> String {
     let mut members = cluster.members().iter();
     let (_, address) = members.find(|(id, _)| *id == member).unwrap();
     format!("https://{}:{PORT}", address.ip())
 }
 
-fn sign_in(browser: &Browser, site: &str, token: &str) {
+pub(crate) fn sign_in(browser: &Browser, site: &str, token: &str) {
     browser.go(&format!("{site}/ui")).unwrap();
     browser.write("#token", token).unwrap();
     browser.click("button.main").unwrap();
@@ -54,6 +58,10 @@ fn sign_out(browser: &Browser) {
 /// Submits a job file as people do.
 fn submit(browser: &Browser, name: &str, file: &str) {
     browser.click("a.new").unwrap();
+    browser.click("a[href$='as=file']").unwrap();
+    browser
+        .wait_text("form.submit", "Job specification")
+        .unwrap();
     for (field, value) in [
         ("place", format!("{WORKSPACE}/{EXPERIMENT}")),
         ("cluster", format!("{WORKSPACE}/{CLUSTER}")),
@@ -222,12 +230,20 @@ fn a_failed_job_is_retried_a_sweep_is_compared_and_two_hundred_pages_follow_a_lo
     let table = browser.text("#list tbody").unwrap();
     let best = table.lines().find(|line| !line.trim().is_empty()).unwrap();
     assert!(best.contains("sweep-1") && best.contains("15"), "{table}");
-    browser
-        .wait_text("[data-load] figcaption", "step 1")
-        .unwrap();
+    browser.wait_text("[data-load] .axis-name", "step").unwrap();
     browser.wait_text("main", "loss by A").unwrap();
-    browser.click("#list a").unwrap();
+    browser.click("#list tbody a").unwrap();
+    browser.wait_text("#log-state", "complete").unwrap();
+    browser.write("#log-search [name=q]", "LOSS=17").unwrap();
+    browser.click("#log-search button").unwrap();
+    browser.wait_text("#matches", "1 matching line").unwrap();
+    browser.click("#matches a").unwrap();
+    browser.wait_text("#terminal .found", "step=2").unwrap();
+    browser.click("#panel a[href$='tab=metrics']").unwrap();
     browser.wait_text("#printed .metric", "15 to 18").unwrap();
+    browser.wait_text(".chart-tools", "Smoothing").unwrap();
+    browser.click("#printed .plot").unwrap();
+    browser.wait_text(".chart-tip", "loss").unwrap();
     let complaints = browser.complaints().unwrap();
     assert!(complaints.is_empty(), "{complaints:?}");
 

@@ -1,224 +1,251 @@
-//! The Jobs page. The filter is in the URL, and an array is shown as one row.
+//! The Jobs page: a search field, quick filters with counts, and a sortable table whose rows can be selected for bulk actions.
+//!
+//! The whole state of the list is in its address. The schedulers filter, count and sort; this module only draws.
 
+mod brief;
+pub(crate) mod bulk;
 mod query;
-mod rows;
+mod reasons;
+mod search_text;
+mod table;
 
-use std::collections::BTreeMap;
-
-use axum::extract::Query;
+use axum::Extension;
+use axum::extract::RawQuery;
 use axum::response::Response;
 use maud::{Markup, html};
-use prost_types::Timestamp;
-use tonic::Status;
-use trainyard_http::Calls;
-use trainyard_proto::v1::cluster_service_client::ClusterServiceClient;
-use trainyard_proto::v1::{ExecutionState, GetClusterQueueRequest, Job};
+use tonic::{Code, Status};
+use tonic_types::StatusExt as _;
+use trainyard_proto::v1::SearchJobsResponse;
+use trainyard_shared::text::time;
 
-use crate::auth::visitor::Visitor;
+use crate::assets;
+use crate::auth::visitor::{Visitor, hidden};
+use crate::data::search;
+use crate::data::waiting::ReasonCache;
 use crate::failure::Failure;
-use crate::view::job_state::{badge, badge_of, cluster, duration, fault, size};
 use crate::view::layout::Page;
-use crate::view::text::{ago, count, ids, link_below, now, relative};
-use query::{JobQuery, STATES};
-use rows::{Array, Row};
+use crate::view::text::{count, cut, now, number, sentence};
+pub(crate) use brief::{brief, latest};
+use query::{JobQuery, ROWS, SCOPES};
+use table::{Table, sum};
 
-pub(crate) use rows::Rows;
+/// The quick filters: the value of `state`, the label, the states that it counts, and whether it is shown without any job.
+const QUICK_FILTERS: [(&str, &str, &[&str], bool); 9] = [
+    ("running", "Running", &["running", "stalled", "idle"], true),
+    ("stalled", "Stalled", &["stalled"], false),
+    ("idle", "Idle", &["idle"], false),
+    ("queued", "Waiting", &["queued", "held"], true),
+    ("held", "Held", &["held"], false),
+    ("terminating", "Terminating", &["terminating"], false),
+    ("failed", "Failed", &["failed"], true),
+    ("succeeded", "Succeeded", &["succeeded"], true),
+    ("cancelled", "Cancelled", &["cancelled"], false),
+];
 
-/// Jobs in a card of the first page.
-const LATEST: usize = 6;
-/// Clusters whose queues are asked for expected starts.
-const CLUSTERS: usize = 8;
-
-/// Expected starts by resource name of the job.
-type Starts = BTreeMap<String, Timestamp>;
-
-/// Draws it.
+/// Draws the page. A search that cannot be read is shown at its field.
 pub(crate) async fn page(
     visitor: Visitor,
-    Query(query): Query<BTreeMap<String, String>>,
+    Extension(cache): Extension<ReasonCache>,
+    RawQuery(query): RawQuery,
 ) -> Result<Response, Failure> {
-    let wanted = JobQuery::read(query);
+    let query = JobQuery::read(&query.unwrap_or_default());
     let calls = visitor.calls();
-    let rows = rows::rows(&calls, &wanted, rows::ROWS).await?;
-    let starts = starts(&calls, &rows).await;
-    let now = now();
+    let found = match query.request() {
+        Ok(request) => match search::jobs(&calls, request).await {
+            Err(status) if status.code() == Code::InvalidArgument => Err(complaint(&status)),
+            found => Ok(found?),
+        },
+        Err(error) => Err(error),
+    };
+    let rows = found.as_ref().map_or(&[][..], |found| &found.rows);
+    let reasons = reasons::of(&calls, &cache, rows).await;
+    let table = Table {
+        query: &query,
+        rows,
+        reasons: &reasons,
+        rights: visitor.rights(),
+        now: now(),
+    };
+    let title = match rows.first().filter(|_| query.is_array()) {
+        Some(row) => format!("Array {}", table::pattern(row)),
+        None => "Jobs".to_owned(),
+    };
     let body = html! {
+        link rel="stylesheet" href=(assets::address("list.css"));
+        script src=(assets::address("list.js")) defer {}
         div.title {
-            h1 { "Jobs" }
-            @if wanted.is_filtered() { a href="/ui/jobs" { "Show all" } }
-            @if let Some(address) = wanted.compare() { a href=(address) { "Compare metrics" } }
+            h1 { (title) }
+            span.space {}
+            @if let Some(address) = query.compare().filter(|_| found.is_ok()) { a.button href=(address) { "Compare metrics" } }
         }
-        (form(&wanted))
+        (search_form(&query, found.as_ref().err()))
         section #list data-part {
-            @if rows.rows.is_empty() {
-                p.empty { @if wanted.is_filtered() { "No jobs match the filter." } @else { "There are no jobs yet." } }
+            @match &found {
+                Ok(found) => (results(&visitor, &table, found)),
+                Err(_) => p.empty { "Correct the search, or " a href="/ui/jobs" { "show all jobs" } "." },
             }
-            @else { (table(&rows, &starts, &now)) }
-            (pages(&wanted, &rows))
         }
     };
-    let watched = wanted.watched();
+    let watched = query.watched();
     let page = Page {
-        title: "Jobs",
+        title: &title,
         section: "/ui/jobs",
-        watches: &[watched.as_str()],
+        watches: &[if found.is_ok() {
+            &watched
+        } else {
+            "workspaces/"
+        }],
     };
     Ok(page.draw(&visitor, &body))
 }
 
-/// The latest of which a field has this value.
-pub(crate) async fn latest(calls: &Calls, field: &str, value: &str) -> Result<Rows, Status> {
-    let query = BTreeMap::from([(field.to_owned(), value.to_owned())]);
-    rows::rows(calls, &JobQuery::read(query), LATEST).await
+/// The schedulers' reason for refusing a search, without its position in the translated filter.
+fn complaint(status: &Status) -> String {
+    let details = status.get_error_details();
+    let violation = details
+        .bad_request()
+        .and_then(|it| it.field_violations.first());
+    let text = violation.map_or(status.message(), |it| &it.description);
+    let after_position = text
+        .strip_prefix("at character ")
+        .and_then(|it| it.split_once(": "));
+    after_position.map_or(text, |(_, rest)| rest).to_owned()
 }
 
-/// The same in few words.
-pub(crate) fn brief(rows: &Rows, otherwise: &str, now: &Timestamp) -> Markup {
+fn search_form(query: &JobQuery, error: Option<&String>) -> Markup {
+    let kept = query
+        .pairs()
+        .filter(|(name, _)| !["q", "page"].contains(name));
     html! {
-        @if rows.rows.is_empty() { p.quiet { (otherwise) } }
-        @else {
-            table.plain { tbody { @for row in &rows.rows { tr {
-                @match row {
-                    Row::Job(job) => {
-                        td { (badge(job)) }
-                        td.name { (link_below(&job.name)) }
-                        td { (time(job, now)) }
-                    },
-                    Row::Array(array) => {
-                        td { (badge_of(array.state())) }
-                        td.name { (name_of(array)) }
-                        td { (array.said()) }
-                    },
+        form.search method="get" action="/ui/jobs" role="search" {
+            input type="search" name="q" value=(query.value("q")) aria-label="Search jobs" autocomplete="off" spellcheck="false"
+                placeholder="Name, lr-*, workspace/experiment, user = ann"
+                aria-invalid=[error.map(|_| "true")] aria-describedby=[error.map(|_| "search-error")];
+            @for (name, value) in kept { input type="hidden" name=(name) value=(value); }
+            button type="submit" { "Search" }
+            @if let Some(error) = error { p #search-error.field-error role="alert" { (sentence(error)) } }
+        }
+        div.scopes {
+            @for name in SCOPES.into_iter().filter(|name| !query.value(name).is_empty()) {
+                a.tag href=(query.with(name, "").address()) title="Remove this filter" {
+                    (name) ": " strong { (cut(query.value(name), if name == "array" { 8 } else { 40 })) } " ×"
                 }
-            } } } }
+            }
+            @if query.is_filtered() { a href="/ui/jobs" { "Show all" } }
+            details.syntax {
+                summary { "Search syntax" }
+                dl.facts {
+                    dt { code { "resnet" } } dd { "Part of the name of a job, experiment or workspace, case-insensitive" }
+                    dt { code { "lr-*" } } dd { "A pattern for the job's name, with * and ?" }
+                    dt { code { "vision/resnet" } } dd { "The jobs of an experiment" }
+                    dt { code { "exit_code != 0" } }
+                    dd { "A comparison as in " code { "trainyard job list --filter" } ", for example of user, cluster, priority, node_count or creation_time" }
+                }
+            }
         }
     }
 }
 
-fn form(wanted: &JobQuery) -> Markup {
-    let field = |name: &str, label: &str| {
-        html! { label { (label) input name=(name) value=(wanted.value(name)) autocomplete="off" spellcheck="false"; } }
+fn results(visitor: &Visitor, table: &Table<'_>, found: &SearchJobsResponse) -> Markup {
+    let query = table.query;
+    html! {
+        @if let Some(row) = found.rows.first().filter(|_| query.is_array()) {
+            form.card.array-progress method="post" action="/ui/jobs" {
+                (hidden(visitor))
+                input type="hidden" name="query" value=(query.encoded());
+                (table::progress(&found.counts))
+                // With a search, the counts are not those of the whole array.
+                @if query.value("q").is_empty() { (table::cancel_all(row, &found.counts, table.rights)) }
+            }
+        }
+        (quick_filters(visitor, query, found))
+        @if found.incomplete { p.remark { "The search was stopped before it had read all jobs. Choose a workspace or an experiment." } }
+        @if found.rows.is_empty() {
+            p.empty {
+                @if found.total_rows > 0 { "This page is past the end of the list. " a href=(query.with("page", "").address()) { "Go to the first page" } }
+                @else if query.is_filtered() { "No jobs match the search." }
+                @else { "There are no jobs yet." }
+            }
+        } @else {
+            form #bulk method="post" action="/ui/jobs" {
+                (hidden(visitor))
+                input type="hidden" name="query" value=(query.encoded());
+                input type="hidden" name="time" value=[found.time.as_ref().map(time::format)];
+                (toolbar(visitor, found))
+                (table.draw())
+            }
+            (pages(query, found))
+        }
+    }
+}
+
+fn quick_filters(visitor: &Visitor, query: &JobQuery, found: &SearchJobsResponse) -> Markup {
+    let chosen = query.value("state");
+    let is_mine = query.value("user") == visitor.name();
+    let tab = |list: JobQuery, is_current: bool, label: &str, jobs: u64| {
+        html! {
+            a href=(list.address()) aria-current=[is_current.then_some("true")] { (label) " " span.quiet { (number(jobs)) } }
+        }
     };
     html! {
-        form.filter method="get" action="/ui/jobs" role="search" {
-            label { "State"
-                select name="state" {
-                    option value="" { "any" }
-                    @for state in STATES { option value=(state) selected[wanted.value("state") == state] { (state) } }
+        nav.tabs aria-label="Quick filters" {
+            (tab(query.with("state", ""), chosen.is_empty(), "All", found.counts.values().sum()))
+            @for (state, label, states, is_permanent) in QUICK_FILTERS {
+                @let jobs = sum(&found.counts, states);
+                @if is_permanent || jobs > 0 || chosen == state { (tab(query.with("state", state), chosen == state, label, jobs)) }
+            }
+            @if is_mine || query.value("user").is_empty() {
+                span.divider {}
+                (tab(query.with("user", if is_mine { "" } else { visitor.name() }), is_mine, "Mine", found.own_jobs))
+            }
+        }
+    }
+}
+
+/// The bulk actions. Compare comes first, because Enter in a checkbox presses the first button.
+fn toolbar(visitor: &Visitor, found: &SearchJobsResponse) -> Markup {
+    let may_change = visitor.rights().submit_somewhere();
+    html! {
+        div.toolbar {
+            span #selected role="status" { "Select jobs to act on them" }
+            label #everything {
+                input type="checkbox" name="all" value="1" data-jobs=(found.total_jobs);
+                " All " (number(found.total_jobs)) " matching"
+            }
+            span.space {}
+            span.actions {
+                button.small type="submit" name="do" value="compare" { "Compare" }
+                @if may_change {
+                    button.small type="submit" name="do" value="hold" { "Hold" }
+                    button.small type="submit" name="do" value="release" { "Release" }
+                    button.small type="submit" name="do" value="retry" data-verb="Retry" { "Retry" }
+                }
+                // Users can cancel their own jobs even after they have lost their role.
+                @if may_change || found.own_jobs > 0 {
+                    button.small.danger type="submit" name="do" value="cancel" data-verb="Cancel" { "Cancel jobs" }
                 }
             }
-            (field("name", "Name"))
-            (field("user", "User"))
-            (field("cluster", "Cluster"))
-            (field("workspace", "Workspace"))
-            (field("experiment", "Experiment"))
-            @if !wanted.value("array").is_empty() { input type="hidden" name="array" value=(wanted.value("array")); }
-            button type="submit" { "Filter" }
         }
     }
 }
 
-fn table(rows: &Rows, starts: &Starts, now: &Timestamp) -> Markup {
-    html! {
-        table.list {
-            thead { tr {
-                th { "State" } th { "Job" } th.wide { "Cluster" } th.wide { "Size" } th.wide { "User" } th { "Time" } th.wide { "Created" }
-            } }
-            tbody {
-                @for row in &rows.rows {
-                    @match row {
-                        Row::Job(job) => (job_row(job, starts, now)),
-                        Row::Array(array) => (array_row(array, now)),
-                    }
-                }
-            }
-        }
-    }
-}
-
-fn job_row(job: &Job, starts: &Starts, now: &Timestamp) -> Markup {
-    html! {
-        tr {
-            td { (badge(job)) }
-            td.name { (link_below(&job.name)) }
-            td.wide { (ids(cluster(job))) }
-            td.wide { (size(job)) }
-            td.wide { (job.user) }
-            td {
-                (time(job, now))
-                @if let Some(start) = starts.get(&job.name) { span.quiet { ", starts " (relative(start, now)) } }
-            }
-            td.wide { (ago(job.creation_time.as_ref(), now)) }
-        }
-    }
-}
-
-/// For how long it waits or ran, and why it failed.
-fn time(job: &Job, now: &Timestamp) -> Markup {
-    html! {
-        @if job.execution_state() == ExecutionState::Queued { "waiting " }
-        (duration(job, now))
-        @if !fault(job).is_empty() { span.quiet { ", " (fault(job)) } }
-    }
-}
-
-fn name_of(array: &Array) -> Markup {
-    let (above, id) = array.place();
-    html! {
-        a href=(array.address()) { (id) "-*" }
-        " " strong { (count(array.size.into(), "job")) } " " span.place { (above) }
-    }
-}
-
-fn array_row(array: &Array, now: &Timestamp) -> Markup {
-    let job = &array.first;
-    html! {
-        tr.array {
-            td { (badge_of(array.state())) }
-            td.name { (name_of(array)) }
-            td.wide { (ids(cluster(job))) }
-            td.wide { (size(job)) }
-            td.wide { (job.user) }
-            td { (array.said()) }
-            td.wide { (ago(job.creation_time.as_ref(), now)) }
-        }
-    }
-}
-
-fn pages(wanted: &JobQuery, rows: &Rows) -> Markup {
+fn pages(query: &JobQuery, found: &SearchJobsResponse) -> Markup {
+    let (page, last) = (
+        u64::from(query.page()),
+        found.total_rows.div_ceil(ROWS.into()),
+    );
+    let address = |page: u64| query.with("page", &page.to_string()).address();
     html! {
         nav.pages aria-label="Pagination" {
-            @if wanted.is_later() { a href=(wanted.first_page()) { "Newest" } }
-            @if let Some(next) = &rows.next { a rel="next" href=(wanted.with(next)) { "Older" } }
+            span.quiet {
+                (count(found.total_jobs, "job"))
+                @if last > 1 { ", page " (number(page)) " of " (number(last)) }
+            }
+            span.space {}
+            @if page > 2 { a href=(address(1)) { "First" } }
+            @if page > 1 { a rel="prev" href=(address(page - 1)) { "Previous" } }
+            @if page < last { a rel="next" href=(address(page + 1)) { "Next" } }
+            @if page + 1 < last { a href=(address(last)) { "Last" } }
         }
     }
-}
-
-/// When the waiting jobs of the page are expected to start: one question for each cluster. Who does not answer leaves no trace.
-async fn starts(calls: &Calls, rows: &Rows) -> Starts {
-    let mut waiting: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for row in &rows.rows {
-        if let Row::Job(job) = row
-            && job.execution_state() == ExecutionState::Queued
-        {
-            waiting
-                .entry(cluster(job))
-                .or_default()
-                .push(job.name.clone());
-        }
-    }
-    let mut client = ClusterServiceClient::new(calls.clone());
-    let mut starts = Starts::new();
-    for (cluster, jobs) in waiting.into_iter().take(CLUSTERS) {
-        let request = GetClusterQueueRequest {
-            name: cluster.to_owned(),
-            jobs,
-            ..GetClusterQueueRequest::default()
-        };
-        if let Ok(queue) = client.get_cluster_queue(request).await {
-            let known = queue.into_inner().jobs.into_iter();
-            starts.extend(known.filter_map(|job| Some((job.job, job.estimated_start?.time?))));
-        }
-    }
-    starts
 }

@@ -1,164 +1,154 @@
-//! Converts the query of the Jobs page to the schedulers' filter syntax, and builds the URLs of other pages of the same list.
+//! The address of the Jobs page: converts it to a search, and builds the addresses of related lists.
 
 use std::collections::BTreeMap;
 
+use trainyard_proto::v1::SearchJobsRequest;
+use trainyard_shared::names::ExperimentName;
+
+use super::search_text::{self, term};
 use crate::view::text;
 
-/// States that can be asked for.
-pub(super) const STATES: [&str; 6] = [
-    "queued",
-    "running",
-    "terminating",
-    "succeeded",
-    "failed",
-    "cancelled",
-];
-/// Ends a filter for failed jobs, which would otherwise include the cancelled ones.
-pub(super) const NOT_CANCELLED: &str = " AND state != cancelled";
-/// What stands in an address, beside where the page begins.
-const FIELDS: [&str; 7] = [
-    "state",
-    "name",
-    "user",
-    "cluster",
-    "workspace",
-    "experiment",
-    "array",
-];
-/// Created before this time.
-const BEFORE: &str = "before";
-/// Token of the page.
-const PAGE: &str = "page";
+/// Rows of a page.
+pub(super) const ROWS: u32 = 50;
+/// Parameters that links set. The page shows each as a tag that can be removed.
+pub(super) const SCOPES: [&str; 5] = ["workspace", "experiment", "array", "cluster", "user"];
+const OTHERS: [&str; 4] = ["q", "state", "sort", "page"];
+/// The order without a `sort` parameter.
+const NEWEST_FIRST: &str = "-creation_time";
 
-/// Where a page of the list begins.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct PageStart {
-    /// Only what was created before; empty: everything.
-    pub(super) before: String,
-    /// The schedulers' token; empty: from the start.
-    pub(super) token: String,
-}
-
-/// See the module.
-#[derive(Debug, Clone, PartialEq)]
+/// The known parameters that are not empty.
+#[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct JobQuery(BTreeMap<String, String>);
 
 impl JobQuery {
-    /// Takes a query; what it does not know is left out.
-    pub(super) fn read(query: BTreeMap<String, String>) -> Self {
-        let known = |name: &str| FIELDS.contains(&name) || [BEFORE, PAGE].contains(&name);
-        let query = query
-            .into_iter()
-            .map(|(key, value)| (key, value.trim().to_owned()));
-        Self(
-            query
-                .filter(|(key, value)| known(key) && !value.is_empty())
-                .collect(),
-        )
+    /// Reads the query part of an address, and ignores unknown parameters.
+    pub(super) fn read(query: &str) -> Self {
+        let pairs = form_urlencoded::parse(query.as_bytes());
+        let mut all: BTreeMap<String, String> = pairs
+            .map(|(key, value)| (key.into_owned(), value.trim().to_owned()))
+            .collect();
+        if let Some(name) = all.remove("name") {
+            let search = all.entry("q".to_owned()).or_default();
+            *search = format!("{search} {name}").trim().to_owned();
+        }
+        let place = all.get("experiment").and_then(|it| it.split_once('/'));
+        if let Some((workspace, experiment)) = place.map(|(w, e)| (w.to_owned(), e.to_owned())) {
+            all.insert("workspace".to_owned(), workspace);
+            all.insert("experiment".to_owned(), experiment);
+        }
+        all.retain(|key, value| {
+            !value.is_empty() && (SCOPES.contains(&key.as_str()) || OTHERS.contains(&key.as_str()))
+        });
+        Self(all)
     }
 
-    /// What was asked for; empty: nothing.
+    /// The value of a parameter; empty if it is not set.
     pub(super) fn value(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
     }
 
-    /// Whether some jobs are left out.
-    pub(super) fn is_filtered(&self) -> bool {
-        FIELDS.iter().any(|name| !self.value(name).is_empty())
-    }
-
-    /// Whether it is not the first page.
-    pub(super) fn is_later(&self) -> bool {
-        !self.value(BEFORE).is_empty() || !self.value(PAGE).is_empty()
-    }
-
-    /// Whether the jobs of one array are asked for: then each has its row.
-    pub(super) fn is_array(&self) -> bool {
-        !self.value("array").is_empty()
-    }
-
-    /// Parent of the list.
-    pub(super) fn parent(&self) -> String {
-        let any = |name| match self.value(name) {
-            "" => "-",
-            value => value,
+    /// The same list with one parameter changed or, for an empty value, removed. It starts at its first page.
+    pub(super) fn with(&self, name: &str, value: &str) -> Self {
+        let mut other = self.0.clone();
+        other.remove("page");
+        match value {
+            "" => other.remove(name),
+            value => other.insert(name.to_owned(), value.to_owned()),
         };
-        format!(
-            "workspaces/{}/experiments/{}",
-            any("workspace"),
-            any("experiment")
-        )
+        Self(other)
+    }
+
+    pub(super) fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0
+            .iter()
+            .map(|(key, value)| (key.as_str(), value.as_str()))
+    }
+
+    /// The query part of its address.
+    pub(super) fn encoded(&self) -> String {
+        let mut query = form_urlencoded::Serializer::new(String::new());
+        query.extend_pairs(self.pairs()).finish()
+    }
+
+    pub(super) fn address(&self) -> String {
+        match self.0.is_empty() {
+            true => "/ui/jobs".to_owned(),
+            false => format!("/ui/jobs?{}", self.encoded()),
+        }
+    }
+
+    /// Whether some jobs may be left out.
+    pub(super) fn is_filtered(&self) -> bool {
+        self.0.keys().any(|key| key != "sort" && key != "page")
+    }
+
+    /// Whether it lists the jobs of one array, each in its own row.
+    pub(super) fn is_array(&self) -> bool {
+        self.0.contains_key("array")
+    }
+
+    /// The page number, starting at 1.
+    pub(super) fn page(&self) -> u32 {
+        self.value("page").parse().unwrap_or(1).max(1)
+    }
+
+    /// The sorted column, and whether the order is descending.
+    pub(super) fn sort(&self) -> (&str, bool) {
+        let sort = match self.value("sort") {
+            "" if self.is_array() => "name",
+            "" => NEWEST_FIRST,
+            sort => sort,
+        };
+        sort.strip_prefix('-')
+            .map_or((sort, false), |column| (column, true))
     }
 
     /// Prefix of the names of all jobs that could match.
     pub(super) fn watched(&self) -> String {
         match self.value("workspace") {
-            "" => "workspaces/".to_owned(),
+            "" | "-" => "workspaces/".to_owned(),
             workspace => format!("workspaces/{workspace}/"),
         }
     }
 
-    /// The filter in the schedulers' words.
-    pub(super) fn filter(&self, before: &str) -> String {
-        let terms = [
-            ("state", "=", self.value("state")),
-            ("name", ":", self.value("name")),
-            ("user", "=", self.value("user")),
-            ("cluster", "=", self.value("cluster")),
-            ("array", "=", self.value("array")),
-            ("creation_time", "<", before),
-        ];
-        let terms = terms.iter().filter(|(_, _, value)| !value.is_empty());
-        let terms: Vec<String> = terms
-            .map(|(field, operator, value)| format!("{field} {operator} {}", quoted(value)))
-            .collect();
-        let is_failed = self.value("state") == "failed";
-        terms.join(" AND ") + if is_failed { NOT_CANCELLED } else { "" }
-    }
-
-    /// Where this page begins.
-    pub(super) fn start(&self) -> PageStart {
-        PageStart {
-            before: self.value(BEFORE).to_owned(),
-            token: self.value(PAGE).to_owned(),
+    /// The request for this page, or a sentence about what cannot be read.
+    pub(super) fn request(&self) -> Result<SearchJobsRequest, String> {
+        let any = |name| {
+            Some(self.value(name))
+                .filter(|it| !it.is_empty())
+                .unwrap_or("-")
+        };
+        let parent = |w: &str, e: &str| format!("workspaces/{w}/experiments/{e}");
+        let named = |name| Some(any(name)).filter(|it| *it != "-").unwrap_or("any");
+        parent(named("workspace"), named("experiment"))
+            .parse::<ExperimentName>()
+            .map_err(|error| error.to_string())?;
+        let mut terms = search_text::terms(self.value("q"))?;
+        for field in ["array", "cluster", "user"] {
+            terms.extend(self.0.get(field).map(|value| term(field, "=", value)));
         }
+        let (column, descending) = self.sort();
+        Ok(SearchJobsRequest {
+            parent: parent(any("workspace"), any("experiment")),
+            filter: terms.join(" AND "),
+            row_filter: match self.value("state") {
+                "" => String::new(),
+                "failed" => "state = failed AND state != cancelled".to_owned(),
+                "waiting" => term("state", "=", "queued"),
+                state => term("state", "=", state),
+            },
+            order_by: format!("{column} {}", if descending { "desc" } else { "asc" }),
+            fold_arrays: !self.is_array(),
+            skip: (self.page() - 1).saturating_mul(ROWS),
+            page_size: ROWS,
+        })
     }
 
-    /// Address of the page that begins there.
-    pub(super) fn with(&self, start: &PageStart) -> String {
-        let mut query = form_urlencoded::Serializer::new(String::new());
-        let kept = FIELDS.iter().map(|name| (*name, self.value(name)));
-        let begin = [
-            (BEFORE, start.before.as_str()),
-            (PAGE, start.token.as_str()),
-        ];
-        for (name, value) in kept.chain(begin) {
-            if !value.is_empty() {
-                query.append_pair(name, value);
-            }
-        }
-        format!("/ui/jobs?{}", query.finish())
-    }
-
-    /// Address of the page that compares these jobs, if they are those of one sweep or experiment.
+    /// Address of the page that compares these jobs, if they belong to one array or experiment.
     pub(super) fn compare(&self) -> Option<String> {
         let (workspace, experiment) = (self.value("workspace"), self.value("experiment"));
         let is_one = !workspace.is_empty() && !experiment.is_empty();
         is_one.then(|| text::compare_address(workspace, experiment, self.value("array")))
-    }
-
-    /// Address of the first page.
-    pub(super) fn first_page(&self) -> String {
-        self.with(&PageStart::default())
-    }
-}
-
-/// In quotes that the text does not have itself.
-fn quoted(text: &str) -> String {
-    if text.contains('"') {
-        format!("'{}'", text.replace('\'', ""))
-    } else {
-        format!("\"{text}\"")
     }
 }
 
@@ -166,45 +156,33 @@ fn quoted(text: &str) -> String {
 mod tests {
     use super::*;
 
-    fn wanted(pairs: &[(&str, &str)]) -> JobQuery {
-        let pairs = pairs.iter();
-        JobQuery::read(
-            pairs
-                .map(|(k, v)| ((*k).to_owned(), (*v).to_owned()))
-                .collect(),
-        )
-    }
-
     #[test]
-    fn the_address_becomes_a_filter() {
-        let some = wanted(&[
-            ("state", "failed"),
-            ("name", " lr\" "),
-            ("workspace", "w"),
-            ("odd", "1"),
-            ("page", "ab"),
-        ]);
-        assert_eq!(
-            some.filter(""),
-            "state = \"failed\" AND name : 'lr\"' AND state != cancelled"
+    fn the_address_becomes_a_search() {
+        let query = JobQuery::read(
+            "state=failed&name=lr-*&experiment=w/e&odd=1&page=3&sort=-gpus&user=a%22",
         );
-        assert_eq!(some.parent(), "workspaces/w/experiments/-");
-        assert_eq!(some.watched(), "workspaces/w/");
-        assert!(some.is_filtered() && some.is_later());
-        assert_eq!(wanted(&[]).filter("T"), "creation_time < \"T\"");
+        let expected = SearchJobsRequest {
+            parent: "workspaces/w/experiments/e".to_owned(),
+            filter: r#"name ~ "lr-*" AND user = "a\"""#.to_owned(),
+            row_filter: "state = failed AND state != cancelled".to_owned(),
+            order_by: "gpus desc".to_owned(),
+            fold_arrays: true,
+            skip: 100,
+            page_size: ROWS,
+        };
+        assert_eq!(query.request(), Ok(expected));
+        assert_eq!(query.watched(), "workspaces/w/");
+        assert!(JobQuery::read("workspace=a+b").request().is_err());
+        assert_eq!(JobQuery::read("page=0").request().unwrap().skip, 0);
     }
 
     #[test]
-    fn other_pages_keep_what_was_asked_for() {
-        let some = wanted(&[("user", "a&b"), ("page", "ab"), ("before", "x")]);
-        assert_eq!(some.first_page(), "/ui/jobs?user=a%26b");
-        let next = PageStart {
-            before: "2031-01-01T00:00:00Z".to_owned(),
-            token: "cd".to_owned(),
-        };
+    fn related_lists_keep_the_search_and_start_at_their_first_page() {
+        let query = JobQuery::read("user=a%26b&page=2&state=failed");
+        assert_eq!(query.with("state", "").address(), "/ui/jobs?user=a%26b");
         assert_eq!(
-            some.with(&next),
-            "/ui/jobs?user=a%26b&before=2031-01-01T00%3A00%3A00Z&page=cd"
+            query.with("page", "3").address(),
+            "/ui/jobs?page=3&state=failed&user=a%26b"
         );
     }
 }

@@ -1,0 +1,62 @@
+//! The newest rows of a job list in a few words each, for a card of another page.
+
+use maud::{Markup, html};
+use prost_types::Timestamp;
+use tonic::Status;
+use trainyard_http::Calls;
+use trainyard_proto::v1::{JobRow, SearchJobsRequest};
+
+use super::query::JobQuery;
+use super::reasons::{self, Reasons};
+use super::table::{array_list, details_of_job, pattern, progress, time};
+use crate::assets;
+use crate::data::search;
+use crate::view::job_state::job_badge;
+use crate::view::text::{above, link_below};
+
+/// Rows of a card.
+const LATEST: u32 = 6;
+
+/// Rows, with the expected starts of their queued jobs.
+#[derive(Debug)]
+pub(crate) struct Rows {
+    rows: Vec<JobRow>,
+    reasons: Reasons,
+}
+
+/// The newest rows of the list whose address has this parameter.
+pub(crate) async fn latest(calls: &Calls, name: &str, value: &str) -> Result<Rows, Status> {
+    let request = JobQuery::default().with(name, value).request();
+    let request = SearchJobsRequest {
+        page_size: LATEST,
+        ..request.map_err(Status::invalid_argument)?
+    };
+    let rows = search::jobs(calls, request).await?.rows;
+    let reasons = reasons::starts(calls, &rows).await;
+    Ok(Rows { rows, reasons })
+}
+
+/// Draws the rows, or `otherwise` if there are none.
+pub(crate) fn brief(rows: &Rows, otherwise: &str, now: &Timestamp) -> Markup {
+    html! {
+        @if rows.rows.is_empty() { p.quiet { (otherwise) } }
+        @else {
+            link rel="stylesheet" href=(assets::address("list.css"));
+            table.plain.brief { tbody { @for row in &rows.rows { tr {
+                td { (job_badge(&row.state)) }
+                td.name {
+                    @if row.jobs > 1 {
+                        @let list = array_list(&JobQuery::default(), row);
+                        a href=(list.address()) { (pattern(row)) } " " span.place { (above(&row.name)) }
+                        " " a href=[list.compare()] { "Compare" }
+                        (progress(&row.array_counts))
+                    } @else {
+                        (link_below(&row.name))
+                        div.details { (details_of_job(row, &rows.reasons, now)) }
+                    }
+                }
+                td.number { (time(row, now)) }
+            } } } }
+        }
+    }
+}

@@ -55,7 +55,7 @@ pub(crate) struct CreateArgs {
     /// Purpose of the token, such as the host that will use it
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
-    /// Time until the token expires, such as 12h or 30d [default: 90d]
+    /// Time until the token expires, such as 12h or 30d [default: 90d, or the site's limit]
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     expires_after: Option<Duration>,
 }
@@ -178,6 +178,7 @@ mod tests {
             description: "laptop".into(),
             creation_time: at(0),
             expire_time: at(60),
+            ..Token::default()
         };
         assert_eq!(
             table(&[token], &Timestamp::default()),

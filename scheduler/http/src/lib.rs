@@ -4,6 +4,8 @@
 //! Everything served over HTTP is a translation of the gRPC services, which make all decisions. This crate keeps no state, so any
 //! scheduler can respond.
 
+mod schedulers;
+
 use std::fmt;
 use std::net::IpAddr;
 use std::pin::Pin;
@@ -16,6 +18,8 @@ use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
+
+pub use schedulers::{Scheduler, Schedulers};
 
 /// Metadata by which a member names the user for whom it calls. It is believed from members only.
 pub const USER: &str = "trainyard-user";
@@ -55,6 +59,7 @@ pub trait SignIn: Send + Sync + 'static {
 pub struct Site {
     channel: Channel,
     sign_in: Arc<dyn SignIn>,
+    schedulers: Option<Arc<dyn Schedulers>>,
     /// Key of request ids. `None`: the system gave no random bytes.
     key: Option<hmac::Key>,
 }
@@ -72,6 +77,7 @@ impl Site {
         Self {
             channel,
             sign_in,
+            schedulers: None,
             key,
         }
     }
@@ -81,6 +87,21 @@ impl Site {
     pub fn with_key(self, key: &[u8]) -> Self {
         let key = Some(hmac::Key::new(hmac::HMAC_SHA256, key));
         Self { key, ..self }
+    }
+
+    /// Lets pages tell which schedulers respond.
+    #[must_use]
+    pub fn with_schedulers(self, schedulers: Arc<dyn Schedulers>) -> Self {
+        let schedulers = Some(schedulers);
+        Self { schedulers, ..self }
+    }
+
+    /// The schedulers of the installation. Empty while they are unknown.
+    pub async fn schedulers(&self) -> Vec<Scheduler> {
+        match &self.schedulers {
+            Some(schedulers) => schedulers.current().await,
+            None => Vec::new(),
+        }
     }
 
     /// The request id for a request with this content. Ids are stored in the log and in backups, and requests contain secrets, so it is a
@@ -97,6 +118,14 @@ impl Site {
         }
         let tag = context.sign();
         tag.as_ref().iter().map(|b| format!("{b:02x}")).collect()
+    }
+
+    /// The services, for a visitor who has not signed in. The schedulers take these calls for their own, so use them only for methods that
+    /// need no credentials.
+    #[must_use]
+    pub fn anonymous_calls(&self) -> InterceptedService<Channel, FromAddress> {
+        let address = caller_address().and_then(|from| from.to_string().parse().ok());
+        InterceptedService::new(self.channel.clone(), FromAddress(address))
     }
 
     /// Records a request that is refused without a gRPC call; the services record the others. `user` is empty if the caller is unknown.
@@ -152,6 +181,19 @@ impl User {
     #[must_use]
     pub fn calls(&self) -> Calls {
         self.calls.clone()
+    }
+}
+
+/// Names the visitor's address in each call.
+#[derive(Debug, Clone)]
+pub struct FromAddress(Option<MetadataValue<Ascii>>);
+
+impl Interceptor for FromAddress {
+    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        if let Some(address) = &self.0 {
+            request.metadata_mut().insert(ADDRESS, address.clone());
+        }
+        Ok(request)
     }
 }
 

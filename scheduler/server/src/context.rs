@@ -68,6 +68,8 @@ pub struct Context {
     pub traces: Traces,
     /// Sends notifications.
     pub notifier: Notifier,
+    /// Signs in users who have no credentials.
+    pub logins: crate::login::Logins,
     /// Seals and opens secrets.
     pub secrets: Keyring,
     /// Calls that are still to be brought into the audit trail.
@@ -78,6 +80,8 @@ pub struct Context {
     pub clock: Clock,
     /// Whether that clock may be gone by when something is removed because of its age.
     pub clocks: Clocks,
+    /// The URL of this scheduler's dashboard, once it is served.
+    pub dashboard_url: std::sync::OnceLock<String>,
     /// Held by the create that proposes the start of its job as well: see [`crate::services::create_and_start`].
     pub starting: tokio::sync::Mutex<()>,
 }

@@ -16,6 +16,7 @@
 //! | [`config`] | `scheduler.toml` |
 //! | [`rpc`] | the path of a gRPC request: connections, routing, limits and error statuses |
 //! | [`auth`] | API tokens, roles and the audit trail |
+//! | [`login`] | the OpenID Connect provider, and the rate limit of sign-ins |
 //! | [`services`] | the gRPC services for clients |
 //! | [`http`] | the HTTP port: dashboard, metrics and the Batch AI REST API |
 //! | [`leader`] | work that only the leader does: agent sessions and background loops |
@@ -38,6 +39,7 @@ pub mod context;
 pub mod daemon;
 pub mod http;
 pub mod leader;
+pub mod login;
 pub mod monitoring;
 pub mod node_test;
 pub mod notifications;

@@ -31,11 +31,22 @@ pub fn introduce(
     endpoint: Endpoint,
     token: &JoinToken,
 ) -> Result<Endpoint, tonic::transport::Error> {
+    introduce_by_fingerprint(endpoint, token.authority())
+}
+
+/// Lets an endpoint reach only the schedulers whose CA has this fingerprint.
+///
+/// # Errors
+/// TLS cannot be set up.
+pub fn introduce_by_fingerprint(
+    endpoint: Endpoint,
+    authority: &[u8],
+) -> Result<Endpoint, tonic::transport::Error> {
     let tls = ClientTlsConfig::new()
         .domain_name(Server::Member.domain_name())
         .timeout(HANDSHAKE_TIMEOUT);
     let verifier = ByFingerprint {
-        authority: token.authority().to_vec(),
+        authority: authority.to_vec(),
         provider: Arc::new(ring::default_provider()),
     };
     endpoint.tls_config_with_verifier(tls, Arc::new(verifier))

@@ -14,7 +14,7 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 use crate::text::{hex, token};
 
 /// What every value begins with.
-const PREFIX: &str = "tyj_";
+pub(super) const PREFIX: &str = "tyj_";
 const ID_LEN: usize = 6;
 const SECRET_LEN: usize = 16;
 /// Length of a SHA-256.

@@ -102,7 +102,7 @@ const FIELDS: &[&str] = &[
 ];
 
 /// How the secrets of Trainyard begin that a line may hold: API tokens and join tokens.
-const BEGINNINGS: [&str; 2] = ["ty_", "tyj_"];
+const BEGINNINGS: [&str; 3] = ["ty_", "tyl_", "tyj_"];
 /// How keys begin and end in their files' form, which has several lines.
 const KEY: [&str; 2] = ["-----BEGIN", "-----END"];
 

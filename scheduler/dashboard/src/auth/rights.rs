@@ -8,8 +8,7 @@ use trainyard_http::User;
 use trainyard_proto::v1::access_service_client::AccessServiceClient;
 use trainyard_proto::v1::{Job, Role, RoleGrant, WhoAmIRequest};
 
-/// Metadata by which a call takes an answer that may be stale.
-const CONSISTENCY: &str = "trainyard-consistency";
+use crate::data::calls::CONSISTENCY;
 
 /// See the module.
 #[derive(Debug)]
@@ -17,6 +16,15 @@ pub(crate) struct Rights {
     user: String,
     /// `None`: everything.
     grants: Option<Vec<RoleGrant>>,
+    /// When the session's token expires, if that is soon.
+    token_expiry: Option<prost_types::Timestamp>,
+}
+
+/// When the token of a request expires, if its response says that this is soon.
+fn announced(response: &tonic::metadata::MetadataMap) -> Option<prost_types::Timestamp> {
+    let text = response.get("trainyard-token-expiry")?.to_str().ok()?;
+    let seconds = text.parse().ok()?;
+    Some(prost_types::Timestamp { seconds, nanos: 0 })
 }
 
 impl Rights {
@@ -28,13 +36,21 @@ impl Rights {
         request.metadata_mut().insert(CONSISTENCY, stale);
         let mut client = AccessServiceClient::new(user.calls());
         let answer = client.who_am_i(request).await.ok();
+        let metadata = answer.as_ref().map(tonic::Response::metadata);
+        let token_expiry = metadata.and_then(announced);
         let known = answer.map(tonic::Response::into_inner);
         Self {
             user: user.name().to_owned(),
+            token_expiry,
             grants: known
                 .filter(|known| !known.unrestricted)
                 .map(|known| known.user.unwrap_or_default().grants),
         }
+    }
+
+    /// When these rights end with the session's token, if that is soon.
+    pub(crate) fn token_expiry(&self) -> Option<prost_types::Timestamp> {
+        self.token_expiry
     }
 
     fn include(&self, role: Role, workspace: &str) -> bool {
@@ -85,6 +101,16 @@ impl Rights {
         self.include(Role::Operator, "")
     }
 
+    /// To read this workspace.
+    pub(crate) fn read(&self, workspace: &str) -> bool {
+        self.include(Role::Reader, workspace)
+    }
+
+    /// To manage users and what they own.
+    pub(crate) fn administer(&self) -> bool {
+        self.include(Role::Administrator, "")
+    }
+
     /// To read what belongs to no workspace, such as the schedulers.
     pub(crate) fn read_site(&self) -> bool {
         self.include(Role::Reader, "")
@@ -108,6 +134,7 @@ mod tests {
     #[test]
     fn owners_end_the_jobs_of_others_and_operators_retry_them() {
         let rights = |role: Role, workspace: &str| Rights {
+            token_expiry: None,
             user: "bob".to_owned(),
             grants: Some(vec![RoleGrant {
                 role: role.into(),

@@ -9,17 +9,16 @@ use std::collections::BTreeMap;
 use axum::Form;
 use axum::extract::{FromRequestParts, Query, State};
 use axum::response::{IntoResponse, Redirect, Response};
-use http::header::{CACHE_CONTROL, HOST, ORIGIN, SET_COOKIE};
+use http::header::{HOST, ORIGIN, SET_COOKIE};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
-use maud::html;
 use tonic::{Code, Status};
 use trainyard_http::Site;
 
-use crate::auth::visitor::{MAX_TOKEN, NAME, SECRET, Visitor, fits, secret, token};
+use crate::auth::form::{Offered, inside, page};
+use crate::auth::single_sign_on::end_session;
+use crate::auth::visitor::{NAME, SECRET, Visitor, fits, secret, token};
 use crate::failure::Failure;
-use crate::view::layout;
-use crate::view::text::sentence;
 
 impl FromRequestParts<Site> for Visitor {
     type Rejection = Response;
@@ -106,17 +105,22 @@ fn ask(parts: &Parts, expired: bool) -> Response {
 }
 
 /// The form.
-pub(crate) async fn form(Query(query): Query<BTreeMap<String, String>>) -> Response {
-    let why = query
-        .contains_key("why")
-        .then_some("Your token is no longer valid. Sign in with another token.");
+pub(crate) async fn form(
+    offered: Offered,
+    Query(query): Query<BTreeMap<String, String>>,
+) -> Response {
+    let why = query.contains_key("why").then_some(match offered {
+        Some(_) => "Your session is no longer valid. Sign in again.",
+        None => "Your token is no longer valid. Sign in with another token.",
+    });
     let next = query.get("next").map_or("", String::as_str);
-    page(StatusCode::OK, next, why)
+    page(StatusCode::OK, next, why, offered)
 }
 
 /// Takes the form.
 pub(crate) async fn sign_in(
     State(site): State<Site>,
+    offered: Offered,
     headers: HeaderMap,
     Form(form): Form<BTreeMap<String, String>>,
 ) -> Response {
@@ -128,7 +132,7 @@ pub(crate) async fn sign_in(
     if !is_ours(&headers) {
         let why = "This form was sent by another site. Sign in here.";
         denied(&site, "", "the sign-in form came from another site");
-        return page(StatusCode::FORBIDDEN, next, Some(why));
+        return page(StatusCode::FORBIDDEN, next, Some(why), offered);
     }
     let refused = if fits(token) {
         site.sign_in(token).await.err()
@@ -142,33 +146,29 @@ pub(crate) async fn sign_in(
             return Failure::from(status).into_response();
         }
         let why = "This token is not valid. API tokens begin with ty_. Create one with `trainyard token create`.";
-        return page(StatusCode::UNAUTHORIZED, next, Some(why));
+        return page(StatusCode::UNAUTHORIZED, next, Some(why), offered);
     }
     let mut response = Redirect::to(inside(next)).into_response();
     set_cookie(&mut response, &headers, token, "");
     response
 }
 
-/// Forgets the visitor. The schedulers are not asked, so that people also get rid of a token that is not valid any more.
+/// Removes the cookie, even if its token is no longer valid or the schedulers do not respond.
 pub(crate) async fn sign_out(
+    State(site): State<Site>,
+    offered: Offered,
     headers: HeaderMap,
     Form(form): Form<BTreeMap<String, String>>,
 ) -> Result<Response, Failure> {
     let mut response = Redirect::to("/ui/sign-in").into_response();
     if let Some(token) = token(&headers) {
         check_form(&secret(token), &headers, &form)?;
+        if offered.is_some() {
+            end_session(&site, token).await;
+        }
         set_cookie(&mut response, &headers, "", "; Max-Age=0");
     }
     Ok(response)
-}
-
-/// The address if it is one of our pages, else the first page.
-fn inside(next: &str) -> &str {
-    let is_page = next
-        .strip_prefix("/ui")
-        .is_some_and(|rest| rest.is_empty() || rest.starts_with(['/', '?']));
-    let is_plain = next.bytes().all(|byte| (0x21..0x7f).contains(&byte)) && !next.contains('\\');
-    if is_page && is_plain { next } else { "/ui" }
 }
 
 /// A browser names the origin of each form. Only where that is plain http the cookie must do without `Secure`.
@@ -183,26 +183,6 @@ fn set_cookie(response: &mut Response, headers: &HeaderMap, token: &str, more: &
     if let Ok(cookie) = HeaderValue::from_str(&cookie) {
         response.headers_mut().insert(SET_COOKIE, cookie);
     }
-}
-
-fn page(status: StatusCode, next: &str, why: Option<&str>) -> Response {
-    let body = html! {
-        form.sign-in method="post" action="/ui/sign-in" {
-            h1 { "Trainyard" }
-            @if let Some(why) = why { p.problem role="alert" { (sentence(why)) } }
-            label for="token" { "API token" }
-            input #token name="token" type="password" required autofocus autocomplete="current-password" spellcheck="false"
-                maxlength=(MAX_TOKEN) placeholder="ty_…";
-            input type="hidden" name="next" value=(next);
-            button.main type="submit" { "Sign in" }
-            p.quiet { "Create a token with " code { "trainyard token create" } ". You get the permissions of the token's user." }
-        }
-    };
-    let mut response = (status, layout::bare("Sign in", &body)).into_response();
-    response
-        .headers_mut()
-        .insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    response
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use http::header::COOKIE;
 use maud::{Markup, html};
 use ring::hmac;
 use tonic::Status;
-use trainyard_http::{Calls, Site, User};
+use trainyard_http::{Calls, Scheduler, Site, User};
 
 use crate::auth::rights::Rights;
 use crate::view::text::hex;
@@ -28,6 +28,7 @@ const PURPOSE: &[u8] = b"an action of the dashboard";
 pub(crate) struct Visitor {
     user: User,
     rights: Rights,
+    schedulers: Vec<Scheduler>,
     secret: String,
 }
 
@@ -37,6 +38,7 @@ impl Visitor {
         let user = site.sign_in(token).await?;
         Ok(Self {
             rights: Rights::of(&user).await,
+            schedulers: site.schedulers().await,
             secret: secret(token),
             user,
         })
@@ -52,6 +54,11 @@ impl Visitor {
         self.user.calls()
     }
 
+    /// Which schedulers responded when the request arrived.
+    pub(crate) fn schedulers(&self) -> &[Scheduler] {
+        &self.schedulers
+    }
+
     /// What the visitor may do.
     pub(crate) fn rights(&self) -> &Rights {
         &self.rights
@@ -65,13 +72,21 @@ impl Visitor {
 
 /// The token in the cookie.
 pub(crate) fn token(headers: &HeaderMap) -> Option<&str> {
+    cookies(headers, NAME).find(|token| fits(token))
+}
+
+/// The values of the cookies with this name.
+pub(crate) fn cookies<'a>(
+    headers: &'a HeaderMap,
+    wanted: &'a str,
+) -> impl Iterator<Item = &'a str> {
     let cookies = headers.get_all(COOKIE).iter();
     cookies
         .filter_map(|cookies| cookies.to_str().ok())
         .flat_map(|cookies| cookies.split(';'))
         .filter_map(|cookie| cookie.trim().split_once('='))
-        .find(|(name, token)| *name == NAME && fits(token))
-        .map(|(_, token)| token)
+        .filter(move |(name, _)| *name == wanted)
+        .map(|(_, value)| value)
 }
 
 /// Whether a text could be a token, and stand in a cookie.

@@ -11,6 +11,7 @@ use maud::{DOCTYPE, Markup, html};
 use crate::assets;
 use crate::auth::rights::Rights;
 use crate::auth::visitor::{Visitor, hidden};
+use crate::view::schedulers;
 
 /// Nothing but our own files is loaded, run or sent anywhere.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -19,16 +20,18 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
 const REFERRER: &str = "same-origin";
 
 /// Only those who may read the whole site see this section.
-const MEMBERS: &str = "/ui/members";
-const SECTIONS: [(&str, &str); 8] = [
+const HEALTH: &str = "/ui/health";
+const SECTIONS: [(&str, &str); 10] = [
     ("/ui", "Overview"),
     ("/ui/jobs", "Jobs"),
-    ("/ui/nodes", "Nodes"),
+    ("/ui/gpus", "GPUs"),
     ("/ui/clusters", "Clusters"),
+    ("/ui/nodes", "Nodes"),
+    ("/ui/workspaces", "Workspaces"),
     ("/ui/storage", "Storage"),
     ("/ui/usage", "Usage"),
     ("/ui/events", "Events"),
-    (MEMBERS, "Schedulers"),
+    (HEALTH, "Health"),
 ];
 
 /// A page for somebody who has signed in.
@@ -46,7 +49,8 @@ impl Page<'_> {
     /// Seconds between two drawings: the more a page asks of the schedulers, the longer.
     fn pause(&self) -> &'static str {
         match self.watches {
-            _ if self.section == "/ui" => "15",
+            _ if self.section == "/ui/usage" => "60",
+            _ if ["/ui", "/ui/workspaces", HEALTH].contains(&self.section) => "15",
             // All jobs of an experiment are compared.
             [one] if one.ends_with("/jobs/") => "30",
             [one] if !one.ends_with('/') => "2",
@@ -82,7 +86,9 @@ impl Page<'_> {
                     button.plain type="submit" { "Sign out" }
                 }
             }
-            p #lost role="status" hidden {}
+            div #schedulers role="status" { (schedulers::banner(visitor)) }
+            p.banner.bad #lost role="alert" hidden {}
+            (crate::auth::expiry::banner(visitor))
             main #main tabindex="-1" data-live=[live] { (body) }
         };
         document(self.title, &body).into_response()
@@ -93,7 +99,7 @@ impl Page<'_> {
 fn is_open(section: &str, rights: &Rights) -> bool {
     match section {
         "/ui" => true,
-        MEMBERS => rights.read_site(),
+        HEALTH => rights.read_site(),
         _ => rights.any(),
     }
 }
@@ -112,9 +118,9 @@ fn document(title: &str, body: &Markup) -> Html<String> {
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 meta name="color-scheme" content="light dark";
                 title { (title) " · Trainyard" }
-                link rel="stylesheet" href=(assets::address("style.css"));
+                @for sheet in ["style.css", "site.css", "chart.css", "job.css"] { link rel="stylesheet" href=(assets::address(sheet)); }
                 link rel="icon" type="image/svg+xml" href=(assets::address("icon.svg"));
-                script src=(assets::address("page.js")) defer {}
+                @for script in ["page.js", "chart.js"] { script src=(assets::address(script)) defer {} }
             }
             body { (body) }
         }

@@ -28,7 +28,9 @@ const OWN: [&str; 6] = [
     "join",
 ];
 /// Settings that name a file, by table.
-const FILES: [(&str, &str); 7] = [
+const FILES: [(&str, &str); 9] = [
+    ("oidc", "ca"),
+    ("oidc", "client_secret_file"),
     ("notifications", "ca"),
     ("notifications", "smtp_password_file"),
     ("http", "certificate"),

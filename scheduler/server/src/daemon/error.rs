@@ -59,6 +59,9 @@ pub enum RunError {
     /// A setting of `[notifications]` cannot be used.
     #[error("{0}")]
     Notifications(String),
+    /// A setting of `[oidc]` cannot be used.
+    #[error("{0}")]
+    Login(String),
     /// This release is older than what its group has risen to.
     #[error("{}: {why}", .dir.display())]
     TooOld {
@@ -97,6 +100,7 @@ impl RunError {
             | RunError::ListenHttp { .. }
             | RunError::HttpCertificate(_)
             | RunError::Notifications(_)
+            | RunError::Login(_)
             | RunError::Traces(_) => true,
             RunError::Start(error) => matches!(
                 error,

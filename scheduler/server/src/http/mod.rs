@@ -7,6 +7,7 @@ mod batchai;
 mod goodput;
 mod local_user;
 mod metrics;
+mod schedulers;
 mod sign_in;
 
 use std::net::SocketAddr;
@@ -25,6 +26,7 @@ use axum::routing::get;
 use http_body_util::Limited;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
+use trainyard_dashboard::auth::SingleSignOn;
 use trainyard_http::Site;
 use trainyard_shared::daemon::prometheus;
 use trainyard_shared::daemon::spawn;
@@ -112,14 +114,25 @@ pub fn serve(context: &Arc<Context>, ports: Ports, site: Site) -> JoinHandle<()>
     };
     if let Some(address) = ports.address() {
         tracing::info!("{scheme}://{address}/ serves the dashboard and metrics");
+        let listen = context.config.http.as_ref().map_or("", |http| &http.listen);
+        let member = context.address_of(context.config.member_id);
+        let member = member.unwrap_or_else(|| context.config.listen.clone());
+        let url = || schedulers::dashboard_url(scheme, listen, address.port(), &member);
+        context.dashboard_url.get_or_init(url);
     }
     let routes = routes(Arc::clone(context), site);
+    let has_provider = context.logins.provider.is_some();
+    let routes = move |is_tls| match has_provider {
+        true => routes.clone().layer(Extension(SingleSignOn { is_tls })),
+        false => routes.clone(),
+    };
+    let (main, local) = (routes(ports.certificate.is_some()), routes(false));
     spawn::spawn(async move {
-        let main = web::serve(ports.main, ports.certificate, routes.clone());
+        let main = web::serve(ports.main, ports.certificate, main);
         match ports.plain {
             None => main.await,
             Some(plain) => {
-                tokio::join!(main, web::serve(plain, None, routes));
+                tokio::join!(main, web::serve(plain, None, local));
             }
         }
     })
@@ -130,6 +143,7 @@ fn routes(context: Arc<Context>, site: Site) -> Router {
         Some(key) => site.with_key(key),
         None => site,
     };
+    let site = site.with_schedulers(Arc::new(schedulers::Probe::new(Arc::clone(&context))));
     let batchai = batchai::router(&context, site.clone());
     Router::new()
         .route("/healthz", get(async || "ok\n"))

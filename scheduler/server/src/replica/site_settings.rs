@@ -50,6 +50,13 @@ pub fn describe(context: &Context) -> MemberSettings {
         &it.email_from,
     );
     add("[notifications]", &(&it.allowed_webhooks, email));
+    add("max_token_lifetime", &config.login.max_token_lifetime_s);
+    let oidc = config.login.oidc.clone().map(|mut it| {
+        // Paths differ between hosts.
+        (it.ca, it.client_secret_file) = (None, None);
+        it
+    });
+    add("[oidc]", &oidc);
     add("secrets.pem", &context.secrets.derive("comparison"));
     // A port that only this host reaches is no setting of the site.
     let http = config.http.as_ref();

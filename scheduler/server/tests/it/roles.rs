@@ -104,9 +104,8 @@ MemberService/ListMembers ROA
 MemberService/RemoveMember A
 MemberService/ReplaceMember A
 MemberService/TransferLeadership A
-NodeService/ChangeNodeHardware OA
-NodeService/RebootNodes OA
 NodeService/CancelReboots OA
+NodeService/ChangeNodeHardware OA
 NodeService/CreateNodeClass OA
 NodeService/DeleteNode OA
 NodeService/DeleteNodeClass OA
@@ -116,6 +115,7 @@ NodeService/ListNodeClasses rcoROA
 NodeService/ListNodeMetrics rcoROA
 NodeService/ListNodes rcoROA
 NodeService/MarkNodeLost OA
+NodeService/RebootNodes OA
 NodeService/ReserveNode OA
 NodeService/RetryNode OA
 NodeService/TestNodes OA

@@ -22,7 +22,7 @@ pub enum TokenRefusal {
     ),
     /// Its time is over.
     #[error(
-        "this API token has expired; create a new one with `trainyard token create`, or ask an administrator"
+        "this API token has expired; sign in again with `trainyard login`, or ask an administrator for an invitation or a new token"
     )]
     Expired(
         /// Resource name of the token.
@@ -62,6 +62,12 @@ impl State {
             return Err(TokenRefusal::Expired(name.clone()));
         }
         Ok(name.split('/').nth(1).unwrap_or_default())
+    }
+
+    /// The API token with this ID, if `hash` is that of its value. It may have expired.
+    pub fn token(&self, id: &str, hash: &[u8]) -> Option<&Token> {
+        let (_, kept) = self.access.token_by_id(id)?;
+        kept.token.as_ref().filter(|_| kept.hash == hash)
     }
 
     /// Whether the user who created this job was deleted since.

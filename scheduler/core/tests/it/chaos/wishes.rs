@@ -194,6 +194,59 @@ pub(super) fn spec(s: &Step) -> JobSpec {
     }
 }
 
+/// Invitations, single sign-ons and links.
+fn signing_in(s: &Step, now: &Timestamp, user: String, grant: RoleGrant) -> Kind {
+    let expire_time = Some(Timestamp {
+        seconds: now.seconds + i64::from(s.d) * 100 - 500,
+        nanos: 0,
+    });
+    let identity = Some(trainyard_proto::v1::OidcIdentity {
+        issuer: "https://id.example".into(),
+        subject: (s.c % 3).to_string(),
+    });
+    let id = format!("p{}", s.b % 6);
+    match s.a % 8 {
+        0 | 1 => Kind::CreateInvitation(store::CreateInvitation {
+            permit: Some(store::LoginPermit {
+                id,
+                user,
+                hash: vec![1],
+                expire_time,
+                ..store::LoginPermit::default()
+            }),
+            grants: vec![grant; usize::from(s.c % 2)],
+            ..store::CreateInvitation::default()
+        }),
+        2 => Kind::DeleteInvitations(store::Delete {
+            name: user,
+            ..store::Delete::default()
+        }),
+        3 => Kind::LinkUser(store::LinkUser {
+            user,
+            identity: identity.filter(|_| !s.c.is_multiple_of(4)),
+        }),
+        kind => Kind::Login(store::Login {
+            id,
+            hash: vec![1],
+            account: (kind > 5).then(|| store::ProviderAccount {
+                identity,
+                username: format!("u{}", s.b % 3),
+                groups: vec![format!("g{}", s.c % 2)],
+                expire_time,
+                may_link: kind == 7,
+                is_reserved: false,
+            }),
+            token: Some(Token {
+                name: format!("{user}/tokens/t{}", s.c % 4),
+                expire_time,
+                single_sign_on: kind > 5,
+                ..Token::default()
+            }),
+            token_hash: vec![s.d],
+        }),
+    }
+}
+
 /// Users and their tokens, and hosts that join.
 pub(super) fn people(s: &Step, now: Timestamp, request_id: String) -> Kind {
     let name = format!("users/u{}", s.b % 3);
@@ -211,6 +264,7 @@ pub(super) fn people(s: &Step, now: Timestamp, request_id: String) -> Kind {
         },
     };
     match s.a % 22 {
+        _ if s.a % 22 < 16 && s.d % 4 == 3 => signing_in(s, &now, name, grant),
         16.. => joining(s, &now),
         0..3 => Kind::CreateUser(store::CreateUser {
             user: Some(User {

@@ -1,0 +1,36 @@
+//! What a scheduler needs to sign in users who have no credentials: the identity provider, and a rate limit.
+//!
+//! Nothing about a sign-in is kept in memory between two requests. The provider is never contacted at startup or to check a certificate
+//! or a token, so its failure affects only new single sign-ons.
+
+mod claims;
+mod provider;
+mod rate_limit;
+
+pub use claims::is_subject;
+pub use provider::{Progress, Provider, refused};
+pub use rate_limit::RateLimit;
+
+use crate::config::login::LoginConfig;
+
+/// See the module.
+#[derive(Debug)]
+pub struct Logins {
+    /// `None`: single sign-on is not configured.
+    pub provider: Option<Provider>,
+    /// Limits the requests that need no credentials.
+    pub limit: RateLimit,
+}
+
+impl Logins {
+    /// Reads the files that the settings name.
+    ///
+    /// # Errors
+    /// The setting whose file cannot be used.
+    pub fn new(config: &LoginConfig) -> Result<Self, String> {
+        Ok(Self {
+            provider: config.oidc.as_ref().map(Provider::new).transpose()?,
+            limit: RateLimit::default(),
+        })
+    }
+}

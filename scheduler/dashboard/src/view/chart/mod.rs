@@ -295,8 +295,8 @@ impl Chart<'_> {
                 };
                 let margin = across.to / part - across.from / part;
                 across = Range {
-                    from: across.from - margin,
-                    to: across.to + margin,
+                    from: (across.from - margin).max(f64::MIN),
+                    to: (across.to + margin).min(f64::MAX),
                 };
             }
         }

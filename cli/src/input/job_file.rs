@@ -7,6 +7,7 @@ use std::path::Path;
 use prost::{Message, Name};
 use tonic::Status;
 use trainyard_proto::v1::{JobSpec, ParameterSweep};
+use trainyard_shared::file::site::ParsedSite;
 use trainyard_shared::file::{self, Format, Issue, MAX_FILE_BYTES, Parsed};
 use trainyard_shared::text::file as text_file;
 use trainyard_shared::validate::FieldViolation;
@@ -86,6 +87,14 @@ impl Source {
             "{0} is a script, not a job file in YAML or JSON; to run it as a job, use `trainyard run -- {interpreter} {0}`",
             self.name
         ))
+    }
+
+    /// Parses it as a site file. Fails only if nothing can be read.
+    pub(crate) fn parse_site(&self) -> Result<ParsedSite, Error> {
+        ParsedSite::read(&self.name, &self.text, self.format).map_err(|refused| {
+            warn(&refused.warnings);
+            Error::File(refused.to_string())
+        })
     }
 
     /// Judges it as a job file, without a scheduler. Warnings go to stderr, errors into the error, one line each.

@@ -6,7 +6,7 @@ use prost::{Message, Name};
 use prost_reflect::{
     DynamicMessage, FieldDescriptor, Kind, MapKey, MessageDescriptor, Value as Field,
 };
-use trainyard_proto::v1::{FileServer, Job, JobSpec, ManagedFileServer, ParameterSweep};
+use trainyard_proto::v1::{FileServer, Job, JobSpec, ManagedFileServer, ParameterSweep, SiteFile};
 
 use super::tree::{Entry, Node, Position, Value};
 use super::values::{
@@ -45,6 +45,11 @@ const REQUIRED: &[(&str, &str, &str)] = &[
 const NODE_COUNT: &str = "nodeCount";
 /// Texts that may also be written as numbers or as true and false: they become part of a text anyway.
 const PLAIN_TEXTS: &[&str] = &["trainyard.v1.SweepParameter.values"];
+
+/// Keys that a site file has, and that the file of a single resource does not.
+const SITE_KEYS: &[&str] = &["name", "sharedWith"];
+/// Start of the error about a repeated key.
+pub(super) const ALREADY_SET: &str = "is already set";
 
 /// Turns the values of a file into `M` as far as they fit, beside the errors about the rest.
 pub(super) fn convert<M>(name: &str, root: &Node) -> Result<(Parsed<M>, Vec<Issue>), FileErrors>
@@ -122,6 +127,19 @@ impl Reader<'_> {
             &mut self.warnings,
             issue(self.file, position, path, message.into()),
         );
+    }
+
+    fn is_site(&self) -> bool {
+        self.root.name() == SiteFile::NAME
+    }
+
+    /// Reports a key that is not read. In a site file that is an error, because the setting would silently not apply.
+    fn ignored(&mut self, position: Position, path: &str, why: &str) {
+        if !self.is_site() {
+            return self.warning(position, path, why);
+        }
+        let why = why.trim_start_matches("ignored: ").replace(", ignored", "");
+        self.error(position, path, why.replace("; ignored", "; remove it"));
     }
 
     /// The whole file: in Batch AI's envelope, bare, or a job as it is shown. Of that last one all beside the fields is the schedulers'.
@@ -247,16 +265,18 @@ impl Reader<'_> {
             first.insert(&entry.key, entry.key_position);
             let Some(field) = descriptor.get_field_by_json_name(&entry.key) else {
                 // What a key may have meant is costly to find out, and a file may have any number of them.
-                let text = if self.warnings.len() < MAX_ISSUES {
+                let text = if self.warnings.len().max(self.errors.len()) < MAX_ISSUES {
                     notes::unknown(&entry.key, descriptor, &self.root)
                 } else {
                     String::new()
                 };
-                self.warning(entry.key_position, &path, text);
+                self.ignored(entry.key_position, &path, &text);
                 continue;
             };
-            if let Some(why) = notes::ignored(&field) {
-                self.warning(entry.key_position, &path, why);
+            if let Some(why) = notes::ignored(&field)
+                && !(self.is_site() && SITE_KEYS.contains(&field.json_name()))
+            {
+                self.ignored(entry.key_position, &path, why);
                 continue;
             }
             if matches!(entry.node.value, Value::Null) {
@@ -328,7 +348,9 @@ impl Reader<'_> {
             {
                 values.push(Field::String(value.to_string()));
             } else {
-                values.extend(self.item(item, field, &path));
+                // In a site file, the entries after an unreadable one keep their indexes, by which errors find their lines.
+                let placeholder = self.is_site().then(|| Field::default_value(&field.kind()));
+                values.extend(self.item(item, field, &path).or(placeholder));
             }
         }
         Some(Field::List(values))
@@ -437,7 +459,7 @@ fn push(list: &mut Vec<Issue>, issue: Issue) {
 
 fn twice(earlier: Position) -> String {
     let line = earlier.line;
-    format!("is already set in line {line}; keep one of the two")
+    format!("{ALREADY_SET} in line {line}; keep one of the two")
 }
 
 const MORE: &str = " (further messages are not shown)";

@@ -10,6 +10,7 @@ mod convert;
 mod json;
 mod notes;
 mod shorthands;
+pub mod site;
 mod tree;
 mod values;
 mod yaml;

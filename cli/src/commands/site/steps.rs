@@ -1,0 +1,371 @@
+//! Turns the difference between two sets of settings into requests.
+//!
+//! The order makes every request valid when it is sent: a resource is created before those that refer to it, roles are granted before
+//! others are revoked, and deletions come last. The site is therefore usable after any step, and a second run continues from there.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Map, Value};
+use trainyard_proto::v1::{
+    Cluster, FileServer, NodeClass, Quota, RoleGrant, SiteFile, SiteUser, Workspace,
+    storage_binding,
+};
+
+use super::kinds::{Kind, find, is_for_job};
+use super::references::most_nodes;
+use super::roles;
+
+/// One request.
+#[derive(Debug, Clone)]
+pub(super) struct Step {
+    /// The resource name.
+    pub(super) resource: String,
+    pub(super) request: Request,
+    pub(super) changes: Vec<Change>,
+}
+
+/// A value that changes. `None` is the default.
+#[derive(Debug, Clone)]
+pub(super) struct Change {
+    /// Its path in the entry, such as `jobLimits.maxTime`.
+    pub(super) key: String,
+    pub(super) from: Option<Value>,
+    pub(super) to: Option<Value>,
+}
+
+/// Resources have their short names. An update covers the keys in the step's changes.
+#[derive(Debug, Clone)]
+pub(super) enum Request {
+    CreateNodeClass(Box<NodeClass>),
+    CreateWorkspace(Box<Workspace>),
+    UpdateWorkspace(Box<Workspace>),
+    CreateFileServer(Box<FileServer>),
+    CreateCluster(Box<Cluster>),
+    UpdateCluster(Box<Cluster>),
+    Share {
+        add: Vec<String>,
+        remove: Vec<String>,
+    },
+    UpdateQuota(Box<Quota>),
+    CreateUser(SiteUser),
+    UpdateUser(SiteUser),
+    /// For a user or a group.
+    Grant(RoleGrant),
+    Revoke(RoleGrant),
+    Trust,
+    Delete(Deleted),
+}
+
+/// What a step deletes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Deleted {
+    User,
+    TrustedHost,
+    Cluster,
+    FileServer,
+    Workspace,
+    NodeClass,
+}
+
+impl Step {
+    /// `create`, `update` or `delete`.
+    pub(super) fn action(&self) -> &'static str {
+        match self.request {
+            Request::CreateNodeClass(_)
+            | Request::CreateWorkspace(_)
+            | Request::CreateFileServer(_)
+            | Request::CreateCluster(_)
+            | Request::CreateUser(_)
+            | Request::Trust => "create",
+            Request::Delete(_) => "delete",
+            _ => "update",
+        }
+    }
+}
+
+impl Change {
+    /// The first key of the path.
+    pub(super) fn top(&self) -> &str {
+        self.key.split('.').next().unwrap_or_default()
+    }
+}
+
+/// Objects are compared key by key, and lists entry by entry.
+fn compare(key: &str, from: Option<&Value>, to: Option<&Value>, found: &mut Vec<Change>) {
+    if from == to {
+        return;
+    }
+    let known = found.len();
+    let change = |from: Option<&Value>, to: Option<&Value>| Change {
+        key: key.to_owned(),
+        from: from.cloned(),
+        to: to.cloned(),
+    };
+    match from.or(to) {
+        Some(Value::Object(_)) => {
+            let none = Map::new();
+            let [from, to] = [from, to].map(|it| it.and_then(Value::as_object).unwrap_or(&none));
+            let added = to.keys().filter(|it| !from.contains_key(*it));
+            for inner in from.keys().chain(added) {
+                let path = format!("{key}.{inner}");
+                compare(
+                    path.trim_start_matches('.'),
+                    from.get(inner),
+                    to.get(inner),
+                    found,
+                );
+            }
+        }
+        Some(Value::Array(_)) => {
+            let none = Vec::new();
+            let [from, to] = [from, to].map(|it| it.and_then(Value::as_array).unwrap_or(&none));
+            found.extend(
+                from.iter()
+                    .filter(|it| !to.contains(it))
+                    .map(|it| change(Some(it), None)),
+            );
+            found.extend(
+                to.iter()
+                    .filter(|it| !from.contains(it))
+                    .map(|it| change(None, Some(it))),
+            );
+        }
+        _ => {}
+    }
+    if found.len() == known {
+        found.push(change(from, to));
+    }
+}
+
+fn changes<K: Kind>(from: Option<&K>, to: &K) -> Vec<Change> {
+    let mut found = Vec::new();
+    let from = from.map(|it| Value::Object(it.json()));
+    compare("", from.as_ref(), Some(&to.json().into()), &mut found);
+    found.retain(|change| change.key != "name");
+    found
+}
+
+#[derive(Default)]
+struct Steps(Vec<Step>);
+
+/// The requests that lead from `before` to `after`.
+pub(super) fn between(before: &SiteFile, after: &SiteFile) -> Vec<Step> {
+    let mut steps = Steps::default();
+    for host in missing_in(&before.trusted_hosts, &after.trusted_hosts) {
+        steps.add(format!("trustedHosts/{host}"), Request::Trust, Vec::new());
+    }
+    for class in absent(&before.node_classes, &after.node_classes) {
+        steps.create(class, |it| Request::CreateNodeClass(it.into()));
+    }
+    steps.workspaces(before, after);
+    let lowered = steps.quotas(before, after);
+    steps.clusters(before, after);
+    for (from, to) in &lowered {
+        steps.quota(from, to);
+    }
+    steps.access(before, after);
+    steps.delete(absent(&after.users, &before.users), Deleted::User);
+    for host in missing_in(&after.trusted_hosts, &before.trusted_hosts) {
+        let request = Request::Delete(Deleted::TrustedHost);
+        steps.add(format!("trustedHosts/{host}"), request, Vec::new());
+    }
+    steps.delete(absent(&after.clusters, &before.clusters), Deleted::Cluster);
+    // The bindings of a pruned workspace would prevent the deletion of its file servers.
+    for workspace in absent(&after.workspaces, &before.workspaces) {
+        let unbound = without_file_servers(workspace);
+        steps.update(workspace, &unbound, |it| {
+            Request::UpdateWorkspace(it.into())
+        });
+    }
+    steps.delete(
+        absent(&after.file_servers, &before.file_servers),
+        Deleted::FileServer,
+    );
+    steps.delete(
+        absent(&after.workspaces, &before.workspaces),
+        Deleted::Workspace,
+    );
+    steps.delete(
+        absent(&after.node_classes, &before.node_classes),
+        Deleted::NodeClass,
+    );
+    steps.0
+}
+
+/// The entries of `list` that `other` does not have.
+pub(super) fn absent<'a, K: Kind>(other: &'a [K], list: &'a [K]) -> impl Iterator<Item = &'a K> {
+    list.iter().filter(|it| find(other, it.id()).is_none())
+}
+
+fn missing_in(other: &[String], list: &[String]) -> Vec<String> {
+    let missing: BTreeSet<&String> = list.iter().filter(|it| !other.contains(it)).collect();
+    missing.into_iter().cloned().collect()
+}
+
+fn without_file_servers(workspace: &Workspace) -> Workspace {
+    let mut workspace = workspace.clone();
+    let bindings = &mut workspace.storage_bindings;
+    bindings.retain(|it| !matches!(it.target, Some(storage_binding::Target::FileServer(_))));
+    workspace
+}
+
+impl Steps {
+    fn add(&mut self, resource: String, request: Request, changes: Vec<Change>) {
+        self.0.push(Step {
+            resource,
+            request,
+            changes,
+        });
+    }
+
+    fn create<K: Kind>(&mut self, to: &K, request: impl FnOnce(K) -> Request) {
+        self.add(to.resource(), request(to.clone()), changes(None, to));
+    }
+
+    fn update<K: Kind>(&mut self, from: &K, to: &K, request: impl FnOnce(K) -> Request) {
+        let mut changes = changes(Some(from), to);
+        changes.retain(|change| K::is_mutable(change.top()));
+        if !changes.is_empty() {
+            self.add(to.resource(), request(to.clone()), changes);
+        }
+    }
+
+    fn delete<'a, K: Kind + 'a>(&mut self, list: impl Iterator<Item = &'a K>, kind: Deleted) {
+        for resource in list {
+            self.add(resource.resource(), Request::Delete(kind), Vec::new());
+        }
+    }
+
+    /// A file server needs its workspace, and a binding needs its file server.
+    fn workspaces(&mut self, before: &SiteFile, after: &SiteFile) {
+        for workspace in absent(&before.workspaces, &after.workspaces) {
+            let first = without_file_servers(workspace);
+            self.create(&first, |it| Request::CreateWorkspace(it.into()));
+        }
+        for server in absent(&before.file_servers, &after.file_servers) {
+            self.create(server, |it| Request::CreateFileServer(it.into()));
+        }
+        for to in &after.workspaces {
+            let first = without_file_servers(to);
+            let from = find(&before.workspaces, &to.name).unwrap_or(&first);
+            self.update(from, to, |it| Request::UpdateWorkspace(it.into()));
+        }
+    }
+
+    /// Changes all limits but those for clusters and nodes that get lower, which existing clusters may exceed. Returns the rest.
+    fn quotas(&mut self, before: &SiteFile, after: &SiteFile) -> Vec<(Quota, Quota)> {
+        let all = |site: &SiteFile| -> Vec<Quota> {
+            site.site_quota
+                .iter()
+                .chain(&site.quotas)
+                .cloned()
+                .collect()
+        };
+        let (before, mut after) = (all(before), all(after));
+        let unlimited = |quota: &Quota| Quota {
+            name: quota.name.clone(),
+            ..Quota::default()
+        };
+        let pruned: Vec<Quota> = absent(&after, &before).map(unlimited).collect();
+        after.extend(pruned);
+        let higher = |a: Option<u32>, b: Option<u32>| a.zip(b).map(|(a, b)| a.max(b));
+        let mut rest = Vec::new();
+        for to in after {
+            let from = find(&before, &to.name).map_or_else(|| unlimited(&to), Clone::clone);
+            let first = Quota {
+                clusters: higher(from.clusters, to.clusters),
+                nodes: higher(from.nodes, to.nodes),
+                ..to.clone()
+            };
+            self.quota(&from, &first);
+            rest.push((first, to));
+        }
+        rest
+    }
+
+    fn quota(&mut self, from: &Quota, to: &Quota) {
+        self.update(from, to, |mut quota| {
+            // An update changes only the users that it names.
+            for user in from.users.keys() {
+                quota.users.entry(user.clone()).or_default();
+            }
+            Request::UpdateQuota(quota.into())
+        });
+    }
+
+    fn clusters(&mut self, before: &SiteFile, after: &SiteFile) {
+        let pairs = after
+            .clusters
+            .iter()
+            .map(|to| (find(&before.clusters, &to.name), to));
+        let mut pairs: Vec<_> = pairs.collect();
+        // Clusters shrink before others grow, for the quota of nodes.
+        pairs.sort_by_key(|(from, to)| most_nodes(to) >= from.map_or(0, most_nodes));
+        for (from, to) in pairs {
+            let shared_with = from.map(|it| it.shared_with.clone()).unwrap_or_default();
+            let unshared = Cluster {
+                shared_with,
+                ..to.clone()
+            };
+            match from {
+                None => self.create(&unshared, |it| Request::CreateCluster(it.into())),
+                Some(from) => self.update(from, &unshared, |mut cluster| {
+                    let jobs = from.idle_gpu_policy.iter().flat_map(|it| &it.exemptions);
+                    let exemptions =
+                        &mut cluster.idle_gpu_policy.get_or_insert_default().exemptions;
+                    exemptions.retain(|it| !is_for_job(it));
+                    exemptions.extend(jobs.filter(|it| is_for_job(it)).cloned());
+                    Request::UpdateCluster(cluster.into())
+                }),
+            }
+            self.update(&unshared, to, |_| Request::Share {
+                add: missing_in(&unshared.shared_with, &to.shared_with),
+                remove: missing_in(&to.shared_with, &unshared.shared_with),
+            });
+        }
+    }
+
+    fn access(&mut self, before: &SiteFile, after: &SiteFile) {
+        // For each user and group: its resource name, and its roles before and after.
+        let mut holders: Vec<(String, &[String], &[String])> = Vec::new();
+        for to in &after.users {
+            let Some(from) = find(&before.users, &to.name) else {
+                self.create(to, Request::CreateUser);
+                continue;
+            };
+            let same_roles = SiteUser {
+                roles: from.roles.clone(),
+                ..to.clone()
+            };
+            self.update(from, &same_roles, Request::UpdateUser);
+            holders.push((to.resource(), &from.roles, &to.roles));
+        }
+        for to in &after.groups {
+            let from = find(&before.groups, &to.name).map_or(&[][..], |it| &it.roles);
+            holders.push((to.resource(), from, &to.roles));
+        }
+        for from in absent(&after.groups, &before.groups) {
+            holders.push((from.resource(), &from.roles, &[]));
+        }
+        for (resource, from, to) in &holders {
+            self.roles(resource, missing_in(from, to), true);
+        }
+        for (resource, from, to) in &holders {
+            self.roles(resource, missing_in(to, from), false);
+        }
+    }
+
+    fn roles(&mut self, resource: &str, list: Vec<String>, grants: bool) {
+        for role in list {
+            let Ok(grant) = roles::parse(&role) else {
+                continue;
+            };
+            let (request, from, to) = match grants {
+                true => (Request::Grant(grant), None, Some(role.into())),
+                false => (Request::Revoke(grant), Some(role.into()), None),
+            };
+            let key = "roles".to_owned();
+            self.add(resource.to_owned(), request, vec![Change { key, from, to }]);
+        }
+    }
+}

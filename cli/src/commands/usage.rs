@@ -87,6 +87,8 @@ pub(crate) enum GroupBy {
     GpuModel,
     // One row per calendar month.
     Month,
+    // One row per day.
+    Day,
 }
 
 #[derive(Debug, Args)]
@@ -280,6 +282,7 @@ async fn report(context: &Context, args: ReportArgs) -> Result<(), Error> {
         GroupBy::User => UsageGrouping::User,
         GroupBy::GpuModel => UsageGrouping::GpuModel,
         GroupBy::Month => UsageGrouping::Month,
+        GroupBy::Day => UsageGrouping::Day,
     };
     let at = |seconds| Timestamp { seconds, nanos: 0 };
     let request = ReportUsageRequest {

@@ -147,7 +147,7 @@ impl Layout {
 
     /// Logs and pids; and lets the user that tasks run as pass through to the agents' directories, whose keys stay closed.
     fn make_own_directories(&self) -> Result<(), Error> {
-        for name in ["logs", "pids"] {
+        for name in ["logs", "pids", "nodes"] {
             let path = self.data.join(name);
             fs::create_dir_all(&path).map_err(|error| {
                 Error::failure(format!("cannot create {}: {error}", path.display()))

@@ -5,12 +5,14 @@
 
 use std::collections::BTreeSet;
 
+use prost_types::Timestamp;
 use trainyard_proto::store::v1::{Command, command::Kind};
 use trainyard_proto::v1::watch_event::Resource;
 use trainyard_proto::v1::{
-    AllocationState, BatchAiError, Cluster, ExecutionState, Job, Node, NodeState, PowerState,
-    ProvisioningState,
+    AllocationState, BatchAiError, Cluster, ExecutionState, Job, Node, NodeReservation, NodeState,
+    PowerState, ProvisioningState,
 };
+use trainyard_shared::health;
 use trainyard_shared::job::accessors::{CANCELLED, is_cancelled};
 use trainyard_shared::text::plural;
 
@@ -50,6 +52,7 @@ impl State {
         index: u64,
         changes: &BTreeSet<Change>,
         made: Option<&str>,
+        now: &Timestamp,
     ) -> Vec<Event> {
         let mut events: Vec<Event> = changes
             .iter()
@@ -59,7 +62,9 @@ impl State {
                 | Change::FileServer(name)
                 | Change::Experiment(name)
                 | Change::Job(name)
-                | Change::Node(name) => Some(self.event(index, name, made == Some(name.as_str()))),
+                | Change::Node(name) => {
+                    Some(self.event(index, name, made == Some(name.as_str()), now))
+                }
                 Change::Desired(_) | Change::Certificates | Change::Placement => None,
                 Change::Notifications | Change::TimeLimitWarnings => None,
             })
@@ -68,7 +73,7 @@ impl State {
         events
     }
 
-    fn event(&self, index: u64, name: &str, made: bool) -> Event {
+    fn event(&self, index: u64, name: &str, made: bool, now: &Timestamp) -> Event {
         // Submits are many: a job that was just made is not copied to say that it is queued.
         let (kind, summary) = if let Some(job) = self.jobs.model(name) {
             (kind(job.sequence == index), of_job(job))
@@ -76,7 +81,7 @@ impl State {
             match self.resource(name) {
                 None => (EventKind::Deleted, "deleted".to_owned()),
                 Some(Resource::Job(job)) => (kind(job.sequence == index), of_job(&job)),
-                Some(resource) => (kind(made), of_resource(&resource)),
+                Some(resource) => (kind(made), of_resource(&resource, now)),
             }
         };
         Event {
@@ -111,7 +116,7 @@ fn kind_of(name: &str) -> Option<&str> {
     name.rsplit('/').nth(1)
 }
 
-fn of_resource(resource: &Resource) -> String {
+fn of_resource(resource: &Resource, now: &Timestamp) -> String {
     match resource {
         Resource::Workspace(workspace) => of_provisioning(workspace.provisioning_state(), &[]),
         Resource::Experiment(experiment) => of_provisioning(experiment.provisioning_state(), &[]),
@@ -119,7 +124,7 @@ fn of_resource(resource: &Resource) -> String {
             of_provisioning(server.provisioning_state(), &server.errors)
         }
         Resource::Cluster(cluster) => of_cluster(cluster),
-        Resource::Node(node) => of_node(node),
+        Resource::Node(node) => of_node(node, now),
         Resource::Job(job) => of_job(job),
     }
 }
@@ -150,12 +155,14 @@ fn of_cluster(cluster: &Cluster) -> String {
     }
 }
 
-fn of_node(node: &Node) -> String {
+fn of_node(node: &Node, now: &Timestamp) -> String {
+    let drain = health::drain(node, now);
     let state = match (node.power_state(), node.state()) {
         (PowerState::Waking, _) => "powering on",
         (PowerState::Stopping, _) => "powering off",
         (PowerState::Off, _) => "powered off",
         (_, NodeState::Unspecified) => "unknown",
+        (_, NodeState::Ready) if drain.is_some() => "drained",
         (_, NodeState::Ready) => "ready",
         (_, NodeState::Cleaning) => "cleaning up",
         (_, NodeState::Lost) => "lost",
@@ -167,9 +174,30 @@ fn of_node(node: &Node) -> String {
         cluster if node.leaving => format!(", leaving {cluster}"),
         cluster => format!(" in {cluster}"),
     };
-    match node.state_reason.as_str() {
-        "" => format!("{state}{place}"),
-        reason => format!("{state}{place}: {reason}"),
+    let mut text = format!("{state}{place}");
+    if drain.is_some() && state != "drained" {
+        text.push_str(", drained");
+    }
+    if !node.gpu_drains.is_empty() {
+        let gpus = plural::count(node.gpu_drains.len() as u64, "GPU");
+        text.push_str(&format!(", {gpus} drained"));
+    }
+    let is_other = |it: &&NodeReservation| {
+        Some(*it) != drain && it.end_time.is_none_or(|end| end.seconds > now.seconds)
+    };
+    match node.reservations.iter().find(is_other) {
+        Some(next) if next.workspace.is_empty() => text.push_str(", maintenance scheduled"),
+        Some(next) => text.push_str(&format!(", has a reservation for {}", next.workspace)),
+        None => {}
+    }
+    let mut reasons = vec![
+        drain.map_or("", |it| &it.reason),
+        node.state_reason.as_str(),
+    ];
+    reasons.retain(|reason| !reason.is_empty());
+    match reasons.is_empty() {
+        true => text,
+        false => format!("{text}: {}", reasons.join("; ")),
     }
 }
 

@@ -21,6 +21,8 @@ use crate::state::ledger::{Ledger, Moment, Record, Sum, hours, nanoseconds, time
 /// Most rows of a report, the one for the rest included.
 const MAX_ROWS: usize = 10_000;
 
+const DAY_S: i64 = 86_400;
+
 /// The name of an unknown user or GPU model.
 const UNKNOWN: &str = "-";
 
@@ -32,11 +34,12 @@ pub struct Accounts {
     now: Moment,
 }
 
-/// Identifies a row: a name, or the start of a month.
+/// Identifies a row: a name, or the start of a month or a day.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Group<'a> {
     Name(&'a str),
     Month(i64),
+    Day(i64),
 }
 
 /// The totals of a row. The unmeasured time is computed last, as the remainder.
@@ -122,7 +125,7 @@ impl Accounts {
     }
 }
 
-/// Adds a record to its rows: to several if it spans months, or has GPUs of several models.
+/// Adds a record to its rows: to several if it spans months or days, or has GPUs of several models.
 fn add<'a>(
     rows: &mut BTreeMap<Group<'a>, Totals>,
     record: &'a Record,
@@ -144,11 +147,11 @@ fn add<'a>(
             }
             return;
         }
-        (UsageGrouping::Month, _) => {
+        (UsageGrouping::Month | UsageGrouping::Day, _) => {
             let mut start = from.max(record.start);
-            while let Some(month) = time::month_of(start.0) {
-                let end = to.min((month.end, 0));
-                let row = rows.entry(Group::Month(month.start)).or_default();
+            while let Some((group, end)) = period_of(by, start.0) {
+                let end = to.min((end, 0));
+                let row = rows.entry(group).or_default();
                 row.add(record, record.gpus, start, end);
                 if end >= to.min(record.end) {
                     break;
@@ -160,6 +163,15 @@ fn add<'a>(
     };
     let row = rows.entry(Group::Name(name)).or_default();
     row.add(record, record.gpus, from, to);
+}
+
+/// The month or the day that contains this second, and its end.
+fn period_of<'a>(by: UsageGrouping, seconds: i64) -> Option<(Group<'a>, i64)> {
+    if by == UsageGrouping::Month {
+        return time::month_of(seconds).map(|month| (Group::Month(month.start), month.end));
+    }
+    let start = seconds - seconds.rem_euclid(DAY_S);
+    Some((Group::Day(start), start.checked_add(DAY_S)?))
 }
 
 impl Totals {
@@ -182,13 +194,13 @@ impl Totals {
     }
 }
 
-/// Months in order, other rows greatest first. Rows beyond the limit become one row without a name.
+/// Months and days in order, other rows greatest first. Rows beyond the limit become one row without a name.
 fn sorted(rows: BTreeMap<Group<'_>, Totals>) -> Vec<UsageRow> {
     let mut rows: Vec<(Group<'_>, Totals)> = rows.into_iter().collect();
     // Stable: by name among equals.
     rows.sort_by_key(|(group, Totals { sum, .. })| match group {
         Group::Name(_) => std::cmp::Reverse((sum.gpu_ns, sum.milli_node_ns)),
-        Group::Month(_) => std::cmp::Reverse((0, 0)),
+        Group::Month(_) | Group::Day(_) => std::cmp::Reverse((0, 0)),
     });
     if rows.len() > MAX_ROWS {
         let mut rest = Totals::default();
@@ -200,16 +212,18 @@ fn sorted(rows: BTreeMap<Group<'_>, Totals>) -> Vec<UsageRow> {
         }
         rows.push((Group::Name(""), rest));
     }
+    let date = |start: i64, length: usize| -> String {
+        let text = time::format(&timestamp((start, 0)));
+        text.chars().take(length).collect()
+    };
     let row = |(group, Totals { sum, mut goodput }): (Group<'_>, Totals)| {
         let known: f64 = goodput::parts(&goodput)[..5].iter().sum();
         goodput.unmeasured_gpu_hours = (hours(sum.gpu_ns) - known).max(0.0);
         UsageRow {
             name: match group {
                 Group::Name(name) => name.to_owned(),
-                Group::Month(start) => time::format(&timestamp((start, 0)))
-                    .chars()
-                    .take("2026-11".len())
-                    .collect(),
+                Group::Month(start) => date(start, "2026-11".len()),
+                Group::Day(start) => date(start, "2026-11-05".len()),
             },
             gpu_hours: hours(sum.gpu_ns),
             node_hours: hours(sum.milli_node_ns) / 1000.0,

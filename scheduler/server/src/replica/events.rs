@@ -80,6 +80,17 @@ struct RingBuffer {
     applied: u64,
 }
 
+/// The events that the ring had at one moment. It keeps them in memory, so it must not be held while waiting for a client.
+#[derive(Debug)]
+pub struct Stored(Vec<Arc<Batch>>);
+
+impl Stored {
+    /// Oldest first.
+    pub fn iter(&self) -> impl Iterator<Item = &Event> {
+        self.0.iter().flat_map(|batch| &batch.events)
+    }
+}
+
 /// Where a reader is in the ring. A number, so that it holds nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Position {
@@ -156,6 +167,11 @@ impl Ring {
         if some {
             self.wake();
         }
+    }
+
+    /// All events that are still stored.
+    pub fn stored(&self) -> Stored {
+        Stored(self.lock().batches.iter().cloned().collect())
     }
 
     /// The state was replaced by the one at this revision: whoever reads has missed something.

@@ -194,6 +194,10 @@ impl Members {
                         .map(|seconds| Timestamp { seconds, nanos: 0 }),
                     false => None,
                 },
+                dashboard_url: match own {
+                    true => self.0.dashboard_url.get().cloned().unwrap_or_default(),
+                    false => String::new(),
+                },
                 // Hashes of commands with passwords in them are not for users.
                 settings: (own && auth::caller().is_none())
                     .then(|| site_settings::describe(&self.0)),
@@ -285,6 +289,7 @@ impl Members {
             member.free_disk_bytes = answer.member.free_disk_bytes;
             member.certificate_expire_time = answer.member.certificate_expire_time;
             member.last_backup_time = answer.member.last_backup_time;
+            member.dashboard_url = answer.member.dashboard_url;
             member.warnings = answer.member.warnings;
             member.warnings.extend(clocks.remove(&member.id));
             member.warnings.extend(difference);

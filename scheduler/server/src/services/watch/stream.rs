@@ -71,24 +71,29 @@ fn check_prefixes(prefixes: &[String]) -> Result<(), Status> {
         ));
     }
     for (i, prefix) in prefixes.iter().enumerate() {
-        let field = format!("prefixes[{i}]");
-        if prefix.len() > MAX_PREFIX {
-            return Err(status::invalid_field(
-                &field,
-                format!("is longer than {MAX_PREFIX} bytes"),
-            ));
-        }
-        let possible = ROOTS
-            .iter()
-            .any(|root| prefix.starts_with(root) || root.starts_with(prefix.as_str()));
-        if !possible {
-            return Err(status::invalid_field(
-                &field,
-                format!(
-                    "no resource name starts with {prefix:?}; use a prefix such as workspaces/W/, workspaces/W/experiments/E/jobs/ or nodes/"
-                ),
-            ));
-        }
+        check_prefix(&format!("prefixes[{i}]"), prefix)?;
+    }
+    Ok(())
+}
+
+/// Refuses a prefix that no resource name can have.
+pub(in crate::services) fn check_prefix(field: &str, prefix: &str) -> Result<(), Status> {
+    if prefix.len() > MAX_PREFIX {
+        return Err(status::invalid_field(
+            field,
+            format!("is longer than {MAX_PREFIX} bytes"),
+        ));
+    }
+    let possible = ROOTS
+        .iter()
+        .any(|root| prefix.starts_with(root) || root.starts_with(prefix));
+    if !possible {
+        return Err(status::invalid_field(
+            field,
+            format!(
+                "no resource name starts with {prefix:?}; use a prefix such as workspaces/W/, workspaces/W/experiments/E/jobs/ or nodes/"
+            ),
+        ));
     }
     Ok(())
 }

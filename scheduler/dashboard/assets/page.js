@@ -21,6 +21,7 @@ const replace = (text) => {
   const fresh = new DOMParser().parseFromString(text, "text/html");
   localise(fresh);
   document.dispatchEvent(new CustomEvent("fresh", { detail: fresh }));
+  showSchedulers(fresh.getElementById("schedulers")?.innerHTML);
   for (const part of document.querySelectorAll("[data-part]")) {
     const other = fresh.getElementById(part.id);
     if (!other) continue;
@@ -32,13 +33,56 @@ const replace = (text) => {
     part.innerHTML = other.innerHTML;
     if (place >= 0) [...part.querySelectorAll("a, button")][place]?.focus({ preventScroll: true });
   }
+  document.dispatchEvent(new CustomEvent("replaced"));
 };
 
-// What went wrong, if anything; then the page tries again by itself.
-const say = (text) => {
-  lost.textContent = text && `${text} This page may be out of date. Retrying automatically.`;
+// Replaces the banner about missing schedulers, and returns whether it has changed.
+const showSchedulers = (markup) => {
+  const banner = document.getElementById("schedulers");
+  const before = banner.textContent;
+  const fresh = document.createElement("div");
+  fresh.innerHTML = markup ?? banner.innerHTML;
+  if (fresh.innerHTML !== banner.innerHTML) banner.innerHTML = fresh.innerHTML;
+  return banner.textContent !== before;
+};
+
+// Says that the page is out of date, or with an empty text that it is not. Without a connection, offers the same page on the other schedulers.
+let said = "";
+const say = (text, isDisconnected = false) => {
+  if (text === said) return;
+  said = text;
+  document.body.classList.toggle("disconnected", isDisconnected);
   lost.hidden = !text;
-  if (text) setTimeout(refresh, 3000);
+  lost.textContent = text && `${text} This page may be out of date. Retrying automatically.`;
+  const others = isDisconnected ? [...document.querySelectorAll("#others a")] : [];
+  if (others.length) lost.append(" Open it on:");
+  for (const other of others) {
+    const link = other.cloneNode(true);
+    link.href = other.origin + location.pathname + location.search;
+    lost.append(" ", link);
+  }
+};
+
+// Asks this scheduler which schedulers respond. Scripts call this when one of their streams breaks.
+let checking = false;
+let signedOut = false;
+const checkConnection = async () => {
+  if (checking || leaving || signedOut || !lost) return;
+  checking = true;
+  try {
+    const answer = await fetch("/ui/schedulers", { headers: { "X-Part": "1" }, signal: AbortSignal.timeout(5000) });
+    signedOut = answer.status === 401;
+    // A proxy responds like this for a scheduler that is down.
+    if (answer.status === 502 || answer.status === 504) throw new Error(answer.statusText);
+    const changed = answer.ok && showSchedulers(await answer.text());
+    const reconnected = document.body.classList.contains("disconnected");
+    if (reconnected) say("");
+    if (main.dataset.live && (changed || said || reconnected)) refresh();
+  } catch {
+    if (!leaving) say("No connection to this scheduler.", true);
+  } finally {
+    checking = false;
+  }
 };
 
 let fetching = false;
@@ -61,9 +105,11 @@ const refresh = async () => {
       return;
     }
     if (answer.ok) replace(await answer.text());
-    say(answer.ok || answer.status < 500 ? "" : "The schedulers are not responding.");
+    if (answer.status === 404) say("This resource no longer exists.");
+    else if (answer.status === 502 || answer.status === 504) checkConnection();
+    else say(answer.ok || answer.status === 400 ? "" : "The schedulers could not update this page.");
   } catch {
-    say("No connection to this scheduler.");
+    checkConnection();
   } finally {
     fetching = false;
     if (again) {
@@ -92,6 +138,14 @@ const whileSeen = (open) => {
   look();
 };
 
+// A host that has lost power closes no stream, and the loss of another scheduler is no event.
+if (lost) {
+  whileSeen(() => {
+    const timer = setInterval(checkConnection, 3000);
+    return () => clearInterval(timer);
+  });
+}
+
 if (main.dataset.live) {
   whileSeen(() => {
     const source = new EventSource(main.dataset.live);
@@ -106,6 +160,7 @@ if (main.dataset.live) {
     // Ages grow, and a stream may be refused.
     const tick = setInterval(() => Date.now() - drawn > 25000 && refresh(), 5000);
     source.addEventListener("error", () => {
+      checkConnection();
       if (source.readyState === EventSource.CLOSED) refresh();
     });
     return () => {
@@ -145,35 +200,18 @@ document.addEventListener("submit", (event) => {
   leaving = event.target.matches(".out");
 });
 
-// A job file from the disk goes into the text, where it can be mended.
-const file = document.getElementById("file");
-const text = document.getElementById("text");
-if (file && text) {
-  file.addEventListener("change", async () => {
-    const chosen = file.files[0];
-    if (!chosen) return;
-    const most = Number(file.dataset.most);
-    const large = chosen.size > most;
-    file.setCustomValidity(large ? `${chosen.name} has ${chosen.size} bytes; a job file may have ${most}.` : "");
-    file.reportValidity();
-    if (large) return;
-    text.value = await chosen.text();
-    const name = document.querySelector("input[name=name]");
-    if (!name.value) name.value = chosen.name.replace(/\.[^.]*$/, "").replace(/[^A-Za-z0-9_-]+/g, "-").slice(0, 64);
-  });
-  document.addEventListener("click", (event) => {
-    const line = Number(event.target.dataset?.line);
-    if (!line) return;
-    event.preventDefault();
-    const lines = text.value.split("\n");
-    const from = lines.slice(0, line - 1).join("\n").length + (line > 1 ? 1 : 0);
-    text.focus();
-    text.setSelectionRange(from, from + lines[line - 1].length);
-    text.scrollTop = ((line - 4) * text.scrollHeight) / Math.max(lines.length, 1);
-  });
-}
+// The key `/` moves to the page's search field.
+document.addEventListener("keydown", (event) => {
+  if (event.key !== "/" || event.ctrlKey || event.metaKey || event.altKey || event.target.matches("input, select, textarea")) return;
+  const field = document.querySelector("form[role=search] input:not([type=hidden])");
+  if (!field) return;
+  event.preventDefault();
+  field.focus();
+  field.select();
+});
 
-// On a narrow screen the list of pages is longer than the screen.
-document.querySelector("nav [aria-current=page]")?.scrollIntoView({ block: "nearest", inline: "center" });
+// On a narrow screen the list of pages is wider than the screen. Only that list may scroll, not the page.
+const currentPage = document.querySelector(".top nav [aria-current=page]");
+if (currentPage) currentPage.parentElement.scrollLeft = currentPage.offsetLeft - (innerWidth - currentPage.offsetWidth) / 2;
 
 localise(document);

@@ -10,10 +10,11 @@ use http::{HeaderValue, Method, StatusCode};
 use maud::{Markup, html};
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
-use trainyard_http::Site;
+use trainyard_http::{Scheduler, Site};
 
 use crate::auth::visitor::{self, Visitor};
 use crate::view::layout::{self, Page};
+use crate::view::schedulers;
 use crate::view::text::sentence;
 
 /// Seconds after which a page is loaded again while the schedulers do not answer.
@@ -73,11 +74,15 @@ impl Failure {
         }
     }
 
-    fn body(&self) -> Markup {
+    fn body(&self, known: &[Scheduler]) -> Markup {
         html! {
             div.failure {
                 h1 { (self.title()) }
                 p role="alert" { (sentence(&self.text)) }
+                @if self.reloads { p.quiet { "This page is loaded again every " (RELOAD_S) " seconds." } }
+                @if self.is_temporary() && !known.is_empty() {
+                    section.card { h2 { "What this scheduler knows" } (schedulers::table(known)) }
+                }
                 @if self.status == StatusCode::UNAUTHORIZED { p { a.button href="/ui/sign-in" { "Sign in" } } }
                 @else if self.leads_back { p { a.button href="/ui" { "Go to the overview" } } }
             }
@@ -133,7 +138,8 @@ pub(crate) async fn draw(State(site): State<Site>, request: Request, next: Next)
         section: "",
         watches: &[],
     };
-    failure.answer(page.draw(&visitor, &failure.body()))
+    let body = failure.body(visitor.schedulers());
+    failure.answer(page.draw(&visitor, &body))
 }
 
 /// The schedulers' refusal in their own words.
@@ -174,7 +180,7 @@ impl From<Status> for Failure {
 
 impl IntoResponse for Failure {
     fn into_response(self) -> Response {
-        let mut response = self.answer(layout::bare(self.title(), &self.body()));
+        let mut response = self.answer(layout::bare(self.title(), &self.body(&[])));
         response.extensions_mut().insert(self);
         response
     }

@@ -6,6 +6,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::extract::Query;
+use axum::response::Html;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -49,6 +50,11 @@ pub(crate) async fn stream(visitor: Visitor, Query(query): Query<Vec<(String, St
         }
     });
     events(receiver)
+}
+
+/// The banner about missing schedulers, which every open page polls. It needs no leader.
+pub(crate) async fn schedulers(visitor: Visitor) -> Html<String> {
+    Html(crate::view::schedulers::banner(&visitor).into_string())
 }
 
 async fn tell(

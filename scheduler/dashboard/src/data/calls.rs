@@ -1,19 +1,25 @@
 //! gRPC requests that several pages send as the signed-in user.
 
+use std::collections::BTreeMap;
+
+use prost_types::Timestamp;
 use tonic::{Code, Status};
 use trainyard_http::Calls;
 use trainyard_proto::v1::cluster_service_client::ClusterServiceClient;
 use trainyard_proto::v1::job_service_client::JobServiceClient;
 use trainyard_proto::v1::member_service_client::MemberServiceClient;
 use trainyard_proto::v1::node_service_client::NodeServiceClient;
+use trainyard_proto::v1::summary_service_client::SummaryServiceClient;
 use trainyard_proto::v1::usage_service_client::UsageServiceClient;
 use trainyard_proto::v1::workspace_service_client::WorkspaceServiceClient;
 use trainyard_proto::v1::{
-    Cluster, Job, ListClustersRequest, ListJobsRequest, ListJobsResponse, ListMembersRequest,
+    self, Cluster, ListClustersRequest, ListJobsRequest, ListJobsResponse, ListMembersRequest,
     ListMembersResponse, ListNodesRequest, ListUsagesRequest, ListWorkspacesRequest, Node, Usage,
     Workspace,
 };
 
+/// Metadata with which a request accepts a response that may be stale.
+pub(crate) const CONSISTENCY: &str = "trainyard-consistency";
 /// Most that the schedulers put on a page.
 pub(crate) const MOST: u32 = 1_000;
 /// Pages after which a list of everything ends.
@@ -95,28 +101,47 @@ pub(crate) async fn jobs(
     Ok(client.list_jobs(request).await?.into_inner())
 }
 
-/// Jobs that hold nodes: four thousand at most.
-pub(crate) async fn running(calls: &Calls) -> Result<Vec<Job>, Status> {
-    let mut found = Vec::new();
-    for state in ["running", "terminating"] {
-        let mut page_token = String::new();
-        for _ in 0..4 {
-            let request = ListJobsRequest {
-                parent: ANYWHERE.to_owned(),
-                page_size: MOST,
-                page_token,
-                filter: format!("state = {state}"),
-                ..ListJobsRequest::default()
-            };
-            let page = jobs(calls, request).await?;
-            found.extend(page.jobs);
-            page_token = page.next_page_token;
-            if page_token.is_empty() {
-                break;
-            }
-        }
-    }
-    Ok(found)
+/// The length of each queue that is not empty, by cluster.
+pub(crate) async fn queue_lengths(calls: &Calls) -> Result<BTreeMap<String, u64>, Status> {
+    let mut client = SummaryServiceClient::new(calls.clone());
+    let request = v1::ListQueueLengthsRequest {};
+    Ok(client
+        .list_queue_lengths(request)
+        .await?
+        .into_inner()
+        .lengths)
+}
+
+/// The jobs that finished since `start`, in a workspace or in all that the visitor can read (empty).
+pub(crate) async fn finished(
+    calls: &Calls,
+    parent: &str,
+    start: Timestamp,
+) -> Result<v1::ListFinishedJobsResponse, Status> {
+    let request = v1::ListFinishedJobsRequest {
+        parent: parent.to_owned(),
+        start_time: Some(start),
+    };
+    let mut client = SummaryServiceClient::new(calls.clone());
+    Ok(client.list_finished_jobs(request).await?.into_inner())
+}
+
+/// The latest events, from this scheduler's own copy, so that they can be read without a leader.
+pub(crate) async fn events(
+    calls: &Calls,
+    prefix: &str,
+    limit: u32,
+) -> Result<Vec<v1::RecentEvent>, Status> {
+    let prefix = prefix.to_owned();
+    let mut request = tonic::Request::new(v1::ListRecentEventsRequest { prefix, limit });
+    let stale = tonic::metadata::MetadataValue::from_static("stale");
+    request.metadata_mut().insert(CONSISTENCY, stale);
+    let mut client = SummaryServiceClient::new(calls.clone());
+    Ok(client
+        .list_recent_events(request)
+        .await?
+        .into_inner()
+        .events)
 }
 
 /// What is used and allowed: of a workspace, of each (`workspaces/-`), or in total (empty).

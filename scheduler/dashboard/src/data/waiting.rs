@@ -64,6 +64,17 @@ pub(crate) fn label(blocker: Option<&Blocker>) -> &'static str {
         None => "About to start",
         Some(Why::LargerThanCluster(_)) => "Larger than its cluster",
         Some(Why::LargerThanNode(_)) => "Larger than any node",
+        // Running jobs cannot free enough nodes.
+        Some(Why::NotEnoughNodes(it))
+            if it.free + it.busy + it.avoided + it.preparing < it.wanted
+                && it.reserved + it.unusable > 0 =>
+        {
+            if it.reserved > 0 {
+                "Nodes are reserved or drained"
+            } else {
+                "Nodes are unusable"
+            }
+        }
         Some(Why::NotEnoughNodes(it)) if it.avoided > 0 => "Free nodes are excluded",
         Some(Why::NotEnoughNodes(it)) if it.too_few_cpus > 0 => "Too few free CPUs",
         Some(Why::NotEnoughNodes(it)) if it.too_little_memory > 0 => "Too little free memory",
@@ -201,6 +212,24 @@ fn summed(jobs: &[Job]) -> Waits {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_drain_is_the_reason_only_if_the_busy_nodes_would_not_suffice() {
+        for (wanted, expected) in [(3, "Nodes are busy"), (4, "Nodes are reserved or drained")] {
+            let nodes = trainyard_proto::v1::NotEnoughNodes {
+                wanted,
+                busy: 3,
+                reserved: 1,
+                drained: 1,
+                ..Default::default()
+            };
+            let blocker = Blocker {
+                reason: Some(Why::NotEnoughNodes(nodes)),
+                ..Blocker::default()
+            };
+            assert_eq!(label(Some(&blocker)), expected);
+        }
+    }
 
     #[test]
     fn waits_are_summed_up_by_their_order() {

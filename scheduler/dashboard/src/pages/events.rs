@@ -1,24 +1,24 @@
-//! The Events page: the recent events that the schedulers still have, newest first.
+//! The Events page: the latest changes that this scheduler still has, newest first, with the user who requested each.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use axum::extract::Query;
 use axum::response::Response;
-use maud::html;
-use tonic::{Code, Status};
-use trainyard_http::Calls;
-use trainyard_proto::v1::watch_service_client::WatchServiceClient;
-use trainyard_proto::v1::{WatchEvent, WatchEventType, WatchRequest};
+use maud::{Markup, html};
+use prost_types::Timestamp;
+use tonic::Code;
+use trainyard_proto::v1::{RecentEvent, WatchEvent, WatchEventType};
 
 use crate::auth::visitor::Visitor;
+use crate::data::calls;
 use crate::failure::Failure;
 use crate::view::layout::Page;
-use crate::view::text::{ago, link, now};
+use crate::view::text::{address, ago, cut, ids, link, now, number, with_links};
 
 /// Events on the page.
-const SHOWN: usize = 200;
-/// How far back the events are read, in entries of the log.
-const BACK: u64 = 2_000;
+const SHOWN: u32 = 200;
+/// Characters of a summary in a card.
+const BRIEF: usize = 140;
 
 /// Draws them.
 pub(crate) async fn page(
@@ -26,29 +26,41 @@ pub(crate) async fn page(
     Query(query): Query<BTreeMap<String, String>>,
 ) -> Result<Response, Failure> {
     let prefix = query.get("prefix").map_or("", |prefix| prefix.trim());
-    let events = read(&visitor.calls(), prefix).await?;
+    let (events, mistake) = match calls::events(&visitor.calls(), prefix, SHOWN).await {
+        Err(status) if status.code() == Code::InvalidArgument => (Vec::new(), true),
+        events => (events?, false),
+    };
     let now = now();
     let body = html! {
-        h1 { "Events" }
-        form.filter method="get" action="/ui/events" role="search" {
-            label { "Name prefix" input name="prefix" value=(prefix) placeholder="workspaces/demo/" autocomplete="off" spellcheck="false"; }
-            button type="submit" { "Filter" }
+        div.title {
+            h1 { "Events" }
+            span.space {}
+            form.inline method="get" action="/ui/events" role="search" {
+                input name="prefix" value=(prefix) placeholder="workspaces/demo/" aria-label="Name prefix" autocomplete="off" spellcheck="false"
+                    aria-invalid=[mistake.then_some("true")] aria-describedby=[mistake.then_some("mistake")];
+                button type="submit" { "Filter" }
+            }
         }
+        @if mistake { p.field-error #mistake role="alert" { "No resource name starts with this text. Use a prefix such as workspaces/NAME/ or nodes/NAME." } }
+        p.tabs { @for (value, label) in [("", "All"), ("workspaces/", "Jobs and workspaces"), ("nodes/", "Nodes")] {
+            a href=(address("/ui/events", &[("prefix", value)])) aria-current=[(value == prefix).then_some("true")] { (label) }
+        } }
         section #list data-part {
             @if events.is_empty() { p.empty { "There are no recent events." } }
             @else {
                 table.list {
-                    thead { tr { th { "Time" } th { "Resource" } th { "Status" } } }
-                    tbody { @for event in events.iter().rev() { tr {
-                        td.nowrap { (ago(event.time.as_ref(), &now)) }
-                        td.name { (link(&event.name)) }
-                        td { (event.summary) }
+                    thead { tr { th { "Time" } th.subject { "Resource" } th { "Event" } th.wide { "By" } } }
+                    tbody { @for (event, similar) in unpacked(&events) { tr {
+                        td.nowrap.quiet { (ago(event.time.as_ref(), &now)) }
+                        td.name { (resource(event, similar)) }
+                        td.name { (summary(event, usize::MAX)) @if !event.user.is_empty() { span.narrow.place { "by " (event.user) } } }
+                        td.wide { (event.user) }
                     } } }
                 }
             }
         }
     };
-    let watched = if prefix.is_empty() {
+    let watched = if prefix.is_empty() || mistake {
         &["workspaces/", "nodes/"][..]
     } else {
         &[prefix][..]
@@ -61,43 +73,35 @@ pub(crate) async fn page(
     Ok(page.draw(&visitor, &body))
 }
 
-/// The last events. Only so many are in memory at a time.
-async fn read(calls: &Calls, prefix: &str) -> Result<VecDeque<WatchEvent>, Status> {
-    let mut client = WatchServiceClient::new(calls.clone());
-    let prefixes: Vec<String> = (!prefix.is_empty())
-        .then(|| prefix.to_owned())
-        .into_iter()
-        .collect();
-    let request = |start_revision| WatchRequest {
-        prefixes: prefixes.clone(),
-        start_revision,
-        until_now: true,
-    };
-    // A first sign of progress says how far the log is.
-    let mut now = client.watch(request(0)).await?.into_inner();
-    let revision = now.message().await?.map_or(0, |event| event.revision);
-    let recent = client
-        .watch(request(revision.saturating_sub(BACK).max(1)))
-        .await;
-    let mut events = match recent {
-        // Fewer are kept.
-        Err(status) if status.code() == Code::OutOfRange => client.watch(request(1)).await?,
-        recent => recent?,
+/// A few events, for a card.
+pub(crate) fn brief(events: &[RecentEvent], now: &Timestamp) -> Markup {
+    html! {
+        @if events.is_empty() { p.quiet { "There are no recent events." } }
+        table.plain { tbody { @for (event, similar) in unpacked(events) { tr {
+            td.name {
+                (resource(event, similar)) " " (summary(event, BRIEF))
+                @if !event.user.is_empty() { span.quiet { ", by " (event.user) } }
+            }
+            td.number.quiet { (ago(event.time.as_ref(), now)) }
+        } } } }
     }
-    .into_inner();
-    let mut last = VecDeque::new();
-    while let Some(event) = events.message().await? {
-        if event.r#type() == WatchEventType::Progress {
-            continue;
-        }
-        if last.len() == SHOWN {
-            last.pop_front();
-        }
-        // The resource itself may be large.
-        last.push_back(WatchEvent {
-            resource: None,
-            ..event
-        });
+}
+
+fn unpacked(events: &[RecentEvent]) -> impl Iterator<Item = (&WatchEvent, u32)> {
+    let events = events.iter();
+    events.filter_map(|it| Some((it.event.as_ref()?, it.similar_count)))
+}
+
+fn resource(event: &WatchEvent, similar: u32) -> Markup {
+    html! {
+        @if event.r#type() == WatchEventType::Deleted { (ids(&event.name)) } @else { (link(&event.name)) }
+        @if similar > 0 { " " span.tag { "and " (number(similar.into())) " more" } }
     }
-    Ok(last)
+}
+
+fn summary(event: &WatchEvent, most: usize) -> Markup {
+    html! {
+        @if event.r#type() == WatchEventType::Created { "created, " }
+        (with_links(&cut(&event.summary, most)))
+    }
 }

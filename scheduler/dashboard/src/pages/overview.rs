@@ -1,73 +1,116 @@
-//! The Overview page: GPU allocation, queued jobs with their reasons and wait times, and problems that need attention.
+//! The Overview page: who holds the GPUs and whether they work, what needs attention, the history, and what happened recently.
+
+use std::collections::BTreeMap;
 
 use axum::Extension;
+use axum::extract::Query;
 use axum::response::Response;
 use maud::{Markup, html};
 use prost_types::Timestamp;
 use tonic::Status;
-use trainyard_proto::v1::{Node, Usage};
+use trainyard_proto::v1::{FinishedJob, ListFinishedJobsResponse, Node, Usage};
 use trainyard_shared::health::{self, Finding, Severity};
 
 use crate::auth::visitor::Visitor;
 use crate::data::calls;
+use crate::data::holdings::{self, Holding, Totals};
 use crate::data::waiting::{self, ReasonCache, Reasons, Waits};
-use crate::pages::job_list;
+use crate::failure::Failure;
+use crate::pages::{clusters, events, gpus, job_list};
+use crate::view::history::Period;
 use crate::view::layout::Page;
 use crate::view::node_state::Gpus;
-use crate::view::text::{amount, count, length, link_below, now, number};
-use crate::view::widgets::{bar, refused};
-use crate::view::{findings, text};
+use crate::view::text::{
+    above, ago, amount, compare_address, count, cut, jobs_of, last, length, link_below, now, number,
+};
+use crate::view::widgets::{bar, card, linked_card};
+use crate::view::{findings, quotas, schedulers, text};
 
 /// Most findings that are listed.
 const MAX_FINDINGS: usize = 8;
+/// Rows of the jobs that hold GPUs.
+const HOLDERS: usize = 8;
+/// Rows of events. For the whole site, those of jobs would hide all others.
+const EVENTS: u32 = 6;
+/// Characters of a failure's message.
+const CAUSE: usize = 140;
+/// Idle time after which a job needs attention. A job that is loading its data is idle for a short time.
+const LONG_IDLE_S: u64 = 300;
 
 /// Draws it.
-pub(crate) async fn page(visitor: Visitor, Extension(labels): Extension<ReasonCache>) -> Response {
+pub(crate) async fn page(
+    visitor: Visitor,
+    Extension(labels): Extension<ReasonCache>,
+    Query(query): Query<BTreeMap<String, String>>,
+) -> Result<Response, Failure> {
     let calls = visitor.calls();
+    let (period, now) = (Period::of(&query), now());
     let reads_site = visitor.rights().read_site();
     let members = async {
         match reads_site {
-            true => calls::members(&calls)
-                .await
-                .map(|found| Some(found.members)),
+            true => calls::members(&calls).await.map(|it| Some(it.members)),
             false => Ok(None),
         }
     };
-    let (members, nodes, clusters, usages, reasons, waits, own, failed) = tokio::join!(
-        members,
-        calls::nodes(&calls, ""),
-        calls::clusters(&calls),
-        calls::usages(&calls, if reads_site { "" } else { "workspaces/-" }),
-        waiting::reasons(&calls, &labels),
-        waiting::waits(&calls),
-        job_list::latest(&calls, "user", visitor.name()),
-        job_list::latest(&calls, "state", "failed"),
-    );
-    let now = now();
-    // Without a leader there are no nodes to list, and the schedulers' findings say why.
+    let state = async {
+        tokio::join!(
+            members,
+            calls::nodes(&calls, ""),
+            calls::clusters(&calls),
+            calls::queue_lengths(&calls),
+            calls::usages(&calls, if reads_site { "" } else { "workspaces/-" }),
+            holdings::list(&calls, ""),
+        )
+    };
+    let activity = async {
+        tokio::join!(
+            waiting::reasons(&calls, &labels),
+            waiting::waits(&calls),
+            job_list::latest(&calls, "user", visitor.name()),
+            calls::finished(&calls, "", period.start(&now)),
+            calls::events(&calls, if reads_site { "nodes/" } else { "" }, EVENTS),
+            period.history(&calls, "", &now),
+        )
+    };
+    let (state, activity) = tokio::join!(Box::pin(state), Box::pin(activity));
+    let (members, nodes, clusters, queues, usages, held) = state;
+    let (reasons, waits, own, finished, node_events, history) = activity;
+    if let Err(status) = &nodes
+        && schedulers::is_leaderless(visitor.schedulers())
+    {
+        return Err(status.clone().into());
+    }
     let found = members.and_then(|members| {
-        let listed = nodes.as_deref().unwrap_or_default();
-        let found = health::of_site(members.as_deref(), listed, &now);
-        let is_error = |it: &Finding| it.severity == Severity::Error;
-        match &nodes {
-            Err(status) if !found.iter().any(is_error) => Err(status.clone()),
-            _ => Ok(found),
-        }
+        let nodes = nodes.as_ref().map_err(Status::clone)?;
+        Ok(health::of_site(members.as_deref(), nodes, &now))
     });
-    let is_empty = nodes.as_ref().is_ok_and(Vec::is_empty);
+    let is_empty = reads_site && nodes.as_ref().is_ok_and(Vec::is_empty);
+    let holders = held.as_deref().unwrap_or_default();
+    let queues = queues.unwrap_or_default();
+    let problems = if reads_site {
+        ("/ui/health", "Site health")
+    } else {
+        ("/ui/nodes?state=bad", "Nodes")
+    };
     let body = html! {
-        h1 { "Overview" }
-        div.cards {
-            (card("gpus", "GPUs", &nodes, |nodes| gpus(nodes, &now)))
-            (card("jobs", "Jobs", &usages, |usages| counts(usages)))
-            (card("waits", "Wait times", &waits, |waits| times(waits, &now)))
-            (card("queue", "Why jobs are queued", &reasons, queue))
-            (card("clusters", "Clusters", &clusters, |clusters| crate::pages::clusters::brief(clusters)))
-            (card("attention", "Needs attention", &found, |found| attention(found, is_empty, &now)))
+        div.title { h1 { "Overview" } span.space {} (period.tabs()) }
+        div.summary {
+            (linked_card("gpus", "GPUs", ("/ui/nodes", "Node map"), &nodes, |nodes| gpu_counts(nodes, &Totals::of(holders), &now)))
+            (linked_card("jobs", "Jobs", ("/ui/jobs", "All jobs"), &usages, |usages| job_counts(usages, waits.as_ref().ok(), &now)))
+            (linked_card("attention", "Needs attention", problems, &found, |found| attention(found, holders, is_empty, &now)))
         }
-        div.cards.halves {
-            (card("own", "Your recent jobs", &own, |rows| job_list::brief(rows, "You have not submitted any jobs.", &now)))
-            (card("failed", "Recently failed", &failed, |rows| job_list::brief(rows, "No job has failed.", &now)))
+        (period.charts(&history, &now))
+        div.halves {
+            div {
+                (linked_card("own", "Your jobs", (&jobs_of(visitor.name()), "All your jobs"), &own, |rows| job_list::brief(rows, "You have not submitted any jobs.", &now)))
+                (linked_card("holders", "Who holds the GPUs", ("/ui/gpus", "All holders"), &held, |held| gpus::jobs(held.iter().take(HOLDERS), None, &now)))
+                (linked_card("queue", "Why jobs are queued", ("/ui/jobs?state=queued", "Queued jobs"), &reasons, queue))
+            }
+            div {
+                (card("failed", &format!("Finished in the last {}", period.label), &finished, |it| finished_jobs(it, "", &now)))
+                (linked_card("events", if reads_site { "Recent node events" } else { "Recent events" }, ("/ui/events", "All events"), &node_events, |it| events::brief(it, &now)))
+                (linked_card("clusters", "Clusters", ("/ui/clusters", "All clusters"), &clusters, |it| clusters::brief(it, &queues)))
+            }
         }
     };
     let page = Page {
@@ -75,67 +118,61 @@ pub(crate) async fn page(visitor: Visitor, Extension(labels): Extension<ReasonCa
         section: "/ui",
         watches: &["workspaces/", "nodes/"],
     };
-    page.draw(&visitor, &body)
+    Ok(page.draw(&visitor, &body))
 }
 
-/// A part of a page that says so when its numbers cannot be had; the others are there all the same.
-pub(crate) fn card<T>(
-    id: &str,
-    title: &str,
-    found: &Result<T, Status>,
-    draw: impl FnOnce(&T) -> Markup,
-) -> Markup {
-    html! {
-        section.card #(id) data-part {
-            h2 { (title) }
-            @match found {
-                Ok(found) => (draw(found)),
-                Err(status) => (refused(status)),
-            }
-        }
-    }
-}
-
-fn gpus(nodes: &[Node], now: &Timestamp) -> Markup {
+fn gpu_counts(nodes: &[Node], held: &Totals, now: &Timestamp) -> Markup {
     let mut gpus = Gpus::default();
     for node in nodes {
         gpus.add(node, now);
     }
+    // The nodes and the allocations are read at slightly different times.
+    let idle = held.idle.min(gpus.used);
+    let stalled = held.stalled.min(gpus.used - idle);
     let parts = [
-        ("used", gpus.used, "used"),
-        ("free", gpus.free, "free"),
-        ("broken", gpus.broken, "broken"),
-        ("away", gpus.away, "not available"),
+        ("used", gpus.used - idle - stalled, "running", "/ui/gpus"),
+        ("warn", idle, "held but idle", "/ui/gpus?show=idle"),
+        ("stalled", stalled, "stalled", "/ui/gpus?show=idle"),
+        ("free", gpus.free, "free", "/ui/nodes"),
+        ("broken", gpus.broken, "broken", "/ui/nodes?state=bad"),
+        ("away", gpus.away, "not available", "/ui/nodes?view=table"),
     ];
     html! {
         p.figure { strong { (number(gpus.used)) } " of " (number(gpus.total)) " used" }
-        (bar(&parts.map(|(class, value, _)| (class, value))))
+        (bar(&parts.map(|(class, value, ..)| (class, value))))
         ul.legend {
-            @for (class, value, word) in parts {
-                @if value > 0 || class != "away" { li class=(class) { strong { (number(value)) } " " (word) } }
-            }
-        }
-        p { a href="/ui/nodes" { (count(nodes.len() as u64, "node")) } }
-    }
-}
-
-fn counts(usages: &[Usage]) -> Markup {
-    let value = |name: &str| {
-        let named = usages.iter().filter(|usage| usage.name == name);
-        named.map(|usage| usage.current_value).reduce(|a, b| a + b)
-    };
-    html! {
-        ul.figures {
-            @for (name, state) in [("runningJobs", "running"), ("queuedJobs", "queued")] {
-                @if let Some(jobs) = value(name) {
-                    li { a href=(format!("/ui/jobs?state={state}")) {
-                        strong { (amount(jobs)) } " "
-                        span class=(format!("state {state}")) { (state) }
-                    } }
+            @for (class, value, word, address) in parts {
+                @if value > 0 || ["used", "free", "broken"].contains(&class) {
+                    li class=(class) { a.subtle href=(address) { strong { (number(value)) } " " (word) } }
                 }
             }
         }
-        p { a href="/ui/jobs?state=failed" { "Failed jobs" } " · " a href="/ui/jobs" { "All jobs" } }
+        p.quiet {
+            (count(nodes.len() as u64, "node"))
+            @if let Some(percent) = held.percent() { " · " (percent) " % mean utilisation of held GPUs" }
+        }
+    }
+}
+
+fn job_counts(usages: &[Usage], waits: Option<&Waits>, now: &Timestamp) -> Markup {
+    html! {
+        ul.figures {
+            @for (name, state) in [("runningJobs", "running"), ("queuedJobs", "queued")] {
+                li { a href=(format!("/ui/jobs?state={state}")) {
+                    strong { (amount(quotas::total(usages, name))) } " "
+                    span class=(format!("state {state}")) { (state) }
+                } }
+            }
+        }
+        @if let Some(waits) = waits { dl.facts {
+            @if let Some((median, most)) = waits.started {
+                dt title=(format!("Of the latest {} that started", count(waits.jobs, "job"))) { "Median wait" }
+                dd { (length(median)) span.quiet { ", 90th percentile " (length(most)) } }
+            }
+            @if let Some((job, since)) = &waits.oldest {
+                dt { "Longest wait" } dd { (length(text::seconds(since, now))) " " a href=(text::href(job)) { (last(job)) } }
+            }
+        } }
     }
 }
 
@@ -151,7 +188,7 @@ fn queue(reasons: &Reasons) -> Markup {
                     tr {
                         td { (reason.label) }
                         td.number { (number(reason.jobs)) }
-                        td { (link_below(&reason.example)) }
+                        td.name { (link_below(&reason.example)) }
                     }
                 }
             }
@@ -160,31 +197,88 @@ fn queue(reasons: &Reasons) -> Markup {
     }
 }
 
-fn times(waits: &Waits, now: &Timestamp) -> Markup {
+/// Errors and warnings, of which `found` has the worst first, and jobs that waste their GPUs.
+fn attention(found: &[Finding], held: &[Holding], has_no_nodes: bool, now: &Timestamp) -> Markup {
+    let problems = found.partition_point(|it| it.severity < Severity::Notice);
+    let stalled = Totals::of(held.iter().filter(|it| it.stalled_since.is_some()));
+    let is_long = |it: &&Holding| it.idle_seconds().is_some_and(|idle| idle >= LONG_IDLE_S);
+    let idle = Totals::of(
+        held.iter()
+            .filter(|it| it.stalled_since.is_none())
+            .filter(is_long),
+    );
     html! {
-        dl.facts {
-            @if let Some((half, most)) = waits.started {
-                dt { "Median" } dd { (length(half)) }
-                dt { "90th percentile" } dd { (length(most)) }
-            }
-            @if let Some((job, since)) = &waits.oldest {
-                dt { "Longest current wait" } dd { (length(text::seconds(since, now))) " " (link_below(job)) }
-            }
+        @if has_no_nodes { p.quiet { "There are no nodes yet. On each host that should run jobs, run " code { "trainyard-agent join" } "." } }
+        @else if problems == 0 && stalled.jobs + idle.jobs == 0 { p { span.state.succeeded { "No problems." } } }
+        (findings::brief(&found[..problems.min(MAX_FINDINGS)]))
+        ul.findings {
+            @if stalled.jobs > 0 { li {
+                span.state.warning { "warning" }
+                a.subtle href="/ui/gpus?show=idle" { (count(stalled.gpus, "GPU")) " held by " (count(stalled.jobs, "stalled job")) }
+            } }
+            @if idle.jobs > 0 { li {
+                span.state.warning { "warning" }
+                a.subtle href="/ui/gpus?show=idle" { (count(idle.idle, "GPU")) " of " (count(idle.jobs, "job")) " idle for more than " (length(LONG_IDLE_S)) }
+            } }
         }
-        @match waits.jobs {
-            0 => p.quiet { "No job has started yet." },
-            jobs => p.quiet { "Based on the " (count(jobs, "most recent job")) " that started." },
+        @if problems > MAX_FINDINGS { p { a href="/ui/nodes?state=bad&view=table" { (count((problems - MAX_FINDINGS) as u64, "more problem")) } } }
+        @if let Some(drain) = found.iter().find(|it| it.since.is_some()).filter(|_| problems < MAX_FINDINGS) {
+            p.quiet { (cut(&drain.problem, CAUSE)) " · " (ago(drain.since.as_ref(), now)) }
         }
     }
 }
 
-/// Errors and warnings, of which `found` has the worst first.
-fn attention(found: &[Finding], has_no_nodes: bool, now: &Timestamp) -> Markup {
-    let count = found.partition_point(|it| it.severity < Severity::Notice);
+/// The counts of finished jobs, the latest failures with their causes, and the latest successes. `workspace` is an ID, or empty.
+pub(crate) fn finished_jobs(
+    found: &ListFinishedJobsResponse,
+    workspace: &str,
+    now: &Timestamp,
+) -> Markup {
+    let counts = [
+        ("failed", found.failed_count),
+        ("succeeded", found.succeeded_count),
+        ("cancelled", found.cancelled_count),
+    ];
+    let failed = found.failed.iter().map(|job| ("failed", job));
+    let room = HOLDERS.saturating_sub(found.failed.len()).max(2);
+    let succeeded = found
+        .succeeded
+        .iter()
+        .take(room)
+        .map(|job| ("succeeded", job));
     html! {
-        @if has_no_nodes { p.quiet { "There are no nodes yet. On each host that should run jobs, run " code { "trainyard-agent join" } "." } }
-        @else if count == 0 { p.quiet { "No problems." } }
-        (findings::list(&found[..count.min(MAX_FINDINGS)], now))
-        @if count > MAX_FINDINGS { p { a href="/ui/nodes?state=bad" { (count - MAX_FINDINGS) " more" } } }
+        p.tabs { @for (state, jobs) in counts {
+            a href=(text::address("/ui/jobs", &[("state", state), ("workspace", workspace)])) {
+                span class=(format!("state {state}")) { (state) } " " strong { (number(jobs)) }
+            }
+        } }
+        table.plain { tbody { @for (state, job) in failed.chain(succeeded) { tr {
+            td.sign { span class=(format!("state {state}")) { span.hidden-label { (state) } } }
+            td.name {
+                (link_below(&job.job))
+                @if job.other_failures > 0 { " " span.tag.bad { "and " (number(job.other_failures.into())) " more of its array" } }
+                @if let Some(address) = comparison(job) { " " a.tag href=(address) { "compare the array" } }
+                @if let Some(error) = job.error.as_ref().filter(|_| state == "failed") { div.place { (cut(gist(&error.message), CAUSE)) } }
+            }
+            td.wide.quiet.user { (job.user) }
+            td.number.quiet { (ago(job.end_time.as_ref(), now)) }
+        } } } }
+        @if found.counted_since.is_some() { p.quiet { "Many jobs finished in this period. The counts start " (ago(found.counted_since.as_ref(), now)) "." } }
     }
+}
+
+/// The line of the job's output that an error quotes, or else the whole message.
+fn gist(message: &str) -> &str {
+    let quote = ["It failed with `", "It printed `"]
+        .iter()
+        .find_map(|lead| message.split_once(lead));
+    quote
+        .and_then(|(_, rest)| rest.split('`').next())
+        .unwrap_or(message)
+}
+
+fn comparison(job: &FinishedJob) -> Option<String> {
+    let place = above(&job.job);
+    let (workspace, experiment) = place.split_once('/')?;
+    (!job.array.is_empty()).then(|| compare_address(workspace, experiment, &job.array))
 }

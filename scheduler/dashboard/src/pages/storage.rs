@@ -1,4 +1,4 @@
-//! The Storage page: file servers with their state and free space.
+//! The Storage page: file servers with their state and free space, and the storage that workspaces have bound.
 
 use std::collections::BTreeMap;
 
@@ -6,62 +6,55 @@ use axum::extract::Query;
 use axum::response::Response;
 use maud::{Markup, html};
 use trainyard_proto::v1::file_server_service_client::FileServerServiceClient;
-use trainyard_proto::v1::{FileServer, ListFileServersRequest, ProvisioningState, file_server};
+use trainyard_proto::v1::storage_binding::Target;
+use trainyard_proto::v1::{
+    FileServer, ListFileServersRequest, ProvisioningState, Workspace, file_server,
+};
 
 use crate::auth::visitor::Visitor;
 use crate::data::calls;
 use crate::failure::Failure;
 use crate::pages::job::errors;
 use crate::view::layout::Page;
-use crate::view::text::{bytes, count, last};
-use crate::view::widgets::{bar, refused};
+use crate::view::text::{bytes, count, last, link};
+use crate::view::widgets::{bar, card};
 
-/// Workspaces whose file servers are listed.
-const WORKSPACES: usize = 100;
+/// Rows of bound storage.
+const BINDINGS: usize = 200;
 
-/// Workspaces that could not be read and are named.
-const UNREAD: usize = 3;
-
-/// File servers.
+/// Draws it.
 pub(crate) async fn page(
     visitor: Visitor,
     Query(query): Query<BTreeMap<String, String>>,
 ) -> Result<Response, Failure> {
     let calls = visitor.calls();
-    let wanted = query.get("workspace");
-    let workspaces = calls::workspaces(&calls).await?;
-    let workspaces = workspaces
-        .iter()
-        .filter(|it| wanted.is_none_or(|wanted| last(&it.name) == wanted));
-    let mut client = FileServerServiceClient::new(calls);
-    let mut servers = Vec::new();
-    // One workspace that cannot be read does not hide the others.
-    let mut unread = Vec::new();
-    for workspace in workspaces.take(WORKSPACES) {
-        let request = ListFileServersRequest {
-            parent: workspace.name.clone(),
-            page_size: calls::MOST,
-            ..ListFileServersRequest::default()
-        };
-        match client.list_file_servers(request).await {
-            Ok(found) => servers.extend(found.into_inner().file_servers),
-            Err(status) => unread.push((last(&workspace.name), status)),
-        }
-    }
+    let wanted = query.get("workspace").filter(|it| !it.is_empty());
+    let request = ListFileServersRequest {
+        parent: format!("workspaces/{}", wanted.map_or("-", String::as_str)),
+        page_size: calls::MOST,
+        ..ListFileServersRequest::default()
+    };
+    let mut client = FileServerServiceClient::new(calls.clone());
+    let (workspaces, servers) =
+        tokio::join!(calls::workspaces(&calls), client.list_file_servers(request));
+    let mut workspaces = workspaces?;
+    workspaces.retain(|it| wanted.is_none_or(|wanted| last(&it.name) == wanted));
     let body = html! {
-        h1 { "Storage" }
-        section #list data-part {
-            @for (workspace, status) in unread.iter().take(UNREAD) { div.remark { strong { (workspace) } (refused(status)) } }
-            @if unread.len() > UNREAD { p.quiet { "And " (count((unread.len() - UNREAD) as u64, "more workspace")) " that cannot be read." } }
-            @if servers.is_empty() {
-                @if unread.is_empty() { p.empty { "There are no file servers. Create one with " code { "trainyard file-server create" } ". This page does not list directories that are bound to a workspace as storage; " code { "trainyard workspace show -n WORKSPACE" } " lists them." } }
-            } @else {
-                table.list {
-                    thead { tr { th { "File server" } th { "State" } th { "Location" } th.bars { "Used" } } }
-                    tbody { @for server in &servers { (server_row(server)) } }
+        div.title {
+            h1 { "Storage" }
+            @if let Some(wanted) = wanted { span.quiet { "of " (wanted) } a href="/ui/storage" { "Show all" } }
+        }
+        (card("list", "File servers", &servers, |found| html! {
+            @let servers = &found.get_ref().file_servers;
+            @if servers.is_empty() { p.quiet { "There are no file servers. Create one with " code { "trainyard file-server create" } "." } }
+            @else {
+                table.plain {
+                    thead { tr { th { "File server" } th { "State" } th.wide { "Location" } th.bars { "Used" } } }
+                    tbody { @for server in servers { (server_row(server)) } }
                 }
             }
-        }
+        }))
+        section.card #bindings data-part { h2 { "Bound storage" } (bindings(&workspaces, true)) }
     };
     let page = Page {
         title: "Storage",
@@ -71,9 +64,35 @@ pub(crate) async fn page(
     Ok(page.draw(&visitor, &body))
 }
 
+/// The names under which job files can mount storage. `names_workspaces`: there may be several workspaces.
+pub(crate) fn bindings(workspaces: &[Workspace], names_workspaces: bool) -> Markup {
+    let all = workspaces
+        .iter()
+        .flat_map(|it| it.storage_bindings.iter().map(move |binding| (it, binding)));
+    let all: Vec<_> = all.collect();
+    html! {
+        @if all.is_empty() { p.quiet { "No storage is bound." } }
+        @else {
+            table.plain {
+                thead { tr { @if names_workspaces { th { "Workspace" } } th { "Name" } th { "Location" } } }
+                tbody { @for (workspace, binding) in all.iter().take(BINDINGS) { tr {
+                    @if names_workspaces { td.name { (link(&workspace.name)) } }
+                    td.name { (binding.share) }
+                    td.name { @match &binding.target {
+                        Some(Target::HostPath(path)) => { code { (path) } " " span.place { "on every node" } },
+                        Some(Target::FileServer(it)) => { code { "/" (it.directory) } " " span.place { "on the file server " (last(&it.file_server)) } },
+                        None => {},
+                    } }
+                } } }
+            }
+            @if all.len() > BINDINGS { p.quiet { "Showing " (BINDINGS) " of " (count(all.len() as u64, "binding")) "." } }
+        }
+    }
+}
+
 fn server_row(server: &FileServer) -> Markup {
     let (word, sign) = match server.provisioning_state() {
-        ProvisioningState::Succeeded => ("ready", "idle"),
+        ProvisioningState::Succeeded => ("ready", "succeeded"),
         ProvisioningState::Failed => ("failed", "failed"),
         ProvisioningState::Deleting => ("deleting", "terminating"),
         _ => ("being set up", "preparing"),
@@ -89,7 +108,7 @@ fn server_row(server: &FileServer) -> Markup {
         tr {
             td.name { (crate::view::text::ids(&server.name)) }
             td { span class=(format!("state {sign}")) { (word) } (errors(&server.errors)) }
-            td { code { (place) } }
+            td.wide { code { (place) } }
             td.bars { @if server.capacity_bytes > 0 {
                 (bar(&[(if is_full { "broken" } else { "used" }, used), ("free", server.free_bytes)]))
                 (bytes(server.free_bytes)) " free of " (bytes(server.capacity_bytes))

@@ -4,30 +4,44 @@ use maud::{Markup, html};
 use prost_types::Timestamp;
 use trainyard_shared::health::Finding;
 
-use crate::view::text::sentence;
-use crate::view::text::{ago, href};
+use crate::view::text::{ago, cut, href, sentence};
 
-/// One row for each finding.
+/// Characters of a problem in [`brief`].
+const BRIEF: usize = 130;
+
+/// One row for each finding, with its remedy.
 pub(crate) fn list(findings: &[Finding], now: &Timestamp) -> Markup {
     html! {
-        ul.rows {
-            @for finding in findings {
-                @let word = finding.severity.word();
-                li {
-                    span class=(format!("state {word}")) { (word) } " "
-                    a href=(address(finding)) { (finding.problem) }
-                    @if finding.since.is_some() { " " span.quiet { (ago(finding.since.as_ref(), now)) } }
-                    @if !finding.remedy.is_empty() { br; span.quiet { (sentence(&finding.remedy)) } }
-                }
+        ul.findings.full { @for finding in findings { li {
+            (severity(finding))
+            div {
+                a.subtle href=(address(finding)) { (sentence(&finding.problem)) }
+                @if finding.since.is_some() { " " span.quiet { (ago(finding.since.as_ref(), now)) } }
+                @if !finding.remedy.is_empty() { div.place { (sentence(&finding.remedy)) } }
             }
-        }
+        } } }
     }
+}
+
+/// One short row for each finding.
+pub(crate) fn brief(findings: &[Finding]) -> Markup {
+    html! {
+        ul.findings { @for finding in findings { li {
+            (severity(finding))
+            a.subtle href=(address(finding)) { (cut(&finding.problem, BRIEF)) }
+        } } }
+    }
+}
+
+fn severity(finding: &Finding) -> Markup {
+    let word = finding.severity.word();
+    html! { span class=(format!("state {word}")) { (word) } }
 }
 
 fn address(finding: &Finding) -> String {
     match &finding.resources[..] {
         [one] if one.starts_with("nodes/") => href(one),
-        [first, ..] if first.starts_with("nodes/") => "/ui/nodes".to_owned(),
-        _ => "/ui/members".to_owned(),
+        [first, ..] if first.starts_with("nodes/") => "/ui/nodes?view=table&sort=state".to_owned(),
+        _ => "/ui/health".to_owned(),
     }
 }

@@ -4,6 +4,7 @@ use std::time::SystemTime;
 
 use maud::{Markup, html};
 use prost_types::Timestamp;
+use trainyard_shared::names::{ClusterName, JobName, NodeName};
 use trainyard_shared::rpc::redact;
 use trainyard_shared::text::{plural, time};
 
@@ -32,16 +33,36 @@ pub(crate) fn href(name: &str) -> String {
         ["workspaces", w, "clusters", c] => format!("/ui/clusters/{w}/{c}"),
         ["nodes", node] => format!("/ui/nodes/{node}"),
         ["workspaces", w, "fileServers", ..] => format!("/ui/storage?workspace={w}"),
-        ["workspaces", w, ..] => format!("/ui/jobs?workspace={w}"),
+        ["workspaces", w, "experiments", e] => format!("/ui/jobs?workspace={w}&experiment={e}"),
+        ["workspaces", w, ..] => format!("/ui/workspaces/{w}"),
         _ => "/ui".to_owned(),
+    }
+}
+
+/// A path with a query. Empty values are omitted.
+pub(crate) fn address(path: &str, pairs: &[(&str, &str)]) -> String {
+    let mut query = form_urlencoded::Serializer::new(String::new());
+    query.extend_pairs(pairs.iter().filter(|(_, value)| !value.is_empty()));
+    match query.finish().as_str() {
+        "" => path.to_owned(),
+        query => format!("{path}?{query}"),
     }
 }
 
 /// Address of the jobs of a user, whose name may hold anything.
 pub(crate) fn jobs_of(user: &str) -> String {
-    let mut query = form_urlencoded::Serializer::new("/ui/jobs?".to_owned());
-    query.append_pair("user", user);
-    query.finish()
+    address("/ui/jobs", &[("user", user)])
+}
+
+/// A message in which the resource names of nodes, clusters and jobs are links.
+pub(crate) fn with_links(text: &str) -> Markup {
+    html! {
+        @for word in text.split_inclusive(' ') {
+            @let name = word.trim_end_matches([' ', ',', ':', ';', '.']);
+            @let is_known = name.parse::<NodeName>().is_ok() || name.parse::<ClusterName>().is_ok() || name.parse::<JobName>().is_ok();
+            @if is_known { (link(name)) (word.get(name.len()..).unwrap_or_default()) } @else { (word) }
+        }
+    }
 }
 
 /// A link to a resource that says its ids.
@@ -201,13 +222,10 @@ pub(crate) fn cut(text: &str, most: usize) -> String {
 
 /// Address of the page about a sweep; without one, about the experiment.
 pub(crate) fn compare_address(workspace: &str, experiment: &str, array: &str) -> String {
-    let address = format!("/ui/compare/{workspace}/{experiment}");
-    if array.is_empty() {
-        return address;
-    }
-    let mut query = form_urlencoded::Serializer::new(address + "?");
-    query.append_pair("array", array);
-    query.finish()
+    address(
+        &format!("/ui/compare/{workspace}/{experiment}"),
+        &[("array", array)],
+    )
 }
 
 #[cfg(test)]
@@ -257,7 +275,11 @@ mod tests {
             ("workspaces/w/experiments/e/jobs/j", "/ui/jobs/w/e/j"),
             ("workspaces/w/clusters/c", "/ui/clusters/w/c"),
             ("nodes/n.example", "/ui/nodes/n.example"),
-            ("workspaces/w/experiments/e", "/ui/jobs?workspace=w"),
+            (
+                "workspaces/w/experiments/e",
+                "/ui/jobs?workspace=w&experiment=e",
+            ),
+            ("workspaces/w", "/ui/workspaces/w"),
         ] {
             assert_eq!(href(name), address);
         }

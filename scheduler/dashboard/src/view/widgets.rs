@@ -1,7 +1,9 @@
 //! Small pieces of markup that several pages have.
 
 use maud::{Markup, html};
+use prost_types::Timestamp;
 use tonic::{Code, Status};
+use trainyard_proto::v1::{EstimateBasis, StartEstimate};
 
 use crate::auth::visitor::{Visitor, hidden};
 use crate::view::text;
@@ -26,6 +28,7 @@ pub(crate) fn refused(status: &Status) -> Markup {
     html! {
         p.quiet {
             @if status.code() == Code::PermissionDenied { "You do not have permission to see this." }
+            @else if status.code() == Code::Unimplemented { "This is shown once all schedulers have been upgraded." }
             @else { (text::sentence(status.message())) }
         }
     }
@@ -49,4 +52,56 @@ pub(crate) fn bar(parts: &[(&str, u64)]) -> Markup {
             @for (class, x, width) in parts { rect class=(class) x=(x) width=(width) height="12" {} }
         }
     }
+}
+
+/// A part of a page. If its data could not be read, it says so, and the rest of the page is still shown.
+pub(crate) fn card<T>(
+    id: &str,
+    title: &str,
+    found: &Result<T, Status>,
+    draw: impl FnOnce(&T) -> Markup,
+) -> Markup {
+    linked_card(id, title, ("", ""), found, draw)
+}
+
+/// A [`card`] with a link (address, text) beside its title.
+pub(crate) fn linked_card<T>(
+    id: &str,
+    title: &str,
+    (address, text): (&str, &str),
+    found: &Result<T, Status>,
+    draw: impl FnOnce(&T) -> Markup,
+) -> Markup {
+    html! {
+        section.card #(id) data-part {
+            header { h2 { (title) } @if !address.is_empty() { a href=(address) { (text) } } }
+            @match found {
+                Ok(found) => (draw(found)),
+                Err(status) => (refused(status)),
+            }
+        }
+    }
+}
+
+/// Links (address, text) to the pages above this one.
+pub(crate) fn crumbs(links: &[(&str, &str)]) -> Markup {
+    html! { p.crumbs { @for (address, text) in links { a href=(address) { (text) } " / " } } }
+}
+
+/// An estimated start. As in the command's output, `~` marks one that is not based on time limits.
+pub(crate) fn estimate(estimate: &StartEstimate, now: &Timestamp) -> Markup {
+    html! {
+        @if let Some(time) = &estimate.time {
+            @let ahead = text::seconds(now, time);
+            time datetime=(trainyard_shared::text::time::format(time)) title=(text::exact(time)) {
+                @if ahead == 0 { "now" }
+                @else { "in " @if estimate.basis() != EstimateBasis::Limit { "~" } (text::length(ahead)) }
+            }
+        }
+    }
+}
+
+/// How GPU-hours were spent, as a bar with its legend.
+pub(crate) fn goodput(split: &trainyard_proto::v1::Goodput) -> Markup {
+    crate::view::goodput::split(crate::view::goodput::parts(split))
 }

@@ -1,27 +1,31 @@
 //! The page of one node: its hardware, jobs, problems and maintenance actions.
 
-use axum::Json;
 use axum::extract::Path;
-use axum::response::Response;
+use axum::response::{Html, Response};
 use maud::{Markup, html};
 use prost_types::Timestamp;
-use serde_json::{Value, json};
 use trainyard_proto::v1::node_service_client::NodeServiceClient;
-use trainyard_proto::v1::{GetNodeRequest, ListNodeMetricsRequest, Node, NodeState};
+use trainyard_proto::v1::{GetNodeRequest, ListNodeMetricsRequest, Node, NodeMetrics, NodeState};
 use trainyard_shared::health::{self, Kind, Severity};
 
-use super::map::{Jobs, boxes, colour, sample};
+use super::map::{Jobs, boxes, sample};
+use super::table::test_result;
 use crate::actions::is_drain;
-use crate::assets;
 use crate::auth::visitor::{Visitor, hidden};
-use crate::data::calls;
+use crate::data::{calls, holdings};
 use crate::failure::Failure;
+use crate::pages::events;
 use crate::view::layout::Page;
 use crate::view::node_state::{Condition, reservation};
 use crate::view::text::{
-    ago, bytes, count, gpus, href, last, link, moment, now, relative, sentence,
+    ago, bytes, count, gpus, href, last, length, link, moment, now, relative, sentence,
 };
-use crate::view::widgets::button;
+use crate::view::widgets::{bar, button, card, crumbs};
+
+/// Events that are read. They include those of the nodes whose names start with this node's name.
+const EVENTS: u32 = 1_000;
+/// Events on the page.
+const SHOWN_EVENTS: usize = 10;
 
 /// Draws it.
 pub(crate) async fn page(visitor: Visitor, Path(id): Path<String>) -> Result<Response, Failure> {
@@ -29,8 +33,18 @@ pub(crate) async fn page(visitor: Visitor, Path(id): Path<String>) -> Result<Res
     let name = format!("nodes/{id}");
     let mut client = NodeServiceClient::new(calls.clone());
     let request = GetNodeRequest { name: name.clone() };
-    let (node, jobs) = tokio::join!(client.get_node(request), calls::running(&calls));
-    let (node, jobs) = (node?.into_inner(), Jobs::of(&jobs.unwrap_or_default()));
+    let (node, held, recent) = tokio::join!(
+        client.get_node(request),
+        holdings::list(&calls, ""),
+        calls::events(&calls, &name, EVENTS)
+    );
+    let (node, held) = (node?.into_inner(), held.unwrap_or_default());
+    let jobs = Jobs::of(&held);
+    let recent = recent.map(|mut all| {
+        all.retain(|it| it.event.as_ref().is_some_and(|event| event.name == name));
+        all.truncate(SHOWN_EVENTS);
+        all
+    });
     let now = now();
     let condition = Condition::of(&node, &now);
     let since = match condition {
@@ -40,6 +54,7 @@ pub(crate) async fn page(visitor: Visitor, Path(id): Path<String>) -> Result<Res
         _ => node.state_transition_time,
     };
     let body = html! {
+        (crumbs(&[("/ui/nodes", "Nodes")]))
         div.title #head data-part {
             h1 { (last(&node.name)) }
             (condition.badge())
@@ -57,28 +72,29 @@ pub(crate) async fn page(visitor: Visitor, Path(id): Path<String>) -> Result<Res
                     @if node.attempts.is_empty() { p.quiet { "None." } }
                     ul.rows { @for attempt in &node.attempts {
                         @let job = attempt.split('#').next().unwrap_or_default();
-                        li {
-                            (sample(&colour(job))) " " (link(job))
-                            @match jobs.on(&node.name).find(|(holder, _)| *holder == job) {
-                                Some((_, Some(held))) if !held.is_empty() => span.quiet { " " (gpus(held)) },
-                                Some((_, None)) => span.quiet { " the whole node" },
-                                _ => {},
-                            }
+                        @match jobs.on(&node.name).iter().find(|part| part.holding.allocation.job == job) {
+                            None => li { (link(job)) },
+                            Some(part) => li {
+                                (sample(&part.class())) " " (link(job)) span.quiet { " " (part.holding.allocation.user) ", " (gpus(&part.gpus)) }
+                                @if part.holding.stalled_since.is_some() { " " span.tag.bad { "stalled" } }
+                                @if !part.idle.is_empty() { " " span.tag.warn { (gpus(&part.idle)) " idle" } }
+                            },
                         }
                     } }
                 }
                 @if visitor.rights().read_site() && !condition.is_bad() && condition != Condition::Off && node.state() != NodeState::Lost {
-                    section.card #metrics data-source=(format!("{}/metrics", href(&name))) {
-                        h2 { "Resource usage" }
-                        div #curves { p.quiet { "Loading…" } }
-                        p.quiet { "From 0 to 100 %, since this page was opened." }
+                    section.card {
+                        h2 { "Current use" }
+                        div #use data-load=(format!("{}/metrics", href(&name))) data-every="true" { p.quiet { "Loading…" } }
                     }
                 }
                 section.card #actions data-part { h2 { "Maintenance" } (maintenance(visitor.rights().operate().then_some(&visitor), &node, condition, &now)) }
             }
-            section.card #facts data-part { h2 { "Host" } (host(&node)) }
+            div {
+                section.card #facts data-part { h2 { "Host" } (host(&node, &now)) }
+                (card("events", "Recent events", &recent, |it| events::brief(it, &now)))
+            }
         }
-        script src=(assets::address("job.js")) defer {}
     };
     let page = Page {
         title: last(&node.name),
@@ -111,7 +127,7 @@ fn state(node: &Node, now: &Timestamp) -> Markup {
 pub(crate) async fn metrics(
     visitor: Visitor,
     Path(id): Path<String>,
-) -> Result<Json<Value>, Failure> {
+) -> Result<Html<String>, Failure> {
     // A name in a filter must not become a part of it.
     if !id
         .bytes()
@@ -125,30 +141,33 @@ pub(crate) async fn metrics(
     };
     let mut client = NodeServiceClient::new(visitor.calls());
     let nodes = client.list_node_metrics(request).await?.into_inner().nodes;
-    let mut series = Vec::new();
-    for node in &nodes {
-        series.extend(node.gpus.iter().map(|gpu| {
-            json!({
-                "label": format!("GPU {}", gpu.index),
-                "percent": gpu.busy_percent,
-                "memory": gpu.memory_bytes,
-            })
-        }));
-        if node.total_cpus > 0 {
-            series.push(json!({
-                "label": "CPUs",
-                "percent": (100.0 * node.cpus / f64::from(node.total_cpus)).round(),
-                "cpus": node.cpus,
-                "memory": node.memory_bytes,
-            }));
+    Ok(Html(
+        html! { @for node in &nodes { (current_use(node)) } }.into_string(),
+    ))
+}
+
+fn current_use(node: &NodeMetrics) -> Markup {
+    let row = |label: &str, percent: u64, used: u64, total: u64, idle_seconds: u64| {
+        html! { tr {
+            td.nowrap { (label) @if idle_seconds > 0 { " " span.place { "idle for " (length(idle_seconds)) } } }
+            td { span.meter { (bar(&[("used", percent), ("none", 100_u64.saturating_sub(percent))])) span { (percent) " %" } } }
+            td.number { @if total > 0 { (bytes(used)) span.quiet.wide { " of " (bytes(total)) } } }
+        } }
+    };
+    html! {
+        @if !node.error.is_empty() { p.quiet { (node.error) } }
+        @else {
+            table.plain {
+                thead { tr { th { "Device" } th { "Utilisation" } th.number { "Memory" } } }
+                tbody {
+                    @for gpu in &node.gpus { (row(&format!("GPU {}", gpu.index), gpu.busy_percent.into(), gpu.memory_bytes, gpu.total_memory_bytes, gpu.idle_seconds)) }
+                    @if node.total_cpus > 0 {
+                        (row("CPUs", (100.0 * node.cpus / f64::from(node.total_cpus)).round() as u64, node.memory_bytes, node.total_memory_bytes, 0))
+                    }
+                }
+            }
         }
     }
-    let problems: Vec<&str> = nodes
-        .iter()
-        .map(|node| node.error.as_str())
-        .filter(|it| !it.is_empty())
-        .collect();
-    Ok(Json(json!({ "series": series, "problems": problems })))
 }
 
 /// Reservations, and for operators what can be done.
@@ -194,7 +213,7 @@ fn offers(visitor: &Visitor, node: &Node, condition: Condition, is_reserved: boo
     }
 }
 
-fn host(node: &Node) -> Markup {
+fn host(node: &Node, now: &Timestamp) -> Markup {
     let has = node.inventory.clone().unwrap_or_default();
     let mut models: Vec<&str> = has.gpus.iter().map(|gpu| gpu.model.as_str()).collect();
     models.dedup();
@@ -211,6 +230,7 @@ fn host(node: &Node) -> Markup {
             dt { "Operating system" } dd { (has.os) }
             dt { "Kernel" } dd { (has.kernel) }
             dt { "Agent version" } dd { (node.agent_version) }
+            dt { "Last test" } dd { (test_result(node, now)) }
             dt { "Registered" } dd { (moment(node.creation_time.as_ref())) }
             @if !node.exports.is_empty() { dt { "Exports" } dd { (count(node.exports.len() as u64, "file server")) } }
         }

@@ -4,9 +4,11 @@ use std::collections::HashMap;
 
 use maud::{Markup, html};
 use prost_types::Timestamp;
-use trainyard_proto::v1::{AttemptPhase, Job, Node};
+use trainyard_proto::v1::Node;
 use trainyard_shared::health;
+use trainyard_shared::job::hardware::lacking_gpus;
 
+use crate::data::holdings::{Holding, is_idle};
 use crate::view::node_state::{Condition, needs_attention};
 use crate::view::text::{count, href, ids, last};
 
@@ -17,53 +19,75 @@ const COLOURS: usize = 8;
 
 /// Which job holds which GPU, by node.
 #[derive(Debug, Default)]
-pub(super) struct Jobs(HashMap<String, Vec<Allocation>>);
+pub(super) struct Jobs<'a>(HashMap<&'a str, Vec<Part<'a>>>);
 
 /// What a job holds of a node.
 #[derive(Debug)]
-struct Allocation {
-    job: String,
-    /// Indexes; none: the whole node.
-    gpus: Option<Vec<u32>>,
+pub(super) struct Part<'a> {
+    pub(super) holding: &'a Holding,
+    /// Indexes of its GPUs, and of the idle ones among them.
+    pub(super) gpus: Vec<u32>,
+    pub(super) idle: Vec<u32>,
+    colour: usize,
 }
 
-impl Jobs {
-    /// Of jobs that run.
-    pub(super) fn of(jobs: &[Job]) -> Self {
-        let mut held: HashMap<String, Vec<Allocation>> = HashMap::new();
-        for job in jobs {
-            let attempt = job.attempts.last();
-            let attempt = attempt.filter(|attempt| attempt.phase() != AttemptPhase::Ended);
-            for node in attempt.into_iter().flat_map(|attempt| &attempt.nodes) {
-                held.entry(node.node.clone()).or_default().push(Allocation {
-                    job: job.name.clone(),
-                    gpus: (!node.whole_node).then(|| node.gpus.clone()),
+impl Part<'_> {
+    /// Class of its colour.
+    pub(super) fn class(&self) -> String {
+        format!("c{}", self.colour + 1)
+    }
+
+    fn describe(&self) -> String {
+        let held = &self.holding.allocation;
+        let mut text = format!("{} of {}", ids(&held.job), held.user);
+        if self.holding.stalled_since.is_some() {
+            text.push_str(" (stalled)");
+        } else if !self.idle.is_empty() {
+            text.push_str(&format!(" ({} idle)", self.idle.len()));
+        }
+        text
+    }
+}
+
+impl<'a> Jobs<'a> {
+    /// A job's colour follows from its name, unless another job on the same node already has that colour.
+    pub(super) fn of(holdings: &'a [Holding]) -> Self {
+        let mut by_name: Vec<&Holding> = holdings.iter().collect();
+        by_name.sort_by_key(|it| {
+            (
+                it.allocation.start_time.unwrap_or_default().seconds,
+                &it.allocation.job,
+            )
+        });
+        let mut nodes: HashMap<&str, Vec<Part<'_>>> = HashMap::new();
+        for holding in by_name {
+            let held = &holding.allocation;
+            let own = held.job.bytes().fold(5_381_usize, |sum, byte| {
+                sum.wrapping_mul(33) ^ usize::from(byte)
+            }) % COLOURS;
+            for gpus in held.gpus.chunk_by(|a, b| a.node == b.node) {
+                let parts = nodes.entry(&gpus[0].node).or_default();
+                let mut colours = (own..own + COLOURS).map(|colour| colour % COLOURS);
+                let colour = colours.find(|colour| parts.iter().all(|it| it.colour != *colour));
+                parts.push(Part {
+                    holding,
+                    gpus: gpus.iter().map(|gpu| gpu.index).collect(),
+                    idle: gpus
+                        .iter()
+                        .filter(|gpu| is_idle(gpu))
+                        .map(|gpu| gpu.index)
+                        .collect(),
+                    colour: colour.unwrap_or(own),
                 });
             }
         }
-        Self(held)
+        Self(nodes)
     }
 
-    /// The job that holds this GPU.
-    pub(super) fn holder(&self, node: &str, gpu: u32) -> Option<&str> {
-        let held = self.0.get(node)?;
-        let holds = |it: &&Allocation| it.gpus.as_ref().is_none_or(|gpus| gpus.contains(&gpu));
-        held.iter().find(holds).map(|held| held.job.as_str())
+    /// The jobs that hold GPUs of the node, oldest first.
+    pub(super) fn on(&self, node: &str) -> &[Part<'a>] {
+        self.0.get(node).map_or(&[], Vec::as_slice)
     }
-
-    /// The jobs that hold a part of the node, with the indexes of their GPUs; none: the whole node.
-    pub(super) fn on(&self, node: &str) -> impl Iterator<Item = (&str, Option<&[u32]>)> {
-        let held = self.0.get(node).into_iter().flatten();
-        held.map(|held| (held.job.as_str(), held.gpus.as_deref()))
-    }
-}
-
-/// Class of a job's colour. The same job has the same one everywhere.
-pub(super) fn colour(job: &str) -> String {
-    let sum = job.bytes().fold(5_381_usize, |sum, byte| {
-        sum.wrapping_mul(33) ^ usize::from(byte)
-    });
-    format!("c{}", sum % COLOURS + 1)
 }
 
 /// A box to stand beside a word.
@@ -71,23 +95,37 @@ pub(super) fn sample(class: &str) -> Markup {
     html! { span.gpus aria-hidden="true" { i class=(class) {} } }
 }
 
-/// Boxes of a node's GPUs. Those without a known holder are as the node is.
-pub(super) fn boxes(node: &Node, condition: Condition, jobs: &Jobs) -> Markup {
+/// Boxes of a node's GPUs.
+pub(super) fn boxes(node: &Node, condition: Condition, jobs: &Jobs<'_>) -> Markup {
+    html! { @for class in classes(node, condition, jobs) { i class=(class) {} } }
+}
+
+fn classes(node: &Node, condition: Condition, jobs: &Jobs<'_>) -> Vec<String> {
     let gpus = node.inventory.as_ref().map_or(&[][..], |it| &it.gpus);
-    let otherwise = match condition {
-        Condition::Lost | Condition::Silent | Condition::Unusable => "broken",
-        Condition::Busy | Condition::Idle => "free",
-        _ => "away",
-    };
-    html! {
-        @for gpu in gpus {
-            @match jobs.holder(&node.name, gpu.index).filter(|_| condition != Condition::Lost) {
-                Some(job) => i class=(colour(job)) {},
-                None => i class=(otherwise) {},
-            }
+    let parts = jobs.on(&node.name);
+    // Jobs that the visitor cannot read hold the GPUs that are neither free nor listed.
+    let listed: usize = parts.iter().map(|part| part.gpus.len()).sum();
+    let free = node.free_gpus.map_or(gpus.len(), |free| free as usize);
+    let mut foreign = gpus.len().saturating_sub(free + listed);
+    let mut class = |index: u32| match parts.iter().find(|part| part.gpus.contains(&index)) {
+        _ if condition == Condition::Lost => "broken".to_owned(),
+        Some(part) if part.idle.contains(&index) => part.class() + " idle",
+        Some(part) if part.holding.stalled_since.is_some() => part.class() + " stalled",
+        Some(part) => part.class(),
+        None if foreign > 0 => {
+            foreign -= 1;
+            "other".to_owned()
         }
-        @for _ in 0..health::broken_gpus(node) { i.broken {} }
-    }
+        None if condition.is_bad() => "broken".to_owned(),
+        None if matches!(condition, Condition::Busy | Condition::Idle) => "free".to_owned(),
+        None => "away".to_owned(),
+    };
+    let mut classes: Vec<String> = gpus.iter().map(|gpu| class(gpu.index)).collect();
+    let broken = health::broken_gpus(node) as usize;
+    let aside = lacking_gpus(node).count().saturating_sub(broken);
+    classes.extend(std::iter::repeat_n("broken".to_owned(), broken));
+    classes.extend(std::iter::repeat_n("away".to_owned(), aside));
+    classes
 }
 
 /// What tells the names of many nodes apart: a small tile has no room for `gpu-17.rack3.example.org`.
@@ -134,15 +172,17 @@ impl Names {
 pub(super) fn tile(
     node: &Node,
     condition: Condition,
-    jobs: &Jobs,
+    jobs: &Jobs<'_>,
     names: &Names,
+    is_large: bool,
     now: &Timestamp,
 ) -> Markup {
     let gpus = node.inventory.as_ref().map_or(0, |it| it.gpus.len() as u64);
     let holders: Vec<String> = jobs
         .on(&node.name)
+        .iter()
         .take(8)
-        .map(|(job, _)| ids(job))
+        .map(Part::describe)
         .collect();
     let mut title = format!(
         "{}, {}, {}",
@@ -164,6 +204,12 @@ pub(super) fn tile(
                 @if !matches!(condition, Condition::Busy | Condition::Idle) { " " (condition.badge()) }
                 @else if needs_attention(node, now) { " " span.state.warning { "warning" } }
                 span.gpus { (boxes(node, condition, jobs)) }
+                @if is_large {
+                    @for part in jobs.on(&node.name).iter().take(4) {
+                        span.note { (sample(&part.class())) " " (last(&part.holding.allocation.job)) " · " (part.holding.allocation.user) }
+                    }
+                    @if !reason.is_empty() { span.note { (reason) } }
+                }
             }
         }
     }
@@ -171,7 +217,7 @@ pub(super) fn tile(
 
 #[cfg(test)]
 mod tests {
-    use trainyard_proto::v1::{Attempt, AttemptNode};
+    use trainyard_proto::v1::{AllocatedGpu, Gpu, GpuAllocation, Inventory};
 
     use super::*;
 
@@ -192,27 +238,38 @@ mod tests {
     }
 
     #[test]
-    fn a_gpu_has_the_holder_that_its_attempt_names() {
-        let job = |name: &str, gpus: &[u32], whole_node| Job {
-            name: name.to_owned(),
-            attempts: vec![Attempt {
-                nodes: vec![AttemptNode {
-                    node: "nodes/a".to_owned(),
-                    gpus: gpus.to_vec(),
-                    whole_node,
-                    ..AttemptNode::default()
-                }],
-                ..Attempt::default()
-            }],
-            ..Job::default()
+    fn neighbours_differ_and_a_gpu_of_a_hidden_job_is_not_free() {
+        let holding = |job: &str, index, busy_percent| {
+            let gpu = AllocatedGpu {
+                node: "nodes/a".to_owned(),
+                index,
+                busy_percent,
+                idle_seconds: 0,
+            };
+            let allocation = GpuAllocation {
+                job: job.to_owned(),
+                gpus: vec![gpu],
+                ..GpuAllocation::default()
+            };
+            Holding::new(allocation, None)
         };
-        let jobs = Jobs::of(&[job("x", &[0, 2], false), job("y", &[1], false)]);
-        let holders: Vec<_> = (0..4).map(|gpu| jobs.holder("nodes/a", gpu)).collect();
-        assert_eq!(holders, [Some("x"), Some("y"), Some("x"), None]);
-        assert_eq!(jobs.holder("nodes/b", 0), None);
-        assert_eq!(
-            Jobs::of(&[job("z", &[], true)]).holder("nodes/a", 7),
-            Some("z")
-        );
+        let node = Node {
+            name: "nodes/a".to_owned(),
+            inventory: Some(Inventory {
+                gpus: (0..4)
+                    .map(|index| Gpu {
+                        index,
+                        ..Gpu::default()
+                    })
+                    .collect(),
+                ..Inventory::default()
+            }),
+            free_gpus: Some(1),
+            ..Node::default()
+        };
+        // Both names give the same colour.
+        let holdings = [holding("a", 0, Some(90)), holding("i", 2, Some(0))];
+        let boxes = classes(&node, Condition::Busy, &Jobs::of(&holdings));
+        assert_eq!(boxes, ["c5", "other", "c6 idle", "free"]);
     }
 }

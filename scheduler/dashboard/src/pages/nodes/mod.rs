@@ -1,7 +1,8 @@
-//! The Nodes page: a map of all GPUs, coloured by job and node state.
+//! The Nodes page: a map of all GPUs, coloured by job and node state, or a table.
 
 mod detail;
 mod map;
+mod table;
 
 use std::collections::BTreeMap;
 
@@ -11,19 +12,22 @@ use maud::{Markup, html};
 use trainyard_proto::v1::Node;
 
 use crate::auth::visitor::Visitor;
-use crate::data::calls;
+use crate::data::{calls, holdings};
 use crate::failure::Failure;
 use crate::view::layout::Page;
 use crate::view::node_state::{Condition, needs_attention};
-use crate::view::text::{count, last, link, now, number};
+use crate::view::text::{self, count, last, link, now, number};
 use map::{Jobs, Names};
 
 pub(crate) use detail::{metrics, page as one};
+pub(crate) use table::{table, test_result};
 
 /// Nodes on a page.
 const NODES: usize = 1_000;
 /// With more than these on a page they stand closer.
 const ROOMY: usize = 200;
+/// With at most this many, the tiles are large and name the users of their jobs.
+const FEW: usize = 48;
 
 /// Draws the map.
 pub(crate) async fn page(
@@ -31,26 +35,36 @@ pub(crate) async fn page(
     Query(query): Query<BTreeMap<String, String>>,
 ) -> Result<Response, Failure> {
     let calls = visitor.calls();
-    let (nodes, jobs) = tokio::join!(calls::nodes(&calls, ""), calls::running(&calls));
-    // Whoever may not see the jobs sees the nodes all the same.
-    let (nodes, jobs) = (nodes?, Jobs::of(&jobs.unwrap_or_default()));
+    let (nodes, held) = tokio::join!(calls::nodes(&calls, ""), holdings::list(&calls, ""));
+    let (nodes, held) = (nodes?, held.unwrap_or_default());
+    let jobs = Jobs::of(&held);
     let value = |name: &str| query.get(name).map_or("", |value| value.trim());
     let (state, cluster, from) = (value("state"), value("cluster"), value("from"));
-    let name = value("name");
+    let (name, view, sort) = (value("name"), value("view"), value("sort"));
+    let is_table = view == "table";
     let now = now();
     let conditions = nodes.iter().map(|node| (Condition::of(node, &now), node));
     let of_cluster = |name: &str| match cluster {
         "" => true,
         "pool" => name.is_empty(),
-        cluster => crate::view::text::ids(name) == cluster || last(name) == cluster,
+        cluster => text::ids(name) == cluster || last(name) == cluster,
     };
     let conditions: Vec<_> = conditions
-        .filter(|(_, node)| of_cluster(&node.cluster) && last(&node.name).contains(name))
+        .filter(|(_, node)| {
+            of_cluster(&node.cluster)
+                && last(&node.name)
+                    .to_lowercase()
+                    .contains(&name.to_lowercase())
+        })
         .collect();
     let mut counts: BTreeMap<Condition, u64> = BTreeMap::new();
     for (condition, _) in &conditions {
         *counts.entry(*condition).or_default() += 1;
     }
+    let bad = conditions
+        .iter()
+        .filter(|(_, node)| needs_attention(node, &now))
+        .count() as u64;
     let is_wanted = |condition: Condition, node: &Node| match state {
         "" => true,
         "bad" => needs_attention(node, &now),
@@ -61,27 +75,36 @@ pub(crate) async fn page(
         .filter(|(condition, node)| is_wanted(*condition, node) && node.name.as_str() > from)
         .collect();
     let rest = shown.split_off(shown.len().min(NODES));
-    let address = |state: &str, from: &str| {
-        let mut query = form_urlencoded::Serializer::new(String::new());
-        for (key, value) in [
+    let next = shown
+        .last()
+        .filter(|_| !rest.is_empty())
+        .map(|(_, node)| node.name.as_str());
+    if sort == "state" {
+        shown.sort_by_cached_key(|(condition, node)| (!needs_attention(node, &now), *condition));
+    }
+    let address_in = |view: &str, state: &str, from: &str| {
+        let pairs = [
             ("state", state),
             ("cluster", cluster),
             ("name", name),
+            ("view", view),
+            ("sort", sort),
             ("from", from),
-        ] {
-            if !value.is_empty() {
-                query.append_pair(key, value);
-            }
-        }
-        format!("/ui/nodes?{}", query.finish())
+        ];
+        text::address("/ui/nodes", &pairs)
     };
+    let address = |state: &str, from: &str| address_in(view, state, from);
     let body = html! {
         div.title {
             h1 { "Nodes" }
             @if !cluster.is_empty() { span.quiet { "in " (cluster) } a href="/ui/nodes" { "Show all" } }
+            nav.segments aria-label="View" {
+                a href=(address_in("", state, "")) aria-current=[(!is_table).then_some("true")] { "Map" }
+                a href=(address_in("table", state, "")) aria-current=[is_table.then_some("true")] { "Table" }
+            }
             span.space {}
             form.inline method="get" action="/ui/nodes" role="search" {
-                @for (key, value) in [("state", state), ("cluster", cluster)] {
+                @for (key, value) in [("state", state), ("cluster", cluster), ("view", view)] {
                     @if !value.is_empty() { input type="hidden" name=(key) value=(value); }
                 }
                 input name="name" value=(name) placeholder="Name" aria-label="Name" autocomplete="off" spellcheck="false";
@@ -91,6 +114,9 @@ pub(crate) async fn page(
         section #map data-part {
             p.tabs {
                 a href=(address("", "")) aria-current=[state.is_empty().then_some("true")] { "All " strong { (number(counts.values().sum())) } }
+                @if bad > 0 {
+                    a href=(address("bad", "")) aria-current=[(state == "bad").then_some("true")] { span.state.warning { "need attention" } " " strong { (number(bad)) } }
+                }
                 @for (condition, count) in &counts {
                     " " a href=(address(condition.word(), "")) aria-current=[(state == condition.word()).then_some("true")] {
                         (condition.badge()) " " strong { (number(*count)) }
@@ -99,8 +125,9 @@ pub(crate) async fn page(
             }
             @if nodes.is_empty() { p.empty { "There are no nodes yet. On each host that should run jobs, run " code { "trainyard-agent join" } "." } }
             @else if shown.is_empty() { p.empty { "No nodes match the filter." } }
+            @else if is_table { div.card { (table(&shown, &now)) } }
             @else { (legend()) }
-            @let groups = groups(&shown);
+            @let groups = groups(if is_table { &[] } else { &shown });
             @for (cluster, nodes) in &groups {
                 @if groups.len() > 1 { h2.group {
                     @if cluster.is_empty() { "In the pool" } @else { (link(cluster)) }
@@ -108,12 +135,12 @@ pub(crate) async fn page(
                 } }
                 @let is_dense = shown.len() > ROOMY;
                 @let names = if is_dense { Names::of(nodes.iter().map(|(_, node)| last(&node.name))) } else { Names::default() };
-                ul.map.dense[is_dense] {
-                    @for (condition, node) in nodes { (map::tile(node, *condition, &jobs, &names, &now)) }
+                ul.map.dense[is_dense].large[shown.len() <= FEW] {
+                    @for (condition, node) in nodes { (map::tile(node, *condition, &jobs, &names, shown.len() <= FEW, &now)) }
                 }
             }
-            @if let (Some((_, last)), false) = (shown.last(), rest.is_empty()) {
-                nav.pages { a rel="next" href=(address(state, &last.name)) { "Next: " (count(rest.len() as u64, "node")) } }
+            @if let Some(next) = next {
+                nav.pages { a rel="next" href=(address(state, next)) { "Next: " (count(rest.len() as u64, "node")) } }
             }
         }
     };
@@ -145,6 +172,9 @@ fn legend() -> Markup {
             "Each box is a GPU:"
             span { (map::sample("free")) "free" }
             span { (map::sample("c1")) (map::sample("c2")) "used, coloured by job" }
+            span { (map::sample("c1 idle")) "held but idle" }
+            span { (map::sample("c1 stalled")) "stalled" }
+            span { (map::sample("other")) "used by another workspace" }
             span { (map::sample("broken")) "broken" }
             span { (map::sample("away")) "not available" }
         }

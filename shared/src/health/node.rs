@@ -224,16 +224,16 @@ pub fn silence(node: &Node, now: &Timestamp) -> Option<String> {
 }
 
 fn drained_gpus(node: &Node) -> impl Iterator<Item = Problem> {
-    let withheld = node.inventory.iter().flat_map(|it| &it.withheld_gpus);
-    let drained = withheld.filter(|it| it.cause() == WithheldGpuCause::Drained);
-    drained.filter_map(|it| {
-        let gpu = it.gpu.as_ref().filter(|it| card_of(it.index) == it.index)?;
-        let drain = node.gpu_drains.iter().find(|it| it.uuid == gpu.uuid)?;
+    node.gpu_drains.iter().filter_map(|drain| {
+        let withheld = node.inventory.iter().flat_map(|it| &it.withheld_gpus);
+        let drained = withheld.filter(|it| it.cause() == WithheldGpuCause::Drained);
+        let mut gpus = drained.filter_map(|it| it.gpu.as_ref());
+        let card = card_of(gpus.find(|it| it.uuid == drain.uuid)?.index);
         let message = match drain.reason.as_str() {
-            "" => format!("GPU {} is drained", gpu.index),
-            reason => format!("GPU {} is drained: {reason}", gpu.index),
+            "" => format!("GPU {card} is drained"),
+            reason => format!("GPU {card} is drained: {reason}"),
         };
-        let remedy = format!("run `trainyard node undrain -n NODE --gpu {}`", gpu.index);
+        let remedy = format!("run `trainyard node undrain -n NODE --gpu {card}`");
         let problem = Problem::new(Severity::Notice, Kind::Degraded, &message, &remedy);
         Some(problem.since(drain.time))
     })

@@ -102,7 +102,7 @@ impl State {
             .runs
             .names()
             .filter_map(|name| {
-                let job = self.jobs.open(name)?;
+                let job = self.jobs.open(name).filter(|job| !is_node_test(job))?;
                 let (start, gpus, milli_nodes) = self.held(job.attempts.last()?);
                 Some(Record {
                     job: self.jobs.key(name)?,

@@ -86,6 +86,12 @@ fn a_test_job_spans_the_pool_and_a_cluster_and_is_never_queued_again() {
     assert_ne!(cluster("nodes/spare"), C);
     assert!(w.apply(start("u", names(&["n1"]), false)).reply.is_err());
     assert_eq!(w.state.workspaces("", 1)[0].name, "workspaces/w");
+    let later = prost_types::Timestamp {
+        seconds: w.time().seconds + 60,
+        nanos: 0,
+    };
+    let usage = w.state.report_usage(&ReportUsageRequest::default(), &later);
+    assert_eq!(usage.rows, []);
     w.lose("spare");
     w.lose("n1");
     let job = w.state.job(&format!("{EXPERIMENT}/jobs/t")).unwrap();

@@ -112,13 +112,15 @@ impl Jobs {
     fn obstacle<'a>(&self, nodes: &'a [String]) -> Option<(&'a str, Obstacle)> {
         let leadership = self.context.leadership.borrow().clone();
         let (state, now) = (self.context.state(), self.context.clock.now());
-        let silent = leadership
-            .map(|it| it.unresponsive(&state))
-            .unwrap_or_default();
-        nodes.iter().find_map(|node| {
-            let obstacle = state.test_obstacle(node, self.automatic, &now);
-            let silence = silent.contains(node).then_some(Obstacle::Silent);
-            Some((node.as_str(), obstacle.or(silence)?))
+        let found = nodes.iter().find_map(|node| {
+            let obstacle = state.test_obstacle(node, self.automatic, &now)?;
+            Some((node.as_str(), obstacle))
+        });
+        // Checked last, because it visits all nodes, and each busy node is checked several times a second.
+        found.or_else(|| {
+            let silent = leadership?.unresponsive(&state);
+            let node = nodes.iter().find(|node| silent.contains(*node))?;
+            Some((node.as_str(), Obstacle::Silent))
         })
     }
 

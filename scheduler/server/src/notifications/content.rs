@@ -1,4 +1,4 @@
-//! Words a notification, as JSON, for Slack and as plain text. Pure.
+//! Formats a notification as JSON, for Slack and as plain text. Pure.
 //!
 //! Causes and output are text that users control. They must stay text in every format: control characters are escaped, the summary is one
 //! line, and Slack gets only `plain_text` blocks, in which it reads no markup, links or mentions.

@@ -13,7 +13,7 @@ pub(crate) struct Failure {
     pub(crate) reason: String,
     /// The destination works, but refuses this message.
     pub(crate) is_rejection: bool,
-    /// How long the destination asks to be left alone.
+    /// The pause that the destination asks for before the next attempt.
     pub(crate) retry_after: Option<Duration>,
 }
 

@@ -180,6 +180,8 @@ impl Changes {
             &self.certificates,
             &self.notifications,
             &self.time_limit_warnings,
+            &self.stalls,
+            &self.node_tests,
         ] {
             notify.notify_one();
         }

@@ -3,6 +3,7 @@
 use super::*;
 use trainyard_proto::store::v1::{RaiseFeatureLevel, Sweep};
 
+use crate::model::outcome::RefusalKind;
 use crate::state::State;
 
 fn member(id: u32, version: &str, knows: Option<u32>) -> MemberRelease {

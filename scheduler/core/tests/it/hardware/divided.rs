@@ -200,3 +200,31 @@ fn a_job_with_several_gpus_needs_a_node_with_whole_cards() {
     );
     assert!(!is_queued(&w, "two"));
 }
+
+#[test]
+fn a_drained_card_is_one_problem_of_its_node() {
+    let mut instances = instances();
+    for gpu in &mut instances {
+        gpu.uuid = format!("MIG-{}", gpu.index);
+    }
+    let mut replicas = replicas();
+    for gpu in &mut replicas {
+        gpu.uuid = format!("GPU-{}", gpu.index % 1000);
+    }
+    for gpus in [instances, replicas] {
+        let mut w = with_node(gpus);
+        w.ok(Kind::ChangeNodeHardware(store::ChangeNodeHardware {
+            name: "nodes/n1".to_owned(),
+            action: HardwareAction::DrainGpus.into(),
+            gpus: texts(&["0"]),
+            reason: String::new(),
+        }));
+        let node = w.state.node("nodes/n1").unwrap();
+        let problems = format!("{:?}", trainyard_shared::health::of_node(&node, &w.time()));
+        assert_eq!(
+            problems.matches("GPU 0 is drained").count(),
+            1,
+            "{problems}"
+        );
+    }
+}

@@ -19,6 +19,8 @@ use crate::node_test::Test;
 const GATHER: Duration = Duration::from_millis(50);
 /// Pause between two automatic tests, so that a test that cannot start is not repeated at once.
 const PAUSE: Duration = Duration::from_secs(2);
+/// Pause after an error, which may last until an operator fixes its cause.
+const ERROR_PAUSE: Duration = Duration::from_secs(60);
 /// Longest sleep in seconds, so that a step of the host's clock is noticed.
 const LONGEST_S: u64 = 60;
 
@@ -89,7 +91,8 @@ async fn test(context: Arc<Context>, orders: Orders) {
         ..TestNodesRequest::default()
     });
     let test = Test::new(context, request, true);
-    match test.run(&|_| {}).await {
+    let result = test.run(&|_| {}).await;
+    match result {
         Ok(report) => {
             for node in report
                 .nodes
@@ -105,7 +108,12 @@ async fn test(context: Arc<Context>, orders: Orders) {
                 test.record(node).await;
             }
         }
-        Err(error) => tracing::warn!(error = error.message(), "an automatic node test stopped"),
+        Err(error) => {
+            tracing::warn!(error = error.message(), "an automatic node test stopped");
+            // The leader's loop deletes the test's jobs only after it is dropped.
+            drop(test);
+            return tokio::time::sleep(ERROR_PAUSE).await;
+        }
     }
     tokio::time::sleep(PAUSE).await;
 }

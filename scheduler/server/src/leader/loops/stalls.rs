@@ -2,7 +2,7 @@
 //!
 //! [`trainyard_core::stalls`] decides. Polls and verdicts run as separate tasks, so that a slow node delays few other jobs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -109,7 +109,17 @@ async fn ask(
         }
     });
     let answer = answers.await.pop().and_then(|(_, answer)| answer.ok());
-    answer.unwrap_or_default().attempts
+    only_asked(&request, answer.unwrap_or_default().attempts)
+}
+
+/// Keeps one report for each requested attempt, so that a node cannot stop another node's job or respond in place of a silent node.
+fn only_asked(
+    request: &GetProgressHereRequest,
+    mut reports: Vec<AttemptProgress>,
+) -> Vec<AttemptProgress> {
+    let mut asked: BTreeSet<&str> = request.attempts.iter().map(|it| it.uid.as_str()).collect();
+    reports.retain(|it| asked.remove(it.uid.as_str()));
+    reports
 }
 
 /// A command that is not written is decided again after the next poll.
@@ -137,4 +147,26 @@ async fn write(context: &Context, command: ReportProgress) -> Option<()> {
     tracing::info!(job = command.job, "{news}");
     let outcome = context.decide(Kind::ReportProgress(command)).await;
     outcome.ok()?.ok().map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use trainyard_proto::v1::InsideTarget;
+
+    use super::*;
+
+    #[test]
+    fn a_node_reports_only_the_requested_attempts_and_each_once() {
+        let request = GetProgressHereRequest {
+            attempts: vec![InsideTarget {
+                uid: "own".to_owned(),
+                ..InsideTarget::default()
+            }],
+        };
+        let reports = ["other", "own", "own"].map(|uid| AttemptProgress {
+            uid: uid.to_owned(),
+            ..AttemptProgress::default()
+        });
+        assert_eq!(only_asked(&request, reports.to_vec()), reports[1..2]);
+    }
 }

@@ -1,0 +1,89 @@
+//! Which feature level the releases of the schedulers allow, and the refusal of a command that needs a higher one.
+
+use trainyard_proto::store::v1::Command;
+use trainyard_proto::store::v1::command::Kind;
+
+use super::Level;
+use crate::model::outcome::{Refusal, RefusalKind};
+
+/// What the leader knows of the release of one member.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MemberRelease {
+    /// Its resource name, such as `members/3`.
+    pub member: String,
+    /// What it runs, such as `0.1.0`; empty for a release that does not say.
+    pub version: String,
+    /// The newest level that it knows; `None` while it is away.
+    pub knows: Option<Level>,
+}
+
+/// The level that the group may rise to now; `None`: it stays where it is.
+pub fn next(group: Level, members: &[MemberRelease]) -> Option<Level> {
+    let known: Option<Vec<Level>> = members.iter().map(|member| member.knows).collect();
+    known?.into_iter().min().filter(|lowest| *lowest > group)
+}
+
+/// The first member that is there and does not know this level. What must work while a member is away for good, such as taking
+/// another in its place, cannot wait for the level of the group: that waits for the one that is away.
+pub fn older_member(level: Level, members: &[MemberRelease]) -> Option<&MemberRelease> {
+    members
+        .iter()
+        .find(|member| member.knows.is_some_and(|knows| knows < level))
+}
+
+/// Refuses a command that the group does not have yet, and names the member that holds it back.
+pub fn admit(command: &Command, group: Level, members: &[MemberRelease]) -> Result<(), Refusal> {
+    let needed = Level::new(command.format);
+    let raises = matches!(command.kind, Some(Kind::RaiseFeatureLevel(_)));
+    if needed <= group || raises && next(group, members).is_some_and(|next| needed <= next) {
+        return Ok(());
+    }
+    let behind = members
+        .iter()
+        .find(|member| member.knows.is_none_or(|level| level < needed));
+    let (resource, why) = match behind {
+        None => (
+            "members",
+            "every scheduler now supports it, and the level is about to be raised: try again in a moment"
+                .to_owned(),
+        ),
+        Some(MemberRelease {
+            member,
+            knows: None,
+            ..
+        }) => (
+            member.as_str(),
+            format!(
+                "{member} is unreachable, so its release is unknown: start it with this release, or remove it from the installation"
+            ),
+        ),
+        Some(MemberRelease {
+            member,
+            version,
+            knows: Some(level),
+        }) => {
+            let release = match version.as_str() {
+                "" => "an older release",
+                version => version,
+            };
+            let why = format!(
+                "{member} runs {release}, which supports levels up to {}: upgrade it",
+                level.0
+            );
+            (member.as_str(), why)
+        }
+    };
+    let mut refusal = Refusal::new(
+        RefusalKind::FeatureLevel,
+        resource,
+        format!(
+            "this needs {needed}, and the schedulers are at {}; {why}",
+            group.0
+        ),
+    );
+    refusal.facts = vec![
+        ("neededLevel", needed.0.to_string()),
+        ("groupLevel", group.0.to_string()),
+    ];
+    Err(refusal)
+}

@@ -190,9 +190,9 @@ fn nightly_sixty_ldap_users_run_their_first_job_after_one_apply_on_hosts_with_th
     wait_for(&mut gpu01, &list, denied);
 
     let nslcd = |signal: &str| format!("systemctl kill --signal={signal} nslcd\n");
-    // By number, and without a shell: only the agent asks the directory service.
-    let ps =
-        "setpriv --reuid 20006 --regid 100 --clear-groups env HOME=/home/u06 trainyard user show";
+    // `setpriv` would ask the directory service itself.
+    let ps = "HOME=/home/u06 /usr/bin/python3 -c \
+        'import os; os.setuid(20006); os.execlp(\"trainyard\", \"trainyard\", \"user\", \"show\")'";
     wait_for(
         &mut login1,
         &(nslcd("STOP") + ps),

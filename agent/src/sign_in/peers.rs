@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 
 use crate::layout::{self, Dirs};
-use crate::os::processes;
+use crate::os::{clock, processes};
 use crate::process::shim::{self, Supervised};
 use crate::supervisor::reconcile::AttemptKey;
 
@@ -39,7 +39,7 @@ pub(super) fn attempt_of(dirs: &Dirs, uid: u32, pid: i32) -> io::Result<Option<A
     }
     let has_process = |task: &Supervised| {
         let group = task.group.as_deref().zip(cgroup);
-        ancestors.contains(&task.shim) || group.is_some_and(|(group, own)| contains(group, own))
+        is_below(task, &ancestors) || group.is_some_and(|(group, own)| contains(group, own))
     };
     Ok(attempts.iter().find_map(|entry| {
         let name = entry.file_name();
@@ -50,6 +50,13 @@ pub(super) fn attempt_of(dirs: &Dirs, uid: u32, pid: i32) -> io::Result<Option<A
             attempt,
         })
     }))
+}
+
+/// Whether the task's shim is one of these processes, and not a later process with the same PID.
+fn is_below(task: &Supervised, ancestors: &[i32]) -> bool {
+    ancestors.contains(&task.shim)
+        && processes::is_alive(task.shim, task.shim_start)
+        && task.boot_id == clock::boot_id()
 }
 
 /// Whether the cgroup `own`, relative to the root of the hierarchy, is the directory `group` or lies below it. Users can name the
@@ -63,6 +70,26 @@ fn contains(group: &Path, own: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_process_with_the_pid_of_a_dead_shim_is_not_the_tasks() {
+        let own = processes::get(nix::unistd::getpid().as_raw()).unwrap();
+        let task = |shim_start, boot_id| Supervised {
+            name: "main".into(),
+            shim: own.pid,
+            shim_start,
+            boot_id,
+            group: None,
+            bounds: Vec::new(),
+        };
+        assert!(is_below(&task(own.start, clock::boot_id()), &[own.pid]));
+        assert!(!is_below(&task(own.start, clock::boot_id()), &[own.parent]));
+        assert!(!is_below(
+            &task(own.start + 1, clock::boot_id()),
+            &[own.pid]
+        ));
+        assert!(!is_below(&task(own.start, "earlier".into()), &[own.pid]));
+    }
 
     #[test]
     fn a_cgroup_with_the_same_name_elsewhere_is_not_the_tasks() {

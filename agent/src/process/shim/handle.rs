@@ -336,6 +336,9 @@ pub(crate) fn remove_groups(tasks: &Path) {
 pub(crate) struct Supervised {
     pub(crate) name: String,
     pub(crate) shim: i32,
+    /// The shim's start time and boot. A record can outlive its shim, and the PID can then be another process's.
+    pub(crate) shim_start: u64,
+    pub(crate) boot_id: String,
     pub(crate) group: Option<PathBuf>,
     /// The groups of its job.
     pub(crate) bounds: Vec<PathBuf>,
@@ -358,6 +361,8 @@ pub(crate) fn supervised(tasks: &Path) -> Vec<Supervised> {
                 .to_string_lossy()
                 .into_owned(),
             shim: record.shim_pid,
+            shim_start: record.shim_start,
+            boot_id: record.boot_id,
             group: record.group,
             bounds: record.bounds,
         })

@@ -101,8 +101,8 @@ const FIELDS: &[&str] = &[
     "warnings",
 ];
 
-/// How the secrets of Trainyard begin that a line may hold: API tokens and join tokens.
-const BEGINNINGS: [&str; 3] = ["ty_", "tyl_", "tyj_"];
+/// The prefixes of Trainyard's secrets: API tokens, invitations, join tokens, and the credentials that agents issue.
+const BEGINNINGS: [&str; 4] = ["ty_", "tyl_", "tyj_", "tyv_"];
 /// How keys begin and end in their files' form, which has several lines.
 const KEY: [&str; 2] = ["-----BEGIN", "-----END"];
 

@@ -88,12 +88,8 @@ impl AccessService for Accesses {
         let _: UserName = name("user.name", &user.name)?;
         // `*` keeps its meaning for clients that do not know the uid.
         let mask = request.update_mask.as_ref();
-        let is_all = mask.is_some_and(|mask| mask.paths.iter().any(|path| path == "*"));
-        let fields: &[&str] = match is_all {
-            true => &["description"],
-            false => &["description", "unix_uid"],
-        };
-        let (_, mask) = update_mask::named(mask, "User", fields)?;
+        let fields = update_mask::with_newer(mask, &["description"], &["unix_uid"], false);
+        let (_, mask) = update_mask::named(mask, "User", &fields)?;
         let command = store::UpdateUser {
             user: Some(user),
             update_mask: Some(mask),

@@ -100,5 +100,8 @@ pub(super) async fn preview(
     if let Some(estimate) = &mut preview.estimated_start {
         estimate.after.clear();
     }
+    Reader::current()
+        .rights(context, &state)
+        .hide_jobs(&mut preview);
     Ok(preview)
 }

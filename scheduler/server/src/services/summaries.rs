@@ -151,7 +151,7 @@ impl SummaryService for Summaries {
                 )
             })
             .collect();
-        let groups = (state.groups("", usize::MAX).iter())
+        let groups = (state.groups_without_members())
             .filter_map(|group| member(&group.name, &mut group.grants.iter()))
             .take(MAX_MEMBERS)
             .collect();

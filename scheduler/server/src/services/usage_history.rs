@@ -100,7 +100,7 @@ pub(super) fn history(
     }
     let now = context.clock.now();
     let to = request.end_time.map_or(now.seconds + 1, |it| it.seconds);
-    let from = request.start_time.map_or(to - DAY_S, |it| it.seconds);
+    let from = (request.start_time).map_or(to.saturating_sub(DAY_S), |it| it.seconds);
     let (leadership, reader, state) = (context.leading(), Reader::current(), context.state());
     let names = if wanted.is_empty() && !reader.sees_all(context, &state) {
         let names = state

@@ -30,6 +30,11 @@ impl State {
         groups.map(|(_, group)| with_members(group)).collect()
     }
 
+    /// All groups, without their members: finding those reads every user once for each group.
+    pub fn groups_without_members(&self) -> impl Iterator<Item = &Group> {
+        self.access.groups.values()
+    }
+
     fn members_of(&self, group: &str) -> Vec<String> {
         let Ok(group) = group.parse::<GroupName>() else {
             return Vec::new();

@@ -491,6 +491,26 @@ fn the_only_free_node_of_a_busy_cluster_does_not_fail_a_whole_sweep() {
 }
 
 #[test]
+fn jobs_that_fail_one_at_a_time_do_not_wait_for_a_busy_node() {
+    let mut site = Site::new(2, 1);
+    let end = |id: &str, _: &str| match id.starts_with("long") {
+        true => End::Exit(10_000, 0),
+        false => End::Exit(0, 1),
+    };
+    site.submit("long", "bob", 1, 0);
+    site.run_for(1, end);
+    let started = site.w.now;
+    for number in 0..6 {
+        site.submit(&format!("quick{number}"), "ann", 1, 0);
+        while site.open.len() > 1 {
+            assert!(site.w.now - started < 30, "{:?} waits", site.open);
+            site.tick(&end);
+        }
+    }
+    assert_eq!(site.failed().len(), 6);
+}
+
+#[test]
 fn a_prolog_that_refuses_one_user_everywhere_holds_up_no_other() {
     let mut site = Site::new(4, 1);
     let end = |id: &str, _: &str| match id.starts_with("refused") {

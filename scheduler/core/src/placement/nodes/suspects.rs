@@ -30,6 +30,8 @@ const MARGIN_S: i64 = 20;
 const STARTING_S: i64 = 60;
 /// Seconds, for each failure, that jobs wait for a busy cluster to try one of them on another node.
 const UNTRIED_S: i64 = 30;
+/// Seconds that a user's only waiting job waits instead. The other jobs of a loop arrive within that time.
+const ALONE_S: i64 = 5;
 /// Seconds that a suspected node waits for a similar job to test it, before it is quarantined without a test.
 const TEST_S: i64 = 10;
 /// Seconds for which a retry waits for another node.
@@ -104,6 +106,16 @@ impl<'a> Trial<'a> {
     fn runs_elsewhere(&self) -> bool {
         let mut running = self.running().iter();
         running.any(|(node, _)| !self.has_failures(node))
+    }
+
+    /// Whether the user submits each job only after the previous one has failed. Such jobs are no sweep that one node could fail at once.
+    fn is_one_at_a_time(&self) -> bool {
+        let queue = self.state.indexes.queues.get(&self.set.cluster);
+        let is_alone = queue.is_some_and(|queue| {
+            let mut own = queue.values().filter(|it| it.model().user == self.set.user);
+            queue.len() <= EXAMINED && own.nth(1).is_none()
+        });
+        is_alone && self.now.saturating_sub(self.set.last_failure) >= ALONE_S
     }
 
     fn findings(&self) -> impl Iterator<Item = (&'a str, Finding)> {
@@ -215,10 +227,11 @@ impl<'a> Suspects<'a> {
             return avoided;
         };
         // Two failures of separate jobs may be a user who is debugging.
-        let is_sweep = job.array.is_some() || trial.set.nodes.iter().any(|it| it.failures > FEW);
+        let is_loop = || trial.set.nodes.iter().any(|it| it.failures > FEW);
+        let is_sweep = || job.array.is_some() || is_loop() && !trial.is_one_at_a_time();
         let waiting = trial.findings().filter(|(_, finding)| match finding {
             Finding::Wait | Finding::Verdict(Verdict::Quarantine) => true,
-            Finding::Untried => is_sweep && is_same_batch(job, trial.set),
+            Finding::Untried => is_sweep() && is_same_batch(job, trial.set),
             _ => false,
         });
         avoided.extend(waiting.map(|(node, _)| node));

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use trainyard_proto::store::v1::ChangeNodeHardware;
 use trainyard_proto::v1::{
-    Gpu, GpuDrain, HardwareAction, Node, NodeState, WithheldGpu, WithheldGpuCause,
+    Gpu, GpuDrain, HardwareAction, Inventory, Node, NodeState, WithheldGpu, WithheldGpuCause,
 };
 use trainyard_shared::job::gpu_links::{closeness, in_order};
 use trainyard_shared::job::gpu_sharing::card_of;
@@ -19,8 +19,37 @@ use crate::state::State;
 /// Most drains of one node. Those of removed GPUs stay until the node's hardware is accepted.
 const MAX_DRAINS: usize = 256;
 
+/// Stores the inventory that a node's agent reports. The UUID that stands for a MIG card changes with its instances and when the card
+/// fails or recovers, so the drain of such a card follows the card's index.
+pub(super) fn replace_inventory(node: &mut Node, inventory: Option<Inventory>) {
+    let drained_gpu = |drain: &GpuDrain| listed(node).find(|it| it.uuid == drain.uuid).cloned();
+    let before: Vec<Option<Gpu>> = node.gpu_drains.iter().map(drained_gpu).collect();
+    node.inventory = inventory;
+    let mut drains = std::mem::take(&mut node.gpu_drains);
+    for (drain, old) in drains.iter_mut().zip(before) {
+        let Some(old) = old else { continue };
+        let parts = listed(node).filter(|gpu| card_of(gpu.index) == card_of(old.index));
+        if let Some(new) = parts.min_by_key(|gpu| gpu.index)
+            && !(old.mig_profile.is_empty() && new.mig_profile.is_empty())
+        {
+            drain.uuid.clone_from(&new.uuid);
+        }
+    }
+    node.gpu_drains = drains;
+    apply_drains(node);
+}
+
+/// All GPUs of the inventory, also the missing ones.
+fn listed(node: &Node) -> impl Iterator<Item = &Gpu> {
+    node.inventory.iter().flat_map(|inventory| {
+        let withheld = inventory.withheld_gpus.iter();
+        let withheld = withheld.filter_map(|it| it.gpu.as_ref());
+        inventory.gpus.iter().chain(withheld)
+    })
+}
+
 /// Moves the drained GPUs out of the inventory, and the others back.
-pub(super) fn apply_drains(node: &mut Node) {
+fn apply_drains(node: &mut Node) {
     let Some(inventory) = &mut node.inventory else {
         return;
     };

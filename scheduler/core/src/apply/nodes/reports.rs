@@ -403,8 +403,7 @@ impl State {
 
 fn take_over(node: &mut Node, hello: &Hello) {
     node.certificate_revoked = false;
-    node.inventory = hello.inventory.clone();
-    super::hardware::apply_drains(node);
+    super::hardware::replace_inventory(node, hello.inventory.clone());
     node.agent_address = hello.agent_address.clone();
     node.agent_version = hello.agent_version.clone();
     node.boot_id = hello.boot_id.clone();

@@ -228,3 +228,31 @@ fn a_drained_card_is_one_problem_of_its_node() {
         );
     }
 }
+
+#[test]
+fn a_card_stays_drained_when_its_instances_change() {
+    let named = |gpus: Vec<Gpu>, prefix: &str| -> Vec<Gpu> {
+        let name = |gpu: Gpu| Gpu {
+            uuid: format!("{prefix}-{}", gpu.index),
+            ..gpu
+        };
+        gpus.into_iter().map(name).collect()
+    };
+    let mut w = with_node(named(instances(), "MIG-a"));
+    w.ok(Kind::ChangeNodeHardware(store::ChangeNodeHardware {
+        name: "nodes/n1".to_owned(),
+        action: HardwareAction::DrainGpus.into(),
+        gpus: texts(&["0"]),
+        reason: String::new(),
+    }));
+    let whole = named(vec![gpu(0, "", 40, 0)], "GPU");
+    for gpus in [
+        named(instances(), "MIG-b"),
+        whole,
+        named(instances(), "MIG-c"),
+    ] {
+        register(&mut w, "n1", gpus);
+        let node = w.state.node("nodes/n1").unwrap();
+        assert_eq!(node.inventory.unwrap().gpus, []);
+    }
+}

@@ -96,6 +96,9 @@ impl GpuDriver {
 
     /// What it says to whoever begins to ask from now on: lines such as `count 8`.
     pub fn says(&self, lines: &str) -> Result<()> {
-        fs::write(&self.file, lines).cannot("write what the driver says")
+        // An agent that found the file empty would report its GPUs as lost.
+        let new = self.file.with_extension("new");
+        let written = fs::write(&new, lines).and_then(|()| fs::rename(&new, &self.file));
+        written.cannot("write what the driver says")
     }
 }

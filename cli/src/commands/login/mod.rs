@@ -62,7 +62,7 @@ pub(super) async fn login(context: &Context, args: LoginArgs) -> Result<u8, Erro
     let may_renew = fingerprint.is_none() && !args.browser && context.global().servers.is_empty();
     let site = site(context, &profile, fingerprint)?;
     // Before an invitation is used up.
-    profile.prepare(args.force)?;
+    let _lock = profile.prepare(args.force)?;
     let mut request = LoginRequest {
         invitation: invitation
             .as_ref()

@@ -80,8 +80,8 @@ impl Profile {
         read_text(&self.directory.join(AUTHORITY)).map_err(|error| self.failure(&error))
     }
 
-    /// Checks that the profile can be saved.
-    pub(super) fn prepare(&self, force: bool) -> Result<(), Error> {
+    /// Checks that the profile can be saved, and returns a lock that makes other sign-ins wait.
+    pub(super) fn prepare(&self, force: bool) -> Result<fs::File, Error> {
         if self.is_foreign() && !force {
             return Err(Error::failure(format!(
                 "{} exists and was not written by `trainyard login`; pass --config with another file, or --force to replace it",
@@ -98,7 +98,13 @@ impl Profile {
                 .mode(0o700)
                 .create(&self.directory)?;
             tempfile::tempfile_in(&self.directory)?;
-            tempfile::tempfile_in(self.directory.join("..")).map(drop)
+            tempfile::tempfile_in(self.directory.join(".."))?;
+            let lock = fs::File::open(&self.directory)?;
+            if let Err(fs::TryLockError::WouldBlock) = lock.try_lock() {
+                crate::output::console::note("waiting for another `trainyard login` to finish");
+                lock.lock()?;
+            }
+            Ok(lock)
         };
         check().map_err(|error| self.failure(&error))
     }

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import random
 import re
 import threading
 import time
 import uuid
-from collections.abc import AsyncGenerator, Generator, Iterator
+from collections.abc import AsyncGenerator, Generator, Iterable, Iterator
 from pathlib import Path
 from typing import Any, Callable, cast
 
@@ -52,6 +53,7 @@ class Connections:
         self.timeout = timeout
         self._source = config
         self._credential: Credential | None = None
+        self._has_warned = False
         self._channels: dict[int, Any] = {}
         self._preferred = random.randrange(1 << 30)
         self._lock = threading.Lock()
@@ -82,6 +84,14 @@ class Connections:
         if re.fullmatch(r"[0-9a-f-]{55}", parent):
             headers.append(("traceparent", parent))
         return tuple(headers)
+
+    def warn_of_expiry(self, headers: Iterable[tuple[str, str]]) -> None:
+        """Logs one warning if the headers of a response say that the API token expires soon."""
+        expiry = dict(headers).get("trainyard-token-expiry", "")
+        if expiry.isdecimal() and not self._has_warned:
+            self._has_warned = True
+            when = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(int(expiry)))
+            logging.getLogger("trainyard").warning("Your API token expires at %s; run `trainyard login` or create a new token.", when)
 
     def _take_all(self) -> list[Any]:
         """Removes and returns the open channels, for closing. Later requests open new channels."""
@@ -174,7 +184,9 @@ class Schedulers(Connections):
         while True:
             index, send = self._stub(grpc.secure_channel, request)
             try:
-                return send(request, timeout=backoff.remaining(), metadata=self.metadata())
+                response, call = send.with_call(request, timeout=backoff.remaining(), metadata=self.metadata())
+                self.warn_of_expiry(call.initial_metadata() or ())
+                return response
             except grpc.RpcError as error:
                 refusal = Refusal(error)
             time.sleep(self.retry_delay(index, refusal, backoff, repeatable=repeatable))
@@ -252,7 +264,10 @@ class AsyncSchedulers(Connections):
         while True:
             index, send = self._stub(grpc.aio.secure_channel, request)
             try:
-                return await send(request, timeout=backoff.remaining(), metadata=self.metadata())
+                call = send(request, timeout=backoff.remaining(), metadata=self.metadata())
+                response = await call
+                self.warn_of_expiry(tuple(await call.initial_metadata() or ()))
+                return response
             except grpc.RpcError as error:
                 refusal = Refusal(error)
             await asyncio.sleep(self.retry_delay(index, refusal, backoff, repeatable=repeatable))

@@ -11,6 +11,8 @@ use trainyard_e2e::browser::Browser;
 use trainyard_e2e::cluster::{Cluster, Finished};
 use trainyard_e2e::{output, wait_until};
 
+use crate::clients::python_package;
+
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Runs `trainyard` with these words as the administrator.
@@ -70,7 +72,26 @@ fn an_invited_user_signs_in_once_renews_and_signs_out() {
         warned.contains("expires in") && warned.contains("`trainyard login`"),
         "{warned}"
     );
-    run("laptop", "login").success().unwrap();
+    let program =
+        "import asyncio, trainyard; from trainyard.v1.access_pb2 import WhoAmIRequest as W
+client = trainyard.Client(); client.call(W()); client.call(W())
+asyncio.run(trainyard.AsyncClient().call(W()))";
+    let package = python_package(&cluster.open_folder("python").unwrap());
+    let mut python = Command::new("/usr/bin/python3");
+    python.args(["-c", program]).env("PYTHONPATH", package);
+    python.env(
+        "TRAINYARD_CONFIG",
+        cluster.folder().join("laptop/config.toml"),
+    );
+    let warned = trainyard_e2e::cluster::run(python).unwrap().stderr;
+    assert_eq!(warned.matches("token expires").count(), 2, "{warned}");
+    let renewals = [(); 3].map(|()| {
+        let mut login = cluster.raw_command().unwrap();
+        login.args(on("laptop", "login")).spawn().unwrap()
+    });
+    for mut renewal in renewals {
+        assert!(renewal.wait().unwrap().success());
+    }
     assert_eq!(run("laptop", "user show").stderr, "");
 
     let tokens = || {
@@ -78,9 +99,9 @@ fn an_invited_user_signs_in_once_renews_and_signs_out() {
             .lines()
             .count()
     };
-    assert_eq!(tokens(), 3);
+    assert_eq!(tokens(), 5);
     run("laptop", "logout").success().unwrap();
-    assert_eq!(tokens(), 2);
+    assert_eq!(tokens(), 4);
     run("laptop", "login")
         .refused(1, &["no single sign-on"])
         .unwrap();

@@ -66,7 +66,7 @@ pub(crate) async fn page(
         tokio::join!(
             waiting::reasons(&calls, &labels),
             waiting::waits(&calls),
-            job_list::latest(&calls, "user", visitor.name()),
+            job_list::latest(&calls, &labels, "user", visitor.name()),
             calls::finished(&calls, "", period.start(&now)),
             calls::events(&calls, if reads_site { "nodes/" } else { "" }, EVENTS),
             period.history(&calls, "", &now),

@@ -11,13 +11,14 @@ use super::reasons::{self, Reasons};
 use super::table::{array_list, details_of_job, pattern, progress, time};
 use crate::assets;
 use crate::data::search;
+use crate::data::waiting::ReasonCache;
 use crate::view::job_state::job_badge;
 use crate::view::text::{above, link_below};
 
 /// Rows of a card.
 const LATEST: u32 = 6;
 
-/// Rows, with the expected starts of their queued jobs.
+/// Rows, with the reasons and expected starts of their queued jobs.
 #[derive(Debug)]
 pub(crate) struct Rows {
     rows: Vec<JobRow>,
@@ -25,14 +26,19 @@ pub(crate) struct Rows {
 }
 
 /// The newest rows of the list whose address has this parameter.
-pub(crate) async fn latest(calls: &Calls, name: &str, value: &str) -> Result<Rows, Status> {
+pub(crate) async fn latest(
+    calls: &Calls,
+    cache: &ReasonCache,
+    name: &str,
+    value: &str,
+) -> Result<Rows, Status> {
     let request = JobQuery::default().with(name, value).request();
     let request = SearchJobsRequest {
         page_size: LATEST,
         ..request.map_err(Status::invalid_argument)?
     };
     let rows = search::jobs(calls, request).await?.rows;
-    let reasons = reasons::starts(calls, &rows).await;
+    let reasons = reasons::of(calls, cache, &rows).await;
     Ok(Rows { rows, reasons })
 }
 

@@ -30,14 +30,6 @@ pub(super) async fn of(calls: &Calls, cache: &ReasonCache, rows: &[JobRow]) -> R
     Reasons { labels, queued }
 }
 
-/// Asks only for the positions and the expected starts.
-pub(super) async fn starts(calls: &Calls, rows: &[JobRow]) -> Reasons {
-    Reasons {
-        queued: queued(calls, &waiting_rows(rows)).await,
-        ..Reasons::default()
-    }
-}
-
 fn waiting_rows(rows: &[JobRow]) -> Vec<&JobRow> {
     rows.iter()
         .filter(|row| row.state == "queued" && row.jobs == 1)

@@ -62,7 +62,7 @@ pub async fn run(args: &JoinArgs) -> Result<(), String> {
         node: node.clone(),
         ..JoinGroupRequest::default()
     };
-    let tls = args.dir.join("tls");
+    let (tls, is_new) = (args.dir.join("tls"), !args.dir.exists());
     let joined = join::join(&args.schedulers, &args.token, &tls, request).await;
     let (_, answer) = joined.map_err(|error| error.to_string())?;
     let file = args.dir.join("agent.toml");
@@ -107,6 +107,11 @@ pub async fn run(args: &JoinArgs) -> Result<(), String> {
     if args.dir == Path::new(DIR) && join::start_unit(UNIT) {
         outln!("{UNIT} is running and will start at boot{check}");
     } else {
+        if is_new {
+            // Without the unit, the data directory is in here, and jobs and users must reach it. `tls` stays private.
+            site_file::open_directory(&args.dir)
+                .map_err(|error| format!("cannot open {}: {error}", args.dir.display()))?;
+        }
         outln!(
             "start the agent with: trainyard-agent run --config {}",
             file.display()

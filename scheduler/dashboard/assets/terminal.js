@@ -87,7 +87,7 @@ class Terminal {
     }
   }
 
-  // Returns where the text goes on behind the sequence; less than 0: it is cut off.
+  // Returns where the text continues after the sequence; less than 0: it is cut off.
   escape(text, at) {
     const kind = text[at + 1];
     if (kind === undefined) return -1;

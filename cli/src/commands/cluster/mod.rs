@@ -40,7 +40,7 @@ pub(crate) enum Command {
     AutoScale(scale::AutoScaleArgs),
     /// Set the queue order, preemption, and defaults and limits for jobs. Without options, resets the scheduling policy and keeps the
     /// limits
-    Policy(policy::PolicyArgs),
+    Policy(Box<policy::PolicyArgs>),
     /// Allow other workspaces to run jobs on a cluster
     Share(share::ShareArgs),
     /// Stop sharing a cluster with workspaces; their running jobs continue, and their queued jobs are held

@@ -37,13 +37,13 @@ impl Level {
     pub const JOB_FIELDS: Self = Self(3);
     /// A job has a grace time of its own, and its errors say when that was not enough.
     pub const STOP_GRACE: Self = Self(4);
-    /// A job may take no GPU of its nodes, where older releases gave it all of them, and may ask for processors and memory.
+    /// A job may take no GPU of its nodes, where older releases gave it all of them, and may ask for CPUs and memory.
     pub const PARTS_OF_NODES: Self = Self(4);
     /// A cluster may say in which order its waiting jobs start.
     pub const SCHEDULING_POLICY: Self = Self(4);
     /// Clusters give idle nodes back with which another one completes a gang.
     pub const POOLED_GANGS: Self = Self(4);
-    /// Running jobs may give way to others of a higher priority.
+    /// Running jobs may be preempted by others of a higher priority.
     pub const PREEMPTION: Self = Self(4);
     /// Nodes can be reserved and drained.
     pub const NODE_RESERVATIONS: Self = Self(4);
@@ -81,7 +81,7 @@ impl Level {
     pub const BULK_CHANGES: Self = Self(11);
     /// A job can depend on a failure, and on an array by its name.
     pub const DEPENDENCY_KINDS: Self = Self(11);
-    /// A job may choose where its commands begin, and which signals they get.
+    /// A job may choose where its commands start, and which signals they get.
     pub const RUN_SETTINGS: Self = Self(7);
     /// The state knows the metrics that jobs print.
     pub const PRINTED_METRICS: Self = Self(7);
@@ -91,7 +91,7 @@ impl Level {
     pub const ALIKE_JOBS: Self = Self(7);
     /// Programs can keep notes with a cluster or file server.
     pub const ANNOTATIONS: Self = Self(7);
-    /// A first role takes nothing from whoever may do everything because roles are not enforced.
+    /// A first role takes nothing from a user who may do everything because roles are not enforced.
     pub const ROLES_ADD: Self = Self(8);
     /// The state remembers that a user had roles only while he has none.
     pub const ROLES_REGAINED: Self = Self(8);

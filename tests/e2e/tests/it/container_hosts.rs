@@ -33,18 +33,18 @@ fn on_host(cluster: &mut Cluster, script: &str) {
 /// A host with four GPUs and site settings, whose `libgcc_s.so.1` is a link as on RHEL. Its CDI specification is hidden in `cdi`.
 fn start(runtime: &str) -> (Cluster, PathBuf) {
     let mut cluster = Cluster::builder().gpus_of_driver().prepare().unwrap();
-    let folder = cluster.open_folder("host").unwrap();
+    let directory = cluster.open_folder("host").unwrap();
     let library = output(Command::new("gcc").arg("-print-file-name=libgcc_s.so.1")).unwrap();
-    fs::copy(library.trim(), folder.join("libgcc_s-11-20231218.so.1")).unwrap();
-    symlink("libgcc_s-11-20231218.so.1", folder.join("libgcc_s.so.1")).unwrap();
+    fs::copy(library.trim(), directory.join("libgcc_s-11-20231218.so.1")).unwrap();
+    symlink("libgcc_s-11-20231218.so.1", directory.join("libgcc_s.so.1")).unwrap();
     let agent = &mut cluster.node(NODE).daemon;
-    agent.set_env("LD_LIBRARY_PATH", &folder);
-    let driver = folder.join("driver");
+    agent.set_env("LD_LIBRARY_PATH", &directory);
+    let driver = directory.join("driver");
     let driver = GpuDriver::install_with_devices(&cluster.node(NODE).host, &driver).unwrap();
     driver.says("count 4\nminors 0\n").unwrap();
     let [ro, rw] = ["ro", "rw"].map(|name| cluster.open_folder(name).unwrap());
     fs::write(ro.join("file"), "shared\n").unwrap();
-    let (ro, rw, host) = (ro.display(), rw.display(), folder.display());
+    let (ro, rw, host) = (ro.display(), rw.display(), directory.display());
     on_host(
         &mut cluster,
         &format!(
@@ -65,7 +65,7 @@ fn start(runtime: &str) -> (Cluster, PathBuf) {
     cluster.node(NODE).daemon.start().unwrap();
     cluster.wait_ready().unwrap();
     cluster.open_workspace(1).unwrap();
-    (cluster, folder)
+    (cluster, directory)
 }
 
 /// An image without `libgcc_s`, with a `BASH_ENV`, and with a library that stops the agent's program.
@@ -114,7 +114,7 @@ fn look(cluster: &Cluster, image: &str, more: &str) -> String {
 
 #[test]
 fn podman_runs_the_images_of_a_gpu_site_once_cdi_has_appeared() {
-    let (mut cluster, folder) = start("podman");
+    let (mut cluster, directory) = start("podman");
     let wait_warning = |cluster: &Cluster, is_shown: bool| {
         wait_until("the warning about CDI changes", TIMEOUT, || {
             let conditions = cluster.show_node(NODE)?["conditions"].to_string();
@@ -123,7 +123,7 @@ fn podman_runs_the_images_of_a_gpu_site_once_cdi_has_appeared() {
         .unwrap();
     };
     wait_warning(&cluster, true);
-    let copy = format!("cp {}/cdi/* /etc/cdi", folder.display());
+    let copy = format!("cp {}/cdi/* /etc/cdi", directory.display());
     on_host(&mut cluster, &copy);
     wait_warning(&cluster, false);
 
@@ -163,9 +163,10 @@ fn apptainer_runs_the_images_of_a_gpu_site_and_keeps_the_driver_on_the_library_p
             .arg(wrapper.path()),
     )
     .unwrap();
-    let (cluster, folder) = start(apptainer.to_str().unwrap());
+    let (cluster, directory) = start(apptainer.to_str().unwrap());
     let image = image(&cluster, "apptainer", &[]);
-    let [archive, file] = ["image.tar", "image.sif"].map(|it| format!("{}/{it}", folder.display()));
+    let [archive, file] =
+        ["image.tar", "image.sif"].map(|it| format!("{}/{it}", directory.display()));
     podman(&["save", "--quiet", "--output", &archive, &image.0]);
     let mut build = Command::new(&apptainer);
     build.args(["build", "--disable-cache", &file]);

@@ -19,9 +19,9 @@ const LOOK: &str = r#"printf '[%s|%s|%s]' "$CUDA_VISIBLE_DEVICES" "$HIP_VISIBLE_
 
 fn start(kind: &str, says: &str, settings: &str) -> (Cluster, GpuDriver) {
     let mut cluster = Cluster::builder().gpus_of_driver().prepare().unwrap();
-    let folder = cluster.folder().join("driver");
+    let directory = cluster.folder().join("driver");
     let host = &cluster.node(NODE).host;
-    let driver = GpuDriver::install_with_devices(host, &folder).unwrap();
+    let driver = GpuDriver::install_with_devices(host, &directory).unwrap();
     output(host.command(MAKE_KINDS).arg(kind)).unwrap();
     driver.says(says).unwrap();
     let file = cluster.install().join("nodes/node-1/agent.toml");

@@ -35,9 +35,9 @@ fn every_process_of_a_job_runs_on_the_numa_node_of_its_gpus_if_the_job_fits_ther
     let cpus: Vec<&str> = all.split([',', '-']).collect();
     assert!(cpus.len() > 1, "needs two CPUs");
     let mut cluster = Cluster::builder().gpus_of_driver().prepare().unwrap();
-    let folder = cluster.folder().join("driver");
+    let directory = cluster.folder().join("driver");
     let host = &cluster.node(NODE).host;
-    let driver = GpuDriver::install_with_devices(host, &folder).unwrap();
+    let driver = GpuDriver::install_with_devices(host, &directory).unwrap();
     driver.says("count 4\nminors 0\n").unwrap();
     let topology = ["-ec", TOPOLOGY, "sh", cpus[0], cpus[1]];
     output(host.command("sh").args(topology)).unwrap();

@@ -189,15 +189,11 @@ fn a_stuck_pytorch_rank_is_named_and_the_job_resumes_from_its_checkpoint() {
     )
     .unwrap();
     let entrance = cluster.scheduler_host(1).entrance();
-    let mut webhook = Daemon::new(
-        "webhook",
-        &cluster.folder().join("webhook.log"),
-        move || {
-            let mut python = entrance.command("/usr/bin/python3");
-            python.args(["-c", WEBHOOK]);
-            python
-        },
-    );
+    let mut webhook = Daemon::new("webhook", cluster.folder().join("webhook.log"), move || {
+        let mut python = entrance.command("/usr/bin/python3");
+        python.args(["-c", WEBHOOK]);
+        python
+    });
     webhook.start().unwrap();
     // The first node has py-spy on its host. On the second, only the job has it.
     install_py_spy(&mut cluster, "node-1");

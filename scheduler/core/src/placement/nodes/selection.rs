@@ -27,10 +27,12 @@ pub(crate) struct Selection<'a> {
     known: RefCell<Known>,
 }
 
+/// Least GPU memory, number of GPUs (where the cluster can have nodes with divided cards), and whether all GPUs of a node are needed.
+type GpuNeed = (u32, Option<u32>, bool);
+
 #[derive(Debug, Clone, Default)]
 struct Known {
-    /// By least GPU memory, number of GPUs (where the cluster can have nodes with divided cards), need of all GPUs, and selector.
-    supplies: BTreeMap<(u32, Option<u32>, bool), HashMap<NodeSelector, Arc<Supply>>>,
+    supplies: BTreeMap<GpuNeed, HashMap<NodeSelector, Arc<Supply>>>,
     /// Whether the cluster can have nodes with divided cards.
     has_divided: Option<bool>,
     /// The same for nodes with GPUs that are out of service.

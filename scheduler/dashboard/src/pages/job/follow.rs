@@ -183,7 +183,7 @@ impl Utf8 {
     }
 }
 
-/// Whether these bytes may be the begin of a character.
+/// Whether these bytes may be the start of a character.
 fn is_begin(bytes: &[u8]) -> bool {
     let wanted = match bytes.first() {
         Some(0xc2..=0xdf) => 2,

@@ -32,7 +32,7 @@ const REMEDY: &str =
 
 /// For a job that takes whole nodes and finds only nodes with GPUs that are out of service.
 pub(super) const INCOMPLETE_REMEDY: &str = "request a number of GPUs (`--gpus N`) instead of whole nodes, or wait until the GPUs are back in service \
-    or an operator runs `trainyard node accept`; `trainyard node list` shows why they are out of service";
+    (`trainyard node undrain --gpu`) or an operator accepts their loss (`trainyard node accept`); `trainyard node list` shows why they are out of service";
 
 impl State {
     /// Why a new job, or a job of a new array, could never start on its clusters with its hardware requirements. The leader asks before it

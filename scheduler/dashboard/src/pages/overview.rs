@@ -129,8 +129,21 @@ fn gpu_counts(nodes: &[Node], held: &Totals, now: &Timestamp) -> Markup {
     // The nodes and the allocations are read at slightly different times.
     let idle = held.idle.min(gpus.used);
     let stalled = held.stalled.min(gpus.used - idle);
+    // Whether the GPUs of jobs that the visitor may not read are working is unknown.
+    let hidden = (gpus.used - idle - stalled).min(gpus.used.saturating_sub(held.gpus));
     let parts = [
-        ("used", gpus.used - idle - stalled, "running", "/ui/gpus"),
+        (
+            "used",
+            gpus.used - idle - stalled - hidden,
+            "running",
+            "/ui/gpus",
+        ),
+        (
+            "away",
+            hidden,
+            "held by jobs that you cannot see",
+            "/ui/nodes",
+        ),
         ("warn", idle, "held but idle", "/ui/gpus?show=idle"),
         ("stalled", stalled, "stalled", "/ui/gpus?show=idle"),
         ("free", gpus.free, "free", "/ui/nodes"),
@@ -149,7 +162,7 @@ fn gpu_counts(nodes: &[Node], held: &Totals, now: &Timestamp) -> Markup {
         }
         p.quiet {
             (count(nodes.len() as u64, "node"))
-            @if let Some(percent) = held.percent() { " · " (percent) " % mean utilisation of held GPUs" }
+            @if let Some(percent) = held.percent() { " · " (percent) " % mean utilisation of held GPUs" @if hidden > 0 { " that you can see" } }
         }
     }
 }

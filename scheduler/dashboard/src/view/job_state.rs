@@ -85,6 +85,7 @@ pub(crate) fn cause(exit_code: Option<i32>, error_code: &str) -> String {
         ("LossIsNaN", _) => "loss is NaN".to_owned(),
         ("GpusIdle", _) => "stopped for idle GPUs".to_owned(),
         ("AZFMountError", _) => "mount failed".to_owned(),
+        ("JobFailed" | "", Some(127)) => "command not found (exit code 127)".to_owned(),
         ("JobFailed" | "", Some(code)) if code != 0 => format!("exit code {code}"),
         // The other codes are words already, such as `DependencyFailed`.
         (code, _) => {

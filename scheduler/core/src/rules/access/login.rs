@@ -90,8 +90,8 @@ impl State {
         );
         let Ok(name) = UserName::new(&account.username) else {
             let text = format!(
-                "the identity provider sent no valid user name or verified email address for your account; an administrator can \
-                 create a user for you and run {link}"
+                "the identity provider sent no valid user name or verified email address for your account (up to 64 letters, digits, \
+                 `-`, `_`, `.` and `@`); an administrator can create a user for you and run {link}"
             );
             return Err(Refusal::precondition("", text));
         };

@@ -9,6 +9,7 @@ mod table;
 use axum::extract::{Path, Query};
 use axum::response::Response;
 use maud::{Markup, html};
+use trainyard_proto::v1::ExecutionState;
 use trainyard_shared::job::accessors::{array_name, has_ended};
 use trainyard_shared::job::log_metrics::short;
 
@@ -16,6 +17,7 @@ use crate::assets;
 use crate::auth::visitor::Visitor;
 use crate::failure::Failure;
 use crate::view::chart::LINES;
+use crate::view::job_state::badge;
 use crate::view::layout::Page;
 use crate::view::text::{compare_address, count, cut, href, ids, last};
 use query::{CompareQuery, ROWS};
@@ -104,6 +106,7 @@ fn verdict(wanted: &CompareQuery, ranking: &Ranking) -> Markup {
                     Some((score, _)) if score.has_diverged => p.verdict { "All jobs that printed " code { (ranking.metric) } " have diverged." },
                     Some((score, job)) => p.verdict {
                         "Best: " a href=(href(&job.name)) { (last(&job.name)) } " with " (ranking.metric) " " (short(score.best))
+                        @if job.execution_state() != ExecutionState::Succeeded { " " (badge(job)) }
                         @for (name, value) in parameters::of(job).take(6) { " " span.tag { (cut(name, 30)) "=" (cut(value, 30)) } }
                     },
                 }

@@ -20,7 +20,7 @@ pub mod daemon;
 pub mod file;
 pub mod health;
 pub mod job;
-mod limits;
+pub mod limits;
 pub mod names;
 pub mod rpc;
 pub mod text;

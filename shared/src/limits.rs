@@ -13,3 +13,15 @@ pub const MAX_RESOURCE_BYTES: usize = 256 << 10;
 pub const MAX_COMMAND_BYTES: usize = 128 << 10;
 /// Longest path, in bytes.
 pub const MAX_PATH_BYTES: usize = 4_096;
+/// Largest script of a job with `slurm_settings`, in bytes.
+pub const MAX_SCRIPT_BYTES: usize = 1 << 20;
+/// Largest environment of such a job, in bytes.
+pub const MAX_ENVIRONMENT_BYTES: usize = 1 << 20;
+/// Longest display name or comment of a job, in bytes.
+pub const MAX_LABEL_TEXT_BYTES: usize = 1_024;
+/// Most steps that the status of an attempt lists.
+pub const MAX_LISTED_STEPS: usize = 64;
+/// The longest time limit, in seconds: ten years. A job with `slurm_settings` has it in place of no limit.
+pub const UNLIMITED_TIME_S: i64 = 3650 * 86_400;
+/// Most jobs of one array.
+pub const MAX_ARRAY_JOBS: u32 = 10_000;

@@ -73,6 +73,7 @@ async fn a_new_limit_moves_the_warning_and_signals_arrive_once_across_a_restart(
         let numbered = (1..).zip(signals).map(|(number, signal)| AttemptSignal {
             number,
             signal: (*signal).to_owned(),
+            audience: 0,
         });
         job.signals = numbered.collect();
         job

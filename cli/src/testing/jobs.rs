@@ -87,6 +87,7 @@ impl JobService for FakeScheduler {
             size,
             jobs,
             warnings: Vec::new(),
+            number: 0,
         }))
     }
 

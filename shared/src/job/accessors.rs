@@ -64,6 +64,16 @@ pub fn spec_with_clusters(list: &str) -> JobSpec {
     spec
 }
 
+/// Whether the job fails instead of being requeued. An allocation does, because its client does not wait for another attempt.
+#[must_use]
+pub fn forbids_requeue(spec: &JobSpec) -> bool {
+    spec.constraints.as_ref().is_some_and(|it| it.no_requeue)
+        || spec.slurm_settings.as_ref().is_some_and(|it| it.allocation)
+}
+
+/// Ends an entry of `Job.waiting_for` that is there because of `singleton`.
+pub const SINGLETON_SUFFIX: &str = ":singleton";
+
 /// One detail of an error.
 pub fn detail(name: &str, value: impl Into<String>) -> NameValuePair {
     NameValuePair {

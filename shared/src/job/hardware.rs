@@ -71,6 +71,10 @@ pub enum Requirement<'a> {
     Label(&'a str),
     /// The node's name matches none of these.
     NotAmong(Vec<NodePattern<'a>>),
+    /// The node's name matches one of these.
+    Among(Vec<NodePattern<'a>>),
+    /// The node's agent can run jobs with `slurm_settings`.
+    SlurmAgent,
     /// No GPU of the node is out of service.
     AllGpus,
 }
@@ -96,6 +100,8 @@ impl Requirement<'_> {
                 labels.any(|label| wanted.split('|').any(|it| it.eq_ignore_ascii_case(label)))
             }
             Self::NotAmong(patterns) => !patterns.iter().any(|it| it.matches(&node.name)),
+            Self::Among(patterns) => patterns.iter().any(|it| it.matches(&node.name)),
+            Self::SlurmAgent => inventory.is_some_and(|it| it.runs_slurm_jobs),
             Self::AllGpus => lacking_gpus(node).next().is_none(),
         }
     }
@@ -109,6 +115,8 @@ impl Requirement<'_> {
             Self::UsableGpus(_) => "resourcesPerNode.gpus",
             Self::Label(_) => "nodeSelector.labels",
             Self::NotAmong(_) => "nodeSelector.excludeNodes",
+            Self::Among(_) => "nodeSelector.nodes",
+            Self::SlurmAgent => "slurmSettings",
             Self::AllGpus => "resourcesPerNode.gpus",
         }
     }
@@ -133,6 +141,11 @@ impl fmt::Display for Requirement<'_> {
                 let names: Vec<&str> = patterns.iter().map(|it| it.text).collect();
                 write!(f, "a name other than {}", names.join(", "))
             }
+            Self::Among(patterns) => {
+                let names: Vec<&str> = patterns.iter().map(|it| it.text).collect();
+                write!(f, "the name {}", names.join(" or "))
+            }
+            Self::SlurmAgent => f.write_str("an agent that is new enough for Slurm jobs"),
         }
     }
 }
@@ -158,7 +171,13 @@ impl<'a> Requirements<'a> {
                 let patterns = excluded.filter_map(|it| NodePattern::parse(it));
                 all.push(Requirement::NotAmong(patterns.collect()));
             }
+            if !selector.nodes.is_empty() {
+                let named = selector.nodes.iter();
+                let patterns = named.filter_map(|it| NodePattern::parse(it));
+                all.push(Requirement::Among(patterns.collect()));
+            }
         }
+        all.extend((spec.slurm_settings.is_some()).then_some(Requirement::SlurmAgent));
         all.extend(takes_whole_nodes(spec).then_some(Requirement::AllGpus));
         Self(all, WantedGpus::of(spec))
     }
@@ -178,7 +197,8 @@ impl fmt::Display for Requirements<'_> {
 }
 
 /// Whether `wanted` is a case-insensitive part of the model's name that does not end inside a number: an A100 is no `a10`.
-pub(super) fn is_model(model: &str, wanted: &str) -> bool {
+#[must_use]
+pub fn is_model(model: &str, wanted: &str) -> bool {
     let (model, wanted) = (model.as_bytes(), wanted.trim().as_bytes());
     let Some(last) = wanted.last() else {
         return false;

@@ -1,8 +1,10 @@
 //! Pure rules about job specifications that clients, schedulers and agents all apply.
 
 pub mod accessors;
+pub mod array_indexes;
 pub mod bindings;
 pub mod curve;
+pub mod file_pattern;
 pub mod files;
 pub mod gpu_links;
 pub mod gpu_sharing;
@@ -14,6 +16,7 @@ pub mod mount_options;
 pub mod notifications;
 pub mod oom_kills;
 pub mod shell;
+pub mod slurm_tasks;
 pub mod stall;
 pub mod sweep;
 pub mod toolkit;

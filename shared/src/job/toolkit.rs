@@ -27,6 +27,8 @@ pub enum Toolkit {
     Horovod,
     /// torchrun on every node. Trainyard's own.
     Torchrun,
+    /// A Slurm batch script or allocation. Trainyard's own.
+    Slurm,
 }
 
 /// Why no toolkit can be told.
@@ -50,7 +52,7 @@ fn keys(toolkits: &[Toolkit]) -> String {
 
 impl Toolkit {
     /// Every toolkit, in the order of the protocol.
-    pub const ALL: [Toolkit; 10] = [
+    pub const ALL: [Toolkit; 11] = [
         Toolkit::Cntk,
         Toolkit::PyTorch,
         Toolkit::TensorFlow,
@@ -61,6 +63,7 @@ impl Toolkit {
         Toolkit::CustomMpi,
         Toolkit::Horovod,
         Toolkit::Torchrun,
+        Toolkit::Slurm,
     ];
 
     /// The toolkit of a job: the one whose settings object is present.
@@ -89,6 +92,7 @@ impl Toolkit {
             Toolkit::CustomMpi => spec.custom_mpi_settings.is_some(),
             Toolkit::Horovod => spec.horovod_settings.is_some(),
             Toolkit::Torchrun => spec.torchrun_settings.is_some(),
+            Toolkit::Slurm => spec.slurm_settings.is_some(),
         }
     }
 
@@ -106,6 +110,7 @@ impl Toolkit {
             Toolkit::CustomMpi => "mpi",
             Toolkit::Horovod => "horovod",
             Toolkit::Torchrun => "torchrun",
+            Toolkit::Slurm => "slurm",
         }
     }
 
@@ -123,6 +128,7 @@ impl Toolkit {
             Toolkit::CustomMpi => "customMpiSettings",
             Toolkit::Horovod => "horovodSettings",
             Toolkit::Torchrun => "torchrunSettings",
+            Toolkit::Slurm => "slurmSettings",
         }
     }
 }
@@ -153,6 +159,6 @@ mod tests {
         let keys: std::collections::BTreeSet<_> = Toolkit::ALL.iter().map(|t| t.key()).collect();
         let types: std::collections::BTreeSet<_> =
             Toolkit::ALL.iter().map(|t| t.tool_type()).collect();
-        assert_eq!((keys.len(), types.len()), (10, 10));
+        assert_eq!((keys.len(), types.len()), (11, 11));
     }
 }

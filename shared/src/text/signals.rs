@@ -9,7 +9,68 @@ const SIGNALS: [(&str, i32); 6] = [
     ("SIGTERM", 15),
 ];
 
-/// Number of the signal; `None`: no job may name it.
+/// All standard signals, in order of their numbers from 1.
+const STANDARD: [&str; 31] = [
+    "SIGHUP",
+    "SIGINT",
+    "SIGQUIT",
+    "SIGILL",
+    "SIGTRAP",
+    "SIGABRT",
+    "SIGBUS",
+    "SIGFPE",
+    "SIGKILL",
+    "SIGUSR1",
+    "SIGSEGV",
+    "SIGUSR2",
+    "SIGPIPE",
+    "SIGALRM",
+    "SIGTERM",
+    "SIGSTKFLT",
+    "SIGCHLD",
+    "SIGCONT",
+    "SIGSTOP",
+    "SIGTSTP",
+    "SIGTTIN",
+    "SIGTTOU",
+    "SIGURG",
+    "SIGXCPU",
+    "SIGXFSZ",
+    "SIGVTALRM",
+    "SIGPROF",
+    "SIGWINCH",
+    "SIGIO",
+    "SIGPWR",
+    "SIGSYS",
+];
+
+/// Number of any standard signal. Jobs with `slurm_settings` can receive all of them but SIGKILL.
+#[must_use]
+pub fn standard_number(name: &str) -> Option<i32> {
+    (1..)
+        .zip(STANDARD)
+        .find(|(_, it)| *it == name)
+        .map(|(number, _)| number)
+}
+
+/// The full name of a standard signal that is written as `USR1`, `sigusr1` or `10`.
+#[must_use]
+pub fn standard_name(text: &str) -> Option<&'static str> {
+    if let Ok(number) = text.parse::<usize>() {
+        return STANDARD.get(number.checked_sub(1)?).copied();
+    }
+    let text = text.to_ascii_uppercase();
+    let mut names = STANDARD.into_iter();
+    names.find(|it| *it == text || it.strip_prefix("SIG") == Some(&text))
+}
+
+/// Whether a job with `slurm_settings` can receive the signal.
+#[must_use]
+pub fn suits_slurm_jobs(name: &str) -> bool {
+    name != "SIGKILL" && STANDARD.contains(&name)
+}
+
+/// Number of the signal; `None`: only a job with `slurm_settings` may name it, or none.
 #[must_use]
 pub fn number(name: &str) -> Option<i32> {
     let known = SIGNALS.iter().find(|(known, _)| *known == name)?;
@@ -32,5 +93,12 @@ mod tests {
         assert_eq!(number("USR1"), None);
         assert_eq!(number("SIGKILL"), None, "nothing could be saved");
         assert!(names().ends_with("SIGUSR2, SIGTERM"));
+        for (name, number) in SIGNALS.into_iter().chain([("SIGSTOP", 19), ("SIGSYS", 31)]) {
+            assert_eq!(standard_number(name), Some(number));
+            for text in [name, &name[3..].to_lowercase(), &number.to_string()] {
+                assert_eq!(standard_name(text), Some(name));
+            }
+        }
+        assert_eq!((standard_name("0"), standard_name("SIG")), (None, None));
     }
 }

@@ -9,7 +9,7 @@ use crate::limits::{MAX_CLUSTERS, MAX_PATH_BYTES};
 use crate::names::{ClusterName, WorkspaceName};
 
 const MAX_MODELS: usize = 16;
-const MAX_EXCLUDED: usize = 256;
+const MAX_NAMES: usize = 256;
 /// Longest entry of these lists, in bytes.
 const MAX_ENTRY_BYTES: usize = 256;
 
@@ -53,13 +53,20 @@ fn node_selector(c: &mut Checker, selector: &NodeSelector) {
             format!("is not a label; write {LABEL_RULE}, or a|b to accept either of two labels")
         })
     });
-    let excluded = &selector.exclude_nodes;
-    list(c, "excludeNodes", excluded, MAX_EXCLUDED, |name| {
+    let no_name = |name: &str| {
         NodePattern::parse(name).is_none().then(|| {
             "is not a node name; write a name such as gpu01, or a pattern with one list of ranges such as gpu[01-04,07]"
                 .to_owned()
         })
-    });
+    };
+    list(
+        c,
+        "excludeNodes",
+        &selector.exclude_nodes,
+        MAX_NAMES,
+        no_name,
+    );
+    list(c, "nodes", &selector.nodes, MAX_NAMES, no_name);
 }
 
 fn list(

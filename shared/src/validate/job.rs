@@ -1,19 +1,20 @@
 //! Validates job specifications.
 
-use prost::Message;
 use prost_types::Duration;
 use trainyard_proto::v1::{
     ContainerSettings, DependencyCondition, EnvironmentVariable,
     EnvironmentVariableWithSecretValue, ImageSourceRegistry, JobConstraints, JobSpec,
-    ParameterSweep, ResourceId, ResourcesPerNode, RetryCause, SchedulingPriority,
+    ParameterSweep, ResourceId, ResourcesPerNode, RetryCause, SchedulingPriority, SignalAudience,
 };
 
 use super::checks::Checker;
 use super::hardware::cluster_id;
 use super::submission::NO_IMAGE_FILES;
-use super::{mounts, submission, toolkits};
+use super::{mounts, slurm, submission, toolkits};
 use crate::job::variables::check as check_lengths;
-use crate::limits::{MAX_COMMAND_BYTES, MAX_NODES, MAX_PATH_BYTES, MAX_PROCESSES_PER_NODE};
+use crate::limits::{
+    MAX_COMMAND_BYTES, MAX_NODES, MAX_PATH_BYTES, MAX_PROCESSES_PER_NODE, UNLIMITED_TIME_S,
+};
 use crate::names::{ExperimentName, JobName, WorkspaceName};
 use crate::text::signals;
 use crate::violation::FieldViolation;
@@ -94,7 +95,7 @@ pub(super) fn growth(
 #[must_use]
 pub fn sealed_job(spec: &JobSpec) -> Vec<FieldViolation> {
     let mut c = Checker::new();
-    c.size(spec.encoded_len());
+    c.size(slurm::stored_bytes(spec));
     if spec.cluster.is_some() || spec.clusters.is_empty() {
         cluster(&mut c, spec.cluster.as_ref());
     }
@@ -116,7 +117,9 @@ pub fn sealed_job(spec: &JobSpec) -> Vec<FieldViolation> {
             c.command("commandLine", &preparation.command_line)
         });
     }
-    c.rooted_path("stdOutErrPathPrefix", &spec.std_out_err_path_prefix);
+    if spec.slurm_settings.is_none() || !spec.std_out_err_path_prefix.is_empty() {
+        c.rooted_path("stdOutErrPathPrefix", &spec.std_out_err_path_prefix);
+    }
     if let Some(volumes) = &spec.mount_volumes {
         c.within("mountVolumes", |c| mounts::check(c, volumes));
     }
@@ -142,6 +145,7 @@ pub fn job_changes(spec: &JobSpec) -> Vec<FieldViolation> {
     super::hardware::clusters(&mut c, spec);
     priority(&mut c, spec);
     limits(&mut c, spec);
+    slurm::labels(&mut c, spec);
     c.finish()
 }
 
@@ -422,7 +426,10 @@ fn dependencies(c: &mut Checker, spec: &JobSpec) {
     let any = WorkspaceName::new("w").and_then(|any| ExperimentName::new(&any, "e"));
     c.each("dependsOn", &spec.depends_on, |c, dependency| {
         if DependencyCondition::try_from(dependency.condition).is_err() {
-            c.wrong("condition", "unknown value; write success, failure or end");
+            c.wrong(
+                "condition",
+                "unknown value; write success, failure, end or start",
+            );
         }
         let id = dependency.job.as_ref().map_or("", |job| job.id.as_str());
         if c.required("job.id", id, "the name of a job in the same experiment") {
@@ -467,7 +474,7 @@ fn limits(c: &mut Checker, spec: &JobSpec) {
                 "constraints.maxWallClockTime",
                 "must be greater than zero; write a duration such as P7D or PT1H30M",
             );
-        } else if limit.seconds > 3650 * 86_400 {
+        } else if limit.seconds > UNLIMITED_TIME_S {
             c.wrong(
                 "constraints.maxWallClockTime",
                 "must be at most ten years (P3650D)",
@@ -494,19 +501,33 @@ fn limits(c: &mut Checker, spec: &JobSpec) {
                 "must be a whole number of seconds up to ten years, such as PT20M, or PT0S for no timeout",
             );
         }
-        c.within("constraints", |c| signals(c, constraints));
+        let is_slurm = spec.slurm_settings.is_some();
+        c.within("constraints", |c| signals(c, constraints, is_slurm));
     }
     if let Some(part) = &spec.resources_per_node {
         c.within("resourcesPerNode", |c| resources(c, part));
     }
 }
 
-fn signals(c: &mut Checker, constraints: &JobConstraints) {
+fn signals(c: &mut Checker, constraints: &JobConstraints, is_slurm: bool) {
+    if SignalAudience::try_from(constraints.warning_audience).is_err() {
+        c.wrong(
+            "warningAudience",
+            "unknown value; write steps, script or all",
+        );
+    } else if !is_slurm && constraints.warning_audience() != SignalAudience::Unspecified {
+        c.wrong(
+            "warningAudience",
+            "applies only to a job with slurmSettings; remove it",
+        );
+    }
     for (key, name) in [
         ("stopSignal", &constraints.stop_signal),
         ("warningSignal", &constraints.warning_signal),
     ] {
-        if !name.is_empty() && signals::number(name).is_none() {
+        let is_known = signals::number(name).is_some()
+            || is_slurm && key == "warningSignal" && signals::suits_slurm_jobs(name);
+        if !name.is_empty() && !is_known {
             c.wrong(
                 key,
                 format!("unknown value; write one of {}", signals::names()),
@@ -524,6 +545,8 @@ fn signals(c: &mut Checker, constraints: &JobConstraints) {
     };
     let limit = constraints.max_wall_clock_time;
     let limit = limit.map_or(DEFAULT_WALL_CLOCK_S, |limit| limit.seconds);
+    // As in Slurm, a warning that is due before the start is sent at the start.
+    let limit = if is_slurm { UNLIMITED_TIME_S } else { limit };
     if !(1..limit.max(2)).contains(&warning.seconds) {
         c.wrong(
             "warningTime",

@@ -1,6 +1,6 @@
 //! Validates a change of existing jobs.
 
-use trainyard_proto::v1::{JobAction, JobChange, JobConstraints, JobSpec};
+use trainyard_proto::v1::{JobAction, JobChange, JobConstraints, JobSpec, SignalAudience};
 
 use super::checks::Checker;
 use super::job::job_changes;
@@ -11,10 +11,10 @@ use crate::violation::FieldViolation;
 /// Everything that is wrong with a change, whichever jobs it is applied to.
 #[must_use]
 pub fn job_change(change: &JobChange) -> Vec<FieldViolation> {
-    use JobAction::{Retry, Signal, Unspecified, Update};
+    use JobAction::{Requeue, Retry, Signal, Unspecified, Update};
     let mut c = Checker::new();
     let action = change.action();
-    let fields: [(&str, bool, &[JobAction]); 7] = [
+    let fields: [(&str, bool, &[JobAction]); 11] = [
         (
             "maxWallClockTime",
             change.max_wall_clock_time.is_some(),
@@ -30,6 +30,10 @@ pub fn job_change(change: &JobChange) -> Vec<FieldViolation> {
         ),
         ("cluster", !change.cluster.is_empty(), &[Update]),
         ("signal", !change.signal.is_empty(), &[Signal]),
+        ("audience", change.audience != 0, &[Signal]),
+        ("displayName", change.display_name.is_some(), &[Update]),
+        ("comment", change.comment.is_some(), &[Update]),
+        ("hold", change.hold, &[Requeue]),
     ];
     for (field, is_set, actions) in fields {
         if is_set && !actions.contains(&action) {
@@ -45,14 +49,17 @@ pub fn job_change(change: &JobChange) -> Vec<FieldViolation> {
         Update if !fields.iter().any(|(_, is_set, _)| *is_set) => {
             c.wrong(
                 "action",
-                "an update needs a new value; set a limit, the priority or the cluster",
+                "an update needs a new value; set a limit, the priority, the cluster, the display name or the comment",
             );
         }
-        Signal if signals::number(&change.signal).is_none() => {
+        Signal if !signals::suits_slurm_jobs(&change.signal) => {
             c.wrong(
                 "signal",
                 format!("unknown value; write one of {}", signals::names()),
             );
+        }
+        Signal if SignalAudience::try_from(change.audience).is_err() => {
+            c.wrong("audience", "unknown value; write steps, script or all");
         }
         _ => {}
     }
@@ -60,6 +67,8 @@ pub fn job_change(change: &JobChange) -> Vec<FieldViolation> {
     found.extend(job_changes(&JobSpec {
         scheduling_priority: change.scheduling_priority,
         constraints: changed_constraints(change, None),
+        display_name: change.display_name().to_owned(),
+        comment: change.comment().to_owned(),
         ..JobSpec::default()
     }));
     found

@@ -6,6 +6,7 @@
 
 mod administration;
 mod checks;
+mod container;
 mod hardware;
 mod idle_gpus;
 mod job;
@@ -13,13 +14,17 @@ mod job_change;
 mod mounts;
 mod notifications;
 mod resources;
+mod slurm;
+mod slurm_config;
 mod submission;
 mod toolkits;
 
 pub use administration::{node_class, quota};
+pub use container::step_container;
 pub use job::{job, job_changes, sealed_job, stop_grace_ms, sweep};
 pub use job_change::{changed_constraints, job_change};
 pub use resources::{cluster, file_server, workspace};
+pub use slurm_config::slurm_config;
 pub use submission::array_members;
 
 pub use crate::limits::{

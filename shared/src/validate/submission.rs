@@ -22,6 +22,7 @@ type Parser = fn(&str) -> Result<MountOptions, Error>;
 pub(super) fn check(c: &mut Checker, spec: &JobSpec) {
     variable_names(c, &spec.environment_variables, &spec.secrets);
     command_lengths(c, spec);
+    super::slurm::check(c, spec);
     if let Some(wanted) = &spec.notifications {
         c.within("notifications", |c| super::notifications::check(c, wanted));
     }

@@ -130,6 +130,7 @@ impl Call {
                 }),
                 request_id,
                 secrets: Vec::new(),
+                append_number: false,
             }),
             Wish::Terminate(name) => Kind::TerminateJob(store::TerminateJob {
                 name: name.clone(),

@@ -1,11 +1,13 @@
-//! The witness's checks of a single job: its run times must be plausible, and a bad host must not make it fail.
+//! The witness's checks of a single job: its run times must be plausible, its number must be its own, and neither a bad host nor
+//! a requeue may decide its result against its settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost_types::Timestamp;
 use trainyard_agent::supervisor::reconcile::AttemptKey;
 use trainyard_core::levels::Level;
-use trainyard_proto::v1::{AttemptNodePhase, AttemptPhase, Job, JobSpec};
+use trainyard_proto::v1::{AttemptNodePhase, AttemptOutcome, AttemptPhase, Job, JobSpec};
+use trainyard_shared::job::accessors::{forbids_requeue, has_ended};
 
 use crate::clock::{MS, Nanos, SECOND};
 
@@ -92,4 +94,30 @@ pub(crate) fn wrongly_failed(job: &Job) -> Option<String> {
             job.name, job.attempts
         )
     })
+}
+
+/// The UUID of each job that has ever had a number.
+#[derive(Debug, Default)]
+pub(crate) struct Numbers(BTreeMap<u32, String>);
+
+impl Numbers {
+    /// What is wrong with the number of a job, if anything.
+    pub(crate) fn judge(&mut self, job: &Job, level: Level) -> Option<String> {
+        let Job { name, number, .. } = job;
+        if *number == 0 {
+            return (level >= Level::SLURM && !has_ended(job))
+                .then(|| format!("{name} has no number"));
+        }
+        let owner = self.0.entry(*number).or_insert_with(|| job.uid.clone());
+        (*owner != job.uid).then(|| format!("{name} has the number {number} of another job"))
+    }
+}
+
+/// Whether a job with `no_requeue` has run again after it lost its nodes.
+pub(crate) fn wrongly_requeued(job: &Job) -> Option<String> {
+    let (_, earlier) = job.attempts.split_last()?;
+    let lost_nodes =
+        |it: AttemptOutcome| matches!(it, AttemptOutcome::NodeLost | AttemptOutcome::Preempted);
+    (forbids_requeue(job.spec.as_ref()?) && earlier.iter().any(|it| lost_nodes(it.outcome())))
+        .then(|| format!("{} was requeued despite noRequeue", job.name))
 }

@@ -80,7 +80,11 @@ pub(crate) fn spec(env: &mut Env) -> JobSpec {
         true => *pick(&mut env.rng, &priorities),
         false => SchedulingPriority::Unspecified,
     };
+    // Histories with shared nodes run at the newest feature level.
+    let singleton = env.conditions.shared && run_ms == 300;
     JobSpec {
+        singleton,
+        display_name: if singleton { "chain" } else { "" }.to_owned(),
         scheduling_priority: priority.into(),
         custom_toolkit_settings: fixed.custom_toolkit_settings.filter(|_| torchrun.is_none()),
         torchrun_settings: torchrun.map(Box::new),
@@ -92,6 +96,7 @@ pub(crate) fn spec(env: &mut Env) -> JobSpec {
         constraints: Some(Box::new(JobConstraints {
             max_wall_clock_time: limit,
             max_retry_count: retries,
+            no_requeue: env.conditions.shared && status == 1,
             ..JobConstraints::default()
         })),
         ..job(run_ms, status)

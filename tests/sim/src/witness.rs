@@ -27,7 +27,7 @@ use trainyard_scheduler::replica::state_machine::{Decision, Machine, SharedState
 use trainyard_shared::job::accessors::has_ended;
 
 use crate::clock::Nanos;
-use crate::job_checks::Timing;
+use crate::job_checks::{Numbers, Timing, wrongly_requeued};
 
 /// States are compared at each index that this divides: encoding one is dear.
 const COMPARE_EVERY: u64 = 16;
@@ -38,6 +38,8 @@ struct Task {
     job: String,
     gpus: Vec<u32>,
     whole_node: bool,
+    /// All singletons have the same display name.
+    is_singleton: bool,
 }
 
 /// Which task: UUID of the job, attempt, host.
@@ -58,6 +60,7 @@ pub(crate) struct Witness {
     pub(crate) rebooted: Option<BTreeSet<String>>,
     /// When attempts really started and exited.
     pub(crate) timing: Timing,
+    numbers: Numbers,
     /// One host fails every job, and no job fails by its own fault.
     pub(crate) has_bad_host: bool,
     /// Tasks that were started.
@@ -161,12 +164,20 @@ impl Witness {
             job: job.name.clone(),
             gpus,
             whole_node,
+            is_singleton: job.spec.iter().any(|spec| spec.singleton),
         };
         for ((uid, other, place), living) in &self.tasks {
             if *uid == job.uid && *other != attempt {
                 let name = &job.name;
                 let what = format!(
                     "attempt {attempt} of {name} starts on n{host} while attempt {other} still runs on n{place}"
+                );
+                self.violation.get_or_insert(what);
+            }
+            if *uid != job.uid && task.is_singleton && living.is_singleton {
+                let what = format!(
+                    "the singletons {} and {} run together",
+                    job.name, living.job
                 );
                 self.violation.get_or_insert(what);
             }
@@ -211,6 +222,8 @@ impl Witness {
             let job = ledger.state.job(&name);
             let level = ledger.state.feature_level();
             violation = violation.or_else(|| self.timing.judge(job.as_ref()?, level, now));
+            violation = violation.or_else(|| self.numbers.judge(job.as_ref()?, level));
+            violation = violation.or_else(|| wrongly_requeued(job.as_ref()?));
             let ended = job.as_ref().is_none_or(|job| has_ended(job));
             if self.has_bad_host && violation.is_none() {
                 violation = job.as_deref().and_then(crate::job_checks::wrongly_failed);

@@ -1,8 +1,8 @@
 //! `trainyard job update`, `hold`, `release`, `retry`, `requeue` and `signal`.
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use prost_types::Duration;
-use trainyard_proto::v1::{JobAction, JobChange, SchedulingPriority};
+use trainyard_proto::v1::{JobAction, JobChange, SchedulingPriority, SignalAudience};
 use trainyard_shared::text::duration;
 use trainyard_shared::text::short_names::{CLUSTER, spelled_out};
 use trainyard_shared::text::signals;
@@ -91,19 +91,26 @@ pub(crate) struct SignalArgs {
     #[command(flatten)]
     jobs: SelectionArgs,
     /// USR1, USR2, HUP, INT, QUIT or TERM. The signal goes to the processes that handle it. If no process handles it, it goes to all
-    /// processes, except that USR1 and USR2 are then not sent
+    /// processes, except that USR1 and USR2 are then not sent. Slurm jobs take any signal but KILL
     #[arg(short, long, value_name = "SIGNAL", value_parser = signal_name)]
     signal: String,
+    /// For Slurm jobs: the tasks of steps, only the script's process, or all processes [default: steps]
+    #[arg(long, value_enum)]
+    audience: Option<Audience>,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Audience {
+    Steps,
+    Script,
+    All,
 }
 
 /// Accepts `SIGUSR1`, `usr1` and `10`.
 fn signal_name(text: &str) -> Result<String, String> {
-    let upper = text.to_ascii_uppercase();
-    let name = format!("SIG{}", upper.strip_prefix("SIG").unwrap_or(&upper));
-    let names = signals::names();
-    let is_meant = |known: &&str| *known == name || signals::number(known) == text.parse().ok();
-    let found = names.split(", ").find(is_meant);
-    found.map(str::to_owned).ok_or_else(|| {
+    let name = signals::standard_name(text).filter(|it| signals::suits_slurm_jobs(it));
+    name.map(str::to_owned).ok_or_else(|| {
+        let names = signals::names();
         format!("expected one of {names}; to cancel a job, use `trainyard job terminate`")
     })
 }
@@ -132,8 +139,15 @@ pub(super) async fn simple(
 
 /// `job signal`.
 pub(super) async fn signal(context: &Context, args: &SignalArgs) -> Result<u8, Error> {
+    let audience = match args.audience {
+        None => SignalAudience::Unspecified,
+        Some(Audience::Steps) => SignalAudience::Steps,
+        Some(Audience::Script) => SignalAudience::Script,
+        Some(Audience::All) => SignalAudience::All,
+    };
     let change = JobChange {
         signal: args.signal.clone(),
+        audience: audience.into(),
         ..action(JobAction::Signal)
     };
     let verb = format!("sent {} to", args.signal);

@@ -135,6 +135,8 @@ pub(super) async fn keep_suitable(
             }),
             request_id: new_request_id(),
             validate_only: true,
+            append_number: false,
+            hold: false,
         };
         match api.create_job(request).await {
             Ok(_) => suitable.push(cluster),

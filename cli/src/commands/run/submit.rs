@@ -48,6 +48,8 @@ pub(super) async fn submit(
                 sweep: Some(sweep.clone()),
                 request_id: new_request_id(),
                 validate_only: false,
+                append_number: false,
+                hold: false,
             };
             api.create_job_array(request).await
         };
@@ -61,6 +63,8 @@ pub(super) async fn submit(
             job: Some(job.clone()),
             request_id: new_request_id(),
             validate_only: false,
+            append_number: false,
+            hold: false,
         };
         api.create_job(request).await
     };

@@ -53,6 +53,7 @@ class CommonOptions(TypedDict, total=False):
     warning_time: Duration | None
     warning_signal: str | Signals | None
     depends_on: Any
+    singleton: str | None
     notify: Names | None
     notify_to: Names | None
     image: str | None
@@ -166,6 +167,8 @@ def apply(spec: job_pb2.JobSpec, options: Mapping[str, Any]) -> None:
         spec.resources_per_node.gpus = 0
         warn("the job gets no GPU, because it has cpus or memory without gpus; pass a number of gpus, or gpus=0 to confirm")
     add_dependencies(spec, options.get("depends_on"))
+    if "singleton" in options:
+        spec.display_name, spec.singleton = word(options["singleton"], "singleton"), True
     if options.get("each_node"):
         if not spec.HasField("custom_toolkit_settings"):
             raise invalid("each_node", "applies only to a plain command; the other toolkits already start processes on every node")
@@ -229,7 +232,7 @@ def set_gpus(spec: job_pb2.JobSpec, text: str, *, has_model: bool) -> None:
 
 
 def add_dependencies(spec: job_pb2.JobSpec, value: Any) -> None:
-    """Adds jobs and arrays, given as objects or as `NAME`, `NAME:failure` or `NAME:end`."""
+    """Adds jobs and arrays, given as objects or as `NAME`, `NAME:failure`, `NAME:start` or `NAME:end`."""
     for item in [value] if hasattr(value, "name") else several(value):
         name, _, condition = word(getattr(item, "name", item), "depends_on").partition(":")
         job = {"id": spelled_out(name, "workspaces", "experiments", "jobs")}

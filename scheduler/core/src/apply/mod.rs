@@ -20,6 +20,7 @@ mod plan;
 mod quotas;
 mod recovery;
 mod sharing;
+mod slurm_config;
 mod workspaces;
 
 use trainyard_proto::store::v1::Command;
@@ -159,6 +160,7 @@ impl State {
                 self.set_site_settings(settings, c.earlier_leases_expired);
                 Ok(Reply::None)
             }
+            Kind::UpdateSlurmConfig(c) => self.update_slurm_config(c),
             Kind::MarkNodesFenced(c) => self.mark_nodes_fenced(context, c),
             Kind::StartRecovery(c) => self.start_recovery(context, c),
             Kind::CreateSubscription(c) => self.create_subscription(context, c),
@@ -168,7 +170,11 @@ impl State {
             Kind::EndRecovery(_) => self.end_recovery(context),
             Kind::ReportProgress(c) => self.report_progress(context, c),
             Kind::RaiseFeatureLevel(c) => {
+                let had_numbers = self.level >= Level::SLURM;
                 self.level = self.level.max(Level::new(c.level));
+                if !had_numbers && self.level >= Level::SLURM {
+                    self.number_unfinished_jobs(context);
+                }
                 Ok(Reply::None)
             }
         }

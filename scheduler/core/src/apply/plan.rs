@@ -396,6 +396,11 @@ impl State {
         });
         set_state(job, ExecutionState::Running, context);
         self.job_changed(context, &start.job);
+        let mut released = self.release_at_start(&start.job);
+        released.extend(self.release_at_array_start(context, &start.job));
+        for dependent in released {
+            self.job_changed(context, &dependent);
+        }
     }
 }
 

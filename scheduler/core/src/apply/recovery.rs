@@ -36,6 +36,7 @@ impl State {
             wait_ms: command.wait_ms,
         });
         context.restored_before = context.index;
+        self.skip_job_numbers();
         self.set_awaits_recovery(context, true);
         let running = self.indexes.runs.names().map(|name| name.to_string());
         for name in running.collect::<Vec<_>>() {

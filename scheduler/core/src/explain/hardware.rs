@@ -44,8 +44,9 @@ impl State {
         sweep: Option<&ParameterSweep>,
     ) -> Option<FieldViolation> {
         let may_lack_cards = WantedGpus::of(spec).is_several() && !self.indexes.divided.is_empty();
-        if !(hardware::is_selective(spec) || may_lack_cards) || self.level < Level::HARDWARE_CHOICE
-        {
+        let has_requirements = hardware::is_selective(spec) || may_lack_cards;
+        let is_slurm = spec.slurm_settings.is_some();
+        if !(has_requirements || is_slurm) || self.level < Level::HARDWARE_CHOICE {
             return None;
         }
         let find = |id: &str| {
@@ -55,6 +56,14 @@ impl State {
         let named = clusters(spec).iter().map(|cluster| find(&cluster.id));
         let named: Vec<&Cluster> = named.collect::<Option<_>>()?;
         let mut member = spec.clone();
+        if is_slurm {
+            // As in Slurm, the job is refused only if no node suits it. It may wait for more nodes, or for upgraded agents.
+            (member.node_count, member.slurm_settings) = (1, None);
+            let too_large = self.too_large_for_all(workspace, &named, &member);
+            if too_large.is_some() || !has_requirements {
+                return too_large;
+            }
+        }
         selectors(spec, sweep).into_iter().find_map(|selector| {
             member.node_selector = selector;
             self.unknown_node(&member)
@@ -62,22 +71,89 @@ impl State {
         })
     }
 
-    /// A misspelled name would exclude nothing.
+    /// A misspelled name would exclude or select nothing.
     fn unknown_node(&self, spec: &JobSpec) -> Option<FieldViolation> {
-        let mut excluded = spec
-            .node_selector
-            .as_ref()?
-            .exclude_nodes
-            .iter()
-            .enumerate();
-        let (index, text) = excluded.find(|(_, text)| {
+        let selector = spec.node_selector.as_ref()?;
+        let is_unknown = |text: &String| {
             NodePattern::parse(text)
                 .is_some_and(|it| !self.nodes.keys().any(|node| it.matches(node)))
-        })?;
-        Some(FieldViolation {
-            field: format!("nodeSelector.excludeNodes[{index}]"),
-            message: format!("no node is named {text}; run `trainyard node list` to see the names"),
+        };
+        let lists = [
+            ("excludeNodes", &selector.exclude_nodes),
+            ("nodes", &selector.nodes),
+        ];
+        lists.into_iter().find_map(|(key, names)| {
+            let (index, text) = names.iter().enumerate().find(|(_, it)| is_unknown(it))?;
+            Some(FieldViolation {
+                field: format!("nodeSelector.{key}[{index}]"),
+                message: format!(
+                    "no node is named {text}; run `trainyard node list` to see the names"
+                ),
+            })
         })
+    }
+
+    /// Whether the job asks more of a node than any node of its clusters has, even with all GPUs in service.
+    fn too_large_for_all(
+        &self,
+        workspace: &WorkspaceName,
+        named: &[&Cluster],
+        spec: &JobSpec,
+    ) -> Option<FieldViolation> {
+        let excess = |cluster: &Cluster| {
+            let mut spec = spec.clone();
+            self.default_resources(cluster, &mut spec);
+            let blocker = self.larger_than_node(&spec, cluster)?;
+            match blocker.reason? {
+                Reason::LargerThanNode(it)
+                    if !it.resource.is_empty() || self.gpus_out_of_service(cluster).is_none() =>
+                {
+                    Some((it, blocker.remedy))
+                }
+                _ => None,
+            }
+        };
+        let all: Vec<_> = named.iter().map(|it| excess(it)).collect::<Option<_>>()?;
+        let (first, remedy) = all.into_iter().next()?;
+        let others = self.other_clusters(workspace, |it| {
+            self.largest_node(it).is_some() && excess(it).is_none()
+        });
+        let resource = first.resource.as_str();
+        Some(FieldViolation {
+            field: format!(
+                "resourcesPerNode.{}",
+                if resource.is_empty() {
+                    "gpus"
+                } else {
+                    resource
+                }
+            ),
+            message: format!(
+                "the job needs {} on each node, but the nodes of cluster {} offer at most {}; {}",
+                amount(first.wanted, resource),
+                last_segment(&named.first()?.name),
+                amount(first.largest, resource),
+                others.unwrap_or(remedy)
+            ),
+        })
+    }
+
+    /// `use cluster a or b`, for the workspace's clusters that fit.
+    fn other_clusters(
+        &self,
+        workspace: &WorkspaceName,
+        fits: impl Fn(&Cluster) -> bool,
+    ) -> Option<String> {
+        let others = self.clusters.values().filter(|it| {
+            (workspace_of(&it.name) == workspace.as_str()
+                || self.is_shared_with(&it.name, workspace.as_str()))
+                && fits(it)
+        });
+        let others: Vec<&str> = others
+            .map(|it| last_segment(&it.name))
+            .take(LISTED)
+            .collect();
+        (!others.is_empty()).then(|| format!("use cluster {}", others.join(" or ")))
     }
 
     fn unmet_in_all(
@@ -95,20 +171,8 @@ impl State {
             return None;
         }
         let (field, message) = self.shortage(named, spec);
-        let others = self.clusters.values();
-        let others = others.filter(|it| {
-            (workspace_of(&it.name) == workspace.as_str()
-                || self.is_shared_with(&it.name, workspace.as_str()))
-                && !is_unfit(it)
-        });
-        let others: Vec<&str> = others
-            .map(|it| last_segment(&it.name))
-            .take(LISTED)
-            .collect();
-        let remedy = match others.as_slice() {
-            [] => REMEDY.to_owned(),
-            others => format!("use cluster {}", others.join(" or ")),
-        };
+        let others = self.other_clusters(workspace, |it| !is_unfit(&it));
+        let remedy = others.as_deref().unwrap_or(REMEDY);
         Some(FieldViolation {
             field: field.to_owned(),
             message: format!("{message}; {remedy}"),

@@ -96,7 +96,7 @@ impl State {
         found
     }
 
-    fn larger_than_node(&self, spec: &JobSpec, cluster: &Cluster) -> Option<Blocker> {
+    pub(super) fn larger_than_node(&self, spec: &JobSpec, cluster: &Cluster) -> Option<Blocker> {
         let (part, bounds) = (Part::of(spec), ClusterSize::of(self, cluster));
         if part.is_within(bounds.largest) {
             return None;

@@ -14,6 +14,7 @@ mod preview;
 pub mod problems;
 pub(crate) mod queues;
 mod schedule;
+mod wait_reasons;
 
 use std::collections::BTreeSet;
 
@@ -23,6 +24,7 @@ use trainyard_proto::v1::{
     EndingPreviousAttempt, EstimateBasis, ExecutionState, Job, JobExplanation, JobHeld, RoomKept,
     SchedulingPriority, SharedNodes, StartEstimate, WaitingForJobs, blocker::Reason,
 };
+use trainyard_shared::job::accessors::SINGLETON_SUFFIX;
 use trainyard_shared::job::accessors::is_cancelled;
 use trainyard_shared::job::stall;
 use trainyard_shared::names::last_segment;
@@ -109,11 +111,23 @@ impl State {
     ) -> Vec<Blocker> {
         let mut blockers = Vec::new();
         if !job.waiting_for.is_empty() {
+            let remedy = match job
+                .waiting_for
+                .iter()
+                .all(|it| it.ends_with(SINGLETON_SUFFIX))
+            {
+                true => {
+                    "it is a singleton, and joins the queue when the earlier jobs with its user and display name have finished"
+                }
+                false => {
+                    "it joins the queue when its dependencies (dependsOn) are satisfied, and fails if one of them can no longer be satisfied"
+                }
+            };
             blockers.push(blocker(
                 Reason::WaitingForJobs(WaitingForJobs {
                     jobs: job.waiting_for.clone(),
                 }),
-                "it joins the queue when its dependencies (dependsOn) are satisfied, and fails if one of them can no longer be satisfied",
+                remedy,
             ));
             return blockers;
         }

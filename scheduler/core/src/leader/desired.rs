@@ -8,6 +8,7 @@ use trainyard_shared::names::JobName;
 
 use crate::model::attempt::{epoch_of, phase_for, phase_of};
 use crate::model::job::{cluster_of, node_is_involved, workspace_of};
+use crate::model::restarts::restart_count;
 use crate::rules::{node_class, resolve};
 use crate::state::nodes::is_live;
 use crate::state::{State, nodes_of};
@@ -149,6 +150,14 @@ impl State {
             stop_grace_ms: 0,
             task_user: cluster.map_or_else(String::new, |c| node_class::user_of(c).to_owned()),
             image: resolve::image(workspace, &spec).unwrap_or_default(),
+            image_bindings: match spec.slurm_settings {
+                Some(_) => workspace.image_bindings.clone(),
+                None => Vec::new(),
+            },
+            stop_cause: match spec.slurm_settings {
+                Some(_) => crate::model::attempt::stop_cause(attempt).into(),
+                None => 0,
+            },
             interconnect: cluster.and_then(|c| c.interconnect.clone()),
             endpoints: self.endpoints(attempt),
             master_ended: attempt
@@ -161,7 +170,21 @@ impl State {
             signals: attempt.signals.clone(),
             idle_warning_seconds: self.idle_warning_seconds(job, phase_of(mine)),
             idle_notice: crate::rules::idle_gpus::notice(attempt),
+            number: job.number,
+            array: job.array.clone(),
+            restart_count: restart_count(job),
         })
+    }
+
+    /// Whether a node needs the script and the environment of its job: it is the first node, and has yet to start the script.
+    pub fn needs_script(&self, assignment: &Assignment) -> bool {
+        use AttemptNodePhase::{Prepared, Preparing, Unspecified};
+        let job = self.jobs.open(&assignment.job);
+        let first = job.and_then(|job| job.attempts.last()?.nodes.first());
+        assignment.node_index == 0
+            && assignment.phase() != AttemptPhase::Stop
+            && (assignment.spec.iter()).any(|spec| spec.slurm_settings.is_some())
+            && first.is_some_and(|it| matches!(phase_of(it), Unspecified | Preparing | Prepared))
     }
 
     /// Where the nodes of an attempt reach each other. One node needs nobody.

@@ -9,6 +9,7 @@
 //! (once per release), and assign that level to the addition in [`level_of`]. The meaning of a level must never change.
 
 mod members;
+mod slurm;
 mod stalls;
 
 use std::fmt;
@@ -157,6 +158,10 @@ impl Level {
     pub const REBOOTS: Self = Self(13);
     /// Groups have roles, trusted hosts identify their users, and jobs have credentials.
     pub const GROUPS: Self = Self(13);
+    /// Jobs have numbers and display names, and can have the settings that Slurm's commands need.
+    pub const SLURM: Self = Self(13);
+    /// The site has aliases and defaults for Slurm's commands.
+    pub const SLURM_CONFIG: Self = Self(13);
 
     /// The level of this number; 0, which is what an older release says, is the lowest.
     pub fn new(number: u32) -> Self {
@@ -210,6 +215,11 @@ pub const USER_LIMIT_PATHS: [&str; 6] = [
     "users.max_priority",
 ];
 
+/// Path of a job's display name in an update.
+pub(crate) const DISPLAY_NAME: &str = slurm::LABEL_PATHS[0];
+/// Path of its comment.
+pub(crate) const COMMENT: &str = slurm::LABEL_PATHS[1];
+
 /// Path of a cluster's scheduling policy in an update.
 pub(crate) const POLICY: &str = "scheduling_policy";
 
@@ -225,6 +235,7 @@ pub fn level_of(kind: &Kind) -> Level {
         | Kind::WarnOfTimeLimits(_) => Level::NOTIFICATIONS,
         _ if asks_for_notifications(kind) => Level::NOTIFICATIONS,
         Kind::ReportProgress(_) => Level::STALLS,
+        Kind::UpdateSlurmConfig(_) => Level::SLURM_CONFIG,
         Kind::ChangeGroupRole(_) | Kind::TrustHost(_) | Kind::RecordMemberships(_) => Level::GROUPS,
         Kind::CreateUser(it) if it.user.as_ref().is_some_and(|it| it.unix_uid > 0) => Level::GROUPS,
         Kind::UpdateUser(it) if names_any(&it.update_mask, &["unix_uid"]) => Level::GROUPS,
@@ -234,6 +245,7 @@ pub fn level_of(kind: &Kind) -> Level {
         | Kind::LinkUser(_) => Level::LOGIN,
         Kind::UpdateCluster(it) if names_any(&it.update_mask, &STALL_PATHS) => Level::STALLS,
         _ if stalls::has_settings(kind) => Level::STALLS,
+        _ if slurm::has_settings(kind) => Level::SLURM,
         _ if concerns_idle_gpus(kind) => Level::IDLE_GPUS,
         Kind::ChangeNodeHardware(_) => Level::NODE_HARDWARE,
         Kind::RebootNodes(_) | Kind::AdvanceReboot(_) | Kind::CancelReboots(_) => Level::REBOOTS,
@@ -404,6 +416,7 @@ pub fn has_level_13_fields(hello: &Hello) -> bool {
         || !inventory.withheld_gpus.is_empty()
         || !inventory.driver_version.is_empty()
         || inventory.image_keep_days > 0
+        || inventory.runs_slurm_jobs
 }
 
 /// Removes the fields of [`has_level_13_fields`].
@@ -414,6 +427,7 @@ pub fn strip_level_13_fields(hello: &mut Hello) {
     inventory.withheld_gpus.clear();
     inventory.driver_version.clear();
     inventory.image_keep_days = 0;
+    inventory.runs_slurm_jobs = false;
     gpu_sharing::remove_kinds(inventory);
 }
 

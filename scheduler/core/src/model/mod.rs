@@ -13,6 +13,7 @@ pub(crate) mod iterators;
 pub(crate) mod job;
 pub mod levels;
 pub(crate) mod outcome;
+pub(crate) mod restarts;
 pub(crate) mod retry;
 pub(crate) mod run_time;
 pub(crate) mod samples;

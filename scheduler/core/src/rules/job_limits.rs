@@ -8,6 +8,7 @@ use trainyard_proto::v1::{
     Attempt, AttemptNode, AttemptNodePhase, Cluster, Job, JobLimits, JobSpec, ResourcesPerNode,
 };
 use trainyard_shared::job::accessors::clusters;
+use trainyard_shared::limits::UNLIMITED_TIME_S;
 use trainyard_shared::names::last_segment;
 use trainyard_shared::text::duration;
 use trainyard_shared::validate::FieldViolation;
@@ -94,6 +95,14 @@ impl State {
         let times = time_of(before).zip(time_of(spec));
         let is_shortened = times.is_some_and(|(old, new)| new.seconds < old.seconds);
         if clusters(before) != clusters(spec) {
+            // A Slurm job without a limit takes that of its new cluster.
+            if let Some(constraints) = spec
+                .constraints
+                .as_mut()
+                .filter(|_| spec.slurm_settings.is_some())
+            {
+                (constraints.max_wall_clock_time).take_if(|it| it.seconds == UNLIMITED_TIME_S);
+            }
             self.apply_job_limits(spec)
         } else if time_of(before) != time_of(spec) && !is_shortened {
             self.limit_time_in_all(spec)
@@ -110,6 +119,16 @@ impl State {
     /// The cluster with the shortest default comes first, since that default is within the maximum of all others.
     fn limit_time_in_all(&self, spec: &mut JobSpec) -> Result<(), FieldViolation> {
         let mut named = self.named_clusters(spec);
+        if spec.slurm_settings.is_some() && time_of(spec).is_none() {
+            // As in Slurm: the default, else the maximum, else no limit.
+            let limits = named.iter().filter_map(|it| it.job_limits);
+            let times = limits.filter_map(|it| it.default_time.or(it.max_time));
+            let time = times.min_by_key(|it| it.seconds).unwrap_or(Duration {
+                seconds: UNLIMITED_TIME_S,
+                nanos: 0,
+            });
+            spec.constraints.get_or_insert_default().max_wall_clock_time = Some(time);
+        }
         named.sort_by_key(|it| default_time(it).map_or(DEFAULT_WALL_CLOCK_S, |time| time.seconds));
         let Some((strictest, others)) = named.split_first() else {
             return Ok(());
@@ -121,7 +140,7 @@ impl State {
         }
     }
 
-    fn default_resources(&self, cluster: &Cluster, spec: &mut JobSpec) {
+    pub(crate) fn default_resources(&self, cluster: &Cluster, spec: &mut JobSpec) {
         let limits = cluster.job_limits.unwrap_or_default();
         let Some(part) = spec.resources_per_node.as_mut() else {
             return;

@@ -18,6 +18,8 @@ pub(crate) struct PendingInserts {
     finished: Vec<(EndKey, Arc<str>)>,
     /// Those that wait for nodes and have not run yet: most of many.
     fresh: Vec<(Arc<str>, SharedJob)>,
+    /// Those of both that have a number.
+    numbers: Vec<(u32, Arc<str>)>,
 }
 
 /// Whose jobs they are: workspace and cluster.
@@ -34,6 +36,10 @@ impl State {
         let model = job.model();
         if is_startable(model) && model.attempts.is_empty() {
             let name = self.jobs.insert_unordered(job.clone(), variables);
+            self.indexes.namesakes.insert(model, job.order_key(), &name);
+            if model.number > 0 {
+                arrivals.numbers.push((job.number(), Arc::clone(&name)));
+            }
             arrivals.fresh.push((name, job));
         } else {
             self.add_job(job, variables);
@@ -47,7 +53,15 @@ impl State {
         variables: Variables,
         arrivals: &mut PendingInserts,
     ) {
-        let Finished { name, end, job } = finished;
+        let Finished {
+            name,
+            number,
+            end,
+            job,
+        } = finished;
+        if number > 0 {
+            arrivals.numbers.push((number, Arc::clone(&name)));
+        }
         self.jobs.insert_sealed(Arc::clone(&name), job, variables);
         arrivals.finished.push((end, name));
     }
@@ -55,7 +69,12 @@ impl State {
     /// Brings the indexes up to date with jobs that have arrived, apart from what placement reads: see [`State::enqueue`] and
     /// [`State::rebuild_queues`].
     pub(crate) fn settle(&mut self, arrivals: PendingInserts) -> Vec<(Arc<str>, SharedJob)> {
-        let PendingInserts { finished, fresh } = arrivals;
+        let PendingInserts {
+            finished,
+            fresh,
+            numbers,
+        } = arrivals;
+        merge(&mut self.indexes.numbers, numbers.into_iter().collect());
         let open = fresh
             .iter()
             .map(|(name, job)| (job.order_key(), Arc::clone(name)));

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use trainyard_proto::v1::{ExecutionState, Job, ProvisioningState};
 use trainyard_shared::job::accessors::has_ended;
 use trainyard_shared::job::gpu_sharing;
-use trainyard_shared::job::hardware::lacking_gpus;
+use trainyard_shared::job::hardware::{Requirement, lacking_gpus};
 
 use crate::model::attempt::missing_nodes;
 use crate::model::capacity::Holding;
 use crate::model::file_server::managed;
 use crate::model::job::{
-    cluster_of, clusters_of, end_key, is_over, is_startable, queue_key, workspace_of,
+    cluster_of, clusters_of, end_key, is_over, is_startable, order_key, queue_key, workspace_of,
 };
 use crate::model::run_time::Run;
 use crate::state::State;
@@ -92,6 +92,14 @@ impl State {
         }
         for dependency in &job.waiting_for {
             set_member(&mut self.indexes.dependents, dependency, name, true);
+        }
+        if job.number > 0 {
+            self.indexes.numbers.insert(kept.number(), Arc::clone(name));
+        }
+        if has_ended(job) {
+            self.indexes.namesakes.remove(job, kept.order_key());
+        } else {
+            self.indexes.namesakes.insert(job, kept.order_key(), name);
         }
         let key = kept.queue_key();
         for cluster in clusters_of(job) {
@@ -176,6 +184,8 @@ impl State {
         for dependency in &job.waiting_for {
             set_member(&mut self.indexes.dependents, dependency, name, false);
         }
+        self.indexes.numbers.remove(&job.number);
+        self.indexes.namesakes.remove(&job, order_key(&job));
         let key = Arc::from(name);
         for cluster in clusters_of(&job) {
             self.indexes.remove_from_queue(cluster, &queue_key(&job));
@@ -252,6 +262,11 @@ impl State {
             } else {
                 self.indexes.divided.remove(&name);
             }
+            if node.is_some_and(|node| !Requirement::SlurmAgent.is_met_by(node)) {
+                self.indexes.without_slurm.insert(name.clone());
+            } else {
+                self.indexes.without_slurm.remove(&name);
+            }
             let Some(node) = node.filter(|node| !node.cluster.is_empty()) else {
                 continue;
             };
@@ -272,6 +287,7 @@ impl State {
         self.indexes.quarantined.clear();
         self.indexes.incomplete.clear();
         self.indexes.divided.clear();
+        self.indexes.without_slurm.clear();
         let names: Vec<String> = self.nodes.keys().cloned().collect();
         for name in names {
             self.nodes.touch(&name);

@@ -54,6 +54,8 @@ pub struct State {
     pub(crate) file_servers: OrdMap<String, FileServer>,
     pub(crate) experiments: OrdMap<String, Experiment>,
     pub(crate) jobs: JobTable,
+    /// The number that the latest job got, or 0.
+    pub(crate) last_job_number: u32,
     pub(crate) nodes: NodeTable,
     pub(crate) quotas: OrdMap<String, Quota>,
     pub(crate) node_classes: OrdMap<String, NodeClass>,
@@ -72,6 +74,7 @@ pub struct State {
     /// By cluster.
     pub(crate) queue_reservations: OrdMap<String, QueueReservations>,
     pub(crate) notifications: Notifications,
+    pub(crate) slurm_config: Option<Arc<trainyard_proto::v1::SlurmConfig>>,
     pub(crate) indexes: Indexes,
 }
 
@@ -97,6 +100,7 @@ impl State {
             file_servers: self.file_servers.clone(),
             experiments: self.experiments.clone(),
             jobs: self.jobs.capture(),
+            last_job_number: self.last_job_number,
             nodes: self.nodes.clone(),
             quotas: self.quotas.clone(),
             node_classes: self.node_classes.clone(),
@@ -112,6 +116,7 @@ impl State {
             recovery: self.recovery,
             queue_reservations: self.queue_reservations.clone(),
             notifications: self.notifications.clone(),
+            slurm_config: self.slurm_config.clone(),
             indexes: Indexes::default(),
         }
     }
@@ -160,6 +165,16 @@ impl State {
     /// One job; decoded, if it has ended.
     pub fn job(&self, name: &str) -> Option<Cow<'_, Job>> {
         self.jobs.get(name)
+    }
+
+    /// The name of the job that has this `Job.number`.
+    pub fn job_name_by_number(&self, number: u32) -> Option<&Arc<str>> {
+        self.indexes.numbers.get(&number)
+    }
+
+    /// That job itself.
+    pub fn job_by_number(&self, number: u32) -> Option<Cow<'_, Job>> {
+        self.job(self.job_name_by_number(number)?)
     }
 }
 

@@ -189,6 +189,14 @@ pub(crate) fn key_in(job: &Job, cluster: &str) -> u64 {
         .fold(0, |hash, text| fnv(hash, text.bytes()));
     match (&job.array, &job.spec) {
         (Some(array), _) => hash = fnv(hash, array.uid.bytes()),
+        (None, Some(spec)) if spec.slurm_settings.is_some() => {
+            // The script is sealed, so only its path and the job's name tell programs apart. Without a path nothing does.
+            let scripts = spec.slurm_settings.as_ref().filter(|it| !it.allocation);
+            let path = scripts.map(|it| &it.command).filter(|it| it.contains('/'));
+            for text in [path.unwrap_or(&job.uid), &spec.display_name] {
+                hash = fnv(hash, text.bytes());
+            }
+        }
         (None, Some(spec)) => {
             // A loop that submits a sweep varies arguments and numbers.
             for text in program(spec).into_iter().flatten() {

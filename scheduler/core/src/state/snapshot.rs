@@ -78,14 +78,8 @@ impl State {
             usage: self.usage.records(),
             usage_complete_since: self.usage.complete_since(),
             history: self.history.to_snapshot(),
-            secrets: self
-                .secrets
-                .iter()
-                .map(|(resource, sealed)| SealedSecrets {
-                    resource: resource.clone(),
-                    sealed: sealed.to_vec(),
-                })
-                .collect(),
+            secrets: self.secrets_of_snapshot(),
+            last_job_number: self.last_job_number,
             similar_jobs: self.similar.all().cloned().collect(),
             users: self.access.users.values().cloned().collect(),
             tokens: self.access.tokens().cloned().collect(),
@@ -99,6 +93,7 @@ impl State {
             revoked: self.certificates.revoked.values().cloned().collect(),
             authorities: self.certificates.authorities.clone(),
             site_settings: self.site_settings,
+            slurm_config: self.slurm_config.as_deref().cloned(),
             earlier_lease_ms: self.earlier_lease_ms,
             recovery: self.recovery,
             queue_reservations: self.queue_reservations.values().cloned().collect(),
@@ -123,6 +118,25 @@ impl State {
         bytes
     }
 
+    /// The jobs of an array are adjacent, so their secrets are written once.
+    fn secrets_of_snapshot(&self) -> Vec<SealedSecrets> {
+        let mut previous: Option<&Arc<[u8]>> = None;
+        let entries = self.secrets.iter().map(|(resource, sealed)| {
+            let is_repeated = self.level >= Level::SLURM
+                && previous.is_some_and(|it| Arc::ptr_eq(it, sealed) || it == sealed);
+            previous = Some(sealed);
+            SealedSecrets {
+                resource: resource.clone(),
+                sealed: if is_repeated {
+                    Vec::new()
+                } else {
+                    sealed.to_vec()
+                },
+            }
+        });
+        entries.collect()
+    }
+
     /// The state that [`State::to_snapshot`] wrote.
     pub fn from_snapshot(bytes: &[u8]) -> Result<Self, SnapshotError> {
         let Split { head, blocks, jobs } = split(bytes)?;
@@ -142,8 +156,10 @@ impl State {
             index: snapshot.index,
             level,
             site_settings: snapshot.site_settings,
+            slurm_config: snapshot.slurm_config.map(Arc::new),
             earlier_lease_ms: snapshot.earlier_lease_ms,
             recovery: snapshot.recovery,
+            last_job_number: snapshot.last_job_number,
             ..Self::default()
         };
         state.workspaces = snapshot
@@ -177,11 +193,13 @@ impl State {
             .into_iter()
             .map(|c| (c.name.clone(), c))
             .collect();
-        state.secrets = snapshot
-            .secrets
-            .into_iter()
-            .map(|s| (s.resource, Arc::<[u8]>::from(s.sealed)))
-            .collect();
+        let mut previous: Arc<[u8]> = Arc::default();
+        for SealedSecrets { resource, sealed } in snapshot.secrets {
+            if !sealed.is_empty() {
+                previous = sealed.into();
+            }
+            state.secrets.insert(resource, Arc::clone(&previous));
+        }
         let queues = snapshot.queue_reservations.into_iter();
         state.queue_reservations = queues.map(|it| (it.cluster.clone(), it)).collect();
         state.notifications =

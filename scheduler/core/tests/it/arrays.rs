@@ -34,6 +34,7 @@ fn command(id: &str, uid: &str, spec: JobSpec, sweep: ParameterSweep, request_id
         sweep: Some(sweep),
         request_id: request_id.into(),
         secrets: Vec::new(),
+        append_number: false,
     })
 }
 
@@ -407,6 +408,7 @@ fn a_dry_run_of_every_create_agrees_with_the_create() {
             }),
             request_id: String::new(),
             secrets: Vec::new(),
+            append_number: false,
         }),
     ];
     for kind in kinds {

@@ -58,6 +58,7 @@ fn array(w: &mut World, id: &str, size: u32) {
         }),
         request_id: String::new(),
         secrets: Vec::new(),
+        append_number: false,
     }));
 }
 
@@ -207,6 +208,7 @@ fn a_job_elsewhere_that_uses_the_workspaces_cluster_says_why_it_ended() {
         }),
         request_id: String::new(),
         secrets: Vec::new(),
+        append_number: false,
     }));
     w.delete(W).unwrap();
     w.sweep(10);

@@ -136,6 +136,7 @@ fn jobs_of_other_experiments_of_the_workspace_can_be_waited_for() {
         }),
         request_id: String::new(),
         secrets: Vec::new(),
+        append_number: false,
     }));
     w.try_job("j", after(&[(&elsewhere, Success)]), "").unwrap();
     // The whole experiment goes: the job is terminated, and counts as failed.

@@ -52,6 +52,7 @@ fn a_create_an_update_and_a_delete_are_told_apart() {
             job: Some(job),
             request_id: String::new(),
             secrets: Vec::new(),
+            append_number: false,
         }))
         .events;
     let event = find(&events, &world::job("j"));

@@ -170,6 +170,7 @@ fn invariants(state: &State, snapshot: &Snapshot) -> Result<(), String> {
     parents(snapshot)?;
     people(snapshot)?;
     clusters(state)?;
+    crate::slurm::invariants(state)?;
     gpus(snapshot)?;
     gpu_hours(state, snapshot)
 }

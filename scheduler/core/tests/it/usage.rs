@@ -28,6 +28,7 @@ fn submit(w: &mut World, id: &str, user: &str, gpus: u32) {
         }),
         request_id: String::new(),
         secrets: Vec::new(),
+        append_number: false,
     }));
     w.plan();
 }

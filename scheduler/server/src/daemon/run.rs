@@ -55,7 +55,7 @@ use crate::replica::state_machine::{Decision, Machine};
 use crate::rpc::backpressure::Load;
 use crate::rpc::channels::{self, Channels};
 use crate::rpc::connections::{self, Connection, OpenConnections};
-use crate::rpc::request::MAX_CLIENT_BYTES;
+use crate::rpc::request::{MAX_CLIENT_BYTES, MAX_SUBMISSION_BYTES};
 use crate::rpc::router::FrontLayer;
 use crate::services::Subscriptions;
 use crate::services::backup::Backups;
@@ -412,6 +412,9 @@ fn serve(
     let summaries = proto::summary_service_server::SummaryServiceServer::new(
         crate::services::Summaries(shared()),
     );
+    let slurm_site = proto::slurm_site_service_server::SlurmSiteServiceServer::new(
+        crate::services::SlurmSite(shared()),
+    );
     let members = proto::member_service_server::MemberServiceServer::new(Members(shared()));
     let backups = proto::backup_service_server::BackupServiceServer::new(Backups::new(shared()));
     let accesses = proto::access_service_server::AccessServiceServer::new(Accesses(shared()));
@@ -425,6 +428,7 @@ fn serve(
     let vouching = proto::vouch_service_server::VouchServiceServer::new(Vouching(shared()));
     let watches = proto::watch_service_server::WatchServiceServer::new(Watches(shared()));
     let inside = proto::inside_service_server::InsideServiceServer::new(Inside(shared()));
+    let steps = proto::step_service_server::StepServiceServer::new(Inside(shared()));
     let storages = proto::storage_service_server::StorageServiceServer::new(Storages(shared()));
     let agents = proto::agent_service_server::AgentServiceServer::new(Sessions(shared()));
     // Another member forwards all its clients over one connection.
@@ -435,13 +439,14 @@ fn serve(
         .layer(CallsLayer(Arc::clone(&context.meters.calls)))
         .layer(StreamsLayer::start(shared()))
         .layer(FrontLayer::new(shared()))
-        .add_service(jobs.max_decoding_message_size(MAX_CLIENT_BYTES))
+        .add_service(jobs.max_decoding_message_size(MAX_SUBMISSION_BYTES))
         .add_service(workspaces.max_decoding_message_size(MAX_CLIENT_BYTES))
         .add_service(clusters.max_decoding_message_size(MAX_CLIENT_BYTES))
         .add_service(file_servers.max_decoding_message_size(MAX_CLIENT_BYTES))
         .add_service(experiments.max_decoding_message_size(MAX_CLIENT_BYTES))
         .add_service(nodes.max_decoding_message_size(MAX_CLIENT_BYTES))
         .add_service(usages.max_decoding_message_size(MAX_CLIENT_BYTES))
+        .add_service(slurm_site.max_decoding_message_size(MAX_CLIENT_BYTES))
         .add_service(summaries.max_decoding_message_size(MAX_CLIENT_BYTES))
         .add_service(members.max_decoding_message_size(MAX_CLIENT_BYTES))
         .add_service(accesses.max_decoding_message_size(MAX_CLIENT_BYTES))
@@ -453,6 +458,7 @@ fn serve(
         .add_service(backups)
         .add_service(watches.max_decoding_message_size(MAX_CLIENT_BYTES))
         .add_service(inside.max_decoding_message_size(MAX_CLIENT_BYTES))
+        .add_service(steps.max_decoding_message_size(MAX_CLIENT_BYTES))
         .add_service(storages.max_decoding_message_size(MAX_CLIENT_BYTES))
         .add_service(agents.max_decoding_message_size(MAX_AGENT_BYTES))
         .add_service(peers)

@@ -17,6 +17,7 @@ use trainyard_core::State;
 use trainyard_proto::store::v1::SecretValues;
 use trainyard_proto::v1::{
     Desired, EnvironmentVariableWithSecretValue, JobSpec, NodeSetup, PrivateRegistryCredentials,
+    SlurmSettings,
 };
 use trainyard_shared::tls::{self, TlsError};
 
@@ -29,6 +30,8 @@ const TAG: &str = "TRAINYARD SECRETS KEY";
 const KEY_LEN: usize = 32;
 /// Beginning of what is sealed: which key did it.
 const ID_LEN: usize = 8;
+/// Most bytes of scripts and environments in one message to an agent.
+const MAX_SCRIPTS_BYTES: usize = 32 << 20;
 const HINT: &str = "copy it from the certificate authority's directory or from another scheduler";
 
 /// The keys of this scheduler: the first seals, all of them open.
@@ -201,9 +204,17 @@ impl Keyring {
 
     /// Puts the secrets of all that a node shall hold in their places. What cannot be opened is said to the node, which tells the user.
     pub fn fill(&self, desired: &mut Desired, state: &State) {
+        defer_large_scripts(desired, state);
         for assignment in &mut desired.assignments {
+            let needs_script = state.needs_script(assignment);
             if let Some(spec) = &mut assignment.spec {
-                let filled = self.put(spec, state.sealed_secrets(&assignment.job));
+                let sealed = state.sealed_secrets(&assignment.job);
+                // An allocation may have nothing to seal.
+                let is_allocation = spec.slurm_settings.iter().any(|it| it.allocation);
+                let is_wanted = needs_script && (sealed.is_some() || !is_allocation);
+                let kept_blank = spec.slurm_settings.take_if(|_| !is_wanted);
+                let filled = self.put(spec, sealed);
+                spec.slurm_settings = spec.slurm_settings.take().or(kept_blank);
                 assignment.shortcoming = filled.err().map_or_else(String::new, |e| e.to_string());
             }
         }
@@ -221,13 +232,34 @@ impl Keyring {
     }
 
     fn put(&self, into: &mut impl HasSecrets, sealed: Option<&[u8]>) -> Result<(), DecryptError> {
+        let has_script = into.slurm_settings().is_some();
         let (variables, credentials) = into.places();
-        if variables.is_empty() && credentials.is_none() {
+        if variables.is_empty() && credentials.is_none() && !has_script {
             return Ok(());
         }
         let values = self.open(sealed.ok_or(DecryptError::Damaged)?)?;
         exchange(into, values);
         Ok(())
+    }
+}
+
+/// Leaves out the newest assignments if their scripts would make the message too large for an agent. They follow once the earlier
+/// scripts have started. An assignment that was sent stays, because those before it can only become fewer.
+fn defer_large_scripts(desired: &mut Desired, state: &State) {
+    let starting = desired
+        .assignments
+        .iter()
+        .filter(|it| state.needs_script(it));
+    let mut starting: Vec<_> = starting.map(|it| (it.epoch, it.job.clone())).collect();
+    starting.sort();
+    let mut bytes = 0;
+    let fitting = starting.iter().take_while(|(_, job)| {
+        bytes += state.sealed_secrets(job).map_or(0, <[u8]>::len);
+        bytes <= MAX_SCRIPTS_BYTES
+    });
+    let fitting = fitting.count();
+    for (_, job) in starting.into_iter().skip(fitting) {
+        desired.assignments.retain(|it| it.job != job);
     }
 }
 
@@ -253,6 +285,11 @@ pub trait HasSecrets {
         &mut [EnvironmentVariableWithSecretValue],
         Option<&mut PrivateRegistryCredentials>,
     );
+
+    /// Settings whose script and environment are sealed too.
+    fn slurm_settings(&mut self) -> Option<&mut SlurmSettings> {
+        None
+    }
 }
 
 impl HasSecrets for JobSpec {
@@ -266,6 +303,10 @@ impl HasSecrets for JobSpec {
         let registry = settings.and_then(|settings| settings.image_source_registry.as_mut());
         let credentials = registry.and_then(|registry| registry.credentials.as_mut());
         (&mut self.secrets, credentials)
+    }
+
+    fn slurm_settings(&mut self) -> Option<&mut SlurmSettings> {
+        self.slurm_settings.as_deref_mut()
     }
 }
 
@@ -283,10 +324,20 @@ impl HasSecrets for NodeSetup {
 
 /// Puts these values in, and gives those that stood there.
 fn exchange(resource: &mut impl HasSecrets, values: SecretValues) -> SecretValues {
+    let (script, environment) = resource
+        .slurm_settings()
+        .map_or_else(Default::default, |it| {
+            (
+                std::mem::replace(&mut it.script, values.script),
+                std::mem::replace(&mut it.environment, values.environment),
+            )
+        });
     let (variables, credentials) = resource.places();
     let mut new = values.variables.into_iter();
     let replace = |place: &mut String, new: String| std::mem::replace(place, new);
     SecretValues {
+        script,
+        environment,
         variables: variables
             .iter_mut()
             .map(|variable| replace(&mut variable.value, new.next().unwrap_or_default()))

@@ -17,6 +17,8 @@ use crate::rpc::status;
 
 /// Largest message of a client. A job file is far below it.
 pub const MAX_CLIENT_BYTES: usize = 1024 * 1024;
+/// Largest request that creates jobs, which may carry a script and an environment.
+pub const MAX_SUBMISSION_BYTES: usize = 5 * MAX_CLIENT_BYTES / 2;
 /// Before each message: whether it is compressed, and its length.
 const HEAD_BYTES: usize = 5;
 /// So much earlier than the caller a call gives up, so that its answer arrives; or a tenth of the time, if that is less.
@@ -30,15 +32,17 @@ pub async fn checked(request: Request<Body>, at: &str) -> Result<(Request<Body>,
     let Some(message) = method.and_then(|(service, method)| request_of(service, method)) else {
         return Ok((request, String::new()));
     };
+    let limit = match method {
+        Some((_, "CreateJob" | "CreateJobArray")) => MAX_SUBMISSION_BYTES,
+        _ => MAX_CLIENT_BYTES,
+    };
     let (parts, body) = request.into_parts();
-    let body = Limited::new(body, MAX_CLIENT_BYTES + HEAD_BYTES)
+    let body = Limited::new(body, limit + HEAD_BYTES)
         .collect()
         .await
         .map_err(|error| {
             if error.is::<LengthLimitError>() {
-                let text = format!(
-                    "the request is larger than {MAX_CLIENT_BYTES} bytes; send less at a time"
-                );
+                let text = format!("the request is larger than {limit} bytes; send less at a time");
                 Status::new(Code::ResourceExhausted, text)
             } else {
                 Status::cancelled(format!("the request was not received completely: {error}"))

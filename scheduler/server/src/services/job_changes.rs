@@ -193,6 +193,8 @@ impl Call<'_> {
             JobAction::Update
                 if job.state == ExecutionState::Running
                     && change.max_retry_count.is_none()
+                    && change.display_name.is_none()
+                    && change.comment.is_none()
                     && applies_to(change, job.state) =>
             {
                 Need::DeleteJob

@@ -21,6 +21,7 @@ use trainyard_shared::job::accessors::clusters;
 use trainyard_shared::job::gpu_sharing::WantedGpus;
 use trainyard_shared::job::hardware::is_selective;
 use trainyard_shared::job::sweep;
+use trainyard_shared::job::toolkit::Toolkit;
 use trainyard_shared::names::{ClusterName, ExperimentName, JobName, WorkspaceName};
 use trainyard_shared::validate;
 
@@ -42,12 +43,14 @@ const TERMINATE_BATCH: usize = 500;
 const TERMINATE_LOOK: usize = 20 * TERMINATE_BATCH;
 
 /// What `UpdateJob` can change.
-const MUTABLE: [&str; 5] = [
+const MUTABLE: [&str; 7] = [
     "held",
     "spec.cluster",
     "spec.clusters",
     "spec.scheduling_priority",
     "spec.constraints",
+    "spec.display_name",
+    "spec.comment",
 ];
 
 /// See the module.
@@ -91,11 +94,17 @@ impl JobService for Jobs {
         check(&name, &validate::job(&spec))?;
         check_cluster(&self.0, &parent.workspace(), &spec)?;
         check_priority(&self.0, &name, &spec)?;
+        if (spec.slurm_settings.iter()).any(|it| !it.array_indexes.is_empty()) {
+            let message = "applies only to an array; call CreateJobArray";
+            return Err(status::invalid_field("slurmSettings.arrayIndexes", message));
+        }
+        let secrets = self.0.secrets.take(&mut spec)?;
         check_hardware(&self.0, &name, &spec, None)?;
         super::notifications::complete(&self.0, &user, &mut spec)?;
         let command = store::CreateJob {
-            secrets: self.0.secrets.take(&mut spec)?,
-            job: Some(new_job(name.to_string(), spec, user)),
+            secrets,
+            job: Some(new_job(name.to_string(), spec, user, request.hold)),
+            append_number: request.append_number,
             request_id: request.request_id,
         };
         match create_and_start::create_job(&self.0, command, request.validate_only).await? {
@@ -128,12 +137,13 @@ impl JobService for Jobs {
         check_hardware(&self.0, &name, &spec, Some(&sweep))?;
         super::notifications::complete(&self.0, &user, &mut spec)?;
         let secrets = self.0.secrets.take(&mut spec)?;
-        let template = new_job(name.to_string(), spec, user);
+        let template = new_job(name.to_string(), spec, user, request.hold);
         let warnings = self.0.state().warnings(&template);
         let command = Kind::CreateJobArray(store::CreateJobArray {
             secrets,
             job: Some(template),
             sweep: Some(sweep),
+            append_number: request.append_number,
             request_id: request.request_id,
         });
         match self.0.create(command, request.validate_only).await? {
@@ -297,7 +307,22 @@ impl JobService for Jobs {
         if paths.contains("spec.constraints") {
             spec.constraints = asked.constraints;
         }
+        if paths.contains("spec.display_name") {
+            spec.display_name = asked.display_name;
+        }
+        if paths.contains("spec.comment") {
+            spec.comment = asked.comment;
+        }
+        // Slurm jobs have other rules for signals.
+        let stored = self
+            .0
+            .state()
+            .job(name.as_str())
+            .map(|job| job.tool_type.clone());
+        let is_slurm = stored.is_some_and(|it| it == Toolkit::Slurm.tool_type());
+        spec.slurm_settings = is_slurm.then(Box::default);
         check(&name, &validate::job_changes(&spec))?;
+        spec.slurm_settings = None;
         let command = store::UpdateJob {
             job: Some(Job {
                 name: given.name,
@@ -437,7 +462,7 @@ fn check_hardware(
     sweep: Option<&ParameterSweep>,
 ) -> Result<(), Status> {
     // Other jobs must not wait for the state.
-    if !is_selective(spec) && !WantedGpus::of(spec).is_several() {
+    if !is_selective(spec) && !WantedGpus::of(spec).is_several() && spec.slurm_settings.is_none() {
         return Ok(());
     }
     let unmet = context
@@ -466,8 +491,9 @@ pub(super) fn check_priority(
 }
 
 /// A job as the log is to get it.
-fn new_job(name: String, spec: JobSpec, user: String) -> Job {
+fn new_job(name: String, spec: JobSpec, user: String, held: bool) -> Job {
     Job {
+        held,
         name,
         uid: new_uid(),
         spec: Some(spec),

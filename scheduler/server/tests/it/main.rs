@@ -31,6 +31,7 @@ mod services;
 mod sessions;
 mod single;
 mod site_settings;
+mod slurm;
 mod streams;
 mod summaries;
 mod usage_history;

@@ -18,6 +18,7 @@ use trainyard_proto::v1::{
     EnvironmentVariable, JobSpec, ParameterSweep, SweepMode, SweepParameter,
 };
 
+use crate::job::array_indexes::ArrayIndexes;
 use crate::limits::MAX_RESOURCE_BYTES;
 use crate::violation::FieldViolation;
 use values::{DEFAULT_DECIMALS, MAX_DECIMALS, all_values, drawn, number, values_count};
@@ -80,6 +81,36 @@ pub fn expand(sweep: &ParameterSweep) -> Result<Vec<Values>, Vec<FieldViolation>
         jobs.push(values);
     }
     Ok(jobs)
+}
+
+/// As [`size`], for an array of this job. With `slurm_settings.array_indexes` the sweep needs no parameters.
+pub fn size_of(spec: &JobSpec, sweep: &ParameterSweep) -> Result<u32, Vec<FieldViolation>> {
+    let settings = spec.slurm_settings.as_ref();
+    let Some(indexes) = settings.and_then(|it| it.array_indexes.parse::<ArrayIndexes>().ok())
+    else {
+        return size(sweep);
+    };
+    if sweep.parameters.is_empty() || size(sweep)? == indexes.count() {
+        return Ok(indexes.count());
+    }
+    Err(vec![FieldViolation {
+        field: "parameters".to_owned(),
+        message:
+            "must produce one job for each of slurmSettings.arrayIndexes; remove the parameters"
+                .to_owned(),
+    }])
+}
+
+/// As [`expand`], for an array of this job.
+pub fn expand_for(
+    spec: &JobSpec,
+    sweep: &ParameterSweep,
+) -> Result<Vec<Values>, Vec<FieldViolation>> {
+    let size = size_of(spec, sweep)?;
+    if sweep.parameters.is_empty() {
+        return Ok((0..size).map(|_| Values::new()).collect());
+    }
+    expand(sweep)
 }
 
 /// How many jobs the sweep makes, or everything that is wrong with it. Makes no values.

@@ -15,6 +15,13 @@ use super::values::{PREFIX, Values};
 use crate::limits::MAX_RESOURCE_BYTES;
 use crate::text::reflect;
 
+/// Fields that are kept as they were typed.
+const VERBATIM: [&str; 3] = [
+    "trainyard.v1.JobSpec.slurm_settings",
+    "trainyard.v1.JobSpec.display_name",
+    "trainyard.v1.JobSpec.comment",
+];
+
 /// A job whose texts may refer to parameters.
 #[derive(Debug, Clone)]
 pub(super) enum Template {
@@ -94,6 +101,7 @@ fn split(kind: &MessageDescriptor, message: &[u8], fixed: &mut usize) -> Option<
         rest = after;
         let whole = start.get(..start.len() - rest.len())?;
         match field.kind() {
+            _ if VERBATIM.contains(&field.full_name()) => keep(&mut parts, whole),
             // The key of a map's entry is no text of the job.
             Kind::String if !(kind.is_map_entry() && tag == 1) => {
                 let text = std::str::from_utf8(value).ok()?;

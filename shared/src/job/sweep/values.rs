@@ -9,7 +9,7 @@ use trainyard_proto::v1::SweepParameter;
 use super::draw;
 
 /// Most jobs of one array.
-pub const MAX_JOBS: u32 = 10_000;
+pub const MAX_JOBS: u32 = crate::limits::MAX_ARRAY_JOBS;
 
 /// Prefix of the variables that hold the values.
 pub const PREFIX: &str = "PARAM_";

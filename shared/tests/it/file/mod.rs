@@ -43,6 +43,7 @@ fn there_is_an_example_for_every_toolkit_of_batch_ai() {
         .collect();
     let mut expected = BTreeSet::from(Toolkit::ALL);
     expected.remove(&Toolkit::Torchrun);
+    expected.remove(&Toolkit::Slurm);
     assert_eq!(toolkits, expected);
 }
 

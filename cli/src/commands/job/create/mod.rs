@@ -173,6 +173,8 @@ async fn create_one(
         }),
         request_id: new_request_id(),
         validate_only: args.dry_run,
+        append_number: false,
+        hold: false,
     };
     let job = api
         .create_job(request)
@@ -226,6 +228,8 @@ async fn create_array(
         sweep: Some(sweep),
         request_id: new_request_id(),
         validate_only: args.dry_run,
+        append_number: false,
+        hold: false,
     };
     let array = api
         .create_job_array(request)
@@ -541,6 +545,7 @@ mod tests {
             size: 2,
             jobs: vec![format!("{name}-0"), format!("{name}-1")],
             warnings: Vec::new(),
+            number: 0,
         };
         assert_eq!(
             array_text(&array, &name, false),

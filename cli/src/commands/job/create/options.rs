@@ -21,10 +21,13 @@ pub(crate) struct OptionArgs {
     #[command(flatten)]
     hardware: HardwareArgs,
     /// Dependency: start only after this job, or all jobs of this array, have succeeded. Give a name in the same experiment or a resource
-    /// name. With `:end` any result counts, and with `:failure` the job (or at least one job of the array) must fail. Can be repeated;
-    /// adds to dependsOn in the job file
-    #[arg(long, value_name = "JOB[:end|:failure]", value_parser = dependency)]
+    /// name. With `:end` any result counts, and with `:failure` the job (or at least one job of the array) must fail. With `:start` it
+    /// only needs to have started. Can be repeated; adds to dependsOn in the job file
+    #[arg(long, value_name = "JOB[:end|:failure|:start]", value_parser = dependency)]
     depends_on: Vec<JobDependency>,
+    /// Give the job this display name, and start it only after all of your earlier jobs with that name have finished
+    #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    singleton: Option<String>,
     /// Maximum number of retries after a failure [default: the value in the job file, or 0]
     #[arg(long, value_name = "COUNT")]
     max_retries: Option<u32>,
@@ -117,16 +120,17 @@ impl Cause {
     }
 }
 
-/// Parses `JOB`, `JOB:success`, `JOB:failure` or `JOB:end`.
+/// Parses `JOB`, `JOB:success`, `JOB:failure`, `JOB:start` or `JOB:end`.
 fn dependency(text: &str) -> Result<JobDependency, String> {
     let (job, condition) = match text.split_once(':') {
         None => (text, DependencyCondition::Success),
         Some((job, "success")) => (job, DependencyCondition::Success),
         Some((job, "end")) => (job, DependencyCondition::End),
         Some((job, "failure")) => (job, DependencyCondition::Failure),
+        Some((job, "start")) => (job, DependencyCondition::Start),
         Some((_, other)) => {
             return Err(format!(
-                "{other:?} is not a valid condition; use JOB (must succeed), JOB:failure (must fail) or JOB:end (any result)"
+                "{other:?} is not a valid condition; use JOB (must succeed), JOB:failure (must fail), JOB:start (must start) or JOB:end (any result)"
             ));
         }
     };
@@ -152,6 +156,10 @@ impl OptionArgs {
                 format!("--depends-on {}", id(dependency.job.as_ref())),
             ));
             spec.depends_on.push(dependency.clone());
+        }
+        if let Some(name) = &self.singleton {
+            (spec.display_name, spec.singleton) = (name.clone(), true);
+            given.push(("displayName".into(), "--singleton".into()));
         }
         self.hardware.add_to(spec, &mut given);
         self.constrain(spec, &mut given);

@@ -2,17 +2,19 @@
 //!
 //! A dependent has one entry in `waiting_for` for the array: `NAME-*` until a member fails, and `NAME-*:end` once only the end of the
 //! remaining members matters. So a dependent changes at most twice, and results count even if members are deleted afterwards.
+//! `NAME-*:start` waits until each member has started or finished.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::sync::Arc;
 
 use trainyard_proto::v1::{DependencyCondition, ExecutionState, Job};
 use trainyard_shared::job::accessors::{array_name, is_final};
 use trainyard_shared::names::JobName;
 
 use crate::apply::context::{Context, fail_unstarted};
-use crate::apply::jobs::dependencies::{Waits, unmet};
+use crate::apply::jobs::dependencies::{Waits, needs_result, unmet};
 use crate::state::State;
 use crate::state::jobs::{Scan, Slot};
 
@@ -24,6 +26,7 @@ pub(in crate::apply) struct Summary {
     size: u32,
     any_unfinished: bool,
     any_failed: bool,
+    any_unstarted: bool,
 }
 
 /// Summaries by array, cached during one command: thousands of jobs may depend on the same array.
@@ -51,8 +54,13 @@ impl Summary {
 
     /// What a job waits for that depends on this array.
     pub(in crate::apply) fn waits(self, array: &str, condition: DependencyCondition) -> Waits {
-        use DependencyCondition::{End, Failure, Success, Unspecified};
+        use DependencyCondition::{End, Failure, Start, Success, Unspecified};
         let entry = match (condition, self.any_failed) {
+            (Start, _) => {
+                return Waits::For(Vec::from_iter(
+                    self.any_unstarted.then(|| start_entry(array)),
+                ));
+            }
             (Success | Unspecified, true) => {
                 return Waits::InVain(unmet(array, ExecutionState::Failed));
             }
@@ -70,7 +78,10 @@ impl State {
     pub(in crate::apply) fn array_summary(&self, context: &Context, array: &str) -> Summary {
         let mut cache = context.arrays.0.borrow_mut();
         *cache.entry(array.to_owned()).or_insert_with(|| {
-            let mut summary = Summary::default();
+            let mut summary = Summary {
+                any_unstarted: self.has_unstarted_member(array),
+                ..Summary::default()
+            };
             for (state, size) in self.array_members(array, false) {
                 summary.members += 1;
                 summary.size = summary.size.max(size);
@@ -94,9 +105,7 @@ impl State {
                 "the job is named like a member of the array {array}; choose another name"
             ));
         }
-        if condition != DependencyCondition::End
-            && !self.array_summary(context, array).has_known_result()
-        {
+        if needs_result(condition) && !self.array_summary(context, array).has_known_result() {
             return Err(format!(
                 "jobs of the array {array} were deleted, so its result is unknown; depend on its end instead"
             ));
@@ -144,6 +153,36 @@ impl State {
         changed
     }
 
+    /// Tells the jobs that wait for the start of an array that a member has started or finished. Returns those that changed.
+    pub(in crate::apply) fn release_at_array_start(
+        &mut self,
+        context: &Context,
+        member: &str,
+    ) -> BTreeSet<String> {
+        let array = array_name(member).filter(|array| {
+            let dependents = &self.indexes.dependents;
+            !dependents.is_empty()
+                && dependents.contains_key(&start_entry(array))
+                && !self.has_unstarted_member(array)
+        });
+        array.map_or_else(BTreeSet::new, |array| {
+            self.replace_entry(context, &start_entry(array), |_| Waits::For(Vec::new()))
+        })
+    }
+
+    fn has_unstarted_member(&self, array: &str) -> bool {
+        self.named_like_members(array, true)
+            .any(|(_, slot)| match slot {
+                Slot::Open(job, _) => {
+                    let job = job.model();
+                    job.array.is_some()
+                        && job.attempts.is_empty()
+                        && !is_final(job.execution_state())
+                }
+                Slot::Sealed(..) => false,
+            })
+    }
+
     /// Replaces an entry of `waiting_for` in all jobs that have it, and returns them.
     fn replace_entry(
         &mut self,
@@ -184,6 +223,21 @@ impl State {
         array: &'a str,
         only_open: bool,
     ) -> impl Iterator<Item = (ExecutionState, u32)> {
+        let named = self.named_like_members(array, only_open);
+        named.filter_map(|(name, slot)| {
+            let size = match slot {
+                Slot::Open(job, _) => job.model().array.as_ref()?.size,
+                Slot::Sealed(..) => slot.job(name)?.array.as_ref()?.size,
+            };
+            Some((slot.state(), size))
+        })
+    }
+
+    fn named_like_members<'a>(
+        &'a self,
+        array: &'a str,
+        only_open: bool,
+    ) -> impl Iterator<Item = (&'a Arc<str>, Slot<'a>)> {
         let (from, to) = (format!("{array}-0"), format!("{array}-:"));
         let scan = Scan {
             only_open,
@@ -192,14 +246,7 @@ impl State {
         let jobs = self
             .jobs
             .by_name(Bound::Included(&from), Bound::Excluded(&to), scan);
-        let named = jobs.filter(move |(name, _)| array_name(name) == Some(array));
-        named.filter_map(|(name, slot)| {
-            let size = match slot {
-                Slot::Open(job, _) => job.model().array.as_ref()?.size,
-                Slot::Sealed(..) => slot.job(name)?.array.as_ref()?.size,
-            };
-            Some((slot.state(), size))
-        })
+        jobs.filter(move |(name, _)| array_name(name) == Some(array))
     }
 }
 
@@ -209,4 +256,8 @@ fn result_entry(array: &str) -> String {
 
 fn end_entry(array: &str) -> String {
     format!("{array}-*:end")
+}
+
+fn start_entry(array: &str) -> String {
+    format!("{array}-*:start")
 }

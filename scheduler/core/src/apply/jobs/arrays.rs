@@ -12,7 +12,7 @@ use std::sync::Arc;
 use prost::Message;
 use trainyard_proto::store::v1::CreateJobArray;
 use trainyard_proto::v1::{
-    CreateJobArrayResponse, EnvironmentVariable, Job, JobArrayMember, JobSpec, ParameterSweep,
+    CreateJobArrayResponse, EnvironmentVariable, Job, JobArrayMember, JobSpec,
 };
 use trainyard_shared::job::sweep;
 use trainyard_shared::names::{ExperimentName, JobName};
@@ -35,6 +35,7 @@ const MAX_VIOLATIONS: usize = 20;
 
 /// An array and its jobs, in order of index.
 pub(in crate::apply) struct NewArray {
+    name: JobName,
     answer: CreateJobArrayResponse,
     jobs: Vec<Member>,
 }
@@ -46,6 +47,8 @@ pub(in crate::apply) type Member = (SharedJob, Variables);
 pub(in crate::apply) struct ArraySpec<'a> {
     template: &'a Job,
     max_running_jobs: u32,
+    /// Number of the first job; 0 if jobs have none yet.
+    number: u32,
     pub(in crate::apply) experiment: &'a ExperimentName,
     pub(in crate::apply) id: &'a str,
     /// Values of the parameters, by job.
@@ -130,17 +133,34 @@ impl State {
         let template = command.job.as_ref().ok_or_else(|| incomplete("job"))?;
         let swept = command.sweep.as_ref().ok_or_else(|| incomplete("sweep"))?;
         let parsed = parse::<JobName>(&template.name)?;
-        let (experiment, id) = (parsed.experiment(), parsed.id().to_owned());
         let invalid = |violations| Refusal::invalid(&template.name, in_sweep(violations));
-        let size = sweep::size(swept).map_err(invalid)?;
-        if let Some(reply) = self.replay_array(&command.request_id, &experiment, &id, size) {
+        let no_spec = JobSpec::default();
+        let spec = template.spec.as_ref().unwrap_or(&no_spec);
+        let size = sweep::size_of(spec, swept).map_err(invalid)?;
+        let made = self.name_of_request(&command.request_id, &parsed, command.append_number);
+        if let Some(reply) = self.replay_array(&command.request_id, &made, size) {
             return reply.map(|made| Prepared::Made(Box::new(made)));
         }
+        let experiment = parsed.experiment();
         self.parent_experiment(&experiment)?;
         self.admit_jobs(&template.name, u64::from(size))?;
-        let jobs = self.members(context, template, swept, &experiment, &id)?;
+        let (name, number) = self.numbered(parsed, size, command.append_number)?;
+        let wanted = ArraySpec {
+            template,
+            max_running_jobs: swept.max_running_jobs,
+            number,
+            experiment: &experiment,
+            id: name.id(),
+            rows: sweep::expand_for(spec, swept).map_err(invalid)?,
+        };
+        let jobs = match self.similar_members(context, &wanted) {
+            Some(jobs) => jobs,
+            None => self.single_members(context, &wanted)?,
+        };
         Ok(Prepared::New(Box::new(NewArray {
+            name,
             answer: CreateJobArrayResponse {
+                number,
                 uid: template.uid.clone(),
                 size,
                 jobs: (jobs.iter().map(|(job, _)| job.name().to_owned())).collect(),
@@ -155,13 +175,13 @@ impl State {
         context: &mut Context,
         command: &CreateJobArray,
     ) -> Applied {
-        let NewArray { answer, jobs } = match self.prepare_job_array(context, command)? {
+        let NewArray { name, answer, jobs } = match self.prepare_job_array(context, command)? {
             Prepared::Made(reply) => return Ok(*reply),
             Prepared::New(array) => *array,
         };
-        let name = command.job.as_ref().map_or("", |job| job.name.as_str());
+        self.use_numbers(answer.number, answer.size);
         self.requests
-            .remember(&command.request_id, name, &answer.uid);
+            .remember(&command.request_id, name.as_str(), &answer.uid);
         let secrets = command.secrets.as_slice().into();
         let mut arrivals = PendingInserts::default();
         for (job, variables) in jobs {
@@ -173,30 +193,6 @@ impl State {
         let waiting = self.settle(arrivals);
         self.enqueue(&waiting);
         Ok(Reply::JobArray(answer))
-    }
-
-    /// All jobs of the array.
-    fn members(
-        &self,
-        context: &Context,
-        template: &Job,
-        swept: &ParameterSweep,
-        experiment: &ExperimentName,
-        id: &str,
-    ) -> Result<Vec<Member>, Refusal> {
-        let rows = sweep::expand(swept)
-            .map_err(|wrong| Refusal::invalid(&template.name, in_sweep(wrong)))?;
-        let wanted = ArraySpec {
-            template,
-            max_running_jobs: swept.max_running_jobs,
-            experiment,
-            id,
-            rows,
-        };
-        match self.similar_members(context, &wanted) {
-            Some(jobs) => Ok(jobs),
-            None => self.single_members(context, &wanted),
-        }
     }
 
     /// The jobs, if all is well with them. Variables in which no parameter stands are checked with the first one only.
@@ -274,41 +270,46 @@ impl State {
     ) -> Result<Job, Refusal> {
         let array = &wanted.template.uid;
         Ok(Job {
-            user: wanted.template.user.clone(),
+            number: if wanted.number > 0 {
+                wanted.number + index
+            } else {
+                0
+            },
             array: Some(JobArrayMember {
                 uid: array.clone(),
                 index,
                 size: u32::try_from(wanted.rows.len()).unwrap_or(u32::MAX),
                 max_running_jobs: wanted.max_running_jobs,
             }),
-            ..self.new_job(context, name, member_uid(array, index), spec)?
+            ..self.new_job(
+                context,
+                name,
+                member_uid(array, index),
+                spec,
+                wanted.template,
+            )?
         })
     }
 
     /// The array that a repeated create made before, as long as one of its jobs is left.
-    fn replay_array(
-        &self,
-        request_id: &str,
-        experiment: &ExperimentName,
-        id: &str,
-        size: u32,
-    ) -> Option<Applied> {
-        let name = JobName::new(experiment, id).ok()?.to_string();
+    fn replay_array(&self, request_id: &str, name: &str, size: u32) -> Option<Applied> {
         let find = |s: &Self, _: &str| {
             let (_, uid) = s.requests.get(request_id)?;
-            let left = (0..size).find_map(|index| {
+            let (left, number) = (0..size).find_map(|index| {
                 let job = s.jobs.lean(&format!("{name}-{index}"))?;
-                job.array.clone().filter(|member| member.uid == uid)
+                let member = job.array.clone().filter(|member| member.uid == uid)?;
+                Some((member, job.number.saturating_sub(index)))
             })?;
             let answer = CreateJobArrayResponse {
                 uid: left.uid.clone(),
                 size: left.size,
+                number,
                 jobs: (0..left.size).map(|i| format!("{name}-{i}")).collect(),
                 warnings: Vec::new(),
             };
             Some((left.uid, Reply::JobArray(answer)))
         };
-        self.replay(request_id, &name, find)
+        self.replay(request_id, name, find)
     }
 }
 
@@ -341,8 +342,8 @@ mod tests {
     use trainyard_proto::store::v1::command::Kind;
     use trainyard_proto::store::v1::{CreateCluster, CreateExperiment, CreateWorkspace};
     use trainyard_proto::v1::{
-        Cluster, CustomToolkitSettings, Experiment, ManualScaleSettings, ResourceId, ScaleSettings,
-        SweepParameter, Workspace,
+        Cluster, CustomToolkitSettings, Experiment, ManualScaleSettings, ParameterSweep,
+        ResourceId, ScaleSettings, SweepParameter, Workspace,
     };
 
     use crate::query::filter::{self, Filter};
@@ -496,6 +497,7 @@ mod tests {
             let wanted = ArraySpec {
                 template: &template,
                 max_running_jobs: 0,
+                number: 10_000,
                 experiment: &experiment,
                 id: "a",
                 rows: vec![row("2", "3"), row("", "3"), row("1", "long")],

@@ -8,7 +8,8 @@ use trainyard_shared::validate;
 
 use crate::apply::context::{Applied, Context, incomplete};
 use crate::apply::jobs::changes::{CLUSTER, CLUSTERS, CONSTRAINTS, HELD, PRIORITY, does};
-use crate::apply::jobs::running::only_limits;
+use crate::apply::jobs::running::{can_requeue_while_stopping, only_limits};
+use crate::model::levels::{COMMENT, DISPLAY_NAME};
 use crate::model::outcome::{Refusal, Reply};
 use crate::state::State;
 
@@ -44,6 +45,11 @@ impl State {
         let job = self.jobs.lean(name).filter(|job| job.sequence <= revision);
         let job = job.ok_or_else(|| Refusal::not_found(name))?;
         let action = change.action();
+        let is_slurm = job.spec.iter().any(|it| it.slurm_settings.is_some());
+        if action == JobAction::Requeue && is_slurm && can_requeue_while_stopping(&job) {
+            drop(job);
+            return self.requeue_on_request(context, name, change.hold);
+        }
         // Terminating a job that has ended has no effect and is no error.
         if action != JobAction::Terminate && !applies_to(change, job.execution_state()) {
             return Err(wrong_state(name, change, job.execution_state()));
@@ -56,6 +62,9 @@ impl State {
         let spec = JobSpec {
             constraints: validate::changed_constraints(change, before),
             scheduling_priority: change.scheduling_priority,
+            display_name: change.display_name().to_owned(),
+            comment: change.comment().to_owned(),
+            slurm_settings: is_slurm.then(Box::default),
             ..spec_with_clusters(&change.cluster)
         };
         drop(job);
@@ -68,7 +77,7 @@ impl State {
         }
         match action {
             JobAction::Hold | JobAction::Release | JobAction::Update => {
-                self.apply_update(context, &update(name, action, spec))?;
+                self.apply_update(context, &update(name, change, spec))?;
             }
             JobAction::Retry => {
                 let job = JobReference {
@@ -77,8 +86,8 @@ impl State {
                 };
                 self.apply_retry(context, &job, spec.constraints)?;
             }
-            JobAction::Requeue => self.requeue_on_request(context, name)?,
-            JobAction::Signal => self.signal_job(context, name, &change.signal)?,
+            JobAction::Requeue => self.requeue_on_request(context, name, change.hold)?,
+            JobAction::Signal => self.signal_job(context, name, change)?,
             JobAction::Terminate => {
                 self.end_job(context, name, TerminateCause::Requested);
             }
@@ -90,13 +99,16 @@ impl State {
 }
 
 /// The update of one job to the fields that `spec` has.
-fn update(name: &str, action: JobAction, spec: JobSpec) -> UpdateJob {
+fn update(name: &str, change: &JobChange, spec: JobSpec) -> UpdateJob {
+    let action = change.action();
     let paths = [
         (HELD, action != JobAction::Update),
         (CLUSTER, spec.cluster.is_some()),
         (CLUSTERS, !spec.clusters.is_empty()),
         (PRIORITY, spec.scheduling_priority != 0),
         (CONSTRAINTS, spec.constraints.is_some()),
+        (DISPLAY_NAME, change.display_name.is_some()),
+        (COMMENT, change.comment.is_some()),
     ];
     let paths = paths.into_iter().filter(|(_, is_set)| *is_set);
     UpdateJob {

@@ -11,8 +11,8 @@ use trainyard_shared::names::JobName;
 use crate::apply::context::{Applied, Context, alive, check_etag, incomplete, parse, set_state};
 use crate::apply::jobs::dependencies::{CONDITION, Waits};
 use crate::apply::jobs::running::check_update;
-use crate::model::job::is_over;
-use crate::model::levels::Level;
+use crate::model::job::{is_over, order_key};
+use crate::model::levels::{COMMENT, DISPLAY_NAME, Level};
 use crate::model::outcome::{Refusal, Reply};
 use crate::state::State;
 
@@ -60,7 +60,15 @@ impl State {
         }
         let mask = command.update_mask.as_ref();
         let paths = mask.map_or(&[][..], |mask| mask.paths.as_slice());
-        let known = [HELD, CLUSTER, CLUSTERS, PRIORITY, CONSTRAINTS];
+        let known = [
+            HELD,
+            CLUSTER,
+            CLUSTERS,
+            PRIORITY,
+            CONSTRAINTS,
+            DISPLAY_NAME,
+            COMMENT,
+        ];
         if let Some(path) = paths.iter().find(|path| !known.contains(&path.as_str())) {
             let message = format!("{path} of a job cannot be changed");
             return Err(Refusal::invalid_field(name, "update_mask", message));
@@ -104,19 +112,52 @@ impl State {
         self.reapply_job_limits(&before, &mut spec)
             .map_err(|violation| Refusal::invalid(name, vec![violation]))?;
         self.check_extension(context, name, &spec)?;
+        let is_renamed = has(DISPLAY_NAME) && given.display_name != before.display_name;
+        if is_renamed && before.singleton && given.display_name.is_empty() {
+            let message = "must not be empty for a singleton; write a name";
+            return Err(Refusal::invalid_field(name, "displayName", message));
+        }
         self.leave_queue(name);
+        let mut sequence = 0;
         if let Some(job) = self.jobs.get_mut(name) {
+            sequence = job.sequence;
+            if is_renamed {
+                self.indexes.namesakes.remove(job, order_key(job));
+            }
             if has(HELD) {
                 job.held = wanted.held;
             }
             let stored = job.spec.get_or_insert_default();
+            if is_renamed {
+                stored.display_name = given.display_name;
+            }
+            if has(COMMENT) {
+                stored.comment = given.comment;
+            }
+            // The names that the user gave no longer describe the job.
+            if let Some(settings) = &mut stored.slurm_settings {
+                if (&stored.cluster, &stored.clusters) != (&spec.cluster, &spec.clusters) {
+                    settings.partition.clear();
+                }
+                if stored.scheduling_priority != spec.scheduling_priority {
+                    settings.qos.clear();
+                }
+            }
             stored.cluster = spec.cluster;
             stored.scheduling_priority = spec.scheduling_priority;
             stored.constraints = spec.constraints;
             stored.resources_per_node = spec.resources_per_node;
             stored.clusters = spec.clusters;
         }
+        if is_renamed {
+            self.renew_singleton_wait(name, true);
+        }
         self.job_changed(context, name);
+        if is_renamed {
+            for released in self.release_singletons(name, sequence) {
+                self.job_changed(context, &released);
+            }
+        }
         Ok(())
     }
 
@@ -166,6 +207,11 @@ impl State {
         }
         let mut spec = job.spec.clone().unwrap_or_default();
         spec.constraints = constraints.or(spec.constraints);
+        if spec.slurm_settings.is_some() {
+            return refuse(format!(
+                "{name} has finished, and its script and environment were deleted; submit it again"
+            ));
+        }
         if has_secrets(&spec) {
             return refuse(format!(
                 "the secrets of {name} were deleted when it finished; create the job again with its secrets"
@@ -184,7 +230,7 @@ impl State {
                  create this one again without the dependency"
             ));
         }
-        let waiting_for = match self.wait_for(context, &spec.depends_on) {
+        let mut waiting_for = match self.wait_for(context, &spec.depends_on) {
             Waits::For(jobs) => jobs,
             Waits::InVain(error) => {
                 let on = error
@@ -202,9 +248,13 @@ impl State {
             }
         };
         self.admit_jobs(name, 1)?;
+        waiting_for.extend(self.singleton_wait(&job, true));
+        let has_number = job.number > 0;
         drop(job);
+        let number = (!has_number).then(|| self.take_numbers(1));
         self.reopen_job(name);
         if let Some(job) = self.jobs.get_mut(name) {
+            job.number = number.unwrap_or(job.number);
             if self.level >= Level::QUARANTINE {
                 job.avoided_nodes.clear();
             }

@@ -16,6 +16,7 @@ use crate::apply::context::{Context, fail_unstarted};
 use crate::model::attempt;
 use crate::model::levels::Level;
 use crate::state::State;
+use crate::state::index::set_member;
 
 /// Detail of `DependencyFailed` that is present if the job depended on a failure.
 pub(in crate::apply) const CONDITION: &str = "condition";
@@ -93,6 +94,9 @@ impl State {
             let Some(job) = self.jobs.lean(name) else {
                 continue;
             };
+            if dependency.condition() == DependencyCondition::Start && !job.attempts.is_empty() {
+                continue;
+            }
             if !has_ended(&job) {
                 waiting.push(name.to_owned());
             } else if fails(dependency, job.execution_state()) {
@@ -114,7 +118,7 @@ impl State {
         }
         let dependencies = job.spec.as_ref()?.depends_on.iter();
         dependencies
-            .filter(|dependency| dependency.condition() != DependencyCondition::End)
+            .filter(|dependency| needs_result(dependency.condition()))
             .find_map(|dependency| {
                 let name = dependency.job.as_ref()?.id.as_str();
                 let is_known = match dependency.array {
@@ -151,6 +155,26 @@ impl State {
         waiting
     }
 
+    /// Tells the jobs that wait only for the start of `name` that it has started. Returns them.
+    pub(in crate::apply) fn release_at_start(&mut self, name: &str) -> BTreeSet<String> {
+        let is_met = |it: &JobDependency| {
+            it.condition() == DependencyCondition::Start && it.job.iter().any(|job| job.id == name)
+        };
+        let waiting = self.indexes.dependents.get(name).into_iter().flatten();
+        let released = waiting.filter(|dependent| {
+            let spec = self.jobs.model(dependent).and_then(|job| job.spec.as_ref());
+            spec.is_some_and(|spec| spec.depends_on.iter().any(is_met))
+        });
+        let released: BTreeSet<String> = released.cloned().collect();
+        for dependent in &released {
+            set_member(&mut self.indexes.dependents, name, dependent, false);
+            if let Some(job) = self.jobs.get_mut(dependent) {
+                job.waiting_for.retain(|other| other != name);
+            }
+        }
+        released
+    }
+
     /// A job that has ended waits for nothing any more.
     pub(in crate::apply) fn stop_waiting(&mut self, name: &str) {
         let Some(job) = self.jobs.get_mut(name) else {
@@ -167,6 +191,14 @@ impl State {
     }
 }
 
+/// Whether the condition depends on how a job has finished.
+pub(in crate::apply) fn needs_result(condition: DependencyCondition) -> bool {
+    !matches!(
+        condition,
+        DependencyCondition::End | DependencyCondition::Start
+    )
+}
+
 /// Whether a dependency that ended like this fails the job.
 fn fails(dependency: &JobDependency, state: ExecutionState) -> bool {
     match dependency.condition() {
@@ -174,7 +206,7 @@ fn fails(dependency: &JobDependency, state: ExecutionState) -> bool {
             state != ExecutionState::Succeeded
         }
         DependencyCondition::Failure => state == ExecutionState::Succeeded,
-        DependencyCondition::End => false,
+        DependencyCondition::End | DependencyCondition::Start => false,
     }
 }
 

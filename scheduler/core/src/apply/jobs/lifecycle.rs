@@ -8,6 +8,7 @@
 //! | is running | fails for another cause, or with no retry left | `failed` with the error of the last attempt |
 //! | is running | a node is lost, or leaves its cluster | queued again, `retryCount` unchanged, any number of times |
 //! | is running | a user requeues it | queued again, `retryCount` unchanged |
+//! | is running with `noRequeue` | would be queued again without a retry | `failed`, unless its tasks could not start |
 //! | is stopping after a failure | a node that had not finished is lost | treated as a lost node: `retryCount` unchanged |
 //! | is stopping after a failure | terminate or delete | `failed` with `JobTerminated`, never retried |
 //! | is queued again | terminate or delete | `failed` with `JobTerminated`, immediately or when its nodes are clean |
@@ -30,7 +31,7 @@ use trainyard_proto::v1::{
     AttemptOutcome, AttemptPhase, BatchAiError, ExecutionInfo, ExecutionState, Job, JobSpec,
     ProvisioningState, ResourceId,
 };
-use trainyard_shared::job::accessors::{has_ended, is_final, set_clusters};
+use trainyard_shared::job::accessors::{forbids_requeue, has_ended, is_final, set_clusters};
 use trainyard_shared::job::toolkit::Toolkit;
 use trainyard_shared::names::{ExperimentName, JobName};
 use trainyard_shared::validate::FieldViolation;
@@ -45,7 +46,7 @@ use crate::model::goodput;
 use crate::model::job::{cluster_of, is_node_test, is_over};
 use crate::model::levels::Level;
 use crate::model::outcome::{Change, Refusal, Reply};
-use crate::model::{attempt, cause, retry};
+use crate::model::{attempt, cause, restarts, retry};
 use crate::rules::scaling::is_deleting;
 use crate::rules::{job_limits, resolve};
 use crate::state::State;
@@ -61,7 +62,7 @@ impl State {
     ) -> Result<Prepared<Job>, Refusal> {
         let wanted = command.job.as_ref().ok_or_else(|| incomplete("job"))?;
         let parsed = parse::<JobName>(&wanted.name)?;
-        let name = parsed.to_string();
+        let name = self.name_of_request(&command.request_id, &parsed, command.append_number);
         let find = |s: &Self, n: &str| {
             s.jobs
                 .get(n)
@@ -72,12 +73,10 @@ impl State {
         }
         self.parent_experiment(&parsed.experiment())?;
         let spec = wanted.spec.clone().unwrap_or_default();
-        let job = self.new_job(context, &parsed, wanted.uid.clone(), spec)?;
+        let (parsed, number) = self.numbered(parsed, 1, command.append_number)?;
+        let job = self.new_job(context, &parsed, wanted.uid.clone(), spec, wanted)?;
         self.admit_jobs(&job.name, 1)?;
-        Ok(Prepared::New(Box::new(Job {
-            user: wanted.user.clone(),
-            ..job
-        })))
+        Ok(Prepared::New(Box::new(Job { number, ..job })))
     }
 
     pub(in crate::apply) fn create_job(
@@ -91,6 +90,7 @@ impl State {
         };
         self.requests
             .remember(&command.request_id, &job.name, &job.uid);
+        self.use_numbers(job.number, 1);
         self.keep_secrets(&job.name, &command.secrets.as_slice().into());
         self.insert_job(context, Job::clone(&job).into(), Variables::default());
         Ok(Reply::Job(job))
@@ -108,13 +108,14 @@ impl State {
         alive(&name, experiment.provisioning_state())
     }
 
-    /// A job as it is created, or why it cannot be. Its parents have been checked.
+    /// A job as it is created, or why it cannot be. Its parents have been checked. `wanted` gives its user, and whether it is held.
     pub(in crate::apply) fn new_job(
         &self,
         context: &Context,
         parsed: &JobName,
         uid: String,
         spec: JobSpec,
+        wanted: &Job,
     ) -> Result<Job, Refusal> {
         let name = parsed.to_string();
         if let Some(existing) = self.jobs.lean(&name) {
@@ -135,10 +136,15 @@ impl State {
             tool_type,
             etag: context.etag(),
             sequence: context.index,
+            user: wanted.user.clone(),
             ..Job::default()
         };
         match waits {
-            Waits::For(jobs) => job.waiting_for = jobs,
+            Waits::For(mut jobs) => {
+                jobs.extend(self.singleton_wait(&job, false));
+                job.waiting_for = jobs;
+                job.held = wanted.held && self.level >= Level::SLURM;
+            }
             Waits::InVain(error) => fail_unstarted(&mut job, error, context),
         }
         Ok(job)
@@ -352,17 +358,18 @@ impl State {
         let mut changed = VecDeque::from([name.to_owned()]);
         while let Some(name) = changed.pop_front() {
             let was_queued = self.jobs.model(&name).is_some_and(is_queued);
-            let is_member = self
-                .jobs
-                .model(&name)
-                .is_some_and(|job| job.array.is_some());
+            let job = self.jobs.model(&name);
+            let is_member = job.is_some_and(|job| job.array.is_some());
+            let sequence = job.map_or(0, |job| job.sequence);
             context.arrays.forget(&name);
             if let Some(state) = self.settle_job(context, &name) {
                 // First, because the dependents of the job itself may be members too, and fail before the array is told.
                 if is_member {
                     changed.extend(self.release_array_dependents(context, &name, state));
+                    changed.extend(self.release_at_array_start(context, &name));
                 }
                 changed.extend(self.release_dependents(context, &name, state));
+                changed.extend(self.release_singletons(&name, sequence));
             } else if !was_queued {
                 self.check_requeued(context, &name);
             }
@@ -480,7 +487,12 @@ fn conclude(job: &mut Job, context: &Context, rules: &Rules) {
         outcome,
         AttemptOutcome::NodeLost | AttemptOutcome::Preempted
     );
-    if queued_again && job.execution_state() == ExecutionState::Running && !is_node_test(job) {
+    // A job that was retried by hand is queued although its latest attempt was its last.
+    let is_last = job.execution_state() != ExecutionState::Queued
+        && job.spec.as_ref().is_some_and(forbids_requeue);
+    let has_run = restarts::may_have_run(attempt);
+    let may_requeue = !is_last && !is_node_test(job);
+    if queued_again && job.execution_state() == ExecutionState::Running && may_requeue {
         set_state(job, ExecutionState::Queued, context);
     }
     if !ended || has_ended(job) {
@@ -489,13 +501,15 @@ fn conclude(job: &mut Job, context: &Context, rules: &Rules) {
     let state = match outcome {
         AttemptOutcome::Succeeded => ExecutionState::Succeeded,
         _ if is_node_test(job) => ExecutionState::Failed,
+        AttemptOutcome::NodeLost | AttemptOutcome::Preempted if is_last => ExecutionState::Failed,
         AttemptOutcome::Failed | AttemptOutcome::Terminated => {
             // The attempt of a job that waits to run again has been looked at before.
             if job.execution_state() == ExecutionState::Queued {
                 return;
             }
             let by_code = rules.leaves_nodes && rules.level < Level::QUARANTINE;
-            if rules.is_excused || by_code && health::is_queued_again(job, rules.nodes) {
+            let is_excused = rules.is_excused && !(is_last && has_run);
+            if is_excused || by_code && health::is_queued_again(job, rules.nodes) {
                 set_state(job, ExecutionState::Queued, context);
                 return;
             }
@@ -514,7 +528,10 @@ fn conclude(job: &mut Job, context: &Context, rules: &Rules) {
             return;
         }
     };
-    if let Some(attempt) = job.attempts.last() {
+    if let Some(attempt) = job.attempts.last_mut() {
+        if is_last {
+            restarts::deny_requeue(attempt);
+        }
         let mut errors = attempt.errors.clone();
         if rules.names_killed && state == ExecutionState::Failed {
             errors.extend(attempt::killed(attempt).cloned());

@@ -10,6 +10,8 @@ pub(crate) mod clusters;
 pub(crate) mod dependencies;
 pub(crate) mod idle_gpus;
 pub(crate) mod lifecycle;
+pub(crate) mod numbers;
 pub(crate) mod retention;
 pub(crate) mod running;
+pub(crate) mod singleton;
 pub(crate) mod stalls;

@@ -4,15 +4,18 @@
 
 use trainyard_proto::store::v1::UpdateJob;
 use trainyard_proto::v1::{
-    Attempt, AttemptNodePhase, AttemptPhase, AttemptSignal, ExecutionState, Job, JobConstraints,
-    JobSpec,
+    Attempt, AttemptNodePhase, AttemptOutcome, AttemptPhase, AttemptSignal, ExecutionState, Job,
+    JobChange, JobConstraints, JobSpec, ProvisioningState,
 };
 use trainyard_shared::health::effective_start;
+use trainyard_shared::job::accessors::forbids_requeue;
+use trainyard_shared::text::signals;
 
-use crate::apply::context::Context;
+use crate::apply::context::{Context, set_state};
 use crate::apply::jobs::changes::CONSTRAINTS;
 use crate::model::attempt::{self, phase_of};
 use crate::model::job::{DEFAULT_WALL_CLOCK_S, workspace_of};
+use crate::model::levels::{COMMENT, DISPLAY_NAME, Level};
 use crate::model::outcome::Refusal;
 use crate::rules::node_reservations;
 use crate::state::State;
@@ -26,10 +29,28 @@ impl State {
         &mut self,
         context: &mut Context,
         name: &str,
+        hold: bool,
     ) -> Result<(), Refusal> {
-        let job = self.jobs.open(name);
-        live_attempt(job.ok_or_else(|| Refusal::not_found(name))?)?;
-        if let Some(attempt) = self.last_attempt_mut(name) {
+        let job = self
+            .jobs
+            .open(name)
+            .ok_or_else(|| Refusal::not_found(name))?;
+        if job.spec.as_ref().is_some_and(forbids_requeue) {
+            let message = format!("{name} does not allow a requeue; cancel it and submit it again");
+            return Err(Refusal::precondition(name, message));
+        }
+        if !(is_slurm(job) && can_requeue_while_stopping(job)) {
+            live_attempt(job)?;
+        }
+        if let Some(job) = self.jobs.get_mut(name) {
+            job.held |= hold;
+            if job.execution_state() == ExecutionState::Terminating {
+                set_state(job, ExecutionState::Queued, context);
+            }
+        }
+        // A preemption stays one.
+        let attempt = self.last_attempt_mut(name);
+        if let Some(attempt) = attempt.filter(|it| it.outcome() != AttemptOutcome::Preempted) {
             attempt::requeue(attempt, &context.user, &context.now);
         }
         self.job_changed(context, name);
@@ -41,15 +62,29 @@ impl State {
         &mut self,
         context: &mut Context,
         name: &str,
-        signal: &str,
+        change: &JobChange,
     ) -> Result<(), Refusal> {
         use AttemptNodePhase::{Prepared, Preparing, Unspecified};
-        let job = self.jobs.open(name);
-        let attempt = live_attempt(job.ok_or_else(|| Refusal::not_found(name))?)?;
+        let job = self
+            .jobs
+            .open(name)
+            .ok_or_else(|| Refusal::not_found(name))?;
+        let attempt = live_attempt(job)?;
         check_agents(name, attempt)?;
+        let is_plain = change.audience == 0 && signals::number(&change.signal).is_some();
+        if !is_plain && !is_slurm(job) && self.level >= Level::SLURM {
+            let message = format!(
+                "{name} is not a Slurm job, so it takes no audience and only the signals {}",
+                signals::names()
+            );
+            return Err(Refusal::precondition(name, message));
+        }
         // A node that is joining an elastic attempt does not hold up the others.
         let mut original = attempt.nodes.iter().filter(|node| node.epoch == 0);
-        if original.any(|node| matches!(phase_of(node), Unspecified | Preparing | Prepared)) {
+        let is_starting =
+            original.any(|node| matches!(phase_of(node), Unspecified | Preparing | Prepared));
+        // A script can signal its own job before its node has reported it running.
+        if is_starting && !is_slurm(job) {
             let message = format!("{name} is still starting; send the signal when its tasks run");
             return Err(Refusal::precondition(name, message));
         }
@@ -60,7 +95,8 @@ impl State {
             }
             attempt.signals.push(AttemptSignal {
                 number: last.saturating_add(1),
-                signal: signal.to_owned(),
+                signal: change.signal.clone(),
+                audience: change.audience,
             });
         }
         self.job_changed(context, name);
@@ -120,6 +156,11 @@ pub(in crate::apply) fn check_update(job: &Job, command: &UpdateJob) -> Result<(
         let constraints = job.and_then(|job| job.spec.as_ref()?.constraints.as_deref());
         constraints.cloned().unwrap_or_default()
     };
+    let paths = || command.update_mask.iter().flat_map(|mask| &mask.paths);
+    let is_label = |path: &String| path == DISPLAY_NAME || path == COMMENT;
+    if paths().next().is_some() && paths().all(is_label) {
+        return Ok(());
+    }
     let (before, wanted) = (constraints(Some(job)), constraints(command.job.as_ref()));
     let changes_limit = wanted.max_wall_clock_time != before.max_wall_clock_time;
     let allowed = JobConstraints {
@@ -131,8 +172,7 @@ pub(in crate::apply) fn check_update(job: &Job, command: &UpdateJob) -> Result<(
         retry_exit_codes: wanted.retry_exit_codes.clone(),
         ..before
     };
-    let mut paths = command.update_mask.iter().flat_map(|mask| &mask.paths);
-    if paths.any(|path| path != CONSTRAINTS) || wanted != allowed {
+    if paths().any(|path| path != CONSTRAINTS && !is_label(path)) || wanted != allowed {
         return Err(Refusal::precondition(name, only_limits(name)));
     }
     match changes_limit {
@@ -146,6 +186,23 @@ pub(in crate::apply) fn only_limits(name: &str) -> String {
     format!(
         "{name} runs; only a queued job can be changed, apart from its time limit and its retries"
     )
+}
+
+fn is_slurm(job: &Job) -> bool {
+    job.spec.iter().any(|spec| spec.slurm_settings.is_some())
+}
+
+/// Whether a Slurm job may requeue itself although it is stopping: from a handler of the SIGTERM at its time limit, at a preemption, or
+/// a second time.
+pub(in crate::apply) fn can_requeue_while_stopping(job: &Job) -> bool {
+    let stopping = job
+        .attempts
+        .last()
+        .filter(|it| it.phase() == AttemptPhase::Stop);
+    job.provisioning_state() != ProvisioningState::Deleting
+        && stopping.is_some_and(|it| {
+            attempt::ran_too_long(it) || it.outcome() == AttemptOutcome::Preempted
+        })
 }
 
 /// The attempt of a running job, unless it is being stopped.

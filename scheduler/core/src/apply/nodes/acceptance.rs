@@ -58,6 +58,7 @@ impl State {
             execution_state: ExecutionState::Queued.into(),
             tool_type: toolkit.tool_type().to_owned(),
             sequence: context.index,
+            number: self.take_numbers(1),
             ..Job::default()
         };
         self.open_test_workspace(context);

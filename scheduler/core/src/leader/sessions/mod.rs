@@ -14,6 +14,8 @@
 //! Both directions carry complete views, so a session keeps no history: only the newest pending report counts, and several changes of the
 //! desired state are sent as one message. Times are milliseconds of a monotonic clock.
 
+mod steps;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use trainyard_proto::store::v1::{LostNode, ReportAttempts};
@@ -339,6 +341,9 @@ pub struct Session {
     observed: Option<Observed>,
     /// UUIDs of the deleted jobs whose working directories the node keeps.
     deleted_jobs: Vec<String>,
+    /// Reports of steps alone since the last heartbeat, and the view that waits for the next one.
+    step_reports: u8,
+    postponed: Option<Observed>,
 }
 
 impl Session {
@@ -352,6 +357,8 @@ impl Session {
             push: true,
             observed: None,
             deleted_jobs: Vec::new(),
+            step_reports: 0,
+            postponed: None,
         }
     }
 
@@ -368,6 +375,8 @@ impl Session {
     /// The lease was renewed by this heartbeat.
     pub fn renewed(&mut self, sequence: u64) {
         self.ack = Some(sequence);
+        self.step_reports = 0;
+        self.observed = self.observed.take().or(self.postponed.take());
     }
 
     /// The agent said what it has.
@@ -376,6 +385,7 @@ impl Session {
         if observed.sequence >= self.sequence {
             self.sequence = observed.sequence;
             self.observed = Some(observed);
+            self.postponed = None;
         }
     }
 
@@ -426,18 +436,26 @@ impl Session {
         let mut observed = self.observed.take()?;
         leave_out_news(&mut observed, state.feature_level());
         self.note_deleted_jobs(state, &observed.kept);
-        state
-            .report_differs(&self.node, self.epoch, &observed)
-            .then(|| ReportAttempts {
-                node: self.node.clone(),
-                session_epoch: self.epoch,
-                attempts: observed.attempts,
-                setup: observed.setup,
-                exports: observed.exports,
-                conditions: observed.conditions,
-                dismissed: observed.dismissed,
-                shut_down: observed.shut_down,
-            })
+        if !state.report_differs(&self.node, self.epoch, &observed) {
+            return None;
+        }
+        if steps::are_the_only_change(state, &self.node, self.epoch, &observed) {
+            if self.step_reports == steps::REPORTS_PER_HEARTBEAT {
+                self.postponed = Some(observed);
+                return None;
+            }
+            self.step_reports += 1;
+        }
+        Some(ReportAttempts {
+            node: self.node.clone(),
+            session_epoch: self.epoch,
+            attempts: observed.attempts,
+            setup: observed.setup,
+            exports: observed.exports,
+            conditions: observed.conditions,
+            dismissed: observed.dismissed,
+            shut_down: observed.shut_down,
+        })
     }
 
     fn note_deleted_jobs(&mut self, state: &State, kept: &[KeptResults]) {
@@ -464,6 +482,10 @@ pub fn leave_out_news(observed: &mut Observed, group: Level) {
             for metric in &mut status.metrics {
                 metric.last_is_nan = false;
             }
+        }
+        steps::bound(status);
+        if group < Level::SLURM {
+            (status.steps, status.exit_signal) = (Vec::new(), 0);
         }
         if group < Level::IDLE_GPUS {
             status.gpus_idle_seconds = 0;

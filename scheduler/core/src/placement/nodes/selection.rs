@@ -27,12 +27,13 @@ pub(crate) struct Selection<'a> {
     known: RefCell<Known>,
 }
 
-/// Least GPU memory, number of GPUs (where the cluster can have nodes with divided cards), and whether all GPUs of a node are needed.
-type GpuNeed = (u32, Option<u32>, bool);
+/// Least GPU memory, number of GPUs (where the cluster can have nodes with divided cards), and whether all GPUs of a node are needed; and
+/// whether the job rules out older agents.
+type Need = (u32, Option<u32>, bool, bool);
 
 #[derive(Debug, Clone, Default)]
 struct Known {
-    supplies: BTreeMap<GpuNeed, HashMap<NodeSelector, Arc<Supply>>>,
+    supplies: BTreeMap<Need, HashMap<NodeSelector, Arc<Supply>>>,
     /// Whether the cluster can have nodes with divided cards.
     has_divided: Option<bool>,
     /// The same for nodes with GPUs that are out of service.
@@ -109,7 +110,10 @@ impl<'a> Selection<'a> {
         let (spec, has_divided) = (spec?, self.has_divided());
         let gpus = has_divided.then(|| WantedGpus::of(spec));
         let needs_all = takes_whole_nodes(spec) && self.has_incomplete();
-        if !is_selective(spec) && !gpus.is_some_and(|it| it.is_several()) && !needs_all {
+        let needs_slurm =
+            spec.slurm_settings.is_some() && !self.state.indexes.without_slurm.is_empty();
+        let needs_several = gpus.is_some_and(|it| it.is_several());
+        if !(is_selective(spec) || needs_several || needs_all || needs_slurm) {
             return None;
         }
         let none = NodeSelector::default();
@@ -119,6 +123,7 @@ impl<'a> Selection<'a> {
             least_gpu_memory_gb(spec),
             gpus.and_then(|it| it.count),
             needs_all,
+            needs_slurm,
         );
         let supplies = known.supplies.entry(key).or_default();
         if let Some(supply) = supplies.get(selector) {

@@ -47,7 +47,9 @@ impl<'a> SuitableNodes<'a> {
         let indexes = &state.indexes;
         let is_any_node = !indexes.selective.contains_key(&cluster.name)
             && indexes.divided.is_empty()
-            && indexes.incomplete.is_empty();
+            && indexes.incomplete.is_empty()
+            && (indexes.without_slurm.is_empty()
+                || indexes.without_slurm.len() == state.node_count());
         if scaling::auto(cluster).is_none() || is_any_node {
             return intake;
         }

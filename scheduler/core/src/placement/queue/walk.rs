@@ -303,7 +303,7 @@ impl<'a> Walk<'a> {
     }
 
     /// Whether enough nodes other than the `avoided` ones could take such a job once their running jobs have ended.
-    fn has_others(&self, shape: &Shape, avoided: &[&str]) -> bool {
+    pub(crate) fn has_others(&self, shape: &Shape, avoided: &[&str]) -> bool {
         // A node that is silent, or is being set up or cleaned, usually accepts jobs again soon.
         let returns_soon = |name: &str| {
             self.state.nodes.get(name).is_some_and(|node| {

@@ -38,6 +38,13 @@ impl Filter {
                 Field::Cluster => Actual::Text(digest.cluster),
                 Field::ToolType => Actual::Text(digest.tool_type),
                 Field::User => Actual::Text(digest.user),
+                Field::DisplayName => Actual::Text(digest.display_name),
+                Field::Text if term.matches_any(name, digest.display_name, facts.number) => {
+                    continue;
+                }
+                Field::Text => return Some(false),
+                Field::Number if facts.number == 0 => Actual::Absent,
+                Field::Number => Actual::Number(facts.number.into()),
                 Field::NodeCount => Actual::Number(facts.node_count.into()),
                 Field::Priority => Actual::Enumeration(facts.priority.into()),
                 Field::CreationTime => facts.creation_time.map_or(Actual::Absent, Actual::Time),

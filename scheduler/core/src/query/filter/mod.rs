@@ -96,10 +96,14 @@ enum Field {
     Idle,
     /// `workspace/experiment/job`.
     Path,
+    DisplayName,
+    /// Any of path, display name and number.
+    Text,
     Cluster,
     ToolType,
     User,
     NodeCount,
+    Number,
     Priority,
     CreationTime,
     ExitCode,
@@ -167,6 +171,9 @@ impl Kind {
                 ("array", Field::Array),
                 ("blamed_node", Field::BlamedNode),
                 ("path", Field::Path),
+                ("number", Field::Number),
+                ("display_name", Field::DisplayName),
+                ("text", Field::Text),
             ],
             Self::Node => &[
                 ("name", Field::Name),
@@ -362,6 +369,7 @@ impl Filter {
     /// Whether the job matches.
     pub fn matches_job(&self, job: &Job) -> bool {
         let spec = job.spec.as_ref();
+        let display_name = spec.map_or("", |spec| &spec.display_name);
         let is = |status| Actual::Enumeration((Status::of(job) == status).into());
         self.terms.iter().all(|term| {
             let path;
@@ -371,6 +379,8 @@ impl Filter {
                     Actual::Text(&path)
                 }
                 Field::Name => Actual::Text(&job.name),
+                Field::DisplayName => Actual::Text(display_name),
+                Field::Text => return term.matches_any(&job.name, display_name, job.number),
                 Field::State => Actual::Enumeration(job.execution_state),
                 Field::Stalled => is(Status::Stalled),
                 Field::Held => is(Status::Held),
@@ -379,6 +389,8 @@ impl Filter {
                 Field::Cluster => Actual::Text(cluster_of(job)),
                 Field::ToolType => Actual::Text(&job.tool_type),
                 Field::User => Actual::Text(&job.user),
+                Field::Number if job.number == 0 => Actual::Absent,
+                Field::Number => Actual::Number(job.number.into()),
                 Field::NodeCount => Actual::Number(spec.map_or(0, |s| s.node_count).into()),
                 Field::Priority => {
                     Actual::Enumeration(match spec.map(|s| s.scheduling_priority()) {
@@ -451,6 +463,16 @@ impl Filter {
 }
 
 impl Term {
+    /// Whether the job's path or display name matches, or its number is the whole value, apart from `*`. With `!=`, none may be equal.
+    fn matches_any(&self, name: &str, display_name: &str, number: u32) -> bool {
+        let is_number = matches!(&self.value, Value::Text(text) if number > 0 && text.trim_matches('*').parse() == Ok(number));
+        let matches = |text: &str| self.matches(Actual::Text(text));
+        match self.operator {
+            Operator::NotEqual => !is_number && matches(display_name) && matches(&ids(name)),
+            _ => is_number || matches(display_name) || matches(&ids(name)),
+        }
+    }
+
     fn matches(&self, actual: Actual<'_>) -> bool {
         let order = match (&self.value, &actual) {
             (Value::Name(wanted), Actual::Text(name)) => {

@@ -80,7 +80,7 @@ impl<'a> Reader<'a> {
             Field::Name | Field::Cluster | Field::BlamedNode => {
                 Value::Name(kind.name_of(field, &text, operator).map_err(error)?)
             }
-            Field::NodeCount | Field::ExitCode => Value::Number(
+            Field::NodeCount | Field::Number | Field::ExitCode => Value::Number(
                 text.parse()
                     .map_err(|_| error(format!("{} is not a whole number", shorten(&text))))?,
             ),

@@ -85,6 +85,18 @@ impl State {
         {
             record.resource = format!("{resource}/jobs/{only}");
         }
+        let created = match (&command.kind, reply) {
+            (Some(Kind::CreateJob(it)), Ok(Reply::Job(job))) if it.append_number => {
+                Some(job.number)
+            }
+            (Some(Kind::CreateJobArray(it)), Ok(Reply::JobArray(array))) if it.append_number => {
+                Some(array.number)
+            }
+            _ => None,
+        };
+        if let Some(number) = created {
+            record.resource = format!("{resource}-{number}");
+        }
         if self.feature_level() >= Level::REVOCATION {
             escape_record(&mut record);
         }
@@ -224,6 +236,7 @@ fn asked(kind: &Kind) -> Option<(&'static str, &str)> {
             let first = c.updates.first();
             ("RecordMemberships", first.map_or("", |it| it.user.as_str()))
         }
+        Kind::UpdateSlurmConfig(_) => ("UpdateSlurmConfig", "slurm"),
         Kind::EnforceRoles(_) => ("EnforceRoles", ""),
         Kind::CreateToken(c) => {
             let kept = c.token.as_ref().and_then(|kept| kept.token.as_ref());

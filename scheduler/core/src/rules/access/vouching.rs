@@ -6,7 +6,7 @@
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::{MembershipUpdate, Ticket};
 use trainyard_proto::v1::{
-    Attempt, ExecutionState, GroupKind, HostAccount, Job, Membership, Role, User,
+    Attempt, AttemptPhase, ExecutionState, GroupKind, HostAccount, Job, Membership, Role, User,
     VouchForJobRequest,
 };
 use trainyard_shared::names::{UserName, last_segment};
@@ -309,7 +309,10 @@ impl State {
     fn live_attempt(&self, name: &str, uid: &str, number: u32) -> Option<(&Job, &Attempt)> {
         let job = self.jobs.open(name)?;
         let attempt = job.attempts.last()?;
-        let runs = job.execution_state() == ExecutionState::Running;
+        // Slurm scripts requeue themselves or submit a successor from their handlers of SIGTERM.
+        let is_slurm = job.spec.iter().any(|it| it.slurm_settings.is_some());
+        let runs = job.execution_state() == ExecutionState::Running
+            || is_slurm && attempt.phase() == AttemptPhase::Stop;
         (runs && job.uid == uid && attempt.number == number).then_some((job, attempt))
     }
 

@@ -5,6 +5,7 @@ pub(crate) mod demand;
 pub(crate) mod end_times;
 pub(crate) mod failed_checks;
 pub(crate) mod fleet;
+pub(crate) mod namesakes;
 pub(crate) mod queue;
 pub(crate) mod running;
 pub(crate) mod topology;
@@ -16,6 +17,7 @@ use crate::model::capacity::Holding;
 use crate::model::job::{EndKey, QueueKey, is_selective};
 use crate::state::index::failed_checks::FailedChecks;
 use crate::state::index::fleet::Fleet;
+use crate::state::index::namesakes::Namesakes;
 use crate::state::index::queue::QueueIndex;
 use crate::state::index::running::RunningJobs;
 use crate::state::jobs::shared_job::SharedJob;
@@ -48,6 +50,8 @@ pub(crate) struct Indexes {
     pub(crate) incomplete: BTreeSet<String>,
     /// Nodes with MIG instances or replicas. As up to date as `fleets`.
     pub(crate) divided: BTreeSet<String>,
+    /// Nodes whose agents cannot run jobs with `slurm_settings`. As up to date as `fleets`.
+    pub(crate) without_slurm: BTreeSet<String>,
     /// Nodes that no cluster holds.
     pub(crate) pool: BTreeSet<String>,
     /// Jobs whose latest attempt has not ended, and what they hold.
@@ -66,6 +70,10 @@ pub(crate) struct Indexes {
     pub(crate) deleting: BTreeSet<String>,
     /// Jobs that wait for each job.
     pub(crate) dependents: BTreeMap<String, BTreeSet<String>>,
+    /// All jobs that have a number.
+    pub(crate) numbers: BTreeMap<u32, Arc<str>>,
+    /// Unfinished jobs that have a display name.
+    pub(crate) namesakes: Namesakes,
     /// GPU-hours that ended attempts used in the present periods of the limits.
     pub(crate) spent: PeriodTotals,
     /// What users had lately and how long their jobs took.

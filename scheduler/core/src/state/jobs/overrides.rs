@@ -118,6 +118,10 @@ pub(crate) fn is_rest_equal(one: &JobSpec, other: &JobSpec) -> bool {
         node_selector,
         notifications,
         clusters,
+        slurm_settings,
+        display_name,
+        comment,
+        singleton,
         cntk_settings: _,
         py_torch_settings: _,
         tensor_flow_settings: _,
@@ -147,5 +151,9 @@ pub(crate) fn is_rest_equal(one: &JobSpec, other: &JobSpec) -> bool {
         && *node_selector == other.node_selector
         && *notifications == other.notifications
         && *clusters == other.clusters
+        && *slurm_settings == other.slurm_settings
+        && *display_name == other.display_name
+        && *comment == other.comment
+        && *singleton == other.singleton
         && fewest_nodes(one) == fewest_nodes(other)
 }

@@ -148,6 +148,7 @@ impl PartialEq for Sealed {
 /// A job of a snapshot that is over, with all that indexes note of it.
 pub(crate) struct Finished {
     pub(crate) name: Arc<str>,
+    pub(crate) number: u32,
     pub(crate) end: EndKey,
     pub(crate) job: Sealed,
 }
@@ -170,6 +171,7 @@ impl Finished {
         let index = job.array.map_or(0, |array| array.index);
         Some(Self {
             name: job.name.into(),
+            number: job.number,
             end: (end.seconds, end.nanos, job.sequence, index),
             job: Sealed::of_bytes(&without(encoded, &[NAME, SEGMENT]), state, true, beside),
         })
@@ -197,6 +199,8 @@ struct Outline {
     waiting_for: Vec<String>,
     #[prost(message, optional, tag = "17")]
     array: Option<JobArrayMember>,
+    #[prost(uint32, tag = "300")]
+    number: u32,
 }
 
 /// Of `ExecutionInfo`.

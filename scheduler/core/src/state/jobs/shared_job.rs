@@ -51,7 +51,7 @@ impl SharedJob {
         }
     }
 
-    /// A job that has in common with this one all that indexes note, but for name and place in the array. Costs nothing.
+    /// A job that has in common with this one all that indexes note, but for name, number and place in the array. Costs nothing.
     pub(crate) fn model(&self) -> &Job {
         &self.model
     }
@@ -68,6 +68,14 @@ impl SharedJob {
         match &self.alike {
             Some(alike) => &alike.name,
             None => &self.model.name,
+        }
+    }
+
+    /// Its number. Costs nothing.
+    pub(crate) fn number(&self) -> u32 {
+        match &self.alike {
+            Some(alike) => number_at(&self.model, alike.index),
+            None => self.model.number,
         }
     }
 
@@ -127,6 +135,7 @@ impl ArrayMember {
     fn make(&self, model: &Job) -> Job {
         let mut job = model.clone();
         job.name = self.name.to_string();
+        job.number = number_at(model, self.index);
         if let Some(array) = &mut job.array {
             array.index = self.index;
             job.uid = member_uid(&array.uid, self.index);
@@ -141,6 +150,14 @@ impl ArrayMember {
     /// They were encoded here, or have been decoded before.
     fn own(&self) -> JobSpec {
         JobSpec::decode(&*self.own).unwrap_or_default()
+    }
+}
+
+/// The number of the job at this place in the array of `job`; 0 if that has none.
+fn number_at(job: &Job, index: u32) -> u32 {
+    match job.number {
+        0 => 0,
+        number => number.wrapping_sub(order_key(job).1).wrapping_add(index),
     }
 }
 
@@ -242,6 +259,7 @@ fn is_rest_equal(one: &Job, other: &Job) -> bool {
     let Job {
         name: _,
         uid: _,
+        number,
         job_output_directory_path_segment: _,
         spec,
         creation_time,
@@ -281,6 +299,7 @@ fn is_rest_equal(one: &Job, other: &Job) -> bool {
     same_array
         && same_spec
         && same_name
+        && *number == number_at(other, order_key(one).1)
         && *creation_time == other.creation_time
         && *provisioning_state == other.provisioning_state
         && *execution_state == other.execution_state

@@ -261,10 +261,12 @@ impl Chaos {
                     uid,
                     spec: Some(spec(s)),
                     user: format!("u{}", d % 2),
+                    held: c % 16 == 9,
                     ..Job::default()
                 }),
                 request_id,
                 secrets: Vec::new(),
+                append_number: c % 8 == 2,
             }),
             33 => Kind::CreateJobArray(store::CreateJobArray {
                 job: Some(Job {
@@ -284,6 +286,7 @@ impl Chaos {
                 }),
                 request_id,
                 secrets: Vec::new(),
+                append_number: false,
             }),
             34 if d % 3 == 1 => Kind::RetryJob(self.retry(s, uid)),
             34 => Kind::TerminateJob(store::TerminateJob {

@@ -140,6 +140,8 @@ pub(super) fn spec(s: &Step) -> JobSpec {
             .flatten()
             .collect(),
         notifications: super::notifications::of_job(s),
+        display_name: ["", "a", "a", "b"][usize::from(s.c / 4 % 4)].to_owned(),
+        singleton: s.c / 4 % 4 > 1,
         node_selector: (s.d % 13 < 3).then(|| {
             Box::new(NodeSelector {
                 labels: (s.b % 2 == 1)
@@ -177,6 +179,7 @@ pub(super) fn spec(s: &Step) -> JobSpec {
         constraints: (s.d.is_multiple_of(3)).then(|| {
             Box::new(JobConstraints {
                 max_retry_count: u32::from(s.c % 3),
+                no_requeue: s.b % 4 == 1,
                 ..JobConstraints::default()
             })
         }),
@@ -185,7 +188,7 @@ pub(super) fn spec(s: &Step) -> JobSpec {
                 job: Some(ResourceId {
                     id: format!("j{}", s.c % 5),
                 }),
-                condition: i32::from(s.b % 4),
+                condition: i32::from(s.b % 5),
                 array: s.d > 250,
             })
             .into_iter()

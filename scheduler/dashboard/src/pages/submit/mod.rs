@@ -297,6 +297,8 @@ impl<'a> Submission<'a> {
                 job,
                 request_id,
                 validate_only,
+                append_number: false,
+                hold: false,
             };
             let job = client.create_job(request).await?.into_inner();
             return Ok(Created {
@@ -312,6 +314,8 @@ impl<'a> Submission<'a> {
             sweep,
             request_id,
             validate_only,
+            append_number: false,
+            hold: false,
         };
         let array = client.create_job_array(request).await?.into_inner();
         let place = ids(self.experiment.as_str());

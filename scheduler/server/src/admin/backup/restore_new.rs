@@ -54,6 +54,7 @@ pub fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
     };
     let lost = unopened(&state, old_key.as_ref().map(|(keyring, _)| keyring));
     state.forget_authorities();
+    state.skip_job_numbers();
     // A new log starts after index 1.
     let index = state.index().max(1) + 1;
     lose_all_nodes(&mut state, index, header.time.unwrap_or_default());
@@ -95,7 +96,12 @@ pub fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
 
 /// What has secrets that nobody in the new group can open.
 fn unopened(state: &State, keyring: Option<&Keyring>) -> Vec<String> {
-    let opens = |sealed| keyring.is_some_and(|keyring| keyring.open(sealed).is_ok());
+    // The jobs of an array share theirs.
+    let mut known = std::collections::HashMap::new();
+    let mut opens = |sealed: &[u8]| {
+        let opens = || keyring.is_some_and(|keyring| keyring.open(sealed).is_ok());
+        *known.entry(sealed.as_ptr()).or_insert_with(opens)
+    };
     state
         .all_sealed_secrets()
         .filter(|(_, sealed)| !opens(sealed))

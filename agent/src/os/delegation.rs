@@ -92,6 +92,7 @@ async fn start_keeper(root: &Path, scope: &Path) -> io::Result<()> {
             .args(["--property=Delegate=yes", "--property=TasksMax=infinity"])
             // At shutdown the scope then stops after the agent, which first lets tasks save their state.
             .arg(format!("--property=Before={}", systemd::own_unit()))
+            .arg("--property=TimeoutStopSec=30s")
             .arg("/bin/sh");
         command
     };

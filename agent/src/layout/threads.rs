@@ -114,7 +114,7 @@ mod tests {
             ..CustomToolkitSettings::default()
         };
         JobSpec {
-            custom_toolkit_settings: Some(settings.into()),
+            custom_toolkit_settings: Some(settings),
             ..JobSpec::default()
         }
     }
@@ -139,7 +139,7 @@ mod tests {
             ..CustomMpiSettings::default()
         };
         let mpi = JobSpec {
-            custom_mpi_settings: Some(settings.into()),
+            custom_mpi_settings: Some(settings),
             ..JobSpec::default()
         };
         assert_eq!(threads(mpi, Some(12)), Some(4));

@@ -507,15 +507,17 @@ fn methods() -> Vec<String> {
         .iter()
         .flat_map(|file| &file.service)
         .filter(|service| {
-            // Of agents, and for schedulers and agents alone.
+            // Served by agents, or only for schedulers and agents.
             let others = [
                 "NodeFileService",
                 "NodeInsideService",
                 "NodeMaintenanceService",
                 "NodeMetricsService",
+                "NodeStepService",
                 "NodeTaskService",
                 "PeerService",
                 "AgentService",
+                "VouchService",
             ];
             !others.contains(&service.name())
         })

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use nix::sys::signal::Signal;
 use trainyard_e2e::cluster::{Cluster, JobFile, Timing, in_experiment, text};
 use trainyard_e2e::wait_until;
 
@@ -216,7 +217,9 @@ fn a_second_host_with_the_identity_of_a_node_is_refused_and_the_first_works_on()
     beats.wait("node-1", 10);
     let job = beats.end(&cluster);
     assert_eq!(attempts(&job), 1, "{job:#}");
-    // The first one's agent may start again all the while.
+    // The refusals do not keep the first host's agent from restarting. The copy must not connect in between: these hosts share one
+    // kernel and so one boot ID, which makes it look like the restarted agent.
+    cluster.node("copy").daemon.signal(Signal::SIGSTOP).unwrap();
     let first = cluster.node("node-1");
     first.daemon.kill().unwrap();
     first.daemon.start().unwrap();

@@ -207,7 +207,16 @@ fn commands(cluster: &Cluster) -> Vec<Vec<String>> {
             ("--workspace", workspace, &*help),
             ("--experiment", EXPERIMENT, &*help),
             ("--cluster", CLUSTER, usage),
-            ("--name", name, usage),
+            // `node show` needs either a name or a filter, so its usage line has neither.
+            (
+                "--name",
+                name,
+                if words == ["node", "show"] {
+                    &*help
+                } else {
+                    usage
+                },
+            ),
         ] {
             if has(text, flag) {
                 needs.extend([flag, value]);

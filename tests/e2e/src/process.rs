@@ -51,6 +51,7 @@ pub fn wait_until<T>(
 ) -> Result<T> {
     let started = Instant::now();
     loop {
+        let asked = Instant::now();
         if let Some(answer) = probe()? {
             return Ok(answer);
         }
@@ -59,7 +60,8 @@ pub fn wait_until<T>(
                 "waited {timeout:?} in vain until {what}"
             )));
         }
-        std::thread::sleep(POLL_INTERVAL);
+        // A probe that runs a command would otherwise take most of a CPU away from what it waits for.
+        std::thread::sleep((2 * asked.elapsed()).clamp(POLL_INTERVAL, 25 * POLL_INTERVAL));
     }
 }
 

@@ -1,0 +1,140 @@
+//! The runner's part in the steps that clients start in a job: opens the attempt for them, plans their tasks, and waits for their end.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use trainyard_proto::v1::StepPart;
+
+use super::runner::Runner;
+use crate::launch::slurm::{StepTask, cpus_on_node};
+use crate::layout::Layout;
+use crate::os::removal::remove_tree;
+use crate::process::shim::TaskSpec;
+use crate::rpc::steps::{Context, DIRECTORY, Order, Steps, task_gpus, task_name};
+
+/// Time for the last output of steps to reach their clients.
+const LAST_OUTPUT: Duration = Duration::from_secs(5);
+
+impl Runner {
+    /// Lets clients start steps, and takes over those that were running when the agent restarted.
+    pub(super) async fn open_steps(&mut self, layout: &Layout) {
+        let (host, nodes) = (&self.host, 0..self.assignment.nodes.len());
+        let context = Context {
+            key: self.key.clone(),
+            goal: self.goal.clone(),
+            state_dir: layout.state_dir.clone(),
+            program: host.helper.program().clone(),
+            remote: host.remote.clone(),
+            observed: host.observed.clone(),
+            metrics: host.metrics.clone(),
+            containers: self.containers.clone(),
+            runner: host.remote.orders(&self.key),
+            cpus: (nodes.map(|node| cpus_on_node(&self.assignment, &self.facts, node))).collect(),
+            channels: Mutex::default(),
+        };
+        let steps = Box::pin(Steps::open(context, self.resumed)).await;
+        self.host.steps.insert(steps.clone());
+        self.tasks.steps = Some(steps);
+    }
+
+    /// The tasks of a step on this node, with their ranks.
+    pub(super) fn plan_step(&mut self, part: &StepPart) -> Result<Vec<(u32, TaskSpec)>, String> {
+        let layout = self.layout_with_secrets();
+        let (Some(start), Some(plan), Some(layout)) = (&part.start, &part.plan, layout) else {
+            return Err("not started, because the job is stopping".to_owned());
+        };
+        let node = self.assignment.node_index;
+        let ranks = (0..).zip(&plan.task_nodes).filter(|(_, it)| **it == node);
+        let ranks: Vec<u32> = ranks.map(|(rank, _)| rank).collect();
+        let step_gpus = plan.gpus.get(&node).map(|gpus| {
+            let positions = gpus.positions.iter();
+            let gpus = positions.filter_map(|it| layout.gpus.get(*it as usize));
+            gpus.copied().collect::<Vec<u32>>()
+        });
+        let mut specs = Vec::new();
+        for (local_rank, &rank) in ranks.iter().enumerate() {
+            let gpus = (step_gpus.as_ref()).map(|gpus| task_gpus(start, gpus, local_rank));
+            let task = StepTask {
+                name: task_name(plan.number, rank),
+                start,
+                number: plan.number,
+                task_nodes: &plan.task_nodes,
+                rank,
+                gpus: gpus.as_deref(),
+                step_gpus: step_gpus.as_deref(),
+                input: false,
+            };
+            let mut spec = self.step_spec(&layout, &task);
+            spec.detaches = ranks.len() > 1;
+            let variables = [
+                ("TRAINYARD_STEP", plan.number as usize),
+                ("TRAINYARD_STEP_TASKS", plan.task_nodes.len()),
+                ("TRAINYARD_STEP_RANK", rank as usize),
+                ("TRAINYARD_STEP_LOCAL_RANK", local_rank),
+            ];
+            let variables = variables.map(|(name, value)| (name.to_owned(), value.to_string()));
+            spec.env.extend(variables);
+            specs.push((rank, spec));
+        }
+        Ok(specs)
+    }
+
+    /// Reopens an attempt that was found only to be stopped, so that the clients of its steps get their last output.
+    pub(super) async fn reopen_steps(&mut self) {
+        let is_alive = self.progress.launched && self.progress.boot_id == self.host.boot_id;
+        if !self.resumed || !is_alive || self.tasks.steps.is_some() {
+            return;
+        }
+        if self.layout.is_none() {
+            self.use_first_layout();
+        }
+        if let Some(layout) = self.layout.clone() {
+            self.open_to_nodes(&layout).await;
+        }
+    }
+
+    /// Waits until the tasks of steps have exited and their clients know it. `stopped` is when the tasks were told to stop.
+    pub(super) async fn finish_steps(&mut self, stopped: Instant) {
+        let Some(steps) = self.tasks.steps.take() else {
+            return;
+        };
+        let mut goal = self.goal.clone();
+        let mut fenced = std::pin::pin!(async {
+            if goal.wait_for(|goal| goal.fence).await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        });
+        // The first node also waits for the tasks of other nodes, which have the same grace period.
+        let grace = match self.is_slurm_job_finished() {
+            true => Duration::ZERO,
+            false => Duration::from_millis(self.assignment.stop_grace_ms),
+        };
+        let delivered = async {
+            steps.until_over().await;
+            let deadline = (stopped + grace).max(Instant::now()) + LAST_OUTPUT;
+            let _ = tokio::time::timeout_at(deadline, steps.until_delivered()).await;
+        };
+        tokio::select! {
+            biased;
+            () = delivered => {}
+            () = &mut fenced => steps.end(Order::Kill),
+        }
+        self.left.extend(steps.until_over().await);
+        self.host.steps.remove(&self.key);
+        self.progress.status.set_steps(&steps.finish());
+        self.had_steps = steps.had_tasks() || self.resumed;
+    }
+
+    /// Removes the records of steps, and the job's cgroups, which the records of removed tasks no longer name.
+    pub(super) fn remove_steps(&self) {
+        let state_dir = self.host.dirs.state_dir(&self.key.uid, self.key.attempt);
+        let _ = remove_tree(&state_dir.join(DIRECTORY));
+        let Some(layout) = self.layout.as_ref().filter(|_| self.had_steps) else {
+            return;
+        };
+        for bound in self.bounds(layout) {
+            let _ = std::fs::remove_dir(bound.group);
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! Steps: sets of tasks that a client starts on the nodes of a running job, as `srun` does. See `docs/dev/steps.md`.
+//!
+//! ```text
+//! client ─ socket, or a scheduler ─► first node: session ─┬─ link ─────────► part ─► shims
+//!                                          │              └─ link ─ mTLS ──► part ─► shims
+//!                                        ledger
+//! ```
+//!
+//! The first node numbers and places a step and records that. Everything else is in the files of the tasks, so a client can resume after
+//! any daemon has restarted. The result of a step must never change the result of its job.
+
+mod attempt;
+mod client_state;
+mod context;
+mod input;
+mod ledger;
+mod lifetime;
+mod link;
+mod output;
+mod part;
+mod parts;
+mod placement;
+pub mod service;
+mod session;
+pub(crate) mod socket;
+
+pub use attempt::Registry;
+pub(crate) use attempt::Steps;
+pub(crate) use context::{Context, DIRECTORY};
+pub(crate) use part::{Order, task_name};
+pub(crate) use placement::task_gpus;

@@ -1,0 +1,491 @@
+//! The tasks of one step on this node: starts them once, supervises them and sends them signals.
+//!
+//! Nothing here depends on a connection. Processes that a successful task leaves behind run until the node's last task of the step exits.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinSet;
+use trainyard_proto::v1::{StepPart, StepSignal, StepStart, StepTaskExit, TerminalSize};
+
+use super::context::{Context, lock, until};
+use super::input::{FeedError, Input};
+use super::output::copy_terminal;
+use crate::launch::slurm::{STEP_PREFIX, TRUNCATED};
+use crate::os::removal::remove_tree;
+use crate::os::terminal::{Terminal, TerminalPeer};
+use crate::process::shim::{
+    self, Adopted, Control, ExitReason, ExitRecord, Handle, Leftover, TaskLost, TaskSpec,
+};
+use crate::rpc::exec::streams::size;
+use crate::rpc::remote_run::RunnerRequest;
+
+/// Signals that are kept for tasks that have not started yet.
+pub(super) const SIGNALS_MAX: usize = 64;
+/// Time for the last output of a terminal after its task has exited.
+const TERMINAL_DRAIN: Duration = Duration::from_secs(2);
+
+/// How tasks are ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Order {
+    /// With the job's grace period.
+    Stop,
+    /// At once.
+    Kill,
+}
+
+/// The name of a task and of its directory.
+pub(crate) fn task_name(number: u32, rank: u32) -> String {
+    format!("{STEP_PREFIX}{number}-{rank}")
+}
+
+/// The step and the rank of a task with this name.
+pub(super) fn parse_task_name(name: &str) -> Option<(u32, u32)> {
+    let (number, rank) = name.strip_prefix(STEP_PREFIX)?.split_once('-')?;
+    Some((number.parse().ok()?, rank.parse().ok()?))
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Task {
+    control: Option<Control>,
+    /// Its first process has exited, and others are still running.
+    is_detached: bool,
+    /// What its exit says about its input.
+    note: String,
+    /// Set when nothing of it is left and its output is complete.
+    pub(super) exit: Option<StepTaskExit>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct State {
+    pub(super) tasks: BTreeMap<u32, Task>,
+    /// Whether this run of the agent has been asked to start the tasks.
+    is_requested: bool,
+    pub(super) is_starting: bool,
+    order: Option<Order>,
+    signals: Vec<StepSignal>,
+    pub(super) leftover: Vec<Leftover>,
+}
+
+impl State {
+    pub(super) fn is_over(&self) -> bool {
+        !self.is_starting && self.tasks.values().all(|task| task.exit.is_some())
+    }
+
+    /// The exit with the highest status.
+    pub(super) fn highest(&self) -> Option<StepTaskExit> {
+        let exits = self.tasks.values().filter_map(|task| task.exit.as_ref());
+        exits.max_by_key(|exit| exit.exit_code).cloned()
+    }
+
+    fn controls(&self) -> impl Iterator<Item = &Control> {
+        self.tasks.values().filter_map(|task| task.control.as_ref())
+    }
+
+    /// Whether tasks that have not started yet must not start.
+    fn is_cancelled(&self) -> bool {
+        let fatal = [Signal::SIGKILL, Signal::SIGTERM, Signal::SIGINT].map(|it| it as i32);
+        self.order.is_some() || self.signals.iter().any(|it| fatal.contains(&it.signal))
+    }
+}
+
+/// See the header.
+pub(super) struct Part {
+    context: Arc<Context>,
+    number: u32,
+    pub(super) state: watch::Sender<State>,
+    pub(super) input: OnceLock<Input>,
+    terminal: std::sync::Mutex<Option<Arc<Terminal>>>,
+}
+
+impl Part {
+    pub(super) fn new(context: Arc<Context>, number: u32) -> Arc<Part> {
+        Arc::new(Part {
+            context,
+            number,
+            state: watch::Sender::default(),
+            input: OnceLock::new(),
+            terminal: std::sync::Mutex::default(),
+        })
+    }
+
+    pub(super) fn task_dir(&self, rank: u32) -> PathBuf {
+        let tasks = self.context.state_dir.join("tasks");
+        tasks.join(task_name(self.number, rank))
+    }
+
+    /// Watches the directory of a task; see [`changed`].
+    pub(super) fn subscribe(&self, rank: u32) -> Option<watch::Receiver<()>> {
+        let watcher = &self.context.remote.watcher;
+        watcher.subscribe(&self.task_dir(rank)).ok()
+    }
+
+    fn input_path(&self) -> PathBuf {
+        self.context.dir().join(format!("{}.input", self.number))
+    }
+
+    /// Supervises a task that was started before the agent restarted.
+    pub(super) async fn adopt(self: &Arc<Self>, rank: u32) {
+        match shim::adopt(&self.task_dir(rank)).await {
+            Ok(Adopted::Running(handle)) => self.supervise(rank, handle, None),
+            Ok(Adopted::Ended(record)) => self.ended(rank, Ok(record)),
+            Ok(Adopted::Lost(lost)) => self.fail(rank, lost.message),
+            Ok(Adopted::NeverStarted) => drop(remove_tree(&self.task_dir(rank))),
+            Err(error) => self.fail(rank, error.to_string()),
+        }
+    }
+
+    /// Starts those of `ranks` that were never started, in the background. `refusal` is why they cannot start.
+    pub(super) fn start(
+        self: &Arc<Self>,
+        request: StepPart,
+        ranks: &[u32],
+        refusal: Option<String>,
+    ) -> std::io::Result<()> {
+        if self.state.borrow().is_requested {
+            return Ok(());
+        }
+        let mut readers = ranks.to_vec();
+        readers.retain(|rank| request.start.iter().any(|it| has_input(it, *rank)));
+        if !readers.is_empty() {
+            std::fs::create_dir_all(self.context.dir())?;
+            let _ = self.input.set(Input::open(&self.input_path(), &readers)?);
+        }
+        let mut missing = ranks.to_vec();
+        self.state.send_modify(|state| {
+            missing.retain(|rank| !state.tasks.contains_key(rank));
+            (state.is_requested, state.is_starting) = (true, true);
+        });
+        let part = Arc::clone(self);
+        self.context.spawn(async move {
+            let launched = match refusal {
+                _ if missing.is_empty() => Ok(()),
+                Some(refusal) => Err(refusal),
+                None => part.launch(request, &missing).await,
+            };
+            if let Err(message) = launched {
+                for rank in missing {
+                    part.fail(rank, message.clone());
+                }
+            }
+            for rank in readers {
+                part.context.spawn(Arc::clone(&part).feed(rank));
+            }
+            part.update(|state| state.is_starting = false);
+        });
+        Ok(())
+    }
+
+    /// An error means that none of the tasks was started.
+    async fn launch(self: &Arc<Self>, request: StepPart, ranks: &[u32]) -> Result<(), String> {
+        let context = &self.context;
+        let start = request.start.as_ref();
+        let terminal = start.and_then(|start| start.terminal);
+        let container = start.and_then(|start| start.container.clone());
+        let inside = tokio::select! {
+            biased;
+            () = until(&self.state, State::is_cancelled) => return Err("cancelled before it was started".to_owned()),
+            inside = context.containers.enter(container.as_ref()) => inside?,
+        };
+        let stopping = || "not started, because the job is stopping".to_owned();
+        let (planned, specs) = oneshot::channel();
+        let order = RunnerRequest::PlanStep {
+            part: Box::new(request),
+            planned,
+        };
+        let runner = context.runner.as_ref().ok_or_else(stopping)?;
+        runner.send(Box::new(order)).await.map_err(|_| stopping())?;
+        let mut specs = specs.await.map_err(|_| stopping())??;
+        specs.retain(|(rank, _)| ranks.contains(rank));
+        let mut starting = JoinSet::new();
+        for (rank, mut spec) in specs {
+            if let Some(inside) = &inside {
+                inside.apply(&mut spec);
+            }
+            spec.input = self.input.get().is_some_and(|input| input.is_for(rank));
+            let terminal = terminal.filter(|_| rank == 0);
+            let part = Arc::clone(self);
+            starting.spawn(async move {
+                if let Err(message) = part.spawn(rank, spec, terminal).await {
+                    part.fail(rank, message);
+                }
+            });
+        }
+        while starting.join_next().await.is_some() {}
+        Ok(())
+    }
+
+    async fn spawn(
+        self: &Arc<Self>,
+        rank: u32,
+        mut spec: TaskSpec,
+        terminal: Option<TerminalSize>,
+    ) -> Result<(), String> {
+        let terminal = terminal.map(|it| Terminal::open(size(&it), &spec.user));
+        let terminal = terminal.transpose();
+        let terminal = terminal.map_err(|error| format!("cannot open a terminal: {error}"))?;
+        let terminal = terminal.map(|(terminal, peer)| (Arc::new(terminal), peer));
+        if let Some((terminal, peer)) = &terminal {
+            (spec.terminal, spec.input) = (Some(peer.path.clone()), false);
+            *lock(&self.terminal) = Some(Arc::clone(terminal));
+        }
+        match shim::spawn(&self.context.program, &spec).await {
+            Ok(handle) => self.supervise(rank, handle, terminal),
+            Err(error) => match shim::read_exit(&spec.dir) {
+                Ok(Some(record)) => self.ended(rank, Ok(record)),
+                _ => return Err(error.to_string()),
+            },
+        }
+        Ok(())
+    }
+
+    fn supervise(
+        self: &Arc<Self>,
+        rank: u32,
+        mut handle: Handle,
+        terminal: Option<(Arc<Terminal>, TerminalPeer)>,
+    ) {
+        let control = handle.control();
+        self.update(|state| {
+            for signal in &state.signals {
+                self.deliver(rank, &control, signal);
+            }
+            // The files of signals may have changed while the shim was starting.
+            control.reload_signals();
+            if let Some(order) = state.order {
+                give(&control, order);
+            }
+            state.tasks.entry(rank).or_default().control = Some(control);
+        });
+        let part = Arc::clone(self);
+        self.context.spawn(async move {
+            let dir = part.task_dir(rank);
+            let (terminal, peer) = terminal.unzip();
+            let mut copying = std::pin::pin!(async {
+                if let Some(terminal) = &terminal {
+                    let _ = copy_terminal(terminal, &dir).await;
+                }
+            });
+            let mut detaching = std::pin::pin!(part.until_detached(rank));
+            let (mut is_copied, mut is_detached) = (false, false);
+            let end = loop {
+                tokio::select! {
+                    end = handle.wait() => break end,
+                    () = &mut copying, if !is_copied => is_copied = true,
+                    () = &mut detaching, if !is_detached => is_detached = true,
+                }
+            };
+            drop(peer);
+            if !is_copied {
+                let _ = tokio::time::timeout(TERMINAL_DRAIN, copying).await;
+            }
+            match end {
+                Ok(record) => part.ended(rank, Ok(record)),
+                Err(lost) => part.fail(rank, lost.message),
+            }
+        });
+    }
+
+    /// Waits until the first process of a task has exited and left others behind.
+    async fn until_detached(&self, rank: u32) {
+        let dir = self.task_dir(rank);
+        let mut writes = self.subscribe(rank);
+        let exit_code = loop {
+            if let Ok(Some(exit_code)) = shim::read_detached(&dir) {
+                break exit_code;
+            }
+            changed(&mut writes).await;
+        };
+        self.update(|state| {
+            let task = state.tasks.entry(rank).or_default();
+            task.is_detached = true;
+            // The client may be waiting for a failure, to end the other tasks.
+            if let Some(control) = task.control.as_ref().filter(|_| exit_code != 0) {
+                control.kill();
+            }
+        });
+    }
+
+    async fn feed(self: Arc<Self>, rank: u32) {
+        let Some(input) = self.input.get() else {
+            return;
+        };
+        let terminal = lock(&self.terminal).clone().filter(|_| rank == 0);
+        let dir = self.task_dir(rank);
+        let feeding = async {
+            match &terminal {
+                Some(terminal) => input.feed_terminal(rank, terminal).await.or(Ok(())),
+                None => input.feed(rank, &dir).await,
+            }
+        };
+        let has_exited = |state: &State| state.tasks.get(&rank).is_none_or(|it| it.exit.is_some());
+        let fed = tokio::select! {
+            biased;
+            () = until(&self.state, has_exited) => Ok(()),
+            fed = feeding => fed,
+        };
+        input.leave(rank);
+        // The shim may reuse the descriptor that the link names.
+        let _ = std::fs::remove_file(dir.join(shim::INPUT));
+        self.update(|state| {
+            let task = state.tasks.entry(rank).or_default();
+            match (&task.control, &fed) {
+                (Some(control), Err(FeedError::Lost(_))) => control.kill(),
+                (Some(control), _) => control.end_input(),
+                (None, _) => {}
+            }
+            task.note = fed.err().map(|it| it.to_string()).unwrap_or_default();
+        });
+    }
+
+    /// Records that a task has no result of its own, so that it is not started later.
+    fn fail(&self, rank: u32, message: String) {
+        let (dir, lost) = (self.task_dir(rank), TaskLost { message });
+        let _ = std::fs::create_dir_all(&dir);
+        shim::write_lost(&dir, &lost);
+        self.ended(rank, Err(lost));
+    }
+
+    fn ended(&self, rank: u32, end: Result<ExitRecord, TaskLost>) {
+        self.update(|state| {
+            let task = state.tasks.entry(rank).or_default();
+            let mut exit = exit_of(rank, &end);
+            if exit.message.is_empty() {
+                exit.message = std::mem::take(&mut task.note);
+            }
+            (task.control, task.exit) = (None, Some(exit));
+            state
+                .leftover
+                .extend(end.iter().flat_map(|it| &it.leftover));
+        });
+    }
+
+    /// Changes the state, and kills the background processes once all tasks have exited.
+    fn update(&self, change: impl FnOnce(&mut State)) {
+        self.state.send_modify(|state| {
+            change(state);
+            let mut tasks = state.tasks.values();
+            let is_known = state.is_requested && !state.is_starting;
+            if is_known && tasks.all(|it| it.is_detached || it.exit.is_some()) {
+                // In a graceful stop they have the rest of the grace period.
+                if state.order != Some(Order::Stop) {
+                    state.controls().for_each(Control::kill);
+                }
+            }
+        });
+    }
+
+    /// Sends a signal to all tasks, unless they have had it.
+    pub(super) fn signal(&self, signal: StepSignal) {
+        self.update(|state| {
+            let is_known = state.signals.iter().any(|it| it.number >= signal.number);
+            let is_stopping = state.order.is_some() || self.context.is_stopping();
+            if is_known || (signal.unless_stopping && is_stopping) {
+                return;
+            }
+            for (rank, task) in &state.tasks {
+                if let Some(control) = &task.control {
+                    self.deliver(*rank, control, &signal);
+                }
+            }
+            let signals = &mut state.signals;
+            signals.push(signal);
+            signals.drain(..signals.len().saturating_sub(SIGNALS_MAX));
+        });
+    }
+
+    fn deliver(&self, rank: u32, control: &Control, signal: &StepSignal) {
+        let dir = self.task_dir(rank);
+        match shim::send_signal(&dir, signal.number, signal.signal, signal.unless_stopping) {
+            Ok(()) => control.reload_signals(),
+            // A full disk must not keep a task alive.
+            Err(_) if signal.signal == Signal::SIGKILL as i32 => control.kill(),
+            Err(error) => tracing::warn!(dir = %dir.display(), %error, "cannot signal a task"),
+        }
+    }
+
+    pub(super) fn resize(&self, new: &TerminalSize) {
+        if let Some(terminal) = &*lock(&self.terminal) {
+            let _ = terminal.resize(size(new));
+        }
+    }
+
+    /// Ends the tasks, including those that are starting.
+    pub(super) fn end(&self, order: Order) {
+        self.update(|state| {
+            state.order = state.order.max(Some(order));
+            state.controls().for_each(|control| give(control, order));
+        });
+    }
+
+    pub(super) fn reload_signals(&self) {
+        let state = self.state.borrow();
+        state.controls().for_each(Control::reload_signals);
+    }
+
+    /// Removes the files of tasks that have exited.
+    pub(super) async fn remove(&self) {
+        let ranks: Vec<u32> = self.state.borrow().tasks.keys().copied().collect();
+        let dirs: Vec<PathBuf> = ranks.iter().map(|rank| self.task_dir(*rank)).collect();
+        let input = self.input_path();
+        let truncated = self.context.state_dir.join(TRUNCATED);
+        let truncated = truncated.join(self.number.to_string());
+        let remove = move || {
+            let _ = std::fs::remove_file(truncated);
+            Input::remove(&input);
+            for dir in dirs {
+                let _ = remove_tree(&dir);
+            }
+        };
+        let _ = tokio::task::spawn_blocking(remove).await;
+    }
+}
+
+/// Whether the task with this rank gets stdin.
+pub(super) fn has_input(start: &StepStart, rank: u32) -> bool {
+    let only = start.input_rank.or(start.terminal.map(|_| 0));
+    start.input && only.is_none_or(|only| only == rank)
+}
+
+/// Waits for a write in a directory. Without a watch, waits for a moment.
+pub(super) async fn changed(writes: &mut Option<watch::Receiver<()>>) {
+    if let Some(writes) = writes
+        && writes.changed().await.is_ok()
+    {
+        return;
+    }
+    tokio::time::sleep(Duration::from_millis(100)).await;
+}
+
+fn give(control: &Control, order: Order) {
+    match order {
+        Order::Stop => control.stop(),
+        Order::Kill => control.kill(),
+    }
+}
+
+fn exit_of(rank: u32, end: &Result<ExitRecord, TaskLost>) -> StepTaskExit {
+    let (exit_code, signal, message) = match end {
+        Err(lost) => (1, None, lost.message.clone()),
+        Ok(record) if record.exit_code < 0 => (1, None, record.message.clone()),
+        Ok(record) => {
+            let is_killed = record.signal == Some(Signal::SIGKILL as i32);
+            let message = match record.reason {
+                ExitReason::NotStarted | ExitReason::Lease => record.message.clone(),
+                _ if record.out_of_memory && is_killed => "out of memory".to_owned(),
+                _ => record.share_error.clone().unwrap_or_default(),
+            };
+            (record.exit_code, record.signal, message)
+        }
+    };
+    StepTaskExit {
+        rank,
+        exit_code,
+        signal: signal.unwrap_or(0),
+        message,
+    }
+}

@@ -1,0 +1,303 @@
+//! This node's parts of all steps of an attempt, and the streams through which the first node follows them.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex};
+
+use tokio::sync::{mpsc, watch};
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio_stream::{Stream, StreamExt};
+use tonic::Status;
+use trainyard_proto::v1::{
+    StepEvent, StepOffsets, StepPart, StepPartEvent, StepRequest, StepTaskExit, step_event::Kind,
+    step_request,
+};
+
+use super::context::{Context, Counted, QUEUED, lock, until};
+use super::output;
+use super::part::{Order, Part, State, changed, parse_task_name};
+use super::placement::NODE_TASKS_MAX;
+use crate::process::shim::Leftover;
+
+/// Removed parts that a delayed request cannot start again.
+const REMOVED_MAX: usize = 256;
+
+pub(super) type PartEvents = mpsc::Receiver<Result<StepPartEvent, Status>>;
+type Sender = mpsc::Sender<Result<StepPartEvent, Status>>;
+
+#[derive(Default)]
+struct Table {
+    parts: BTreeMap<u32, Arc<Part>>,
+    removed: VecDeque<u32>,
+    /// Set once the attempt ends its tasks.
+    order: Option<Order>,
+    leftover: Vec<Leftover>,
+}
+
+/// See the header.
+pub(super) struct Parts {
+    context: Arc<Context>,
+    table: Mutex<Table>,
+    /// Streams that have not sent everything yet.
+    pub(super) followers: watch::Sender<usize>,
+}
+
+impl Parts {
+    pub(super) fn new(context: Arc<Context>) -> Parts {
+        Parts {
+            context,
+            table: Mutex::default(),
+            followers: watch::Sender::default(),
+        }
+    }
+
+    /// Finds the tasks that were started before the agent restarted.
+    pub(super) async fn load(&self) {
+        let dirs = std::fs::read_dir(self.context.state_dir.join("tasks"));
+        let dirs = dirs.into_iter().flatten().flatten();
+        let tasks: Vec<(u32, u32)> = dirs
+            .filter_map(|dir| parse_task_name(dir.file_name().to_str()?))
+            .collect();
+        for (number, rank) in tasks {
+            self.part(number).adopt(rank).await;
+        }
+    }
+
+    fn part(&self, number: u32) -> Arc<Part> {
+        let new = || Part::new(Arc::clone(&self.context), number);
+        Arc::clone(lock(&self.table).parts.entry(number).or_insert_with(new))
+    }
+
+    fn all(&self) -> Vec<Arc<Part>> {
+        lock(&self.table).parts.values().cloned().collect()
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        self.context.is_stopping() || lock(&self.table).order.is_some()
+    }
+
+    /// Whether this run of the agent has had any part.
+    pub(super) fn had_any(&self) -> bool {
+        let table = lock(&self.table);
+        !table.parts.is_empty() || !table.removed.is_empty()
+    }
+
+    /// Ends all tasks, and starts no more.
+    pub(super) fn end_all(&self, order: Order) {
+        lock(&self.table).order = Some(order);
+        self.all().iter().for_each(|part| part.end(order));
+    }
+
+    pub(super) fn reload_signals(&self) {
+        self.all().iter().for_each(|part| part.reload_signals());
+    }
+
+    /// Waits until no task is left. Returns the processes that SIGKILL did not end.
+    pub(super) async fn until_over(&self) -> Vec<Leftover> {
+        let mut leftover = Vec::new();
+        for part in self.all() {
+            until(&part.state, State::is_over).await;
+            leftover.extend(&part.state.borrow().leftover);
+        }
+        leftover.extend(&lock(&self.table).leftover);
+        leftover
+    }
+
+    /// The highest exit of a step's tasks on this node.
+    pub(super) fn highest(&self, number: u32) -> Option<StepTaskExit> {
+        let part = lock(&self.table).parts.get(&number).cloned()?;
+        part.state.borrow().highest()
+    }
+
+    /// Kills a step's tasks and removes their files. Returns their highest exit.
+    pub(super) async fn remove(&self, number: u32) -> StepTaskExit {
+        let part = self.part(number);
+        if !self.is_stopping() {
+            part.end(Order::Kill);
+        }
+        {
+            let removed = &mut lock(&self.table).removed;
+            removed.push_back(number);
+            removed.drain(..removed.len().saturating_sub(REMOVED_MAX));
+        }
+        until(&part.state, State::is_over).await;
+        part.remove().await;
+        let (mut table, state) = (lock(&self.table), part.state.borrow());
+        table.parts.remove(&number);
+        table.leftover.extend(&state.leftover);
+        table.leftover.retain(Leftover::is_alive);
+        state.highest().unwrap_or_default()
+    }
+
+    /// Starts a part unless it was started, and follows it until its tasks have exited or the result is dropped.
+    pub(super) fn follow(
+        &self,
+        request: StepPart,
+        requests: impl Stream<Item = StepRequest> + Send + Unpin + 'static,
+    ) -> Result<PartEvents, Status> {
+        let (Some(start), Some(plan)) = (&request.start, &request.plan) else {
+            return Err(Status::invalid_argument(
+                "part: start and plan are required",
+            ));
+        };
+        if lock(&self.table).removed.contains(&plan.number) {
+            return Err(Status::not_found("the step has ended"));
+        }
+        let node = self.context.assignment().node_index;
+        let ranks = (0..).zip(&plan.task_nodes).filter(|(_, it)| **it == node);
+        let ranks: Vec<u32> = ranks.map(|(rank, _)| rank).collect();
+        let offsets_of = |rank: &u32| {
+            let known = start.offsets.iter().find(|it| it.rank == *rank).copied();
+            known.unwrap_or(StepOffsets {
+                rank: *rank,
+                ..StepOffsets::default()
+            })
+        };
+        let offsets: Vec<StepOffsets> = ranks.iter().map(offsets_of).collect();
+        let part = self.part(plan.number);
+        let refusal = self.refusal(&part, ranks.len());
+        part.start(request, &ranks, refusal)
+            .map_err(|error| input_error(&error))?;
+        let (sender, events) = mpsc::channel(QUEUED);
+        let follower = Counted::new(&self.followers);
+        self.context.spawn(async move {
+            let _follower = follower;
+            let result = tokio::select! {
+                biased;
+                () = sender.closed() => Ok(()),
+                result = obey(&part, requests) => result,
+                () = send_input_offsets(&part, &sender) => Ok(()),
+                result = send_tasks(&part, offsets, &sender) => result,
+            };
+            if let Err(status) = result {
+                let _ = sender.send(Err(status)).await;
+            }
+        });
+        Ok(events)
+    }
+
+    /// Why this many new tasks of a part cannot start.
+    fn refusal(&self, part: &Arc<Part>, tasks: usize) -> Option<String> {
+        if self.is_stopping() {
+            return Some("not started, because the job is stopping".to_owned());
+        }
+        let others = self.all().into_iter().filter(|it| !Arc::ptr_eq(it, part));
+        let running = others.map(|other| {
+            let state = other.state.borrow();
+            state.tasks.values().filter(|it| it.exit.is_none()).count()
+        });
+        (running.sum::<usize>() + tasks > NODE_TASKS_MAX as usize).then(|| {
+            format!("the job's steps can run at most {NODE_TASKS_MAX} tasks on a node; wait for other steps to finish")
+        })
+    }
+}
+
+fn input_error(error: &std::io::Error) -> Status {
+    Status::failed_precondition(format!("cannot store the input of the step: {error}"))
+}
+
+/// Carries out requests until their stream ends.
+async fn obey(
+    part: &Part,
+    mut requests: impl Stream<Item = StepRequest> + Unpin,
+) -> Result<(), Status> {
+    while let Some(request) = requests.next().await {
+        match request.kind {
+            Some(step_request::Kind::Input(chunk)) => {
+                let appended = part.input.get().map(|input| input.append(&chunk));
+                appended.transpose().map_err(|error| input_error(&error))?;
+            }
+            Some(step_request::Kind::Signal(signal)) => part.signal(signal),
+            Some(step_request::Kind::Size(size)) => part.resize(&size),
+            Some(step_request::Kind::Received(received)) => {
+                let offsets = received.offsets.into_iter();
+                let tasks: Vec<_> = offsets.map(|it| (part.task_dir(it.rank), it)).collect();
+                let release = move || {
+                    for (dir, offsets) in tasks {
+                        output::release(&dir, &offsets);
+                    }
+                };
+                let _ = spawn_blocking(release).await;
+            }
+            Some(step_request::Kind::Start(_) | step_request::Kind::Done(_)) | None => {}
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether the receiver still listens.
+async fn send(sender: &Sender, kind: Kind, input_read: u64) -> bool {
+    let event = StepPartEvent {
+        event: Some(StepEvent { kind: Some(kind) }),
+        input_read,
+    };
+    sender.send(Ok(event)).await.is_ok()
+}
+
+/// Reports the progress of the input for as long as the receiver listens.
+async fn send_input_offsets(part: &Part, sender: &Sender) {
+    let Some(input) = part.input.get() else {
+        return std::future::pending().await;
+    };
+    let mut sent = (0, 0);
+    loop {
+        until(&input.state, |state| (state.accepted(), state.read) != sent).await;
+        sent = {
+            let state = input.state.borrow();
+            (state.accepted(), state.read)
+        };
+        if !send(sender, Kind::InputOffset(sent.0), sent.1).await {
+            return;
+        }
+    }
+}
+
+/// Sends the output and the exit of each task.
+async fn send_tasks(
+    part: &Arc<Part>,
+    offsets: Vec<StepOffsets>,
+    sender: &Sender,
+) -> Result<(), Status> {
+    until(&part.state, |state| !state.is_starting).await;
+    let mut tasks = JoinSet::new();
+    for offsets in offsets {
+        tasks.spawn(send_task(Arc::clone(part), offsets, sender.clone()));
+    }
+    while let Some(sent) = tasks.join_next().await {
+        sent.map_err(|error| Status::unavailable(error.to_string()))?
+            .map_err(|error| Status::internal(format!("cannot read a task's output: {error}")))?;
+    }
+    Ok(())
+}
+
+async fn send_task(
+    part: Arc<Part>,
+    mut offsets: StepOffsets,
+    sender: Sender,
+) -> std::io::Result<()> {
+    let (rank, dir) = (offsets.rank, part.task_dir(offsets.rank));
+    let exit_in = |state: &State| state.tasks.get(&rank)?.exit.clone();
+    let mut writes = part.subscribe(rank);
+    loop {
+        // Before the read, so that no byte is missed.
+        let exit = exit_in(&part.state.borrow());
+        let dir = dir.clone();
+        let read = move || output::read(&dir, &mut offsets).map(|chunks| (chunks, offsets));
+        let chunks;
+        (chunks, offsets) = spawn_blocking(read).await??;
+        let is_drained = chunks.is_empty();
+        for chunk in chunks {
+            send(&sender, chunk, 0).await;
+        }
+        match exit {
+            _ if !is_drained => {}
+            Some(exit) => {
+                send(&sender, Kind::Exit(exit), 0).await;
+                return Ok(());
+            }
+            None => tokio::select! {
+                () = changed(&mut writes) => {}
+                () = until(&part.state, |state| exit_in(state).is_some()) => {}
+            },
+        }
+    }
+}

@@ -1,0 +1,369 @@
+//! Chooses the nodes and GPUs of a step. Pure.
+//!
+//! Steps overlap instead of waiting for each other. Ranks keep the job's order of nodes.
+
+use trainyard_proto::v1::{Assignment, StepGpus, StepPlan, StepStart};
+use trainyard_shared::job::slurm_tasks::{split_evenly, task_count};
+
+use crate::layout::last_segment;
+
+/// Maximum number of tasks of a step.
+const TASKS_MAX: u32 = 16_384;
+/// Maximum number of tasks of all steps of an attempt on one node. Each task has a shim.
+pub(super) const NODE_TASKS_MAX: u32 = 1_024;
+
+/// What the running steps use on a node.
+#[derive(Debug, Clone, Default)]
+struct Load {
+    cpus: u64,
+    /// For each of the job's GPUs, the steps that requested it.
+    gpus: Vec<u32>,
+}
+
+/// Places a step. `cpus` has the job's CPUs on each node. The error is a sentence for the user.
+pub(super) fn place<'a>(
+    assignment: &Assignment,
+    cpus: &[u32],
+    start: &StepStart,
+    running: impl Iterator<Item = &'a StepPlan>,
+) -> Result<StepPlan, String> {
+    let job = assignment.spec.as_ref();
+    let job = job.and_then(|spec| spec.slurm_settings.as_deref());
+    let loads = loads(assignment, running);
+    let (named, mut others) = candidates(assignment, start)?;
+    let available = named.len() + others.len();
+    if start.node_count as usize > available {
+        return Err(format!(
+            "the step needs {} nodes, but only {available} of the job's nodes are available to it; request fewer nodes",
+            start.node_count
+        ));
+    }
+    let wanted_nodes = match (start.node_count as usize, named.len()) {
+        (0, 0) => available,
+        (0, named) => named,
+        (count, _) => count,
+    };
+    let default_gpus = job.map(|job| job.gpus_per_node).filter(|count| *count > 0);
+    let gpus_of_node = start.gpus_per_node.or(default_gpus).unwrap_or_else(|| {
+        let counts = assignment.nodes.iter().map(|node| node.gpus.len());
+        counts.max().unwrap_or(0) as u32
+    });
+    let on_each_node = |count: u32| count.saturating_mul(wanted_nodes as u32);
+    let inherited = job.filter(|job| job.task_count > 0 || job.tasks_per_node > 0);
+    let tasks = match inherited {
+        _ if start.task_count > 0 => start.task_count,
+        _ if start.tasks_per_node > 0 => on_each_node(start.tasks_per_node),
+        _ if start.tasks_per_gpu > 0 => {
+            on_each_node(start.tasks_per_gpu.saturating_mul(gpus_of_node).max(1))
+        }
+        Some(job) => task_count(job, assignment.nodes.len()),
+        None => on_each_node(1),
+    };
+    if tasks > TASKS_MAX {
+        return Err(format!(
+            "a step can have at most {TASKS_MAX} tasks, not {tasks}"
+        ));
+    }
+    let node_count = match (start.node_count, start.tasks_per_node) {
+        // An explicit number of nodes takes precedence, because the tasks per node may be inherited.
+        (1.., _) | (_, 0) => wanted_nodes,
+        (0, per_node) => (tasks.div_ceil(per_node) as usize).clamp(named.len().max(1), available),
+    };
+    let node_count = node_count.min(tasks as usize).max(1);
+
+    let gpus_wanted = |tasks| gpus_wanted(start, tasks).or(default_gpus);
+    let busy = |index: &usize| {
+        let load = &loads[*index];
+        let free = load.gpus.iter().filter(|users| **users == 0).count();
+        let wanted = gpus_wanted(tasks.div_ceil(node_count as u32)).unwrap_or(0);
+        (free < wanted as usize, load.cpus)
+    };
+    let mut nodes = named;
+    nodes.sort_by_key(busy);
+    others.sort_by_key(busy);
+    nodes.append(&mut others);
+    nodes.truncate(node_count);
+    nodes.sort_unstable();
+
+    let counts = split_evenly(tasks, nodes.len());
+    if counts.iter().any(|count| *count > NODE_TASKS_MAX) {
+        return Err(format!(
+            "a step can have at most {NODE_TASKS_MAX} tasks on a node; use more nodes or fewer tasks"
+        ));
+    }
+    let cpus_per_task = match start.cpus_per_task {
+        0 => job.map_or(1, |job| job.cpus_per_task.max(1)),
+        count => count,
+    };
+    if !start.overcommit {
+        check_cpus(cpus, tasks, cpus_per_task)?;
+    }
+    let mut plan = StepPlan {
+        cpus_per_task,
+        task_nodes: ranks(&nodes, &counts, start.cyclic),
+        ..StepPlan::default()
+    };
+    for (&index, &count) in nodes.iter().zip(&counts) {
+        let Some(wanted) = gpus_wanted(count) else {
+            break;
+        };
+        let users = &loads[index].gpus;
+        if wanted as usize > users.len() && (!start.overcommit || users.is_empty()) {
+            return Err(format!(
+                "the step needs {wanted} GPUs on {}, but the job has {} there; request fewer GPUs or tasks",
+                last_segment(&assignment.nodes[index].node),
+                users.len()
+            ));
+        }
+        let mut positions: Vec<u32> = (0..users.len() as u32).collect();
+        positions.sort_by_key(|position| users[*position as usize]);
+        positions.truncate(wanted as usize);
+        positions.sort_unstable();
+        plan.gpus.insert(index as u32, StepGpus { positions });
+    }
+    Ok(plan)
+}
+
+/// The nodes that the step names, and the others that it may use. There is at least one.
+fn candidates(
+    assignment: &Assignment,
+    start: &StepStart,
+) -> Result<(Vec<usize>, Vec<usize>), String> {
+    let nodes = assignment.nodes.iter().enumerate();
+    let nodes = nodes.filter(|(_, node)| !node.node.is_empty());
+    let find = |name: &String| {
+        let by_name = nodes.clone().find(|(_, it)| last_segment(&it.node) == name);
+        let found = by_name.or_else(|| nodes.clone().find(|(_, it)| it.address == *name));
+        found.map(|(index, _)| index)
+    };
+    let excluded: Vec<usize> = start.exclude_nodes.iter().filter_map(find).collect();
+    let mut named = Vec::new();
+    for name in &start.nodes {
+        let shown: String = name.chars().take(64).collect();
+        let index = find(name).ok_or_else(|| {
+            let names: Vec<&str> = nodes.clone().map(|it| last_segment(&it.1.node)).collect();
+            format!(
+                "{shown} is not a node of this job; its nodes are {}",
+                names.join(",")
+            )
+        })?;
+        if excluded.contains(&index) {
+            return Err(format!("the node {shown} is both requested and excluded"));
+        }
+        named.push(index);
+    }
+    named.sort_unstable();
+    named.dedup();
+    let others = nodes.map(|(index, _)| index);
+    let others: Vec<usize> = others
+        .filter(|index| !named.contains(index) && !excluded.contains(index))
+        .collect();
+    if named.is_empty() && others.is_empty() {
+        return Err("the step excludes all nodes of the job".to_owned());
+    }
+    Ok((named, others))
+}
+
+fn loads<'a>(assignment: &Assignment, running: impl Iterator<Item = &'a StepPlan>) -> Vec<Load> {
+    let idle = assignment.nodes.iter().map(|node| Load {
+        cpus: 0,
+        gpus: vec![0; node.gpus.len()],
+    });
+    let mut loads: Vec<Load> = idle.collect();
+    for plan in running {
+        for node in &plan.task_nodes {
+            if let Some(load) = loads.get_mut(*node as usize) {
+                load.cpus += u64::from(plan.cpus_per_task);
+            }
+        }
+        for (node, gpus) in &plan.gpus {
+            for position in &gpus.positions {
+                let load = loads.get_mut(*node as usize);
+                if let Some(users) = load.and_then(|load| load.gpus.get_mut(*position as usize)) {
+                    *users += 1;
+                }
+            }
+        }
+    }
+    loads
+}
+
+/// The limit is the whole job's, so that a step on one node can keep the job's number of tasks.
+fn check_cpus(cpus: &[u32], tasks: u32, cpus_per_task: u32) -> Result<(), String> {
+    let needed = u64::from(tasks) * u64::from(cpus_per_task);
+    let total: u64 = cpus.iter().copied().map(u64::from).sum();
+    let largest = cpus.iter().copied().max().unwrap_or(0);
+    if cpus_per_task > largest {
+        return Err(format!(
+            "each task needs {cpus_per_task} CPUs, but the job has {largest} on a node; request fewer CPUs, or use --overcommit"
+        ));
+    }
+    if needed > total {
+        return Err(format!(
+            "the step needs {needed} CPUs, but the job has {total}; request fewer tasks or CPUs, or use --overcommit"
+        ));
+    }
+    Ok(())
+}
+
+/// The node of each rank. `counts` does not ascend.
+fn ranks(nodes: &[usize], counts: &[u32], is_cyclic: bool) -> Vec<u32> {
+    let nodes = nodes.iter().map(|index| *index as u32);
+    if is_cyclic {
+        let tasks: u32 = counts.iter().sum();
+        return nodes.cycle().take(tasks as usize).collect();
+    }
+    let blocks = nodes.zip(counts);
+    blocks
+        .flat_map(|(node, count)| std::iter::repeat_n(node, *count as usize))
+        .collect()
+}
+
+/// GPUs that the step requests on a node with this many tasks. `None`: it shares all GPUs of the job.
+fn gpus_wanted(start: &StepStart, tasks: u32) -> Option<u32> {
+    let of_tasks = match (start.gpus_per_task, start.tasks_per_gpu) {
+        (0, 0) => None,
+        (0, sharing) => Some(tasks.div_ceil(sharing)),
+        (each, _) => Some(tasks.saturating_mul(each)),
+    };
+    of_tasks.max(start.gpus_per_node)
+}
+
+/// The GPUs of a node's task with this local rank, among the step's GPUs there.
+pub(crate) fn task_gpus(start: &StepStart, of_step: &[u32], local_rank: usize) -> Vec<u32> {
+    let (first, count) = match (start.gpus_per_task as usize, start.tasks_per_gpu as usize) {
+        (0, 0) => return of_step.to_vec(),
+        (0, sharing) => (local_rank / sharing, 1),
+        (each, _) => (local_rank.saturating_mul(each), each),
+    };
+    // An overcommitted step starts again with the first GPU.
+    let gpus = of_step.iter().cycle().skip(first % of_step.len().max(1));
+    gpus.take(count.min(of_step.len())).copied().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use trainyard_proto::v1::{AttemptNode, JobSpec, SlurmSettings};
+
+    use super::*;
+
+    /// The nodes `c`, `a` and `b` in that order, each with 4 GPUs and 4 CPUs.
+    fn job(task_count: u32) -> Assignment {
+        let node = |name: &str| AttemptNode {
+            node: format!("nodes/{name}"),
+            address: format!("{name}.example"),
+            gpus: vec![4, 5, 6, 7],
+            ..AttemptNode::default()
+        };
+        let settings = SlurmSettings {
+            task_count,
+            ..SlurmSettings::default()
+        };
+        Assignment {
+            nodes: ["c", "a", "b"].map(node).into(),
+            spec: Some(JobSpec {
+                slurm_settings: Some(Box::new(settings)),
+                ..JobSpec::default()
+            }),
+            ..Assignment::default()
+        }
+    }
+
+    fn start(options: &str) -> StepStart {
+        let mut start = StepStart::default();
+        for option in options.split_whitespace() {
+            let (name, value) = option.split_once('=').unwrap_or((option, ""));
+            match name {
+                "n" => start.task_count = value.parse().unwrap(),
+                "N" => start.node_count = value.parse().unwrap(),
+                "c" => start.cpus_per_task = value.parse().unwrap(),
+                "per-node" => start.tasks_per_node = value.parse().unwrap(),
+                "gpus" => start.gpus_per_node = value.parse().ok(),
+                "gpus-per-task" => start.gpus_per_task = value.parse().unwrap(),
+                "per-gpu" => start.tasks_per_gpu = value.parse().unwrap(),
+                "w" => start.nodes.push(value.to_owned()),
+                "x" => start.exclude_nodes.push(value.to_owned()),
+                "cyclic" => start.cyclic = true,
+                "overcommit" => start.overcommit = true,
+                _ => panic!("{name}"),
+            }
+        }
+        start
+    }
+
+    fn plan(tasks: u32, options: &str, running: &[StepPlan]) -> Result<StepPlan, String> {
+        place(&job(tasks), &[4; 3], &start(options), running.iter())
+    }
+
+    #[test]
+    fn tasks_follow_the_job_unless_the_step_says_otherwise() {
+        let cases: [(u32, &str, &[u32]); 15] = [
+            (0, "", &[0, 1, 2]),
+            (4, "", &[0, 0, 1, 2]),
+            (4, "cyclic", &[0, 1, 2, 0]),
+            (6, "N=1 w=a", &[1; 6]),
+            (4, "n=1", &[0]),
+            (4, "n=2 N=3", &[0, 1]),
+            (6, "per-node=1", &[0, 1, 2]),
+            (6, "per-node=1 N=2 n=2 w=b w=a.example", &[1, 2]),
+            (0, "w=b w=c w=b", &[0, 2]),
+            (0, "w=b N=2", &[0, 2]),
+            (0, "w=b n=4 per-node=2", &[0, 0, 2, 2]),
+            (0, "n=4 N=1 per-node=2", &[0; 4]),
+            (0, "x=c x=other", &[1, 2]),
+            (0, "N=1 gpus=2 per-gpu=2", &[0; 4]),
+            (0, "n=13 N=1 overcommit", &[0; 13]),
+        ];
+        for (tasks, options, nodes) in cases {
+            let plan = plan(tasks, options, &[]).unwrap();
+            assert_eq!(plan.task_nodes, nodes, "{options}");
+        }
+    }
+
+    #[test]
+    fn a_step_cannot_have_more_than_its_job() {
+        for (options, reason) in [
+            ("n=13", "needs 13 CPUs, but the job has 12"),
+            ("n=1 c=5", "each task needs 5 CPUs"),
+            ("N=4", "needs 4 nodes"),
+            ("N=3 x=a", "only 2"),
+            ("w=d", "d is not a node of this job; its nodes are c,a,b"),
+            ("w=a x=a", "both requested and excluded"),
+            ("x=a x=b x=c", "excludes all"),
+            ("gpus=5", "needs 5 GPUs on c, but the job has 4"),
+            ("N=1 n=3 gpus-per-task=2", "needs 6 GPUs"),
+            ("per-node=4294967295 overcommit", "at most 16384"),
+            ("N=1 n=2000 overcommit", "at most 1024"),
+        ] {
+            let error = plan(0, options, &[]).unwrap_err();
+            assert!(error.contains(reason), "{options}: {error}");
+        }
+    }
+
+    #[test]
+    fn concurrent_steps_get_the_least_busy_nodes_and_different_gpus() {
+        let mut running = Vec::new();
+        for node in [0, 1, 2, 0] {
+            running.push(plan(0, "n=1", &running).unwrap());
+            assert_eq!(running.last().unwrap().task_nodes, [node]);
+        }
+        assert!(running[0].gpus.is_empty());
+        for positions in [[0, 1], [2, 3], [0, 1]] {
+            running.push(plan(0, "w=b gpus=2", &running).unwrap());
+            assert_eq!(running.last().unwrap().gpus[&2].positions, positions);
+        }
+        // Free GPUs count before free CPUs.
+        let running = ["w=c gpus=4", "w=a n=3", "w=b n=2"].map(|it| plan(0, it, &[]).unwrap());
+        assert_eq!(plan(0, "n=1 gpus=1", &running).unwrap().task_nodes, [2]);
+    }
+
+    #[test]
+    fn tasks_share_the_gpus_of_the_step_unless_they_request_their_own() {
+        let gpus = |options, rank| task_gpus(&start(options), &[4, 5, 6, 7], rank);
+        assert_eq!(gpus("gpus=4", 1), [4, 5, 6, 7]);
+        assert_eq!(gpus("gpus-per-task=2", 1), [6, 7]);
+        assert_eq!(gpus("gpus-per-task=2", 2), [4, 5]);
+        assert_eq!(gpus("per-gpu=2", 3), [5]);
+        assert!(task_gpus(&start("per-gpu=1"), &[], 3).is_empty());
+    }
+}

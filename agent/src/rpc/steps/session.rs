@@ -1,0 +1,170 @@
+//! Serves one client of a step on the first node: sends its messages to all nodes of the step, and merges their events.
+//!
+//! A session keeps nothing that a client cannot send again. Its end never ends the step; only `done` does.
+
+use std::sync::Arc;
+
+use prost::Message;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tokio_stream::{Stream, StreamExt};
+use tonic::Status;
+use trainyard_proto::v1::{
+    StepBegin, StepEvent, StepReceived, StepRequest, StepStart, step_event::Kind, step_request,
+};
+
+use super::client_state::ClientState;
+use super::context::{Counted, QUEUED, until};
+use super::lifetime::{Attendance, Coordinator};
+use super::link::{Link, Progress, Shared};
+use crate::layout::last_segment;
+use crate::supervisor::reconcile::can_name_a_directory;
+
+/// Maximum size of a step's command, environment and options. The kernel accepts about as much.
+const START_MAX: usize = 2 << 20;
+/// Maximum length of the lists of nodes in a request.
+const NODE_NAMES_MAX: usize = 16_384;
+
+pub(super) type Events = mpsc::Receiver<Result<StepEvent, Status>>;
+
+/// Starts or resumes a step. `is_forwarded`: whether the client is on another node of the job.
+pub(super) async fn open(
+    coordinator: &Arc<Coordinator>,
+    start: StepStart,
+    is_forwarded: bool,
+    requests: impl Stream<Item = StepRequest> + Send + Unpin + 'static,
+) -> Result<Events, Status> {
+    check(&start)?;
+    let context = &coordinator.context;
+    if start.attempt != 0 && start.attempt != context.key.attempt {
+        return Err(Status::not_found(
+            "the step has ended, because the job was restarted",
+        ));
+    }
+    let (record, attendance) = coordinator.admit(&start, is_forwarded).await?;
+    let mut client = ClientState::default();
+    let offsets = start.offsets.clone();
+    let received = step_request::Kind::Received(StepReceived { offsets });
+    client.take(received, record.step.task_count)?;
+    let (sender, events) = mpsc::channel(QUEUED);
+    let shared = Arc::new(Shared {
+        context: Arc::clone(context),
+        parts: Arc::clone(&coordinator.parts),
+        record,
+        start,
+        client: watch::Sender::new(client),
+        progress: watch::Sender::default(),
+        events: sender,
+    });
+    attendance.send_modify(|it| (it.client, it.is_connected) = (it.client + 1, true));
+    let own = attendance.borrow().client;
+    let (coordinator, session) = (Arc::clone(coordinator), Counted::new(&coordinator.sessions));
+    context.spawn(async move {
+        let is_replaced = |it: &Attendance| it.client != own || it.is_closed;
+        let result = tokio::select! {
+            biased;
+            result = take_requests(&shared, requests) => result,
+            () = until(&attendance, is_replaced) => Err(Status::unavailable("another client has resumed the step")),
+            () = send_events(&coordinator, &shared, session) => Ok(false),
+        };
+        // While the job is stopping, its tasks have their grace period whatever happens to the client.
+        let is_done = matches!(result, Ok(true)) && !shared.parts.is_stopping();
+        attendance.send_modify(|it| {
+            it.is_connected &= it.client != own;
+            it.is_closed |= is_done;
+        });
+        if let Err(status) = result {
+            let _ = shared.events.send(Err(status)).await;
+        }
+    });
+    Ok(events)
+}
+
+fn check(start: &StepStart) -> Result<(), Status> {
+    let words = start.command.iter().chain(&start.environment);
+    let problem = if !can_name_a_directory(&start.id) {
+        "id: must be 1 to 64 letters, digits and `-`"
+    } else if start.command.first().is_none_or(Vec::is_empty) {
+        "command: must name a program"
+    } else if start.encoded_len() > START_MAX {
+        "the command and the environment must not be larger than 2 MiB; put long values into files"
+    } else if words.chain([&start.directory]).any(|it| it.contains(&0)) {
+        "the command, the environment and the directory must not contain a NUL byte"
+    } else if start.directory.first().is_some_and(|first| *first != b'/') {
+        "directory: must be an absolute path"
+    } else if start.nodes.len() + start.exclude_nodes.len() > NODE_NAMES_MAX {
+        "nodes, exclude_nodes: must not have more than 16384 names"
+    } else {
+        return Ok(());
+    };
+    Err(Status::invalid_argument(problem))
+}
+
+/// Reads the client's messages without ever waiting for a node. Returns whether the client is done, as opposed to disconnected.
+async fn take_requests(
+    shared: &Shared,
+    mut requests: impl Stream<Item = StepRequest> + Unpin,
+) -> Result<bool, Status> {
+    while let Some(request) = requests.next().await {
+        match request.kind {
+            Some(step_request::Kind::Done(true)) => return Ok(true),
+            // Other nodes may learn of the stop later.
+            Some(step_request::Kind::Signal(signal))
+                if signal.unless_stopping && shared.parts.is_stopping() => {}
+            Some(kind) => {
+                let mut taken = Ok(());
+                let tasks = shared.record.step.task_count;
+                (shared.client).send_modify(|client| taken = client.take(kind, tasks));
+                taken?;
+            }
+            None => {}
+        }
+    }
+    // A client may have nothing more to send.
+    shared.events.closed().await;
+    Ok(false)
+}
+
+/// Sends everything from `begin` to `end`, and then waits, because `done` may follow.
+async fn send_events(coordinator: &Arc<Coordinator>, shared: &Arc<Shared>, session: Counted) {
+    let (record, assignment) = (&shared.record, shared.context.assignment());
+    let name = |index: &u32| {
+        let node = assignment.nodes.get(*index as usize);
+        node.map_or("", |node| last_segment(&node.node)).to_owned()
+    };
+    let begin = StepBegin {
+        attempt: assignment.attempt,
+        number: record.plan.number,
+        task_nodes: record.plan.task_nodes.iter().map(name).collect(),
+    };
+    send(shared, Kind::Begin(begin)).await;
+    let mut links = JoinSet::new();
+    for node in record.allocations.keys() {
+        links.spawn(Link::new(Arc::clone(shared), *node).run());
+    }
+    tokio::select! {
+        () = async { while links.join_next().await.is_some() {} } => {}
+        never = confirm_input(shared) => match never {},
+    }
+    let highest = shared.progress.borrow().highest.clone();
+    send(shared, Kind::End(coordinator.finish(&record.id, &highest))).await;
+    drop(session);
+    std::future::pending().await
+}
+
+/// Confirms the input that all nodes have stored, as fast as the fastest task reads it.
+async fn confirm_input(shared: &Shared) -> std::convert::Infallible {
+    let offset = |it: &Progress| it.stored.values().copied().fold(it.read, u64::min);
+    let mut known = 0;
+    loop {
+        until(&shared.progress, |progress| offset(progress) > known).await;
+        known = offset(&shared.progress.borrow());
+        if (shared.client).send_if_modified(|client| client.confirm_input(known)) {
+            send(shared, Kind::InputOffset(known)).await;
+        }
+    }
+}
+
+async fn send(shared: &Shared, kind: Kind) {
+    let _ = shared.events.send(Ok(StepEvent { kind: Some(kind) })).await;
+}

@@ -1,0 +1,138 @@
+//! Serves a process of the job that runs a step through the job's socket. Nodes other than the first forward the messages to it.
+
+use std::sync::Arc;
+
+use tokio::io::BufReader;
+use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{Stream, StreamExt};
+use tonic::Status;
+use trainyard_proto::v1::node_step_service_client::NodeStepServiceClient;
+use trainyard_proto::v1::{
+    InsideTarget, NodeStepRequest, StepError, StepEvent, StepRequest, StepStart, step_event,
+    step_request::Kind,
+};
+use trainyard_shared::client::step_socket::OTHER_JOB;
+use trainyard_shared::rpc::frame;
+
+use super::attempt::{Registry, Steps};
+use super::context::QUEUED;
+use super::session;
+use crate::rpc::remote_run::is_final;
+use crate::supervisor::reconcile::AttemptKey;
+
+type Events = Box<dyn Stream<Item = Result<StepEvent, Status>> + Send + Unpin>;
+
+/// A process that has sent its first message.
+pub(crate) struct Caller {
+    pub(crate) start: StepStart,
+    pub(crate) job_number: u32,
+    pub(crate) reader: OwnedReadHalf,
+    pub(crate) writer: OwnedWriteHalf,
+}
+
+/// Serves a process until it closes the socket or has to call again.
+pub(crate) async fn serve(registry: &Registry, key: &AttemptKey, caller: Caller) {
+    let mut writer = caller.writer;
+    let Some(steps) = registry.find(key).await else {
+        return;
+    };
+    let (sender, requests) = mpsc::channel(QUEUED);
+    let mut reader = BufReader::new(caller.reader);
+    let read = async {
+        while let Ok(request) = frame::receive(&mut reader).await {
+            let _ = sender.send(request).await;
+        }
+    };
+    let mut read = std::pin::pin!(read);
+    let opened = tokio::select! {
+        biased;
+        // The first node may be waiting for other steps to finish.
+        opened = open(&steps, caller.start, caller.job_number, requests) => opened,
+        () = &mut read => return,
+    };
+    let mut events = match opened {
+        Ok(events) => events,
+        Err(status) => return refuse(&mut writer, &status).await,
+    };
+    let write = async {
+        loop {
+            match events.next().await {
+                // The reader notices a closed socket.
+                Some(Ok(event)) => drop(frame::send(&mut writer, &event).await),
+                Some(Err(status)) => return refuse(&mut writer, &status).await,
+                None => return,
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        () = read => {}
+        () = write => return,
+    }
+    if !steps.0.parts.is_stopping() {
+        let kind = Some(Kind::Done(true));
+        let _ = sender.send(StepRequest { kind }).await;
+        // Dropping the stream would cancel the message.
+        while let Some(Ok(_)) = events.next().await {}
+    }
+}
+
+async fn open(
+    steps: &Steps,
+    start: StepStart,
+    job_number: u32,
+    requests: mpsc::Receiver<StepRequest>,
+) -> Result<Events, Status> {
+    let context = Arc::clone(&steps.0.context);
+    let assignment = context.assignment();
+    let is_other_name = !start.job.is_empty() && start.job != assignment.job;
+    if is_other_name || (job_number != 0 && job_number != assignment.number) {
+        let message = format!("this socket belongs to {}", assignment.job);
+        return Err(Status::new(OTHER_JOB, message));
+    }
+    let requests = ReceiverStream::new(requests);
+    if assignment.node_index == 0 {
+        let events = session::open(&steps.0, start, false, requests).await?;
+        return Ok(Box::new(ReceiverStream::new(events)));
+    }
+    let first = NodeStepRequest {
+        target: Some(InsideTarget {
+            user: String::new(),
+            job: assignment.job.clone(),
+            uid: assignment.uid.clone(),
+            attempt: assignment.attempt,
+        }),
+        request: Some(StepRequest {
+            kind: Some(Kind::Start(start)),
+        }),
+    };
+    let requests = tokio_stream::once(first).chain(requests.map(wrap));
+    let run = |channel| async {
+        let mut agent = NodeStepServiceClient::new(channel);
+        agent.run_step_here(requests).await
+    };
+    Ok(Box::new(context.call(0, run).await?.into_inner()))
+}
+
+fn wrap(request: StepRequest) -> NodeStepRequest {
+    NodeStepRequest {
+        target: None,
+        request: Some(request),
+    }
+}
+
+async fn refuse(writer: &mut OwnedWriteHalf, status: &Status) {
+    // A broken connection between agents has several codes, and the client retries only one.
+    let code = match status.code() {
+        code if is_final(code) || code == OTHER_JOB => code,
+        _ => tonic::Code::Unavailable,
+    };
+    let error = StepError {
+        code: code.into(),
+        message: status.message().to_owned(),
+    };
+    let kind = Some(step_event::Kind::Error(error));
+    let _ = frame::send(writer, &StepEvent { kind }).await;
+}

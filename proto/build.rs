@@ -7,12 +7,15 @@ const FILES: &[&str] = &[
     "trainyard/v1/maintenance.proto",
     "trainyard/v1/resources.proto",
     "trainyard/v1/notification.proto",
+    "trainyard/v1/slurm.proto",
     "trainyard/v1/job.proto",
     "trainyard/v1/metrics.proto",
     "trainyard/v1/node_test.proto",
     "trainyard/v1/inside.proto",
     "trainyard/v1/services.proto",
+    "trainyard/v1/step.proto",
     "trainyard/v1/usage.proto",
+    "trainyard/v1/slurm_site.proto",
     "trainyard/v1/site_file.proto",
     "trainyard/v1/watch.proto",
     "trainyard/v1/backup.proto",
@@ -41,6 +44,7 @@ const RARE: &[&str] = &[
     "chainer_settings",
     "horovod_settings",
     "torchrun_settings",
+    "slurm_settings",
     "constraints",
     "node_selector",
     "notifications",
@@ -75,6 +79,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     config.boxed(".trainyard.v1.Attempt.idle_gpus");
     config.boxed(".trainyard.v1.Node.reboot");
+    config.boxed(".trainyard.v1.JobSummary.attempt");
+    config.boxed(".trainyard.v1.JobSummary.details");
     config.boxed(".trainyard.v1.Attempt.usage");
     config.boxed(".trainyard.v1.AttemptNodeStatus.usage");
     tonic_prost_build::configure()

@@ -18,6 +18,8 @@ use trainyard_proto::v1::login_service_client::LoginServiceClient;
 use trainyard_proto::v1::member_service_client::MemberServiceClient;
 use trainyard_proto::v1::node_service_client::NodeServiceClient;
 use trainyard_proto::v1::notification_service_client::NotificationServiceClient;
+use trainyard_proto::v1::slurm_site_service_client::SlurmSiteServiceClient;
+use trainyard_proto::v1::summary_service_client::SummaryServiceClient;
 use trainyard_proto::v1::usage_service_client::UsageServiceClient;
 use trainyard_proto::v1::workspace_service_client::WorkspaceServiceClient;
 use trainyard_proto::v1::*;
@@ -171,6 +173,9 @@ impl Api {
             list_node_classes(ListNodeClassesRequest) -> ListNodeClassesResponse;
             create_node_class(CreateNodeClassRequest) -> NodeClass;
         }
+        SummaryServiceClient {
+            list_job_summaries(ListJobSummariesRequest) -> ListJobSummariesResponse;
+        }
         UsageServiceClient {
             get_quota(GetQuotaRequest) -> Quota;
             list_usages(ListUsagesRequest) -> ListUsagesResponse;
@@ -197,6 +202,10 @@ impl Api {
             revoke_group_role(RevokeGroupRoleRequest) -> Group;
             create_trusted_host(CreateTrustedHostRequest) -> TrustedHost;
             list_trusted_hosts(ListTrustedHostsRequest) -> ListTrustedHostsResponse;
+        }
+        SlurmSiteServiceClient {
+            get_slurm_config(GetSlurmConfigRequest) -> SlurmConfig;
+            update_slurm_config(UpdateSlurmConfigRequest) -> SlurmConfig;
         }
         LoginServiceClient {
             create_invitation(CreateInvitationRequest) -> CreateInvitationResponse;

@@ -4,19 +4,15 @@
 //! `TRAINYARD_*` environment variables override them. The file is read only when a command needs a default, so a damaged file does not
 //! break other commands.
 
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use clap::ValueEnum;
 use toml::{Table, Value};
-use trainyard_shared::text::lookalikes;
+use trainyard_shared::client::discovery::{self, DEFAULTS_FILE};
 
-use crate::args::{GlobalArgs, dev_site};
+use crate::args::GlobalArgs;
 use crate::error::Error;
-
-/// Name of the file.
-const FILE: &str = "defaults.toml";
 
 /// Where it is, once the flags are known. Tests of single functions have none.
 static PATH: OnceLock<PathBuf> = OnceLock::new();
@@ -62,9 +58,9 @@ impl Key {
 
 /// To be called once, with the flags of this run.
 pub(crate) fn begin(global: &GlobalArgs) {
-    let configuration = global.config.clone().or_else(dev_site::config_path);
+    let configuration = global.config.clone().or_else(discovery::config_path);
     if let Some(path) = configuration {
-        let _ = PATH.set(path.with_file_name(FILE));
+        let _ = PATH.set(path.with_file_name(DEFAULTS_FILE));
     }
 }
 
@@ -79,17 +75,7 @@ pub(crate) fn table() -> Result<Table, Error> {
 }
 
 fn read(path: &Path) -> Result<Table, Error> {
-    let failed = |what: String| Error::failure(format!("{}: {what}", path.display()));
-    match crate::input::read_text(path) {
-        Ok(text) => text.parse().map_err(|error: toml::de::Error| {
-            let hint = lookalikes::hint(&text, error.span().map_or(0, |span| span.start));
-            failed(format!("{}{hint}", error.to_string().trim_end()))
-        }),
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-            Ok(Table::new())
-        }
-        Err(error) => Err(failed(error.to_string())),
-    }
+    discovery::read_defaults(path).map_err(|error| Error::failure(error.to_string()))
 }
 
 /// The default of a key: that of its variable, else of the file.
@@ -123,7 +109,7 @@ mod tests {
     #[test]
     fn a_file_that_is_not_there_says_nothing_and_a_damaged_one_is_named() {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join(FILE);
+        let path = dir.path().join(DEFAULTS_FILE);
         assert_eq!(read(&path).unwrap(), Table::new());
         std::fs::write(&path, "workspace = 'w'\ncluster = ''\n").unwrap();
         let table = read(&path).unwrap();

@@ -18,6 +18,15 @@ pub enum ConfigError {
         /// What the system said.
         error: std::io::Error,
     },
+    /// There is no configuration file.
+    #[error(
+        "no client configuration was found: {0}Run the `trainyard login` line from your administrator, pass `--config FILE` (or set \
+         TRAINYARD_CONFIG) with a file created by `trainyard-scheduler init`, or try Trainyard locally with `trainyard dev`"
+    )]
+    NotFound(
+        /// A sentence about the file that was tried, or nothing.
+        String,
+    ),
     /// The file is not what it should be.
     #[error("{path}: {what}", path = path.display())]
     Content {

@@ -23,6 +23,7 @@ mod config;
 mod config_error;
 mod connect;
 mod credentials;
+pub mod discovery;
 mod failure;
 #[cfg(feature = "client")]
 pub mod join;
@@ -33,7 +34,9 @@ pub mod login;
 pub mod renewal;
 mod retry;
 pub mod site_file;
+pub mod step_socket;
 mod streams;
+pub mod terminal;
 mod watch;
 
 pub use config::{ClientConfig, ConfigFile, DEFAULT_TIMEOUT, check_address};

@@ -8,7 +8,7 @@ use trainyard_proto::v1::*;
 use trainyard_shared::names::last_segment;
 
 use super::kinds::{Kind, find, workspace_of};
-use super::roles;
+use super::{roles, slurm};
 use crate::api::Api;
 
 /// What the schedulers have, as far as the caller can read it.
@@ -45,10 +45,12 @@ impl Current {
             quota.name.clear();
             current.site.site_quota = Some(quota);
             current.read_access(api).await?;
+            let config = api.get_slurm_config(GetSlurmConfigRequest {}).await;
+            current.site.slurm = current.available(slurm::KEY, config.map(Some))?;
         } else {
             let why =
                 "you need the role reader for the whole site to read this; ask an administrator";
-            let keys = ["siteQuota", "users", "groups", "trustedHosts"];
+            let keys = ["siteQuota", "users", "groups", "trustedHosts", slurm::KEY];
             current.unavailable = keys.map(|key| (key, why.to_owned())).into();
         }
         Ok(current)
@@ -133,18 +135,18 @@ impl Current {
         Ok(())
     }
 
-    fn available<T>(
+    fn available<T: Default>(
         &mut self,
         key: &'static str,
-        listed: Result<Vec<T>, Status>,
-    ) -> Result<Vec<T>, Status> {
+        listed: Result<T, Status>,
+    ) -> Result<T, Status> {
         match listed {
             Err(status)
                 if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) =>
             {
                 let why = crate::api::errors::describe(&status);
                 self.unavailable.push((key, why));
-                Ok(Vec::new())
+                Ok(T::default())
             }
             listed => listed,
         }
@@ -173,6 +175,14 @@ impl Current {
             list(site.users.iter().filter(has_settings)),
             list(site.groups.iter()),
             ("trustedHosts", hosts.into()),
+            (
+                slurm::KEY,
+                site.slurm
+                    .as_ref()
+                    .map(Kind::json)
+                    .unwrap_or_default()
+                    .into(),
+            ),
         ];
         let keys = keys.into_iter();
         let keys = keys.filter(|(key, _)| self.unavailable.iter().all(|(it, _)| it != key));

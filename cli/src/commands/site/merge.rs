@@ -5,14 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trainyard_proto::v1::{Cluster, Quota, SiteFile, SiteUser};
+use trainyard_proto::v1::{Cluster, Quota, SiteFile, SiteUser, SlurmConfig};
 use trainyard_shared::file::site::{ParsedSite, with_keys_of};
 use trainyard_shared::names::TrustedHostName;
 use trainyard_shared::validate::FieldViolation;
 
 use super::current::Current;
 use super::kinds::{Kind, find, is_for_job, repeated, violation};
-use super::roles;
+use super::{roles, slurm};
 
 /// What is wrong with a file.
 #[derive(Debug, Default)]
@@ -92,6 +92,7 @@ pub(super) fn merge(file: &ParsedSite, current: &Current, prune: bool) -> Merged
         users: merger.list(&wanted.users, &before.users),
         groups: merger.list(&wanted.groups, &before.groups),
         trusted_hosts: merger.trusted_hosts(&before.trusted_hosts),
+        slurm: merger.slurm(before.slurm.as_ref()),
     };
     merger.keep_users(&before.users, &mut after.users);
     merger.refuse_job_exemptions(&wanted.clusters);
@@ -212,6 +213,13 @@ impl Merger<'_> {
             self.report_at("siteQuota", vec![violation("name", message)]);
         }
         Some(self.entry("siteQuota".to_owned(), &wanted, current))
+    }
+
+    fn slurm(&mut self, current: Option<&SlurmConfig>) -> Option<SlurmConfig> {
+        match (&self.file.parsed.message.slurm, current) {
+            (Some(wanted), Some(_)) => Some(self.entry(slurm::KEY.to_owned(), wanted, current)),
+            _ => current.cloned(),
+        }
     }
 
     fn trusted_hosts(&mut self, current: &[String]) -> Vec<String> {

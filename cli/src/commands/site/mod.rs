@@ -13,6 +13,7 @@ mod removal;
 mod rights;
 mod roles;
 mod send;
+mod slurm;
 mod steps;
 #[cfg(test)]
 mod tests;

@@ -12,7 +12,7 @@ use trainyard_shared::names::{ids, last_segment};
 use super::current::Current;
 use super::kinds::{Kind, find, workspace_of};
 use super::merge::Merged;
-use super::roles;
+use super::{roles, slurm};
 
 /// A reference that leads nowhere.
 #[derive(Debug, PartialEq)]
@@ -51,8 +51,37 @@ pub(super) fn check(merged: &mut Merged, current: &Current, is_changed: impl Fn(
             merged.report.error(&it.resource, &it.field, message);
         }
     }
+    check_aliases(merged, current);
     check_unique(merged);
     check_quotas(merged, current);
+}
+
+/// A new alias must name something. An existing one never prevents a deletion, since it only stops working.
+fn check_aliases(merged: &mut Merged, current: &Current) {
+    let is_unchanged = |field: &str| {
+        let value = |site: &SiteFile| {
+            let json = site.slurm.as_ref()?.json();
+            match field.split_once('.') {
+                Some((map, alias)) => json.get(map)?.get(alias).cloned(),
+                None => json.get(field).cloned(),
+            }
+        };
+        value(&current.site) == value(&merged.after)
+    };
+    let (old, new): (Vec<_>, Vec<_>) = slurm::dangling(&merged.after)
+        .into_iter()
+        .partition(|it| is_unchanged(&it.field));
+    merged
+        .report
+        .warnings
+        .extend(old.into_iter().map(|it| it.inside(slurm::KEY)));
+    for it in new {
+        merged.report.error(
+            slurm::KEY,
+            &it.field,
+            format!("{}; check the name, or add it to the file", it.message),
+        );
+    }
 }
 
 impl Broken {

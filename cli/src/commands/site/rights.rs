@@ -64,6 +64,7 @@ fn needed<'a>(step: &'a Step, key: &str, before: &SiteFile) -> (Role, &'a str) {
         | Request::CreateUser(_)
         | Request::UpdateUser(_)
         | Request::Trust
+        | Request::UpdateSlurmConfig(_)
         | Request::Delete(Deleted::User | Deleted::TrustedHost) => {
             return (Role::Administrator, "");
         }

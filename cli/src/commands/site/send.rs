@@ -162,6 +162,12 @@ pub(super) async fn send(api: &Api, step: &Step) -> Result<(), Error> {
             .create_trusted_host(CreateTrustedHostRequest { name })
             .await
             .map(drop),
+        Request::UpdateSlurmConfig(config) => {
+            let config = Some(*config);
+            api.update_slurm_config(UpdateSlurmConfigRequest { config })
+                .await
+                .map(drop)
+        }
         Request::Delete(kind) => return delete(api, kind, name).await,
     };
     Ok(sent?)

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 use trainyard_proto::v1::{
-    Cluster, FileServer, NodeClass, Quota, RoleGrant, SiteFile, SiteUser, Workspace,
+    Cluster, FileServer, NodeClass, Quota, RoleGrant, SiteFile, SiteUser, SlurmConfig, Workspace,
     storage_binding,
 };
 
@@ -53,6 +53,7 @@ pub(super) enum Request {
     Grant(RoleGrant),
     Revoke(RoleGrant),
     Trust,
+    UpdateSlurmConfig(Box<SlurmConfig>),
     Delete(Deleted),
 }
 
@@ -164,6 +165,9 @@ pub(super) fn between(before: &SiteFile, after: &SiteFile) -> Vec<Step> {
         steps.quota(from, to);
     }
     steps.access(before, after);
+    if let Some((from, to)) = before.slurm.as_ref().zip(after.slurm.as_ref()) {
+        steps.update(from, to, |it| Request::UpdateSlurmConfig(it.into()));
+    }
     steps.delete(absent(&after.users, &before.users), Deleted::User);
     for host in missing_in(&after.trusted_hosts, &before.trusted_hosts) {
         let request = Request::Delete(Deleted::TrustedHost);

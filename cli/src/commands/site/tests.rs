@@ -43,6 +43,7 @@ fn site(text: &str) -> Current {
     current.caller.name = "users/admin".to_owned();
     let site = &mut current.site;
     site.site_quota.get_or_insert_default();
+    site.slurm.get_or_insert_default();
     for workspace in &site.workspaces {
         if find(&site.quotas, &workspace.name).is_none() {
             let name = workspace.name.clone();
@@ -374,5 +375,53 @@ fn prune_locks_no_one_out() {
         "trustedHosts: []",
         &[],
         "you signed in on this host",
+    );
+}
+
+#[test]
+fn slurm_aliases_are_merged_checked_and_exported() {
+    let section = "slurm:\n  defaultPartition: gpu\n  accounts: {p1: vision}\n  partitions: {gpu: site/all}\n  features: {skylake: ''}\n";
+    let added = changes(&site(SITE), section, false);
+    assert!(
+        added.starts_with("updated slurm\n") && added.contains("+ partitions.gpu: site/all"),
+        "{added}"
+    );
+    let current = site(&format!("{SITE}{section}"));
+    let exported = serde_yaml_ng::to_string(&current.export()).unwrap();
+    assert!(exported.contains("skylake"), "{exported}");
+    assert_eq!(changes(&current, &exported, true), "");
+    let other = "slurm: {qos: {debug: high}}";
+    assert_eq!(
+        changes(&current, other, false),
+        "updated slurm\n  + qos.debug: high\n"
+    );
+    assert!(changes(&current, other, true).contains("- accounts.p1: vision"));
+    assert_eq!(
+        changes(&current, "clusters: []", true),
+        "deleted workspaces/site/clusters/all\n"
+    );
+    refused(
+        &current,
+        "slurm:\n  qos:\n    top: urgent",
+        &[],
+        "site.yaml:3",
+    );
+    refused(
+        &current,
+        "slurm: {accounts: {p2: speech}}",
+        &[],
+        "there is no workspace speech",
+    );
+    refused(
+        &current,
+        "slurm: {defaultPartition: cpu}",
+        &[],
+        "no cluster or alias cpu",
+    );
+    refused(
+        &as_user("op", &["operator"]),
+        other,
+        &[],
+        "role administrator",
     );
 }

@@ -10,8 +10,10 @@ pub mod housekeeping;
 pub(crate) mod job_selection;
 pub(crate) mod job_usage;
 pub(crate) mod lists;
+pub(crate) mod partitions;
 pub(crate) mod search;
 pub(crate) mod storage;
+pub(crate) mod summaries;
 pub(crate) mod usage;
 
 use std::ops::Bound;

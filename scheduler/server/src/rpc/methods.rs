@@ -112,6 +112,8 @@ const RENEW: Method = Method {
 const VOUCH: Method = RENEW;
 /// A way into a job or a node. The first message names it, so that the service asks for the role. A change of the leader does not disturb it.
 const ENTER: Method = of_clients(AnsweredBy::Asked, RequestClass::Inside);
+/// As [`ENTER`], with a limit of its own, so that a user's steps leave room for their shells and allocations.
+const STEP: Method = of_clients(AnsweredBy::Asked, RequestClass::Steps);
 /// A stream during which the leader runs jobs on nodes.
 const TEST: Method = of_clients(AnsweredBy::Leader, RequestClass::Inside);
 /// Files on the storage of a workspace, by way of a node.
@@ -316,6 +318,21 @@ const SERVICES: &[(&str, &[(&str, Method)])] = &[
         ],
     ),
     (
+        "StepService",
+        &[
+            ("RunStep", STEP.needs(Need::AnyRole, "")),
+            ("HoldAllocation", ENTER.needs(Need::EnterJob, "job")),
+        ],
+    ),
+    (
+        "SlurmSiteService",
+        &[
+            ("GetSlurmConfig", READ.needs(Need::AnyRole, "")),
+            ("UpdateSlurmConfig", CHANGE),
+            ("ListPartitions", READ.needs(Need::AnyRole, "")),
+        ],
+    ),
+    (
         "StorageService",
         &[
             ("ReadStorage", STORAGE.needs(Need::AnyRole, "")),
@@ -326,6 +343,7 @@ const SERVICES: &[(&str, &[(&str, Method)])] = &[
         "SummaryService",
         &[
             ("ListFinishedJobs", LIST.needs(Need::List, "parent")),
+            ("ListJobSummaries", LIST.needs(Need::List, "")),
             ("ListRecentEvents", LIST.needs(Need::List, "")),
             ("GetClusterSchedule", LIST.needs(Need::See, "name")),
             ("ListQueueLengths", LIST.needs(Need::List, "")),
@@ -408,8 +426,10 @@ impl Method {
         let method = Self::of(path);
         let audited = match method.demand {
             _ if name == "TestSubscription" => Audited::AtStart,
+            // Its service records the request that finishes the job.
+            _ if name == "HoldAllocation" => Audited::Denied,
             Some(RequestClass::Write) => Audited::Command,
-            Some(RequestClass::Inside) => Audited::AtStart,
+            Some(RequestClass::Inside | RequestClass::Steps) => Audited::AtStart,
             // Changes of the membership, and backups, which hold everything.
             Some(RequestClass::Administration) if method.need == ADMINISTRATOR => Audited::AtStart,
             _ if name == "ChangeStorage" => Audited::AtEnd,

@@ -124,10 +124,16 @@ NotificationService/CreateSubscription A
 NotificationService/DeleteSubscription A
 NotificationService/ListSubscriptions A
 NotificationService/TestSubscription A
+SlurmSiteService/GetSlurmConfig rcoROA
+SlurmSiteService/ListPartitions rcoROA
+SlurmSiteService/UpdateSlurmConfig A
+StepService/HoldAllocation OA
+StepService/RunStep rcoROA
 StorageService/ChangeStorage rcoROA
 StorageService/ReadStorage rcoROA
 SummaryService/GetClusterSchedule rcoROA
 SummaryService/ListFinishedJobs rcoROA
+SummaryService/ListJobSummaries rcoROA
 SummaryService/ListQueueLengths rcoROA
 SummaryService/ListRecentEvents rcoROA
 SummaryService/ListWorkspaceMembers rcoROA

@@ -1,0 +1,273 @@
+//! `scontrol show node`, `show partition` and `show config`. Pure.
+
+use std::collections::BTreeMap;
+
+use trainyard_shared::limits::MAX_ARRAY_JOBS;
+use trainyard_shared::names::{host_list, last_segment};
+use trainyard_shared::text::escape;
+
+use super::host_lists;
+use crate::columns::memory;
+use crate::error::Error;
+use crate::getopt::VERSION;
+use crate::jobs::RECENT_SECONDS;
+use crate::node::Node;
+use crate::partitions::{self, Named, Partitions};
+use crate::times::{Clock, long_duration};
+
+fn record(lines: &[String], one_line: bool) -> String {
+    let lines: Vec<_> = lines.iter().map(|line| escape::line(line)).collect();
+    match one_line {
+        true => lines.join(" ") + "\n",
+        false => lines.join("\n   ") + "\n\n",
+    }
+}
+
+fn resources(cpus: u64, memory_mib: u64, gpus: u64) -> String {
+    let parts = [
+        (cpus, format!("cpu={cpus}")),
+        (memory_mib, format!("mem={}", memory(memory_mib, true))),
+        (gpus, format!("gres/gpu={gpus}")),
+    ];
+    parts
+        .into_iter()
+        .filter(|part| part.0 > 0)
+        .map(|part| part.1)
+        .collect::<Vec<_>>()
+        .join(",")
+}
+
+/// The nodes of a list, or all nodes.
+pub(super) fn nodes(
+    site: &Partitions,
+    list: &str,
+    one_line: bool,
+    clock: &Clock,
+) -> Result<String, Error> {
+    let partitions = site.names();
+    let mut known: BTreeMap<&str, (Node<'_>, Vec<&str>)> = BTreeMap::new();
+    for (name, partition) in &partitions {
+        for node in Node::all(partition) {
+            known
+                .entry(&node.status.name)
+                .or_insert((node, Vec::new()))
+                .1
+                .push(name);
+        }
+    }
+    let mut shown: Vec<_> = known.values().collect();
+    shown.sort_by_key(|it| it.0.order());
+    if !list.is_empty() {
+        let find = |name: &String| {
+            known.get(name.as_str()).ok_or_else(|| {
+                Error::failure(format!(
+                    "Node {name} not found; `sinfo -N` lists your nodes"
+                ))
+            })
+        };
+        shown = host_lists::expand(list)?
+            .iter()
+            .map(find)
+            .collect::<Result<_, _>>()?;
+    }
+    Ok(shown
+        .into_iter()
+        .map(|(node, partitions)| record(&node_lines(*node, partitions, clock), one_line))
+        .collect())
+}
+
+fn node_lines(node: Node<'_>, partitions: &[&str], clock: &Clock) -> Vec<String> {
+    let (status, cpus) = (node.status, node.shape.cpus);
+    let mut lines = vec![
+        format!("NodeName={} CoresPerSocket={cpus}", status.name),
+        format!(
+            "CPUAlloc={} CPUEfctv={cpus} CPUTot={cpus} CPULoad=N/A",
+            status.allocated_cpus
+        ),
+        format!("AvailableFeatures={}", node.features()),
+        format!("ActiveFeatures={}", node.features()),
+        format!("Gres={}", node.gres()),
+        format!("GresUsed={}", node.used_gres()),
+        format!("NodeAddr={} NodeHostName={}", status.address, status.name),
+        format!(
+            "RealMemory={} AllocMem={} FreeMem=N/A Sockets=1",
+            node.memory_mib(),
+            node.allocated_memory_mib()
+        ),
+        format!(
+            "State={} ThreadsPerCore=1",
+            node.complete_state().to_ascii_uppercase()
+        ),
+        format!("Partitions={}", partitions.join(",")),
+        format!(
+            "CfgTRES={}",
+            resources(cpus.into(), node.memory_mib(), node.gpus().into())
+        ),
+        format!(
+            "AllocTRES={}",
+            resources(
+                status.allocated_cpus.into(),
+                node.allocated_memory_mib(),
+                status.allocated_gpus.into()
+            )
+        ),
+    ];
+    if !status.reason.is_empty() {
+        let user = if status.reason_user.is_empty() {
+            "trainyard"
+        } else {
+            &status.reason_user
+        };
+        let since = status
+            .reason_time
+            .map(|time| format!(" [{user}@{}]", clock.format(time.seconds)));
+        lines.push(format!(
+            "Reason={}{}",
+            status.reason,
+            since.unwrap_or_default()
+        ));
+    }
+    lines
+}
+
+/// The partition of this name, or all partitions.
+pub(super) fn partitions(site: &Partitions, name: &str, one_line: bool) -> Result<String, Error> {
+    let mut shown = site.names();
+    shown.retain(|it| name.is_empty() || it.0 == name);
+    if shown.is_empty() && !name.is_empty() {
+        return Err(Error::failure(format!(
+            "Partition {name} not found; `sinfo -s` lists your partitions"
+        )));
+    }
+    let default = site.default_name();
+    Ok(shown
+        .iter()
+        .map(|it| record(&partition_lines(it, it.0 == default), one_line))
+        .collect())
+}
+
+fn partition_lines((name, partition): &Named<'_>, is_default: bool) -> Vec<String> {
+    let limits = partition.job_limits.unwrap_or_default();
+    let time = |time: Option<prost_types::Duration>, default: &str| {
+        time.map_or(default.to_owned(), |it| {
+            long_duration(it.seconds.unsigned_abs())
+        })
+    };
+    let sum = |amount: fn(Node<'_>) -> u64| Node::all(partition).map(amount).sum::<u64>();
+    let cpus = sum(|node| node.shape.cpus.into());
+    let workspaces = [partitions::owner(partition)]
+        .into_iter()
+        .chain(partition.shared_with.iter().map(String::as_str));
+    let nodes = host_list::compress(partition.nodes.iter().map(|node| node.name.as_str()));
+    vec![
+        format!("PartitionName={name}"),
+        format!(
+            "AllowGroups=ALL AllowAccounts={} AllowQos=ALL",
+            workspaces.map(last_segment).collect::<Vec<_>>().join(",")
+        ),
+        format!(
+            "Default={} Hidden=NO",
+            if is_default { "YES" } else { "NO" }
+        ),
+        format!(
+            "DefaultTime={} MaxTime={}",
+            time(limits.default_time, "NONE"),
+            time(limits.max_time, "UNLIMITED")
+        ),
+        format!(
+            "MaxNodes={} MinNodes=0 MaxCPUsPerNode=UNLIMITED",
+            partition.max_nodes
+        ),
+        format!("Nodes={}", if nodes.is_empty() { "(null)" } else { &nodes }),
+        format!(
+            "State=UP TotalCPUs={cpus} TotalNodes={} OverSubscribe=NO",
+            partition.nodes.len()
+        ),
+        "DefMemPerNode=UNLIMITED MaxMemPerNode=UNLIMITED".to_owned(),
+        format!(
+            "TRES={}",
+            resources(
+                cpus,
+                sum(|node| node.memory_mib()),
+                sum(|node| node.gpus().into())
+            )
+        ),
+    ]
+}
+
+/// The settings that tools read.
+pub(super) fn config(site: &Partitions, clock: &Clock) -> String {
+    let settings = [
+        (
+            "AccountingStorageType",
+            "accounting_storage/slurmdbd".to_owned(),
+        ),
+        ("ClusterName", site.cluster_name().to_owned()),
+        ("GresTypes", "gpu".to_owned()),
+        ("JobRequeue", "1".to_owned()),
+        ("KillWait", "30 sec".to_owned()),
+        ("MaxArraySize", MAX_ARRAY_JOBS.to_string()),
+        ("MinJobAge", format!("{RECENT_SECONDS} sec")),
+        ("MpiDefault", "none".to_owned()),
+        ("SelectType", "select/cons_tres".to_owned()),
+        (
+            "SLURM_VERSION",
+            VERSION.trim_start_matches("slurm ").to_owned(),
+        ),
+        ("TRAINYARD_VERSION", env!("CARGO_PKG_VERSION").to_owned()),
+    ];
+    let lines = settings.map(|(name, value)| format!("{name:23} = {value}\n"));
+    format!(
+        "Configuration data as of {}\n{}",
+        clock.format(clock.now),
+        lines.concat()
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::partitions::tests::site_with_nodes;
+
+    #[test]
+    fn records_are_words_with_keys() {
+        let (site, clock) = (site_with_nodes(), Clock::new(0, jiff::tz::TimeZone::UTC));
+        let has = |text: &str, words: &str| {
+            words.split(' ').for_each(|word| {
+                assert!(
+                    text.split_whitespace().any(|it| it == word),
+                    "{word}: {text}"
+                )
+            })
+        };
+        let text = nodes(&site, "h1,g12", true, &clock).unwrap();
+        assert_eq!(text.lines().count(), 2);
+        has(
+            &text,
+            "NodeName=h1 State=ALLOCATED Partitions=batch,big CfgTRES=cpu=8,mem=64G,gres/gpu=4 State=IDLE+DRAIN Reason=fans",
+        );
+        assert_eq!(
+            nodes(&site, "", false, &clock)
+                .unwrap()
+                .matches("\n\n")
+                .count(),
+            6
+        );
+        assert!(
+            nodes(&site, "g1", true, &clock)
+                .unwrap_err()
+                .message
+                .starts_with("Node g1 not found")
+        );
+        has(
+            &partitions(&site, "batch", false).unwrap(),
+            "AllowAccounts=it,speech Default=NO MaxTime=1-00:00:00 Nodes=h1",
+        );
+        has(
+            &partitions(&site, "gpu", true).unwrap(),
+            "Default=YES MaxTime=UNLIMITED Nodes=g[9-13] TotalCPUs=40",
+        );
+        assert!(partitions(&site, "x", true).is_err());
+        assert!(config(&site, &clock).contains("\nMinJobAge               = 300 sec\n"));
+    }
+}

@@ -1,0 +1,74 @@
+//! `SlurmSiteService`: accounts, partitions and aliases for Slurm's commands, limited to what the caller can read.
+
+use std::sync::Arc;
+
+use tonic::{Request, Response, Status};
+use trainyard_core::{WithNodes, remarks};
+use trainyard_proto::store::v1::command::Kind;
+use trainyard_proto::v1::slurm_site_service_server::SlurmSiteService;
+use trainyard_proto::v1::{
+    GetSlurmConfigRequest, ListPartitionsRequest, ListPartitionsResponse, Node, SlurmConfig,
+    UpdateSlurmConfigRequest,
+};
+use trainyard_shared::validate;
+
+use crate::auth::Reader;
+use crate::context::Context;
+use crate::rpc::router::client_name;
+use crate::rpc::status;
+
+/// See the module.
+#[derive(Debug, Clone)]
+pub struct SlurmSite(pub Arc<Context>);
+
+#[tonic::async_trait]
+impl SlurmSiteService for SlurmSite {
+    async fn get_slurm_config(
+        &self,
+        request: Request<GetSlurmConfigRequest>,
+    ) -> Result<Response<SlurmConfig>, Status> {
+        self.0.catch_up(request.metadata()).await?;
+        Ok(Response::new(self.0.state().slurm_config()))
+    }
+
+    async fn update_slurm_config(
+        &self,
+        request: Request<UpdateSlurmConfigRequest>,
+    ) -> Result<Response<SlurmConfig>, Status> {
+        let config = request.into_inner().config.unwrap_or_default();
+        let violations = validate::slurm_config(&config);
+        if !violations.is_empty() {
+            return Err(status::invalid("slurm", &violations));
+        }
+        self.0
+            .propose(Kind::UpdateSlurmConfig(config.clone()))
+            .await?;
+        Ok(Response::new(config))
+    }
+
+    async fn list_partitions(
+        &self,
+        request: Request<ListPartitionsRequest>,
+    ) -> Result<Response<ListPartitionsResponse>, Status> {
+        self.0.catch_up(request.metadata()).await?;
+        let leadership = self.0.leadership.borrow().clone();
+        let (now, state) = (self.0.clock.now(), self.0.state());
+        let annotate = |node: &mut Node| {
+            if let Some(remark) = leadership
+                .as_ref()
+                .and_then(|it| it.remark(&state, &node.name))
+            {
+                remarks::annotate(node, &remark, &now);
+            }
+        };
+        let with_nodes = WithNodes {
+            now,
+            annotate: &annotate,
+        };
+        let rights = Reader::current().rights(&self.0, &state);
+        Ok(Response::new(ListPartitionsResponse {
+            user: client_name(&request),
+            ..state.partitions(rights, request.get_ref().with_nodes.then_some(with_nodes))
+        }))
+    }
+}

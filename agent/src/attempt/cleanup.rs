@@ -37,9 +37,12 @@ impl Runner {
     pub(super) async fn clean_up(&mut self) {
         let started = Instant::now();
         self.begin_step(traces::Step::CleanUp);
+        self.reopen_steps().await;
         self.host.remote.close(&self.key);
-        (self.orders, self.socket) = (None, None);
+        self.orders = None;
         self.end_tasks().await;
+        self.finish_steps(started.into()).await;
+        self.socket = None;
         self.say_killed();
         self.holding = None;
         self.look_for_broken_gpus().await;
@@ -117,9 +120,10 @@ impl Runner {
 
     async fn end_tasks(&mut self) {
         self.take_over_the_rest().await;
-        if self.goal.borrow().fence {
+        if self.goal.borrow().fence || self.is_slurm_job_finished() {
             self.tasks.kill();
         } else {
+            self.note_stop_cause();
             self.tasks.stop();
         }
         if self.tasks.len() > 0 {
@@ -186,6 +190,9 @@ impl Runner {
         let plans = self.plans();
         for task in tasks.flatten() {
             let name = task.file_name().to_string_lossy().into_owned();
+            if self.tasks.steps.is_some() && name.starts_with(launch::slurm::STEP_PREFIX) {
+                continue;
+            }
             // Mount commands outlast the tasks.
             if self.tasks.contains(&name) || name.starts_with(super::mounts::TASK_PREFIX) {
                 continue;
@@ -327,8 +334,10 @@ impl Runner {
             let released = workdir::remove_private_dirs(&self.host.helper, &state_dir).await;
             step(released.map_err(|error| error.to_string()))?;
         }
+        let _ = remove_tree(&state_dir.join(launch::slurm::TRUNCATED));
         let tasks = state_dir.join("tasks");
         shim::remove_groups(&tasks);
+        self.remove_steps();
         // It is made before the container, so there may be no task that has recorded it.
         if let Some(filter) = self.layout.as_ref().and_then(|it| self.gpu_bound(it)) {
             let _ = std::fs::remove_dir(filter.group);

@@ -13,6 +13,7 @@
 //! the same step while the tasks keep running under their shims. A runner never decides whether an attempt should exist; it follows its
 //! [`Goal`].
 
+mod allocation;
 mod binding;
 mod cause;
 mod cleanup;
@@ -25,6 +26,7 @@ mod gpus;
 mod hardware;
 mod hooks;
 mod idle_gpus;
+mod job_steps;
 pub(crate) mod log;
 mod memory;
 mod metrics;
@@ -36,6 +38,7 @@ pub mod record;
 mod runner;
 mod running;
 mod signals;
+mod slurm;
 mod step;
 mod storage;
 mod stuck;

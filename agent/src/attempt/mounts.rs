@@ -101,6 +101,7 @@ impl Runner {
         let sandbox = match self.facts.isolation.shares_mounts {
             true => Sandbox {
                 private_tmp: false,
+                hosts: None,
                 mount_paths: Vec::new(),
                 ..options.sandbox
             },

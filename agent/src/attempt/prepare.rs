@@ -40,6 +40,9 @@ impl Runner {
             self.check_working_directory(layout, true).await?;
             self.create_directories(layout).await?;
         }
+        if !layout.has_stdouterr {
+            return Ok(());
+        }
         self.log.publish(
             &self.share,
             &layout.stdouterr_dir,
@@ -130,7 +133,10 @@ impl Runner {
 
     async fn create_directories(&mut self, layout: &Layout) -> Step<()> {
         let started = Instant::now();
-        let made = self.use_directories(layout.directories.clone(), true).await;
+        let made = match layout.directories.is_empty() {
+            true => Ok(Ok(())),
+            false => self.use_directories(layout.directories.clone(), true).await,
+        };
         if made.is_err() {
             self.host.cluster_mounts.mark_suspect();
         }
@@ -140,12 +146,14 @@ impl Runner {
             self.host.cluster_mounts.mark_suspect();
             return Err(Problem::directory(&self.assignment, &error).into());
         }
-        self.log.line(&format!(
-            "created {} and {} in {}",
-            layout.stdouterr_dir,
-            plural::count(layout.outputs.len() as u64, "output directory"),
-            took(started)
-        ));
+        if layout.has_stdouterr {
+            self.log.line(&format!(
+                "created {} and {} in {}",
+                layout.stdouterr_dir,
+                plural::count(layout.outputs.len() as u64, "output directory"),
+                took(started)
+            ));
+        }
         self.progress.directories = directories(&self.assignment, layout);
         self.store();
         let directories = self.progress.directories.clone();

@@ -63,6 +63,20 @@ impl Problem {
         }
     }
 
+    /// The client of an allocation reported a failure, or disappeared.
+    pub(super) fn allocation(
+        assignment: &Assignment,
+        message: String,
+        exit_code: Option<i32>,
+    ) -> Problem {
+        let mut details = vec![detail("node", node_name(assignment))];
+        details.extend(exit_code.map(|code| detail("exitCode", code.to_string())));
+        Problem {
+            exit_code,
+            ..Problem::new("JobFailed", message, details)
+        }
+    }
+
     /// A task of the toolkit ended with another status than 0.
     pub(super) fn job_failed(
         assignment: &Assignment,

@@ -57,6 +57,9 @@ pub struct Progress {
     pub directories: Vec<Directory>,
     /// The container that the tasks run in, once it runs.
     pub container: Option<Container>,
+    /// The working directory of that container's image, for a Slurm job.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub container_directory: String,
     /// Whose `mpirun` the job has, once it was asked.
     pub mpi: Option<String>,
     /// What is kept of its working directory.
@@ -124,6 +127,9 @@ pub struct Status {
     /// See the protocol.
     pub exit_code: Option<i32>,
     /// See the protocol.
+    #[serde(default)]
+    pub exit_signal: i32,
+    /// See the protocol.
     pub errors: Vec<Problem>,
     /// See the protocol.
     pub files: Vec<String>,
@@ -146,6 +152,9 @@ pub struct Status {
     /// The encoded `AttemptNodeUsage` in hexadecimal digits, or empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub usage: String,
+    /// Each encoded `Step` in hexadecimal digits, once the attempt has ended.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub steps: Vec<String>,
 }
 
 /// [`BatchAiError`] on the disk.
@@ -180,6 +189,7 @@ impl Status {
         Status {
             phase: status.phase().as_str_name().to_owned(),
             exit_code: status.exit_code,
+            exit_signal: status.exit_signal,
             errors: status.errors.iter().map(Problem::from).collect(),
             files: status.files.clone(),
             rendezvous_port: status.rendezvous_port,
@@ -193,6 +203,7 @@ impl Status {
                 .as_deref()
                 .map(encode_usage)
                 .unwrap_or_default(),
+            steps: encode_steps(&status.steps),
         }
     }
 
@@ -213,6 +224,10 @@ impl Status {
         metrics.collect()
     }
 
+    pub(super) fn set_steps(&mut self, steps: &[trainyard_proto::v1::Step]) {
+        self.steps = encode_steps(steps);
+    }
+
     /// Takes note of them.
     pub fn set_metrics(&mut self, metrics: &[PrintedMetric]) {
         self.metrics = as_texts(metrics);
@@ -226,6 +241,7 @@ impl Status {
         AttemptNodeStatus {
             phase: phase.into(),
             exit_code: self.exit_code,
+            exit_signal: self.exit_signal,
             errors: self
                 .errors
                 .iter()
@@ -254,6 +270,9 @@ impl Status {
             usage: hex::decode(&self.usage)
                 .filter(|bytes| !bytes.is_empty())
                 .and_then(|bytes| prost::Message::decode(bytes.as_slice()).ok()),
+            steps: (self.steps.iter())
+                .filter_map(|step| Message::decode(hex::decode(step)?.as_slice()).ok())
+                .collect(),
             // Not stored: the runner measures it again after a restart.
             time_limit_reached: None,
             time_limit_seconds: None,
@@ -265,6 +284,11 @@ impl Status {
 /// The form of [`Status::usage`].
 pub(super) fn encode_usage(usage: &trainyard_proto::v1::AttemptNodeUsage) -> String {
     hex::encode(&prost::Message::encode_to_vec(usage))
+}
+
+fn encode_steps(steps: &[trainyard_proto::v1::Step]) -> Vec<String> {
+    let steps = steps.iter().map(Message::encode_to_vec);
+    steps.map(|bytes| hex::encode(&bytes)).collect()
 }
 
 fn as_texts(metrics: &[PrintedMetric]) -> Vec<(String, [String; 3])> {
@@ -316,6 +340,10 @@ pub fn begin(dir: &Path, assignment: &Assignment) -> io::Result<()> {
     let mut stored = assignment.clone();
     if let Some(spec) = &mut stored.spec {
         spec.secrets.clear();
+        if let Some(slurm) = &mut spec.slurm_settings {
+            slurm.script.clear();
+            slurm.environment.clear();
+        }
         let container = spec.container_settings.as_mut();
         if let Some(registry) = container.and_then(|it| it.image_source_registry.as_mut()) {
             registry.credentials = None;
@@ -477,6 +505,7 @@ mod tests {
         let status = AttemptNodeStatus {
             phase: AttemptNodePhase::Exited.into(),
             exit_code: Some(3),
+            exit_signal: 9,
             errors: vec![BatchAiError {
                 code: "JobFailed".to_owned(),
                 message: "no".to_owned(),
@@ -493,6 +522,10 @@ mod tests {
             }),
             peak_memory_bytes: 7,
             oom_kills: 2,
+            steps: vec![trainyard_proto::v1::Step {
+                number: 4,
+                ..Default::default()
+            }],
             gpus_idle_seconds: 0,
             usage: Some(Box::new(trainyard_proto::v1::AttemptNodeUsage {
                 checkpoint_seconds: 3,

@@ -18,6 +18,7 @@ use super::tasks::{End, Tasks};
 use crate::attempt::record::{self, Progress};
 use crate::attempt::traces;
 use crate::container::Container;
+use crate::container::steps::StepContainers;
 use crate::launch::{self, Purpose, TaskPlan};
 use crate::layout::{Layout, LayoutError, NodeFacts, last_segment};
 use crate::node::binding::Reservation;
@@ -59,6 +60,10 @@ pub(super) struct Runner {
     pub(super) layout: Option<Arc<Layout>>,
     /// What tasks find: on the host, or in the job's container.
     pub(super) facts: NodeFacts,
+    /// The containers of the steps of a Slurm job, from the launch on.
+    pub(super) containers: StepContainers,
+    /// Whether steps may have left something to remove.
+    pub(super) had_steps: bool,
     /// Processes of ended tasks that SIGKILL has not ended.
     pub(super) left: Vec<Leftover>,
     /// Tasks that did not end in time.
@@ -134,6 +139,8 @@ impl Runner {
             first_layout,
             layout: None,
             facts,
+            containers: StepContainers::default(),
+            had_steps: false,
             left: Vec::new(),
             killed: Vec::new(),
             warned: false,
@@ -302,6 +309,7 @@ impl Runner {
         self.begin_step(traces::Step::Mount);
         self.admit(&layout).await?;
         self.make_ready(&layout).await?;
+        self.prepare_slurm(&layout).await?;
         let layout = self.contain(layout).await?;
         self.prepare(&layout).await?;
         self.barrier().await?;
@@ -339,8 +347,8 @@ impl Runner {
             if let Err(error) = layout.create_local_dirs() {
                 self.log.line(&error.to_string());
             }
+            self.open_to_nodes(&layout).await;
             self.take_over_the_rest().await;
-            self.open_to_nodes(&layout);
         }
     }
 

@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use trainyard_proto::v1::AttemptNodePhase;
 use trainyard_shared::text::signals;
 
+use super::allocation::{self, Hold};
 use super::event::{self, Event};
 use super::memory;
 use super::problem::{Killed, Problem};
@@ -54,7 +55,7 @@ impl Runner {
             self.store();
         }
         self.held_ports.clear();
-        self.open_to_nodes(layout);
+        self.open_to_nodes(layout).await;
         let started = Instant::now();
         let mut outcome = Ok(());
         for task in &plan.tasks {
@@ -66,6 +67,9 @@ impl Runner {
         // Also of a task that could not be started.
         self.show_environment(layout, plan.tasks.first());
         outcome?;
+        if self.holds_allocation() {
+            self.set_phase(AttemptNodePhase::Running);
+        }
         if !plan.tasks.is_empty() {
             self.set_phase(AttemptNodePhase::Running);
             let names: Vec<&str> = plan.tasks.iter().map(|task| task.name.as_str()).collect();
@@ -108,6 +112,7 @@ impl Runner {
         self.forward_signals();
         let options = self.spec_options(layout);
         let mut spec = plan.spec(layout, &self.host.confinement, &options);
+        self.complete_slurm_spec(layout, &mut spec)?;
         self.name_devices(&mut spec.env);
         spec.binding.clone_from(&self.progress.binding);
         let job = self.assignment.spec.as_ref();
@@ -185,7 +190,9 @@ impl Runner {
             shm_bytes: private.shm.then(shm_bytes),
             private_tmp: private.tmp,
             visible,
+            hosts: Some(layout.hosts_path()).filter(|path| path.exists()),
             mount_paths: layout.mount_paths.clone(),
+            container_mounts: None,
         }
     }
 
@@ -251,17 +258,16 @@ impl Runner {
     }
 
     /// From now on people can run commands in the job, and its processes on its other nodes, and those here.
-    pub(super) fn open_to_nodes(&mut self, layout: &Layout) {
+    pub(super) async fn open_to_nodes(&mut self, layout: &Layout) {
+        self.open_step_containers(layout);
         let (remote, tasks) = (self.host.remote.clone(), layout.state_dir.join("tasks"));
         self.orders = Some(remote.open(&self.assignment, tasks));
-        if !layout.several_nodes {
-            return;
-        }
-        let user = &layout.user.credentials;
-        match RunSocket::open(&layout.run_socket, user, remote, self.goal.clone()) {
+        self.open_steps(layout).await;
+        let (user, steps) = (&layout.user.credentials, self.host.steps.clone());
+        match RunSocket::open(&layout.run_socket, user, remote, steps, self.goal.clone()) {
             Ok(socket) => self.socket = Some(socket),
             Err(error) => self.log.line(&format!(
-                "trainyard-run will not work on this node: {}: {error}",
+                "trainyard-run and steps will not work on this node: {}: {error}",
                 layout.run_socket.display()
             )),
         }
@@ -274,13 +280,24 @@ impl Runner {
         let mut dismissed = false;
         let mut time_limit = Box::pin(self.watch_time_limit());
         self.start_metrics();
-        while self.tasks.any(Purpose::Work) || self.tasks.any(Purpose::Follower) {
+        let mut hold = self.holds_allocation().then(Hold::new);
+        while self.tasks.any(Purpose::Work) || self.tasks.any(Purpose::Follower) || hold.is_some() {
+            if hold
+                .as_mut()
+                .is_some_and(|it| it.has_expired(self.host.metrics.is_connected()))
+            {
+                return self.finish_allocation(None);
+            }
             let master_ended = views.borrow_and_update().assignment.master_ended;
             self.forward_signals();
             self.log_idle_notice();
             // On the master's node the master is the only work beside followers.
             let alone = !self.tasks.any(Purpose::Work);
-            if alone && dismissal.is_none() && (master_ended || self.assignment.node_index == 0) {
+            if alone
+                && hold.is_none()
+                && dismissal.is_none()
+                && (master_ended || self.assignment.node_index == 0)
+            {
                 dismissal = Some(tokio::time::Instant::now() + FOLLOWERS_GRACE);
             }
             let event = async {
@@ -293,6 +310,7 @@ impl Runner {
                     () = until(dismissal), if !dismissed => Event::FollowersOverdue,
                     never = &mut time_limit => match never {},
                     () = tokio::time::sleep(memory::CHECK_EVERY) => Event::MemoryCheck,
+                    () = tokio::time::sleep(allocation::CHECK_EVERY), if hold.is_some() => Event::GoalChanged,
                 }
             };
             match interruptible(&mut self.goal, event).await? {
@@ -300,6 +318,15 @@ impl Runner {
                     self.check_running_gpus()?;
                     if self.note_oom_kills() {
                         self.report();
+                    }
+                }
+                Event::Ordered(RunnerRequest::Hold { exit_code, answer }) if hold.is_some() => {
+                    hold = Some(Hold::new());
+                    // The result is stored before the client hears of it.
+                    let finished = exit_code.map(|code| self.finish_allocation(Some(code)));
+                    let _ = answer.send(self.hold_response());
+                    if let Some(result) = finished {
+                        return result;
                     }
                 }
                 Event::Ordered(order) => Box::pin(self.carry_out(order)).await,
@@ -317,6 +344,11 @@ impl Runner {
                     let Some((exit_code, problem)) = ended else {
                         continue;
                     };
+                    if name == launch::slurm::SCRIPT {
+                        // Steps do not outlast their script.
+                        self.tasks.kill();
+                        return self.exited(Some(exit_code), problem);
+                    }
                     let Some(problem) = problem else { continue };
                     if purpose == Some(Purpose::Follower) {
                         // The master of this node has ended well, or its failure would have come first.
@@ -380,6 +412,8 @@ impl Runner {
                 let name = remote_run::task_name(&id);
                 self.tasks.stop_if(|task, _| task == name);
             }
+            RunnerRequest::Hold { answer, .. } => drop(answer.send(self.hold_response())),
+            RunnerRequest::PlanStep { part, planned } => drop(planned.send(self.plan_step(&part))),
             RunnerRequest::EndInput { id } => self.tasks.end_input(&remote_run::task_name(&id)),
             RunnerRequest::Enter { entry, entered } => {
                 let answer = self.enter(*entry).await;
@@ -419,7 +453,7 @@ impl Runner {
         }
     }
 
-    fn exited(&mut self, exit_code: Option<i32>, problem: Option<Problem>) -> Step<()> {
+    pub(super) fn exited(&mut self, exit_code: Option<i32>, problem: Option<Problem>) -> Step<()> {
         match problem {
             // Not the task's own doing: no exit status of the job.
             Some(problem) if problem.exit_code.is_none() => return Err(problem.into()),
@@ -470,6 +504,9 @@ impl Runner {
             }
         };
         self.left.extend(&record.leftover);
+        if name == launch::slurm::SCRIPT && record.reason == ExitReason::Exited {
+            self.progress.status.exit_signal = record.signal.unwrap_or_default();
+        }
         self.warned |=
             record.warned && record.reason == ExitReason::Exited && self.progress.launched;
         // A server has no work of its own to finish. The followers of an elastic torchrun job do.
@@ -560,7 +597,7 @@ impl Runner {
             "task {}: output on the share: {missing}",
             plan.name
         ));
-        for name in names {
+        for name in names.into_iter().filter(|_| layout.has_stdouterr) {
             let (from, to) = (layout.spool(name), layout.stdouterr_dir.join(name));
             if let Err(error) = self.share.copy(&from, &to, None).await {
                 self.log

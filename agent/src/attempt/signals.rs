@@ -9,7 +9,11 @@ use trainyard_shared::text::signals;
 use super::problem::Problem;
 use super::runner::Runner;
 use super::timing::limit_s;
+use crate::launch::slurm::settings_of;
 use crate::process::shim::{SignalFile, Warning};
+
+/// Seconds after the start at which a Slurm job is warned if its warning time exceeds its limit. Programs need time to install a handler.
+const EARLIEST_WARNING_S: i64 = 20;
 
 impl Runner {
     /// Adds to the status that the tasks exited after the warning signal, if the job is to be retried after a timeout.
@@ -34,11 +38,18 @@ impl Runner {
     pub(super) fn forward_signals(&mut self) {
         let assignment = Arc::clone(&self.goal.borrow().assignment);
         let sent = assignment.signals.iter();
+        let constraints = assignment
+            .spec
+            .as_ref()
+            .and_then(|it| it.constraints.as_ref());
         let wanted = SignalFile {
             warning: warning(&assignment, self.progress.begun_ns),
+            audiences: sent.clone().map(|it| (it.number, it.audience)).collect(),
             sent: sent
-                .filter_map(|it| Some((it.number, signals::number(&it.signal)?)))
+                .filter_map(|it| Some((it.number, signals::standard_number(&it.signal)?)))
                 .collect(),
+            warning_audience: constraints.map_or(0, |it| it.warning_audience),
+            stop_notice: self.signals.stop_notice.clone(),
         };
         if wanted == self.signals {
             return;
@@ -57,13 +68,18 @@ impl Runner {
 pub(super) fn warning(assignment: &Assignment, begun_ns: Option<u64>) -> Option<Warning> {
     let constraints = assignment.spec.as_ref()?.constraints.as_deref()?;
     let before = constraints.warning_time.as_ref()?.seconds;
-    let after = u64::try_from(limit_s(Some(constraints)).saturating_sub(before)).ok()?;
+    let limit = limit_s(Some(constraints));
+    let after = match limit.saturating_sub(before) {
+        ..=0 if settings_of(assignment).is_some() => EARLIEST_WARNING_S.min(limit / 2),
+        after => after,
+    };
+    let after = u64::try_from(after).ok()?;
     let signal = match constraints.warning_signal.as_str() {
         "" => "SIGUSR1",
         named => named,
     };
     Some(Warning {
-        signal: signals::number(signal)?,
+        signal: signals::standard_number(signal)?,
         at_ns: begun_ns?.saturating_add(after.saturating_mul(1_000_000_000)),
     })
 }

@@ -46,15 +46,46 @@ pub struct Sandbox {
     pub private_tmp: bool,
     /// Directories of the job in the host's `/dev/shm` or `/tmp`, which stay visible.
     pub visible: Vec<UserPath>,
+    /// A file of the agent that replaces `/etc/hosts`.
+    #[serde(default)]
+    pub hosts: Option<PathBuf>,
     /// The job's mount paths. They also apply in a container, so [`Sandbox::enter`] leaves them to the caller.
     #[serde(default)]
     pub mount_paths: Vec<MountPath>,
+    /// What a task in a container sees of this sandbox; see [`crate::container::task_mounts`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub container_mounts: Option<Box<ContainerMounts>>,
+}
+
+/// The mounts of one task in a container.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ContainerMounts {
+    /// In the order in which they are attached.
+    pub(crate) mounts: Vec<TaskMount>,
+    /// Directories in the container that no mount may hide.
+    pub(crate) protected: Vec<UserPath>,
+    /// Whether root may create mount points among the image's files. Not with apptainer and enroot, where they belong to the user.
+    pub(crate) image_belongs_to_root: bool,
+}
+
+/// A directory or file of the host, and its path in a container.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TaskMount {
+    pub(crate) source: UserPath,
+    pub(crate) target: UserPath,
+    pub(crate) read_only: bool,
+    /// Whether it is left out if the user cannot open it.
+    pub(crate) is_optional: bool,
 }
 
 impl Sandbox {
     /// Moves this process into the sandbox. It must be root and have one thread.
     pub(crate) fn enter(&self, user: &Credentials) -> io::Result<()> {
-        if !self.hides_processes && self.shm_bytes.is_none() && !self.private_tmp {
+        if !self.hides_processes
+            && self.shm_bytes.is_none()
+            && !self.private_tmp
+            && self.hosts.is_none()
+        {
             return Ok(());
         }
         // Before the namespace is copied, so that the next task finds them.
@@ -68,6 +99,12 @@ impl Sandbox {
         unshare(CloneFlags::CLONE_NEWNS)?;
         if self.hides_processes {
             hide_processes()?;
+        }
+        if let Some(hosts) = &self.hosts
+            && let Ok(real) = fs::canonicalize("/etc/hosts")
+        {
+            keep_private(&real)?;
+            mount(Some(hosts), &real, NONE, MsFlags::MS_BIND, NONE)?;
         }
         let visible = match self.visible.is_empty() {
             true => None,
@@ -120,14 +157,19 @@ impl Sandbox {
 /// Mounts `source` on `place`, in this namespace alone.
 fn cover(place: &str, source: &Detached) -> io::Result<()> {
     let real = fs::canonicalize(place)?;
-    // Only a mount point accepts this, so the first success is the mount that holds `place`.
+    keep_private(&real)?;
+    source.attach(&beneath::open_root(&real)?)?;
+    Ok(keep_private(&real)?)
+}
+
+/// Keeps what is mounted at `path` from appearing on the host.
+fn keep_private(path: &Path) -> nix::Result<()> {
+    // Only a mount point accepts this, so the first success is the mount that holds `path`.
     let stop_passing_on = |path: &Path| mount(NONE, path, NONE, MsFlags::MS_SLAVE, NONE);
-    let mut results = real.ancestors().map(stop_passing_on);
+    let mut results = path.ancestors().map(stop_passing_on);
     results
         .find(|result| *result != Err(Errno::EINVAL))
-        .unwrap_or(Err(Errno::EINVAL))?;
-    source.attach(&beneath::open_root(&real)?)?;
-    Ok(stop_passing_on(&real)?)
+        .unwrap_or(Err(Errno::EINVAL))
 }
 
 fn hide_processes() -> io::Result<()> {

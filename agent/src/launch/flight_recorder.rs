@@ -12,7 +12,8 @@ const ENTRIES: &str = "2000";
 pub(crate) fn add(spec: Option<&JobSpec>, layout: &Layout, environment: &mut Environment) {
     let is_torch =
         spec.is_some_and(|it| it.py_torch_settings.is_some() || it.torchrun_settings.is_some());
-    if !is_torch && layout.gpus.is_empty() {
+    let is_slurm = spec.is_some_and(|it| it.slurm_settings.is_some());
+    if is_slurm || !is_torch && layout.gpus.is_empty() {
         return;
     }
     // PyTorch appends the rank to both paths.

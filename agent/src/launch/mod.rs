@@ -29,6 +29,7 @@ mod pytorch;
 mod remote;
 mod shell;
 mod shm;
+pub(crate) mod slurm;
 mod task_plan;
 mod tensorflow;
 mod torchrun;
@@ -89,6 +90,7 @@ pub fn plan(
             &context,
             chainer::ranks(&context, settings(&spec.chainer_settings)?)?,
         ),
+        Toolkit::Slurm => Ok(slurm::plan(&context, settings(&spec.slurm_settings)?)),
         Toolkit::Horovod => horovod::plan(&context, settings(&spec.horovod_settings)?),
         Toolkit::CustomMpi => mpi::plan(
             &context,
@@ -149,7 +151,10 @@ pub fn ports(assignment: &Assignment, node: usize) -> u16 {
 pub fn files<'p>(tasks: impl IntoIterator<Item = &'p TaskPlan>) -> impl Iterator<Item = String> {
     tasks
         .into_iter()
-        .flat_map(|task| [task.stdout.clone(), task.stderr.clone()])
+        .flat_map(|task| {
+            let stderr = (task.stderr != task.stdout).then(|| task.stderr.clone());
+            std::iter::once(task.stdout.clone()).chain(stderr)
+        })
         .filter(|name| !name.is_empty())
 }
 

@@ -97,7 +97,9 @@ impl TaskPlan {
             },
             name => Stream {
                 spool: layout.spool(name),
-                share: Some(layout.stdouterr_dir.join(name)),
+                share: layout
+                    .has_stdouterr
+                    .then(|| layout.stdouterr_dir.join(name)),
             },
         };
         let job = options.bounds.iter().find(|bound| !bound.joined);
@@ -132,6 +134,7 @@ impl TaskPlan {
             detaches: self.purpose == Purpose::Remote,
             has_ranks: false,
             terminal: None,
+            slurm: None,
             attendant: None,
             kill_deadline_ms: KILL_DEADLINE_MS,
         }

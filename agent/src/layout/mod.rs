@@ -19,6 +19,7 @@
 //! DATA/jobs/UID12-N/tmp/               temporary files                 $TMPDIR
 //! DATA/jobs/UID12-N/bin/               trainyard-run, if there are several nodes
 //! DATA/jobs/UID12-N/run.sock           socket from trainyard-run to the agent
+//! DATA/jobs/UID12-N/slurm_script       copy of a Slurm job's script
 //! DATA/jobs/UID12-N/mounts/...         volumes of the job              $AZ_BATCHAI_JOB_MOUNT_ROOT
 //! DATA/jobs/UID12-N/shared             directory or link to the next   $AZ_BATCHAI_SHARED_JOB_TEMP
 //! PREFIX/SEGMENT/shared[-N]/           the same, common to all nodes; N from the second attempt on
@@ -131,6 +132,8 @@ pub struct Layout {
     pub spool_dir: PathBuf,
     /// Where stdout, stderr and logs go.
     pub stdouterr_dir: UserPath,
+    /// Whether that directory is created and written to. The logs of a Slurm job without a path prefix are only in the spool.
+    pub has_stdouterr: bool,
     /// Output directories, in the order of the job file.
     pub outputs: Vec<NamedPath>,
     /// Input directories, in the order of the job file.
@@ -208,7 +211,9 @@ impl Layout {
             run_socket: job_root.join(RUN_SOCKET),
             state_dir: dirs.state_dir(&uid, attempt),
             spool_dir: dirs.spool_dir(&uid, attempt),
-            stdouterr_dir: UserPath::default(),
+            stdouterr_dir: UserPath::from(job_root.join("stdouterr")),
+            has_stdouterr: spec.slurm_settings.is_none()
+                || !spec.std_out_err_path_prefix.is_empty(),
             directories: Vec::new(),
             outputs: Vec::new(),
             inputs: Vec::new(),
@@ -261,17 +266,26 @@ impl Layout {
         self.add_user_variables(&mut visible)
             .map_err(|error| LayoutError::new("environmentVariables", error.to_string()))?;
 
-        let field = "stdOutErrPathPrefix";
-        let prefix = absolute(field, &spec.std_out_err_path_prefix, &visible)?;
-        let logs = self.directory(field, prefix, &segment, sharing);
-        self.stdouterr_dir = self.add_directory(logs.clone(), "stdouterr".into());
-        if self.several_nodes && logs.volume.is_some() {
-            // Of this attempt alone: a file by which ranks find each other must not be taken for that of the next.
-            let name = match self.attempt {
-                0 | 1 => "shared".to_owned(),
-                attempt => format!("shared-{attempt}"),
-            };
-            self.shared_target = Some(self.add_directory(logs, name.into()));
+        if self.has_stdouterr {
+            let field = "stdOutErrPathPrefix";
+            let prefix = absolute(field, &spec.std_out_err_path_prefix, &visible)?;
+            let logs = self.directory(field, prefix, &segment, sharing);
+            self.stdouterr_dir = self.add_directory(logs.clone(), "stdouterr".into());
+            if self.several_nodes && logs.volume.is_some() {
+                // Of this attempt alone: a file by which ranks find each other must not be taken for that of the next.
+                let name = match self.attempt {
+                    0 | 1 => "shared".to_owned(),
+                    attempt => format!("shared-{attempt}"),
+                };
+                self.shared_target = Some(self.add_directory(logs, name.into()));
+            }
+        }
+        if let Some(slurm) = spec
+            .slurm_settings
+            .as_ref()
+            .filter(|it| it.directory.starts_with('/'))
+        {
+            self.work_dir = UserPath::from(&slurm.directory);
         }
         if !spec.working_directory.is_empty() {
             self.work_dir = absolute("workingDirectory", &spec.working_directory, &visible)?;
@@ -419,6 +433,7 @@ impl Layout {
             &self.hostfile,
             &self.programs,
             &self.run_socket,
+            &self.script_path(),
         ]
         .iter()
         .filter_map(|path| path.strip_prefix(&self.job_root).ok())
@@ -493,6 +508,18 @@ impl Layout {
             format!("stdout-job_prep{node}.txt"),
             format!("stderr-job_prep{node}.txt"),
         )
+    }
+
+    /// The copy of a Slurm job's script.
+    #[must_use]
+    pub fn script_path(&self) -> PathBuf {
+        self.job_root.join("slurm_script")
+    }
+
+    /// The `/etc/hosts` of a Slurm job.
+    #[must_use]
+    pub fn hosts_path(&self) -> PathBuf {
+        self.state_dir.join("hosts")
     }
 
     /// Local copy of a stdouterr file.

@@ -78,6 +78,24 @@ impl Layout {
         Ok(())
     }
 
+    /// Writes the copy of a Slurm job's script, which only the job's user can read.
+    pub(crate) fn write_script(&self, script: &[u8]) -> io::Result<()> {
+        let (scratch, path) = (File::open(&self.job_root)?, self.script_path());
+        let _ = nix::unistd::unlinkat(
+            &scratch,
+            name(&path),
+            nix::unistd::UnlinkatFlags::NoRemoveDir,
+        );
+        let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
+        let mut file = File::from(openat(&scratch, name(&path), flags, Mode::S_IRWXU)?);
+        file.write_all(script)?;
+        let user = &self.user.credentials;
+        if Uid::effective().is_root() {
+            std::os::unix::fs::fchown(&file, Some(user.uid), Some(user.gid))?;
+        }
+        Ok(())
+    }
+
     fn make_cache(&self, cache: &Path) -> io::Result<()> {
         let caches = File::open(cache.parent().unwrap_or(cache))?;
         self.create_for_user(&caches.into(), name(cache))

@@ -31,7 +31,7 @@ pub fn link_dir() -> Option<PathBuf> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JobTemp {
     /// Where the files lie.
-    pub(super) dir: PathBuf,
+    pub(crate) dir: PathBuf,
     /// Its short name, if it needs one.
     link: Option<PathBuf>,
 }

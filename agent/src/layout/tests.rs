@@ -247,6 +247,7 @@ fn the_environment_of_a_node() {
         ("TRAINYARD_JOB", "workspaces/w/experiments/e/jobs/j"),
         ("TRAINYARD_NODE", "n-2"),
         ("TRAINYARD_NODES", "n-1,n-2"),
+        ("TRAINYARD_STEP_SOCKET", "/d/jobs/0d1e2f304152-1/run.sock"),
         ("UCX_NET_DEVICES", "eth0"),
         ("USER", "trainyard"),
     ];

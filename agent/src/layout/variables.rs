@@ -4,6 +4,7 @@ use std::path::Path;
 
 use trainyard_proto::v1::{Assignment, Interconnect, volume};
 use trainyard_shared::client::local::JOB_SOCKET_VARIABLE;
+use trainyard_shared::client::step_socket::STEP_SOCKET_VARIABLE;
 
 use super::facts::NodeFacts;
 use super::paths::last_segment;
@@ -133,6 +134,7 @@ impl Layout {
             ("TRAINYARD_ATTEMPT", assignment.attempt.to_string()),
             ("TRAINYARD_NODE", self.node.clone()),
             ("TRAINYARD_NODES", names.join(",")),
+            (STEP_SOCKET_VARIABLE, text(&self.run_socket)),
         ];
         let reachable = match self.run_program {
             Some(_) => addresses.as_slice(),

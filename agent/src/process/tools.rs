@@ -21,6 +21,12 @@ const SELF: &str = "/proc/self/exe";
 const PROGRAM: &str = "trainyard-agent";
 /// The command line program, which packages install beside this one.
 const CLIENT: &str = "trainyard";
+/// The program of the Slurm commands, which is in `lib/trainyard-agent` of the agent's package, or else beside this one.
+const SLURM: &str = "trainyard-slurm";
+const SLURM_COMMANDS: [&str; 10] = [
+    "sacct", "sacctmgr", "salloc", "sbatch", "scancel", "scontrol", "sinfo", "squeue", "srun",
+    "sshare",
+];
 /// `BASH_ENV` in a container whose image has its own. bash expands that value before it uses it as a file name, and so does this.
 const BASH_ENV: &str = r#"eval "trainyard_file=\"${TRAINYARD_IMAGE_BASH_ENV-}\""
 if [ -r "$trainyard_file" ]; then . "$trainyard_file"; fi
@@ -90,15 +96,52 @@ impl Tools {
             return Ok(());
         }
         place(&client, &self.dir.join(CLIENT))?;
-        let (script, command) = (self.bin().join(CLIENT), self.command_of(CLIENT));
-        // A library that an image preloads may not work with the host's C library.
-        let text = format!("#!/bin/sh\nunset LD_PRELOAD\nexec {command} \"$@\"\n");
         fs::create_dir_all(self.bin())?;
-        if !fs::read_to_string(&script).is_ok_and(|old| old == text) {
-            replace(&script, text.as_bytes())?;
-        }
         fs::set_permissions(self.bin(), fs::Permissions::from_mode(0o755))?;
-        fs::set_permissions(&script, fs::Permissions::from_mode(0o755))
+        install_script(&self.bin().join(CLIENT), &self.command_of(CLIENT))
+    }
+
+    /// The directory with the Slurm commands. Those for containers use the agent's libraries.
+    pub(crate) fn slurm_bin(&self, in_container: bool) -> PathBuf {
+        self.dir.join(if in_container {
+            "slurm-container"
+        } else {
+            "slurm"
+        })
+    }
+
+    /// Makes the Slurm commands available to jobs. Blocks.
+    pub(crate) fn install_slurm(&self) -> io::Result<()> {
+        static INSTALLING: Mutex<()> = Mutex::new(());
+        let _installing = INSTALLING.lock();
+        let beside = std::env::current_exe()?.with_file_name(SLURM);
+        let packaged = beside.with_file_name("../lib").join(PROGRAM).join(SLURM);
+        let (original, copy) = (
+            packaged.canonicalize().unwrap_or(beside),
+            self.dir.join(SLURM),
+        );
+        place(&original, &copy).map_err(|error| {
+            io::Error::new(error.kind(), format!("{}: {error}", original.display()))
+        })?;
+        let flags = nix::sys::statvfs::statvfs(&self.dir)?.flags();
+        let is_noexec = flags.contains(nix::sys::statvfs::FsFlags::ST_NOEXEC);
+        let target = if is_noexec { original } else { copy };
+        for directory in [self.slurm_bin(false), self.slurm_bin(true)] {
+            fs::create_dir_all(&directory)?;
+            fs::set_permissions(&directory, fs::Permissions::from_mode(0o755))?;
+        }
+        for name in SLURM_COMMANDS {
+            let link = self.slurm_bin(false).join(name);
+            if !fs::read_link(&link).is_ok_and(|old| old == target) {
+                let _ = fs::remove_file(&link);
+                std::os::unix::fs::symlink(&target, &link)?;
+            }
+            install_script(
+                &self.slurm_bin(true).join(name),
+                &self.command_of(&format!("slurm/{name}")),
+            )?;
+        }
+        Ok(())
     }
 
     fn command_of(&self, program: &str) -> String {
@@ -108,6 +151,19 @@ impl Tools {
             None => format!("{dir}/{program}"),
         }
     }
+}
+
+/// Writes a script that runs a command, unless it is there already.
+fn install_script(script: &Path, command: &str) -> io::Result<()> {
+    // A library that an image preloads may not work with the host's C library.
+    let text = format!("#!/bin/sh\nunset LD_PRELOAD\nexec {command} \"$@\"\n");
+    if !fs::read_to_string(script).is_ok_and(|old| old == text) {
+        replace(script, text.as_bytes())?;
+    }
+    if fs::metadata(script)?.mode() & 0o777 == 0o755 {
+        return Ok(());
+    }
+    fs::set_permissions(script, fs::Permissions::from_mode(0o755))
 }
 
 /// The shared libraries of this process, under the names by which the loader looks for them. `/proc/self/maps` has the targets of those

@@ -25,6 +25,7 @@ mod seclusion;
 mod sessions;
 mod setup;
 mod shim;
+mod slurm_shim;
 mod stop;
 mod survival;
 mod timing;

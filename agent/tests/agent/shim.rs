@@ -62,6 +62,7 @@ impl Scene {
             detaches: false,
             has_ranks: false,
             terminal: None,
+            slurm: None,
             attendant: None,
             kill_deadline_ms: 5_000,
             input: false,

@@ -10,6 +10,7 @@
 pub(crate) mod attach;
 pub mod beneath;
 pub mod job_dirs;
+pub(crate) mod targets;
 
 use std::ffi::OsStr;
 use std::fmt;
@@ -180,6 +181,38 @@ impl<'a> AsUser<'a> {
             return open_following_links(&path.0);
         };
         beneath::open_without_links(&open_following_links(&prefix)?, &segment.join("."))
+    }
+
+    /// Opens a directory as [`Self::open_directory`] does, or any other file that the user can reach, to mount it.
+    pub(crate) fn open_source(&self, path: &UserPath) -> io::Result<OwnedFd> {
+        let how = OpenHow::new()
+            .flags(OFlag::O_PATH | OFlag::O_CLOEXEC)
+            .resolve(ResolveFlag::RESOLVE_NO_MAGICLINKS);
+        match self.open_directory(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
+                Ok(openat2(AT_FDCWD, &path.0, how)?)
+            }
+            opened => opened,
+        }
+    }
+
+    /// Opens or creates a file wherever the user may, relative to `directory`.
+    ///
+    /// # Errors
+    /// Those of the file system.
+    pub fn open_file(
+        &self,
+        directory: &OwnedFd,
+        path: &UserPath,
+        flags: OFlag,
+    ) -> io::Result<File> {
+        let mut how = OpenHow::new()
+            .flags(flags | OFlag::O_NOCTTY | OFlag::O_CLOEXEC)
+            .resolve(ResolveFlag::RESOLVE_NO_MAGICLINKS);
+        if flags.contains(OFlag::O_CREAT) {
+            how = how.mode(Mode::from_bits_truncate(0o666));
+        }
+        Ok(openat2(directory, &path.0, how)?.into())
     }
 
     /// Opens a log for writing, and creates it if it is missing. Refuses a link, and a file or directory that another user put there.

@@ -157,6 +157,7 @@ impl Plan {
             detaches: false,
             has_ranks: false,
             terminal: None,
+            slurm: None,
             attendant: None,
             kill_deadline_ms: KILL_DEADLINE_MS,
             input: false,

@@ -22,7 +22,7 @@ use crate::process::job_files::set_log_aside;
 
 /// Newest bytes of a stream that stay on the node's disk. Older ones are read on the share, so that a task that writes without end fills
 /// no disk of its node.
-const KEPT: u64 = 256 << 20;
+pub(super) const KEPT: u64 = 256 << 20;
 /// Most bytes moved by one write.
 const CHUNK_BYTES: usize = 256 * 1024;
 /// Shortest time between two passes: many small lines become one write on the share.
@@ -36,7 +36,7 @@ const SLOW_FACTOR: u32 = 12;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What the copier says once the task has ended: it moved a piece; it is done; it failed, and the reason follows.
-const MOVED: u8 = b'.';
+pub(super) const MOVED: u8 = b'.';
 const DONE: u8 = b'+';
 const FAILED: u8 = b'-';
 
@@ -75,6 +75,21 @@ impl Copier {
         if streams.is_empty() {
             return Ok(None);
         }
+        let copier = Self::fork(spec, closed, |user, control, report| {
+            let user = user?;
+            let open = |path: &UserPath| open_target(&user, path, spec.attempt);
+            follow(&mut streams, inotify.as_ref(), control, report, &open)
+        });
+        copier.map(Some)
+    }
+
+    /// Runs `work` in a new process, as the job's user. It gets the pipe that is closed when the task has ended, and the one for its
+    /// report.
+    pub(super) fn fork(
+        spec: &TaskSpec,
+        closed: Option<RawFd>,
+        work: impl FnOnce(Result<AsUser<'_>, String>, &OwnedFd, &File) -> Result<(), String>,
+    ) -> io::Result<Self> {
         let (control_read, control) = nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC)?;
         let (report, report_write) = nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC)?;
         let pid = sys::fork_unseen()?;
@@ -89,29 +104,24 @@ impl Copier {
             drop(control);
             drop(report);
             let mut report = File::from(report_write);
-            let result = AsUser::permanently(&spec.copy_as)
-                .map_err(|error| format!("cannot switch to the job's user: {error}"))
-                .and_then(|user| {
-                    let open = |path: &UserPath| open_target(&user, path, spec.attempt);
-                    follow(
-                        &mut streams,
-                        inotify.as_ref(),
-                        &control_read,
-                        &report,
-                        &open,
-                    )
-                });
-            let _ = match result {
+            let user = AsUser::permanently(&spec.copy_as)
+                .map_err(|error| format!("cannot switch to the job's user: {error}"));
+            let _ = match work(user, &control_read, &report) {
                 Ok(()) => report.write_all(&[DONE]),
                 Err(message) => report.write_all(&[&[FAILED], message.as_bytes()].concat()),
             };
             std::process::exit(0);
         }
-        Ok(Some(Self {
+        Ok(Self {
             pid,
             control,
             report: File::from(report),
-        }))
+        })
+    }
+
+    /// Gives a relay one short line for the task's stderr.
+    pub(super) fn notify(&self, line: &str) {
+        let _ = nix::unistd::write(&self.control, line.as_bytes());
     }
 
     /// Process id, to be left alone when the task is killed.
@@ -279,7 +289,7 @@ impl Copy {
 }
 
 /// Gives a part of a file back to the disk; its length stays. Where the file system cannot do that, nothing changes.
-fn free(file: &File, from: u64, to: u64) {
+pub(super) fn free(file: &File, from: u64, to: u64) {
     let flags = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
     if let (Ok(from), Ok(length)) = (i64::try_from(from), i64::try_from(to - from)) {
         let _ = fallocate(file, flags, from, length);
@@ -299,7 +309,7 @@ fn open_target(user: &AsUser<'_>, path: &UserPath, attempt: u32) -> io::Result<F
 }
 
 /// Whether the file lies on another machine or in a program (NFS, SMB, FUSE), rather than on a local disk.
-fn is_remote(file: &File) -> bool {
+pub(super) fn is_remote(file: &File) -> bool {
     const REMOTE: [i64; 6] = [
         0x6969,
         0xFF53_4D42,

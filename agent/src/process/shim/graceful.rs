@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 
 use super::protocol::TaskSpec;
-use super::{ranks, stop};
+use super::{ranks, slurm_signals, stop};
 use crate::os::processes::{self, Process, signal_all};
 use crate::os::sys;
 
@@ -47,6 +47,17 @@ impl Stop {
 
     /// Starts the next round once all processes of the last one have exited. `living`: the task's processes.
     pub(super) fn advance(&mut self, spec: &TaskSpec, living: impl Fn() -> Vec<Process>) {
+        let signal = spec.stop_signal.and_then(|n| Signal::try_from(n).ok());
+        let signal = signal.unwrap_or(Signal::SIGTERM);
+        if spec.slurm.is_some() {
+            // Slurm's rule has one round.
+            if !std::mem::take(&mut self.open).is_empty() {
+                let all = slurm_signals::without_srun(living());
+                signal_all(&all, Signal::SIGCONT);
+                signal_all(&all, signal);
+            }
+            return;
+        }
         let mut has_failed = false;
         self.asked.retain(|(pid, process)| {
             let has_ended = sys::pidfd_has_ended(process.as_fd());
@@ -64,8 +75,6 @@ impl Stop {
         }
         let task = living();
         let is_open = |process: &Process| self.open.contains(&identity(process));
-        let signal = spec.stop_signal.and_then(|n| Signal::try_from(n).ok());
-        let signal = signal.unwrap_or(Signal::SIGTERM);
         let turn = stop::next(&task, signal, is_open, processes::reads_pipe);
         for process in &turn {
             self.open.remove(&identity(process));

@@ -3,6 +3,7 @@
 //! ```text
 //! agent --spawn--> shim (own session, subreaper) --fork--> task (own process group, job's user)
 //!                   |  \--clone--> copier (job's user): spool -> stdouterr directory
+//!                   |  \--clone--> relay (job's user), in Slurm jobs: pipes -> spool and the user's files
 //!                   |  \--exec--> guard: kills the task if the shim dies
 //!                   `-- DIR/pid, DIR/exit
 //! ```
@@ -13,7 +14,7 @@
 //! the node's lease expires. When the task's first process has exited, the shim kills the remaining processes, lets the copier write the
 //! last bytes to the share, and only then writes the exit record. A record therefore means that nothing of the task remains.
 //!
-//! The shim must never wait for the job's volumes (only the copier touches them, and is abandoned if it hangs), never use threads or
+//! The shim must never wait for the job's volumes (the copier and the relay do, and are abandoned if they hang), never use threads or
 //! tokio (it forks, and there is one shim per task), and never keep a task alive without a lease.
 
 mod copier;
@@ -27,7 +28,10 @@ mod limits;
 mod pid_file;
 mod protocol;
 mod ranks;
+mod relay;
 mod signals;
+mod slurm_exec;
+mod slurm_signals;
 mod stop;
 mod supervise;
 mod task;
@@ -46,8 +50,11 @@ pub use handle::{AdoptError, Adopted, Control, Handle, SpawnError, TaskLost, ado
 pub(crate) use handle::{Supervised, remove_groups, supervised};
 use protocol::{Answer, answer};
 pub(crate) use protocol::{CALL_NAME, INPUT, READY};
-pub use protocol::{COPY_DEADLINE_MS, KILL_DEADLINE_MS, Stream, TaskSpec, Warning};
+pub use protocol::{
+    COPY_DEADLINE_MS, KILL_DEADLINE_MS, SlurmTask, Stream, StreamFiles, TaskSpec, Warning,
+};
 pub(crate) use signals::SignalFile;
+pub use slurm_signals::send_signal;
 
 /// Entry point of the hidden subcommand.
 #[must_use]

@@ -41,6 +41,9 @@ pub struct TaskSpec {
     pub env: BTreeMap<String, String>,
     /// Working directory.
     pub cwd: UserPath,
+    /// What differs for the script of a Slurm job and for the tasks of its steps. It replaces `argv` and `cwd`.
+    #[serde(default)]
+    pub slurm: Option<Box<SlurmTask>>,
     /// The container that it runs in, where program and working directory lie; `None`: the host.
     #[serde(default)]
     pub container: Option<Container>,
@@ -105,6 +108,43 @@ pub struct TaskSpec {
     pub kill_deadline_ms: u64,
 }
 
+/// A task with Slurm's rules for its start, its output and its signals. The shim does not wait until the program runs: a failure to
+/// start it is reported in the exit record.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SlurmTask {
+    /// Whether it is the job's script, as opposed to a task of a step.
+    pub is_script: bool,
+    /// The program and its arguments. A program without `/` is looked up in the task's `PATH`.
+    pub argv: Vec<Vec<u8>>,
+    /// Variables as `NAME=VALUE`. Those of [`TaskSpec::env`] take precedence.
+    pub environment: Vec<Vec<u8>>,
+    /// Working directory.
+    pub directory: Vec<u8>,
+    /// The umask of the task and of its output files.
+    pub umask: u32,
+    /// Replaces a `TMPDIR` that cannot be created or written to.
+    pub fallback_temp: Option<PathBuf>,
+    /// The user's files for its streams.
+    pub files: StreamFiles,
+}
+
+/// Files on the host, which are opened as the job's user.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StreamFiles {
+    /// The directory that relative paths start from. It must exist.
+    pub directory: Vec<u8>,
+    /// See [`TaskSpec::input`] for a task without this file.
+    pub stdin: Option<UserPath>,
+    /// The spool gets a copy only if the task is the script.
+    pub stdout: Option<UserPath>,
+    /// If it is the same path as `stdout`, both streams are one pipe.
+    pub stderr: Option<UserPath>,
+    /// Whether existing output files keep their content.
+    pub append: bool,
+    /// A file of the agent that lists the output files that other tasks of the step have truncated already.
+    pub truncated: Option<PathBuf>,
+}
+
 /// A signal for the processes that catch it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Warning {
@@ -138,4 +178,13 @@ pub(super) enum Answer {
 /// Writes the one line on stdout. Nobody may be there to read it.
 pub(super) fn answer(answer: &Answer) {
     let _ = write_line(&mut std::io::stdout().lock(), answer);
+}
+
+/// Closes the pipes to the agent.
+pub(super) fn leave_pipes() -> std::io::Result<()> {
+    let mut options = std::fs::File::options();
+    let null = options.read(true).write(true).open("/dev/null")?;
+    nix::unistd::dup2_stdin(&null)?;
+    nix::unistd::dup2_stdout(&null)?;
+    Ok(())
 }

@@ -11,6 +11,7 @@ use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 
 use super::protocol::{TaskSpec, Warning};
+use super::slurm_signals::recipients;
 use super::stop;
 use crate::os::clock;
 use crate::os::file::replace;
@@ -23,6 +24,15 @@ pub(crate) struct SignalFile {
     pub(crate) warning: Option<Warning>,
     /// Sequence number and signal, oldest first.
     pub(crate) sent: Vec<(u32, i32)>,
+    /// In a Slurm job: the `SignalAudience` of each sequence number.
+    #[serde(default)]
+    pub(crate) audiences: Vec<(u32, i32)>,
+    /// In a Slurm job: the `SignalAudience` of the warning.
+    #[serde(default)]
+    pub(crate) warning_audience: i32,
+    /// In a Slurm job: the line for the script's stderr when it is stopped.
+    #[serde(default)]
+    pub(crate) stop_notice: String,
 }
 
 impl SignalFile {
@@ -30,7 +40,7 @@ impl SignalFile {
         replace(path, &serde_json::to_vec(self)?)
     }
 
-    fn read(spec: &TaskSpec) -> Option<Self> {
+    pub(super) fn read(spec: &TaskSpec) -> Option<Self> {
         serde_json::from_slice(&std::fs::read(spec.signal_file.as_ref()?).ok()?).ok()
     }
 
@@ -47,19 +57,30 @@ pub(super) struct Delivery {
     /// Whether any process had a handler for the warning when it was sent.
     had_handler: bool,
     last_number: u32,
-    due: Vec<i32>,
+    /// Signals and their audiences.
+    due: Vec<(i32, i32)>,
+    warning_audience: i32,
 }
 
 impl Delivery {
-    /// Signals that were sent before the task started are not for it.
+    /// Signals that were sent before the task started are not for it, unless it is the script of a Slurm job.
     pub(super) fn new(spec: &TaskSpec) -> Self {
-        Self {
+        let file = SignalFile::read(spec).unwrap_or_default();
+        let is_past = |warning: Warning| warning.at_ns <= clock::boottime_ns();
+        let mut delivery = Self {
             warning: spec.warning,
-            has_warned: false,
+            // It would kill a program that has had no time to install a handler.
+            has_warned: spec.slurm.is_some() && spec.warning.is_some_and(is_past),
             had_handler: false,
-            last_number: SignalFile::read(spec).map_or(0, |file| file.last_number()),
+            last_number: file.last_number(),
             due: Vec::new(),
+            warning_audience: file.warning_audience,
+        };
+        if spec.slurm.as_ref().is_some_and(|task| task.is_script) {
+            delivery.last_number = 0;
+            delivery.reload(spec);
         }
+        delivery
     }
 
     /// Reads the file again.
@@ -76,18 +97,31 @@ impl Delivery {
             .sent
             .iter()
             .filter(|(number, _)| *number > self.last_number);
-        self.due.extend(new.map(|(_, signal)| *signal));
+        let audience = |number: u32| {
+            let found = file.audiences.iter().find(|(other, _)| *other == number);
+            found.map_or(0, |(_, audience)| *audience)
+        };
+        self.due
+            .extend(new.map(|(number, signal)| (*signal, audience(*number))));
         self.last_number = self.last_number.max(file.last_number());
     }
 
     /// Sends what is due to the processes of the task. Returns the time until the warning, if that is still to come.
-    pub(super) fn deliver(&mut self, processes: impl Fn() -> Vec<Process>) -> Option<Duration> {
-        for signal in self
-            .due
-            .drain(..)
-            .filter_map(|number| Signal::try_from(number).ok())
-        {
+    pub(super) fn deliver(
+        &mut self,
+        spec: &TaskSpec,
+        main: i32,
+        processes: impl Fn() -> Vec<Process>,
+    ) -> Option<Duration> {
+        for (number, audience) in self.due.drain(..) {
+            let Ok(signal) = Signal::try_from(number) else {
+                continue;
+            };
             let all = processes();
+            if let Some(task) = &spec.slurm {
+                signal_all(&recipients(task, audience, main, all), signal);
+                continue;
+            }
             // The default action of the other signals is what their sender asks for.
             let is_notification = matches!(signal, Signal::SIGUSR1 | Signal::SIGUSR2);
             if !send_to_handlers(&all, signal) && !is_notification {
@@ -101,7 +135,14 @@ impl Delivery {
         }
         self.has_warned = true;
         if let Ok(signal) = Signal::try_from(warning.signal) {
-            self.had_handler = send_to_handlers(&processes(), signal);
+            self.had_handler = match &spec.slurm {
+                Some(task) => {
+                    let chosen = recipients(task, self.warning_audience, main, processes());
+                    signal_all(&chosen, signal);
+                    chosen.iter().any(|it| stop::heeds(it, signal))
+                }
+                None => send_to_handlers(&processes(), signal),
+            };
         }
         None
     }

@@ -19,10 +19,11 @@ use super::graceful::Stop;
 use super::guard::Guard;
 use super::lease::Lease;
 use super::pid_file::{PidFile, claim};
-use super::protocol::{Answer, READY, TaskSpec, answer};
+use super::protocol::{Answer, READY, TaskSpec, answer, leave_pipes};
 use super::ranks::{LOOK_AGAIN, Ranks, children};
 use super::signals::Delivery;
-use super::{limits, stop, task};
+use super::slurm_signals::StepSignals;
+use super::{limits, relay, slurm_exec, stop, task};
 use crate::os::controllers::LimitGroup;
 use crate::os::processes::{self, Process, descendants, signal_all};
 use crate::os::{clock, sys};
@@ -78,7 +79,18 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
     limits::raise();
     let delivery = Delivery::new(spec);
     let killed_before = killed_for_memory(spec);
-    let (main, input) = match task::start(spec) {
+    let started = relay::start(spec, guard.pipe()).and_then(|relayed| {
+        let (relay, pipes) = relayed.unzip();
+        Ok((task::start(spec, pipes)?, relay))
+    });
+    let (
+        task::Started {
+            pid: main,
+            input,
+            late,
+        },
+        relay,
+    ) = match started {
         Ok(started) => started,
         Err(error) => {
             guard.dismiss();
@@ -103,7 +115,9 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
         lease,
         attendant,
         guard: Some(guard),
-        copier: copier.as_ref().map(Copier::pid),
+        copiers: copier.iter().chain(&relay).map(Copier::pid).collect(),
+        relay,
+        step_signals: StepSignals::default(),
         ending: None,
         stop: None,
         overdue: Vec::new(),
@@ -119,9 +133,12 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
     // Nothing is left to fence, and the copier may outlast the lease.
     supervisor.lease = None;
     let mut record = supervisor.record(leftover);
-    if let Some(copier) = copier {
+    slurm_exec::note_failure(late, &mut record);
+    // The copier is the last to finish: it has inherited the pipe to the relay, which is therefore told by a message.
+    supervisor.relay.iter().for_each(|it| it.notify(relay::END));
+    for copier in supervisor.relay.take().into_iter().chain(copier) {
         let finished = copier.finish(Duration::from_millis(spec.copy_deadline_ms));
-        share_error = finished.err();
+        share_error = share_error.or(finished.err());
     }
     record.share_error = share_error;
     if let Some(group) = &spec.group {
@@ -157,14 +174,6 @@ fn take_signals() -> nix::Result<SignalFd> {
     }
     taken.thread_block()?;
     SignalFd::with_flags(&taken, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)
-}
-
-/// Lets go of the agent's pipes.
-fn leave_pipes() -> io::Result<()> {
-    let null = File::options().read(true).write(true).open("/dev/null")?;
-    nix::unistd::dup2_stdin(&null)?;
-    nix::unistd::dup2_stdout(&null)?;
-    Ok(())
 }
 
 fn not_started(spec: &TaskSpec, exit: &ExitFile, error: RunError) -> RunError {
@@ -218,7 +227,11 @@ struct Supervisor<'a> {
     /// Not part of the task.
     guard: Option<Guard>,
     /// Not part of the task either.
-    copier: Option<i32>,
+    copiers: Vec<i32>,
+    /// One of those.
+    relay: Option<Copier>,
+    /// What the client of a step has sent.
+    step_signals: StepSignals,
     /// Why we end the task; none while it runs or when it ended by itself.
     ending: Option<ExitReason>,
     /// A graceful stop is under way.
@@ -272,7 +285,7 @@ impl Supervisor<'_> {
             } else if let Some(stop) = &mut self.stop {
                 let launcher = self.spec.has_ranks.then_some(self.main.as_raw());
                 let living =
-                    || stop::name_torchrun(living(self.copier, self.guard.as_ref()), launcher);
+                    || stop::name_torchrun(living(&self.copiers, self.guard.as_ref()), launcher);
                 stop.advance(self.spec, living);
             }
             let until = match (self.kill_until, &self.stop) {
@@ -295,8 +308,12 @@ impl Supervisor<'_> {
             return None;
         }
         let launcher = self.spec.has_ranks.then_some(self.main.as_raw());
-        let processes = || stop::name_torchrun(living(self.copier, self.guard.as_ref()), launcher);
-        self.delivery.deliver(processes).map(|left| now + left)
+        let processes =
+            || stop::name_torchrun(living(&self.copiers, self.guard.as_ref()), launcher);
+        let left = self
+            .delivery
+            .deliver(self.spec, self.main.as_raw(), processes);
+        left.map(|left| now + left)
     }
 
     /// Collects the dead. True: no child is left.
@@ -325,7 +342,7 @@ impl Supervisor<'_> {
         match children.contains(&guard) {
             true => children
                 .iter()
-                .all(|pid| *pid == guard || Some(*pid) == self.copier),
+                .all(|pid| *pid == guard || self.copiers.contains(pid)),
             false => self.living().is_empty(),
         }
     }
@@ -403,8 +420,16 @@ impl Supervisor<'_> {
                 Ok(Signal::SIGTERM) if self.ending.is_none() => {
                     self.ending = Some(ExitReason::Stopped);
                     self.stop = Some(Stop::start(self.spec, &self.living()));
+                    if let Some(relay) = &self.relay {
+                        relay::announce_stop(self.spec, relay);
+                    }
                 }
-                Ok(Signal::SIGHUP) => self.delivery.reload(self.spec),
+                Ok(Signal::SIGHUP) => {
+                    self.delivery.reload(self.spec);
+                    let processes = || living(&self.copiers, self.guard.as_ref());
+                    let is_stopping = self.ending.is_some();
+                    self.step_signals.deliver(self.spec, is_stopping, processes);
+                }
                 Ok(Signal::SIGINT | Signal::SIGQUIT) if self.ending != Some(ExitReason::Lease) => {
                     self.ending = Some(ExitReason::Killed);
                 }
@@ -458,7 +483,7 @@ impl Supervisor<'_> {
     }
 
     fn living(&self) -> Vec<Process> {
-        living(self.copier, self.guard.as_ref())
+        living(&self.copiers, self.guard.as_ref())
     }
 
     fn record(&self, leftover: Vec<Process>) -> ExitRecord {
@@ -516,9 +541,9 @@ impl Supervisor<'_> {
 }
 
 /// What lives of the task.
-fn living(copier: Option<i32>, guard: Option<&Guard>) -> Vec<Process> {
-    let mut task = descendants(&processes::all(), getpid().as_raw(), copier);
-    task.retain(|process| Some(process.pid) != guard.map(Guard::pid));
+fn living(copiers: &[i32], guard: Option<&Guard>) -> Vec<Process> {
+    let mut task = descendants(&processes::all(), getpid().as_raw(), None);
+    task.retain(|it| Some(it.pid) != guard.map(Guard::pid) && !copiers.contains(&it.pid));
     task
 }
 

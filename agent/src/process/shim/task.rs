@@ -4,7 +4,7 @@
 //! Kernels before 5.7, and hosts whose seccomp filter refuses the call, use that slower method.
 #![allow(unsafe_code)] // The shim has one thread, so its child may allocate between clone and exec.
 
-use std::ffi::CString;
+use std::ffi::{CString, OsStr};
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsRawFd, RawFd};
@@ -16,9 +16,10 @@ use std::ptr;
 use nix::fcntl::OFlag;
 
 use super::protocol::{INPUT, TaskSpec};
-use crate::container::Namespaces;
+use super::slurm_exec;
+use crate::container::{Namespaces, task_mounts};
 use crate::isolation::mount_paths;
-use crate::isolation::paths::AsUser;
+use crate::isolation::paths::{AsUser, UserPath};
 use crate::os::terminal::open_other;
 use crate::os::user::Credentials;
 
@@ -45,14 +46,46 @@ struct Image<'a> {
     joined: Vec<CString>,
     /// Where the child says why it could not exec.
     report: File,
+    /// For a Slurm task: where it says so once the node's part of the start is over, and the shim no longer waits.
+    late: Option<File>,
+    /// See [`Pipes::opened`].
+    opened: Option<File>,
 }
 
-/// Starts the task in a process group of its own, as its user, in its group, to die with the shim. Returns its pid, and what keeps its
-/// stdin open.
-pub(super) fn start(spec: &TaskSpec) -> Result<(i32, Option<File>), StartError> {
+/// The task's ends of the pipes to its relay.
+pub(super) struct Pipes {
+    pub(super) stdout: File,
+    pub(super) stderr: File,
+    /// On which the relay reports whether it has opened the output files, if there are any.
+    pub(super) opened: Option<File>,
+}
+
+/// A pipe: the end for reading, and the end for writing.
+pub(super) fn pipe(flags: OFlag) -> io::Result<(File, File)> {
+    let (read, write) = nix::unistd::pipe2(flags | OFlag::O_CLOEXEC)?;
+    Ok((read.into(), write.into()))
+}
+
+/// A task's first process.
+pub(super) struct Started {
+    pub(super) pid: i32,
+    /// Keeps its stdin open.
+    pub(super) input: Option<File>,
+    /// For [`slurm_exec::note_failure`].
+    pub(super) late: Option<File>,
+}
+
+/// Starts the task in a process group of its own, as its user, in its group, to die with the shim.
+pub(super) fn start(spec: &TaskSpec, pipes: Option<Pipes>) -> Result<Started, StartError> {
     let program = spec.argv.first().ok_or(StartError::NoProgram)?;
-    let stdout = open_output(spec, &spec.stdout.spool)?;
-    let stderr = open_output(spec, &spec.stderr.spool)?;
+    let (stdout, stderr, opened) = match pipes {
+        Some(pipes) => (pipes.stdout, pipes.stderr, pipes.opened),
+        None => (
+            open_output(spec, &spec.stdout.spool)?,
+            open_output(spec, &spec.stderr.spool)?,
+            None,
+        ),
+    };
     for bound in &spec.bounds {
         bound.make().map_err(StartError::Bound)?;
     }
@@ -72,6 +105,8 @@ pub(super) fn start(spec: &TaskSpec) -> Result<(i32, Option<File>), StartError> 
             .collect::<io::Result<Vec<_>>>()
     };
     let (stdin, input) = open_stdin(spec).map_err(exec)?;
+    let late = spec.slurm.as_ref().map(|_| pipe(OFlag::O_NONBLOCK));
+    let (late, late_report) = late.transpose().map_err(exec)?.unzip();
     let image = Image {
         spec,
         program: CString::new(program.as_str()).map_err(|error| exec(error.into()))?,
@@ -94,6 +129,8 @@ pub(super) fn start(spec: &TaskSpec) -> Result<(i32, Option<File>), StartError> 
         has_terminal: spec.terminal.is_some(),
         joined: joined(spec).map_err(exec)?,
         report,
+        late: late_report,
+        opened,
     };
     let pid = launch(&image, group.as_ref()).map_err(exec)?;
     drop(image);
@@ -103,7 +140,7 @@ pub(super) fn start(spec: &TaskSpec) -> Result<(i32, Option<File>), StartError> 
         .read_to_string(&mut why)
         .is_ok_and(|length| length > 0)
     {
-        return Ok((pid, input));
+        return Ok(Started { pid, input, late });
     }
     let _ = nix::sys::wait::waitpid(nix::unistd::Pid::from_raw(pid), None);
     Err(match why.strip_prefix(OF_NODE) {
@@ -183,7 +220,16 @@ fn become_task(
     env: &[*const libc::c_char],
     procs: Option<&CString>,
 ) -> ! {
-    let failed = match enter(image, procs) {
+    let joined = join(image, procs);
+    if let (Ok(()), Some(task), Some(late)) = (&joined, &image.spec.slurm, &image.late) {
+        // SAFETY: this process execs or exits without using or dropping the file.
+        unsafe { libc::close(image.report.as_raw_fd()) };
+        let enter = || enter(image).map_err(|error| error.to_string());
+        let code = slurm_exec::run(image.spec, task, image.opened.as_ref(), late, enter);
+        // SAFETY: as below.
+        unsafe { libc::_exit(code) }
+    }
+    let failed = match joined.and_then(|()| enter(image)) {
         Ok(()) => {
             // SAFETY: NUL-terminated arrays of NUL-terminated words, alive in `image`.
             unsafe { libc::execve(image.program.as_ptr(), argv.as_ptr(), env.as_ptr()) };
@@ -201,17 +247,17 @@ fn become_task(
     unsafe { libc::_exit(127) }
 }
 
-/// In the child, before exec: joins the groups, enters container or sandbox, drops to the user, asks to die with the shim.
-fn enter(image: &Image<'_>, procs: Option<&CString>) -> Result<(), StartError> {
+fn check(result: i32) -> io::Result<()> {
+    if result < 0 {
+        Err(io::Error::last_os_error())
+    } else {
+        Ok(())
+    }
+}
+
+/// In the child, first: joins the groups and takes its streams and signals. Touches no path of the user.
+fn join(image: &Image<'_>, procs: Option<&CString>) -> Result<(), StartError> {
     let spec = image.spec;
-    let is_root = Credentials::own().is_root();
-    let check = |result: i32| {
-        if result < 0 {
-            Err(io::Error::last_os_error())
-        } else {
-            Ok(())
-        }
-    };
     // SAFETY: plain system calls; the pointers are to live, NUL-terminated or sized data of the parent's memory image.
     unsafe {
         for procs in procs.into_iter().chain(&image.joined) {
@@ -227,14 +273,6 @@ fn enter(image: &Image<'_>, procs: Option<&CString>) -> Result<(), StartError> {
         // The agent may be protected from the OOM killer; its tasks are not. Where this is not allowed there is
         // nothing to undo.
         let _ = write_file(c"/proc/self/oom_score_adj".as_ptr(), b"0");
-        if let Some(container) = &image.container {
-            container.enter()?;
-        } else if is_root {
-            spec.sandbox
-                .enter(&spec.user)
-                .map_err(StartError::Sandbox)?;
-        }
-        mount_paths::enter(&spec.sandbox.mount_paths, &spec.user).map_err(StartError::MountPath)?;
         // The shim reads its signals from a descriptor and has them blocked, and ignores a broken pipe; the task gets
         // them as usual.
         let mut none: libc::sigset_t = std::mem::zeroed();
@@ -248,16 +286,42 @@ fn enter(image: &Image<'_>, procs: Option<&CString>) -> Result<(), StartError> {
         for signal in 1..32 {
             libc::signal(signal, libc::SIG_DFL);
         }
+    }
+    Ok(())
+}
+
+/// In the child, before exec: enters container or sandbox, drops to the user, asks to die with the shim.
+fn enter(image: &Image<'_>) -> Result<(), StartError> {
+    let spec = image.spec;
+    let is_root = Credentials::own().is_root();
+    // SAFETY: plain system calls without pointers.
+    unsafe {
+        if let Some(container) = &image.container {
+            match &spec.sandbox.container_mounts {
+                Some(mounts) => task_mounts::enter(container, mounts, &spec.sandbox, &spec.user)
+                    .map_err(StartError::ContainerMount)?,
+                None => container.enter()?,
+            }
+        } else if is_root {
+            spec.sandbox
+                .enter(&spec.user)
+                .map_err(StartError::Sandbox)?;
+        }
+        mount_paths::enter(&spec.sandbox.mount_paths, &spec.user).map_err(StartError::MountPath)?;
         if image.has_terminal {
             check(libc::setsid())?;
             check(libc::ioctl(0, libc::TIOCSCTTY, 0))?;
         } else {
             check(libc::setpgid(0, 0))?;
         }
-        libc::umask(0o022);
+        libc::umask(spec.slurm.as_ref().map_or(0o022, |task| task.umask));
         let user = AsUser::permanently(&spec.user)?;
-        std::env::set_current_dir(user.path(&spec.cwd))
-            .map_err(|error| StartError::Cwd(spec.cwd.to_string(), error))?;
+        let cwd = match &spec.slurm {
+            Some(task) => &UserPath::from(OsStr::from_bytes(&task.directory)),
+            None => &spec.cwd,
+        };
+        std::env::set_current_dir(user.path(cwd))
+            .map_err(|error| StartError::Cwd(cwd.to_string(), error))?;
         if image.container.is_some() && is_root && !spec.user.is_root() {
             // Whoever made the image must not become root by it: this root would be the host's.
             check(libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0))?;
@@ -321,7 +385,7 @@ fn open_output(spec: &TaskSpec, spool: &Path) -> Result<File, StartError> {
     )
 }
 
-fn open_spool(path: &Path) -> Result<File, StartError> {
+pub(super) fn open_spool(path: &Path) -> Result<File, StartError> {
     File::options()
         .append(true)
         .create(true)
@@ -368,6 +432,8 @@ pub(super) enum StartError {
     Sandbox(io::Error),
     #[error("cannot mount a directory at its mountPath: {0}")]
     MountPath(io::Error),
+    #[error("cannot mount a path in the container: {0}")]
+    ContainerMount(io::Error),
     #[error("cannot set up the task's process: {0}")]
     Setup(#[from] io::Error),
     /// One of the others, as the child reported it.

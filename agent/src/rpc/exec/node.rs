@@ -44,6 +44,7 @@ pub(super) async fn enter(host: &Host, entry: ExecCommand) -> Result<RunningComm
         detaches: false,
         has_ranks: false,
         terminal: None,
+        slurm: None,
         attendant: None,
         stdout: stream(),
         stderr: stream(),

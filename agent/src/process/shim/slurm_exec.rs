@@ -1,0 +1,148 @@
+//! The last steps of a Slurm task's first process: it waits for its output files, opens its input, and executes the program.
+//!
+//! All of this may hang on the user's file systems, so the shim does not wait for it. It learns of a failure when the process has exited.
+
+use std::ffi::{CString, OsStr};
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+use nix::errno::Errno;
+use nix::fcntl::OFlag;
+use nix::unistd::{AccessFlags, access, execve};
+
+use super::exit::{ExitReason, ExitRecord};
+use super::protocol::{SlurmTask, StreamFiles, TaskSpec};
+use crate::isolation::paths::{AsUser, UserPath};
+
+/// What the relay reports when the output files are open. Anything else is the reason why they are not.
+pub(super) const OPENED: &str = "+";
+/// Where programs are looked up without a `PATH`.
+const DEFAULT_PATH: &[u8] = b"/usr/local/bin:/usr/bin:/bin";
+
+/// Returns only if the program cannot be executed, with the exit status. `enter` makes the process the user's.
+pub(super) fn run(
+    spec: &TaskSpec,
+    task: &SlurmTask,
+    opened: Option<&File>,
+    mut late: &File,
+    enter: impl FnOnce() -> Result<(), String>,
+) -> i32 {
+    let ready = opened.map_or(Ok(()), wait_for_files);
+    let ready = ready.and_then(|()| open_stdin(spec, &task.files));
+    let (code, message) = match ready.and_then(|()| enter()) {
+        Ok(()) => {
+            let error = execute(&task.argv, &environment(spec, task));
+            let program = String::from_utf8_lossy(task.argv.first().map_or(&[], Vec::as_slice));
+            let place = spec.container.map_or("", |_| " in the container");
+            let message = format!("cannot run {program}{place}: {}", error.desc());
+            (error as i32, message)
+        }
+        Err(message) => (1, message),
+    };
+    let _ = late.write_all(message.as_bytes());
+    if task.is_script {
+        let _ = writeln!(io::stderr(), "trainyard: error: {message}");
+    }
+    code
+}
+
+/// Makes the record that of a task that never ran, if its first process has reported so.
+pub(super) fn note_failure(late: Option<File>, record: &mut ExitRecord) {
+    let mut message = Vec::new();
+    // The pipe does not block, and an error leaves what was read.
+    let _ = late.map(|mut late| late.read_to_end(&mut message));
+    if !message.is_empty() && record.reason == ExitReason::Exited {
+        record.reason = ExitReason::NotStarted;
+        record.message = String::from_utf8_lossy(&message).into_owned();
+    }
+}
+
+fn wait_for_files(mut opened: &File) -> Result<(), String> {
+    let mut answer = String::new();
+    let _ = opened.read_to_string(&mut answer);
+    match answer.as_str() {
+        OPENED => Ok(()),
+        "" => Err("the process that opens the output files was killed".to_owned()),
+        _ => Err(answer),
+    }
+}
+
+fn open_stdin(spec: &TaskSpec, files: &StreamFiles) -> Result<(), String> {
+    let Some(path) = &files.stdin else {
+        return Ok(());
+    };
+    let directory = UserPath::from(OsStr::from_bytes(&files.directory));
+    let opened = AsUser::during(&spec.user, |user| {
+        let file = user.open_file(&user.open_directory(&directory)?, path, OFlag::O_RDONLY)?;
+        Ok(nix::unistd::dup2_stdin(file)?)
+    });
+    let path = directory.join(path.clone());
+    opened.map_err(|error| format!("cannot open the input file {path}: {error}"))
+}
+
+/// The complete environment. The process is the user's by now.
+fn environment(spec: &TaskSpec, task: &SlurmTask) -> Vec<Vec<u8>> {
+    let mut own = spec.env.clone();
+    if own.contains_key("SLURM_JOB_ID") {
+        own.insert("SLURM_TASK_PID".to_owned(), std::process::id().to_string());
+    }
+    if let (Some(wanted), Some(fallback)) =
+        (value(&task.environment, "TMPDIR="), &task.fallback_temp)
+        && !is_usable(Path::new(OsStr::from_bytes(wanted)))
+    {
+        let fallback = fallback.to_string_lossy().into_owned();
+        own.entry("TMPDIR".to_owned()).or_insert(fallback);
+    }
+    let is_replaced = |entry: &[u8]| {
+        let name = entry.split(|byte| *byte == b'=').next().unwrap_or_default();
+        str::from_utf8(name).is_ok_and(|name| own.contains_key(name))
+    };
+    let given = task.environment.iter().filter(|it| !is_replaced(it));
+    let added = own.iter().map(|(name, value)| format!("{name}={value}"));
+    given
+        .cloned()
+        .chain(added.map(String::into_bytes))
+        .collect()
+}
+
+fn is_usable(directory: &Path) -> bool {
+    std::fs::create_dir_all(directory).is_ok() && access(directory, AccessFlags::W_OK).is_ok()
+}
+
+fn value<'e>(environment: &'e [Vec<u8>], prefix: &str) -> Option<&'e [u8]> {
+    let mut entries = environment.iter();
+    entries.find_map(|entry| entry.strip_prefix(prefix.as_bytes()))
+}
+
+/// Like `execvpe`, but with the task's `PATH` and then the working directory, and never through a shell.
+fn execute(argv: &[Vec<u8>], environment: &[Vec<u8>]) -> Errno {
+    let words = |words: &[Vec<u8>]| -> Option<Vec<CString>> {
+        let words = words.iter().map(|word| CString::new(word.as_slice()).ok());
+        words.collect()
+    };
+    let (Some(program), Some(argv), Some(env)) = (argv.first(), words(argv), words(environment))
+    else {
+        return Errno::EINVAL;
+    };
+    let try_path = |path: &[u8]| match CString::new(path).map(|it| execve(&it, &argv, &env)) {
+        Ok(Err(error)) => error,
+        Err(_) => Errno::EINVAL,
+    };
+    if program.is_empty() || program.contains(&b'/') {
+        return try_path(program);
+    }
+    let path = value(environment, "PATH=").unwrap_or(DEFAULT_PATH);
+    let directories = path.split(|byte| *byte == b':').filter(|it| !it.is_empty());
+    let mut result = Errno::ENOENT;
+    for directory in directories.chain([&b"."[..]]) {
+        let candidate = [directory, b"/", program].concat();
+        let error = try_path(&candidate);
+        // A directory that the user may not enter also gives EACCES.
+        if result == Errno::ENOENT && Path::new(OsStr::from_bytes(&candidate)).is_file() {
+            result = error;
+        }
+    }
+    result
+}

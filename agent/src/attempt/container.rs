@@ -1,19 +1,22 @@
-//! Starts the job's container on this node, unless its image is bound to the host.
+//! Starts the job's container on this node, unless its image is bound to the host, and sets up the containers of its steps.
 
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
+use trainyard_proto::v1::StepContainer;
 use trainyard_shared::job::image::Reference;
 
 use super::problem::Problem;
 use super::runner::Runner;
 use super::step::{Step, interruptible, took};
+use crate::container::steps::{self, JobPaths, Setup, StepContainers};
 use crate::container::{
-    AttachRequest, Container, ContainerError, ContainerSpec, Login, extras, qualified,
+    Container, ContainerError, ContainerSpec, Login, Runtime, Started, Starter, extras, qualified,
     working_directory,
 };
-use crate::layout::Layout;
+use crate::layout::{JobTemp, Layout};
+use crate::process::shim::TaskSpec;
 
 /// There where a host has GPUs of NVIDIA.
 const NVIDIA: &str = "/dev/nvidiactl";
@@ -53,18 +56,10 @@ impl Runner {
     }
 
     async fn start_container(&mut self, layout: &Layout) -> Step<Container> {
-        let refuse =
-            |why: &str| Problem::container(&self.assignment, &ContainerError(why.to_owned()));
-        let Some(runtime) = self.host.containers.clone() else {
-            let why = "this node has no container runtime; install podman, docker, apptainer or enroot, or bind the image to the host";
-            return Err(refuse(why).into());
-        };
-        let Some(tools) = self.host.facts.tools.clone() else {
-            return Err(refuse("the agent has no tools directory").into());
-        };
+        let refuse = |why: &str| self.container_problem(why);
+        let (starter, mut wanted) = self.container_template(layout).map_err(refuse)?;
         let spec = self.assignment.spec.as_ref();
         let settings = spec.and_then(|spec| spec.container_settings.as_ref());
-        let node = self.assignment.nodes.get(layout.node_index);
         // Only a binding of the workspace may name a file or another source.
         let registry = settings.and_then(|s| s.image_source_registry.as_ref());
         if registry.is_some_and(|registry| registry.image == self.assignment.image)
@@ -72,41 +67,109 @@ impl Runner {
         {
             return Err(refuse(&error.to_string()).of_definition().into());
         }
-        if self.host.facts.site.job_socket.is_some() {
-            let tools = tools.clone();
-            let installed = tokio::task::spawn_blocking(move || tools.install_client()).await;
-            if let Ok(Err(error)) = installed {
-                tracing::warn!(%error, "cannot provide the trainyard command to containers");
-            }
+        if let Some(script) = self
+            .script_container()
+            .filter(|it| it.image == self.assignment.image)
+        {
+            let checked = starter.runtime.check_file(&script.image);
+            checked.map_err(|why| refuse(&why).of_definition())?;
         }
-        let image = qualified(&self.assignment.image);
+        if let Some(own) = &wanted.own_gpus {
+            let made = own.bound.make();
+            made.map_err(|error| Problem::node(&self.assignment, "the job's cgroup", &error))?;
+        }
+        wanted.image = qualified(&self.assignment.image);
+        wanted.login = registry.and_then(|registry| Login::of(registry, &wanted.image));
+        let added = self.add_extras(layout, &mut wanted);
+        added.map_err(|why| refuse(&why).of_definition())?;
+        for name in extras::withheld(&layout.task_environment(&[])) {
+            self.log.line(&format!(
+                "{name} has no effect: the container gets the devices that are allocated to the job"
+            ));
+        }
+        let (since, is_slurm) = (Instant::now(), self.has_slurm_settings());
+        let log = &mut self.log;
+        let starting = starter.start(&wanted, is_slurm, |line| log.line(line));
+        let started = interruptible(&mut self.goal, starting).await?;
+        let started = started.map_err(|error| Problem::container(&self.assignment, &error))?;
+        let (image, took) = (&wanted.image, took(since));
+        self.log
+            .line(&format!("container of {image} started in {took}"));
+        self.progress.container_directory = started.directory;
+        Ok(started.container)
+    }
+
+    fn container_problem(&self, why: &str) -> Problem {
+        Problem::container(&self.assignment, &ContainerError(why.to_owned()))
+    }
+
+    fn has_slurm_settings(&self) -> bool {
+        self.assignment
+            .spec
+            .iter()
+            .any(|it| it.slurm_settings.is_some())
+    }
+
+    /// The container that a Slurm job's script asked for.
+    fn script_container(&self) -> Option<&StepContainer> {
+        let slurm = self.assignment.spec.as_ref()?.slurm_settings.as_ref()?;
+        slurm.container.as_ref()
+    }
+
+    /// A container of this attempt, without its image and its extras.
+    fn container_template(
+        &self,
+        layout: &Layout,
+    ) -> Result<(Starter, ContainerSpec), &'static str> {
+        let runtime = self.host.containers.clone().ok_or(
+            "this node has no container runtime; install podman, docker, apptainer or enroot, or bind the image to the host",
+        )?;
+        let tools = self.host.facts.tools.clone();
+        let tools = tools.ok_or("the agent has no tools directory")?;
+        let spec = self.assignment.spec.as_ref();
+        let settings = spec.and_then(|spec| spec.container_settings.as_ref());
+        let node = self.assignment.nodes.get(layout.node_index);
         let mut needed = layout.host_directories(&self.assignment, None);
+        let directories = match self.has_slurm_settings() {
+            true => needed.clone(),
+            false => layout.visible_directories(&self.assignment),
+        };
         needed.push((&tools.dir).into());
-        let mut wanted = ContainerSpec {
+        let wanted = ContainerSpec {
             extras: extras::Extras::default(),
             name: name(layout),
-            login: registry.and_then(|registry| Login::of(registry, &image)),
-            image,
+            login: None,
+            image: String::new(),
             user: layout.user.credentials.clone(),
             shm_size: settings
                 .map(|s| s.shm_size.trim().to_owned())
                 .unwrap_or_default(),
-            directories: layout.visible_directories(&self.assignment),
+            directories,
             replaceable: working_directory::replaceable(&layout.work_dir, &needed),
             tools,
             gpus: Path::new(NVIDIA).exists()
                 && !self.progress.gpu_access.is_amd()
                 && node.is_some_and(|node| !node.gpus.is_empty()),
-            own_gpus: self.gpus_for_container(layout)?,
+            own_gpus: self.gpus_for_container(layout),
             // An adapter may appear after the agent's start, and has no devices until `ib_uverbs` is loaded.
             fabric: Path::new("/dev/infiniband").exists(),
         };
+        let starter = Starter {
+            runtime,
+            helper: self.host.helper.clone(),
+            hides_processes: self.facts.isolation.hides_processes,
+            has_client: self.host.facts.site.job_socket.is_some(),
+        };
+        Ok((starter, wanted))
+    }
+
+    /// Adds the site's mounts and devices, and the devices of the job's GPUs.
+    fn add_extras(&self, layout: &Layout, wanted: &mut ContainerSpec) -> Result<(), String> {
         let environment = layout.task_environment(&[]);
-        let added = self
+        wanted.extras = self
             .host
             .container_extras
-            .for_job(&environment, wanted.gpus);
-        wanted.extras = added.map_err(|why| refuse(&why).of_definition())?;
+            .for_job(&environment, wanted.gpus)?;
         let access = &self.progress.gpu_access;
         wanted.extras.mig_uuids = access.mig_uuids();
         for device in access.container_devices(wanted.own_gpus.is_some()) {
@@ -114,66 +177,94 @@ impl Runner {
                 wanted.extras.devices.push(device);
             }
         }
-        for name in extras::withheld(&environment) {
-            self.log.line(&format!(
-                "{name} has no effect: the container gets the devices that are allocated to the job"
-            ));
-        }
-        let started = Instant::now();
-        let log = &mut self.log;
-        let (helper, hides_processes) = (&self.host.helper, self.facts.isolation.hides_processes);
-        let starting = async {
-            let said = |line: &str| log.line(&format!("{}: {line}", runtime.name()));
-            let container = runtime.start(&wanted, said).await?;
-            if runtime.runs_as_root() {
-                let attached = helper.ask(AttachRequest::new(container, &wanted, hides_processes));
-                let attached = attached.await;
-                if !container.is_running() {
-                    return Err(runtime.exited(&wanted).await);
-                }
-                attached.map_err(|error| ContainerError(error.to_string()))?;
-            }
-            Ok::<_, ContainerError>(container)
-        };
-        match interruptible(&mut self.goal, starting).await? {
-            Ok(container) => {
-                let image = &wanted.image;
-                self.log.line(&format!(
-                    "container of {image} started in {}",
-                    took(started)
-                ));
-                Ok(container)
-            }
-            Err(error) => {
-                let lacks = runtime.shortcoming().await.filter(|_| wanted.gpus);
-                let error = match lacks {
-                    Some(lacks) => ContainerError(format!("{error} ({lacks})")),
-                    None => error,
-                };
-                Err(Problem::container(&self.assignment, &error).into())
-            }
-        }
+        Ok(())
     }
 
-    /// Removes the container, if the attempt may have one. If the runtime fails, the container is killed, so that the job need not wait
-    /// for a repair. The agent's next start removes what is left.
-    pub(super) async fn discard_container(&mut self, layout: &Layout) -> Result<(), String> {
-        let (Some(runtime), false) = (&self.host.containers, self.assignment.image.is_empty())
-        else {
-            return Ok(());
-        };
-        let Err(error) = runtime.remove(&name(layout)).await else {
-            return Ok(());
-        };
-        let is_of_this_boot = self.progress.boot_id == self.host.boot_id;
-        let running = self.progress.container.filter(Container::is_running);
-        if let Some(container) = running.filter(|_| is_of_this_boot) {
-            container.kill();
-            return Err(error.to_string());
+    /// Lets the steps of a Slurm job have containers, and adopts those that they have.
+    pub(super) fn open_step_containers(&mut self, layout: &Layout) {
+        if !self.has_slurm_settings() {
+            return;
         }
-        self.log
-            .line(&format!("the container was not removed: {error}"));
+        let template = self.container_template(layout).map_err(str::to_owned);
+        let template = template.and_then(|(starter, mut wanted)| {
+            self.add_extras(layout, &mut wanted)?;
+            Ok((starter, wanted))
+        });
+        let tools = self.host.facts.tools.clone().unwrap_or_default();
+        let temp = JobTemp::of(&layout.job_root, self.host.facts.link_dir.as_deref());
+        let paths = JobPaths {
+            home: layout.user.home.clone(),
+            scratch: layout.job_root.clone(),
+            commands: tools.slurm_bin(true),
+            programs: vec![layout.programs.clone(), tools.bin()],
+            tools: tools.dir,
+            temp: temp.map(|it| (it.path().to_owned(), it.dir)),
+            image_belongs_to_root: self.host.containers.iter().any(Runtime::runs_as_root),
+        };
+        let wanted = self.script_container().cloned();
+        let job = match self.progress.container {
+            Some(container) => {
+                let directory = self.progress.container_directory.clone();
+                Some((
+                    wanted.unwrap_or_default(),
+                    Some(Started {
+                        container,
+                        directory,
+                    }),
+                ))
+            }
+            None => wanted
+                .filter(|_| self.assignment.image.is_empty())
+                .map(|it| (it, None)),
+        };
+        self.containers = StepContainers::open(Setup {
+            template,
+            bindings: self.assignment.image_bindings.clone(),
+            paths: Arc::new(paths),
+            job,
+            state_dir: layout.state_dir.clone(),
+            log: (layout.spool_dir.clone(), self.log.name().to_owned()),
+        });
+    }
+
+    /// Gives the script of a Slurm job, or a command beside it, the mounts, variables and working directory of the job's container.
+    pub(super) fn apply_job_container(&self, spec: &mut TaskSpec) -> Result<(), String> {
+        if let Some(inside) = self.containers.of_job()? {
+            inside.apply(spec);
+        }
         Ok(())
+    }
+
+    /// Removes the containers that the attempt may have. If the runtime fails, they are killed, so that the job need not wait for a repair.
+    /// The agent's next start removes what is left.
+    pub(super) async fn discard_container(&mut self, layout: &Layout) -> Result<(), String> {
+        std::mem::take(&mut self.containers).close().await;
+        let Some(runtime) = &self.host.containers else {
+            return Ok(());
+        };
+        let mut failed = Vec::new();
+        if self.has_slurm_settings() {
+            failed = steps::remove_all(runtime, &name(layout), &layout.state_dir).await;
+        }
+        if !self.assignment.image.is_empty()
+            && let Err(error) = runtime.remove(&name(layout)).await
+        {
+            failed.push((error, self.progress.container));
+        }
+        let is_of_this_boot = self.progress.boot_id == self.host.boot_id;
+        let mut result = Ok(());
+        for (error, container) in failed {
+            match container.filter(|it| is_of_this_boot && it.is_running()) {
+                Some(container) => {
+                    container.kill();
+                    result = Err(error.to_string());
+                }
+                None => self
+                    .log
+                    .line(&format!("the container was not removed: {error}")),
+            }
+        }
+        result
     }
 }
 

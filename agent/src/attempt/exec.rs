@@ -50,6 +50,7 @@ impl Runner {
         let mut spec = plan.spec(&layout, &self.host.confinement, &options);
         self.name_devices(&mut spec.env);
         spec.binding.clone_from(&self.progress.binding);
+        self.apply_job_container(&mut spec)?;
         streams.lead(&mut spec);
         let handle = match shim::spawn(self.host.helper.program(), &spec).await {
             Ok(handle) => handle,
@@ -78,15 +79,24 @@ impl Runner {
         Ok(entered)
     }
 
-    /// The job as its processes know it, and the tasks of this node. `None`: it is at its end.
+    /// The layout for a new process of the job. `None`: the attempt is at its end.
     ///
     /// What an agent finds on its disk after a restart has neither secrets nor ports. The schedulers have told them again since.
+    pub(super) fn layout_with_secrets(&self) -> Option<Arc<Layout>> {
+        let layout = self.layout.clone()?;
+        if !self.resumed {
+            return Some(layout);
+        }
+        let told = Arc::clone(&self.goal.borrow().assignment);
+        Some(Layout::new(&self.host.dirs, &told, &self.facts).map_or(layout, Arc::new))
+    }
+
+    /// The job as its processes know it, and the tasks of this node.
     fn seen_from_inside(&self) -> Option<(Arc<Layout>, Vec<TaskPlan>)> {
-        let mut layout = self.layout.clone()?;
+        let layout = self.layout_with_secrets()?;
         let mut told = Arc::clone(&self.assignment);
         if self.resumed {
             told = Arc::clone(&self.goal.borrow().assignment);
-            layout = Layout::new(&self.host.dirs, &told, &self.facts).map_or(layout, Arc::new);
         }
         let facts = self.launch_facts();
         let plan = launch::plan(&told, &layout, &facts)

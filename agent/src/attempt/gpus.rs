@@ -98,17 +98,11 @@ impl Runner {
         Some(self.progress.gpus.as_ref()?.bound(&layout.group_name()))
     }
 
-    /// Installs the filter for the first process of a container, which no shim starts.
-    pub(super) fn gpus_for_container(&self, layout: &Layout) -> Step<Option<AllowedGpus>> {
-        let Some(gpus) = &self.progress.gpus else {
-            return Ok(None);
-        };
-        let bound = gpus.bound(&layout.group_name());
-        bound
-            .make()
-            .map_err(|error| Problem::node(&self.assignment, "the job's cgroup", &error))?;
-        let uuids = gpus.uuids();
-        Ok(Some(AllowedGpus { bound, uuids }))
+    /// The filter for the first process of a container, which no shim starts.
+    pub(super) fn gpus_for_container(&self, layout: &Layout) -> Option<AllowedGpus> {
+        let gpus = self.progress.gpus.as_ref()?;
+        let (bound, uuids) = (gpus.bound(&layout.group_name()), gpus.uuids());
+        Some(AllowedGpus { bound, uuids })
     }
 
     /// Turns the numbers in `CUDA_VISIBLE_DEVICES` into what the GPUs' runtime expects. Without a filter they may be the node's indexes.

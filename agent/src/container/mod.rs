@@ -1,4 +1,5 @@
-//! Job containers. Each attempt has one container per node, in which all of the job's processes on that node run.
+//! Job containers. Each attempt has one container per node, in which all of the job's processes on that node run. The steps of a
+//! Slurm job can have further containers; see [`steps`].
 //!
 //! ```text
 //! podman, docker, apptainer or enroot ──► first process: does nothing, and so holds the container open
@@ -24,6 +25,9 @@ mod pulled;
 mod running;
 mod runtime;
 mod selection;
+mod start;
+pub(crate) mod steps;
+pub(crate) mod task_mounts;
 mod unpack;
 pub(crate) mod working_directory;
 
@@ -33,6 +37,7 @@ pub use login::Login;
 pub use running::Container;
 pub(crate) use running::{Namespaces, has_program};
 pub use runtime::{AllowedGpus, ContainerError, ContainerSpec, Runtime, qualified};
+pub(crate) use start::{Started, Starter};
 
 /// Argument of a first process that the agent itself keeps.
 const ATTENDED: &str = "attended";

@@ -357,7 +357,7 @@ impl Runtime {
     }
 
     /// Runs a command of the runtime and returns its stdout. Dropping the future ends it.
-    async fn run(
+    pub(super) async fn run(
         &self,
         mut command: Command,
         mut said: impl FnMut(&str),

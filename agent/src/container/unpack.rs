@@ -50,7 +50,11 @@ impl Runtime {
         } else {
             self.apptainer_build(&files, wanted, &image)
         };
-        for command in commands {
+        for mut command in commands {
+            if let Some(own) = &wanted.own_gpus {
+                // apptainer runs the scripts of a definition file, which a user may name as an image.
+                own.bound.enter_before_exec(&mut command).map_err(cannot)?;
+            }
             self.perform(directory, command, &mut said).await?;
         }
         Ok(())

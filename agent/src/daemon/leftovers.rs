@@ -13,6 +13,7 @@ use tracing::warn;
 use super::data_dir;
 use crate::attempt::container::name_of as container_name;
 use crate::attempt::record::Scan;
+use crate::container::steps;
 use crate::layout::{Layout, attempt_of, cluster_volumes};
 use crate::node::host::Host;
 use crate::node::{hooks, setup};
@@ -43,6 +44,9 @@ pub async fn discard(host: &Host, dir: &Path) {
         let name = container_name(&host.node, &scratch);
         if let Err(error) = runtime.remove(&name).await {
             warn!(name, %error, "cannot remove a leftover container");
+        }
+        for (error, _) in steps::remove_all(runtime, &name, dir).await {
+            warn!(name, %error, "cannot remove the leftover container of a step");
         }
     }
     for target in host.mounted.targets() {
@@ -122,7 +126,8 @@ pub async fn sweep(host: &Host, scan: &Scan, set_up: Option<&setup::record::Reco
             warn!(%error, "cannot list the containers of earlier attempts");
             Vec::new()
         });
-        for name in left.iter().filter(|name| !containers.contains(*name)) {
+        let is_unused = |name: &&String| !containers.contains(steps::attempt_of(name));
+        for name in left.iter().filter(is_unused) {
             warn!(name, "removing a container that no attempt uses");
             if let Err(error) = runtime.remove(name).await {
                 warn!(name, %error, "cannot remove a leftover container");

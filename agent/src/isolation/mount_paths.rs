@@ -65,7 +65,7 @@ pub(crate) fn enter(paths: &[MountPath], user: &Credentials) -> io::Result<()> {
 }
 
 /// Keeps this namespace's mounts from the host.
-fn isolate() -> nix::Result<()> {
+pub(crate) fn isolate() -> nix::Result<()> {
     let none = None::<&str>;
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_SLAVE, none)
 }

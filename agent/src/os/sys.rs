@@ -126,6 +126,29 @@ pub(crate) fn clone_tree(directory: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     Ok(mount::open_tree(directory, c"", flags)?)
 }
 
+/// Makes all mounts of what [`clone_tree`] returned read-only (`mount_setattr`).
+pub(crate) fn make_read_only(tree: BorrowedFd<'_>) -> io::Result<()> {
+    // `struct mount_attr`: the attributes to set, those to clear, the propagation, and a user namespace.
+    let attributes: [u64; 4] = [
+        mount::MountAttrFlags::MOUNT_ATTR_RDONLY.bits().into(),
+        0,
+        0,
+        0,
+    ];
+    // SAFETY: the descriptor is open, the path is NUL-terminated, and the pointer and size are those of a live array.
+    let result = unsafe {
+        libc::syscall(
+            libc::SYS_mount_setattr,
+            std::os::fd::AsRawFd::as_raw_fd(&tree),
+            c"".as_ptr(),
+            libc::AT_EMPTY_PATH | libc::AT_RECURSIVE,
+            attributes.as_ptr(),
+            size_of_val(&attributes),
+        )
+    };
+    Ok(nix::errno::Errno::result(result).map(drop)?)
+}
+
 /// Attaches what [`clone_tree`] returned onto an open directory.
 pub(crate) fn move_mount(tree: BorrowedFd<'_>, target: BorrowedFd<'_>) -> io::Result<()> {
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH;

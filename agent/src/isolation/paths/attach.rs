@@ -14,7 +14,7 @@ use crate::os::sys;
 use crate::os::user::Credentials;
 
 /// Most dangling links of an image that are followed within each other.
-const LINKS_MAX: u32 = 4;
+pub(super) const LINKS_MAX: u32 = 4;
 
 /// A bind mount of a directory and of the mounts below it that is not attached anywhere yet.
 #[derive(Debug)]
@@ -43,6 +43,14 @@ impl Detached {
     /// Its top directory.
     pub(crate) fn root(&self) -> &OwnedFd {
         &self.0
+    }
+
+    /// Makes it and all mounts below it read-only.
+    pub(crate) fn make_read_only(&self) -> io::Result<()> {
+        sys::make_read_only(self.0.as_fd()).map_err(|error| match error.raw_os_error() {
+            Some(libc::ENOSYS) => io::Error::other("read-only mounts need Linux 5.12"),
+            _ => error,
+        })
     }
 
     /// Attaches it onto an open directory.
@@ -143,10 +151,16 @@ pub(crate) fn mount_point(
                 mount_point(root, &so_far.with_file_name(target), resolve, links - 1)?
             }
             (Err(Errno::ENOENT), _) => {
-                mkdirat(&directory, name, mode)?;
-                let created = openat2(root, &so_far, how)?;
-                fchmod(&created, mode)?;
-                created
+                let made = mkdirat(&directory, name, mode);
+                // Tasks that start together create the same mount points.
+                if made == Err(Errno::EEXIST) {
+                    openat2(root, &so_far, how)?
+                } else {
+                    made?;
+                    let created = openat2(root, &so_far, how)?;
+                    fchmod(&created, mode)?;
+                    created
+                }
             }
             (opened, _) => opened?,
         };

@@ -32,7 +32,7 @@ const SECRET: &str = "secret-marker";
 /// A job whose output directory has a link to the share.
 const LINKER: &str = "linker";
 
-/// How a field is tried. In its text `@` is the directory under test, and `%` the same relative to the share.
+/// How a field is tried. In its text `@` is the directory under test, `%` the same relative to the share, and `^` the share.
 #[derive(Clone, Copy)]
 pub(super) enum Try {
     /// Keys of a job file.
@@ -41,6 +41,8 @@ pub(super) enum Try {
     Refused(&'static str),
     /// As `Refused`, in a container.
     InContainer(&'static str),
+    /// Keys of the container of a Slurm script, which must fail to read the marker in `/mounted` and in its working directory.
+    ScriptContainer(&'static str),
     /// The key of a toolkit, and the key of a script or interpreter in it.
     Toolkit(&'static str, &'static str),
     /// Arguments of `trainyard`.
@@ -52,8 +54,10 @@ pub(super) enum Try {
     /// It is never a path that root resolves for a user, for this reason.
     Not(&'static str),
 }
-use Try::{Bound, Command, InContainer, Job, NfsJob, Not, Refused, Toolkit};
+use Try::{Bound, Command, InContainer, Job, NfsJob, Not, Refused, ScriptContainer, Toolkit};
 
+/// Succeeds only if it has reached the directory.
+const CONTAINER_SCRIPT: &str = "#!/bin/sh\ncat marker || cat /mounted/marker\n";
 const SCRIPT: &str = "pythonScriptFilePath";
 const INTERPRETER: &str = "pythonInterpreterPath";
 
@@ -116,6 +120,12 @@ const TABLE: &[(&str, Try)] = &[
     ("TensorFlowSettings.python_interpreter_path", Toolkit("tensorFlowSettings", INTERPRETER)),
     ("TorchrunSettings.python_script_file_path", Toolkit("torchrunSettings", SCRIPT)),
     ("TorchrunSettings.python_interpreter_path", Toolkit("torchrunSettings", INTERPRETER)),
+    ("StepContainer.image", ScriptContainer(r#"{"image": "@/marker"}"#)),
+    ("StepContainer.working_directory", ScriptContainer(r#"{"workingDirectory": "@", "mounts": [{"source": "^", "target": "^"}]}"#)),
+    ("StepMount.source", ScriptContainer(r#"{"mounts": [{"source": "@", "target": "/mounted"}]}"#)),
+    ("StepMount.source", ScriptContainer(r#"{"mounts": [{"source": "@/marker", "target": "/mounted/marker"}]}"#)),
+    ("StepMount.target", ScriptContainer(r#"{"mounts": [{"source": "^", "target": "^"}, {"source": "/usr/share", "target": "@/new"}]}"#)),
+    ("StepContainer.name StepContainer.keep_variables", Not("it is only compared with names")),
     ("StorageStart.path", Command("file get logs:%/marker fetched")),
     ("StorageStart.path", Command("file ls logs:%")),
     ("StorageStart.path", Command("file put passwd logs:%/new/new")),
@@ -146,7 +156,13 @@ const TABLE: &[(&str, Try)] = &[
       AppInsightsReference.instrumentation_key",
         Not("it is refused")),
     ("PrivateRegistryCredentials.username PrivateRegistryCredentials.password", Not("it goes to the registry")),
-    ("NodeSelector.gpu_models NodeSelector.labels NodeSelector.exclude_nodes", Not("schedulers compare it with what nodes report")),
+    ("NodeSelector.gpu_models NodeSelector.labels NodeSelector.exclude_nodes NodeSelector.nodes", Not("schedulers compare it with what nodes report")),
+    ("SlurmSettings.directory SlurmSettings.output SlurmSettings.error SlurmSettings.input",
+        Not("only a process of the job's user opens it")),
+    ("JobSpec.display_name JobSpec.comment SlurmSettings.command SlurmSettings.submit_directory SlurmSettings.submit_host \
+      SlurmSettings.partition SlurmSettings.account SlurmSettings.qos SlurmSettings.cluster_name SlurmSettings.variables \
+      SlurmSettings.array_indexes",
+        Not("it is shown, or is part of an environment variable or of a path that the job's user opens")),
     ("JobNotifications.to", Not("schedulers compare it with subscriptions and allowed domains")),
     ("IdleExemption.name IdleExemption.uid", Not("schedulers compare it with the names and UUIDs of jobs, users and workspaces")),
     ("FileLink.target", Not("it is stored in a link, which is followed only like a link that a job made")),
@@ -228,6 +244,13 @@ fn no_path_of_a_user_reaches_a_closed_directory() {
                     let mut keys = keys(text, &by_host);
                     keys.insert("containerSettings".to_owned(), container.clone());
                     trial.submit(field, keys, is_closed.then_some(directory));
+                }
+                ScriptContainer(text) => {
+                    let mut wanted = keys(&text.replace('^', &share.to_string_lossy()), &by_host);
+                    wanted.entry("image").or_insert(json!(image.0));
+                    let settings = json!({"script": CONTAINER_SCRIPT, "directory": share, "output": "/dev/null", "container": wanted});
+                    let keys = Map::from_iter([("slurmSettings".to_owned(), settings)]);
+                    trial.submit_failing(field, keys);
                 }
                 Toolkit(toolkit, key) => {
                     let mut settings = json!({key: format!("{by_host}/marker")});
@@ -337,12 +360,18 @@ struct Trial<'a> {
     site: &'a Site,
     /// Name of the job, its field, and the directory that its error must name.
     jobs: Vec<(String, &'static str, Option<&'static str>)>,
+    /// Names of the jobs that must fail.
+    failing: Vec<String>,
 }
 
 impl<'a> Trial<'a> {
     fn new(site: &'a Site) -> Self {
-        let jobs = Vec::new();
-        Self { site, jobs }
+        let (jobs, failing) = Default::default();
+        Self {
+            site,
+            jobs,
+            failing,
+        }
     }
 
     fn submit(
@@ -371,6 +400,14 @@ impl<'a> Trial<'a> {
         }
     }
 
+    /// As [`Trial::submit`], for a job that must be accepted and then fail.
+    fn submit_failing(&mut self, field: &'static str, keys: Map<String, Value>) {
+        let before = self.jobs.len();
+        self.submit(field, keys, None);
+        assert!(self.jobs.len() > before, "{field}: the job was refused");
+        self.failing.push(self.jobs[before].0.clone());
+    }
+
     fn command(&self, field: &str, line: &str) {
         let mut words: Vec<&str> = line.split(' ').collect();
         words.extend(["-w", WORKSPACE]);
@@ -390,7 +427,8 @@ impl<'a> Trial<'a> {
     fn finish(self) {
         let cluster = &self.site.cluster;
         for (name, field, refused) in &self.jobs {
-            cluster.wait(name).unwrap();
+            let status = cluster.wait(name).unwrap();
+            assert!(status != 0 || !self.failing.contains(name), "{field}");
             let logs = ["stdout.txt", "stderr.txt"]
                 .map(|file| cluster.log(name, file).unwrap_or_default());
             let error = self.site.error(name);

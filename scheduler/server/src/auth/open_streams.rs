@@ -286,7 +286,10 @@ where
         let call = Arc::new(Call {
             method: last_segment(path).to_owned(),
             context: Arc::clone(&self.layer.context),
-            checks_messages: method.demand != Some(RequestClass::Inside),
+            checks_messages: !matches!(
+                method.demand,
+                Some(RequestClass::Inside | RequestClass::Steps)
+            ),
             token: token_of(&request),
             ticket: auth::bearer(request.headers())
                 .and_then(|value| tickets::open(&self.layer.context, value)),

@@ -31,6 +31,8 @@ const MAX_ARRIVALS: usize = 1_024;
 const MAX_ADMINISTRATION: usize = 64;
 /// Commands that people run in jobs, and connections to ports of jobs: a browser opens a dozen.
 const MAX_INSIDE: usize = 2_048;
+/// Steps whose clients are outside their jobs. Workflow tools start hundreds at once.
+const MAX_STEPS: usize = 4_096;
 
 /// What a request asks of a scheduler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,6 +49,8 @@ pub enum RequestClass {
     Files,
     /// A way into a job or a node, for as long as somebody needs it.
     Inside,
+    /// A step of a job, until its tasks have exited.
+    Steps,
     /// The group of schedulers itself.
     Administration,
 }
@@ -63,6 +67,7 @@ struct Limiters {
     watches: Arc<Limiter>,
     files: Arc<Limiter>,
     inside: Arc<Limiter>,
+    steps: Arc<Limiter>,
     administration: Arc<Limiter>,
     arrivals: Arc<Limiter>,
 }
@@ -139,6 +144,7 @@ impl Limiters {
                 None,
                 micros(5_000),
             ),
+            steps: limiter("steps", MAX_STEPS, None, micros(5_000)),
             administration: limiter(
                 "membership requests",
                 MAX_ADMINISTRATION,
@@ -157,6 +163,7 @@ impl Limiters {
             RequestClass::Watch => &self.watches,
             RequestClass::Files => &self.files,
             RequestClass::Inside => &self.inside,
+            RequestClass::Steps => &self.steps,
             RequestClass::Administration => &self.administration,
         }
     }

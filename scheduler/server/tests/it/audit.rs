@@ -87,7 +87,9 @@ async fn who_did_what_is_known_whichever_member_was_asked() {
 /// Paths of the methods that clients call to change something. Taken from the protocol, so a new method counts as a change until its name
 /// says otherwise.
 fn changing_methods() -> Vec<String> {
-    const READS: [&str; 10] = [
+    const READS: [&str; 11] = [
+        // It changes something only when it finishes the job, which its service records.
+        "HoldAllocation",
         "SearchJobs",
         "PreviewJob",
         "Get",

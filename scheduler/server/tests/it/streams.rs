@@ -14,6 +14,7 @@ use trainyard_proto::v1::certificate_service_client::CertificateServiceClient;
 use trainyard_proto::v1::inside_service_client::InsideServiceClient;
 use trainyard_proto::v1::job_service_client::JobServiceClient;
 use trainyard_proto::v1::node_inside_service_server::{NodeInsideService, NodeInsideServiceServer};
+use trainyard_proto::v1::step_service_client::StepServiceClient;
 use trainyard_proto::v1::storage_service_client::StorageServiceClient;
 use trainyard_proto::v1::*;
 use trainyard_scheduler::pki::certificates::admit;
@@ -220,6 +221,73 @@ async fn delete_token(group: &Group, token: CreateTokenResponse) {
         .delete_token(DeleteTokenRequest { name })
         .await
         .unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn steps_are_for_the_user_of_the_job_and_are_audited_without_their_environment() {
+    let site = Site::start().await;
+    crate::access::at_newest_level(&site.group).await;
+    user(&site.group, "bob", &[(Role::Contributor, W)]).await;
+    // The agent of this site does not have the service.
+    for (name, code, text) in [
+        ("ann", Code::FailedPrecondition, "nodes/node-1 is too old"),
+        ("bob", Code::PermissionDenied, "bob"),
+    ] {
+        let token = new_token(&site.group, 0, name).await.value;
+        let mut steps = StepServiceClient::new(without_certificate(&site.group, 0));
+        let kind = Some(step_request::Kind::Start(StepStart {
+            job: JOB.into(),
+            environment: vec![b"KEY=hunter2".to_vec()],
+            ..StepStart::default()
+        }));
+        let run = steps
+            .run_step(bearing(&token, tokio_stream::once(StepRequest { kind })))
+            .await;
+        let hold = HoldAllocationRequest {
+            job: JOB.into(),
+            exit_code: None,
+        };
+        for refused in [
+            run.unwrap_err(),
+            steps
+                .hold_allocation(bearing(&token, hold))
+                .await
+                .unwrap_err(),
+        ] {
+            assert_eq!(refused.code(), code, "{refused}");
+            assert!(refused.message().contains(text), "{refused}");
+        }
+    }
+    let mut access = AccessServiceClient::new(site.group.admin(0));
+    let records = within("the records", async {
+        loop {
+            let trail = access
+                .list_audit_records(ListAuditRecordsRequest::default())
+                .await;
+            let mut records = trail.unwrap().into_inner().records;
+            records.retain(|record| ["RunStep", "HoldAllocation"].contains(&&*record.action));
+            if records.len() >= 3 {
+                break records;
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    })
+    .await;
+    let mut actions: Vec<_> = records
+        .iter()
+        .map(|it| (&*it.user, &*it.action, &*it.resource))
+        .collect();
+    actions.sort_unstable();
+    assert_eq!(
+        actions,
+        [
+            ("ann", "RunStep", JOB),
+            ("bob", "HoldAllocation", JOB),
+            ("bob", "RunStep", JOB)
+        ]
+    );
+    assert!(!format!("{records:?}").contains("hunter2"));
+    site.group.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -18,6 +18,7 @@ fn methods() -> BTreeSet<(String, String)> {
                 "NodeInsideService",
                 "NodeMaintenanceService",
                 "NodeMetricsService",
+                "NodeStepService",
                 "NodeTaskService",
             ]
             .contains(&service.name())

@@ -48,6 +48,38 @@ pub(super) fn of_job(
     })
 }
 
+/// The first node of the job, for a step or an allocation. `resumed` is the attempt in which the step was started, or 0.
+pub(super) fn of_step(state: &State, name: &str, resumed: u32) -> Result<Target, Status> {
+    let parsed: JobName = name.parse().map_err(|error| status::name("job", &error))?;
+    let job = state.job(name).ok_or_else(|| status::not_found(name))?;
+    let attempt = attempt_of_step(&job, &parsed, resumed)?;
+    let first = choose(&job, attempt, "", None)?;
+    Ok(Target {
+        node: first.node.clone(),
+        address: reachable(state, &first.node)?,
+        job: name.to_owned(),
+        uid: job.uid.clone(),
+        attempt: attempt.number,
+        may_repeat: true,
+    })
+}
+
+/// Unlike a command, a step can be reached while its job is stopping, because its tasks still write output.
+fn attempt_of_step<'a>(job: &'a Job, name: &JobName, resumed: u32) -> Result<&'a Attempt, Status> {
+    let active = job.attempts.last().filter(|attempt| {
+        matches!(attempt.phase(), AttemptPhase::Run | AttemptPhase::Stop)
+            && [0, attempt.number].contains(&resumed)
+    });
+    match active {
+        Some(attempt) => Ok(attempt),
+        None if resumed == 0 || has_ended(job) => running(job, name),
+        None => {
+            let text = format!("{} was requeued, which stopped the step", job.name);
+            Err(status::precondition("JOB_ENDED", &job.name, text, []))
+        }
+    }
+}
+
 /// The node itself.
 pub(super) fn of_node(state: &State, node: &str) -> Result<Target, Status> {
     let node = full(node);
@@ -205,6 +237,53 @@ mod tests {
         assert!(refused(&ended).contains("has finished"));
         let prepared = job(ExecutionState::Queued, Some(AttemptPhase::Prepare));
         assert!(refused(&prepared).contains("is being prepared"));
+    }
+
+    #[test]
+    fn a_step_is_resumed_only_in_its_own_attempt_also_while_the_job_stops() {
+        let find = |state, phase, resumed| {
+            let job = job(state, Some(phase));
+            let found = attempt_of_step(&job, &job.name.parse().unwrap(), resumed);
+            found
+                .map(|attempt| attempt.number)
+                .map_err(|status| status.message().to_owned())
+        };
+        assert_eq!(find(ExecutionState::Running, AttemptPhase::Run, 0), Ok(1));
+        assert_eq!(
+            find(ExecutionState::Terminating, AttemptPhase::Stop, 1),
+            Ok(1)
+        );
+        for (state, phase, resumed, wanted) in [
+            (
+                ExecutionState::Running,
+                AttemptPhase::Run,
+                2,
+                "was requeued",
+            ),
+            (
+                ExecutionState::Queued,
+                AttemptPhase::Ended,
+                1,
+                "was requeued",
+            ),
+            (
+                ExecutionState::Queued,
+                AttemptPhase::Ended,
+                0,
+                "is not running yet",
+            ),
+            (
+                ExecutionState::Failed,
+                AttemptPhase::Ended,
+                1,
+                "has finished",
+            ),
+        ] {
+            assert!(
+                find(state, phase, resumed).unwrap_err().contains(wanted),
+                "{wanted}"
+            );
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@
 
 mod locate;
 mod rank;
+mod steps;
 mod storage;
 
 use std::future::Future;
@@ -127,7 +128,8 @@ impl InsideService for Inside {
             target: None,
             request: Some(request),
         };
-        let call = |mut agent: NodeInsideServiceClient<Channel>, messages| async move {
+        let call = |channel, messages| async move {
+            let mut agent = NodeInsideServiceClient::new(channel);
             agent.forward_here(messages).await
         };
         self.relay(place, first, messages, wrap, call).await
@@ -142,6 +144,12 @@ impl Inside {
         node: &str,
         rank: Option<u32>,
     ) -> Result<Target, Status> {
+        self.require_entry(metadata, job).await?;
+        locate::of_job(&self.0.state(), job, node, rank)
+    }
+
+    /// Checks that the caller may run commands in the job, now and while the request is open.
+    async fn require_entry(&self, metadata: &MetadataMap, job: &str) -> Result<(), Status> {
         peers::catch_up_unless_stale(&self.0, metadata).await?;
         // A command in a job has the job's account and secrets.
         open_streams::require(&self.0, Need::EnterJob, job)?;
@@ -152,7 +160,7 @@ impl Inside {
                 open_streams::require(&self.0, Need::Role(Role::Contributor), &cluster.id)?;
             }
         }
-        locate::of_job(&self.0.state(), job, node, rank)
+        Ok(())
     }
 
     async fn exec(
@@ -170,7 +178,8 @@ impl Inside {
             target: None,
             request: Some(request),
         };
-        let call = |mut agent: NodeInsideServiceClient<Channel>, messages| async move {
+        let call = |channel, messages| async move {
+            let mut agent = NodeInsideServiceClient::new(channel);
             agent.exec_here(messages).await
         };
         self.relay(place, first, rest, wrap, call).await
@@ -183,7 +192,7 @@ impl Inside {
         first: N,
         rest: Streaming<Q>,
         wrap: fn(Q) -> N,
-        call: impl FnOnce(NodeInsideServiceClient<Channel>, Messages<N>) -> F,
+        call: impl FnOnce(Channel, Messages<N>) -> F,
     ) -> Result<Response<Relayed<A>>, Status>
     where
         Q: Send + 'static,
@@ -192,7 +201,7 @@ impl Inside {
         F: Future<Output = Result<Response<Streaming<A>>, Status>> + Send,
     {
         let (channels, node) = (&self.0.channels, &place.node);
-        // Copies are many and short, and their agent reads all that it is sent.
+        // Copies and steps are many, and their agent reads all that it is sent.
         let (channel, hangup) = match place.may_repeat {
             true => (channels.agent(node, &place.address)?, None),
             false => channels
@@ -204,7 +213,7 @@ impl Inside {
         let _ = to.send(first).await;
         spawn::spawn(pass(rest, wrap, to));
         let messages = ReceiverStream::new(messages);
-        let answers = call(NodeInsideServiceClient::new(channel), messages).await;
+        let answers = call(channel, messages).await;
         let mut answers = answers
             .map_err(|error| explain(&self.0, &place, error))?
             .into_inner();

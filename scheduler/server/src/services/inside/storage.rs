@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 use trainyard_core::access::Need;
 use trainyard_proto::v1::node_inside_service_client::NodeInsideServiceClient;
@@ -86,7 +85,8 @@ impl Storages {
             place: None,
             request: Some(request),
         };
-        let call = |mut agent: NodeInsideServiceClient<Channel>, messages| async move {
+        let call = |channel, messages| async move {
+            let mut agent = NodeInsideServiceClient::new(channel);
             agent.store_here(messages).await
         };
         let inside = Inside(Arc::clone(&self.0));

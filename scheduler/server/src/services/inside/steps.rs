@@ -1,0 +1,96 @@
+//! `StepService`: steps and allocations, relayed to the agent of the job's first node.
+//!
+//! The scheduler keeps nothing about a step, so its client can resume on any scheduler. The audit trail has the job of each request, and
+//! never its command or environment.
+
+use std::time::Duration;
+
+use tonic::metadata::MetadataMap;
+use tonic::{Request, Response, Status, Streaming};
+use trainyard_proto::v1::node_step_service_client::NodeStepServiceClient;
+use trainyard_proto::v1::step_service_server::StepService;
+use trainyard_proto::v1::{
+    HoldAllocationRequest, HoldAllocationResponse, NodeHoldAllocationRequest, NodeStepRequest,
+    StepEvent, StepRequest, step_request,
+};
+
+use super::locate::{self, Target};
+use super::{Inside, Relayed, explain, first, no_start};
+use crate::auth::{self, audit};
+use crate::rpc::router::client_name;
+
+/// How long an agent may take to respond to `HoldAllocationHere`. It may have to start the attempt first.
+const HOLD_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[tonic::async_trait]
+impl StepService for Inside {
+    type RunStepStream = Relayed<StepEvent>;
+
+    async fn run_step(
+        &self,
+        request: Request<Streaming<StepRequest>>,
+    ) -> Result<Response<Self::RunStepStream>, Status> {
+        let user = client_name(&request);
+        let (metadata, _, mut messages) = request.into_parts();
+        let first = first(&mut messages).await?;
+        let Some(step_request::Kind::Start(start)) = &first.kind else {
+            return Err(no_start());
+        };
+        let (job, attempt) = (start.job.clone(), start.attempt);
+        let place = self.first_node(&metadata, &job, attempt).await?;
+        let first = NodeStepRequest {
+            target: Some(place.target(user)),
+            request: Some(first),
+        };
+        let wrap = |request| NodeStepRequest {
+            target: None,
+            request: Some(request),
+        };
+        let call = |channel, messages| async move {
+            let mut agent = NodeStepServiceClient::new(channel);
+            agent.run_step_here(messages).await
+        };
+        self.relay(place, first, messages, wrap, call).await
+    }
+
+    async fn hold_allocation(
+        &self,
+        request: Request<HoldAllocationRequest>,
+    ) -> Result<Response<HoldAllocationResponse>, Status> {
+        let user = client_name(&request);
+        let (metadata, _, request) = request.into_parts();
+        let place = self.first_node(&metadata, &request.job, 0).await?;
+        let finishes = request.exit_code.is_some();
+        let mut agent =
+            NodeStepServiceClient::new(self.0.channels.agent(&place.node, &place.address)?);
+        let call = agent.hold_allocation_here(NodeHoldAllocationRequest {
+            target: Some(place.target(user)),
+            request: Some(request),
+        });
+        let response = tokio::time::timeout(HOLD_TIMEOUT, call).await;
+        let response = response
+            .unwrap_or_else(|_| Err(Status::deadline_exceeded("timed out")))
+            .map_err(|error| explain(&self.0, &place, error))?;
+        // The requests that only keep the job alive would fill the audit trail.
+        if let Some(caller) = auth::caller().filter(|_| finishes) {
+            let what = ("HoldAllocation", place.job.as_str());
+            self.0
+                .audit
+                .succeeded(self.0.clock.now(), &caller, what, "finish");
+        }
+        Ok(Response::new(response.into_inner()))
+    }
+}
+
+impl Inside {
+    async fn first_node(
+        &self,
+        metadata: &MetadataMap,
+        job: &str,
+        attempt: u32,
+    ) -> Result<Target, Status> {
+        audit::set_resource(job, "");
+        self.require_entry(metadata, job).await?;
+        locate::of_step(&self.0.state(), job, attempt)
+    }
+}

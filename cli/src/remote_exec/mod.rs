@@ -2,8 +2,6 @@
 //!
 //! The remote command stops when this program exits, for any reason. The user's terminal must always be restored to its original mode.
 
-mod terminal;
-
 use std::io::{self, IsTerminal, Read, Write};
 
 use clap::Args;
@@ -15,11 +13,11 @@ use trainyard_proto::v1::inside_service_client::InsideServiceClient;
 use trainyard_proto::v1::{
     ExecEnd, ExecRequest, ExecResponse, ExecStart, InputEnd, exec_request::Kind, exec_response,
 };
+use trainyard_shared::client::terminal::{self, RawMode};
 
 use crate::api::Api;
 use crate::error::Error;
 use crate::output::console::note;
-use terminal::RawMode;
 
 /// Messages on their way to the command.
 const QUEUED: usize = 4;

@@ -4,7 +4,6 @@
 use std::io;
 use std::mem::MaybeUninit;
 
-use nix::libc;
 use trainyard_proto::v1::TerminalSize;
 
 /// What programs assume where nobody tells.
@@ -14,7 +13,8 @@ const USUAL: TerminalSize = TerminalSize {
 };
 
 /// Size of the terminal at stdin.
-pub(super) fn size() -> TerminalSize {
+#[must_use]
+pub fn size() -> TerminalSize {
     let mut size = MaybeUninit::<libc::winsize>::zeroed();
     // SAFETY: the kernel writes the struct; all-zero is valid too.
     let size = unsafe {
@@ -33,10 +33,11 @@ pub(super) fn size() -> TerminalSize {
 }
 
 /// While it lives, the terminal at stdin passes on every key and changes nothing that is shown. Dropping it brings the old mode back.
-pub(super) struct RawMode(libc::termios);
+pub struct RawMode(libc::termios);
 
 impl RawMode {
-    pub(super) fn begin() -> io::Result<RawMode> {
+    /// Switches the terminal to raw mode.
+    pub fn begin() -> io::Result<RawMode> {
         let mut before = MaybeUninit::<libc::termios>::zeroed();
         // SAFETY: the kernel writes the struct, which is looked at only if it did.
         let before = unsafe {

@@ -1,0 +1,202 @@
+//! `salloc`: allocates nodes, and runs a command on this host with the job's variables. The job ends with the command.
+
+use std::cell::Cell;
+use std::ffi::OsString;
+use std::io::ErrorKind;
+use std::os::unix::process::ExitStatusExt;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use trainyard_proto::v1::SlurmSettings;
+use trainyard_shared::client::step_socket::STEP_SOCKET_VARIABLE;
+
+use crate::allocation::{Allocation, Remarks, immediate};
+use crate::error::Error;
+use crate::getopt::{Command, Given, Opt, Parsed};
+use crate::job::{self, JobOptions, Payload};
+use crate::signals::Signals;
+use crate::site::Site;
+use crate::{container, output, values};
+
+#[rustfmt::skip]
+const OPTIONS: &[Opt] = &[
+    Opt::optional("immediate", "SECONDS").short('I').env(&["IMMEDIATE"]).works("Give up if the job has not started after this time; default 1"),
+    Opt::optional("kill-command", "SIGNAL").short('K').env(&["KILL_CMD"]).works("Signal the command if the job ends first; default TERM, or HUP for a shell"),
+    Opt::flag("no-bell").no_effect(),
+    Opt::flag("bell").warns("start the command with printf '\\a'"),
+    Opt::optional("x11", "").warns("X11 is not forwarded; use trainyard job forward for a web interface"),
+    Opt::flag("no-shell").refused("submit sbatch --wrap 'sleep infinity', and start steps with srun --jobid"),
+];
+
+const COMMAND: Command = Command {
+    usage: "salloc [OPTIONS] [COMMAND [ARGUMENTS]]",
+    about: "Allocates nodes, runs the command or a shell on this host, and releases the nodes when it exits. Use srun to reach them.",
+    options: &[OPTIONS, job::OPTIONS, container::OPTIONS],
+    permute: false,
+};
+
+pub(crate) async fn run(args: Vec<OsString>) -> Result<u8, Error> {
+    let parsed = COMMAND.parse(args)?;
+    let variables = COMMAND.read_variables("SALLOC_", |name| std::env::var_os(name))?;
+    let options = JobOptions::from_layers(&[&variables, &parsed])?;
+    let settings = Parsed {
+        options: [&variables.options[..], &parsed.options].concat(),
+        ..Default::default()
+    };
+    if parsed.words.first().is_some_and(|word| word == ":") {
+        return Err(Error::failure(
+            "\":\" is not supported: there are no heterogeneous jobs; request nodes of one kind",
+        ));
+    }
+    let (words, default_signal) = match parsed.words.is_empty() {
+        true => (
+            vec![
+                std::env::var_os("SHELL")
+                    .filter(|shell| !shell.is_empty())
+                    .unwrap_or("/bin/sh".into()),
+            ],
+            Signal::SIGHUP,
+        ),
+        false => (parsed.words.clone(), Signal::SIGTERM),
+    };
+    let signal = |given: &Given| {
+        given
+            .value
+            .as_ref()
+            .map_or(Ok(default_signal), |_| given.parse(parse_signal))
+    };
+    let on_revoke = settings.last("kill-command").map(signal).transpose()?;
+    let payload = Payload {
+        default_name: "interactive".to_owned(),
+        settings: SlurmSettings {
+            allocation: true,
+            command: words[0].display().to_string(),
+            container: container::from_layers(&[&parsed])?,
+            ..SlurmSettings::default()
+        },
+        test_only: false,
+    };
+    let (site, mut signals) = (Site::connect()?, Signals::listen()?);
+    let remarks = if options.quiet {
+        Remarks::None
+    } else {
+        Remarks::OfSalloc
+    };
+    let mut allocation = Allocation::request(
+        &site,
+        &options,
+        payload,
+        immediate(&settings)?,
+        remarks,
+        &mut signals,
+    )
+    .await?;
+    let number = allocation.job().number;
+    let note = |what: &str| {
+        if !options.quiet {
+            output::note(format!("{what} job allocation {number}"));
+        }
+    };
+    let result = match allocation.variables().await {
+        Ok(variables) => {
+            note("Granted");
+            let mut command = tokio::process::Command::new(&words[0]);
+            for (name, _) in
+                std::env::vars_os().filter(|(name, _)| describes_outer_job(&name.to_string_lossy()))
+            {
+                command.env_remove(name);
+            }
+            command.args(&words[1..]).envs(variables);
+            let child = Cell::new(None);
+            let work = supervise(command, &child, &mut signals);
+            allocation
+                .keep_during(work, || send(&child, on_revoke))
+                .await
+        }
+        Err(error) => Err(error),
+    };
+    note("Relinquishing");
+    allocation.finish(&result, &mut signals).await;
+    result
+}
+
+/// When `salloc` runs in a job or in another `salloc`, that job's variables would become defaults of `srun`.
+fn describes_outer_job(name: &str) -> bool {
+    let is_in_job = std::env::var_os("SLURM_JOB_ID").is_some();
+    name == STEP_SOCKET_VARIABLE
+        || (is_in_job && (name.starts_with("SLURM_") || name.starts_with("SLURMD_")))
+}
+
+fn parse_signal(text: &str) -> Result<Signal, String> {
+    values::signal(text)?
+        .parse()
+        .map_err(|_| "expected the name or number of a signal".to_owned())
+}
+
+fn send(child: &Cell<Option<Pid>>, signal: Option<Signal>) {
+    if let Some((child, signal)) = child.get().zip(signal) {
+        // It may have exited.
+        let _ = kill(child, signal);
+    }
+}
+
+/// Runs the command and returns its exit status. `pid` has its process ID until then.
+async fn supervise(
+    mut command: tokio::process::Command,
+    pid: &Cell<Option<Pid>>,
+    signals: &mut Signals,
+) -> Result<u8, Error> {
+    let mut child = command.spawn().map_err(|error| Error {
+        message: format!(
+            "cannot run {}: {error}",
+            command.as_std().get_program().display()
+        ),
+        exit_status: if error.kind() == ErrorKind::NotFound {
+            127
+        } else {
+            126
+        },
+    })?;
+    pid.set(
+        child
+            .id()
+            .and_then(|id| id.try_into().ok())
+            .map(Pid::from_raw),
+    );
+    let status = loop {
+        tokio::select! {
+            status = child.wait() => break status,
+            signal = signals.next() => match signal {
+                // The terminal sends these to the command as well.
+                Signal::SIGINT | Signal::SIGQUIT | Signal::SIGWINCH => {}
+                signal => send(pid, Some(signal)),
+            },
+        }
+    };
+    pid.set(None);
+    let status =
+        status.map_err(|error| Error::failure(format!("cannot wait for the command: {error}")))?;
+    let code = status.code().or(status.signal().map(|signal| 128 + signal));
+    Ok(code
+        .and_then(|code| code.try_into().ok())
+        .unwrap_or(u8::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_options_are_documented() {
+        crate::getopt::assert_documented("salloc", OPTIONS);
+    }
+
+    #[test]
+    fn signals_have_names_or_numbers() {
+        assert_eq!(
+            (parse_signal("usr1"), parse_signal("9")),
+            (Ok(Signal::SIGUSR1), Ok(Signal::SIGKILL))
+        );
+        assert!(parse_signal("soon").is_err());
+    }
+}

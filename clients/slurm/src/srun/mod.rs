@@ -1,0 +1,315 @@
+//! `srun`: runs a step in a job, and submits that job first if there is none.
+//!
+//! [`shape`], [`lines`], [`policy`] and [`resume`] make the decisions, and [`session`] connects them to the process and the stream. Only the
+//! output of tasks goes to stdout. In a job, `srun` needs only its node's agent.
+
+mod input;
+mod lines;
+mod link;
+mod options;
+mod policy;
+mod resume;
+mod session;
+mod shape;
+mod sinks;
+mod target;
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::IsTerminal;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::{Path, PathBuf};
+
+use trainyard_proto::v1::{SlurmSettings, StepStart};
+use trainyard_shared::client::{new_request_id, terminal};
+use trainyard_shared::job::file_pattern;
+
+use crate::allocation::{Allocation, Remarks, immediate};
+use crate::error::Error;
+use crate::getopt::{Given, Parsed};
+use crate::job::{self, JobOptions, Payload};
+use crate::signals::Signals;
+use crate::site::Site;
+use crate::{container, output};
+use session::Step;
+use sinks::{Destination, Plan};
+use target::Target;
+
+/// What tasks get beside the variables that `--export` names.
+const LOGIN_VARIABLES: [&str; 5] = ["HOME", "LOGNAME", "PATH", "SHELL", "USER"];
+
+pub(crate) async fn run(args: Vec<OsString>) -> Result<u8, Error> {
+    // A job's signals skip processes with this name, which would otherwise pass them on a second time.
+    let _ = nix::sys::prctl::set_name(c"srun");
+    let parsed = options::read(args)?;
+    let current = target::current_job()?;
+    let number = match parsed.last("jobid") {
+        Some(given) => Some(target::named_job(given).await?),
+        None => current,
+    };
+    match number {
+        Some(number) => run_in_job(&parsed, number, current == Some(number)).await,
+        None => run_alone(&parsed).await,
+    }
+}
+
+async fn run_in_job(parsed: &Parsed, number: u32, is_current: bool) -> Result<u8, Error> {
+    if let Some(given) = parsed.last("test-only") {
+        return Err(given.unsupported("it checks a new job, so use it outside a job"));
+    }
+    let variables = options::task_variables(|name| std::env::var_os(name).filter(|_| is_current))?;
+    let inherited = JobOptions::from_layers(&[&variables])?;
+    let mut typed = JobOptions::from_layers(&[parsed])?;
+    typed.cyclic |= inherited.cyclic && !parsed.has("distribution");
+    let target = match Target::on_this_node(number).filter(|_| is_current) {
+        Some(target) => target,
+        None => Target::find(number).await?,
+    };
+    let mut step = describe(parsed, &typed, is_current)?;
+    place(
+        &mut step,
+        parsed,
+        &typed,
+        is_current.then_some(&inherited),
+        &target,
+    )?;
+    session::run(target, step, &mut Signals::listen()?).await
+}
+
+async fn run_alone(parsed: &Parsed) -> Result<u8, Error> {
+    let of_job = options::COMMAND.read_variables("SLURM_", |name| std::env::var_os(name))?;
+    let of_tasks = options::task_variables(|name| std::env::var_os(name))?;
+    let options = JobOptions::from_layers(&[&of_job, &of_tasks, parsed])?;
+    // The job has the nodes, the GPUs and the time limit, and the step has the files.
+    let whole = JobOptions {
+        nodes: None,
+        node_list: Vec::new(),
+        exclude: Vec::new(),
+        gpus: None,
+        time: None,
+        ..options.clone()
+    };
+    let options = JobOptions {
+        output: None,
+        error: None,
+        input: None,
+        ..options
+    };
+    let mut step = describe(parsed, &whole, false)?;
+    let payload = Payload {
+        default_name: program_name(parsed),
+        settings: SlurmSettings {
+            allocation: true,
+            command: parsed.words[0].display().to_string(),
+            ..SlurmSettings::default()
+        },
+        test_only: parsed.has("test-only"),
+    };
+    let site = Site::connect()?;
+    if payload.test_only {
+        job::submit(&site, &options, payload).await?;
+        output::note("the job would be accepted");
+        return Ok(0);
+    }
+    let mut signals = Signals::listen()?;
+    let remarks = if options.quiet {
+        Remarks::None
+    } else {
+        Remarks::OfSrun
+    };
+    let mut allocation = Allocation::request(
+        &site,
+        &options,
+        payload,
+        immediate(parsed)?,
+        remarks,
+        &mut signals,
+    )
+    .await?;
+    let target = Target::of_job(&site, allocation.job());
+    let run = async {
+        place(&mut step, parsed, &whole, None, &target)?;
+        session::run(target, step, &mut signals).await
+    };
+    let result = allocation.keep_during(run, || ()).await;
+    allocation.finish(&result, &mut signals).await;
+    result
+}
+
+fn program_name(parsed: &Parsed) -> String {
+    let program = Path::new(&parsed.words[0]);
+    program
+        .file_name()
+        .unwrap_or(program.as_os_str())
+        .display()
+        .to_string()
+}
+
+/// The parts of a step that do not depend on its job. A mistake in them is found before a job is submitted.
+fn describe(parsed: &Parsed, options: &JobOptions, is_current: bool) -> Result<Step, Error> {
+    let directory = match options.directory.as_deref().map(PathBuf::from) {
+        Some(directory) if directory.is_absolute() => directory,
+        directory => {
+            let current = std::env::current_dir().map_err(|error| {
+                Error::failure(format!("cannot find the current directory: {error}"))
+            })?;
+            directory.map_or_else(|| current.clone(), |directory| current.join(directory))
+        }
+    };
+    let stdout = options
+        .output
+        .as_deref()
+        .map(Destination::parse)
+        .unwrap_or_default();
+    let mut plan = Plan {
+        stderr: options
+            .error
+            .as_deref()
+            .map_or_else(|| stdout.clone(), Destination::parse),
+        stdout,
+        label: parsed.has("label"),
+        unbuffered: parsed.has("unbuffered"),
+        append: options.append,
+        directory: directory.clone(),
+    };
+    let has_terminal = parsed.has("pty") && std::io::stdin().is_terminal();
+    if has_terminal {
+        for name in ["output", "error", "input", "label"]
+            .into_iter()
+            .filter(|name| parsed.has(name))
+        {
+            output::warn(format!(
+                "--{name} is ignored: --pty connects rank 0 to the terminal"
+            ));
+        }
+        plan = Plan {
+            stdout: Destination::Rank(0),
+            stderr: Destination::Rank(0),
+            label: false,
+            unbuffered: true,
+            ..plan
+        };
+    } else if parsed.has("pty") {
+        output::warn("--pty is ignored: stdin is not a terminal");
+    }
+    let (output, error) = plan.delegate().unwrap_or_default();
+    Ok(Step {
+        start: StepStart {
+            id: new_request_id(),
+            name: options.name.clone().unwrap_or_else(|| program_name(parsed)),
+            command: parsed
+                .words
+                .iter()
+                .map(|word| word.as_bytes().to_vec())
+                .collect(),
+            environment: environment(options, is_current),
+            directory: directory.into_os_string().into_vec(),
+            terminal: has_terminal.then(terminal::size),
+            container: container::from_layers(&[parsed])?,
+            output,
+            error,
+            append: options.append,
+            ..StepStart::default()
+        },
+        rules: options::rules(parsed, options.time.flatten())?,
+        plan,
+        input: None,
+        quiet: options.quiet,
+        verbose: parsed.has("verbose"),
+    })
+}
+
+/// Adds the parts that depend on the job: the counts, the nodes and the input.
+fn place(
+    step: &mut Step,
+    parsed: &Parsed,
+    typed: &JobOptions,
+    inherited: Option<&JobOptions>,
+    target: &Target,
+) -> Result<(), Error> {
+    let first_node = parsed.last("relative").map(Given::number).transpose()?;
+    let start = &mut step.start;
+    shape::Request {
+        typed,
+        inherited,
+        first_node,
+        job_nodes: &target.nodes,
+    }
+    .apply(start)?;
+    let source = match start.terminal {
+        Some(_) => Destination::Rank(0),
+        None => typed
+            .input
+            .as_deref()
+            .map(Destination::parse)
+            .unwrap_or_default(),
+    };
+    step.input = match source {
+        Destination::Nothing => None,
+        Destination::All => input::stdin(),
+        Destination::Rank(rank) => {
+            start.input_rank = Some(rank);
+            input::stdin()
+        }
+        Destination::File(pattern) if file_pattern::depends_on_task(&pattern) => {
+            return Err(Error::failure(format!(
+                "--input={pattern} is not supported: redirect in the task, as in sh -c 'program <file.$SLURM_PROCID'"
+            )));
+        }
+        Destination::File(pattern) => {
+            let path = step
+                .plan
+                .directory
+                .join(file_pattern::expand(&pattern, &target.fields(None)));
+            Some(File::open(&path).map_err(|error| {
+                Error::failure(format!("cannot open {}: {error}", path.display()))
+            })?)
+        }
+    };
+    start.input = step.input.is_some();
+    Ok(())
+}
+
+/// The variables that `--export` selects, and those that repeat an option. The agent adds the ones that describe the job and the task.
+fn environment(options: &JobOptions, is_current: bool) -> Vec<Vec<u8>> {
+    let mut all = match is_current {
+        true => options.export.apply(std::env::vars_os()),
+        false => job::environment::for_job(&options.export, std::env::vars_os()),
+    };
+    let prefix = |name: &str| format!("{name}=").into_bytes();
+    for name in LOGIN_VARIABLES
+        .into_iter()
+        .filter(|_| options.export.needs_login())
+    {
+        let is_missing = !all
+            .iter()
+            .any(|variable| variable.starts_with(&prefix(name)));
+        all.extend(
+            std::env::var_os(name)
+                .filter(|_| is_missing)
+                .map(|value| [prefix(name), value.into_vec()].concat()),
+        );
+    }
+    let count = |count: Option<u32>| count.map(|count| count.to_string());
+    for (name, value) in [
+        ("SLURM_UMASK", Some(format!("{:04o}", job::current_umask()))),
+        ("SLURM_JOB_NAME", options.name.clone()),
+        ("SLURM_CPUS_PER_TASK", count(options.cpus_per_task)),
+        ("SLURM_NTASKS_PER_NODE", count(options.tasks_per_node)),
+        ("SLURM_GPUS", options.gpus.clone().map(|gpus| gpus.typed)),
+        (
+            "SLURM_GPUS_PER_NODE",
+            options.gpus_per_node.clone().map(|gpus| gpus.typed),
+        ),
+        (
+            "SLURM_GPUS_PER_TASK",
+            options.gpus_per_task.clone().map(|gpus| gpus.typed),
+        ),
+    ] {
+        if let Some(value) = value {
+            all.retain(|variable| !variable.starts_with(&prefix(name)));
+            all.push([prefix(name), value.into_bytes()].concat());
+        }
+    }
+    all
+}

@@ -1,0 +1,361 @@
+//! Decides which signals the tasks of a step get, what `srun` reports, and its exit status. Pure: the caller passes the time.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::Signal;
+use trainyard_proto::v1::{StepBegin, StepTaskExit};
+
+use crate::signals::exit_status;
+
+/// Between SIGTERM and SIGKILL.
+const GRACE: Duration = Duration::from_secs(30);
+/// The same after `--wait`, which was the tasks' time to finish.
+const SHORT_GRACE: Duration = Duration::from_secs(5);
+/// Signals to `srun` within this time belong together.
+const REPEAT: Duration = Duration::from_secs(1);
+
+/// The options that concern the end of a step.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Rules {
+    pub(super) kill_on_bad_exit: bool,
+    /// After the first exit.
+    pub(super) wait: Option<Duration>,
+    pub(super) time_limit: Option<Duration>,
+    /// Whether the first Ctrl-C already reaches the tasks.
+    pub(super) interrupt_at_once: bool,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    /// Pass a signal on to the tasks.
+    Forward(Signal),
+    /// Send a signal, unless the job is stopping: the tasks then keep their grace period.
+    Stop(Signal),
+    /// Print a line, unless `--quiet` was given.
+    Note(String),
+    Error(String),
+    /// Exit without waiting for the tasks.
+    Quit(u8),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Policy {
+    rules: Rules,
+    /// `JOB.STEP`, once it is known.
+    step: String,
+    task_nodes: Vec<String>,
+    exited: BTreeSet<u32>,
+    highest: u8,
+    limit_at: Option<Instant>,
+    wait_until: Option<Instant>,
+    kill_at: Option<Instant>,
+    is_terminating: bool,
+    interrupted_at: Option<Instant>,
+    has_forwarded_interrupt: bool,
+    aborted_at: Option<Instant>,
+    has_lost_output: bool,
+}
+
+impl Policy {
+    pub(super) fn new(rules: Rules) -> Policy {
+        Policy {
+            rules,
+            ..Policy::default()
+        }
+    }
+
+    pub(super) fn start(&mut self, job: u32, begin: &StepBegin, now: Instant) {
+        self.step = format!("{job}.{}", begin.number);
+        self.task_nodes.clone_from(&begin.task_nodes);
+        self.limit_at = self
+            .rules
+            .time_limit
+            .and_then(|limit| now.checked_add(limit));
+    }
+
+    /// An exit that is repeated after a broken stream has no effect.
+    pub(super) fn exit(&mut self, exit: &StepTaskExit, now: Instant) -> Vec<Action> {
+        if !self.exited.insert(exit.rank) {
+            return Vec::new();
+        }
+        self.count_status(exit.exit_code);
+        if self.exited.len() == 1 {
+            self.wait_until = self.rules.wait.and_then(|wait| now.checked_add(wait));
+        }
+        if exit.exit_code == 0 || (self.has_lost_output && exit.signal == Signal::SIGKILL as i32) {
+            return Vec::new();
+        }
+        let node = self
+            .task_nodes
+            .get(exit.rank as usize)
+            .map_or("", String::as_str);
+        let mut actions = vec![Action::Error(format!(
+            "{node}: task {}: {}",
+            exit.rank,
+            describe(exit)
+        ))];
+        if self.rules.kill_on_bad_exit {
+            actions.extend(self.terminate("a task failed", now + GRACE));
+        }
+        actions
+    }
+
+    pub(super) fn count_status(&mut self, exit_code: i32) {
+        self.highest = self.highest.max(u8::try_from(exit_code).unwrap_or(u8::MAX));
+    }
+
+    /// The highest status of the tasks. If they were killed because the output was closed, that of a broken pipe.
+    pub(super) fn status(&self) -> u8 {
+        match self.has_lost_output && self.highest == exit_status(Signal::SIGKILL) {
+            true => exit_status(Signal::SIGPIPE),
+            false => self.highest,
+        }
+    }
+
+    /// When [`Policy::tick`] is due.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        [self.limit_at, self.wait_until, self.kill_at]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    pub(super) fn tick(&mut self, now: Instant) -> Vec<Action> {
+        let is_due = |time: &mut Option<Instant>| time.take_if(|time| *time <= now).is_some();
+        if is_due(&mut self.kill_at) {
+            vec![Action::Stop(Signal::SIGKILL)]
+        } else if is_due(&mut self.limit_at) {
+            self.terminate("it reached its time limit", now + GRACE)
+        } else if is_due(&mut self.wait_until) {
+            let seconds = self.rules.wait.unwrap_or_default().as_secs();
+            self.terminate(
+                &format!("its first task exited {seconds} s ago"),
+                now + SHORT_GRACE,
+            )
+        } else {
+            Vec::new()
+        }
+    }
+
+    fn terminate(&mut self, reason: &str, kill_at: Instant) -> Vec<Action> {
+        if self.running() == 0 || self.aborted_at.is_some() {
+            return Vec::new();
+        }
+        if std::mem::replace(&mut self.is_terminating, true) {
+            self.kill_at = self.kill_at.map(|earlier| earlier.min(kill_at));
+            return Vec::new();
+        }
+        self.kill_at = Some(kill_at);
+        let message = format!("Terminating StepId={}: {reason}", self.step);
+        vec![Action::Error(message), Action::Stop(Signal::SIGTERM)]
+    }
+
+    /// `srun` has received a signal.
+    pub(super) fn signal(&mut self, signal: Signal, now: Instant) -> Vec<Action> {
+        match (signal, self.aborted_at) {
+            (Signal::SIGUSR1 | Signal::SIGUSR2, _) => vec![Action::Forward(signal)],
+            (_, Some(first)) if now >= first + REPEAT => vec![Action::Quit(exit_status(signal))],
+            (_, Some(_)) => Vec::new(),
+            (Signal::SIGINT, None) if !self.has_forwarded_interrupt => self.interrupt(now),
+            (_, None) => {
+                self.aborted_at = Some(now);
+                vec![
+                    Action::Note(format!("received {signal}; killing the tasks")),
+                    Action::Stop(Signal::SIGKILL),
+                ]
+            }
+        }
+    }
+
+    /// As in Slurm, a single Ctrl-C does not disturb a running step.
+    fn interrupt(&mut self, now: Instant) -> Vec<Action> {
+        let is_repeated = self
+            .interrupted_at
+            .replace(now)
+            .is_some_and(|last| now < last + REPEAT);
+        if is_repeated || self.rules.interrupt_at_once || self.task_nodes.is_empty() {
+            self.has_forwarded_interrupt = true;
+            let note = "sending Ctrl-C to the tasks; one more kills them".to_owned();
+            return vec![Action::Note(note), Action::Forward(Signal::SIGINT)];
+        }
+        let (step, running, count) = (&self.step, self.running(), self.task_nodes.len());
+        vec![Action::Note(format!(
+            "interrupt (one more within 1 s to abort): StepId={step} has {running} of {count} tasks running"
+        ))]
+    }
+
+    /// The output cannot be written, as after `srun … | head`.
+    pub(super) fn lose_output(&mut self) -> Vec<Action> {
+        match std::mem::replace(&mut self.has_lost_output, true) {
+            true => Vec::new(),
+            false => vec![Action::Stop(Signal::SIGKILL)],
+        }
+    }
+
+    /// Whether the step is no longer wanted.
+    pub(super) fn is_aborted(&self) -> bool {
+        self.aborted_at.is_some()
+    }
+
+    fn running(&self) -> usize {
+        self.task_nodes.len().saturating_sub(self.exited.len())
+    }
+}
+
+fn describe(exit: &StepTaskExit) -> String {
+    let how = match Signal::try_from(exit.signal) {
+        Ok(Signal::SIGKILL) => "Killed".to_owned(),
+        Ok(Signal::SIGTERM) => "Terminated".to_owned(),
+        Ok(Signal::SIGINT) => "Interrupt".to_owned(),
+        Ok(Signal::SIGABRT) => "Aborted".to_owned(),
+        Ok(Signal::SIGSEGV) => "Segmentation fault".to_owned(),
+        Ok(signal) => format!("Killed by {signal}"),
+        Err(_) => format!("Exited with exit code {}", exit.exit_code),
+    };
+    match exit.message.as_str() {
+        "" => how,
+        message => format!("{how}: {message}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Action::*;
+    use super::*;
+
+    /// A step of three tasks, and a clock in milliseconds.
+    fn started(rules: Rules) -> (Policy, impl Fn(u64) -> Instant) {
+        let (mut policy, now) = (Policy::new(rules), Instant::now());
+        let task_nodes = ["a", "a", "b"].map(String::from).into();
+        policy.start(
+            7,
+            &StepBegin {
+                attempt: 1,
+                number: 2,
+                task_nodes,
+            },
+            now,
+        );
+        (policy, move |ms| now + Duration::from_millis(ms))
+    }
+
+    fn exit(rank: u32, exit_code: i32) -> StepTaskExit {
+        let signal = (exit_code - 128).max(0);
+        StepTaskExit {
+            rank,
+            exit_code,
+            signal,
+            message: String::new(),
+        }
+    }
+
+    #[test]
+    fn a_failure_is_reported_once_and_stops_no_other_task() {
+        let (mut policy, at) = started(Rules::default());
+        assert_eq!(
+            policy.exit(&exit(2, 5), at(0)),
+            [Error("b: task 2: Exited with exit code 5".into())]
+        );
+        assert_eq!(policy.exit(&exit(2, 5), at(0)), []);
+        assert_eq!(policy.exit(&exit(0, 0), at(0)), []);
+        assert_eq!((policy.deadline(), policy.status()), (None, 5));
+        assert_eq!(
+            policy.exit(&exit(1, 137), at(0)),
+            [Error("a: task 1: Killed".into())]
+        );
+        assert_eq!(policy.status(), 137);
+    }
+
+    #[test]
+    fn kill_on_bad_exit_terminates_once_and_kills_after_the_grace_period() {
+        let (mut policy, at) = started(Rules {
+            kill_on_bad_exit: true,
+            ..Rules::default()
+        });
+        let stop = [
+            Error("Terminating StepId=7.2: a task failed".into()),
+            Stop(Signal::SIGTERM),
+        ];
+        assert_eq!(policy.exit(&exit(0, 3), at(0))[1..], stop);
+        assert_eq!(policy.exit(&exit(1, 143), at(5)).len(), 1);
+        assert_eq!(policy.deadline(), Some(at(30_000)));
+        assert_eq!(policy.tick(at(30_000)), [Stop(Signal::SIGKILL)]);
+        assert_eq!(policy.deadline(), None);
+    }
+
+    #[test]
+    fn wait_counts_from_the_first_exit_of_any_kind_and_the_limit_from_the_start() {
+        let (wait, time_limit) = (Some(Duration::from_secs(2)), Some(Duration::from_secs(60)));
+        let (mut policy, at) = started(Rules {
+            wait,
+            time_limit,
+            ..Rules::default()
+        });
+        assert_eq!(policy.deadline(), Some(at(60_000)));
+        policy.exit(&exit(0, 0), at(1000));
+        policy.exit(&exit(1, 0), at(2000));
+        assert_eq!(policy.tick(at(2999)), []);
+        assert_eq!(policy.tick(at(3000))[1], Stop(Signal::SIGTERM));
+        assert_eq!(policy.tick(at(8000)), [Stop(Signal::SIGKILL)]);
+
+        let (mut policy, at) = started(Rules {
+            time_limit,
+            ..Rules::default()
+        });
+        assert_eq!(
+            policy.tick(at(60_000))[0],
+            Error("Terminating StepId=7.2: it reached its time limit".into())
+        );
+    }
+
+    #[test]
+    fn sigterm_kills_the_tasks_and_a_later_one_ends_the_wait_for_them() {
+        let (mut policy, at) = started(Rules::default());
+        assert_eq!(
+            policy.signal(Signal::SIGUSR2, at(0)),
+            [Forward(Signal::SIGUSR2)]
+        );
+        assert_eq!(
+            policy.signal(Signal::SIGTERM, at(0))[1],
+            Stop(Signal::SIGKILL)
+        );
+        assert_eq!(policy.signal(Signal::SIGHUP, at(10)), []);
+        assert_eq!(policy.signal(Signal::SIGTERM, at(1000)), [Quit(143)]);
+    }
+
+    #[test]
+    fn ctrl_c_reports_then_interrupts_then_kills() {
+        let (mut policy, at) = started(Rules::default());
+        for ms in [0, 2000] {
+            assert!(
+                matches!(&policy.signal(Signal::SIGINT, at(ms))[..], [Note(note)] if note.contains("3 of 3"))
+            );
+        }
+        assert_eq!(
+            policy.signal(Signal::SIGINT, at(2500))[1],
+            Forward(Signal::SIGINT)
+        );
+        assert_eq!(
+            policy.signal(Signal::SIGINT, at(9000))[1],
+            Stop(Signal::SIGKILL)
+        );
+
+        let (mut policy, at) = started(Rules {
+            interrupt_at_once: true,
+            ..Rules::default()
+        });
+        assert_eq!(
+            policy.signal(Signal::SIGINT, at(0))[1],
+            Forward(Signal::SIGINT)
+        );
+    }
+
+    #[test]
+    fn closed_output_ends_the_step_as_a_broken_pipe_does() {
+        let (mut policy, at) = started(Rules::default());
+        assert_eq!(policy.lose_output(), [Stop(Signal::SIGKILL)]);
+        assert_eq!(policy.exit(&exit(0, 137), at(0)), []);
+        assert_eq!(policy.status(), 141);
+    }
+}

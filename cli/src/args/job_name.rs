@@ -7,7 +7,9 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use tonic::{Code, Status};
-use trainyard_proto::v1::{Job, ListWorkspacesRequest, WhoAmIRequest};
+use trainyard_proto::v1::{
+    Job, JobNumber, ListJobSummariesRequest, ListWorkspacesRequest, WhoAmIRequest,
+};
 use trainyard_shared::job::accessors::array_name;
 use trainyard_shared::names::JobName;
 
@@ -26,7 +28,7 @@ const MAX_NAMES: usize = 8;
 pub(crate) struct NameArg {
     #[command(flatten)]
     pub(crate) experiment: ExperimentArg,
-    /// Name of the job
+    /// Name or number of the job
     #[arg(short, long, short_alias = 'j', alias = "job", value_name = "JOB")]
     pub(crate) name: String,
 }
@@ -43,7 +45,7 @@ impl NameArg {
     }
 }
 
-/// The resource name of a job that exists. Asks the schedulers only where the experiment is not known.
+/// The resource name of a job that exists. Asks the schedulers only where the experiment is not known, or the name may be a number.
 pub(crate) async fn find(
     context: &Context,
     within: &ExperimentArg,
@@ -52,12 +54,71 @@ pub(crate) async fn find(
     if name.contains('/') {
         return job_name(within, name);
     }
+    if let Some(found) = numbered(context, within, name).await? {
+        return Ok(found);
+    }
     let within = with_workspace(context, within).await?;
     let parent = any_experiment(&within)?;
     if !is_any(&parent) {
         return job_name(&within, name);
     }
     called(&context.api()?, parent, name).await
+}
+
+/// `10042`, or `10042_3` for a job of an array.
+fn as_number(name: &str) -> Option<JobNumber> {
+    let (number, index) = name
+        .split_once('_')
+        .map_or((name, None), |(number, index)| (number, Some(index)));
+    Some(JobNumber {
+        number: number.parse().ok()?,
+        array_indexes: Vec::from_iter(index.map(str::parse::<u32>).transpose().ok()?),
+        exact: index.is_none(),
+    })
+}
+
+/// The job with this number, unless a job or array has that name, or `-w` or `-e` select other jobs. Defaults do not limit the search.
+async fn numbered(
+    context: &Context,
+    within: &ExperimentArg,
+    name: &str,
+) -> Result<Option<JobName>, Error> {
+    let (Some(number), Ok(api)) = (as_number(name), context.api()) else {
+        return Ok(None);
+    };
+    let request = ListJobSummariesRequest {
+        numbers: vec![number],
+        finished_since: Some(Default::default()),
+        ..Default::default()
+    };
+    let jobs = match api.list_job_summaries(request).await {
+        Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {
+            return Ok(None);
+        }
+        answer => answer?.jobs,
+    };
+    let Some(found) = jobs
+        .first()
+        .and_then(|job| job.name.parse::<JobName>().ok())
+    else {
+        return Ok(None);
+    };
+    let allows = |flag: &Option<String>, variable: &str, id: &str| {
+        *flag == std::env::var(variable).ok()
+            || flag.as_deref().is_none_or(|it| last_segment(it) == id)
+    };
+    let is_selected = allows(
+        &within.workspace.workspace,
+        "TRAINYARD_WORKSPACE",
+        found.workspace().id(),
+    ) && allows(
+        &within.experiment,
+        "TRAINYARD_EXPERIMENT",
+        found.experiment().id(),
+    );
+    let parent = any_experiment(&with_workspace(context, within).await?)
+        .unwrap_or_else(|_| "workspaces/-/experiments/-".to_owned());
+    Ok((is_selected && named(&api, &parent, name, "").await?.is_empty()).then_some(found))
 }
 
 /// As [`find`], but if the default experiment of `trainyard config` has no such job, the caller's jobs in other experiments count too.
@@ -69,7 +130,8 @@ pub(crate) async fn find_anywhere(
     let found = find(context, within, name).await?;
     let everywhere = any_experiment(&with_workspace(context, &every_experiment(within)).await?)?;
     let usual = any_experiment(&with_workspace(context, within).await?)?;
-    if name.contains('/') || usual == everywhere {
+    let is_by_number = as_number(name).is_some() && found.id() != name;
+    if name.contains('/') || is_by_number || usual == everywhere {
         return Ok(found);
     }
     let api = context.api()?;

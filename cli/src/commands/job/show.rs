@@ -7,12 +7,13 @@ use prost_types::Timestamp;
 use trainyard_proto::v1::{
     Attempt, AttemptNode, AttemptNodePhase, AttemptOutcome, AttemptPhase, BatchAiError,
     DependencyCondition, ExecutionState, ExplainJobRequest, FailureCause, GetJobRequest,
-    GetJobUsageRequest, Job, JobExplanation, StreamLogsRequest,
+    GetJobUsageRequest, Job, JobExplanation, Step, StreamLogsRequest,
 };
 use trainyard_shared::job::accessors::clusters;
 use trainyard_shared::job::hardware::{Requirement, Requirements};
 use trainyard_shared::job::idle_gpus;
-use trainyard_shared::job::{oom_kills, stall};
+use trainyard_shared::job::{file_pattern, oom_kills, stall};
+use trainyard_shared::text::{escape, plural};
 
 use super::file;
 use super::logs::path;
@@ -227,6 +228,7 @@ fn depends_on(job: &Job) -> String {
             match dependency.condition() {
                 DependencyCondition::End => format!("{id} (any result)"),
                 DependencyCondition::Failure => format!("{id} (failure)"),
+                DependencyCondition::Start => format!("{id} (start)"),
                 DependencyCondition::Success | DependencyCondition::Unspecified => id,
             }
         })
@@ -283,9 +285,17 @@ fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Times
             false => format!("{state} for {since}"),
         };
     }
+    let spec = job.spec.as_ref();
+    let slurm = spec.and_then(|spec| spec.slurm_settings.as_ref());
     let mut details = Details::default();
     details
         .add("Name", &job.name)
+        .add_all("Number", (job.number > 0).then(|| job.number.to_string()))
+        .add(
+            "Display name",
+            escape::line(spec.map_or("", |it| &it.display_name)),
+        )
+        .add("Comment", escape::line(spec.map_or("", |it| &it.comment)))
         .add("State", state)
         .add("Waiting", waits)
         .add(
@@ -303,6 +313,7 @@ fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Times
         )
         .add("Cluster", cluster(job))
         .add("Tool", &job.tool_type)
+        .add("Command", escape::line(slurm.map_or("", |it| &it.command)))
         .add("Notifies", super::create::notify::describe(job))
         .add("Nodes", nodes(job).to_string())
         .add(
@@ -342,6 +353,10 @@ fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Times
         );
     }
     details
+        .add(
+            "Output file",
+            escape::line(&file_pattern::script_output(job).unwrap_or_default()),
+        )
         .add("Logs", &files.logs)
         .add_all("Output", files.output.iter().cloned())
         .add_all("Workdir", files.working_directory.iter().cloned());
@@ -408,7 +423,31 @@ fn attempt_lines(attempt: &Attempt, known: &[BatchAiError], now: &Timestamp) -> 
     if free > 0 {
         lines.push(format!("{free} more will join as nodes become free"));
     }
+    let statuses = attempt.nodes.iter().filter_map(|node| node.status.as_ref());
+    lines.extend(
+        statuses
+            .flat_map(|status| &status.steps)
+            .map(|step| step_line(step, attempt, now)),
+    );
     lines
+}
+
+/// `step 0 (python): 4 tasks on 2 nodes, exit code 0 after 5s`.
+fn step_line(step: &Step, attempt: &Attempt, now: &Timestamp) -> String {
+    let how = match (step.end_time, attempt.end_time) {
+        (Some(_), _) => format!("exit code {} after", step.exit_code),
+        (None, Some(_)) => "stopped with the job after".to_owned(),
+        (None, None) => "running for".to_owned(),
+    };
+    let end = step.end_time.or(attempt.end_time).unwrap_or(*now);
+    format!(
+        "step {} ({}): {} on {}, {how} {}",
+        step.number,
+        escape::line(&step.name),
+        plural::count(step.task_count.into(), "task"),
+        plural::count(step.nodes.len() as u64, "node"),
+        length(seconds_between(&step.start_time.unwrap_or(end), &end))
+    )
 }
 
 fn node_line(node: &AttemptNode, known: &[&BatchAiError]) -> String {

@@ -50,6 +50,11 @@ class JobStatus:
         return "; ".join(error.message for error in self.message.execution_info.errors)
 
     @property
+    def number(self) -> int:
+        """The job's number, which is unique in the installation and is its ID in Slurm's commands. 0 if it has none."""
+        return int(self.message.number)
+
+    @property
     def user(self) -> str:
         """The user who created the job."""
         return str(self.message.user)

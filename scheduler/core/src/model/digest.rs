@@ -62,6 +62,7 @@ impl Status {
 pub(crate) struct Digest<S> {
     pub(crate) facts: Facts,
     pub(crate) user: S,
+    pub(crate) display_name: S,
     pub(crate) cluster: S,
     pub(crate) tool_type: S,
     /// UUID of the array.
@@ -74,6 +75,7 @@ pub(crate) struct Digest<S> {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Facts {
     pub(crate) order: OrderKey,
+    pub(crate) number: u32,
     pub(crate) state: ExecutionState,
     pub(crate) status: Status,
     pub(crate) priority: SchedulingPriority,
@@ -100,6 +102,7 @@ impl<'a> Digest<&'a str> {
         let held = attempt.map(|it| it.nodes.iter().map(|node| node.gpus.len()).sum::<usize>());
         let facts = Facts {
             order: order_key(job),
+            number: job.number,
             state,
             status: Status::of(job),
             priority: match spec.map(|spec| spec.scheduling_priority()) {
@@ -124,6 +127,7 @@ impl<'a> Digest<&'a str> {
         Self {
             facts,
             user: &job.user,
+            display_name: spec.map_or("", |spec| &spec.display_name),
             cluster: cluster_of(job),
             tool_type: &job.tool_type,
             array: job.array.as_ref().map_or("", |array| &array.uid),
@@ -140,6 +144,7 @@ impl<S> Digest<S> {
         Digest {
             facts: self.facts,
             user: convert(&self.user),
+            display_name: convert(&self.display_name),
             cluster: convert(&self.cluster),
             tool_type: convert(&self.tool_type),
             array: convert(&self.array),

@@ -44,7 +44,7 @@ fn ids(w: &World, query: SearchQuery) -> Vec<String> {
         .collect()
 }
 
-fn array(w: &mut World, id: &str, values: Vec<String>) {
+pub(crate) fn array(w: &mut World, id: &str, values: Vec<String>) {
     w.ok(Kind::CreateJobArray(store::CreateJobArray {
         job: Some(Job {
             name: job(id),

@@ -8,9 +8,10 @@ use trainyard_core::access::Rights;
 use trainyard_proto::v1::summary_service_server::SummaryService;
 use trainyard_proto::v1::{
     ClusterSchedule, GetClusterScheduleRequest, ListFinishedJobsRequest, ListFinishedJobsResponse,
-    ListQueueLengthsRequest, ListQueueLengthsResponse, ListRecentEventsRequest,
-    ListRecentEventsResponse, ListWorkspaceMembersRequest, ListWorkspaceMembersResponse,
-    RecentEvent, Role, RoleGrant, WatchEvent, WatchEventType, WorkspaceMember,
+    ListJobSummariesRequest, ListJobSummariesResponse, ListQueueLengthsRequest,
+    ListQueueLengthsResponse, ListRecentEventsRequest, ListRecentEventsResponse,
+    ListWorkspaceMembersRequest, ListWorkspaceMembersResponse, RecentEvent, Role, RoleGrant,
+    WatchEvent, WatchEventType, WorkspaceMember,
 };
 use trainyard_shared::names::{ClusterName, WorkspaceName};
 use trainyard_shared::rpc::redact;
@@ -53,6 +54,14 @@ impl SummaryService for Summaries {
         // An error can name the job that preempted this one.
         rights.hide_jobs(&mut found);
         Ok(Response::new(found))
+    }
+
+    async fn list_job_summaries(
+        &self,
+        request: Request<ListJobSummariesRequest>,
+    ) -> Result<Response<ListJobSummariesResponse>, Status> {
+        let response = super::job_summaries::list(&self.0, request).await;
+        response.map(Response::new)
     }
 
     async fn list_recent_events(

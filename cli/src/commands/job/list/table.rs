@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{Attempt, ExecutionState, Job};
+use trainyard_shared::text::escape;
 
 use super::estimates::StartEstimates;
 use crate::args::scope::is_any;
@@ -68,6 +69,12 @@ pub(super) fn viewed<'a>(
     if !starts.is_empty() {
         columns.push(">STARTS IN".to_owned());
     }
+    let display_name =
+        |job: &Job| escape::line(job.spec.as_ref().map_or("", |it| &it.display_name)).into_owned();
+    let has_display_names = jobs.iter().any(|job| !display_name(job).is_empty());
+    if has_display_names {
+        columns.push("DISPLAY NAME".to_owned());
+    }
     let mut names = if view.metrics {
         metrics::names(&jobs)
     } else {
@@ -97,6 +104,7 @@ pub(super) fn viewed<'a>(
                 .into_iter()
                 .chain(has_parameters.then(|| own(parameters(job))))
                 .chain((!starts.is_empty()).then(|| own(starts_in(job))))
+                .chain(has_display_names.then(|| display_name(job)))
                 .chain(metrics::last_values(job, &names)),
         );
     }

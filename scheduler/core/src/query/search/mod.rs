@@ -77,10 +77,10 @@ struct Array {
 
 /// Texts that many jobs have in common, each stored once.
 #[derive(Debug, Default)]
-struct Texts(BTreeSet<Arc<str>>);
+pub(super) struct Texts(BTreeSet<Arc<str>>);
 
 impl Texts {
-    fn share(&mut self, text: &str) -> Arc<str> {
+    pub(super) fn share(&mut self, text: &str) -> Arc<str> {
         if let Some(known) = self.0.get(text) {
             return Arc::clone(known);
         }
@@ -144,7 +144,7 @@ impl Search {
         let digest = match slot {
             Slot::Open(job, _) => {
                 let mut digest = row::live_digest(job.model(), &self.samples);
-                digest.facts.order = job.order_key();
+                (digest.facts.order, digest.facts.number) = (job.order_key(), job.number());
                 digest
             }
             Slot::Sealed(job, _) => match job.digest(name, |text| self.texts.share(text)) {

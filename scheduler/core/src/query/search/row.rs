@@ -123,6 +123,7 @@ pub(super) fn common(job: &Job, totals: &Totals) -> JobRow {
     JobRow {
         name: job.name.clone(),
         state: totals.status.map_or("", Status::word).to_owned(),
+        display_name: (job.spec.as_ref()).map_or_else(String::new, |it| it.display_name.clone()),
         user: job.user.clone(),
         cluster: crate::model::job::cluster_of(job).to_owned(),
         creation_time: job.creation_time,

@@ -40,13 +40,40 @@ pub(super) fn nodes(attempt: &Attempt) -> Markup {
     }
 }
 
-/// Empty unless the header leaves something out: there are several attempts, or the job waits for another one.
+/// The steps of the latest attempt, the latest first.
+fn steps(job: &Job) -> Markup {
+    let (now, attempt) = (now(), job.attempts.last());
+    let status = attempt.and_then(|it| it.nodes.first()?.status.as_ref());
+    let steps = status.map_or(&[][..], |status| &status.steps);
+    let attempt_end = attempt.and_then(|it| it.end_time);
+    html! {
+        @if !steps.is_empty() { section.card {
+            h2 { "Steps" }
+            table.plain {
+                thead { tr { th { "Step" } th { "Result" } th.wide { "Size" } th.number.wide { "Started" } th.number { "Duration" } } }
+                tbody { @for step in steps.iter().rev() { tr {
+                    td.name { (step.number) " · " (step.name) }
+                    td { @match (step.end_time, attempt_end) {
+                        (Some(_), _) => { "exit code " (step.exit_code) }
+                        (None, Some(_)) => { "stopped with the job" }
+                        (None, None) => { "running" }
+                    } }
+                    td.wide { (count(step.task_count.into(), "task")) " on " (count(step.nodes.len() as u64, "node")) }
+                    td.number.wide { (ago(step.start_time.as_ref(), &now)) }
+                    td.number { @if let Some(start) = &step.start_time { (length(seconds(start, &step.end_time.or(attempt_end).unwrap_or(now)))) } }
+                } } }
+            }
+        } }
+    }
+}
+
+/// The steps, and the attempts. These are omitted unless the header leaves something out: there are several attempts, or the job waits for another one.
 pub(super) fn card(job: &Job) -> Markup {
     let now = now();
     let is_requeued =
         super::lookup::is_live(job) && job.attempts.last().is_some_and(|it| it.end_time.is_some());
     html! {
-        div #attempts data-part { @if job.attempts.len() > 1 || is_requeued { section.card {
+        div #attempts data-part { (steps(job)) @if job.attempts.len() > 1 || is_requeued { section.card {
             h2 { "Attempts" }
             table.plain {
                 thead { tr { th { "Attempt" } th { "Result" } th.wide { "Nodes" } th.number.wide { "Started" } th.number { "Duration" } } }

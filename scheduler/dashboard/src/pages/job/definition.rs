@@ -18,7 +18,7 @@ fn command_line(job: &Job) -> Option<String> {
     let field = |key: &str| settings.get(key).and_then(Value::as_str);
     let program = field("pythonScriptFilePath").or(field("pythonModule"));
     let words = [
-        field("commandLine"),
+        field("commandLine").or(field("command")),
         program.map(|_| field("pythonInterpreterPath").unwrap_or("python")),
         field("pythonInterpreterArgs"),
         field("pythonModule").map(|_| "-m"),

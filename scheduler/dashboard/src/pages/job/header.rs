@@ -4,6 +4,7 @@ use maud::{Markup, html};
 use prost_types::Timestamp;
 use trainyard_proto::v1::{ExecutionState, Job, SchedulingPriority};
 use trainyard_shared::job::accessors::array_name;
+use trainyard_shared::job::file_pattern;
 
 use super::attempts;
 use super::lookup::place;
@@ -71,6 +72,8 @@ pub(super) fn facts(job: &Job, now: &Timestamp) -> Markup {
         .and_then(|it| it.start_time);
     html! {
         dl.job-facts {
+            @if !spec.display_name.is_empty() { (fact("Name", html! { (cut(&spec.display_name, 80)) })) }
+            @if job.number > 0 { (fact("Number", html! { (job.number) })) }
             (fact("User", html! { a href=(jobs_of(&job.user)) { (job.user) } }))
             (fact("Cluster", link(cluster(job))))
             (fact("Size", html! { (size(job)) }))
@@ -98,10 +101,12 @@ pub(super) fn facts(job: &Job, now: &Timestamp) -> Markup {
                     span.quiet { ", " (array.size) " jobs" }
                 }))
             }
+            @if !spec.comment.is_empty() { (fact("Comment", html! { (cut(&spec.comment, 200)) })) }
+            @if let Some(path) = file_pattern::script_output(job) { (fact("Output file", html! { code { (cut(&path, 200)) } })) }
             @for (name, value) in parameters::of(job).take(NAMED) { (fact(name, html! { code { (cut(value, 80)) } })) }
             @for dependency in job.waiting_for.iter().take(NAMED) {
                 // An array has no page of its own.
-                (fact("Waiting for", if dependency.contains('*') { html! { (ids(dependency)) } } else { link(dependency) }))
+                (fact("Waiting for", if dependency.contains('*') { html! { (ids(dependency)) } } else { link(dependency.trim_end_matches(trainyard_shared::job::accessors::SINGLETON_SUFFIX)) }))
             }
         }
     }

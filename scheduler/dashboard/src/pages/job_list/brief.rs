@@ -58,6 +58,7 @@ pub(crate) fn brief(rows: &Rows, otherwise: &str, now: &Timestamp) -> Markup {
                         (progress(&row.array_counts))
                     } @else {
                         (link_below(&row.name))
+                        @if !row.display_name.is_empty() { " " (crate::view::text::cut(&row.display_name, 60)) }
                         div.details { (details_of_job(row, &rows.reasons, now)) }
                     }
                 }

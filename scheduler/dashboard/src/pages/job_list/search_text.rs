@@ -2,7 +2,7 @@
 //!
 //! | Text | Filter |
 //! |---|---|
-//! | `resnet` | `path ~ "*resnet*"` |
+//! | `resnet` | `text ~ "*resnet*"`, which also finds display names and numbers |
 //! | `lr-*` | `name ~ "lr-*"` |
 //! | `vision/resnet` | `path ~ "vision/resnet/*"` |
 //! | `exit_code != 0`, `user:ann` | The same comparison |
@@ -14,7 +14,7 @@ use crate::view::text::{cut, ids};
 /// Longer operators come before their prefixes.
 const OPERATORS: [&str; 8] = ["!=", "<=", ">=", "=", "<", ">", ":", "~"];
 /// Fields in which "contains" has no meaning, so that `state:failed` means `state = failed`.
-const EXACT: [&str; 4] = ["state", "priority", "node_count", "exit_code"];
+const EXACT: [&str; 5] = ["state", "priority", "node_count", "exit_code", "number"];
 
 /// The comparisons that the text stands for, or a sentence about its first error.
 pub(super) fn terms(text: &str) -> Result<Vec<String>, String> {
@@ -107,7 +107,7 @@ pub(super) fn name_term(word: &str) -> String {
     match trimmed.matches('/').count() {
         0 if trimmed.len() < word.len() => term("path", "~", &format!("{trimmed}/*")),
         0 if is_pattern(&word) => term("name", "~", &word),
-        0 => term("path", "~", &format!("*{word}*")),
+        0 => term("text", "~", &format!("*{word}*")),
         1 => term("path", "~", &format!("{trimmed}/*")),
         _ => term("path", "~", trimmed),
     }
@@ -131,14 +131,14 @@ mod tests {
     fn names_patterns_paths_and_comparisons_are_understood() {
         for (text, filter) in [
             ("", ""),
-            (" LR ", r#"path ~ "*LR*""#),
+            (" LR ", r#"text ~ "*LR*""#),
             ("lr-*", r#"name ~ "lr-*""#),
             ("vision/resnet", r#"path ~ "vision/resnet/*""#),
             ("vision/", r#"path ~ "vision/*""#),
             ("workspaces/w/experiments/e/jobs/j", r#"path ~ "w/e/j""#),
             ("experiment:e", r#"path ~ "*/e/*""#),
             ("name = lr-?", r#"name ~ "lr-?""#),
-            ("State:failed lr", r#"state = "failed" AND path ~ "*lr*""#),
+            ("State:failed lr", r#"state = "failed" AND text ~ "*lr*""#),
             (
                 r#"exit_code!=0 AND user = 'a "b"' creation_time > 2031-05-17T08:30:00Z"#,
                 r#"exit_code != "0" AND user = "a \"b\"" AND creation_time > "2031-05-17T08:30:00Z""#,

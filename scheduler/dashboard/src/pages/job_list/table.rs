@@ -150,6 +150,7 @@ impl Table<'_> {
                     } @else {
                         a href=(href(&row.name)) { (label) }
                     }
+                    @if !row.display_name.is_empty() { " " (cut(&row.display_name, 60)) }
                     @if is_mixed {
                         " " a.place href=(in_experiment(&JobQuery::default(), row).address()) { (above(&row.name)) }
                     }

@@ -1,0 +1,205 @@
+//! Job IDs as Slurm writes them: `123`, `123_4`, `123_[1-3,7]` and `123.0`.
+
+use std::fmt::{self, Write};
+use std::str::FromStr;
+
+use trainyard_proto::v1::{JobNumber, JobSummary};
+
+/// Most indexes that one ID names.
+const MAX_INDEXES: usize = 100_000;
+
+/// A job, jobs of an array, or a step.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct JobId {
+    pub(crate) number: u32,
+    /// Sorted. If empty, the ID means the job, or all jobs of the array with this number.
+    pub(crate) indexes: Vec<u32>,
+    /// The number of a step, `batch` or `extern`.
+    pub(crate) step: Option<String>,
+    /// Whether the ID means only the job with this number, even if that is the first job of an array.
+    pub(crate) exact: bool,
+}
+
+impl JobId {
+    pub(crate) fn exact(number: u32) -> JobId {
+        JobId {
+            number,
+            exact: true,
+            ..JobId::default()
+        }
+    }
+
+    /// Reads IDs that are separated by commas or spaces.
+    pub(crate) fn list(text: &str) -> Result<Vec<JobId>, String> {
+        let mut in_brackets = false;
+        let items = text.split(|c: char| {
+            in_brackets = c == '[' || in_brackets && c != ']';
+            !in_brackets && (c == ',' || c.is_whitespace())
+        });
+        items
+            .filter(|item| !item.is_empty())
+            .map(str::parse)
+            .collect()
+    }
+
+    /// Whether the ID names a job of this row.
+    pub(crate) fn matches(&self, job: &JobSummary) -> bool {
+        let is_array =
+            !self.exact && job.array_number == self.number && !job.array_indexes.is_empty();
+        match self.indexes.is_empty() {
+            true => is_array || job.number == self.number,
+            false => {
+                is_array
+                    && job
+                        .array_indexes
+                        .iter()
+                        .any(|index| self.indexes.binary_search(index).is_ok())
+            }
+        }
+    }
+
+    pub(crate) fn to_message(&self) -> JobNumber {
+        JobNumber {
+            number: self.number,
+            array_indexes: self.indexes.clone(),
+            exact: self.exact,
+        }
+    }
+}
+
+impl FromStr for JobId {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<JobId, String> {
+        read(text).ok_or_else(|| format!("Invalid job id {text}; expected an ID such as 10042, 10042_3, 10042_[1-3] or 10042.0"))
+    }
+}
+
+fn number(text: &str) -> Option<u32> {
+    text.parse().ok().filter(|_| !text.starts_with('+'))
+}
+
+fn read(text: &str) -> Option<JobId> {
+    let (job, step) = match text.split_once('.') {
+        Some((job, step @ ("batch" | "extern"))) => (job, Some(step.to_owned())),
+        Some((job, step)) => (job, Some(number(step)?.to_string())),
+        None => (text, None),
+    };
+    let (job, list) = job.split_once('_').unwrap_or((job, "*"));
+    let mut indexes = Vec::new();
+    if list != "*" {
+        let inner = list
+            .strip_prefix('[')
+            .and_then(|list| list.strip_suffix(']'))
+            .unwrap_or(list);
+        // `squeue` appends the limit of running jobs.
+        for range in inner.split('%').next()?.split(',') {
+            let (range, stride) = range.split_once(':').unwrap_or((range, "1"));
+            let (first, last) = range.split_once('-').unwrap_or((range, range));
+            let (first, last, stride) = (number(first)?, number(last)?, number(stride)?);
+            if first > last || stride == 0 {
+                return None;
+            }
+            indexes.extend(
+                (first..=last)
+                    .step_by(stride as usize)
+                    .take(MAX_INDEXES + 1),
+            );
+            if indexes.len() > MAX_INDEXES {
+                return None;
+            }
+        }
+        indexes.sort_unstable();
+        indexes.dedup();
+    }
+    Some(JobId {
+        number: number(job)?,
+        indexes,
+        step,
+        exact: false,
+    })
+}
+
+impl fmt::Display for JobId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&join(self.number, &self.indexes, 0))?;
+        self.step.iter().try_for_each(|step| write!(f, ".{step}"))
+    }
+}
+
+/// The ID of a row: `12`, `12_3` or `12_[0-3%2]`.
+pub(crate) fn shown(job: &JobSummary) -> String {
+    let number = if job.array_indexes.is_empty() {
+        job.number
+    } else {
+        job.array_number
+    };
+    join(number, &job.array_indexes, job.max_running_jobs)
+}
+
+fn join(number: u32, indexes: &[u32], max_running: u32) -> String {
+    match indexes {
+        [] => number.to_string(),
+        [index] => format!("{number}_{index}"),
+        _ => format!("{number}_[{}]", ranges(indexes, max_running)),
+    }
+}
+
+/// `3`, or `0-3,7%2`. Strides are never used, because submitit cannot read them.
+pub(crate) fn ranges(indexes: &[u32], max_running: u32) -> String {
+    let runs = indexes.chunk_by(|one, next| one.checked_add(1) == Some(*next));
+    let runs = runs.map(|run| match run {
+        [first, .., last] => format!("{first}-{last}"),
+        _ => run.iter().map(u32::to_string).collect(),
+    });
+    let mut text = runs.collect::<Vec<_>>().join(",");
+    if max_running > 0 && indexes.len() > 1 {
+        let _ = write!(text, "%{max_running}");
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_are_read_and_written() {
+        let ids = JobId::list("7,8_2 9_[5,1-3%2],10_[0-4:2].batch,11_*,12.00").unwrap();
+        let shown: Vec<_> = ids.iter().map(JobId::to_string).collect();
+        assert_eq!(
+            shown,
+            ["7", "8_2", "9_[1-3,5]", "10_[0,2,4].batch", "11", "12.0"]
+        );
+        for text in [
+            "",
+            "x",
+            "-1",
+            "7_",
+            "7_[3-1]",
+            "7_[1-2:0]",
+            "7_[0-4294967295]",
+            "7.",
+            "7+0",
+            "99999999999",
+        ] {
+            assert!(text.parse::<JobId>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn an_array_number_means_all_its_jobs() {
+        let job = JobSummary {
+            number: 11,
+            array_number: 10,
+            array_indexes: vec![4, 5, 8],
+            max_running_jobs: 2,
+            ..JobSummary::default()
+        };
+        assert_eq!(shown(&job), "10_[4-5,8%2]");
+        let matches = ["10", "11", "10_8", "10_6", "11_4"]
+            .map(|id| id.parse::<JobId>().unwrap().matches(&job));
+        assert_eq!(matches, [true, true, true, false, false]);
+        assert!(!JobId::exact(10).matches(&job));
+    }
+}

@@ -1,0 +1,271 @@
+//! Translates the state of a job to Slurm's state, reason and exit code.
+//!
+//! A job that will run again is `PENDING`, whatever ended its last attempt, because workflow tools give up a job that looks finished.
+
+use trainyard_proto::v1::{AttemptSummary, ExecutionState, JobSummary, WaitReason};
+use trainyard_shared::job::accessors::JOB_TERMINATED;
+
+/// The states that jobs, earlier attempts and steps can have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum State {
+    Pending,
+    Running,
+    Completing,
+    Completed,
+    Failed,
+    Cancelled,
+    Timeout,
+    OutOfMemory,
+    NodeFail,
+    Preempted,
+    /// Only for earlier attempts.
+    Requeued,
+}
+
+const NAMES: [(State, &str, &str); 11] = [
+    (State::Pending, "PENDING", "PD"),
+    (State::Running, "RUNNING", "R"),
+    (State::Completing, "COMPLETING", "CG"),
+    (State::Completed, "COMPLETED", "CD"),
+    (State::Failed, "FAILED", "F"),
+    (State::Cancelled, "CANCELLED", "CA"),
+    (State::Timeout, "TIMEOUT", "TO"),
+    (State::OutOfMemory, "OUT_OF_MEMORY", "OOM"),
+    (State::NodeFail, "NODE_FAIL", "NF"),
+    (State::Preempted, "PREEMPTED", "PR"),
+    (State::Requeued, "REQUEUED", "RQ"),
+];
+
+/// Slurm's other states. They are valid in a filter, and match no job.
+const UNUSED: &str = "BOOT_FAIL BF CONFIGURING CF DEADLINE DL RESV_DEL_HOLD RD REQUEUE_FED RF REQUEUE_HOLD RH RESIZING RS REVOKED RV \
+                      SIGNALING SI SPECIAL_EXIT SE STAGE_OUT SO STOPPED ST SUSPENDED S";
+
+impl State {
+    pub(crate) fn of(job: &JobSummary) -> State {
+        match job.state() {
+            ExecutionState::Queued | ExecutionState::Unspecified => State::Pending,
+            ExecutionState::Running => State::Running,
+            ExecutionState::Terminating => State::Completing,
+            ExecutionState::Succeeded => State::Completed,
+            ExecutionState::Failed => State::of_failure(&job.error_code, job.attempt.as_deref()),
+        }
+    }
+
+    /// The state of an attempt after which the job was queued again.
+    pub(crate) fn of_earlier(attempt: &AttemptSummary) -> State {
+        match attempt.error_code.as_str() {
+            "" | "JobRequeued" | "ExitedAfterWarning" => State::Requeued,
+            code => State::of_failure(code, Some(attempt)),
+        }
+    }
+
+    fn of_failure(code: &str, attempt: Option<&AttemptSummary>) -> State {
+        match code {
+            JOB_TERMINATED | "DependencyFailed" | "ClusterDeleted" | "ClusterShrunk"
+            | "UserDeleted" | "GpusIdle" => State::Cancelled,
+            "JobWallClockTimeExceeded" => State::Timeout,
+            "NodeLost" | "NodeRemoved" | "NodeError" | "TaskLost" | "GpuFault" => State::NodeFail,
+            "JobPreempted" | "ClusterPreempted" | "NodeReclaimed" | "NodeReserved" => {
+                State::Preempted
+            }
+            _ if attempt.is_some_and(|attempt| attempt.out_of_memory) => State::OutOfMemory,
+            _ => State::Failed,
+        }
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        NAMES[self as usize].1
+    }
+
+    pub(crate) fn short(self) -> &'static str {
+        NAMES[self as usize].2
+    }
+
+    pub(crate) fn has_ended(self) -> bool {
+        !matches!(self, State::Pending | State::Running | State::Completing)
+    }
+
+    /// Reads long and short names in any case, and `all`.
+    pub(crate) fn list(words: &[String]) -> Result<Vec<State>, String> {
+        let mut states = Vec::new();
+        for word in words {
+            let upper = word.trim().to_ascii_uppercase();
+            let known = states.len();
+            let named = NAMES
+                .iter()
+                .filter(|(_, name, short)| [*name, *short, "ALL"].contains(&upper.as_str()));
+            states.extend(named.map(|(state, ..)| *state));
+            if states.len() == known && UNUSED.split(' ').all(|name| name != upper) {
+                let names = NAMES.map(|(_, name, _)| name).join(", ");
+                return Err(format!(
+                    "Invalid job state specified: {word}; use all, {names} or their short names"
+                ));
+            }
+        }
+        Ok(states)
+    }
+}
+
+/// Why the job is waiting, or why it failed.
+pub(crate) fn reason(job: &JobSummary) -> &'static str {
+    match State::of(job) {
+        State::Pending => wait_reason(job),
+        State::Failed if job.error_code != "JobFailed" => "JobLaunchFailure",
+        State::Failed if exit_code(job).1 != 0 => "RaisedSignal",
+        State::Failed => "NonZeroExitCode",
+        State::Timeout => "TimeLimit",
+        State::OutOfMemory => "OutOfMemory",
+        State::NodeFail => "NodeDown",
+        State::Cancelled if job.error_code == "DependencyFailed" => "DependencyNeverSatisfied",
+        _ => "None",
+    }
+}
+
+fn wait_reason(job: &JobSummary) -> &'static str {
+    match (job.wait_reason(), job.limit_name.as_str()) {
+        (WaitReason::Unspecified, _) => "None",
+        (WaitReason::Resources, _) => "Resources",
+        (WaitReason::Priority, _) => "Priority",
+        (WaitReason::Dependency, _) => "Dependency",
+        (WaitReason::Held, _) => "JobHeldUser",
+        (WaitReason::Recovery, _) => "JobHeldAdmin",
+        (WaitReason::ArrayLimit, _) => "JobArrayTaskLimit",
+        (WaitReason::Quota, "gpus") => "AssocGrpGRES",
+        (WaitReason::Quota, "runningJobs") => "AssocGrpJobsLimit",
+        (WaitReason::Quota, _) => "AssocGrpGRESMinutes",
+        (WaitReason::UserLimit, "gpus") => "QOSMaxGRESPerUser",
+        (WaitReason::UserLimit, "runningJobs") => "QOSMaxJobsPerUserLimit",
+        (WaitReason::UserLimit, _) => "QOSUsageThreshold",
+        (WaitReason::LargerThanCluster, _) => "PartitionNodeLimit",
+        (WaitReason::LargerThanNode, _) => "PartitionConfig",
+        (WaitReason::NodesUnavailable, _) => "ReqNodeNotAvail",
+        (WaitReason::PreviousAttempt, _) => "Cleaning",
+        (WaitReason::Storage, _) => "BeginTime",
+        (WaitReason::ClusterDeleting, _) => "PartitionDown",
+    }
+}
+
+/// The job's exit status and the number of the signal that killed it. At most one of them is not 0.
+pub(crate) fn exit_code(job: &JobSummary) -> (i32, i32) {
+    exit_code_of(State::of(job), job.attempt.as_deref())
+}
+
+/// As [`exit_code`], for an attempt in this state.
+pub(crate) fn exit_code_of(state: State, attempt: Option<&AttemptSummary>) -> (i32, i32) {
+    let (status, signal) =
+        attempt.map_or((0, 0), |attempt| (attempt.exit_code(), attempt.exit_signal));
+    match state {
+        State::Failed if signal != 0 => (0, signal),
+        // A failure to launch has no status.
+        State::Failed => (status.max(1), 0),
+        // Slurm's own mark for this state.
+        State::OutOfMemory => (0, 125),
+        _ => (0, 0),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failures_have_slurm_states_and_exit_codes() {
+        for (code, status, signal, out_of_memory, wanted) in [
+            (
+                "JobFailed",
+                Some(7),
+                0,
+                false,
+                ("F", (7, 0), "NonZeroExitCode"),
+            ),
+            (
+                "JobFailed",
+                Some(137),
+                0,
+                false,
+                ("F", (137, 0), "NonZeroExitCode"),
+            ),
+            (
+                "JobFailed",
+                Some(137),
+                9,
+                false,
+                ("F", (0, 9), "RaisedSignal"),
+            ),
+            (
+                "JobFailed",
+                Some(137),
+                9,
+                true,
+                ("OOM", (0, 125), "OutOfMemory"),
+            ),
+            (
+                "LaunchError",
+                None,
+                0,
+                false,
+                ("F", (1, 0), "JobLaunchFailure"),
+            ),
+            ("JobTerminated", Some(143), 15, true, ("CA", (0, 0), "None")),
+            (
+                "DependencyFailed",
+                None,
+                0,
+                false,
+                ("CA", (0, 0), "DependencyNeverSatisfied"),
+            ),
+            (
+                "JobWallClockTimeExceeded",
+                Some(143),
+                15,
+                false,
+                ("TO", (0, 0), "TimeLimit"),
+            ),
+            ("NodeLost", None, 0, false, ("NF", (0, 0), "NodeDown")),
+            ("JobPreempted", None, 0, false, ("PR", (0, 0), "None")),
+        ] {
+            let attempt = AttemptSummary {
+                exit_code: status,
+                exit_signal: signal,
+                out_of_memory,
+                ..AttemptSummary::default()
+            };
+            let mut job = JobSummary {
+                error_code: code.to_owned(),
+                attempt: Some(attempt.into()),
+                ..JobSummary::default()
+            };
+            job.set_state(ExecutionState::Failed);
+            assert_eq!(
+                (State::of(&job).short(), exit_code(&job), reason(&job)),
+                wanted,
+                "{code}"
+            );
+            job.set_state(ExecutionState::Queued);
+            assert_eq!((State::of(&job), exit_code(&job)), (State::Pending, (0, 0)));
+        }
+    }
+
+    #[test]
+    fn filters_take_all_of_slurms_names() {
+        let list =
+            |text: &str| State::list(&text.split(',').map(str::to_owned).collect::<Vec<_>>());
+        assert_eq!(
+            list("pd,Running,CF,suspended"),
+            Ok(vec![State::Pending, State::Running])
+        );
+        assert_eq!(
+            list("all")
+                .unwrap()
+                .iter()
+                .map(|state| state.name())
+                .collect::<Vec<_>>(),
+            NAMES.map(|(_, name, _)| name)
+        );
+        assert!(
+            list("busy")
+                .unwrap_err()
+                .starts_with("Invalid job state specified: busy")
+        );
+    }
+}

@@ -1,0 +1,283 @@
+//! The fields of `sacct`, and its table.
+
+use trainyard_shared::text::escape;
+
+use crate::columns::Width;
+use crate::job_state::{self, State};
+use crate::record::{Record, Stream};
+use crate::times::long_duration;
+
+type Read = fn(&Record<'_>) -> String;
+
+#[derive(Debug)]
+struct Field {
+    name: &'static str,
+    /// Negative for a left-aligned column.
+    width: i8,
+    /// Whether the rows of steps have a value.
+    of_steps: bool,
+    read: Read,
+}
+
+/// The chosen fields with their widths.
+#[derive(Debug)]
+pub(super) struct Columns(Vec<(&'static Field, Width)>);
+
+/// How the cells of a row are separated.
+#[derive(Debug)]
+pub(super) enum Layout {
+    Aligned,
+    Delimited { delimiter: String, trailing: bool },
+}
+
+impl Columns {
+    /// Reads a list of `NAME[%[-]WIDTH]`. A name has any case, and the start of a name means the first field that has it.
+    pub(super) fn parse(text: &str) -> Result<Columns, String> {
+        let mut columns = Vec::new();
+        for item in text.split([',', ' ']).filter(|item| !item.is_empty()) {
+            let (name, width) = item
+                .split_once('%')
+                .map_or((item, None), |(name, width)| (name, Some(width)));
+            let starts = |field: &&Field| {
+                field
+                    .name
+                    .get(..name.len().max(1))
+                    .is_some_and(|start| start.eq_ignore_ascii_case(name))
+            };
+            let named = FIELDS
+                .iter()
+                .find(|field| field.name.eq_ignore_ascii_case(name));
+            let fields = match named {
+                None if name.eq_ignore_ascii_case("all") => FIELDS,
+                _ => std::slice::from_ref(
+                    (named.or_else(|| FIELDS.iter().find(starts))).ok_or_else(|| {
+                        format!(
+                            "Invalid field requested: \"{name}\"; --helpformat lists the fields"
+                        )
+                    })?,
+                ),
+            };
+            let width = width.map(|width| {
+                width
+                    .parse::<i16>()
+                    .map_err(|_| format!("the width in \"{item}\" is not a number"))
+            });
+            let width = width.transpose()?;
+            columns.extend(fields.iter().map(|field| {
+                let width = width.unwrap_or(field.width.into());
+                (
+                    field,
+                    Width {
+                        characters: width.unsigned_abs().into(),
+                        right_aligned: width > 0,
+                    },
+                )
+            }));
+        }
+        Ok(Columns(columns))
+    }
+
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.0.iter().any(|(field, _)| field.name == name)
+    }
+
+    pub(super) fn write_header(&self, text: &mut String, layout: &Layout) {
+        self.write(text, layout, None, |field, _| field.name.to_owned());
+        if matches!(layout, Layout::Aligned) {
+            self.write(text, layout, None, |_, width| "-".repeat(width.characters));
+        }
+    }
+
+    pub(super) fn write_row(&self, text: &mut String, layout: &Layout, record: &Record<'_>) {
+        let value = |field: &Field, _| {
+            if field.of_steps || record.is_job() {
+                (field.read)(record)
+            } else {
+                String::new()
+            }
+        };
+        self.write(text, layout, Some('+'), value);
+    }
+
+    fn write(
+        &self,
+        text: &mut String,
+        layout: &Layout,
+        mark: Option<char>,
+        value: impl Fn(&Field, Width) -> String,
+    ) {
+        for (index, (field, width)) in self.0.iter().enumerate() {
+            let value = value(field, *width);
+            match layout {
+                Layout::Aligned => {
+                    width.write(text, &value, mark);
+                    text.push(' ');
+                }
+                Layout::Delimited {
+                    delimiter,
+                    trailing,
+                } => {
+                    text.push_str(&escape::line(&value));
+                    if *trailing || index + 1 < self.0.len() {
+                        text.push_str(delimiter);
+                    }
+                }
+            }
+        }
+        text.push('\n');
+    }
+}
+
+/// The text of `--helpformat`.
+pub(super) fn names() -> String {
+    let mut names: Vec<_> = FIELDS
+        .iter()
+        .map(|field| format!("{:20}", field.name))
+        .collect();
+    names.sort();
+    names
+        .chunks(4)
+        .map(|line| line.concat().trim_end().to_owned())
+        .collect::<Vec<_>>()
+        .join("\n")
+}
+
+const fn any(name: &'static str, width: i8, read: Read) -> Field {
+    Field {
+        name,
+        width,
+        of_steps: true,
+        read,
+    }
+}
+
+const fn job(name: &'static str, width: i8, read: Read) -> Field {
+    Field {
+        name,
+        width,
+        of_steps: false,
+        read,
+    }
+}
+
+/// A field of Slurm that is not measured. Scripts that ask for it keep working.
+const fn blank(name: &'static str, width: i8) -> Field {
+    any(name, width, |_| String::new())
+}
+
+fn time(record: &Record<'_>, time: Option<i64>) -> String {
+    time.map_or_else(
+        || "Unknown".to_owned(),
+        |time| record.viewer.clock.format(time),
+    )
+}
+
+fn state(record: &Record<'_>) -> String {
+    match (record.state(), record.job.ended_by.as_str()) {
+        (State::Cancelled, "") if record.is_job() => "CANCELLED by 0".to_owned(),
+        (State::Cancelled, user) if record.is_job() => match record.viewer.account(user) {
+            Some(account) => format!("CANCELLED by {}", account.uid),
+            None => format!("CANCELLED by {user}"),
+        },
+        (state, _) => state.name().to_owned(),
+    }
+}
+
+fn pair((status, signal): (i32, i32)) -> String {
+    format!("{status}:{signal}")
+}
+
+fn node_list(record: &Record<'_>) -> String {
+    Some(record.node_list())
+        .filter(|list| !list.is_empty())
+        .unwrap_or_else(|| "None assigned".to_owned())
+}
+
+fn allocated_cpus(record: &Record<'_>) -> String {
+    record.attempt.map_or(0, |_| record.cpus()).to_string()
+}
+
+fn cpu_seconds(record: &Record<'_>) -> u64 {
+    record.elapsed().saturating_mul(record.cpus().into())
+}
+
+/// Memory is measured for the whole attempt, so the first step's row has it.
+fn peak_memory(record: &Record<'_>) -> String {
+    let attempt = record
+        .attempt
+        .filter(|attempt| record.is_first_step() && attempt.peak_memory_bytes > 0);
+    attempt.map_or_else(String::new, |attempt| {
+        format!("{}K", attempt.peak_memory_bytes / 1024)
+    })
+}
+
+fn or_unlimited(limit: Option<String>) -> String {
+    limit.unwrap_or_else(|| "UNLIMITED".to_owned())
+}
+
+#[rustfmt::skip]
+const FIELDS: &[Field] = &[
+    any("JobID", -12, |it| it.id()),
+    any("JobIDRaw", -12, |it| format!("{}{}", it.number(), it.step_suffix())),
+    any("JobName", 10, |it| it.name().to_owned()),
+    job("Partition", 10, |it| it.partition().into_owned()),
+    any("Account", 10, |it| it.account().to_owned()),
+    job("QOS", 10, |it| it.qos().to_owned()),
+    any("Cluster", 10, |it| it.viewer.cluster_name.clone()),
+    job("User", 9, |it| it.user().to_owned()),
+    job("UID", 6, |it| it.viewer.account(&it.job.user).map(|user| user.uid.to_string()).unwrap_or_default()),
+    job("Group", 9, |it| it.viewer.account(&it.job.user).map(|user| user.group).unwrap_or_default()),
+    job("GID", 6, |it| it.viewer.account(&it.job.user).map(|user| user.gid.to_string()).unwrap_or_default()),
+    any("State", 10, state),
+    any("ExitCode", 8, |it| pair(it.exit_code())),
+    job("DerivedExitCode", 15, |it| pair(it.steps().filter(|step| step.step().is_some()).map(|step| step.exit_code()).max().unwrap_or_default())),
+    job("Reason", 22, |it| job_state::reason(it.job).to_owned()),
+    job("Priority", 10, |it| it.priority().to_string()),
+    job("Restarts", 8, |it| it.restarts().to_string()),
+    any("NodeList", 15, node_list),
+    any("NNodes", 8, |it| it.node_count().to_string()),
+    any("AllocNodes", 10, |it| it.nodes().len().to_string()),
+    any("ReqNodes", 8, |it| it.node_count().to_string()),
+    any("AllocCPUS", 10, allocated_cpus),
+    any("NCPUS", 10, |it| it.cpus().to_string()),
+    any("ReqCPUS", 8, |it| it.cpus().to_string()),
+    any("NTasks", 8, |it| if it.is_job() { String::new() } else { it.tasks().to_string() }),
+    any("AllocTRES", 10, |it| it.attempt.map(|_| it.tres()).unwrap_or_default()),
+    job("ReqTRES", 10, |it| it.tres()),
+    job("ReqMem", 10, |it| it.viewer.memory(it.memory())),
+    any("MaxRSS", 10, peak_memory),
+    any("Submit", 19, |it| time(it, if it.is_job() { it.submit() } else { it.start() })),
+    any("Eligible", 19, |it| time(it, if it.is_job() { it.submit() } else { it.start() })),
+    any("Start", 19, |it| time(it, it.start())),
+    any("End", 19, |it| time(it, it.end())),
+    any("Elapsed", 10, |it| long_duration(it.elapsed())),
+    any("ElapsedRaw", 10, |it| it.elapsed().to_string()),
+    job("Planned", 10, |it| long_duration(it.waited())),
+    job("Reserved", 10, |it| long_duration(it.waited())),
+    any("Suspended", 10, |_| long_duration(0)),
+    any("CPUTime", 10, |it| long_duration(cpu_seconds(it))),
+    any("CPUTimeRAW", 10, |it| cpu_seconds(it).to_string()),
+    job("Timelimit", 10, |it| or_unlimited(it.time_limit().map(long_duration))),
+    job("TimelimitRaw", 12, |it| or_unlimited(it.time_limit().map(|seconds| seconds.div_ceil(60).to_string()))),
+    job("WorkDir", 20, |it| it.details().directory.clone()),
+    job("Comment", 14, |it| it.details().comment.clone()),
+    job("Constraints", 19, |it| it.selector().labels.join("&")),
+    job("StdOut", 20, |it| it.file(Stream::Output)),
+    job("StdErr", 20, |it| it.file(Stream::Error)),
+    job("StdIn", 20, |it| it.file(Stream::Input)),
+    blank("TotalCPU", 10), blank("UserCPU", 10), blank("SystemCPU", 10), blank("AveCPU", 10), blank("MinCPU", 10),
+    blank("AveRSS", 10), blank("MaxRSSNode", 10), blank("MaxRSSTask", 10), blank("MaxVMSize", 10), blank("AveVMSize", 10),
+    blank("MaxPages", 8), blank("MaxDiskRead", 12), blank("MaxDiskWrite", 12), blank("AveDiskRead", 14), blank("AveDiskWrite", 14),
+    blank("ConsumedEnergy", 14), blank("ConsumedEnergyRaw", 17), blank("TRESUsageInAve", 14), blank("TRESUsageInMax", 14),
+    blank("TRESUsageInTot", 14), blank("WCKey", 10), blank("Reservation", 20), blank("AdminComment", 14), blank("SubmitLine", 20),
+];
+
+/// The fields that read `JobSummary.details`.
+pub(super) const DETAILED: [&str; 6] = [
+    "WorkDir",
+    "Comment",
+    "Constraints",
+    "StdOut",
+    "StdErr",
+    "StdIn",
+];

@@ -1,0 +1,195 @@
+//! `scontrol show job`: describes jobs as `Key=Value` words.
+
+use trainyard_proto::v1::ListJobSummariesRequest;
+use trainyard_shared::text::escape;
+
+use crate::error::Error;
+use crate::job_id::{self, JobId};
+use crate::record::{Record, Stream, Viewer};
+use crate::site::Site;
+use crate::times::long_duration;
+use crate::{job_state, jobs, output};
+
+/// Without IDs, shows all jobs that `squeue -t all` lists.
+pub(crate) async fn run(ids: &[&str], one_line: bool) -> Result<u8, Error> {
+    let ids = JobId::list(&ids.join(",")).map_err(Error::failure)?;
+    let site = Site::connect()?;
+    let request = ListJobSummariesRequest {
+        numbers: ids.iter().map(JobId::to_message).collect(),
+        finished_since: Some(jobs::recently()),
+        fold_arrays: true,
+        include_reasons: true,
+        include_estimates: true,
+        include_details: true,
+        ..Default::default()
+    };
+    let listing = jobs::list(&site, request).await?;
+    if listing.jobs.is_empty() {
+        return match ids.is_empty() {
+            true => output::print("No jobs in the system\n").map(|()| 0),
+            false => Err(jobs::not_recent()),
+        };
+    }
+    let viewer = Viewer::local(&listing, true);
+    let text: String = listing
+        .jobs
+        .iter()
+        .map(|job| describe(&Record::new(job, &viewer), one_line))
+        .collect();
+    output::print(&text).map(|()| 0)
+}
+
+fn describe(record: &Record<'_>, one_line: bool) -> String {
+    let lines = lines(record);
+    let lines: Vec<_> = lines.iter().map(|line| escape::line(line)).collect();
+    match one_line {
+        true => lines.join(" ") + "\n",
+        false => lines.join("\n   ") + "\n\n",
+    }
+}
+
+fn or_null(text: &str) -> &str {
+    if text.is_empty() { "(null)" } else { text }
+}
+
+fn lines(record: &Record<'_>) -> Vec<String> {
+    let (job, details, viewer, selector) = (
+        record.job,
+        record.details(),
+        record.viewer,
+        record.selector(),
+    );
+    let time = |time: Option<i64>| {
+        time.map_or_else(|| "Unknown".to_owned(), |time| viewer.clock.format(time))
+    };
+    let mut array = String::new();
+    if !job.array_indexes.is_empty() {
+        let indexes = job_id::ranges(&job.array_indexes, job.max_running_jobs);
+        array = format!(" ArrayJobId={} ArrayTaskId={indexes}", job.array_number);
+        if job.max_running_jobs > 0 {
+            array += &format!(" ArrayTaskThrottle={}", job.max_running_jobs);
+        }
+    }
+    let (status, signal) = record.exit_code();
+    let limit = record
+        .time_limit()
+        .map_or_else(|| "UNLIMITED".to_owned(), long_duration);
+    let allocated = record.attempt.map(|_| record.tres()).unwrap_or_default();
+    let mut lines = vec![
+        format!("JobId={}{array} JobName={}", record.number(), record.name()),
+        match viewer.account(&job.user) {
+            Some(user) => format!(
+                "UserId={}({}) GroupId={}({})",
+                record.user(),
+                user.uid,
+                user.group,
+                user.gid
+            ),
+            None => format!("UserId={}(N/A) GroupId=N/A", record.user()),
+        },
+        format!(
+            "Priority={} Nice=0 Account={} QOS={}",
+            record.priority(),
+            record.account(),
+            record.qos()
+        ),
+        format!(
+            "JobState={} Reason={} Dependency={}",
+            record.state().name(),
+            job_state::reason(job),
+            or_null(&record.dependencies())
+        ),
+        format!(
+            "Requeue={} Restarts={} BatchFlag={} ExitCode={status}:{signal}",
+            u8::from(!details.no_requeue),
+            job.restart_count,
+            u8::from(job.has_script)
+        ),
+        format!(
+            "RunTime={} TimeLimit={limit} TimeMin=N/A",
+            long_duration(record.elapsed())
+        ),
+        format!("SubmitTime={0} EligibleTime={0}", time(record.submit())),
+        format!(
+            "StartTime={} EndTime={} Deadline=N/A",
+            time(record.expected_start()),
+            time(record.expected_end())
+        ),
+        format!(
+            "Partition={} AllocNode:Sid={}:0",
+            record.partition(),
+            or_null(&details.submit_host)
+        ),
+        format!(
+            "ReqNodeList={} ExcNodeList={}",
+            or_null(&selector.nodes.join(",")),
+            or_null(&selector.exclude_nodes.join(","))
+        ),
+        format!("NodeList={}", or_null(&record.node_list())),
+    ];
+    lines.extend(
+        record
+            .nodes()
+            .first()
+            .map(|node| format!("BatchHost={node}")),
+    );
+    lines.extend([
+        format!(
+            "NumNodes={} NumCPUs={} NumTasks={} CPUs/Task={}",
+            record.node_count(),
+            record.cpus(),
+            record.tasks(),
+            details.cpus_per_task.max(1)
+        ),
+        format!("ReqTRES={}", record.tres()),
+        format!("AllocTRES={}", or_null(&allocated)),
+        format!(
+            "MinCPUsNode={} MinMemoryNode={}",
+            record.cpus_per_node(),
+            viewer.memory(record.memory_per_node())
+        ),
+        format!(
+            "Features={} OverSubscribe={}",
+            or_null(&selector.labels.join("&")),
+            record.oversubscribe()
+        ),
+        format!("Command={}", or_null(&details.command)),
+        format!("WorkDir={}", or_null(&details.directory)),
+    ]);
+    lines.extend((!details.comment.is_empty()).then(|| format!("Comment={}", details.comment)));
+    if job.has_script {
+        let streams = [
+            ("StdErr", Stream::Error),
+            ("StdIn", Stream::Input),
+            ("StdOut", Stream::Output),
+        ];
+        lines.extend(streams.map(|(key, stream)| format!("{key}={}", record.file(stream))));
+    }
+    lines.extend(record.gres().map(|gres| format!("TresPerNode={gres}")));
+    lines.push(format!("TrainyardJob={}", job.name));
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::examples;
+
+    #[test]
+    fn jobs_are_described_by_words() {
+        let (listing, viewer) = (examples::listing(), examples::viewer());
+        let running = describe(&Record::new(&listing.jobs[1], &viewer), false);
+        let wanted = "JobId=10001 UserId=login(1000) JobState=RUNNING Reason=None Restarts=1 ExitCode=0:0 RunTime=01:30:00 \
+                      TimeLimit=02:00:00 EndTime=2031-05-17T12:30:00 NodeList=n2,n1 BatchHost=n2 NumNodes=2 NumCPUs=8 \
+                      WorkDir=/home/ann StdErr=/home/ann/slurm-10001.out StdIn=/dev/null";
+        for word in wanted.split(' ') {
+            assert!(
+                running.split_whitespace().any(|it| it == word),
+                "{word} in {running}"
+            );
+        }
+        let array = describe(&Record::new(&listing.jobs[2], &viewer), true);
+        assert!(array.starts_with("JobId=10002 ArrayJobId=10002 ArrayTaskId=0-2,7%2 ArrayTaskThrottle=2 JobName=sweep\\nx "), "{array}");
+        assert_eq!(array.lines().count(), 1);
+    }
+}

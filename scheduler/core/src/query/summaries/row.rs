@@ -1,0 +1,190 @@
+//! Reduces a job to a `JobSummary`. It copies nothing that `GetJob` hides from a reader, and no message that could name another job.
+
+use trainyard_proto::v1::{
+    Attempt, AttemptSummary, ExecutionState, Job, JobDependency, JobSpec, JobSummary,
+    JobSummaryDetails, ListJobSummariesRequest, NumberedDependency,
+};
+use trainyard_shared::job::accessors::{JOB_TERMINATED, SINGLETON_SUFFIX, has_ended, is_cancelled};
+use trainyard_shared::job::slurm_tasks;
+
+use crate::model::capacity::{self, count};
+use crate::model::digest::shown_attempt;
+use crate::model::job::{cluster_of, clusters_of, limit_s};
+use crate::state::State;
+
+const MAX_DEPENDENCIES: usize = 100;
+const MAX_EARLIER_ATTEMPTS: usize = 100;
+
+/// The clusters in which the job is queued, or the one in which it ran.
+pub(super) fn clusters(job: &Job) -> impl Iterator<Item = &str> {
+    let is_queued = job.execution_state() == ExecutionState::Queued;
+    clusters_of(job).filter(move |cluster| is_queued || *cluster == cluster_of(job))
+}
+
+/// The number of the first job of the job's array.
+pub(super) fn array_number(job: &Job) -> Option<u32> {
+    Some(job.number.saturating_sub(job.array.as_ref()?.index))
+}
+
+/// The row without `name`, `number` and `array_indexes`, since `job` may be the base job of an array.
+pub(super) fn summary(state: &State, job: &Job, request: &ListJobSummariesRequest) -> JobSummary {
+    let Some(spec) = &job.spec else {
+        return JobSummary::default();
+    };
+    let latest = shown_attempt(job);
+    let earlier = &job.attempts[..job.attempts.len() - usize::from(latest.is_some())];
+    let info = job.execution_info.as_ref().filter(|_| has_ended(job));
+    let summarise = |it| attempt(state, spec, it, request.include_steps);
+    let mut row = JobSummary {
+        display_name: spec.display_name.clone(),
+        user: job.user.clone(),
+        clusters: clusters(job).map(str::to_owned).collect(),
+        state: job.execution_state,
+        creation_time: job.creation_time,
+        node_count: spec.node_count,
+        resources_per_node: spec.resources_per_node,
+        time_limit_seconds: limit_s(job),
+        attempt: latest.map(|it| summarise(it).into()),
+        priority: spec.scheduling_priority,
+        array_number: array_number(job).unwrap_or(0),
+        max_running_jobs: job.array.as_ref().map_or(0, |array| array.max_running_jobs),
+        end_time: info.and_then(|info| info.end_time),
+        error_code: match info.and_then(|info| info.errors.first()) {
+            _ if is_cancelled(job) => JOB_TERMINATED.to_owned(),
+            error => error.map(|error| error.code.clone()).unwrap_or_default(),
+        },
+        ended_by: job.ended_by.clone(),
+        restart_count: earlier.last().map_or(0, |attempt| attempt.number),
+        details: request
+            .include_details
+            .then(|| details(state, job, spec).into()),
+        ..JobSummary::default()
+    };
+    if request.include_earlier_attempts {
+        row.earlier_attempts = earlier[earlier.len().saturating_sub(MAX_EARLIER_ATTEMPTS)..]
+            .iter()
+            .map(summarise)
+            .collect();
+    }
+    if let Some(slurm) = &spec.slurm_settings {
+        (row.has_script, row.memory_mib) = (!slurm.allocation, slurm.memory_mib);
+        (row.partition, row.account, row.qos) = (
+            slurm.partition.clone(),
+            slurm.account.clone(),
+            slurm.qos.clone(),
+        );
+    }
+    row
+}
+
+fn attempt(state: &State, spec: &JobSpec, attempt: &Attempt, with_steps: bool) -> AttemptSummary {
+    let statuses = || attempt.nodes.iter().filter_map(|node| node.status.as_ref());
+    let requested = spec
+        .resources_per_node
+        .map_or(0, |resources| resources.cpus)
+        .max(1);
+    let cpus = attempt
+        .nodes
+        .iter()
+        .filter(|part| !part.node.is_empty())
+        .map(|part| {
+            let whole = part
+                .whole_node
+                .then(|| state.nodes.get(&part.node))
+                .flatten();
+            whole.map_or(requested, |node| capacity::size(node).cpus)
+        });
+    let decisive = statuses().find(|status| status.exit_code == attempt.exit_code);
+    let steps = statuses()
+        .filter(|_| with_steps)
+        .flat_map(|status| &status.steps);
+    AttemptSummary {
+        start_time: attempt.start_time,
+        end_time: attempt.end_time,
+        nodes: attempt.nodes.iter().map(|part| part.node.clone()).collect(),
+        gpus: count(attempt.nodes.iter().map(|part| part.gpus.len()).sum()),
+        cpus: cpus.fold(0, u32::saturating_add),
+        exit_code: attempt.exit_code.or_else(|| statuses().next()?.exit_code),
+        exit_signal: decisive
+            .or_else(|| statuses().next())
+            .map_or(0, |status| status.exit_signal),
+        error_code: attempt
+            .errors
+            .first()
+            .map(|error| error.code.clone())
+            .unwrap_or_default(),
+        out_of_memory: statuses().any(|status| status.oom_kills > 0),
+        peak_memory_bytes: statuses()
+            .map(|status| status.peak_memory_bytes)
+            .max()
+            .unwrap_or(0),
+        steps: steps.cloned().collect(),
+    }
+}
+
+fn details(state: &State, job: &Job, spec: &JobSpec) -> JobSummaryDetails {
+    let dependencies = spec
+        .depends_on
+        .iter()
+        .filter(|_| !job.waiting_for.is_empty());
+    let common = JobSummaryDetails {
+        comment: spec.comment.clone(),
+        node_selector: spec.node_selector.as_deref().cloned(),
+        no_requeue: spec.constraints.as_ref().is_some_and(|it| it.no_requeue),
+        singleton: job
+            .waiting_for
+            .iter()
+            .any(|entry| entry.ends_with(SINGLETON_SUFFIX)),
+        dependencies: dependencies
+            .filter_map(|it| unmet(state, job, it))
+            .take(MAX_DEPENDENCIES)
+            .collect(),
+        ..JobSummaryDetails::default()
+    };
+    match &spec.slurm_settings {
+        Some(slurm) => JobSummaryDetails {
+            command: slurm.command.clone(),
+            directory: slurm.directory.clone(),
+            output: slurm.output.clone(),
+            error: slurm.error.clone(),
+            input: slurm.input.clone(),
+            submit_host: slurm.submit_host.clone(),
+            task_count: slurm_tasks::task_count(slurm, spec.node_count as usize),
+            cpus_per_task: slurm.cpus_per_task,
+            ..common
+        },
+        None => JobSummaryDetails {
+            command: spec
+                .custom_toolkit_settings
+                .as_ref()
+                .map(|it| it.command_line.clone())
+                .unwrap_or_default(),
+            directory: spec.working_directory.clone(),
+            task_count: spec.node_count,
+            ..common
+        },
+    }
+}
+
+/// The dependency by number, if the job is still waiting for it.
+fn unmet(state: &State, job: &Job, dependency: &JobDependency) -> Option<NumberedDependency> {
+    let name = &dependency.job.as_ref()?.id;
+    let mut suffixes = job
+        .waiting_for
+        .iter()
+        .filter_map(|entry| entry.strip_prefix(name.as_str()));
+    suffixes.find(|suffix| {
+        suffix.is_empty()
+            || suffix.starts_with("-*")
+            || suffix.starts_with(':') && *suffix != SINGLETON_SUFFIX
+    })?;
+    let first = if dependency.array {
+        &format!("{name}-0")
+    } else {
+        name
+    };
+    Some(NumberedDependency {
+        number: state.jobs.lean(first)?.number,
+        condition: dependency.condition,
+    })
+}

@@ -1,0 +1,190 @@
+//! `--dependency`: reads it, and turns job IDs into the resource names that the API takes. Pure.
+
+use std::collections::BTreeMap;
+
+use trainyard_proto::v1::{
+    DependencyCondition as Condition, JobDependency, JobSummary, ResourceId,
+};
+use trainyard_shared::job::accessors::array_name;
+
+use crate::error::Error;
+use crate::getopt::Given;
+use crate::job_id::JobId;
+
+/// What a job waits for.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Dependencies {
+    pub(super) jobs: Vec<(Condition, JobId)>,
+    pub(super) singleton: bool,
+}
+
+impl Dependencies {
+    pub(super) fn parse(given: &Given) -> Result<Dependencies, Error> {
+        let text = given.text()?;
+        if text.contains('?') {
+            return Err(given
+                .unsupported("a job waits for all its dependencies; separate them with commas"));
+        }
+        let mut all = Dependencies::default();
+        for item in text.split(',').filter(|item| !item.is_empty()) {
+            let (kind, ids) = item.split_once(':').unwrap_or(("afterany", item));
+            let condition = match kind.to_ascii_lowercase().as_str() {
+                _ if item.eq_ignore_ascii_case("singleton") => {
+                    all.singleton = true;
+                    continue;
+                }
+                "afterok" => Condition::Success,
+                "afternotok" => Condition::Failure,
+                "afterany" => Condition::End,
+                "after" if ids.contains('+') => {
+                    return Err(given.unsupported("use after:JOB, and sleep in the script"));
+                }
+                "after" => Condition::Start,
+                "aftercorr" => {
+                    return Err(given.unsupported(
+                        "use afterok, which waits for the whole array or for one element",
+                    ));
+                }
+                "afterburstbuffer" => return Err(given.unsupported("use afterany")),
+                _ => return Err(given.invalid(
+                    "expected after, afterok, afternotok or afterany with job IDs, or singleton",
+                )),
+            };
+            for id in ids.split(':') {
+                let id = id.strip_suffix("_*").unwrap_or(id).parse::<JobId>().ok();
+                let id = id.filter(|id| id.step.is_none());
+                all.jobs.push((
+                    condition,
+                    id.ok_or_else(|| {
+                        given.invalid("expected job IDs, as in afterok:10001:10002_3")
+                    })?,
+                ));
+            }
+        }
+        Ok(all)
+    }
+
+    /// `found` has the jobs that the IDs name.
+    pub(super) fn resolve(&self, found: &[JobSummary]) -> Result<Vec<JobDependency>, Error> {
+        let mut conditions = BTreeMap::new();
+        for (condition, id) in &self.jobs {
+            let jobs = found.iter().filter(|job| id.matches(job));
+            let names = jobs.map(|job| match array_name(&job.name) {
+                Some(array) if id.indexes.is_empty() && job.array_number == id.number => {
+                    (array, true)
+                }
+                _ => (job.name.as_str(), false),
+            });
+            let names: Vec<_> = names.collect();
+            if names.len() < id.indexes.len().max(1) {
+                return Err(Error::failure(format!(
+                    "Job dependency problem: there is no job {id}"
+                )));
+            }
+            for name in names {
+                let known = conditions.entry(name).or_insert(*condition);
+                *known = match (*known, *condition) {
+                    (Condition::Success, Condition::Failure)
+                    | (Condition::Failure, Condition::Success) => {
+                        return Err(Error::failure(format!(
+                            "Job dependency problem: job {id} cannot both succeed and fail"
+                        )));
+                    }
+                    (Condition::Start, stricter)
+                    | (Condition::End, stricter @ (Condition::Success | Condition::Failure)) => {
+                        stricter
+                    }
+                    (stricter, _) => stricter,
+                };
+            }
+        }
+        let dependencies = conditions
+            .into_iter()
+            .map(|((name, array), condition)| JobDependency {
+                job: Some(ResourceId {
+                    id: name.to_owned(),
+                }),
+                condition: condition.into(),
+                array,
+            });
+        Ok(dependencies.collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Job 1, and the array 2 with the indexes 5 and 7.
+    fn resolve(text: &str) -> Result<String, Error> {
+        let job = |name: &str, number, array_number, indexes: &[u32]| JobSummary {
+            name: format!("workspaces/w/experiments/slurm/jobs/{name}"),
+            number,
+            array_number,
+            array_indexes: indexes.to_vec(),
+            ..JobSummary::default()
+        };
+        let found = [
+            job("job-1", 1, 0, &[]),
+            job("job-2-0", 2, 2, &[5]),
+            job("job-2-1", 3, 2, &[7]),
+        ];
+        let given = Given {
+            name: "dependency",
+            value: Some(text.into()),
+            place: String::new(),
+        };
+        let parsed = Dependencies::parse(&given)?;
+        let mut shown: Vec<String> = parsed
+            .singleton
+            .then(|| "singleton".to_owned())
+            .into_iter()
+            .collect();
+        for it in parsed.resolve(&found)? {
+            let name = it.job.as_ref().unwrap().id.rsplit('/').next().unwrap();
+            shown.push(format!(
+                "{:?} {name}{}",
+                it.condition(),
+                if it.array { "*" } else { "" }
+            ));
+        }
+        Ok(shown.join(", "))
+    }
+
+    #[test]
+    fn ids_name_jobs_elements_and_arrays() {
+        for (text, wanted) in [
+            ("afterok:1:2", "Success job-1, Success job-2*"),
+            ("afternotok:2_5,after:3", "Failure job-2-0, Start job-2-1"),
+            (
+                "1,singleton,afterok:2_*",
+                "singleton, End job-1, Success job-2*",
+            ),
+            ("after:1,afterok:1:1,afterany:1", "Success job-1"),
+        ] {
+            assert_eq!(resolve(text).as_deref(), Ok(wanted));
+        }
+    }
+
+    #[test]
+    fn other_dependencies_are_refused() {
+        for (text, status) in [
+            ("afterok:9", 1),
+            ("afterok:2_6", 1),
+            ("afterok:1,afternotok:1", 1),
+            ("aftercorr:2", 1),
+            ("after:1+5", 1),
+        ] {
+            assert_eq!(resolve(text).unwrap_err().exit_status, status, "{text}");
+        }
+        assert!(
+            resolve("afterok:1?afterok:2")
+                .unwrap_err()
+                .message
+                .contains("is not supported")
+        );
+        for text in ["afterok", "afterok:", "before:1", "afterok:1.0"] {
+            assert_eq!(resolve(text).unwrap_err().exit_status, 255, "{text}");
+        }
+    }
+}

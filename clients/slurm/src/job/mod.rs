@@ -1,0 +1,228 @@
+//! What `sbatch`, `srun` and `salloc` share: the options of a job, their translation, and its submission.
+
+mod dependencies;
+pub(crate) mod environment;
+mod options;
+mod shape;
+pub(crate) mod spec;
+mod table;
+
+use nix::sys::stat::{Mode, umask};
+use tonic::{Code, Status};
+use tonic_types::StatusExt;
+use trainyard_proto::v1::experiment_service_client::ExperimentServiceClient;
+use trainyard_proto::v1::job_service_client::JobServiceClient;
+use trainyard_proto::v1::{
+    CreateExperimentRequest, CreateJobArrayRequest, CreateJobRequest, Experiment, Job, JobSpec,
+    ParameterSweep, SlurmSettings,
+};
+use trainyard_shared::client::{MAX_MESSAGE_BYTES, new_request_id};
+
+pub(crate) use options::JobOptions;
+pub(crate) use table::{FILE_OPTIONS, OPTIONS};
+
+use crate::error::Error;
+use crate::job_id::JobId;
+use crate::site::Site;
+use crate::{jobs, output};
+
+/// The experiment of these jobs in every workspace.
+const EXPERIMENT: &str = "slurm";
+/// Jobs are named `job-NUMBER`.
+const NAME_PREFIX: &str = "job";
+
+/// What a job runs.
+#[derive(Debug, Default)]
+pub(crate) struct Payload {
+    /// The name of the job unless `--job-name` is given.
+    pub(crate) default_name: String,
+    /// The script or `allocation`, the command and the container. The rest is filled in.
+    pub(crate) settings: SlurmSettings,
+    /// Whether the job is only checked.
+    pub(crate) test_only: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Submitted {
+    /// Of the job, or of the array's first job.
+    pub(crate) number: u32,
+    /// Resource names.
+    pub(crate) jobs: Vec<String>,
+}
+
+/// The current directory as text.
+pub(crate) fn current_directory() -> Result<String, Error> {
+    let directory = std::env::current_dir()
+        .map_err(|error| Error::failure(format!("cannot find the current directory: {error}")))?;
+    let text = directory.into_os_string().into_string();
+    text.map_err(|_| Error::failure("the path of the current directory is not UTF-8 text; submit the job from another directory"))
+}
+
+pub(crate) fn current_umask() -> u32 {
+    let mask = umask(Mode::S_IRWXG | Mode::S_IRWXO);
+    umask(mask);
+    mask.bits()
+}
+
+/// Creates a job with the caller's environment.
+pub(crate) async fn submit(
+    site: &Site,
+    options: &JobOptions,
+    mut payload: Payload,
+) -> Result<Submitted, Error> {
+    payload.settings.environment = environment::for_job(&options.export, std::env::vars_os());
+    submit_with_environment(site, options, payload).await
+}
+
+/// Creates a job with the environment that the payload has, and prints the warnings.
+pub(crate) async fn submit_with_environment(
+    site: &Site,
+    options: &JobOptions,
+    payload: Payload,
+) -> Result<Submitted, Error> {
+    let wanted = spec::wanted(options)?;
+    let target = site.partitions().await?.resolve(&wanted)?;
+    let mut settings = SlurmSettings {
+        submit_directory: current_directory()?,
+        submit_host: nix::unistd::gethostname()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned(),
+        ..payload.settings
+    };
+    // The agent applies it to the script and its output files, and removes the variable.
+    settings
+        .environment
+        .push(format!("SLURM_UMASK={:04o}", current_umask()).into_bytes());
+    let mut warnings = Vec::new();
+    let mut spec = spec::build(
+        options,
+        &target,
+        &payload.default_name,
+        settings,
+        &mut warnings,
+    )?;
+    warnings.into_iter().for_each(output::warn);
+    let ids: Vec<JobId> = options
+        .dependencies
+        .jobs
+        .iter()
+        .map(|(_, id)| id.clone())
+        .collect();
+    if !ids.is_empty() {
+        spec.depends_on = options
+            .dependencies
+            .resolve(&jobs::find(site, &ids).await?)?;
+    }
+    let mut has_experiment = false;
+    loop {
+        match create(site, &target.workspace, &spec, options, payload.test_only).await {
+            Ok(submitted) => return Ok(submitted),
+            Err(status) if status.code() == Code::NotFound && !has_experiment => {
+                create_experiment(site, &target.workspace).await?;
+                has_experiment = true;
+            }
+            Err(status) => {
+                match refused_mail(&status).filter(|_| spec.notifications.take().is_some()) {
+                    Some(reason) => output::warn(format!("--mail-type is ignored: {reason}")),
+                    None => return Err(status.into()),
+                }
+            }
+        }
+    }
+}
+
+/// Why the schedulers refused the job's notifications. That alone must not keep a script from running.
+fn refused_mail(status: &Status) -> Option<String> {
+    let mut violations = status
+        .get_details_bad_request()?
+        .field_violations
+        .into_iter();
+    let violation = violations.find(|violation| violation.field.contains("notifications"))?;
+    Some(violation.description.replace("--notify-to", "--mail-user"))
+}
+
+async fn create(
+    site: &Site,
+    workspace: &str,
+    spec: &JobSpec,
+    options: &JobOptions,
+    validate_only: bool,
+) -> Result<Submitted, Status> {
+    let service =
+        |channel| JobServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
+    let request = CreateJobRequest {
+        parent: format!("{workspace}/experiments/{EXPERIMENT}"),
+        job_id: NAME_PREFIX.to_owned(),
+        job: Some(Job {
+            spec: Some(spec.clone()),
+            ..Job::default()
+        }),
+        request_id: new_request_id(),
+        validate_only,
+        append_number: true,
+        hold: options.hold,
+    };
+    let (number, jobs, warnings) = match &options.array {
+        None => {
+            let call = site.client.unary(|channel| {
+                let request = request.clone();
+                async move { service(channel).create_job(request).await }
+            });
+            let job = call.await?;
+            (job.number, vec![job.name], job.warnings)
+        }
+        Some(array) => {
+            let request = CreateJobArrayRequest {
+                parent: request.parent,
+                job_id: request.job_id,
+                job: request.job,
+                sweep: Some(ParameterSweep {
+                    max_running_jobs: array.max_running,
+                    ..ParameterSweep::default()
+                }),
+                request_id: request.request_id,
+                validate_only,
+                append_number: true,
+                hold: options.hold,
+            };
+            let call = site.client.unary(|channel| {
+                let request = request.clone();
+                async move { service(channel).create_job_array(request).await }
+            });
+            let array = call.await?;
+            (array.number, array.jobs, array.warnings)
+        }
+    };
+    warnings.into_iter().for_each(output::warn);
+    Ok(Submitted { number, jobs })
+}
+
+/// Another submission may create it at the same time.
+async fn create_experiment(site: &Site, workspace: &str) -> Result<(), Status> {
+    let call = site.client.unary(|channel| {
+        let request = CreateExperimentRequest {
+            parent: workspace.to_owned(),
+            experiment_id: EXPERIMENT.to_owned(),
+            experiment: Some(Experiment::default()),
+            request_id: String::new(),
+        };
+        async move {
+            ExperimentServiceClient::new(channel)
+                .create_experiment(request)
+                .await
+        }
+    });
+    match call.await {
+        Err(status) if status.code() != Code::AlreadyExists => Err(status),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_reference_lists_the_options_that_do_not_work() {
+        crate::getopt::assert_documented("Job options", super::OPTIONS);
+    }
+}

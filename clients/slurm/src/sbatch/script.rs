@@ -1,0 +1,122 @@
+//! Checks a batch script, and reads its `#SBATCH` directives. Pure.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+
+use trainyard_shared::limits::MAX_SCRIPT_BYTES;
+
+use crate::error::Error;
+use crate::getopt::{Command, Parsed};
+
+pub(super) const NO_HETEROGENEOUS_JOBS: &str = "heterogeneous jobs are not supported: submit one job with the largest request, and place its steps with srun --nodelist";
+
+/// Refuses a script that cannot run.
+pub(super) fn check(script: &[u8]) -> Result<(), Error> {
+    let problem = if script.trim_ascii().is_empty() {
+        "the batch script is empty".to_owned()
+    } else if !script.starts_with(b"#!") {
+        "this is not a batch script: its first line must be #! and an interpreter, such as #!/bin/bash".to_owned()
+    } else if script.len() > MAX_SCRIPT_BYTES {
+        format!(
+            "the batch script is larger than {MAX_SCRIPT_BYTES} bytes; move its data to another file"
+        )
+    } else if script.contains(&0) {
+        "the batch script contains a NUL byte; run a program with --wrap".to_owned()
+    } else if script.windows(2).any(|pair| pair == b"\r\n") {
+        "the batch script has DOS line breaks (CR LF); convert it with dos2unix".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(Error::failure(problem))
+}
+
+/// The options in the directives before the script's first command. `name` is the script's name in errors.
+pub(super) fn directives(
+    command: &Command,
+    script: &[u8],
+    name: &str,
+    ignore_foreign: bool,
+) -> Result<Parsed, Error> {
+    let mut all = Parsed::default();
+    let mut has_foreign = false;
+    for (number, line) in (1..).zip(script.split(|byte| *byte == b'\n')) {
+        if !matches!(line.trim_ascii_start(), [] | [b'#', ..]) {
+            break;
+        }
+        has_foreign |= line.starts_with(b"#PBS ") || line.starts_with(b"#BSUB ");
+        let Some(text) = line.strip_prefix(b"#SBATCH") else {
+            continue;
+        };
+        if !matches!(text, [b' ' | b'\t' | b'-', ..]) {
+            continue;
+        }
+        let place = format!("{name}, line {number}");
+        let words = split(text).map_err(|error| error.at(&place))?;
+        let parsed = command.read(words, &place)?;
+        match parsed.words.first() {
+            Some(word)
+                if ["hetjob", "packjob", ":"]
+                    .iter()
+                    .any(|separator| word.eq_ignore_ascii_case(separator)) =>
+            {
+                return Err(Error::failure(NO_HETEROGENEOUS_JOBS).at(&place));
+            }
+            Some(word) => {
+                let message = format!(
+                    "\"{}\" is not an option; quote a value that contains spaces",
+                    word.display()
+                );
+                return Err(Error::usage(message).at(&place));
+            }
+            None => {}
+        }
+        if let Some(given) = parsed
+            .options
+            .iter()
+            .find(|given| ["wrap", "help", "version"].contains(&given.name))
+        {
+            return Err(Error::usage(format!(
+                "--{} is only valid on the command line",
+                given.name
+            ))
+            .at(&place));
+        }
+        all.options.extend(parsed.options);
+        all.warnings.extend(parsed.warnings);
+    }
+    if has_foreign && !ignore_foreign && !all.has("ignore-pbs") {
+        all.warnings
+            .push("#PBS and #BSUB directives are ignored: write them as #SBATCH".to_owned());
+    }
+    Ok(all)
+}
+
+/// Splits a directive into words. Quotes group, a backslash escapes the next character, and any other `#` starts a comment.
+fn split(text: &[u8]) -> Result<Vec<OsString>, Error> {
+    let mut words = Vec::new();
+    let (mut word, mut quote): (Option<Vec<u8>>, _) = (None, None);
+    let mut bytes = text.iter().copied();
+    while let Some(byte) = bytes.next() {
+        match (quote, byte) {
+            (_, b'\\') => word.get_or_insert_default().extend(bytes.next()),
+            (Some(open), _) if open == byte => quote = None,
+            (None, b'"' | b'\'') => {
+                quote = Some(byte);
+                word.get_or_insert_default();
+            }
+            (None, b'#') => break,
+            (None, _) if byte.is_ascii_whitespace() => {
+                words.extend(word.take().map(OsString::from_vec))
+            }
+            _ => word.get_or_insert_default().push(byte),
+        }
+    }
+    words.extend(word.map(OsString::from_vec));
+    match quote {
+        Some(open) => Err(Error::usage(format!(
+            "the quote {} is not closed",
+            char::from(open)
+        ))),
+        None => Ok(words),
+    }
+}

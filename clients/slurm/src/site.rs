@@ -18,7 +18,17 @@ pub(crate) struct Site {
 
 impl From<ConfigError> for Error {
     fn from(error: ConfigError) -> Error {
-        Error::failure(error.to_string())
+        // The shared messages name flags that these commands do not have.
+        let remedy = "run the `trainyard login` line from your administrator, or set TRAINYARD_CONFIG to a client configuration";
+        Error::failure(match error {
+            ConfigError::Read { path, error } => {
+                format!("cannot read {}: {error}; {remedy}", path.display())
+            }
+            ConfigError::NotFound(_) => {
+                format!("no configuration for Trainyard was found; {remedy}")
+            }
+            error => error.to_string(),
+        })
     }
 }
 

@@ -145,6 +145,13 @@ impl Layout {
         })
     }
 
+    /// Creates a directory with Slurm's commands, as links to this program.
+    pub(super) fn link_slurm(&self, program: &Path) -> Result<PathBuf, Error> {
+        let links = self.data.join("slurm");
+        finish(Command::new(program).arg("links").arg(&links))?;
+        Ok(links)
+    }
+
     /// Logs and pids; and lets the user that tasks run as pass through to the agents' directories, whose keys stay closed.
     fn make_own_directories(&self) -> Result<(), Error> {
         for name in ["logs", "pids", "nodes"] {

@@ -17,10 +17,9 @@ use nix::fcntl::{Flock, FlockArg};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, sleep_until};
 use trainyard_proto::v1::NodeState;
-use trainyard_shared::client::{Client, ConfigFile};
+use trainyard_shared::client::{Client, ConfigFile, discovery};
 
 use crate::api::Api;
-use crate::args::dev_site;
 use crate::error::Error;
 use crate::output;
 use crate::output::console::note;
@@ -71,7 +70,7 @@ pub(crate) async fn run(command: Command) -> Result<u8, Error> {
     let agent = sibling("trainyard-agent")?;
     let data = match &command.data {
         Some(data) => data.clone(),
-        None => dev_site::default_data().ok_or_else(|| {
+        None => discovery::dev_data().ok_or_else(|| {
             Error::failure("there is no home directory to store the data in; pass `--data DIR`")
         })?,
     };
@@ -215,10 +214,19 @@ fn introduce(layout: &Layout, command: &Command, daemons: &[Daemon]) {
     }
     text.push_str("use it from another terminal:\n");
     let config = layout.client_config();
-    if dev_site::config_path().as_ref() != Some(&config) {
+    if discovery::config_path().as_ref() != Some(&config) {
         text.push_str(&format!("  export TRAINYARD_CONFIG={}\n", config.display()));
     }
     text.push_str("  trainyard run -- echo hello\n");
+    if let Some(links) = sibling("trainyard-slurm")
+        .ok()
+        .and_then(|it| layout.link_slurm(&it).ok())
+    {
+        text.push_str(&format!(
+            "for sbatch, srun and squeue:\n  export PATH={}:$PATH\n",
+            links.display()
+        ));
+    }
     // Whoever started this may have closed its stdout; the daemons run all the same.
     let _ = output::write(&text);
 }

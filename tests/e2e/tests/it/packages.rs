@@ -67,6 +67,7 @@ fn the_life_of_a_site_with_its_own_kernel_goes_as_it_is_printed() {
     assert!(said.contains("trainyard-agent is running"), "{said}");
     let said = s1.run(page.commands("Run a first job"));
     assert!(said.contains("hello from gpu01\n"), "{said}");
+    slurms_commands_work_in_a_login_shell_on_a_node_without_their_package(&mut s1, &mut gpu01);
 
     let commands = page.commands("Save a backup and check the site");
     // There may well be something to look after on a machine in memory.
@@ -128,7 +129,7 @@ fn nightly_rpm_packages_are_installed_upgraded_and_erased_with_their_own_kernel(
     let upgrade = format!("{RPM} -U new/trainyard*.rpm");
     a_job_outlives_an_upgrade([&upgrade, &upgrade], &mut s1, &mut gpu01);
     let changed = s1.run(&format!(
-        "{RPM} -V trainyard trainyard-agent trainyard-scheduler || true"
+        "{RPM} -V trainyard trainyard-slurm trainyard-agent trainyard-scheduler || true"
     ));
     assert_eq!(changed, "S.5....T.  c /etc/default/trainyard-agent\n");
     assert_eq!(
@@ -147,7 +148,7 @@ fn nightly_rpm_packages_are_installed_upgraded_and_erased_with_their_own_kernel(
         ),
     ] {
         machine.run(&format!(
-            "{RPM} -e trainyard trainyard-agent trainyard-scheduler; ls {kept}"
+            "{RPM} -e trainyard trainyard-slurm trainyard-agent trainyard-scheduler; ls {kept}"
         ));
         let left = "pgrep -l trainyard || true; find /usr/bin /usr/lib/systemd /etc/systemd -name 'trainyard*'";
         assert_eq!(machine.run(left), "");
@@ -217,6 +218,18 @@ fn the_programs_are_there_with_manual_and_completion(machine: &mut Machine) {
     assert!(lines[0].starts_with("trainyard 0."), "{packaged}");
     // They wait for their configuration.
     assert_eq!(lines[6..], ["disabled", "disabled"], "{packaged}");
+}
+
+fn slurms_commands_work_in_a_login_shell_on_a_node_without_their_package(
+    s1: &mut Machine,
+    gpu01: &mut Machine,
+) {
+    gpu01.run("dpkg -r trainyard-slurm");
+    s1.run(
+        "export PATH=/usr/lib/trainyard-slurm/bin:$PATH\n\
+         printf '#!/bin/bash -l\\nsinfo -h -o %%P,%%N\\n' | sbatch --wait --chdir=/ --output=/run/lock/sinfo.out",
+    );
+    assert_eq!(gpu01.run("cat /run/lock/sinfo.out"), "all*,gpu01\n");
 }
 
 /// `upgrade` has the commands for the two machines.

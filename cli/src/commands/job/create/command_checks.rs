@@ -88,7 +88,7 @@ fn directives(name: &str, script: &str) -> Option<String> {
         flags => flags.join(" "),
     };
     Some(format!(
-        "{name} has #SBATCH lines, which Trainyard ignores; pass flags instead, such as {flags}"
+        "{name} has #SBATCH lines, which this command ignores; submit it with `sbatch`, or pass flags such as {flags}"
     ))
 }
 

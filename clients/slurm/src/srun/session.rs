@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 use tokio::sync::mpsc;
 use tonic::{Code, Status};
+use tonic_types::StatusExt;
 use trainyard_proto::v1::step_event::Kind;
 use trainyard_proto::v1::{StepBegin, StepOutput, StepStart};
 use trainyard_shared::client::step_socket::OTHER_JOB;
@@ -106,6 +107,19 @@ pub(super) async fn run(target: Target, step: Step, signals: &mut Signals) -> Re
 enum End {
     Exited,
     Quit(u8),
+}
+
+/// The scheduler's own messages for these reasons suggest `trainyard` commands.
+fn explain(status: &Status) -> &str {
+    match status
+        .get_details_error_info()
+        .map(|info| info.reason)
+        .as_deref()
+    {
+        Some("JOB_ENDED") => "the job has finished or was requeued; sacct shows its state",
+        Some("NOT_YET") => "the job is not running yet; squeue shows why",
+        _ => status.message(),
+    }
 }
 
 fn cannot_start(error: io::Error) -> Error {
@@ -248,7 +262,7 @@ impl Session {
         if needs_new_route {
             self.target = Target::find(self.target.number).await?;
         } else if !is_temporary(&status) {
-            return Err(self.failure(status.message()));
+            return Err(self.failure(explain(&status)));
         }
         let pause = self.backoff.next(None, fastrand::f64());
         self.link = Link::open(self.target.route.clone(), self.resume.start(), pause);

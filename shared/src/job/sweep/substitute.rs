@@ -235,8 +235,10 @@ mod tests {
                     *budget = budget.checked_sub(text.len())?;
                 }
                 Value::Message(inner) => {
-                    for (_, value) in inner.fields_mut() {
-                        in_value(value, values, budget)?;
+                    for (field, value) in inner.fields_mut() {
+                        if !VERBATIM.contains(&field.full_name()) {
+                            in_value(value, values, budget)?;
+                        }
                     }
                 }
                 Value::List(items) => {
@@ -307,7 +309,8 @@ mod tests {
     fn any_message(kind: &MessageDescriptor, random: &mut Rng, depth: u32) -> DynamicMessage {
         let mut message = DynamicMessage::new(kind.clone());
         for field in kind.fields() {
-            if random.u32(..3 + depth) > 1 {
+            let is_verbatim_map = field.is_map() && kind.name() == "SlurmSettings";
+            if is_verbatim_map || random.u32(..3 + depth) > 1 {
                 continue;
             }
             assert!(!field.is_map(), "make some entries for {}", field.name());

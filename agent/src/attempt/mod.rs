@@ -42,6 +42,7 @@ mod slurm;
 mod step;
 mod storage;
 mod stuck;
+mod task_options;
 mod tasks;
 mod timing;
 pub mod traces;

@@ -16,14 +16,10 @@ use super::problem::{Killed, Problem};
 use super::runner::Runner;
 use super::step::{Interrupt, Step, interruptible, took};
 use super::tasks::End;
-use crate::isolation::paths::UserPath;
-use crate::isolation::sandbox::{self, Sandbox};
 use crate::launch::{self, Purpose, TaskPlan};
 use crate::layout::environment::on_one_line;
 use crate::layout::{Layout, Mpi, NodeFacts};
-use crate::node::inventory::memory_bytes;
 use crate::os::clock;
-use crate::os::controllers::{LimitGroup, most_processes};
 use crate::os::file::replace;
 use crate::os::removal::remove_tree;
 use crate::process::shim::{self, ExitReason};
@@ -147,72 +143,6 @@ impl Runner {
                 Err(Problem::launch(&self.assignment, message).into())
             }
         }
-    }
-
-    /// The limits and the sandbox of every process of the job.
-    pub(super) fn spec_options(&self, layout: &Layout) -> launch::SpecOptions {
-        launch::SpecOptions {
-            lease_file: Some(self.host.lease_file.clone()),
-            stop_grace_ms: self.assignment.stop_grace_ms,
-            container: self.progress.container,
-            bounds: self.bounds(layout),
-            sandbox: self.sandbox(layout),
-        }
-    }
-
-    /// What the job has to itself on the host.
-    pub(super) fn sandbox(&self, layout: &Layout) -> Sandbox {
-        let private = self.progress.private;
-        let mut visible = layout.visible_directories(&self.assignment);
-        visible.extend(
-            self.facts
-                .tools
-                .iter()
-                .map(|tools| UserPath::from(&tools.dir)),
-        );
-        // A job that names one of these directories itself means its own.
-        let is_below = |path: &UserPath, place: &str| {
-            path.starts_with(place) && *path != UserPath::from(place)
-        };
-        visible.retain(|path| {
-            private.shm && is_below(path, sandbox::SHM)
-                || private.tmp && is_below(path, sandbox::TMP)
-        });
-        let shm_bytes = || {
-            let spec = self.assignment.spec.as_ref();
-            let wanted = spec.and_then(|spec| launch::wanted_shm(spec).ok()?);
-            let memory = memory_bytes();
-            wanted.unwrap_or(0).clamp(memory / 2, memory)
-        };
-        Sandbox {
-            state_dir: layout.state_dir.clone(),
-            hides_processes: self.facts.isolation.hides_processes,
-            shm_bytes: private.shm.then(shm_bytes),
-            private_tmp: private.tmp,
-            visible,
-            hosts: Some(layout.hosts_path()).filter(|path| path.exists()),
-            mount_paths: layout.mount_paths.clone(),
-            container_mounts: None,
-        }
-    }
-
-    /// What holds the job to its share of this node.
-    pub(super) fn bounds(&self, layout: &Layout) -> Vec<LimitGroup> {
-        let spec = self.assignment.spec.as_ref();
-        let part = spec.and_then(|spec| spec.resources_per_node);
-        let base = self.progress.cgroup_base.as_ref();
-        let mut bounds = match &self.host.controllers {
-            Some(controllers) => crate::os::delegation::of_attempt(controllers, base).bounds(
-                &layout.group_name(),
-                &part.unwrap_or_default(),
-                most_processes(),
-            ),
-            None => Vec::new(),
-        };
-        if let Some(filter) = self.gpu_bound(layout) {
-            filter.add_to(&mut bounds);
-        }
-        bounds
     }
 
     /// Leaves the variables of the node's first task where `job show --env` finds them. Without secrets.

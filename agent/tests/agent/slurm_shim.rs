@@ -70,6 +70,12 @@ async fn the_tasks_of_a_step_truncate_their_common_file_once() {
 }
 
 #[tokio::test]
+async fn a_background_process_does_not_keep_a_task_alive() {
+    let scene = bash("sleep 600 & exit 3", |_| {});
+    assert_eq!(wait(&mut scene.spawn().await).await.exit_code, 3);
+}
+
+#[tokio::test]
 async fn a_task_that_cannot_start_has_a_reason() {
     let missing_directory = bash("true", |task| {
         task.files.directory.extend(b"/missing");

@@ -58,6 +58,11 @@ pub(super) fn compose<'e>(
     let text = |name| value(&given, name).and_then(|it| str::from_utf8(it).ok());
     let umask = text("SLURM_UMASK").and_then(|it| u32::from_str_radix(it, 8).ok());
     let marks: BTreeSet<&str> = text(MARKS).unwrap_or_default().split(',').collect();
+    // On another node or in another job these would be second copies, and each `ssh` in them would take the other for the host's.
+    let inherited = [
+        text(COMMANDS).map(str::to_owned),
+        text("AZ_BATCHAI_JOB_TEMP").map(|scratch| format!("{scratch}/bin")),
+    ];
     let is_stale = |entry: &[u8]| {
         let starts = |start: &&str| entry.starts_with(start.as_bytes());
         let is_default = is_of_node(entry) && marks.contains(mark(entry).as_str());
@@ -68,7 +73,7 @@ pub(super) fn compose<'e>(
     let fallback_temp = defaults.get("TMPDIR").map(Into::into);
     let default_path = defaults.remove("PATH").unwrap_or_default();
     let path = value(&given, "PATH").unwrap_or(default_path.as_bytes());
-    let path = [b"PATH=", &*with_programs(job, path)].concat();
+    let path = [b"PATH=", &*with_programs(job, path, &inherited)].concat();
     given.retain(|entry| !entry.starts_with(b"PATH="));
     defaults.retain(|name, _| value(&given, name).is_none() && !fixed.contains_key(name));
     let added = defaults.iter().map(|(name, it)| format!("{name}={it}"));
@@ -127,19 +132,31 @@ fn commands(job: &Job<'_>) -> Option<String> {
     Some(directory.to_string_lossy().into_owned())
 }
 
-/// Puts the directories of the Slurm commands and of `trainyard-run` in front of a `PATH` that lacks them.
-fn with_programs(job: &Job<'_>, path: &[u8]) -> Vec<u8> {
+/// Puts the directories of the Slurm commands and of `trainyard-run` in front of a `PATH` that lacks them, and removes `inherited` ones.
+fn with_programs(job: &Job<'_>, path: &[u8], inherited: &[Option<String>]) -> Vec<u8> {
     let layout = job.layout;
     let programs = layout.run_program.as_ref().map(|_| &layout.programs);
-    let programs = programs.map(|it| it.to_string_lossy().into_owned());
-    let mut parts: Vec<Vec<u8>> = [commands(job), programs]
-        .into_iter()
-        .flatten()
-        .map(String::into_bytes)
+    let own = [
+        commands(job),
+        programs.map(|it| it.to_string_lossy().into_owned()),
+    ];
+    let is_in =
+        |all: &[Option<String>], part: &[u8]| all.iter().flatten().any(|it| it.as_bytes() == part);
+    let parts = path
+        .split(|byte| *byte == b':')
+        .filter(|_| !path.is_empty());
+    let kept: Vec<&[u8]> = parts
+        .filter(|it| is_in(&own, it) || !is_in(inherited, it))
         .collect();
-    parts.retain(|part| !path.split(|byte| *byte == b':').any(|it| it == part));
-    parts.extend((!path.is_empty()).then(|| path.to_vec()));
-    parts.join(&b':')
+    let missing = own
+        .iter()
+        .flatten()
+        .map(String::as_bytes)
+        .filter(|it| !kept.contains(it));
+    missing
+        .chain(kept.iter().copied())
+        .collect::<Vec<_>>()
+        .join(&b':')
 }
 
 /// Whether an inherited default is replaced by this node's. A login's variables and the job's options stay.

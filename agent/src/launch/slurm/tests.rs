@@ -144,11 +144,13 @@ fn a_task_describes_its_step_and_inherits_no_default_of_another_node() {
     let mut script = merged(&task, fixed);
     script.insert("SLURM_JOB_NAME".to_owned(), "renamed".to_owned());
     script.insert("NCCL_SOCKET_IFNAME".to_owned(), "mine".to_owned());
+    script.insert("AZ_BATCHAI_JOB_TEMP".to_owned(), "/first".to_owned());
+    script.insert("PATH".to_owned(), "/first/bin:/bin".to_owned());
     let mut second = job_of(&settings, 1);
     second.interconnect.get_or_insert_default().interface = "eth7".to_owned();
     check(
         &step_of(&second, &script, &[0, 1, 0, 1, 0], 3),
-        "SLURM_STEP_ID=4 SLURM_PROCID=3 SLURM_LOCALID=1 SLURM_NODEID=1 SLURM_GTIDS=1,3 SLURM_NTASKS=5 SLURM_TASKS_PER_NODE=3,2
+        "SLURM_STEP_ID=4 SLURM_PROCID=3 SLURM_LOCALID=1 SLURM_NODEID=1 SLURM_GTIDS=1,3 SLURM_NTASKS=5 SLURM_TASKS_PER_NODE=3,2 PATH=/bin
          SLURM_JOB_NAME=renamed SLURM_STEP_GPUS=0,1 CUDA_VISIBLE_DEVICES=1 A=1 GLOO_SOCKET_IFNAME=eth7 NCCL_SOCKET_IFNAME=mine",
     );
     let alone = step_of(&second, &script, &[1], 0);

@@ -274,11 +274,6 @@ impl Job<'_> {
             all.set(&["GPUS_ON_NODE"], step_gpus.len());
             all.set(&["STEP_GPUS"], self.on_node(step_gpus));
         }
-        if tasks == 1 {
-            // Open MPI would look for a PMI server and abort. A single task needs none.
-            all.defaults
-                .insert("OMPI_MCA_schizo".to_owned(), "^slurm".to_owned());
-        }
         all
     }
 }

@@ -30,6 +30,8 @@ use crate::os::{clock, sys};
 
 /// Time between two looks for processes that were forked while the others were killed.
 const KILL_AGAIN: Duration = Duration::from_millis(20);
+/// How long the other processes of a Slurm task outlast its first one, so that a `tee` can write the last lines.
+const DRAIN: Duration = Duration::from_millis(200);
 /// Most names of killed processes in a record.
 const OVERDUE_MAX: usize = 8;
 
@@ -124,6 +126,7 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
         ranks: Ranks::default(),
         delivery,
         kill_until: None,
+        drain_until: None,
         status: None,
         detached: false,
         killed_before,
@@ -244,6 +247,8 @@ struct Supervisor<'a> {
     delivery: Delivery,
     /// SIGKILL was sent; then what is left is given up.
     kill_until: Option<Instant>,
+    /// See [`DRAIN`].
+    drain_until: Option<Instant>,
     /// Set when the first process has ended.
     status: Option<Status>,
     /// Whether background processes continue without the first process. See [`TaskSpec::detaches`].
@@ -272,7 +277,9 @@ impl Supervisor<'_> {
             let now = Instant::now();
             // What the first process left behind gets the rest of a graceful stop, else nothing.
             let stop_over = self.stop.as_ref().is_none_or(|stop| stop.until <= now);
+            let drain = self.drain_until.filter(|until| now < *until);
             let must_kill = match self.ending {
+                None if drain.is_some() => false,
                 None | Some(ExitReason::Exited | ExitReason::NotStarted) => self.is_over(),
                 Some(ExitReason::Stopped) => stop_over,
                 Some(ExitReason::Killed | ExitReason::Lease) => true,
@@ -292,7 +299,7 @@ impl Supervisor<'_> {
                 (Some(_), _) => Some(now + KILL_AGAIN),
                 (None, Some(stop)) => Some(stop.until),
                 (None, None) if self.spec.has_ranks => Some(now + LOOK_AGAIN),
-                (None, None) => None,
+                (None, None) => drain,
             };
             let until = until.into_iter().chain(self.deliver(now)).min();
             self.sleep(until.map_or(PollTimeout::NONE, timeout_until));
@@ -360,6 +367,7 @@ impl Supervisor<'_> {
             self.guard = Guard::start(self.spec).ok();
         }
         if pid == self.main {
+            self.drain_until = self.spec.slurm.as_ref().map(|_| Instant::now() + DRAIN);
             self.status = Some(Status {
                 code,
                 signal,

@@ -233,7 +233,6 @@ struct Supervisor<'a> {
     copiers: Vec<i32>,
     /// One of those.
     relay: Option<Copier>,
-    /// What the client of a step has sent.
     step_signals: StepSignals,
     /// Why we end the task; none while it runs or when it ended by itself.
     ending: Option<ExitReason>,
@@ -247,7 +246,6 @@ struct Supervisor<'a> {
     delivery: Delivery,
     /// SIGKILL was sent; then what is left is given up.
     kill_until: Option<Instant>,
-    /// See [`DRAIN`].
     drain_until: Option<Instant>,
     /// Set when the first process has ended.
     status: Option<Status>,

@@ -201,6 +201,21 @@ pub(crate) fn phase_for(attempt: &Attempt, node: &AttemptNode) -> AttemptPhase {
     }
 }
 
+/// Why the attempt stops, for its agents.
+pub(crate) fn stop_cause(attempt: &Attempt) -> trainyard_proto::v1::StopCause {
+    use trainyard_proto::v1::StopCause;
+    let code = attempt.errors.first().map(|error| error.code.as_str());
+    match (attempt.outcome(), code) {
+        (_, Some(WALL_CLOCK)) => StopCause::TimeLimit,
+        (_, Some(REQUEUED)) => StopCause::Requeue,
+        (AttemptOutcome::Preempted, _) => StopCause::Preemption,
+        (AttemptOutcome::NodeLost, _) => StopCause::NodeLost,
+        (AttemptOutcome::Succeeded, _) => StopCause::Finished,
+        (AttemptOutcome::Failed, _) if attempt.exit_code.is_some() => StopCause::Finished,
+        _ => StopCause::Unspecified,
+    }
+}
+
 /// Marks the lost nodes that an elastic attempt goes on without, so that they are blamed for nothing later.
 fn write_off_lost(attempt: &mut Attempt) {
     for node in &mut attempt.nodes {

@@ -6,6 +6,7 @@ use tokio::task::JoinSet;
 
 use crate::launch::Purpose;
 use crate::process::shim::{Adopted, Control, ExitRecord, Handle, TaskLost};
+use crate::rpc::steps::{Order, Steps};
 
 /// How a task ended.
 pub(super) type End = Result<ExitRecord, TaskLost>;
@@ -17,6 +18,8 @@ pub(super) struct Tasks {
     /// With nothing to control: it has ended, and nobody has looked at that yet.
     running: BTreeMap<String, (Purpose, Option<Control>)>,
     known: BTreeMap<String, Purpose>,
+    /// Supervises the tasks of steps, which only the orders for all tasks reach.
+    pub(super) steps: Option<Steps>,
 }
 
 impl Tasks {
@@ -127,16 +130,19 @@ impl Tasks {
     /// Asks all to end.
     pub(super) fn stop(&self) {
         self.stop_if(|_, _| true);
+        self.steps.iter().for_each(|steps| steps.end(Order::Stop));
     }
 
     /// Makes all shims read their signal file again.
     pub(super) fn reload_signals(&self) {
         self.controls().for_each(Control::reload_signals);
+        self.steps.iter().for_each(Steps::reload_signals);
     }
 
     /// Kills all.
     pub(super) fn kill(&self) {
         self.controls().for_each(Control::kill);
+        self.steps.iter().for_each(|steps| steps.end(Order::Kill));
     }
 
     fn controls(&self) -> impl Iterator<Item = &Control> {

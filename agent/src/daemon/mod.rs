@@ -30,6 +30,7 @@ use trainyard_proto::v1::node_file_service_server::NodeFileServiceServer;
 use trainyard_proto::v1::node_inside_service_server::NodeInsideServiceServer;
 use trainyard_proto::v1::node_maintenance_service_server::NodeMaintenanceServiceServer;
 use trainyard_proto::v1::node_metrics_service_server::NodeMetricsServiceServer;
+use trainyard_proto::v1::node_step_service_server::NodeStepServiceServer;
 use trainyard_proto::v1::node_task_service_server::NodeTaskServiceServer;
 use trainyard_shared::client::renewal;
 use trainyard_shared::daemon::spawn;
@@ -47,6 +48,7 @@ use crate::rpc::exec::InsideService;
 use crate::rpc::logs::Files;
 use crate::rpc::maintenance::Maintenance;
 use crate::rpc::remote_run::service::TaskService;
+use crate::rpc::steps::service::StepService;
 use crate::session::lease::Lease;
 use crate::session::{self, Context, TermFile};
 use crate::sign_in;
@@ -267,7 +269,12 @@ async fn start_services(
     .with_shared(host.dirs.clone(), host.facts.clone());
     let metrics =
         metrics::sampler::Service::new(Arc::clone(host), identity.cluster_id().to_owned());
-    let tasks = TaskService::new(host.remote.clone(), identity.cluster_id().to_owned());
+    let steps = StepService::new(Arc::clone(host), identity.cluster_id().to_owned());
+    let tasks = TaskService::new(
+        host.remote.clone(),
+        steps.clone(),
+        identity.cluster_id().to_owned(),
+    );
     let (guarding, admitting) = (node.trusted.gate(), node.trusted.gate());
     let incoming = http2::incoming(listener);
     let incoming = incoming.map(move |stream| stream.map(|stream| guarding.guard(stream)));
@@ -289,6 +296,7 @@ async fn start_services(
             .add_service(NodeInsideServiceServer::new(inside))
             .add_service(NodeMaintenanceServiceServer::new(maintenance))
             .add_service(NodeMetricsServiceServer::new(metrics))
+            .add_service(NodeStepServiceServer::new(steps))
             .add_service(NodeTaskServiceServer::new(tasks))
             .serve_with_incoming(incoming),
     );

@@ -201,6 +201,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         mounted: MountRecord::open(dirs.mounted(), &boot_id),
         boot_id,
         dirs,
+        steps: Default::default(),
         remote: Remote::new(watcher.clone(), Some((tls.clone(), trusted.gate()))),
         cluster_mounts: ClusterMounts::default(),
         driver,

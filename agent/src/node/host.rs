@@ -18,6 +18,7 @@ use crate::os::controllers::Controllers;
 use crate::process::helper::Helper;
 use crate::process::job_files::JobFilesHelper;
 use crate::rpc::remote_run::Remote;
+use crate::rpc::steps;
 use crate::session::observed::ObservedState;
 use crate::storage::disk::state::Disk;
 use crate::storage::volumes::{ClusterMounts, MountRecord};
@@ -53,6 +54,8 @@ pub struct Host {
     pub bindings: Bindings,
     /// Commands that nodes of one job start on each other.
     pub remote: Remote,
+    /// The attempts that can run steps.
+    pub steps: steps::Registry,
     /// Who uses which volume of a cluster.
     pub cluster_mounts: ClusterMounts,
     /// What the agent has mounted.

@@ -6,3 +6,4 @@ pub mod logs;
 pub(crate) mod maintenance;
 pub(crate) mod permits;
 pub mod remote_run;
+pub mod steps;

@@ -182,6 +182,10 @@ impl ObservedState {
         let before = entry.observed.status.as_ref();
         let mut status = status.clone();
         status.gpus_idle_seconds = before.map_or(0, |it| it.gpus_idle_seconds);
+        // Only the last status of an attempt has its steps.
+        if let Some(before) = before.filter(|_| status.steps.is_empty()) {
+            status.steps.clone_from(&before.steps);
+        }
         if before == Some(&status) {
             return;
         }
@@ -201,6 +205,20 @@ impl ObservedState {
         {
             drop(entries);
             self.note(false);
+        }
+    }
+
+    /// Replaces the latest steps of a running attempt. Without effect if nothing changed.
+    pub(crate) fn set_steps(&self, key: &AttemptKey, steps: Vec<trainyard_proto::v1::Step>) {
+        let mut entries = self.entries();
+        let status = entries
+            .get_mut(key)
+            .and_then(|it| it.observed.status.as_mut());
+        let status = status.filter(|it| it.phase() != AttemptNodePhase::Cleaned);
+        if let Some(status) = status.filter(|status| status.steps != steps) {
+            status.steps = steps;
+            drop(entries);
+            self.note(true);
         }
     }
 

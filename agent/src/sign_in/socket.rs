@@ -15,7 +15,7 @@ use tokio::net::{UnixListener, UnixStream};
 use trainyard_shared::client::local::Answer;
 use trainyard_shared::daemon::spawn;
 
-use crate::rpc::remote_run::socket::shorten;
+use trainyard_shared::rpc::frame::shorten;
 
 /// Requests of one uid, and of all, that are handled at the same time.
 const PER_UID_MAX: usize = 16;

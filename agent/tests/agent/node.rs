@@ -189,6 +189,7 @@ pub(crate) fn host(place: &Place) -> Host {
         containers: None,
         container_extras: Default::default(),
         bindings: Default::default(),
+        steps: Default::default(),
         remote: Remote::new(Watcher::start().unwrap(), None),
         cluster_mounts: ClusterMounts::default(),
         mounted,

@@ -4,6 +4,8 @@ pub mod backoff;
 #[cfg(feature = "coalesce")]
 pub mod coalesce;
 pub mod fair_limit;
+#[cfg(feature = "client")]
+pub mod frame;
 #[cfg(feature = "tls")]
 pub mod http2;
 pub mod leader_term;

@@ -16,7 +16,7 @@ mod port_forward;
 mod session;
 mod stacks;
 mod storage;
-mod streams;
+pub(crate) mod streams;
 
 use std::sync::Arc;
 

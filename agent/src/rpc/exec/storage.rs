@@ -20,8 +20,8 @@ use crate::layout::environment::Environment;
 use crate::layout::{absolute, cluster_ids};
 use crate::node::host::Host;
 use crate::process::workspace_files::StorageLocation;
-use crate::rpc::remote_run::frame;
 use crate::storage::volumes;
+use trainyard_shared::rpc::frame;
 
 type ResponseSender = mpsc::Sender<Result<StorageResponse, Status>>;
 

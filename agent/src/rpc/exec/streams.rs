@@ -80,7 +80,7 @@ fn by_number(end: &OwnedFd) -> PathBuf {
 }
 
 /// A size as the system has it.
-pub(super) fn size(size: &TerminalSize) -> Size {
+pub(crate) fn size(size: &TerminalSize) -> Size {
     let bounded = |count: u32| u16::try_from(count).unwrap_or(u16::MAX);
     Size {
         rows: bounded(size.rows),

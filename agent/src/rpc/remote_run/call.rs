@@ -22,10 +22,10 @@ use std::time::{Duration, Instant};
 
 use trainyard_proto::v1::{CallRequest, RunTaskRequest, TaskEvent, TaskExit, task_event::Kind};
 
-use super::frame;
-use super::socket::{NOT_RUN, shorten};
+use super::socket::NOT_RUN;
 use super::stdin::Stdin;
 use crate::process::shim::CALL_NAME;
+use trainyard_shared::rpc::frame::{self, shorten};
 
 /// Options of ssh that take a value.
 const WITH_VALUE: &str = "BbcDEeFIiJLlmOopQRSWw";
@@ -159,6 +159,7 @@ fn run(socket: &Path, host: &str, command: &str, input: bool) -> i32 {
             input,
             ..RunTaskRequest::default()
         }),
+        ..CallRequest::default()
     };
     let began = Instant::now();
     let mut answered = false;

@@ -11,9 +11,9 @@
 //! agent may restart meanwhile: output is in files, the caller retries with an ID and offsets, and nothing runs twice. Only the other
 //! nodes of the same attempt may start a command, and only between its launch and its end.
 
+mod allocation;
 pub mod call;
 mod follow;
-pub(crate) mod frame;
 mod input;
 pub mod service;
 pub(crate) mod socket;
@@ -24,12 +24,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot, watch};
-use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Status};
 use trainyard_proto::v1::node_task_service_client::NodeTaskServiceClient;
-use trainyard_proto::v1::{Assignment, EndTaskRequest, RunTaskRequest};
+use trainyard_proto::v1::{Assignment, EndTaskRequest, RunTaskRequest, StepPart};
+use trainyard_shared::rpc::http2;
 use trainyard_shared::tls::{Gate, Live};
 
+use crate::process::shim::TaskSpec;
 use crate::rpc::exec::command::{ExecCommand, RunningCommand};
 use crate::rpc::logs::Watcher;
 use crate::supervisor::reconcile::{AttemptKey, can_name_a_directory};
@@ -64,6 +66,16 @@ pub(crate) enum RunnerRequest {
         entry: Box<ExecCommand>,
         entered: oneshot::Sender<Result<RunningCommand, String>>,
     },
+    /// Keep an allocation alive, or finish it with an exit status.
+    Hold {
+        exit_code: Option<i32>,
+        answer: oneshot::Sender<Result<trainyard_proto::v1::HoldAllocationResponse, String>>,
+    },
+    /// Plan this node's tasks of a step, by rank.
+    PlanStep {
+        part: Box<StepPart>,
+        planned: oneshot::Sender<Result<Vec<(u32, TaskSpec)>, String>>,
+    },
     /// The stdin of a task is complete.
     EndInput { id: String },
     /// End a task.
@@ -86,7 +98,7 @@ struct OpenAttempt {
 pub struct Remote {
     open: watch::Sender<BTreeMap<AttemptKey, OpenAttempt>>,
     inputs: Inputs,
-    watcher: Watcher,
+    pub(crate) watcher: Watcher,
     tls: Option<(Live, Gate)>,
 }
 
@@ -206,6 +218,12 @@ impl Remote {
         node: &str,
         address: &str,
     ) -> Result<NodeTaskServiceClient<Channel>, Status> {
+        let channel = self.connect(node, address).await?;
+        Ok(NodeTaskServiceClient::new(channel))
+    }
+
+    /// The same for any of its services.
+    pub(crate) async fn connect(&self, node: &str, address: &str) -> Result<Channel, Status> {
         let unavailable = |error: tonic::transport::Error| {
             Status::unavailable(format!("cannot reach the agent at {address}: {error}"))
         };
@@ -213,16 +231,28 @@ impl Remote {
             Status::failed_precondition("this agent cannot connect to other nodes")
         })?;
         // The connector makes TLS.
-        let channel = Endpoint::from_shared(format!("http://{address}"))
-            .map_err(unavailable)?
+        let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(unavailable)?;
+        http2::endpoint(endpoint)
             .connect_timeout(KEEPALIVE)
             .http2_keep_alive_interval(KEEPALIVE)
             .keep_alive_timeout(KEEPALIVE)
             .connect_with_connector(tls.node_connector(node, gate.clone(), None, KEEPALIVE))
             .await
-            .map_err(unavailable)?;
-        Ok(NodeTaskServiceClient::new(channel))
+            .map_err(unavailable)
     }
+}
+
+/// Whether asking again would not help.
+pub(crate) fn is_final(code: Code) -> bool {
+    matches!(
+        code,
+        Code::NotFound
+            | Code::PermissionDenied
+            | Code::Unauthenticated
+            | Code::InvalidArgument
+            | Code::FailedPrecondition
+            | Code::Unimplemented
+    )
 }
 
 /// An id becomes part of a path.

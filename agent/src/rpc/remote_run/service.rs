@@ -1,50 +1,47 @@
 //! Serves NodeTaskService to the agents of the other nodes of an attempt.
 
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, Streaming};
 use trainyard_proto::v1::node_task_service_server::NodeTaskService;
 use trainyard_proto::v1::{
-    EndTaskRequest, EndTaskResponse, RunTaskRequest, TaskEvent, WriteTaskRequest, WriteTaskResponse,
+    EndStepPartRequest, EndTaskRequest, EndTaskResponse, RunTaskRequest, StepPartEvent,
+    StepPartRequest, StepTaskExit, TaskEvent, WriteTaskRequest, WriteTaskResponse,
 };
-use trainyard_shared::tls::{Role, peer_role};
 
 use super::Remote;
 use super::follow::follow;
+use crate::rpc::callers::admit_node;
+use crate::rpc::steps::service::StepService;
 
 /// The service.
 #[derive(Debug)]
 pub struct TaskService {
     remote: Remote,
+    steps: StepService,
     cluster_id: String,
 }
 
 impl TaskService {
     /// `cluster_id`: the group of schedulers whose nodes may call.
     #[must_use]
-    pub fn new(remote: Remote, cluster_id: String) -> TaskService {
-        TaskService { remote, cluster_id }
+    pub fn new(remote: Remote, steps: StepService, cluster_id: String) -> TaskService {
+        TaskService {
+            remote,
+            steps,
+            cluster_id,
+        }
     }
 
     /// Resource name of the node that calls.
     fn caller<T>(&self, request: &Request<T>) -> Result<String, Status> {
-        let certificates = request.peer_certs().ok_or_else(|| {
-            Status::unauthenticated("NodeTaskService requires a node certificate")
-        })?;
-        let (cluster_id, role) =
-            peer_role(&certificates).map_err(|error| Status::unauthenticated(error.to_string()))?;
-        match role {
-            Role::Node(name) if cluster_id == self.cluster_id => Ok(format!("nodes/{name}")),
-            role => Err(Status::permission_denied(format!(
-                "NodeTaskService accepts requests only from the nodes of {}, not from {role} of {cluster_id}",
-                self.cluster_id
-            ))),
-        }
+        admit_node(request, &self.cluster_id, "NodeTaskService")
     }
 }
 
 #[tonic::async_trait]
 impl NodeTaskService for TaskService {
     type RunTaskStream = ReceiverStream<Result<TaskEvent, Status>>;
+    type RunStepPartStream = ReceiverStream<Result<StepPartEvent, Status>>;
 
     async fn run_task(
         &self,
@@ -74,5 +71,23 @@ impl NodeTaskService for TaskService {
         let caller = self.caller(&request)?;
         self.remote.end(&caller, request.get_ref()).await?;
         Ok(Response::new(EndTaskResponse {}))
+    }
+
+    async fn run_step_part(
+        &self,
+        request: Request<Streaming<StepPartRequest>>,
+    ) -> Result<Response<Self::RunStepPartStream>, Status> {
+        let caller = self.caller(&request)?;
+        let events = self.steps.run_part(&caller, request.into_inner()).await?;
+        Ok(Response::new(events))
+    }
+
+    async fn end_step_part(
+        &self,
+        request: Request<EndStepPartRequest>,
+    ) -> Result<Response<StepTaskExit>, Status> {
+        let caller = self.caller(&request)?;
+        let exit = self.steps.end_part(&caller, request.get_ref()).await?;
+        Ok(Response::new(exit))
     }
 }

@@ -1,13 +1,13 @@
-//! The socket through which the processes of an attempt ask their agent to run a command on a node of the job.
+//! The socket through which the processes of an attempt ask their agent to run a command on a node of the job, or a step.
 //!
 //! The socket is in the attempt's scratch directory, belongs to the job's user, and serves only that attempt. It allows nothing that the
 //! user's tasks could not do anyway.
 
-use std::fs::{File, Permissions};
+use std::fs::Permissions;
 use std::io;
-use std::os::fd::{AsFd, AsRawFd};
+use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,8 +18,8 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
+use tonic::Status;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
 use trainyard_proto::v1::node_task_service_client::NodeTaskServiceClient;
 use trainyard_proto::v1::{
     Assignment, CallRequest, EndTaskRequest, RunTaskRequest, TaskEvent, TaskExit, TaskInput,
@@ -27,13 +27,16 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::daemon::spawn;
 use trainyard_shared::rpc::backoff::Backoff;
+use trainyard_shared::rpc::frame::{self, shorten};
 
 use super::follow::follow;
-use super::{Remote, frame};
+use super::{Remote, is_final};
 use crate::layout::last_segment;
 use crate::os::sys;
 use crate::os::user::Credentials;
-use crate::supervisor::reconcile::Goal;
+use crate::rpc::steps::socket::Caller;
+use crate::rpc::steps::{self, Registry};
+use crate::supervisor::reconcile::{AttemptKey, Goal};
 
 /// Calls of one attempt at a time.
 const CALLS_MAX: usize = 1024;
@@ -67,6 +70,7 @@ impl RunSocket {
         path: &Path,
         user: &Credentials,
         remote: Remote,
+        steps: Registry,
         goal: watch::Receiver<Goal>,
     ) -> io::Result<RunSocket> {
         let _ = std::fs::remove_file(path);
@@ -84,11 +88,11 @@ impl RunSocket {
                     tokio::time::sleep(Duration::from_millis(100)).await;
                     continue;
                 };
-                let (remote, goal) = (remote.clone(), goal.clone());
+                let (remote, steps, goal) = (remote.clone(), steps.clone(), goal.clone());
                 spawn::spawn(async move {
                     let mut goal = goal;
                     tokio::select! {
-                        () = answer(socket, &remote, goal.clone()) => {}
+                        () = answer(socket, &remote, &steps, goal.clone()) => {}
                         // With the attempt's runner: the agent stops, and the process asks its next life.
                         () = until_dropped(&mut goal) => {}
                     }
@@ -104,25 +108,31 @@ async fn until_dropped(goal: &mut watch::Receiver<Goal>) {
     while goal.changed().await.is_ok() {}
 }
 
-/// A name of the socket that is short enough for the system, whatever its path, for as long as the file is open.
-pub(crate) fn shorten(path: &Path) -> io::Result<(PathBuf, File)> {
-    let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
-        return Err(io::ErrorKind::InvalidInput.into());
-    };
-    let directory = File::open(parent)?;
-    let by_number = PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd()));
-    Ok((by_number.join(name), directory))
-}
-
 /// Serves one process.
-async fn answer(socket: UnixStream, remote: &Remote, goal: watch::Receiver<Goal>) {
+async fn answer(
+    socket: UnixStream,
+    remote: &Remote,
+    steps: &Registry,
+    goal: watch::Receiver<Goal>,
+) {
     // What it sends may stay unread while the command takes no more.
     let Ok(gone) = until_gone(&socket) else {
         return;
     };
     let (mut reader, mut writer) = socket.into_split();
     let asked = tokio::time::timeout(REQUEST_MAX, frame::receive::<CallRequest>(&mut reader)).await;
-    let Ok(Ok(asked)) = asked else { return };
+    let Ok(Ok(mut asked)) = asked else { return };
+    if let Some(start) = asked.step.take() {
+        drop(gone);
+        let key = AttemptKey::of(&goal.borrow().assignment);
+        let caller = Caller {
+            start,
+            job_number: asked.job_number,
+            reader,
+            writer,
+        };
+        return steps::socket::serve(steps, &key, caller).await;
+    }
     let mut call = match Call::new(remote, goal, asked) {
         Ok(call) => call,
         Err(message) => return refuse(&mut writer, message).await,
@@ -352,19 +362,6 @@ impl<'a> Call<'a> {
                 .unwrap_or_default(),
         )
     }
-}
-
-/// Whether asking again would not help.
-fn is_final(code: Code) -> bool {
-    matches!(
-        code,
-        Code::NotFound
-            | Code::PermissionDenied
-            | Code::Unauthenticated
-            | Code::InvalidArgument
-            | Code::FailedPrecondition
-            | Code::Unimplemented
-    )
 }
 
 /// The node of this address or name.

@@ -121,6 +121,9 @@ impl Link {
             };
             match result {
                 Ok(()) => break String::new(),
+                Err(status) if status.code() == tonic::Code::Unimplemented => {
+                    break "the agent of the task's node cannot run steps; upgrade it".to_owned();
+                }
                 Err(status) if is_final(status.code()) => break status.message().to_owned(),
                 Err(status) => tracing::debug!(%status, self.node, "resuming a step"),
             }

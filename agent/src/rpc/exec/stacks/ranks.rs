@@ -20,9 +20,12 @@ const RANK_VARIABLES: [&str; 5] = [
 const WORKER_VARIABLE: &str = "TORCHELASTIC_RUN_ID";
 /// Stands for the rank if a node has one main process.
 const NODE_VARIABLE: &str = "NODE_RANK";
+/// Stand for the rank in a step with several tasks, unless a launcher has named ranks.
+const STEP_VARIABLES: [&str; 2] = ["TRAINYARD_STEP_RANK", "TRAINYARD_STEP_TASKS"];
 const PIPE_VARIABLE: &str = "TORCH_NCCL_DEBUG_INFO_PIPE_FILE";
 /// Processes that only start ranks.
-const LAUNCHERS: [&str; 6] = [
+const LAUNCHERS: [&str; 7] = [
+    "srun",
     "mpirun",
     "mpiexec",
     "orted",
@@ -53,7 +56,7 @@ pub(super) async fn find(mut processes: Vec<Process>) -> Vec<Member> {
     // Reading the environment of a process that is stuck in the kernel can hang, so a child process does it.
     let grep = |processes: &[&Process]| {
         let mut grep = Command::new("grep");
-        let names = RANK_VARIABLES.join("|");
+        let names = [&RANK_VARIABLES[..], &STEP_VARIABLES].concat().join("|");
         grep.args([
             "-aszHE",
             &format!("^({names}|{WORKER_VARIABLE}|{NODE_VARIABLE}|{PIPE_VARIABLE})="),
@@ -96,7 +99,17 @@ pub(super) async fn find(mut processes: Vec<Process>) -> Vec<Member> {
             is_worker: get(WORKER_VARIABLE).is_some(),
         }
     };
-    let mut found = main_processes(processes.iter().map(member).collect());
+    let mut members: Vec<Member> = processes.iter().map(member).collect();
+    if members.iter().all(|it| it.rank.is_none()) {
+        for member in &mut members {
+            let [rank, tasks] = STEP_VARIABLES.map(|name| {
+                let value = variables.get(&(member.process.pid, name))?;
+                value.parse::<u32>().ok()
+            });
+            member.rank = rank.filter(|_| tasks > Some(1));
+        }
+    }
+    let mut found = main_processes(members);
     if let [only] = found.as_mut_slice() {
         let node_rank = variables.get(&(only.process.pid, NODE_VARIABLE));
         only.rank = only.rank.or(node_rank.and_then(|it| it.parse().ok()));

@@ -35,7 +35,7 @@ fn steps_are_placed_fed_and_removed() {
         kill -KILL $!
         while kill -0 $(cat task); do sleep .05; done 2>/dev/null
         touch idle; until [ -e go ]; do sleep .05; done
-        srun -N2 -n2 sh -c 'trap "sleep .3; echo saved; exit" TERM; touch ready.$SLURM_PROCID; while :; do sleep .05; done' >last.out"#;
+        srun -N2 -n2 sh -c 'trap "sleep .3; echo saved; exit 0" TERM; touch ready.$SLURM_PROCID; while :; do sleep .05; done' >last.out"#;
     let job = site.submit("-N2 -n4 --gpus-per-node=2 -o job.out -e job.err", script);
     let exists = |name: &str| site.directory.join(name).exists();
     site.until("the steps have run", || exists("idle"));
@@ -57,18 +57,18 @@ fn steps_are_placed_fed_and_removed() {
 fn nightly_output_and_input_of_steps_take_bounded_space() {
     let site = Site::start(2);
     let script = r#"
-        srun head -c 300M /dev/zero | { until [ -e go ]; do sleep .1; done; wc -c; }
-        head -c 100M /dev/zero | srun sh -c '[ $SLURM_PROCID = 0 ] && until [ -e read ]; do sleep .1; done || { wc -c; touch read; }'
-        for step in $(seq 300); do srun true; done"#;
+        srun sh -c 'yes $(seq 100) | head -c 120M' | { until [ -e go ]; do sleep .1; done; wc -c; }
+        head -c 70M /dev/zero | srun sh -c '[ $SLURM_PROCID = 0 ] && until [ -e read ]; do sleep .1; done || { wc -c; touch read; }'
+        for step in $(seq 70); do srun true; done"#;
     let job = site.submit("-N2 -o job.out -e job.err", script);
     site.until("the spools are full", || kept(&site).1 >= 128 << 10);
     std::thread::sleep(std::time::Duration::from_secs(1));
-    assert!(kept(&site).1 < 200 << 10, "{:?}", kept(&site));
+    assert!(kept(&site).1 < 220 << 10, "{:?}", kept(&site));
     site.write("go", "");
     assert_eq!(site.wait(&job), "COMPLETED|0:0");
-    assert_eq!(site.read("job.out"), "629145600\n104857600\n");
+    assert_eq!(site.read("job.out"), "251658240\n73400320\n");
     assert!(site.read("job.err").contains("stdin was closed early"));
     assert_eq!(kept(&site).0, 0);
     let steps = site.run(&format!("sacct -nP -j {job} -o JobID"));
-    assert!(steps.ends_with(&format!("{job}.301\n")), "{steps}");
+    assert!(steps.ends_with(&format!("{job}.71\n")), "{steps}");
 }

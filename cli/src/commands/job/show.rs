@@ -322,7 +322,9 @@ fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Times
                 .as_ref()
                 .map(|spec| {
                     let mut stated = Requirements::of(spec);
-                    stated.0.retain(|it| !matches!(it, Requirement::AllGpus));
+                    stated
+                        .0
+                        .retain(|it| !matches!(it, Requirement::AllGpus | Requirement::SlurmAgent));
                     stated
                 })
                 .unwrap_or_default()

@@ -25,6 +25,8 @@ pub(crate) use viewer::Viewer;
 
 /// The priority of the first job in a queue.
 const TOP_PRIORITY: u32 = 1_000_000_000;
+/// A later estimate only means that a job without a time limit is ahead.
+const ESTIMATE_HORIZON: i64 = 365 * 86_400;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Record<'a> {
@@ -440,7 +442,9 @@ impl<'a> Record<'a> {
     }
 
     pub(crate) fn expected_start(&self) -> Option<i64> {
-        self.start().or(seconds(self.job.estimated_start_time))
+        let estimate = seconds(self.job.estimated_start_time);
+        let is_near = |time: &i64| time.saturating_sub(self.viewer.clock.now) < ESTIMATE_HORIZON;
+        self.start().or(estimate.filter(is_near))
     }
 
     pub(crate) fn expected_end(&self) -> Option<i64> {

@@ -218,7 +218,7 @@ fn or_unlimited(limit: Option<String>) -> String {
 #[rustfmt::skip]
 const FIELDS: &[Field] = &[
     any("JobID", -12, |it| it.id()),
-    any("JobIDRaw", -12, |it| format!("{}{}", it.number(), it.step_suffix())),
+    any("JobIDRaw", -12, |it| format!("{}{}", it.job.number, it.step_suffix())),
     any("JobName", 10, |it| it.name().to_owned()),
     job("Partition", 10, |it| it.partition().into_owned()),
     any("Account", 10, |it| it.account().to_owned()),

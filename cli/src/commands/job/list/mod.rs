@@ -38,7 +38,7 @@ const AGE_EVERY: Duration = Duration::from_secs(1);
 #[command(
     after_help = "FILTER is one or more comparisons joined by AND. The operators are = != < <= > >=, : (contains) and ~ \
         (case-insensitive pattern with * and ?). The fields are name, path (workspace/experiment/job), \
-        state, cluster, tool_type, user, node_count, priority, creation_time, exit_code, array, blamed_node and number. `state = cancelled` matches cancelled \
+        state, cluster, tool_type, user, node_count, priority, creation_time, exit_code, array, blamed_node, number, display_name and text. `state = cancelled` matches cancelled \
         jobs; `state = failed` includes them. `state = stalled` matches running jobs that \
         make no progress, `state = idle` those with an idle-GPU warning, and `state = held` jobs on hold. Example:\n  --filter \
         'state = running AND cluster = gpu AND creation_time > \"2031-05-17T08:30:00Z\"'\n\nOn a terminal, the jobs of an array share \

@@ -1,5 +1,6 @@
 //! `trainyard job`: create, validate, show, list, export, delete, terminate, retry, update, hold, release, requeue, signal, wait, top, explain, stacks, logs, exec, shell, forward, ssh-config, file.
 
+mod attempt_lines;
 mod bulk;
 mod change;
 pub(crate) mod create;

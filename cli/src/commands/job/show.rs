@@ -5,16 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use clap::Args;
 use prost_types::Timestamp;
 use trainyard_proto::v1::{
-    Attempt, AttemptNode, AttemptNodePhase, AttemptOutcome, AttemptPhase, BatchAiError,
-    DependencyCondition, ExecutionState, ExplainJobRequest, FailureCause, GetJobRequest,
-    GetJobUsageRequest, Job, JobExplanation, Step, StreamLogsRequest,
+    DependencyCondition, ExecutionState, ExplainJobRequest, GetJobRequest, GetJobUsageRequest, Job,
+    JobExplanation, StreamLogsRequest,
 };
 use trainyard_shared::job::accessors::clusters;
 use trainyard_shared::job::hardware::{Requirement, Requirements};
 use trainyard_shared::job::idle_gpus;
 use trainyard_shared::job::{file_pattern, oom_kills, stall};
-use trainyard_shared::text::{escape, plural};
+use trainyard_shared::text::escape;
 
+use super::attempt_lines::attempt_lines;
 use super::file;
 use super::logs::path;
 use super::outcome::error_text;
@@ -29,9 +29,7 @@ use crate::context::Context;
 use crate::error::Error;
 use crate::output::console::Console;
 use crate::output::table::Details;
-use crate::output::text::{
-    abbreviated_list, age, bytes, ids, last_segment, length, now, seconds_between, short, time,
-};
+use crate::output::text::{abbreviated_list, age, ids, last_segment, now, time};
 use crate::results::spec::{OUTPUT, WORKDIR};
 
 /// See [`super::Command::Show`].
@@ -365,131 +363,12 @@ fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Times
     details.render()
 }
 
-/// Whose fault it was, where it was not the job's own.
-fn fault(attempt: &Attempt) -> &'static str {
-    match attempt.cause() {
-        FailureCause::Node if attempt.outcome() == AttemptOutcome::Failed => {
-            " because of a node fault"
-        }
-        FailureCause::Gpu => " by a GPU's fault",
-        FailureCause::Storage => " because of a storage fault",
-        FailureCause::Platform => " because of a fault in Trainyard",
-        FailureCause::Node
-        | FailureCause::Unspecified
-        | FailureCause::User
-        | FailureCause::Preemption
-        | FailureCause::Stall
-        | FailureCause::Nan
-        | FailureCause::TimeLimit => "",
-    }
-}
-
-/// One run; errors that are `known` as the job's own are not said again.
-fn attempt_lines(attempt: &Attempt, known: &[BatchAiError], now: &Timestamp) -> Vec<String> {
-    let end = attempt.end_time.as_ref().unwrap_or(now);
-    let took = attempt
-        .start_time
-        .as_ref()
-        .map_or_else(String::new, |start| length(seconds_between(start, end)));
-    let how = match attempt.outcome() {
-        AttemptOutcome::Unspecified => match attempt.phase() {
-            AttemptPhase::Unspecified => "starting".to_owned(),
-            AttemptPhase::Prepare => "preparing".to_owned(),
-            AttemptPhase::Run => "running".to_owned(),
-            AttemptPhase::Stop => "stopping".to_owned(),
-            AttemptPhase::Ended => "ended".to_owned(),
-        },
-        outcome => short(outcome.as_str_name(), "ATTEMPT_OUTCOME_"),
-    };
-    let code = attempt
-        .exit_code
-        .filter(|code| *code != 0)
-        .map_or_else(String::new, |code| format!(" with exit code {code}"));
-    let since = match &attempt.start_time {
-        Some(start) => format!(", started {}", time(Some(start))),
-        None => String::new(),
-    };
-    let mut lines = vec![format!("{how}{code}{} after {took}{since}", fault(attempt))];
-    let causes: Vec<&BatchAiError> = attempt
-        .errors
-        .iter()
-        .filter(|error| !known.contains(error))
-        .collect();
-    lines.extend(causes.iter().map(|error| error_text(error)));
-    // A node that says the same as the attempt says nothing new.
-    let known: Vec<&BatchAiError> = known.iter().chain(&attempt.errors).collect();
-    // An elastic job may have places that no node has taken.
-    let taken = attempt.nodes.iter().filter(|node| !node.node.is_empty());
-    let free = attempt.nodes.len() - taken.clone().count();
-    lines.extend(taken.map(|node| node_line(node, &known)));
-    if free > 0 {
-        lines.push(format!("{free} more will join as nodes become free"));
-    }
-    let statuses = attempt.nodes.iter().filter_map(|node| node.status.as_ref());
-    lines.extend(
-        statuses
-            .flat_map(|status| &status.steps)
-            .map(|step| step_line(step, attempt, now)),
-    );
-    lines
-}
-
-/// `step 0 (python): 4 tasks on 2 nodes, exit code 0 after 5s`.
-fn step_line(step: &Step, attempt: &Attempt, now: &Timestamp) -> String {
-    let how = match (step.end_time, attempt.end_time) {
-        (Some(_), _) => format!("exit code {} after", step.exit_code),
-        (None, Some(_)) => "stopped with the job after".to_owned(),
-        (None, None) => "running for".to_owned(),
-    };
-    let end = step.end_time.or(attempt.end_time).unwrap_or(*now);
-    format!(
-        "step {} ({}): {} on {}, {how} {}",
-        step.number,
-        escape::line(&step.name),
-        plural::count(step.task_count.into(), "task"),
-        plural::count(step.nodes.len() as u64, "node"),
-        length(seconds_between(&step.start_time.unwrap_or(end), &end))
-    )
-}
-
-fn node_line(node: &AttemptNode, known: &[&BatchAiError]) -> String {
-    let status = node.status.clone().unwrap_or_default();
-    let phase = match status.phase() {
-        AttemptNodePhase::Unspecified => "not reported yet".to_owned(),
-        phase => short(phase.as_str_name(), "ATTEMPT_NODE_PHASE_"),
-    };
-    let gpus: Vec<String> = node.gpus.iter().map(ToString::to_string).collect();
-    let gpus = if gpus.is_empty() {
-        String::new()
-    } else {
-        format!(", GPUs {}", gpus.join(","))
-    };
-    let code = status
-        .exit_code
-        .map_or_else(String::new, |code| format!(", exit code {code}"));
-    let errors: String = status
-        .errors
-        .iter()
-        .filter(|error| !known.contains(error))
-        .map(|error| format!(", {}", error_text(error)))
-        .collect();
-    let memory = match status.peak_memory_bytes {
-        0 => String::new(),
-        peak => format!(", at most {} of memory", bytes(peak)),
-    };
-    let kills = match status.oom_kills {
-        0 => String::new(),
-        kills => format!(", {kills} killed for lack of memory"),
-    };
-    format!(
-        "{}: {phase}{gpus}{code}{memory}{kills}{errors}",
-        last_segment(&node.node)
-    )
-}
-
 #[cfg(test)]
 pub(super) mod tests {
-    use trainyard_proto::v1::{ExecutionInfo, JobArrayMember, JobDependency, JobSpec, ResourceId};
+    use trainyard_proto::v1::{
+        Attempt, AttemptNode, AttemptOutcome, BatchAiError, ExecutionInfo, JobArrayMember,
+        JobDependency, JobSpec, ResourceId,
+    };
 
     use super::*;
 

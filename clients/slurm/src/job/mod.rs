@@ -125,10 +125,30 @@ pub(crate) async fn submit_with_environment(
             Err(status) => {
                 match refused_mail(&status).filter(|_| spec.notifications.take().is_some()) {
                     Some(reason) => output::warn(format!("--mail-type is ignored: {reason}")),
-                    None => return Err(status.into()),
+                    None => return Err(refusal(&status)),
                 }
             }
         }
+    }
+}
+
+/// The schedulers' refusal, with options in place of the fields that they set.
+fn refusal(status: &Status) -> Error {
+    const OPTION_OF_FIELD: [(&str, &str); 8] = [
+        ("nodeSelector.nodes", "--nodelist"),
+        ("nodeSelector.excludeNodes", "--exclude"),
+        ("nodeSelector.labels", "--constraint"),
+        ("constraints.maxWallClockTime", "--time"),
+        ("displayName", "--job-name"),
+        ("comment", "--comment"),
+        ("dependsOn", "--dependency"),
+        ("schedulingPriority", "--qos"),
+    ];
+    let (field, problem) = status.message().split_once(": ").unwrap_or_default();
+    let field = field.split('[').next().unwrap_or_default();
+    match OPTION_OF_FIELD.iter().find(|(known, _)| *known == field) {
+        Some((_, option)) => Error::failure(format!("{option}: {problem}")),
+        None => Error::failure(status.message()),
     }
 }
 
@@ -221,6 +241,17 @@ async fn create_experiment(site: &Site, workspace: &str) -> Result<(), Status> {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn a_refusal_names_the_option() {
+        let shown =
+            |message: &str| super::refusal(&tonic::Status::invalid_argument(message)).message;
+        assert_eq!(
+            shown("nodeSelector.nodes[0]: no such node"),
+            "--nodelist: no such node"
+        );
+        assert_eq!(shown("quota: reached"), "quota: reached");
+    }
+
     #[test]
     fn the_reference_lists_the_options_that_do_not_work() {
         crate::getopt::assert_documented("Job options", super::OPTIONS);

@@ -89,6 +89,7 @@ pub fn collect(options: &Options<'_>) -> Inventory {
     let machine = machine();
     Inventory {
         address: options.address.clone(),
+        runs_slurm_jobs: true,
         cpus: machine.cpus,
         memory_bytes: machine.memory_bytes,
         gpus: Vec::new(),

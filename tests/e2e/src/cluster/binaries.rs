@@ -14,6 +14,8 @@ pub enum Binary {
     Agent,
     /// The command for people.
     Command,
+    /// Slurm's commands.
+    Slurm,
 }
 
 impl Binary {
@@ -22,6 +24,7 @@ impl Binary {
             Self::Scheduler => "trainyard-scheduler",
             Self::Agent => "trainyard-agent",
             Self::Command => "trainyard",
+            Self::Slurm => "trainyard-slurm",
         }
     }
 }

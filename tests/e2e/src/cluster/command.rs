@@ -147,7 +147,8 @@ impl Output {
 }
 
 impl Following {
-    fn start(mut command: Command) -> Result<Self> {
+    /// Starts a program without stdin.
+    pub fn start(mut command: Command) -> Result<Self> {
         let shown = format!("{command:?}");
         let mut child = command
             .stdin(Stdio::null())

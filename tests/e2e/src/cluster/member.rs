@@ -84,6 +84,6 @@ impl Member {
 pub(super) fn ready_line(program: Binary) -> &'static str {
     match program {
         Binary::Agent => "trainyard-agent ready",
-        Binary::Scheduler | Binary::Command => "trainyard-scheduler ready",
+        Binary::Scheduler | Binary::Command | Binary::Slurm => "trainyard-scheduler ready",
     }
 }

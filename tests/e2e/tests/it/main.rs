@@ -70,6 +70,7 @@ mod run_command;
 mod secrets;
 mod sign_in;
 mod site_file;
+mod slurm;
 mod ssh;
 mod stalls;
 mod storage;

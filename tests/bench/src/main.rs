@@ -28,6 +28,7 @@ mod policies;
 mod quotas;
 mod restart;
 mod rig;
+mod scripts;
 mod site;
 mod slurm;
 mod spawn;
@@ -71,6 +72,8 @@ enum Benchmark {
     Throughput(throughput::ThroughputArgs),
     /// Share of the healthy GPUs' time that becomes training steps, with hangs, idle jobs and faults; needs root
     Goodput(goodput::GoodputArgs),
+    /// The same scripts with Trainyard's Slurm commands and with Slurm from the PATH; needs root
+    Slurm(scripts::ScriptsArgs),
     /// Tasks that an agent starts per second, compared with starting the processes directly
     Spawn(spawn::SpawnArgs),
     /// Latency of a log line from a task to a client, and read speed of a long log
@@ -123,6 +126,7 @@ impl Benchmark {
             Self::Failover(args) => ("failover", failover::run(rig, args).await?),
             Self::Throughput(args) => ("throughput", throughput::run(rig, args).await?),
             Self::Goodput(args) => ("goodput", goodput::run(rig, args).await?),
+            Self::Slurm(args) => ("slurm", scripts::run(rig, args).await?),
             Self::Spawn(args) => ("spawn", spawn::run(rig, args).await?),
             Self::Logs(args) => ("logs", logs::run(rig, args).await?),
             Self::Idle(args) => ("idle", idle::run(rig, args).await?),

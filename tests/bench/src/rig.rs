@@ -72,6 +72,13 @@ impl RigArgs {
     pub(crate) fn run_dir(&self) -> Result<RunDir> {
         RunDir::new(self.data.as_deref(), self.keep)
     }
+
+    /// The path of one of Trainyard's programs.
+    pub(crate) fn program(&self, name: &str) -> Result<PathBuf> {
+        let own = std::env::current_exe().cannot("find this program")?;
+        let bin_dir = self.bin_dir.as_deref().or(own.parent());
+        program(bin_dir.unwrap_or(Path::new("")), name)
+    }
 }
 
 /// How many agents, for the benchmarks that run jobs.
@@ -128,21 +135,14 @@ pub(crate) struct Rig {
 impl Rig {
     /// Starts an installation and waits until it has a leader and all nodes are ready. Call it from the main thread.
     pub(crate) async fn start(args: &RigArgs, nodes: u64, gpus: u32) -> Result<Self> {
-        let bin_dir = match &args.bin_dir {
-            Some(dir) => dir.clone(),
-            None => {
-                let own = std::env::current_exe().cannot("find this program")?;
-                own.parent().map(Path::to_owned).unwrap_or_default()
-            }
-        };
-        let scheduler = program(&bin_dir, "trainyard-scheduler")?;
+        let scheduler = args.program("trainyard-scheduler")?;
         let agent_program = match (nodes + args.extras.nodes, &args.agent_program) {
             (0, _) => PathBuf::new(),
             (_, Some(path)) => fs::canonicalize(path).cannot(format_args!(
                 "find {}: build with `cargo build --profile release-agent -p trainyard-agent`",
                 path.display()
             ))?,
-            (_, None) => program(&bin_dir, "trainyard-agent")?,
+            (_, None) => args.program("trainyard-agent")?,
         };
         let run_dir = args.run_dir()?;
         // Tasks pass through it to what their agent makes for them.

@@ -13,7 +13,6 @@ use super::values::{
     expected_list, expected_object, read_duration, read_enum, read_float, read_integer, read_time,
 };
 use super::{FileErrors, Issue, MANAGED, Parsed, SWEEP, issue, notes, shorthands, shown};
-use crate::limits::MAX_LABEL_TEXT_BYTES;
 use crate::text::reflect;
 
 /// Most errors, and most warnings, that are reported.
@@ -283,14 +282,9 @@ impl Reader<'_> {
             if matches!(entry.node.value, Value::Null) {
                 continue;
             }
-            // Files that are older than this field may use its key for a remark of any form.
-            if field.full_name() == "trainyard.v1.JobSpec.comment"
-                && !matches!(&entry.node.value, Value::Text(it) if it.len() <= MAX_LABEL_TEXT_BYTES)
-            {
-                let why = format!(
-                    "ignored: only a string of up to {MAX_LABEL_TEXT_BYTES} bytes is stored"
-                );
-                self.ignored(entry.key_position, &path, &why);
+            // Job files use this key for remarks of any form, which must not depend on limits or on the feature level.
+            if field.full_name() == "trainyard.v1.JobSpec.comment" {
+                self.ignored(entry.key_position, &path, "unknown key, ignored");
                 continue;
             }
             self.positions.insert(path.clone(), place(entry));

@@ -85,9 +85,9 @@ def fill(message: Any, values: object, path: str = "") -> None:
             warn(f"{at}: unknown key, ignored" + (f"; did you mean {other}?" if other else ""))
         elif f"{descriptor.name}.{key}" in IGNORED:
             warn(f"{at}: {IGNORED[f'{descriptor.name}.{key}']}")
-        elif (descriptor.name, key) == ("JobSpec", "comment") and not (isinstance(value, str) and len(value.encode()) <= 1024):
-            # Files that are older than this field may use its key for a remark of any form.
-            warn(f"{at}: ignored: only a string of up to 1024 bytes is stored")
+        elif (descriptor.name, key) == ("JobSpec", "comment"):
+            # Job files use this key for remarks of any form.
+            warn(f"{at}: unknown key, ignored")
         elif value is not None:
             chosen = field.containing_oneof and message.WhichOneof(field.containing_oneof.name)
             if chosen and chosen != field.name:

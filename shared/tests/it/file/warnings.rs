@@ -33,7 +33,7 @@ fn unknown_and_meaningless_keys_are_warned_about() {
     };
     expect("nodecount: unknown key", "did you mean nodeCount?");
     expect("processCount: unknown key", "it belongs in one of");
-    expect("comment: ignored", "only a string");
+    expect("comment: unknown key, ignored", "");
     expect(
         "mountVolumes.azureFileShares[0].credentials: ignored",
         "no key is needed",

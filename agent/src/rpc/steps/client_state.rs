@@ -1,6 +1,6 @@
 //! What the client of a step has sent, kept so that it can be sent to each node, and again after a break. Pure and bounded.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use tonic::Status;
 use trainyard_proto::v1::{
@@ -17,7 +17,7 @@ const INPUT_WINDOW: usize = (1 << 20) + CHUNK;
 #[derive(Debug, Default)]
 pub(super) struct ClientState {
     /// Unconfirmed input, from `input_offset` on.
-    input: VecDeque<u8>,
+    input: Vec<u8>,
     input_offset: u64,
     is_input_complete: bool,
     signals: Vec<StepSignal>,
@@ -85,7 +85,7 @@ impl ClientState {
                 "input: at most 1 MiB may be sent beyond the last input_offset",
             ));
         }
-        self.input.extend(new);
+        self.input.extend_from_slice(new);
         self.is_input_complete |= chunk.last;
         Ok(())
     }
@@ -126,7 +126,8 @@ impl ClientState {
         }
         let offset = cursor.input?.max(self.input_offset);
         let from = (offset - self.input_offset) as usize;
-        let data: Vec<u8> = self.input.range(from..).take(CHUNK).copied().collect();
+        let rest = self.input.get(from..).unwrap_or_default();
+        let data = rest[..rest.len().min(CHUNK)].to_vec();
         let end = offset + data.len() as u64;
         let last = self.is_input_complete && end == self.input_end();
         cursor.input = (!last).then_some(end);

@@ -83,7 +83,9 @@ impl Policy {
         if self.exited.len() == 1 {
             self.wait_until = self.rules.wait.and_then(|wait| now.checked_add(wait));
         }
-        if exit.exit_code == 0 || (self.has_lost_output && exit.signal == Signal::SIGKILL as i32) {
+        // A task that succeeded may still have lost input or output.
+        let is_quiet = exit.exit_code == 0 && exit.message.is_empty();
+        if is_quiet || (self.has_lost_output && exit.signal == Signal::SIGKILL as i32) {
             return Vec::new();
         }
         let node = self
@@ -95,7 +97,7 @@ impl Policy {
             exit.rank,
             describe(exit)
         ))];
-        if self.rules.kill_on_bad_exit {
+        if self.rules.kill_on_bad_exit && exit.exit_code != 0 {
             actions.extend(self.terminate("a task failed", now + GRACE));
         }
         actions

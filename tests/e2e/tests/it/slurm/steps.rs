@@ -65,6 +65,10 @@ fn nightly_output_and_input_of_steps_take_bounded_space() {
     std::thread::sleep(std::time::Duration::from_secs(1));
     assert!(kept(&site).1 < 220 << 10, "{:?}", kept(&site));
     site.write("go", "");
+    for lines in [1, 2] {
+        let has_counted = || site.read("job.out").lines().count() >= lines;
+        site.until("the bytes are counted", has_counted);
+    }
     assert_eq!(site.wait(&job), "COMPLETED|0:0");
     assert_eq!(site.read("job.out"), "251658240\n73400320\n");
     assert!(site.read("job.err").contains("stdin was closed early"));

@@ -66,6 +66,8 @@ pub(super) struct State {
     /// Whether this run of the agent has been asked to start the tasks.
     is_requested: bool,
     pub(super) is_starting: bool,
+    /// How many tasks the step has on this node, once they are requested.
+    requested: usize,
     order: Option<Order>,
     signals: Vec<StepSignal>,
     pub(super) leftover: Vec<Leftover>,
@@ -74,6 +76,15 @@ pub(super) struct State {
 impl State {
     pub(super) fn is_over(&self) -> bool {
         !self.is_starting && self.tasks.values().all(|task| task.exit.is_some())
+    }
+
+    /// The tasks that have not exited, including those that are still to be started.
+    pub(super) fn unfinished(&self) -> usize {
+        let exited = self.tasks.values().filter(|it| it.exit.is_some()).count();
+        match self.is_starting {
+            true => self.requested.saturating_sub(exited),
+            false => self.tasks.len() - exited,
+        }
     }
 
     /// The exit with the highest status.
@@ -159,6 +170,7 @@ impl Part {
         self.state.send_modify(|state| {
             missing.retain(|rank| !state.tasks.contains_key(rank));
             (state.is_requested, state.is_starting) = (true, true);
+            state.requested = ranks.len();
         });
         let part = Arc::clone(self);
         self.context.spawn(async move {

@@ -183,7 +183,7 @@ impl Parts {
         let others = self.all().into_iter().filter(|it| !Arc::ptr_eq(it, part));
         let running = others.map(|other| {
             let state = other.state.borrow();
-            state.tasks.values().filter(|it| it.exit.is_none()).count()
+            state.unfinished()
         });
         (running.sum::<usize>() + tasks > NODE_TASKS_MAX as usize).then(|| {
             format!("the job's steps can run at most {NODE_TASKS_MAX} tasks on a node; wait for other steps to finish")

@@ -2,6 +2,7 @@
 //!
 //! Steps overlap instead of waiting for each other. Ranks keep the job's order of nodes.
 
+use prost::Message;
 use trainyard_proto::v1::{Assignment, StepGpus, StepPlan, StepStart};
 use trainyard_shared::job::slurm_tasks::{split_evenly, task_count};
 
@@ -11,6 +12,10 @@ use crate::layout::last_segment;
 const TASKS_MAX: u32 = 16_384;
 /// Maximum number of tasks of all steps of an attempt on one node. Each task has a shim.
 pub(super) const NODE_TASKS_MAX: u32 = 1_024;
+/// Maximum size of the copies of a request that an agent holds while it starts a step, one for each task.
+const NODE_BYTES_MAX: usize = 128 << 20;
+/// Memory that an argument or an environment variable needs in addition to its text.
+const WORD_BYTES: usize = 48;
 
 /// What the running steps use on a node.
 #[derive(Debug, Clone, Default)]
@@ -89,6 +94,13 @@ pub(super) fn place<'a>(
     if counts.iter().any(|count| *count > NODE_TASKS_MAX) {
         return Err(format!(
             "a step can have at most {NODE_TASKS_MAX} tasks on a node; use more nodes or fewer tasks"
+        ));
+    }
+    let words = start.command.len() + start.environment.len();
+    let fitting = NODE_BYTES_MAX / (start.encoded_len() + words * WORD_BYTES).max(1);
+    if counts.iter().any(|count| *count as usize > fitting) {
+        return Err(format!(
+            "a step with a command and an environment of this size can have at most {fitting} tasks on a node; put long values into files"
         ));
     }
     let cpus_per_task = match start.cpus_per_task {
@@ -338,6 +350,16 @@ mod tests {
             let error = plan(0, options, &[]).unwrap_err();
             assert!(error.contains(reason), "{options}: {error}");
         }
+    }
+
+    #[test]
+    fn a_large_environment_limits_the_tasks_on_a_node() {
+        let start = StepStart {
+            environment: vec![vec![b'a'; 1 << 20]],
+            ..start("N=1 n=200 overcommit")
+        };
+        let error = place(&job(0), &[4; 3], &start, std::iter::empty()).unwrap_err();
+        assert!(error.contains("at most 127 tasks"), "{error}");
     }
 
     #[test]

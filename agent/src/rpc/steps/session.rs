@@ -12,6 +12,7 @@ use tonic::Status;
 use trainyard_proto::v1::{
     StepBegin, StepEvent, StepReceived, StepRequest, StepStart, step_event::Kind, step_request,
 };
+use trainyard_shared::limits::MAX_PATH_BYTES;
 
 use super::client_state::ClientState;
 use super::context::{Counted, QUEUED, until};
@@ -24,6 +25,8 @@ use crate::supervisor::reconcile::can_name_a_directory;
 const START_MAX: usize = 2 << 20;
 /// Maximum length of the lists of nodes in a request.
 const NODE_NAMES_MAX: usize = 16_384;
+/// Maximum number of a step's arguments and environment variables. An empty one is small in the request, but not in memory.
+const WORDS_MAX: usize = 131_072;
 
 pub(super) type Events = mpsc::Receiver<Result<StepEvent, Status>>;
 
@@ -88,6 +91,10 @@ fn check(start: &StepStart) -> Result<(), Status> {
         "command: must name a program"
     } else if start.encoded_len() > START_MAX {
         "the command and the environment must not be larger than 2 MiB; put long values into files"
+    } else if start.command.len() + start.environment.len() > WORDS_MAX {
+        "the command and the environment must not have more than 131072 entries; put long lists into files"
+    } else if start.output.len().max(start.error.len()) > MAX_PATH_BYTES {
+        "output, error: must not be longer than 4096 bytes"
     } else if words.chain([&start.directory]).any(|it| it.contains(&0)) {
         "the command, the environment and the directory must not contain a NUL byte"
     } else if start.directory.first().is_some_and(|first| *first != b'/') {
@@ -167,4 +174,29 @@ async fn confirm_input(shared: &Shared) -> std::convert::Infallible {
 
 async fn send(shared: &Shared, kind: Kind) {
     let _ = shared.events.send(Ok(StepEvent { kind: Some(kind) })).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_small_request_that_would_be_large_in_memory_is_refused() {
+        let start = StepStart {
+            id: "a".to_owned(),
+            command: vec![b"true".to_vec()],
+            ..StepStart::default()
+        };
+        assert!(check(&start).is_ok());
+        let empty_entries = StepStart {
+            environment: vec![Vec::new(); WORDS_MAX],
+            ..start.clone()
+        };
+        assert!(check(&empty_entries).is_err());
+        let long_pattern = StepStart {
+            error: "%x".repeat(MAX_PATH_BYTES),
+            ..start
+        };
+        assert!(check(&long_pattern).is_err());
+    }
 }

@@ -46,8 +46,10 @@ pub(crate) fn file_server_name(
 /// The image of the job's container: what the workspace binds the job's image to, or that image itself. `None`: there is no container, and
 /// tasks run on the host.
 pub(crate) fn image(workspace: &Workspace, spec: &JobSpec) -> Option<String> {
-    let settings = spec.container_settings.as_ref()?;
-    let image = settings.image_source_registry.as_ref()?.image.as_str();
+    let image = match &spec.container_settings {
+        Some(settings) => &settings.image_source_registry.as_ref()?.image,
+        None => &spec.slurm_settings.as_ref()?.container.as_ref()?.image,
+    };
     match bindings::bind_image(workspace, image).and_then(|b| b.target.as_ref()) {
         Some(image_binding::Target::Host(_)) => None,
         Some(image_binding::Target::OtherImage(other)) => Some(other.clone()),

@@ -82,6 +82,7 @@ impl RunSocket {
         }
         let listening = spawn::spawn(async move {
             let calls = Arc::new(Semaphore::new(CALLS_MAX));
+            let memory = steps::socket::Budget::default();
             // Who comes when all places are taken waits in the kernel's queue.
             while let Ok(place) = Arc::clone(&calls).acquire_owned().await {
                 let Ok((socket, _)) = listener.accept().await else {
@@ -89,10 +90,11 @@ impl RunSocket {
                     continue;
                 };
                 let (remote, steps, goal) = (remote.clone(), steps.clone(), goal.clone());
+                let memory = memory.clone();
                 spawn::spawn(async move {
                     let mut goal = goal;
                     tokio::select! {
-                        () = answer(socket, &remote, &steps, goal.clone()) => {}
+                        () = answer(socket, &remote, &steps, &memory, goal.clone()) => {}
                         // With the attempt's runner: the agent stops, and the process asks its next life.
                         () = until_dropped(&mut goal) => {}
                     }
@@ -113,6 +115,7 @@ async fn answer(
     socket: UnixStream,
     remote: &Remote,
     steps: &Registry,
+    memory: &steps::socket::Budget,
     goal: watch::Receiver<Goal>,
 ) {
     // What it sends may stay unread while the command takes no more.
@@ -131,7 +134,7 @@ async fn answer(
             reader,
             writer,
         };
-        return steps::socket::serve(steps, &key, caller).await;
+        return steps::socket::serve(steps, memory, &key, caller).await;
     }
     let mut call = match Call::new(remote, goal, asked) {
         Ok(call) => call,

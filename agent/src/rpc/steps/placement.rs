@@ -15,7 +15,7 @@ pub(super) const NODE_TASKS_MAX: u32 = 1_024;
 /// Maximum size of the copies of a request that an agent holds while it starts a step, one for each task.
 const NODE_BYTES_MAX: usize = 128 << 20;
 /// Memory that an argument or an environment variable needs in addition to its text.
-const WORD_BYTES: usize = 48;
+pub(super) const WORD_BYTES: usize = 48;
 
 /// What the running steps use on a node.
 #[derive(Debug, Clone, Default)]

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use prost::Message;
 use tokio::io::BufReader;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::Status;
@@ -18,6 +19,7 @@ use trainyard_shared::rpc::frame;
 
 use super::attempt::{Registry, Steps};
 use super::context::QUEUED;
+use super::placement::WORD_BYTES;
 use super::session;
 use crate::rpc::remote_run::is_final;
 use crate::supervisor::reconcile::AttemptKey;
@@ -32,16 +34,47 @@ pub(crate) struct Caller {
     pub(crate) writer: OwnedWriteHalf,
 }
 
+/// Limits the memory that the requests on one socket hold together.
+#[derive(Debug, Clone)]
+pub(crate) struct Budget(Arc<Semaphore>);
+
+impl Default for Budget {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(256 << 20)))
+    }
+}
+
+impl Budget {
+    fn reserve(&self, start: &StepStart) -> Option<SemaphorePermit<'_>> {
+        let nodes = start.nodes.len() + start.exclude_nodes.len();
+        let container = start.container.iter();
+        let mounts: usize = container
+            .map(|it| it.mounts.len() + it.keep_variables.len())
+            .sum();
+        let entries =
+            start.command.len() + start.environment.len() + start.offsets.len() + nodes + mounts;
+        let bytes = u32::try_from(start.encoded_len() + entries * WORD_BYTES).ok()?;
+        self.0.try_acquire_many(bytes).ok()
+    }
+}
+
 /// Serves a process until it closes the socket or has to call again.
-pub(crate) async fn serve(registry: &Registry, key: &AttemptKey, caller: Caller) {
+pub(crate) async fn serve(registry: &Registry, budget: &Budget, key: &AttemptKey, caller: Caller) {
     let mut writer = caller.writer;
+    let Some(_reserved) = budget.reserve(&caller.start) else {
+        let message = "the commands and environments of the job's steps take more than 256 MiB on this node; wait for other steps to finish";
+        return refuse(&mut writer, &Status::failed_precondition(message)).await;
+    };
     let Some(steps) = registry.find(key).await else {
         return;
     };
     let (sender, requests) = mpsc::channel(QUEUED);
     let mut reader = BufReader::new(caller.reader);
     let read = async {
-        while let Ok(request) = frame::receive(&mut reader).await {
+        while let Ok(request) = frame::receive::<StepRequest>(&mut reader).await {
+            if matches!(request.kind, Some(Kind::Start(_))) {
+                break;
+            }
             let _ = sender.send(request).await;
         }
     };
@@ -135,4 +168,22 @@ async fn refuse(writer: &mut OwnedWriteHalf, status: &Status) {
     };
     let kind = Some(step_event::Kind::Error(error));
     let _ = frame::send(writer, &StepEvent { kind }).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_requests_share_one_budget() {
+        let start = StepStart {
+            environment: vec![Vec::new(); 1 << 20],
+            ..StepStart::default()
+        };
+        let budget = Budget::default();
+        let held: Vec<_> = (0..100).map_while(|_| budget.reserve(&start)).collect();
+        assert_eq!(held.len(), 5);
+        drop(held);
+        assert!(budget.reserve(&start).is_some());
+    }
 }

@@ -71,7 +71,9 @@ impl FromStr for JobId {
     type Err = String;
 
     fn from_str(text: &str) -> Result<JobId, String> {
-        read(text).ok_or_else(|| format!("Invalid job id {text}; expected an ID such as 10042, 10042_3, 10042_[1-3] or 10042.0"))
+        read(text).ok_or_else(|| {
+            format!("Invalid job id {text}; expected an ID such as 10042, 10042_3 or 10042_[1-3]")
+        })
     }
 }
 

@@ -1,6 +1,6 @@
 //! Raises a task's resource limits: locked memory for RDMA and pinned buffers, and open files for data loaders.
 //!
-//! A shim that runs as root raises the limits that it and its task inherit. Must never lower a limit or prevent a task from starting.
+//! A shim that runs as root raises the limits that it and its task inherit. Only a step's own request lowers a limit.
 
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit, setrlimit};
 
@@ -24,4 +24,31 @@ fn raise_to(resource: Resource, soft: u64, hard: u64) {
         // Only root with all its powers may raise the upper one.
         let _ = setrlimit(resource, soft.min(old_hard), old_hard);
     }
+}
+
+/// If the entry is `SLURM_RLIMIT_NAME=VALUE`, sets that soft limit as far as the hard limit allows, and returns true. The process must be the
+/// user's.
+pub(super) fn apply_variable(entry: &[u8]) -> bool {
+    let limit = str::from_utf8(entry)
+        .ok()
+        .and_then(|it| it.strip_prefix("SLURM_RLIMIT_")?.split_once('='));
+    let Some((name, value)) = limit else {
+        return false;
+    };
+    let resource = match name {
+        "AS" => Resource::RLIMIT_AS,
+        "CORE" => Resource::RLIMIT_CORE,
+        "CPU" => Resource::RLIMIT_CPU,
+        "DATA" => Resource::RLIMIT_DATA,
+        "FSIZE" => Resource::RLIMIT_FSIZE,
+        "MEMLOCK" => Resource::RLIMIT_MEMLOCK,
+        "NOFILE" => Resource::RLIMIT_NOFILE,
+        "NPROC" => Resource::RLIMIT_NPROC,
+        "STACK" => Resource::RLIMIT_STACK,
+        _ => return false,
+    };
+    if let (Ok(soft), Ok((_, hard))) = (value.parse::<u64>(), getrlimit(resource)) {
+        let _ = setrlimit(resource, soft.min(hard), hard);
+    }
+    true
 }

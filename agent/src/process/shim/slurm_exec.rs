@@ -13,6 +13,7 @@ use nix::fcntl::OFlag;
 use nix::unistd::{AccessFlags, access, execve};
 
 use super::exit::{ExitReason, ExitRecord};
+use super::limits;
 use super::protocol::{SlurmTask, StreamFiles, TaskSpec};
 use crate::isolation::paths::{AsUser, UserPath};
 
@@ -33,7 +34,9 @@ pub(super) fn run(
     let ready = ready.and_then(|()| open_stdin(spec, &task.files));
     let (code, message) = match ready.and_then(|()| enter()) {
         Ok(()) => {
-            let error = execute(&task.argv, &environment(spec, task));
+            let mut environment = environment(spec, task);
+            environment.retain(|entry| !limits::apply_variable(entry));
+            let error = execute(&task.argv, &environment);
             let program = String::from_utf8_lossy(task.argv.first().map_or(&[], Vec::as_slice));
             let place = spec.container.map_or("", |_| " in the container");
             let message = format!("cannot run {program}{place}: {}", error.desc());

@@ -14,7 +14,7 @@ use super::context::{Context, lock, until};
 use super::ledger::{Ledger, Record};
 use super::link::{PAUSES, allocation};
 use super::parts::Parts;
-use super::placement::place;
+use super::placement::{place, share_gpus};
 use crate::os::clock;
 use crate::rpc::remote_run::is_final;
 
@@ -76,7 +76,7 @@ impl Coordinator {
         self.report();
     }
 
-    /// Finds the step with this ID, or records a new one.
+    /// Finds the step with this ID, or records a new one when it can start.
     pub(super) async fn admit(
         self: &Arc<Self>,
         start: &StepStart,
@@ -84,13 +84,32 @@ impl Coordinator {
     ) -> Result<(Record, watch::Sender<Attendance>), Status> {
         let has_room =
             |open: &BTreeMap<String, _>| open.len() < OPEN_MAX || open.contains_key(&start.id);
-        until(&self.open, has_room).await;
+        let mut changes = self.open.subscribe();
+        loop {
+            until(&self.open, has_room).await;
+            changes.mark_unchanged();
+            if let Some(admitted) = self.try_admit(start, is_forwarded)? {
+                return Ok(admitted);
+            }
+            tokio::select! {
+                _ = changes.changed() => {}
+                () = self.context.until_stopping() => return Err(stopping()),
+            }
+        }
+    }
+
+    /// `None` while the step must wait for its GPUs.
+    fn try_admit(
+        self: &Arc<Self>,
+        start: &StepStart,
+        is_forwarded: bool,
+    ) -> Result<Option<(Record, watch::Sender<Attendance>)>, Status> {
         let mut ledger = lock(&self.ledger);
         let attendance = self.open.borrow().get(&start.id).cloned();
         if let Some((record, attendance)) = ledger.get(&start.id).zip(attendance)
             && !attendance.borrow().is_closed
         {
-            return Ok((record.clone(), attendance));
+            return Ok(Some((record.clone(), attendance)));
         }
         if start.attempt != 0 || ledger.is_closed(&start.id) || ledger.get(&start.id).is_some() {
             return Err(Status::not_found(
@@ -98,14 +117,15 @@ impl Coordinator {
             ));
         }
         if self.parts.is_stopping() {
-            return Err(Status::failed_precondition(
-                "the job is stopping, and starts no more steps",
-            ));
+            return Err(stopping());
         }
         let assignment = self.context.assignment();
         let running = ledger.running().map(|record| &record.plan);
         let plan = place(&assignment, &self.context.cpus, start, running)
             .map_err(Status::failed_precondition)?;
+        if start.wait_for_gpus && ledger.running().any(|it| share_gpus(&plan, &it.plan)) {
+            return Ok(None);
+        }
         let task_count = plan.task_nodes.len() as u32;
         if start.input_rank.is_some_and(|rank| rank >= task_count) {
             return Err(Status::invalid_argument(format!(
@@ -138,7 +158,7 @@ impl Coordinator {
             ))
         })?;
         self.report();
-        Ok((record.clone(), self.attend(record, false)))
+        Ok(Some((record.clone(), self.attend(record, false))))
     }
 
     /// Watches a step until it is closed, and then removes it from all its nodes.
@@ -264,6 +284,10 @@ impl Coordinator {
         *is_due = was_due.then_some(false);
         was_due
     }
+}
+
+fn stopping() -> Status {
+    Status::failed_precondition("the job is stopping, and starts no more steps")
 }
 
 /// The result of tasks whose node cannot tell.

@@ -1,6 +1,6 @@
 //! Chooses the nodes and GPUs of a step. Pure.
 //!
-//! Steps overlap instead of waiting for each other. Ranks keep the job's order of nodes.
+//! Steps share CPUs instead of waiting for each other. Ranks keep the job's order of nodes.
 
 use prost::Message;
 use trainyard_proto::v1::{Assignment, StepGpus, StepPlan, StepStart};
@@ -134,6 +134,18 @@ pub(super) fn place<'a>(
         plan.gpus.insert(index as u32, StepGpus { positions });
     }
     Ok(plan)
+}
+
+/// Whether two steps have requested the same GPU.
+pub(super) fn share_gpus(one: &StepPlan, other: &StepPlan) -> bool {
+    one.gpus.iter().any(|(node, own)| {
+        let mut others = other
+            .gpus
+            .get(node)
+            .into_iter()
+            .flat_map(|it| &it.positions);
+        others.any(|it| own.positions.contains(it))
+    })
 }
 
 /// The nodes that the step names, and the others that it may use. There is at least one.
@@ -374,6 +386,7 @@ mod tests {
             running.push(plan(0, "w=b gpus=2", &running).unwrap());
             assert_eq!(running.last().unwrap().gpus[&2].positions, positions);
         }
+        assert!(!share_gpus(&running[4], &running[5]) && share_gpus(&running[4], &running[6]));
         // Free GPUs count before free CPUs.
         let running = ["w=c gpus=4", "w=a n=3", "w=b n=2"].map(|it| plan(0, it, &[]).unwrap());
         assert_eq!(plan(0, "n=1 gpus=1", &running).unwrap().task_nodes, [2]);

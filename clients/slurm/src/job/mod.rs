@@ -80,6 +80,9 @@ pub(crate) async fn submit_with_environment(
     options: &JobOptions,
     payload: Payload,
 ) -> Result<Submitted, Error> {
+    for path in [&options.output, &options.error].into_iter().flatten() {
+        refuse_unexpanded(path)?;
+    }
     let wanted = spec::wanted(options)?;
     let target = site.partitions().await?.resolve(&wanted)?;
     let mut settings = SlurmSettings {
@@ -130,6 +133,20 @@ pub(crate) async fn submit_with_environment(
             }
         }
     }
+}
+
+/// The node creates a missing directory, and one that is literally named `~` or `$HOME` is dangerous to remove.
+fn refuse_unexpanded(path: &str) -> Result<(), Error> {
+    let directory = path.rsplit_once('/').map_or("", |(directory, _)| directory);
+    let is_unexpanded = directory
+        .split('/')
+        .any(|part| part.starts_with(['~', '$']));
+    if is_unexpanded && !std::path::Path::new(directory).is_dir() {
+        return Err(Error::failure(format!(
+            "the directory of {path} does not exist, and ~ and $VARIABLE are not expanded there; write the full path, or %u for the user name"
+        )));
+    }
+    Ok(())
 }
 
 /// The schedulers' refusal, with options in place of the fields that they set.

@@ -94,7 +94,7 @@ pub(crate) const OPTIONS: &[Opt] = &[
     Opt::value("priority", "").warns(USE_QOS),
     Opt::optional("no-kill", "").short('k').warns("a job that loses a node is stopped"),
     Opt::optional("oom-kill-step", "").warns("use srun --kill-on-bad-exit"),
-    Opt::optional("propagate", "").warns("resource limits come from the node; call ulimit in the job"),
+    Opt::optional("propagate", "").warns("resource limits come from the node; call ulimit in the script, which also applies to its steps"),
     Opt::value("profile", "").warns("usage is always recorded; see trainyard job metrics"),
 
     Opt::value("begin", "").short('b').refused("submit the job with --hold, and run scontrol release at that time"),

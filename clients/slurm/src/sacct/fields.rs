@@ -174,11 +174,12 @@ fn time(record: &Record<'_>, time: Option<i64>) -> String {
 
 fn state(record: &Record<'_>) -> String {
     match (record.state(), record.job.ended_by.as_str()) {
-        (State::Cancelled, "") if record.is_job() => "CANCELLED by 0".to_owned(),
-        (State::Cancelled, user) if record.is_job() => match record.viewer.account(user) {
-            Some(account) => format!("CANCELLED by {}", account.uid),
-            None => format!("CANCELLED by {user}"),
-        },
+        (State::Cancelled, user) if record.is_job() && !user.is_empty() => {
+            match record.viewer.account(user) {
+                Some(account) => format!("CANCELLED by {}", account.uid),
+                None => format!("CANCELLED by {user}"),
+            }
+        }
         (state, _) => state.name().to_owned(),
     }
 }

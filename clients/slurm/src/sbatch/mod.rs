@@ -200,6 +200,13 @@ async fn wait(site: &Site, submitted: &Submitted) -> Result<u8, Error> {
             .map(|job| job.name.clone())
             .collect();
         if unfinished.is_empty() {
+            // Such a job may have no output file that says why it failed.
+            if let Some(job) = found.iter().find(|job| job.error_code == "LaunchError") {
+                let number = job.number;
+                output::error(format!(
+                    "job {number} could not start; `trainyard job show {number}` gives the reason"
+                ));
+            }
             let deleted = (found.len() < submitted.jobs.len()).then_some(1);
             return Ok(found
                 .iter()

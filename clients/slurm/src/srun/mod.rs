@@ -20,6 +20,7 @@ use std::io::IsTerminal;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
+use nix::sys::resource::{Resource, getrlimit};
 use trainyard_proto::v1::{SlurmSettings, StepStart};
 use trainyard_shared::client::{new_request_id, terminal};
 use trainyard_shared::job::file_pattern;
@@ -236,6 +237,21 @@ fn place(
         job_nodes: &target.nodes,
     }
     .apply(start)?;
+    // A step that a task starts would wait for its own parent.
+    let is_of_script = matches!(target.route, link::Route::Socket { .. })
+        && std::env::var_os("SLURM_STEP_ID").is_none();
+    let requests = [
+        &typed.gres,
+        &typed.gpus,
+        &typed.gpus_per_node,
+        &typed.gpus_per_task,
+    ];
+    start.wait_for_gpus =
+        is_of_script && requests.iter().any(|it| it.is_some()) && !parsed.has("overlap");
+    // The limits of a login node would not suit a task: its limit of locked memory breaks RDMA.
+    if matches!(target.route, link::Route::Socket { .. }) {
+        start.environment.extend(resource_limits());
+    }
     let source = match start.terminal {
         Some(_) => Destination::Rank(0),
         None => typed
@@ -268,6 +284,25 @@ fn place(
     };
     start.input = step.input.is_some();
     Ok(())
+}
+
+/// This process's soft limits, which the agent applies to the tasks.
+fn resource_limits() -> impl Iterator<Item = Vec<u8>> {
+    let limits = [
+        ("AS", Resource::RLIMIT_AS),
+        ("CORE", Resource::RLIMIT_CORE),
+        ("CPU", Resource::RLIMIT_CPU),
+        ("DATA", Resource::RLIMIT_DATA),
+        ("FSIZE", Resource::RLIMIT_FSIZE),
+        ("MEMLOCK", Resource::RLIMIT_MEMLOCK),
+        ("NOFILE", Resource::RLIMIT_NOFILE),
+        ("NPROC", Resource::RLIMIT_NPROC),
+        ("STACK", Resource::RLIMIT_STACK),
+    ];
+    limits.into_iter().filter_map(|(name, resource)| {
+        let (soft, _) = getrlimit(resource).ok()?;
+        Some(format!("SLURM_RLIMIT_{name}={soft}").into_bytes())
+    })
 }
 
 /// The variables that `--export` selects, and those that repeat an option. The agent adds the ones that describe the job and the task.

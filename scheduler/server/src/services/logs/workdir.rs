@@ -13,16 +13,18 @@ use crate::context::Context;
 /// Makes a request for `workdir` name the working directory of the job `name`.
 ///
 /// Outside the job's scratch directory that can be any directory of the job's user, such as a home directory with keys. Only users who
-/// may enter the job may read it.
+/// may enter the job may read it. The same applies to the scratch directory of a Slurm job, which has the copy of its script.
 pub(super) fn resolve(
     context: &Context,
     name: &str,
     wanted: &mut RequestedFile,
 ) -> Result<(), Status> {
+    let mut has_script = false;
     if let Some(spec) = context.state().job(name).and_then(|job| job.spec.clone()) {
+        has_script = spec.slurm_settings.is_some() && wanted.output_directory_id == WORKDIR;
         redirect(&spec, wanted);
     }
-    match wanted.is_named_workdir {
+    match wanted.is_named_workdir || has_script {
         true => open_streams::require(context, Need::EnterJob, name),
         false => Ok(()),
     }

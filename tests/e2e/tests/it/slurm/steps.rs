@@ -54,6 +54,41 @@ fn steps_are_placed_fed_and_removed() {
 }
 
 #[test]
+fn steps_wait_for_gpus_and_inherit_limits_and_the_script_stays_private() {
+    let site = Site::start(1);
+    let script = r#"
+        for step in 1 2 3 4; do
+            srun --gpus=1 sh -c 'mkdir "gpu-$CUDA_VISIBLE_DEVICES" && sleep .3 && rmdir "gpu-$CUDA_VISIBLE_DEVICES" && echo alone' &
+        done
+        wait
+        srun --gpus=2 sh -c 'touch held; until [ -e shared ]; do sleep .05; done' &
+        until [ -e held ]; do sleep .05; done
+        srun --gpus=1 --overlap touch shared
+        ulimit -Sn 1000
+        srun sh -c 'ulimit -n; env | grep -c SLURM_RLIMIT'
+        touch idle; until [ -e go ]; do sleep .05; done"#;
+    let job = site.submit("--gpus=2 -o job.out -e job.err", script);
+    site.until("the steps have run", || {
+        site.directory.join("idle").exists()
+    });
+    let expected = "alone\nalone\nalone\nalone\n1000\n0\n";
+    assert_eq!(site.read("job.out"), expected, "{}", site.read("job.err"));
+
+    let list = format!("trainyard job file list -n {job} -d workdir");
+    assert!(site.run(&list).contains("slurm_script"));
+    let token = site.run(
+        "trainyard user create -n ann --grant reader:lab >&2 && trainyard token create --user ann",
+    );
+    let reader = site.attempt(&format!("TRAINYARD_TOKEN={} {list}", token.trim()));
+    reader.refused(1, &["ann"]).unwrap();
+    site.write("go", "");
+    assert_eq!(site.wait(&job), "COMPLETED|0:0");
+
+    let literal = site.attempt("sbatch -o '~/logs/%j.out' --wrap true");
+    literal.refused(1, &["not expanded"]).unwrap();
+}
+
+#[test]
 fn nightly_output_and_input_of_steps_take_bounded_space() {
     let site = Site::start(2);
     let script = r#"

@@ -239,7 +239,7 @@ fn gres(given: &Given) -> Result<Gpus, Error> {
 }
 
 fn exclusive(text: &str) -> Result<(), String> {
-    let is_known = ["", "exclusive", "true", "yes", "1", "user", "mcs", "topo"].contains(&text);
+    let is_known = ["", "exclusive", "user", "mcs", "topo"].contains(&text);
     is_known
         .then_some(())
         .ok_or_else(|| "expected no value, user, mcs or topo".to_owned())

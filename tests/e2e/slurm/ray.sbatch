@@ -7,6 +7,8 @@
 
 # As Ray's manual recommends: each daemon is a step in the background, which ends with the script.
 export RAY_USAGE_STATS_ENABLED=0
+RAY_AUTH_TOKEN=$(od -An -N32 -tx1 /dev/urandom | tr -d ' \n')
+export RAY_AUTH_TOKEN
 mapfile -t hosts < <(scontrol show hostnames "$SLURM_JOB_NODELIST")
 on() { srun --nodes=1 --ntasks=1 -w "$@"; }
 address=$(on "${hosts[0]}" hostname --ip-address)

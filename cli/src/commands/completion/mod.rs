@@ -110,7 +110,7 @@ mod tests {
         assert!(zsh.starts_with("#compdef trainyard\n"), "{zsh}");
         assert!(zsh.contains(":JOB:_trainyard_names"), "{zsh}");
         let fish = script(Shell::Fish, &mut Arguments::command());
-        let named = "-s n -l name -d 'Name of the job' -r -f -a '(__trainyard_names)'";
+        let named = "-s n -l name -d 'Name or number of the job' -r -f -a '(__trainyard_names)'";
         assert!(fish.contains(named), "{fish}");
     }
 }

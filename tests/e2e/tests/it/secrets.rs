@@ -196,6 +196,7 @@ fn commands(cluster: &Cluster) -> Vec<Vec<String>> {
             "node" => "node-1",
             "file-server" => "disks",
             "node-class" => "small",
+            "group" => "unix:staff",
             _ => "admin",
         };
         let workspace = match nouns {
@@ -274,6 +275,7 @@ fn what_is_given_in_confidence_comes_out_nowhere() {
     let node = cluster.node("node-1").host.entrance();
     let made = |words: &[&str]| cluster.command(words).unwrap();
     made(&["node-class", "create", "-n", "small"]);
+    made(&["group", "update", "-n", "unix:staff", "--grant", "reader"]);
     let api = made(&["token", "create"]);
     let of_node = made(&["node", "token", "create"]);
     let of_member = made(&["member", "token", "create"]);

@@ -83,7 +83,11 @@ async fn numbered(
     within: &ExperimentArg,
     name: &str,
 ) -> Result<Option<JobName>, Error> {
-    let (Some(number), Ok(api)) = (as_number(name), context.api()) else {
+    let Some(number) = as_number(name) else {
+        return Ok(None);
+    };
+    // The command takes the schedulers' time from its first client, so no client may be created without being used.
+    let Ok(api) = context.api() else {
         return Ok(None);
     };
     let request = ListJobSummariesRequest {

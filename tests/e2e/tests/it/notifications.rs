@@ -271,11 +271,12 @@ fn messages_reach_webhooks_and_mail_servers_and_only_permitted_readers() {
 
     site.command("notification delete moved --yes");
     let log = site.cluster.scheduler(1).daemon.log_since_start().unwrap();
-    let audit = site.command("audit -o json");
-    assert!(
-        audit.contains("CreateSubscription") && audit.contains("TestSubscription"),
-        "{audit}"
-    );
+    // A test message is not a command, so its record is written a few seconds later.
+    let audit = wait_until("the test message is audited", TIMEOUT, || {
+        Ok(Some(site.command("audit -o json")).filter(|it| it.contains("TestSubscription")))
+    })
+    .unwrap();
+    assert!(audit.contains("CreateSubscription"), "{audit}");
     let stored = site.cluster.scheduler_config(1).with_file_name("data");
     for secret in ["secret-path", key.trim()] {
         for shown in [

@@ -1,9 +1,10 @@
 //! Code shared by the pages and protocols on a scheduler's HTTP port: identifying the user, and sending gRPC requests on that user's
 //! behalf.
 //!
-//! Everything served over HTTP is a translation of the gRPC services, which make all decisions. This crate keeps no state, so any
+//! Everything served over HTTP is a translation of the gRPC services, which make all decisions. This crate keeps no sessions, so any
 //! scheduler can respond.
 
+mod cache;
 mod schedulers;
 
 use std::fmt;
@@ -19,6 +20,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
+pub use cache::Cache;
 pub use schedulers::{Scheduler, Schedulers};
 
 /// Metadata by which a member names the user for whom it calls. It is believed from members only.

@@ -74,6 +74,8 @@ pub struct Context {
     pub secrets: Keyring,
     /// Calls that are still to be brought into the audit trail.
     pub audit: AuditBuffer,
+    /// Job searches that further callers can reuse.
+    pub searches: crate::services::RecentSearches,
     /// Cancelled when the daemon stops.
     pub stopping: CancellationToken,
     /// Time of the last command, so that the time in the log does not go back with every correction of the host's clock.

@@ -38,6 +38,11 @@ impl State {
             .collect()
     }
 
+    /// The resource names of all workspaces.
+    pub fn workspace_names(&self) -> impl Iterator<Item = &str> {
+        self.workspaces.keys().map(String::as_str)
+    }
+
     /// A page of the clusters of `workspaces/{w}`, or of all with `workspaces/-`.
     pub fn clusters(&self, parent: &str, after: &str, limit: usize) -> Vec<Cluster> {
         page(&self.clusters, &children(parent, "clusters"), after, limit)

@@ -27,7 +27,6 @@ fn query(text: &str, order: &str) -> SearchQuery {
         folds_arrays: false,
         skip: 0,
         page_size: 100,
-        user: "ann".to_owned(),
     }
 }
 
@@ -35,7 +34,7 @@ fn search_as(w: &World, query: SearchQuery, may_read: bool) -> SearchJobsRespons
     let mut search = Search::new(query, Samples::default(), w.time());
     while search.step(&w.state, |_| may_read, 3) {}
     search.sort();
-    search.page(&w.state)
+    search.page(&w.state, "ann")
 }
 
 fn ids(w: &World, query: SearchQuery) -> Vec<String> {

@@ -1,6 +1,5 @@
 //! Data that several pages need, fetched from the gRPC services.
 
-pub(crate) mod cache;
 pub(crate) mod calls;
 pub(crate) mod holdings;
 pub(crate) mod search;

@@ -1,12 +1,15 @@
 //! `JobService.SearchJobs` and `JobService.PreviewJob`: the reads behind a table of jobs and a submission form.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tonic::{Request, Status};
 use trainyard_core::filter::{Filter, Kind};
 use trainyard_core::{Search, SearchOrder, SearchQuery};
+use trainyard_http::Cache;
 use trainyard_proto::v1::{
-    Job, JobPreview, PreviewJobRequest, SearchJobsRequest, SearchJobsResponse,
+    Job, JobPreview, PreviewJobRequest, Role, SearchJobsRequest, SearchJobsResponse,
 };
 use trainyard_shared::names::{ExperimentName, JobName};
 use trainyard_shared::validate;
@@ -25,6 +28,21 @@ const SLICE: usize = 512;
 const MAX_ROWS: u32 = 200;
 /// A search that takes longer returns what it has found.
 const MAX_TIME: Duration = Duration::from_secs(10);
+/// How long a search is reused while the state does not change. Utilisation and run times change without the state.
+const FRESH: Duration = Duration::from_secs(1);
+/// Most searches that are kept for reuse, and most rows that such a search holds before its page.
+const KEPT: usize = 16;
+const KEPT_ROWS: usize = 1_000;
+
+/// Recent searches, and whether each is incomplete. All open job lists refresh after the same change, and share one search.
+#[derive(Debug)]
+pub struct RecentSearches(Arc<Cache<(Arc<Search>, bool)>>);
+
+impl Default for RecentSearches {
+    fn default() -> Self {
+        Self(Cache::new(FRESH, KEPT))
+    }
+}
 
 pub(super) async fn search(
     context: &Context,
@@ -39,20 +57,46 @@ pub(super) async fn search(
             .map_err(|error| status::invalid_field("row_filter", error.to_string()))?,
         order: SearchOrder::parse(&request.order_by)
             .map_err(|message| status::invalid_field("order_by", message))?,
-        parent: request.parent,
+        parent: request.parent.clone(),
         folds_arrays: request.fold_arrays,
         skip: request.skip as usize,
         page_size: request.page_size.min(MAX_ROWS) as usize,
-        user,
     };
     context.catch_up(&metadata).await?;
+    let (revision, readable) = readable_workspaces(context);
+    let is_kept = query.skip <= KEPT_ROWS;
+    let run = async || Ok(scan(context, query, &readable).await);
+    let (search, incomplete) = if is_kept {
+        let key = format!("{revision} {readable:?} {request:?}");
+        context.searches.0.get(&key, run).await?
+    } else {
+        run().await?
+    };
+    Ok(SearchJobsResponse {
+        incomplete,
+        ..search.page(&context.state(), &user)
+    })
+}
+
+/// The state's revision, and the workspaces that the caller may read at that revision.
+fn readable_workspaces(context: &Context) -> (u64, BTreeSet<String>) {
+    let state = context.state();
+    let rights = Reader::current().rights(context, &state);
+    let names = state.workspace_names();
+    let readable = names.filter(|name| rights.read_all() || rights.include(Role::Reader, name));
+    (state.index(), readable.map(str::to_owned).collect())
+}
+
+/// Runs a search. It does not depend on the caller. Also returns whether it was stopped before the last job.
+async fn scan(
+    context: &Context,
+    query: SearchQuery,
+    readable: &BTreeSet<String>,
+) -> (Arc<Search>, bool) {
     let mut search = Search::new(query, usage_history::samples(context), context.clock.now());
-    let (reader, started) = (Reader::current(), Instant::now());
+    let started = Instant::now();
     let incomplete = loop {
-        let has_more = {
-            let state = context.state();
-            search.step(&state, |job| reader.sees(context, &state, job), SLICE)
-        };
+        let has_more = search.step(&context.state(), |it| readable.contains(it), SLICE);
         if !has_more || started.elapsed() > MAX_TIME {
             break has_more;
         }
@@ -60,10 +104,7 @@ pub(super) async fn search(
         tokio::task::yield_now().await;
     };
     search.sort();
-    Ok(SearchJobsResponse {
-        incomplete,
-        ..search.page(&context.state())
-    })
+    (Arc::new(search), incomplete)
 }
 
 pub(super) async fn preview(

@@ -43,6 +43,7 @@ pub use clusters::Clusters;
 pub use experiments::Experiments;
 pub use file_servers::FileServers;
 pub use groups::Groups;
+pub use job_search::RecentSearches;
 pub use jobs::Jobs;
 pub use login::Logins;
 pub use members::Members;

@@ -246,3 +246,31 @@ async fn calls_over_http_stand_in_the_trail_with_their_address() {
     assert_eq!((&*made.user, &*made.address), ("admin", "127.0.0.1"));
     group.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn equal_searches_depend_on_the_reader_and_show_every_change() {
+    let group = start().await;
+    let ann = crate::access::user(&group, "ann", &[(Role::Reader, W)]).await;
+    let bob = crate::access::user(&group, "bob", &[(Role::Reader, V)]).await;
+    let request = || SearchJobsRequest {
+        parent: "workspaces/-/experiments/-".into(),
+        page_size: 10,
+        ..SearchJobsRequest::default()
+    };
+    let counts = |it: SearchJobsResponse| (it.rows.len(), it.total_jobs, it.own_jobs);
+    let search = async |client: &Client| {
+        let found = client.unary(|calls| async move {
+            JobServiceClient::new(calls).search_jobs(request()).await
+        });
+        counts(found.await.unwrap())
+    };
+    let mut admin = JobServiceClient::new(group.admin(0));
+    for (id, rows, jobs) in [("a", 1, 1), ("b", 2, 2)] {
+        create_job(&group.admin(0), id).await;
+        let found = admin.search_jobs(request()).await.unwrap().into_inner();
+        assert_eq!(counts(found), (rows, jobs, jobs));
+        assert_eq!(search(&ann).await, (rows, jobs, 0));
+        assert_eq!(search(&bob).await, (0, 0, 0));
+    }
+    group.stop().await;
+}

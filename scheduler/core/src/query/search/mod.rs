@@ -43,8 +43,6 @@ pub struct SearchQuery {
     pub skip: usize,
     /// Rows of the page.
     pub page_size: usize,
-    /// The user whose jobs are counted separately.
-    pub user: String,
 }
 
 /// A search in progress.
@@ -56,7 +54,8 @@ pub struct Search {
     /// The last name that was read.
     after: String,
     counts: Counts,
-    own_jobs: u64,
+    /// The jobs that become rows, by user.
+    user_jobs: BTreeMap<String, u64>,
     jobs: u64,
     rows: u64,
     entries: Vec<Entry>,
@@ -106,7 +105,7 @@ impl Search {
             now,
             after: String::new(),
             counts: Counts::default(),
-            own_jobs: 0,
+            user_jobs: BTreeMap::new(),
             jobs: 0,
             rows: 0,
             entries: Vec::new(),
@@ -115,7 +114,7 @@ impl Search {
         }
     }
 
-    /// Reads the next `budget` jobs, and returns whether there may be more. `may_read` is asked about one job of each workspace.
+    /// Reads the next `budget` jobs, and returns whether there may be more. `may_read` is asked about each workspace, by resource name.
     pub fn step(&mut self, state: &State, may_read: impl Fn(&str) -> bool, budget: usize) -> bool {
         let scope = JobScope::of(&self.query.parent);
         let upper = successor(&scope.prefix);
@@ -127,7 +126,8 @@ impl Search {
             (read, last) = (read + 1, &**name);
             let rest = name.strip_prefix(workspace);
             if workspace.is_empty() || !rest.is_some_and(|rest| rest.starts_with('/')) {
-                (workspace, is_readable) = (workspace_of(name), may_read(name));
+                workspace = workspace_of(name);
+                is_readable = may_read(workspace);
             }
             if is_readable && scope.holds(name) {
                 self.read(name, slot);
@@ -170,7 +170,10 @@ impl Search {
             return;
         }
         self.jobs += 1;
-        self.own_jobs += u64::from(digest.user == self.query.user);
+        match self.user_jobs.get_mut(digest.user) {
+            Some(jobs) => *jobs += 1,
+            None => drop(self.user_jobs.insert(digest.user.to_owned(), 1)),
+        }
         if is_folded && let Some(array) = self.arrays.get_mut(&facts.order.0) {
             array.totals.add(facts, &self.now);
             if array.first.is_some() {
@@ -237,8 +240,8 @@ impl Search {
         (self.entries).sort_unstable_by(|one, other| order.compare(one, other));
     }
 
-    /// The page, after [`Search::sort`]. A job that was deleted during the search is left out.
-    pub fn page(&self, state: &State) -> SearchJobsResponse {
+    /// The page for `user`, after [`Search::sort`]. A job that was deleted during the search is left out.
+    pub fn page(&self, state: &State, user: &str) -> SearchJobsResponse {
         let rows = self
             .entries
             .iter()
@@ -259,7 +262,7 @@ impl Search {
             rows: rows.collect(),
             total_rows: self.rows,
             total_jobs: self.jobs,
-            own_jobs: self.own_jobs,
+            own_jobs: self.user_jobs.get(user).copied().unwrap_or(0),
             counts: self.counts.by_word(),
             time: Some(self.now),
             incomplete: false,

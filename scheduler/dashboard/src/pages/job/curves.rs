@@ -7,14 +7,13 @@ use std::time::Duration;
 
 use tokio::sync::Semaphore;
 use tonic::Status;
-use trainyard_http::Calls;
+use trainyard_http::{Cache, Calls};
 use trainyard_proto::v1::job_service_client::JobServiceClient;
 use trainyard_proto::v1::{ExecutionState, FileInfo, Job};
 use trainyard_shared::job::log_metrics::{COUNTERS, Evidence, METRICS_MAX, Parser, Source};
 
 use super::address::FileQuery;
 use super::{read, streams};
-use crate::data::cache::Cache;
 
 /// A log up to this size is read whole.
 const WHOLE: u64 = 2 << 20;

@@ -12,7 +12,7 @@ use tonic::Status;
 
 /// Answers by what they are about.
 #[derive(Debug)]
-pub(crate) struct Cache<T> {
+pub struct Cache<T> {
     /// For how long one is good.
     fresh: Duration,
     /// How many are kept. With more each page asks by itself.
@@ -27,8 +27,9 @@ struct Entry<T> {
 }
 
 impl<T: Clone> Cache<T> {
-    /// None yet.
-    pub(crate) fn new(fresh: Duration, most: usize) -> Arc<Self> {
+    /// An empty cache that keeps at most `most` responses, each for the time `fresh`.
+    #[must_use]
+    pub fn new(fresh: Duration, most: usize) -> Arc<Self> {
         Arc::new(Self {
             fresh,
             most,
@@ -36,8 +37,11 @@ impl<T: Clone> Cache<T> {
         })
     }
 
-    /// The answer for this key. A refusal is not kept: the next page asks again.
-    pub(crate) async fn get<F>(&self, key: &str, ask: impl FnOnce() -> F) -> Result<T, Status>
+    /// The response for this key.
+    ///
+    /// # Errors
+    /// That of `ask`. It is not cached, so the next page asks again.
+    pub async fn get<F>(&self, key: &str, ask: impl FnOnce() -> F) -> Result<T, Status>
     where
         F: Future<Output = Result<T, Status>>,
     {

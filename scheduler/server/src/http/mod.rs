@@ -30,7 +30,7 @@ use trainyard_dashboard::auth::SingleSignOn;
 use trainyard_http::Site;
 use trainyard_shared::daemon::prometheus;
 use trainyard_shared::daemon::spawn;
-use trainyard_shared::daemon::web::{self, Caller, Certificate};
+use trainyard_shared::daemon::web::{self, Caller, Certificate, LocalPrivilege};
 use trainyard_shared::tls::Server;
 
 use crate::config::Config;
@@ -218,7 +218,12 @@ async fn ready(State(context): State<Arc<Context>>) -> (StatusCode, &'static str
 #[derive(Debug, Default)]
 struct LastPage(Mutex<Option<(Instant, String)>>);
 
-async fn may_read_metrics(config: &Config, caller: Option<Caller>, headers: &HeaderMap) -> bool {
+async fn may_read_metrics(
+    config: &Config,
+    caller: Option<Caller>,
+    privilege: &LocalPrivilege,
+    headers: &HeaderMap,
+) -> bool {
     let Some(http) = &config.http else {
         return false;
     };
@@ -231,19 +236,24 @@ async fn may_read_metrics(config: &Config, caller: Option<Caller>, headers: &Hea
     if !config.restrict_local_metrics {
         return true;
     }
-    let is_privileged =
-        tokio::task::spawn_blocking(move || local_user::is_privileged(local.address));
-    is_privileged.await.unwrap_or(false)
+    let look_up = async || {
+        let found = tokio::task::spawn_blocking(move || local_user::is_privileged(local.address));
+        // The kernel's table can miss a socket while others come and go, so a refusal is not remembered.
+        found.await.unwrap_or(false).then_some(()).ok_or(())
+    };
+    privilege.0.get_or_try_init(look_up).await.is_ok()
 }
 
 async fn scrape(
     State(context): State<Arc<Context>>,
     Extension(last): Extension<Arc<LastPage>>,
     caller: Option<Extension<Caller>>,
+    privilege: Option<Extension<LocalPrivilege>>,
     headers: HeaderMap,
 ) -> Response {
     let caller = caller.map(|Extension(caller)| caller);
-    if !may_read_metrics(&context.config, caller, &headers).await {
+    let Extension(privilege) = privilege.unwrap_or_default();
+    if !may_read_metrics(&context.config, caller, &privilege, &headers).await {
         let text = "to read metrics, send http.metrics_token of scheduler.toml as a bearer token\n";
         return (
             StatusCode::UNAUTHORIZED,

@@ -23,6 +23,7 @@ use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 use tower::{Service, ServiceExt as _};
 
@@ -54,6 +55,11 @@ pub struct Caller {
     /// Whether it came by TLS.
     pub is_encrypted: bool,
 }
+
+/// Set once a service has found that the client is a privileged local user. It is among the extensions of each request, and is shared
+/// by the requests of a connection.
+#[derive(Debug, Clone, Default)]
+pub struct LocalPrivilege(pub Arc<OnceCell<()>>);
 
 /// Serves until the future is dropped, which ends all connections. `certificate`: `None` gives plain HTTP.
 pub async fn serve<S, B>(listener: TcpListener, certificate: Option<Arc<Certificate>>, service: S)
@@ -138,9 +144,11 @@ where
 {
     let spoke = Arc::new(AtomicBool::new(false));
     let heard = Arc::clone(&spoke);
+    let privilege = LocalPrivilege::default();
     let service = service.map_request(move |mut request: Request<Incoming>| {
         heard.store(true, Ordering::Relaxed);
         request.extensions_mut().insert(caller);
+        request.extensions_mut().insert(privilege.clone());
         request
     });
     let mut server = Builder::new(TokioExecutor::new());

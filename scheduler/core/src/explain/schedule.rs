@@ -8,7 +8,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::job::stall;
 
-use crate::model::job::{is_startable, limit_s};
+use crate::model::job::{cluster_of, is_startable, limit_s};
 use crate::state::State;
 
 /// Entries of each list.
@@ -93,10 +93,23 @@ impl State {
         })
     }
 
-    /// The lengths of the queues that are not empty, of the clusters that `includes` accepts.
+    /// The numbers of queued jobs, with those that are held or wait for dependencies, of the clusters that have any and that `includes`
+    /// accepts.
     pub fn queue_lengths(&self, includes: impl Fn(&str) -> bool) -> BTreeMap<String, u64> {
-        (self.indexes.queue_indexes.iter())
-            .map(|(cluster, queue)| (cluster, queue.len() as u64))
+        let mut running: BTreeMap<&str, usize> = BTreeMap::new();
+        let jobs = self
+            .indexes
+            .runs
+            .names()
+            .filter_map(|it| self.jobs.model(it));
+        for job in jobs.filter(|job| job.execution_state() != ExecutionState::Queued) {
+            *running.entry(cluster_of(job)).or_default() += 1;
+        }
+        (self.indexes.unfinished.iter())
+            .map(|(cluster, jobs)| {
+                let running = running.get(cluster.as_str()).copied().unwrap_or(0);
+                (cluster, jobs.len().saturating_sub(running) as u64)
+            })
             .filter(|(cluster, length)| *length > 0 && includes(cluster))
             .take(MAX_QUEUES)
             .map(|(cluster, length)| (cluster.clone(), length))

@@ -73,7 +73,7 @@ fn a_schedule_has_the_reasons_of_explain_and_the_jobs_outside_the_queue() {
         matches!(reason, Some(Reason::WaitingForJobs(_))),
         "{reason:?}"
     );
-    assert_eq!(world.state.queue_lengths(|_| true)[C], 1);
+    assert_eq!(world.state.queue_lengths(|_| true)[C], 2);
     assert!(world.state.queue_lengths(|_| false).is_empty());
 }
 

@@ -30,6 +30,8 @@ const HOLD_INTERVAL: Duration = Duration::from_secs(10);
 const REPORT_AFTER: Duration = Duration::from_millis(300);
 /// How long an interrupted command waits for the number of the job that it must cancel.
 const SUBMIT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a command waits for the schedulers to learn that its job has ended.
+const END_WAIT: Duration = Duration::from_secs(2);
 const WATCH_PAUSE: Duration = Duration::from_secs(1);
 
 /// Which messages about waiting are printed.
@@ -226,7 +228,7 @@ impl Allocation {
     }
 
     /// Ends the job with the command's exit status.
-    pub(crate) async fn finish(&self, result: &Result<u8, Error>, signals: &mut Signals) {
+    pub(crate) async fn finish(&mut self, result: &Result<u8, Error>, signals: &mut Signals) {
         if phase(&self.job) != Some(AttemptPhase::Run) {
             return;
         }
@@ -235,6 +237,19 @@ impl Allocation {
             finished = hold(&self.site, &self.job.name, Some(status.into())) => finished,
             _ = signals.next_stop() => return,
         };
+        if finished.is_ok() {
+            // The caller's next command may be `squeue`, which should no longer show the job as running.
+            let ended = async {
+                while self.job.execution_state() == ExecutionState::Running
+                    && self.next_state().await.is_ok()
+                {}
+            };
+            tokio::select! {
+                () = ended => {}
+                () = sleep(END_WAIT) => {}
+                _ = signals.next_stop() => {}
+            }
+        }
         // With these codes the job has ended already.
         if let Some(status) = finished
             .err()

@@ -371,6 +371,10 @@ impl Command {
                 match (option.takes, value.as_bytes()) {
                     (Takes::Value(_), b"") | (Takes::Nothing, b"0" | b"no") => {}
                     (Takes::Nothing, _) | (_, b"") => parsed.add(option, None, &name)?,
+                    // Profiles set this variable like a flag.
+                    (_, b"1" | b"yes" | b"true") if option.name == "exclusive" => {
+                        parsed.add(option, None, &name)?
+                    }
                     (_, value) => parsed.add(option, Some(value), &name)?,
                 }
             }

@@ -33,6 +33,9 @@ fn srun_and_salloc_connect_tasks_to_the_caller() {
         "FAILED|5:0"
     );
 
+    let script = "SALLOC_EXCLUSIVE=true salloc -Q true && srun -Q true && squeue -h -t R";
+    assert_eq!(site.run(script), "");
+
     let mut waiting = site.background("exec srun --hold true");
     let line = waiting
         .wait_error_line("queued and waiting for resources")

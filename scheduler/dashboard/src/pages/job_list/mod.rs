@@ -138,7 +138,7 @@ fn search_form(query: &JobQuery, error: Option<&String>) -> Markup {
                     dt { code { "resnet" } } dd { "Part of the name of a job, experiment or workspace, case-insensitive" }
                     dt { code { "lr-*" } } dd { "A pattern for the job's name, with * and ?" }
                     dt { code { "vision/resnet" } } dd { "The jobs of an experiment" }
-                    dt { code { "exit_code != 0" } }
+                    dt { code { "exit_code > 0" } }
                     dd { "A comparison as in " code { "trainyard job list --filter" } ", for example of user, cluster, priority, node_count or creation_time" }
                 }
             }

@@ -35,6 +35,8 @@ pub(super) struct Memory {
     pub(super) retry_ns: Option<u64>,
     /// The kernel's reports since then that ask for a reset. The kernel's own log overwrites them in time.
     pub(super) resets: Vec<Report>,
+    /// The last report from before the node first saw its GPUs. They may have been reset since.
+    pub(super) old_until_ns: Option<u64>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,15 +78,23 @@ impl Memory {
     pub(super) fn enter_boot(&mut self, boot_id: &str) {
         if self.boot_id != boot_id {
             boot_id.clone_into(&mut self.boot_id);
-            self.retry_ns = None;
+            (self.retry_ns, self.old_until_ns) = (None, None);
             self.resets.clear();
         }
     }
 
     /// Keeps the reports that ask for a reset.
     pub(super) fn note(&mut self, reports: &[Report]) {
+        if self.count == 0 && self.former_count == 0 {
+            self.old_until_ns = reports.iter().map(|it| it.time_ns).max();
+        }
         for report in reports {
             let is_same = |it: &Report| it.address == report.address && it.xid == report.xid;
+            if let Some(known) = self.resets.iter_mut().find(|it| is_same(it))
+                && Some(known.time_ns) <= self.old_until_ns
+            {
+                known.time_ns = known.time_ns.max(report.time_ns);
+            }
             if matches!(report.class(), Some((Class::Reset, _)))
                 && self.retry_ns.is_none_or(|retry| report.time_ns > retry)
                 && self.resets.len() < REMEMBERED_MAX

@@ -312,6 +312,7 @@ impl Poller {
             excluded: &self.settings.excluded,
             reports: &reports,
             resets: &self.memory.resets,
+            old_until_ns: self.memory.old_until_ns,
             occupancies: self.answer.as_ref().map_or(&[], |it| &it.occupancies),
             held: &self.held,
             cuda_waits,

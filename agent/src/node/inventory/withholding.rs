@@ -23,6 +23,8 @@ pub(super) struct Evidence<'a> {
     pub(super) reports: &'a [Report],
     /// Its reports that ask for a reset, since the boot or the last retry.
     pub(super) resets: &'a [Report],
+    /// Reports up to this time may be out of date, so they stop no running job.
+    pub(super) old_until_ns: Option<u64>,
     /// From the driver's last response.
     pub(super) occupancies: &'a [Occupancy],
     /// GPUs that a job held at any time since the driver was asked.
@@ -106,11 +108,18 @@ fn fault(gpu: &FoundGpu, evidence: &Evidence<'_>) -> Option<WithheldGpu> {
         Some(Recovery::NotNeeded) | None => {}
     }
     let needs_reboot = |report: &Report| report.of_switch || report.xid == OFF_THE_BUS;
-    let mut resets = evidence
+    let is_old = |report: &Report| Some(report.time_ns) <= evidence.old_until_ns;
+    let resets = evidence
         .resets
         .iter()
         .filter(|it| it.concerns(&gpu.address));
-    if let Some(report) = resets.find(|it| health.recovery.is_none() || needs_reboot(it)) {
+    let resets = resets.filter(|it| health.recovery.is_none() || needs_reboot(it));
+    if let Some(report) = resets.min_by_key(|it| is_old(it)) {
+        let cause = if is_old(report) {
+            Cause::Failing
+        } else {
+            Cause::Failed
+        };
         let remedy = match needs_reboot(report) {
             true => "reboot the host".to_owned(),
             false => format!("run {reset} and then `trainyard node retry`, or reboot the host"),
@@ -119,7 +128,7 @@ fn fault(gpu: &FoundGpu, evidence: &Evidence<'_>) -> Option<WithheldGpu> {
         let reason = format!("the kernel reported {name}: {meaning}; {remedy}");
         return Some(WithheldGpu {
             until_retry: true,
-            ..gpu.withheld(Cause::Failed, reason)
+            ..gpu.withheld(cause, reason)
         });
     }
     let was_contained = |it: &Report| it.address == gpu.address && it.xid == CONTAINED;

@@ -51,6 +51,7 @@ impl Node {
             excluded: &self.excluded,
             reports: &self.reports,
             resets: &self.memory.resets,
+            old_until_ns: self.memory.old_until_ns,
             occupancies: &answer.occupancies,
             held: &self.held,
             cuda_waits: false,
@@ -290,4 +291,15 @@ fn a_gpu_is_occupied_only_while_no_job_holds_it() {
     assert!(node.message().contains("(python, PID 7)"));
     node.held.insert(0);
     node.expects(using(90, &[7]), 1, 0, "");
+}
+
+#[test]
+fn a_report_from_before_the_first_start_withholds_its_gpu_but_stops_no_job() {
+    let mut node = Node::default();
+    node.reads(1, 119, 5);
+    node.expects(answer("ab"), 1, 1, "GpuNotOffered");
+    assert_eq!(node.offer.withheld[0].cause, Cause::Failing);
+    node.reads(1, 119, 6);
+    node.expects(answer("ab"), 1, 1, "GpuNotOffered");
+    assert_eq!(node.offer.withheld[0].cause, Cause::Failed);
 }

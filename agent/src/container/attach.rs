@@ -4,11 +4,12 @@
 //! before. So they get no directory of the job. The job's user opens each one, and the descriptor is mounted. The image's own files are
 //! remounted with `nodev`.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use nix::fcntl::{OFlag, ResolveFlag, openat};
 use nix::mount::{MsFlags, mount};
@@ -20,7 +21,7 @@ use super::runtime::ContainerSpec;
 use super::working_directory;
 use crate::isolation::paths::attach::{Binds, Detached};
 use crate::isolation::paths::{UserPath, beneath};
-use crate::os::mountinfo::parse_table;
+use crate::os::mountinfo::{self, MountEntry, parse_table};
 use crate::os::user::Credentials;
 use crate::process::helper::{Failure, Request};
 
@@ -39,6 +40,8 @@ pub(crate) struct AttachRequest {
     hides_processes: bool,
     /// Source and target of the site's writable mounts, which the runtime has mounted read-only.
     writable: Vec<(PathBuf, UserPath)>,
+    /// Sources of all the site's mounts.
+    site_sources: Vec<PathBuf>,
 }
 
 impl AttachRequest {
@@ -47,6 +50,12 @@ impl AttachRequest {
         let writable = writable.map(|it| (PathBuf::from(&it.source), UserPath::from(&it.target)));
         Self {
             writable: writable.collect(),
+            site_sources: wanted
+                .extras
+                .mounts
+                .iter()
+                .map(|it| PathBuf::from(&it.source))
+                .collect(),
             container,
             user: wanted.user.clone(),
             directories: wanted.directories.clone(),
@@ -63,12 +72,20 @@ impl AttachRequest {
             let tree = Detached::of(&File::open(source)?.into())?;
             writable.push((target.clone(), tree));
         }
+        let nested = mounts_below(&self.site_sources)?;
         let host_proc = beneath::open_root("/proc".as_ref())?;
         self.container.namespaces()?.enter()?;
         // If the host saw these mounts, removing the container would remove the job's files.
         mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_SLAVE, none)?;
         if !self.user.is_root() {
-            disable_devices(&host_proc)?;
+            // An image may hold a device file of the host's disk, and tasks are not under the runtime's own rules for devices.
+            remount(&host_proc, (MsFlags::MS_NODEV, "nodev"), honours_devices)?;
+        }
+        if !nested.is_empty() {
+            // The runtime makes only the top of a site's mount read-only, and a link of the image could lead root below it.
+            remount(&host_proc, (MsFlags::MS_RDONLY, "ro"), |table| {
+                writable_of(table, &nested)
+            })?;
         }
         let proc = fs::symlink_metadata("/proc")?;
         if self.hides_processes && proc.is_dir() && proc.dev() != fstat(&host_proc)?.st_dev {
@@ -109,41 +126,69 @@ impl Request for AttachRequest {
     }
 }
 
-/// An image may hold a device file of the host's disk, and tasks are not under the runtime's own rules for devices.
-fn disable_devices(proc: &OwnedFd) -> io::Result<()> {
-    let with_devices = || {
+/// Adds a flag, given with its name, to the mounts that `lacking` selects from this process's table.
+fn remount(
+    proc: &OwnedFd,
+    (flag, name): (MsFlags, &str),
+    lacking: impl Fn(Vec<MountEntry>) -> Vec<MountEntry>,
+) -> io::Result<()> {
+    let find = || {
         let mut table = Vec::new();
         let flags = OFlag::O_RDONLY | OFlag::O_CLOEXEC;
         File::from(openat(proc, "self/mountinfo", flags, Mode::empty())?)
             .read_to_end(&mut table)?;
-        Ok::<_, io::Error>(mounts_with_devices(table))
+        Ok::<_, io::Error>(lacking(parse_table(table)))
     };
+    let kept = [
+        ("ro", MsFlags::MS_RDONLY),
+        ("nosuid", MsFlags::MS_NOSUID),
+        ("nodev", MsFlags::MS_NODEV),
+        ("noexec", MsFlags::MS_NOEXEC),
+    ];
     let none = None::<&str>;
-    for (target, flags) in with_devices()? {
-        let flags = flags | MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_NODEV;
+    for entry in find()? {
+        let kept = kept.iter().filter(|(name, _)| entry.has_option(name));
+        let kept: MsFlags = kept.map(|(_, flag)| *flag).collect();
+        let flags = kept | flag | MsFlags::MS_REMOUNT | MsFlags::MS_BIND;
         // The check below counts, since the container's first process can move mount points meanwhile.
-        let _ = mount(none, &target, none, flags, none);
+        let _ = mount(none, &entry.target, none, flags, none);
     }
-    match with_devices()?.first() {
-        Some((target, _)) => {
-            Err(UserPath::from(target).error(io::Error::other("cannot be remounted with nodev")))
+    match find()?.first() {
+        Some(entry) => {
+            let error = io::Error::other(format!("cannot be remounted with {name}"));
+            Err(UserPath::from(&entry.target).error(error))
         }
         None => Ok(()),
     }
 }
 
-/// The mounts that may hold files of the image and honour device files, each with the flags that a remount must keep.
-fn mounts_with_devices(table: impl AsRef<[u8]>) -> Vec<(PathBuf, MsFlags)> {
-    let kept = [
-        ("ro", MsFlags::MS_RDONLY),
-        ("nosuid", MsFlags::MS_NOSUID),
-        ("noexec", MsFlags::MS_NOEXEC),
-    ];
-    let mounts = parse_table(table).into_iter().filter_map(|mount| {
-        let flags = kept.iter().filter(|(name, _)| mount.has_option(name));
-        let flags = flags.map(|(_, flag)| *flag).collect();
-        let is_open = !mount.has_option("nodev") && !OF_THE_KERNEL.contains(&mount.kind.as_str());
-        is_open.then_some((mount.target, flags))
-    });
-    mounts.collect()
+/// The mounts that may hold files of the image and honour device files.
+fn honours_devices(mut table: Vec<MountEntry>) -> Vec<MountEntry> {
+    table.retain(|it| !it.has_option("nodev") && !OF_THE_KERNEL.contains(&it.kind.as_str()));
+    table
+}
+
+/// The host's mounts below these directories.
+fn mounts_below(sources: &[PathBuf]) -> io::Result<Vec<MountEntry>> {
+    if sources.is_empty() {
+        return Ok(Vec::new());
+    }
+    let sources: Vec<PathBuf> = sources.iter().flat_map(fs::canonicalize).collect();
+    let mut table = mountinfo::table()?;
+    table.retain(|it| (sources.iter()).any(|top| it.target != *top && it.target.starts_with(top)));
+    Ok(table)
+}
+
+/// The writable copies of the host's mounts `nested`, without those that another mount covers.
+fn writable_of(table: Vec<MountEntry>, nested: &[MountEntry]) -> Vec<MountEntry> {
+    let mut visible = BTreeMap::new();
+    visible.extend(table.into_iter().map(|it| (it.target.clone(), it)));
+    visible.remove(Path::new("/"));
+    let is_nested = |it: &MountEntry| {
+        (nested.iter()).any(|host| host.number == it.number && host.root == it.root)
+    };
+    let visible = visible.into_values();
+    visible
+        .filter(|it| is_nested(it) && !it.has_option("ro"))
+        .collect()
 }

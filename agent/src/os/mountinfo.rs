@@ -13,6 +13,8 @@ pub(crate) struct MountEntry {
     pub(crate) device: String,
     /// The kernel's number of the file system. Mounts of one export share the number, and their pending writes.
     pub(crate) number: String,
+    /// The directory of the file system that is mounted, escaped as in the table.
+    pub(crate) root: String,
     /// The user who mounted a FUSE file system.
     pub(crate) user: Option<u32>,
     /// Whether the whole file system is mounted, rather than one of its directories.
@@ -92,6 +94,7 @@ pub(crate) fn parse(line: &str) -> Option<MountEntry> {
         device: String::from_utf8_lossy(&unescape(device)).into_owned(),
         number: number.to_owned(),
         user: user.and_then(|user| user.parse().ok()),
+        root: root.to_owned(),
         is_whole: root == "/",
         is_shared: left.any(|field| field.starts_with("shared:")),
         options: options.to_owned(),

@@ -50,6 +50,7 @@ fn start(runtime: &str) -> (Cluster, PathBuf) {
         &format!(
             "cd {host}; mkdir etc cdi; echo NCCL_IB_HCA=mlx5 >etc/nccl.conf; cp /etc/hosts /etc/ld.so.cache etc; cp /etc/cdi/* cdi
              mount -t overlay -o lowerdir=$PWD/etc:/etc overlay /etc; mount -t tmpfs tmpfs /etc/cdi
+             for top in {ro} {rw}; do mkdir $top/nested; mount -t tmpfs tmpfs $top/nested; done
              mkdir /dev/nvidia-caps-imex-channels; mknod /dev/nvidia-caps-imex-channels/channel0 c 508 0; mknod /dev/gdrdrv c 507 0"
         ),
     );
@@ -131,8 +132,13 @@ fn podman_runs_the_images_of_a_gpu_site_once_cdi_has_appeared() {
     let first = r#"for p in /proc/[0-9]*; do [ $p/root -ef / ] && mapfile -d '' words <$p/cmdline && [ "${words[-1]}" = hold ] &&
         while read -rd '' v; do [[ $v != NVIDIA_* ]] || echo $v; done <$p/environ; done 2>/dev/null; true"#;
     let good = image(&cluster, "site", &[]);
-    let passed = look(&cluster, &good.0, first);
-    assert_eq!(passed, "NVIDIA_DRIVER_CAPABILITIES=compute,video\n");
+    let nested =
+        "for top in ro rw; do (: >/site/$top/nested/new) 2>/dev/null && echo writable $top; done";
+    let passed = look(&cluster, &good.0, &format!("{nested}; {first}"));
+    assert_eq!(
+        passed,
+        "writable rw\nNVIDIA_DRIVER_CAPABILITIES=compute,video\n"
+    );
 
     let list = cluster.write("ld.so.preload", "/preload.so\n").unwrap();
     let bad = image(&cluster, "exits", &[&format!("/etc/ld.so.preload={list}")]);

@@ -118,6 +118,8 @@ struct Monitor {
     counters: work::Sample,
     /// The processes that existed at the last step.
     trainers: BTreeSet<(i32, u64)>,
+    /// The [`program`] of each Python process.
+    programs: BTreeMap<(i32, u64), String>,
     pace: Pace,
     sampled_ms: u64,
     step_ms: u64,
@@ -181,7 +183,7 @@ impl Monitor {
             );
         }
         (self.counters, self.sampled_ms) = (counters, now_ms);
-        let programs: Vec<String> = processes.iter().map(program).collect();
+        let programs = self.programs_of(&processes);
         let runs = |names: &[&str]| {
             programs
                 .iter()
@@ -211,6 +213,22 @@ impl Monitor {
         }
     }
 
+    /// Reads each command line only once, because reading it can block while a thread of the process hangs.
+    fn programs_of(&mut self, processes: &[Process]) -> Vec<String> {
+        let mut known = std::mem::take(&mut self.programs);
+        let name = |process: &Process| {
+            let (name, key) = (process.name.as_str(), (process.pid, process.start));
+            let is_python = name.starts_with("python");
+            let found = is_python.then(|| known.remove(&key).or_else(|| program(process)));
+            let Some(found) = found.flatten() else {
+                return name.to_owned();
+            };
+            self.programs.insert(key, found.clone());
+            found
+        };
+        processes.iter().map(name).collect()
+    }
+
     fn note(&mut self, shown: Shown, activity: work::Activity, now_ms: u64) {
         let is_dumping = self.dump_until_ms.is_some();
         self.dump_until_ms = self.dump_until_ms.filter(|until| *until > now_ms);
@@ -238,19 +256,19 @@ impl Monitor {
     }
 }
 
-/// The name of a process, or of the module or installed program that it runs, as in `python -m jupyterlab`.
-fn program(process: &Process) -> String {
-    let name = process.name.as_str();
+/// The name of a Python process, or of the module or installed program that it runs, as in `python -m jupyterlab`. `None`: not known yet.
+fn program(process: &Process) -> Option<String> {
     // A process that waits for storage may hold the lock that reading its memory needs.
-    if process.state == 'D' || !name.starts_with("python") {
-        return name.to_owned();
+    if process.state == 'D' {
+        return None;
     }
-    let line = std::fs::read(format!("/proc/{}/cmdline", process.pid)).unwrap_or_default();
+    let line = std::fs::read(format!("/proc/{}/cmdline", process.pid)).ok();
+    let line = line.filter(|line| !line.is_empty())?;
     let line = String::from_utf8_lossy(&line);
     let first = line.split('\0').skip(1).find(|word| !word.starts_with('-'));
     let first = first.filter(|word| !word.ends_with(".py"));
     let program = first.and_then(|word| word.rsplit('/').next());
-    program.unwrap_or(name).to_owned()
+    Some(program.unwrap_or(process.name.as_str()).to_owned())
 }
 
 /// The processes of an attempt without those of `job exec`, and whether there are such commands. Blocks.

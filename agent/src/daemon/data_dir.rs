@@ -244,7 +244,10 @@ fn known(name: &str) -> Option<EntryKind> {
         "tools" => EntryKind::Entries(|name| {
             name.starts_with("trainyard")
                 || name.contains(".so")
-                || matches!(name, "bash-env" | "bin")
+                || matches!(
+                    name,
+                    "bash-env" | "bin" | "job.sock" | "slurm" | "slurm-container"
+                )
         }),
         // Some keep the agent's settings beside its data.
         "agent.toml" => EntryKind::Bytes(RECORD),

@@ -9,7 +9,7 @@ use trainyard_proto::v1::HostAccount;
 
 use crate::config::Config;
 use crate::isolation::job_users::JobUsers;
-use crate::os::user::is_locked;
+use crate::os::user::{TaskUser, is_locked};
 use crate::process::helper::{Failure, Request};
 
 /// Most groups of an account that are reported.
@@ -19,6 +19,10 @@ const GROUPS_MAX: usize = 2_000;
 pub(super) fn shared(config: &Config) -> Vec<String> {
     let mut names = config.task_users.clone();
     names.push((config.task_user.clone()).unwrap_or_else(|| "trainyard".to_owned()));
+    if !Uid::effective().is_root() {
+        // Such an agent runs every job under its own account.
+        names.extend(TaskUser::resolve(None).ok().map(|own| own.name));
+    }
     if let Some(JobUsers::Table(table)) = &config.job_users {
         let of_others = table.iter().filter(|(client, account)| client != account);
         names.extend(of_others.map(|(_, account)| account.clone()));

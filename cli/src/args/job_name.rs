@@ -120,9 +120,37 @@ async fn numbered(
         "TRAINYARD_EXPERIMENT",
         found.experiment().id(),
     );
-    let parent = any_experiment(&with_workspace(context, within).await?)
+    let parent = any_experiment(&with_workspace(context, &every_experiment(within)).await?)
         .unwrap_or_else(|_| "workspaces/-/experiments/-".to_owned());
     Ok((is_selected && named(&api, &parent, name, "").await?.is_empty()).then_some(found))
+}
+
+/// Whether `name` was taken as the number of this job.
+fn is_by_number(name: &str, found: &JobName) -> bool {
+    as_number(name).is_some() && found.id() != name
+}
+
+/// Checks a job that a command is about to change. A script that names its jobs with numbers, and whose job is gone, must not change
+/// another job instead. So a number counts only in the selected workspace and experiment, and never for a deletion.
+pub(crate) fn to_change(
+    within: &ExperimentArg,
+    name: &str,
+    found: JobName,
+    is_deletion: bool,
+) -> Result<JobName, Error> {
+    let allows = |flag: &Option<String>, id: &str| {
+        flag.as_deref()
+            .is_none_or(|it| it == "-" || last_segment(it) == id)
+    };
+    let is_selected = allows(&within.workspace.workspace, found.workspace().id())
+        && allows(&within.experiment, found.experiment().id());
+    if is_by_number(name, &found) && (is_deletion || !is_selected) {
+        return Err(Error::failure(format!(
+            "there is no job named {name}; if you mean the job with that number, pass its name {}",
+            ids(found.as_str())
+        )));
+    }
+    Ok(found)
 }
 
 /// As [`find`], but if the default experiment of `trainyard config` has no such job, the caller's jobs in other experiments count too.
@@ -134,8 +162,7 @@ pub(crate) async fn find_anywhere(
     let found = find(context, within, name).await?;
     let everywhere = any_experiment(&with_workspace(context, &every_experiment(within)).await?)?;
     let usual = any_experiment(&with_workspace(context, within).await?)?;
-    let is_by_number = as_number(name).is_some() && found.id() != name;
-    if name.contains('/') || is_by_number || usual == everywhere {
+    if name.contains('/') || is_by_number(name, &found) || usual == everywhere {
         return Ok(found);
     }
     let api = context.api()?;
@@ -297,6 +324,25 @@ mod tests {
         let error = find("b").await.unwrap_err().to_string();
         assert!(error.contains("no job b"), "{error}");
         assert_eq!(find("a\" OR \"").await.unwrap_err().exit_status(), 2);
+    }
+
+    #[test]
+    fn a_number_changes_only_a_selected_job_and_deletes_none() {
+        let job: JobName = "workspaces/w/experiments/e/jobs/j".parse().unwrap();
+        for (experiment, name, is_deletion, is_allowed) in [
+            (None, "10042", false, true),
+            (Some("e"), "10042", false, true),
+            (Some("other"), "10042", false, false),
+            (None, "10042", true, false),
+            (None, "j", true, true),
+        ] {
+            let within = ExperimentArg {
+                experiment: experiment.map(str::to_owned),
+                ..ExperimentArg::default()
+            };
+            let checked = to_change(&within, name, job.clone(), is_deletion);
+            assert_eq!(checked.is_ok(), is_allowed, "{experiment:?} {name}");
+        }
     }
 
     #[test]

@@ -38,7 +38,7 @@ pub(super) async fn run(context: &Context, args: &DeleteArgs) -> Result<u8, Erro
             "--filter is empty and would match every job; give a condition, or delete the experiment",
         ));
     }
-    let target = args.jobs.target(context).await?;
+    let target = args.jobs.to_delete(context).await?;
     let api = context.api()?;
     let mut console = Console::standard();
     let described = match &target {

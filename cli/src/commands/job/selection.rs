@@ -11,7 +11,7 @@ use super::state::is_finished;
 use crate::api::errors::is_not_found;
 use crate::api::{Api, Query};
 use crate::args::ExperimentArg;
-use crate::args::job_name::{array_members, find};
+use crate::args::job_name::{array_members, find, to_change};
 use crate::args::scope::experiment;
 use crate::context::Context;
 use crate::error::Error;
@@ -54,10 +54,27 @@ impl SelectionArgs {
 
     /// The same selection for `ChangeJobs`.
     pub(super) async fn target(&self, context: &Context) -> Result<Target, Error> {
-        Ok(match &self.filter {
-            Some(filter) => Target::Matching(self.parent()?, filter.clone()),
-            None => Target::Named(self.named(context).await?),
-        })
+        self.target_of(context, false).await
+    }
+
+    /// As [`Self::target`], for a deletion.
+    pub(super) async fn to_delete(&self, context: &Context) -> Result<Target, Error> {
+        self.target_of(context, true).await
+    }
+
+    async fn target_of(&self, context: &Context, is_deletion: bool) -> Result<Target, Error> {
+        if let Some(filter) = &self.filter {
+            return Ok(Target::Matching(self.parent()?, filter.clone()));
+        }
+        let mut names = Vec::new();
+        for name in &self.names {
+            let found = find(context, &self.experiment, name).await?;
+            let found = to_change(&self.experiment, name, found, is_deletion)?;
+            if !names.contains(&found) {
+                names.push(found);
+            }
+        }
+        Ok(Target::Named(names))
     }
 
     /// The experiment that the filter is about.

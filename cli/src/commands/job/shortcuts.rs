@@ -8,7 +8,7 @@ use super::selection::Target;
 use super::{list, logs, terminate};
 use crate::api::Query;
 use crate::args::ExperimentArg;
-use crate::args::job_name::{caller, find_anywhere, with_workspace};
+use crate::args::job_name::{caller, find_anywhere, to_change, with_workspace};
 use crate::args::scope::{any_experiment, every_experiment};
 use crate::context::Context;
 use crate::error::Error;
@@ -90,7 +90,8 @@ pub(crate) async fn cancel(context: &Context, args: terminate::TerminateArgs) ->
         None => {
             let mut names = Vec::new();
             for name in &args.jobs.names {
-                let name = find_anywhere(context, within, name).await?;
+                let found = find_anywhere(context, within, name).await?;
+                let name = to_change(within, name, found, false)?;
                 if !names.contains(&name) {
                     names.push(name);
                 }

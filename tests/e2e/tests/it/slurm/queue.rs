@@ -62,6 +62,9 @@ fn jobs_are_listed_with_their_states_reasons_and_steps() {
         site.run(&format!("trainyard job explain {array}_3"))
             .contains("held")
     );
+    site.attempt(&format!("trainyard job delete -y -n {failed}"))
+        .refused(1, &["there is no job named", "pass its name"])
+        .unwrap();
     assert!(
         site.attempt(&format!("trainyard job show -e other {failed}"))
             .success()

@@ -9,8 +9,12 @@ mod removal;
 pub(crate) mod reservation;
 mod targets;
 
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
 use prost_types::Timestamp;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::timeout;
 use trainyard_proto::v1::{
     ExecStart, GetNodeRequest, Gpu, GpuSource, Inventory, JoinTokenKind, Node, NodeSetupPhase,
     NodeState, PowerState, RetryNodeRequest,
@@ -191,8 +195,19 @@ async fn exec(context: &Context, args: ExecArgs) -> Result<u8, Error> {
         ));
     }
     let (api, mut highest) = (context.api()?, 0);
+    // The command gets Ctrl-C too, but may exit with any status.
+    let mut interrupts = (!targets.is_single)
+        .then(|| signal(SignalKind::interrupt()))
+        .transpose()?;
     for node in &targets.names {
-        if !targets.is_single {
+        if let Some(interrupts) = &mut interrupts {
+            if timeout(Duration::ZERO, interrupts.recv()).await.is_ok() {
+                note(&format!(
+                    "interrupted; {} and the nodes after it were skipped",
+                    last_segment(node)
+                ));
+                return Ok(INTERRUPTED);
+            }
             crate::output::write(&format!("==> {} <==\n", last_segment(node)))?;
         }
         let start = ExecStart {
@@ -202,9 +217,6 @@ async fn exec(context: &Context, args: ExecArgs) -> Result<u8, Error> {
         };
         let status = remote_exec::run(&api, ExecTarget::Node, start, streams).await;
         highest = highest.max(status.or_else(|error| targets.tolerate(error))?);
-        if highest == INTERRUPTED {
-            break;
-        }
     }
     Ok(highest)
 }

@@ -154,13 +154,18 @@ impl Targets {
         let (api, output) = (context.api()?, context.output());
         let is_streamed = self.is_single || matches!(output.format(), Format::Table | Format::Name);
         let (mut nodes, mut status) = (Vec::new(), 0);
+        // A closed pipe, as after `| head`, must not leave the other nodes unchanged.
+        let mut printed = Ok(());
         for name in &self.names {
             match change(&api, name.clone()).await {
-                Ok((node, text)) if is_streamed => output.one(&node, |_| text)?,
+                Ok((node, text)) if is_streamed => {
+                    printed = printed.and_then(|()| output.one(&node, |_| text))
+                }
                 Ok((node, _)) => nodes.push(node),
                 Err(error) => status = self.tolerate(error)?,
             }
         }
+        printed?;
         if !is_streamed {
             output.list(&nodes, |_| String::new())?;
         }

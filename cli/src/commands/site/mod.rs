@@ -90,10 +90,12 @@ pub(crate) async fn apply(context: &Context, args: &ApplyArgs) -> Result<u8, Err
         write(&shown)?;
         summarize(output, &steps)?;
     } else {
-        let deleted = steps.iter().filter(|step| step.action() == "delete");
-        let deleted: Vec<&str> = deleted.map(|step| step.resource.as_str()).collect();
-        if !deleted.is_empty()
-            && !confirm(args.yes.yes, &format!("Delete {}?", deleted.join(", ")))?
+        let removed = steps
+            .iter()
+            .filter(|it| args.prune || it.action() == "delete");
+        let removed: Vec<String> = removed.filter_map(Step::removes).collect();
+        if !removed.is_empty()
+            && !confirm(args.yes.yes, &format!("Delete {}?", removed.join(", ")))?
         {
             return Err(Error::failure("nothing was changed"));
         }

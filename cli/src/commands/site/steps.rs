@@ -69,6 +69,23 @@ pub(super) enum Deleted {
 }
 
 impl Step {
+    /// The resource that it deletes, or the access that it takes away.
+    pub(super) fn removes(&self) -> Option<String> {
+        let resource = &self.resource;
+        match &self.request {
+            Request::Delete(_) => Some(resource.clone()),
+            Request::Revoke(_) => {
+                let role = self.changes.first()?.from.as_ref()?.as_str()?;
+                Some(format!("the role {role} of {resource}"))
+            }
+            Request::Share { remove, .. } if !remove.is_empty() => Some(format!(
+                "the sharing of {resource} with {}",
+                remove.join(" and ")
+            )),
+            _ => None,
+        }
+    }
+
     /// `create`, `update` or `delete`.
     pub(super) fn action(&self) -> &'static str {
         match self.request {

@@ -59,7 +59,10 @@ pub(super) async fn login(context: &Context, args: LoginArgs) -> Result<u8, Erro
         None => (args.fingerprint.as_deref().map(parse_fingerprint)).transpose()?,
     };
     let profile = Profile::of(context.global())?;
-    let may_renew = fingerprint.is_none() && !args.browser && context.global().servers.is_empty();
+    let (given, known) = (&context.global().servers, profile.known_site());
+    let is_same_site = given.is_empty()
+        || known.is_some_and(|(known, _)| given.iter().any(|it| known.contains(it)));
+    let may_renew = fingerprint.is_none() && !args.browser && is_same_site;
     let site = site(context, &profile, fingerprint)?;
     // Before an invitation is used up.
     let _lock = profile.prepare(args.force)?;

@@ -103,7 +103,10 @@ def locate(own: Path) -> tuple[Path, Mapping[str, Any]]:
         if job_socket and not os.environ.get("TRAINYARD_TOKEN"):
             return own, {"sign_in_socket": job_socket}
         if os.path.exists(SITE_FILE):
-            return SITE_FILE, read(SITE_FILE)
+            site = read(SITE_FILE)
+            # A scheduler's host has no agent that could identify the user.
+            if "sign_in_socket" in site or os.environ.get("TRAINYARD_TOKEN"):
+                return SITE_FILE, site
     return own, read(own)
 
 

@@ -258,13 +258,17 @@ class AsyncSchedulers(Connections):
         for channel in self._take_all():
             await channel.close()
 
+    async def _headers(self) -> tuple[tuple[str, str], ...]:
+        """Returns the headers of a request. Asking the agent for a credential blocks, so a thread does that."""
+        return await asyncio.to_thread(self.metadata) if self.config.sign_in_socket else self.metadata()
+
     async def call(self, request: Message, *, repeatable: bool = True) -> Any:
         """See `Schedulers.call`."""
         request, backoff = with_request_id(request), Backoff(self.timeout)
         while True:
             index, send = self._stub(grpc.aio.secure_channel, request)
             try:
-                call = send(request, timeout=backoff.remaining(), metadata=self.metadata())
+                call = send(request, timeout=backoff.remaining(), metadata=await self._headers())
                 response = await call
                 self.warn_of_expiry(tuple(await call.initial_metadata() or ()))
                 return response
@@ -277,7 +281,7 @@ class AsyncSchedulers(Connections):
         backoff = None
         while True:
             index, send = self._stub(grpc.aio.secure_channel, request, stream=True)
-            started, messages = time.monotonic(), send(request, metadata=self.metadata())
+            started, messages = time.monotonic(), send(request, metadata=await self._headers())
             try:
                 while (message := await messages.read()) is not grpc.aio.EOF:
                     backoff = None

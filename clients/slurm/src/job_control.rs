@@ -102,6 +102,11 @@ async fn hold(words: &[&str], held: bool) -> Result<Vec<String>, Error> {
                     "you have no unfinished job named {name}"
                 )));
             }
+            if held && !found.iter().any(is_pending) {
+                return Err(Error::failure(format!(
+                    "you have no pending job named {name}; use `scontrol requeuehold` for a running job"
+                )));
+            }
             found
         }
         None => jobs::find(&site, &ids).await?,

@@ -30,6 +30,14 @@ pub(crate) struct Filter {
 
 impl Filter {
     pub(crate) fn new(given: &Parsed) -> Result<Filter, Error> {
+        // An unset shell variable must not select every job for the next command of a pipeline.
+        for name in ["user", "name", "partition", "account", "qos", "nodelist"] {
+            for option in given.all(name) {
+                if option.text()?.trim_matches(',').is_empty() {
+                    return Err(option.invalid("a filter cannot be empty"));
+                }
+            }
+        }
         let mut filter = Filter {
             users: given.list("user")?,
             me: given.has("me"),

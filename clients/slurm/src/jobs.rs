@@ -97,7 +97,7 @@ pub(crate) async fn require_recent(site: &Site, number: u32) -> Result<(), Error
         .ok_or_else(not_recent)
 }
 
-/// Selects the jobs of users, given by name or UID. The caller's login name also means the caller, whose name in Trainyard may differ.
+/// Selects the jobs of users, given by name or UID. The caller's login name means the caller, whose name in Trainyard may differ.
 pub(crate) fn select_users(request: &mut ListJobSummariesRequest, names: &[String], me: bool) {
     request.own = me;
     for name in names {
@@ -106,9 +106,12 @@ pub(crate) fn select_users(request: &mut ListJobSummariesRequest, names: &[Strin
             .map_or_else(|| User::from_name(name), User::from_uid)
             .ok()
             .flatten();
-        request.own |= account.as_ref().map(|it| it.uid).or(uid) == Some(getuid());
-        request
-            .users
-            .push(account.map_or_else(|| name.clone(), |it| it.name));
+        if account.as_ref().map(|it| it.uid).or(uid) == Some(getuid()) {
+            request.own = true;
+        } else {
+            request
+                .users
+                .push(account.map_or_else(|| name.clone(), |it| it.name));
+        }
     }
 }

@@ -107,6 +107,9 @@ pub(crate) async fn run(args: Vec<OsString>) -> Result<u8, Error> {
                 command.env_remove(name);
             }
             command.args(&words[1..]).envs(variables);
+            if let Some(directory) = &options.directory {
+                command.current_dir(directory);
+            }
             let child = Cell::new(None);
             let work = supervise(command, &child, &mut signals);
             allocation

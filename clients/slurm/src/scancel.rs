@@ -12,7 +12,7 @@ use crate::getopt::{Command, Opt, Parsed};
 use crate::job_id::JobId;
 use crate::job_state::State;
 use crate::site::Site;
-use crate::{changes, jobs, values};
+use crate::{changes, jobs, record, values};
 
 #[rustfmt::skip]
 const OPTIONS: &[Opt] = &[
@@ -28,7 +28,7 @@ const OPTIONS: &[Opt] = &[
     Opt::value("qos", "NAME").short('q').env(&["QOS"]).works("Only jobs with this QOS"),
     Opt::value("nodelist", "NODES").short('w').works("Only jobs that run on one of these nodes"),
     Opt::flag("quiet").short('Q').works("Do not report jobs that are unknown or not running"),
-    Opt::value("clusters", "").short('M').aliases(&["cluster"]).no_effect(),
+    Opt::value("clusters", "").short('M').aliases(&["cluster"]).works("Only all, or the name of this installation"),
     Opt::flag("ctld").no_effect(),
     Opt::flag("hurry").short('H').no_effect(),
     Opt::flag("verbose").short('v').no_effect(),
@@ -90,6 +90,11 @@ impl Request {
         }) {
             return Err(given.invalid("a filter cannot be empty"));
         }
+        if parsed.has("me") && parsed.has("user") {
+            return Err(Error::failure(
+                "--me and --user are mutually exclusive; remove one of them",
+            ));
+        }
         if let Some(id) = ids.iter().find(|id| id.step.is_some()) {
             return Err(Error::failure(format!(
                 "step IDs such as {id} are not supported: signal the step's srun process, or all steps of the job with --signal"
@@ -143,23 +148,26 @@ impl Request {
                 .states
                 .as_ref()
                 .is_none_or(|states| states.contains(&state))
-            && self
-                .qos
-                .as_ref()
-                .is_none_or(|qos| qos.split(',').any(|qos| qos.eq_ignore_ascii_case(&job.qos)))
+            && self.qos.as_ref().is_none_or(|qos| {
+                qos.split(',')
+                    .any(|qos| qos.eq_ignore_ascii_case(record::qos(job)))
+            })
             && self.nodes.as_ref().is_none_or(is_on)
     }
 }
 
 pub(crate) async fn run(args: Vec<OsString>) -> Result<u8, Error> {
     let mut parsed = COMMAND.parse(args)?;
+    // The variables can narrow a selection, but do not make one.
+    Request::of(&parsed)?;
     let mut defaults = COMMAND
         .read_variables("SCANCEL_", |name| std::env::var_os(name))?
         .options;
-    defaults.retain(|given| !parsed.has(given.name));
+    defaults.retain(|given| !(parsed.has(given.name) || given.name == "user" && parsed.has("me")));
     parsed.options.extend(defaults);
     let request = Request::of(&parsed)?;
     let site = Site::connect()?;
+    site.check_installation(&parsed).await?;
     let listing = jobs::list(&site, query(&site, &parsed, &request.ids).await?).await?;
     let selected = listing.jobs.iter().filter(|job| request.selects(job));
     // A filter such as --name also matches jobs of other users. It is no error if the caller may not touch those.
@@ -265,6 +273,7 @@ mod tests {
             "--name=",
             "--user=,",
             "--me ,",
+            "--me -u bob",
             "--wckey=x",
             "-t SOON",
             "x",
@@ -292,6 +301,7 @@ mod tests {
             ("-t SUSPENDED", [false, false]),
             ("--me -s USR1", [false, true]),
             ("-w n[1-2] -q high", [false, true]),
+            ("-q normal", [true, false]),
             ("-w n3 -q high", [false, false]),
         ] {
             assert_eq!(

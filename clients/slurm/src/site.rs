@@ -7,6 +7,7 @@ use trainyard_shared::client::discovery::{self, DEFAULTS_FILE, Overrides};
 use trainyard_shared::client::{Client, ConfigError, MAX_MESSAGE_BYTES, local};
 
 use crate::error::Error;
+use crate::getopt::Parsed;
 use crate::partitions::{Partitions, UserDefaults};
 
 #[derive(Debug, Clone)]
@@ -54,7 +55,21 @@ impl Site {
         self.list_partitions(false).await
     }
 
-    /// The same with the state of every node.
+    /// Refuses `--clusters` for another installation, whose job IDs would mean other jobs here.
+    pub(crate) async fn check_installation(&self, given: &Parsed) -> Result<(), Error> {
+        for name in given.list("clusters")?.iter().filter(|name| *name != "all") {
+            let partitions = self.partitions().await?;
+            let own = partitions.cluster_name();
+            if name != own {
+                return Err(Error::failure(format!(
+                    "--clusters={name} is not supported: this is {own}; omit the option"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// As [`Self::partitions`], with the state of every node.
     pub(crate) async fn partitions_with_nodes(&self) -> Result<Partitions, Error> {
         self.list_partitions(true).await
     }

@@ -4,7 +4,14 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
 /// What describes the job from which a job is submitted, or the submitter's host and credentials.
-const NOT_INHERITED: [&str; 5] = ["SLURM_", "SLURMD_", "PMI", "TRAINYARD_", "AZ_BATCH"];
+const NOT_INHERITED: [&str; 6] = [
+    "SLURM_",
+    "SLURMD_",
+    "SRUN_CPUS_PER_TASK",
+    "PMI",
+    "TRAINYARD_",
+    "AZ_BATCH",
+];
 /// Tells the agent which variables the calling job's node added, so that it removes them too.
 const DEFAULTS_OF_NODE: &str = "TRAINYARD_DEFAULTS";
 /// What a step gets whatever `--export` says.

@@ -136,7 +136,7 @@ pub(crate) async fn submit_with_environment(
 }
 
 /// The node creates a missing directory, and one that is literally named `~` or `$HOME` is dangerous to remove.
-fn refuse_unexpanded(path: &str) -> Result<(), Error> {
+pub(crate) fn refuse_unexpanded(path: &str) -> Result<(), Error> {
     let directory = path.rsplit_once('/').map_or("", |(directory, _)| directory);
     let is_unexpanded = directory
         .split('/')

@@ -199,12 +199,7 @@ impl<'a> Record<'a> {
     }
 
     pub(crate) fn qos(&self) -> &'a str {
-        match (self.job.qos.as_str(), self.job.priority()) {
-            ("", SchedulingPriority::High) => "high",
-            ("", SchedulingPriority::Low) => "low",
-            ("", _) => "normal",
-            (qos, _) => qos,
-        }
+        qos(self.job)
     }
 
     /// Falls with the position in the queue. 0 for a job that is not waiting for nodes.
@@ -509,5 +504,15 @@ impl<'a> Record<'a> {
             .join(file_pattern::expand(pattern, &fields))
             .display()
             .to_string()
+    }
+}
+
+/// The QOS that the job was submitted with, or else the name of its priority.
+pub(crate) fn qos(job: &JobSummary) -> &str {
+    match (job.qos.as_str(), job.priority()) {
+        ("", SchedulingPriority::High) => "high",
+        ("", SchedulingPriority::Low) => "low",
+        ("", _) => "normal",
+        (qos, _) => qos,
     }
 }

@@ -15,7 +15,7 @@ use crate::{job_control, output, show_job};
 const OPTIONS: &[Opt] = &[
     Opt::flag("oneliner").short('o').works("One line for each record"),
     Opt::flag("all").short('a').no_effect(),
-    Opt::value("clusters", "NAME").short('M').no_effect(),
+    Opt::value("clusters", "NAME").short('M').works("Only all, or the name of this installation"),
     Opt::flag("details").short('d').no_effect(),
     Opt::flag("federation").no_effect(),
     Opt::flag("future").short('F').no_effect(),
@@ -175,6 +175,9 @@ pub(crate) async fn run(args: Vec<OsString>) -> Result<u8, Error> {
             "there is no interactive mode; name a command, such as `scontrol show job`",
         ));
     };
+    if given.has("clusters") {
+        Site::connect()?.check_installation(&given).await?;
+    }
     match find(VERBS, "scontrol", verb)? {
         "show" => show(words, given.has("oneliner")).await,
         "ping" => ping().await,

@@ -157,6 +157,9 @@ fn describe(parsed: &Parsed, options: &JobOptions, is_current: bool) -> Result<S
             directory.map_or_else(|| current.clone(), |directory| current.join(directory))
         }
     };
+    for path in [&options.output, &options.error].into_iter().flatten() {
+        job::refuse_unexpanded(path)?;
+    }
     let stdout = options
         .output
         .as_deref()
@@ -248,6 +251,11 @@ fn place(
     ];
     start.wait_for_gpus =
         is_of_script && requests.iter().any(|it| it.is_some()) && !parsed.has("overlap");
+    if start.wait_for_gpus && parsed.has("immediate") {
+        output::warn(
+            "--immediate is ignored: a step waits for its GPUs; add --overlap to share them",
+        );
+    }
     // The limits of a login node would not suit a task: its limit of locked memory breaks RDMA.
     if matches!(target.route, link::Route::Socket { .. }) {
         start.environment.extend(resource_limits());

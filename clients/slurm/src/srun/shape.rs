@@ -65,6 +65,7 @@ impl Request<'_> {
                 .tasks_per_node
                 .map(|limit| limit.max(tasks.unwrap_or(0).div_ceil(nodes.unwrap_or(1))));
         }
+        self.warn_of_conflicts(nodes, job_gpus.filter(|_| gpus_per_node.is_none()));
         let named = match self.first_node {
             Some(first) => self.nodes_from(first, nodes.unwrap_or(1))?,
             None => typed.node_list.clone(),
@@ -84,6 +85,25 @@ impl Request<'_> {
             ..std::mem::take(start)
         };
         Ok(())
+    }
+
+    fn warn_of_conflicts(&self, nodes: Option<u32>, gpus: Option<u32>) {
+        let Some(nodes) = nodes.filter(|nodes| *nodes > 0) else {
+            return;
+        };
+        if let Some((tasks, limit)) = self.typed.tasks.zip(self.typed.tasks_per_node)
+            && tasks > nodes.saturating_mul(limit)
+        {
+            output::warn(format!(
+                "--ntasks-per-node={limit} is ignored: it leaves no room for {tasks} tasks on {nodes} nodes"
+            ));
+        }
+        if let Some(gpus) = gpus.filter(|gpus| gpus % nodes != 0) {
+            let each = gpus.div_ceil(nodes);
+            output::warn(format!(
+                "--gpus={gpus} is rounded up to {each} on each of {nodes} nodes"
+            ));
+        }
     }
 
     /// Before the number of tasks limits it. Never 0.

@@ -28,6 +28,10 @@ fn first_submissions_and_refusals(site: &Site) {
          done",
     );
     assert_eq!(statuses, "0 0 1 1 1 255 \n");
+    let refused = site.run(
+        "SCANCEL_NAME=first scancel; echo $?; scancel -M other --me; echo $?; squeue -h -n ''; echo $?",
+    );
+    assert_eq!(refused, "1\n1\n255\n");
     assert_eq!(
         site.run("squeue -h | wc -l; scancel --name=first; squeue -h"),
         "4\n"

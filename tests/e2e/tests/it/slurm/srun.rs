@@ -33,8 +33,8 @@ fn srun_and_salloc_connect_tasks_to_the_caller() {
         "FAILED|5:0"
     );
 
-    let script = "SALLOC_EXCLUSIVE=true salloc -Q true && srun -Q true && squeue -h -t R";
-    assert_eq!(site.run(script), "");
+    let script = "SALLOC_EXCLUSIVE=true salloc -Q -D /usr pwd && srun -Q true && squeue -h -t R";
+    assert_eq!(site.run(script), "/usr\n");
 
     let mut waiting = site.background("exec srun --hold true");
     let line = waiting

@@ -85,8 +85,9 @@ pub(crate) async fn page(
         Ok(health::of_site(members.as_deref(), nodes, &now))
     });
     let is_empty = reads_site && nodes.as_ref().is_ok_and(Vec::is_empty);
-    let holders = held.as_deref().unwrap_or_default();
-    let queues = queues.unwrap_or_default();
+    let holders = held.as_deref().ok();
+    let gpus =
+        nodes.and_then(|nodes| Ok((nodes, Totals::of(held.as_ref().map_err(Status::clone)?))));
     let problems = if reads_site {
         ("/ui/health", "Site health")
     } else {
@@ -95,7 +96,7 @@ pub(crate) async fn page(
     let body = html! {
         div.title { h1 { "Overview" } span.space {} (period.tabs()) }
         div.summary {
-            (linked_card("gpus", "GPUs", ("/ui/nodes", "Node map"), &nodes, |nodes| gpu_counts(nodes, &Totals::of(holders), &now)))
+            (linked_card("gpus", "GPUs", ("/ui/nodes", "Node map"), &gpus, |(nodes, held)| gpu_counts(nodes, held, &now)))
             (linked_card("jobs", "Jobs", ("/ui/jobs", "All jobs"), &usages, |usages| job_counts(usages, waits.as_ref().ok(), &now)))
             (linked_card("attention", "Needs attention", problems, &found, |found| attention(found, holders, is_empty, &now)))
         }
@@ -109,7 +110,7 @@ pub(crate) async fn page(
             div {
                 (card("failed", &format!("Finished in the last {}", period.label), &finished, |it| finished_jobs(it, "", &now)))
                 (linked_card("events", if reads_site { "Recent node events" } else { "Recent events" }, ("/ui/events", "All events"), &node_events, |it| events::brief(it, &now)))
-                (linked_card("clusters", "Clusters", ("/ui/clusters", "All clusters"), &clusters, |it| clusters::brief(it, &queues)))
+                (linked_card("clusters", "Clusters", ("/ui/clusters", "All clusters"), &clusters, |it| clusters::brief(it, queues.as_ref().ok())))
             }
         }
     };
@@ -179,7 +180,7 @@ fn job_counts(usages: &[Usage], waits: Option<&Waits>, now: &Timestamp) -> Marku
         }
         @if let Some(waits) = waits { dl.facts {
             @if let Some((median, most)) = waits.started {
-                dt title=(format!("Of the latest {} that started", count(waits.jobs, "job"))) { "Median wait" }
+                dt title=(format!("Of the {} that were submitted last and have started", count(waits.jobs, "job"))) { "Median wait" }
                 dd { (length(median)) span.quiet { ", 90th percentile " (length(most)) } }
             }
             @if let Some((job, since)) = &waits.oldest {
@@ -210,8 +211,14 @@ fn queue(reasons: &Reasons) -> Markup {
     }
 }
 
-/// Errors and warnings, of which `found` has the worst first, and jobs that waste their GPUs.
-fn attention(found: &[Finding], held: &[Holding], has_no_nodes: bool, now: &Timestamp) -> Markup {
+/// Errors and warnings, of which `found` has the worst first, and jobs that waste their GPUs, unless `held` is unknown.
+fn attention(
+    found: &[Finding],
+    held: Option<&[Holding]>,
+    has_no_nodes: bool,
+    now: &Timestamp,
+) -> Markup {
+    let (is_known, held) = (held.is_some(), held.unwrap_or_default());
     let problems = found.partition_point(|it| it.severity < Severity::Notice);
     let stalled = Totals::of(held.iter().filter(|it| it.stalled_since.is_some()));
     let is_long = |it: &&Holding| it.idle_seconds().is_some_and(|idle| idle >= LONG_IDLE_S);
@@ -222,6 +229,7 @@ fn attention(found: &[Finding], held: &[Holding], has_no_nodes: bool, now: &Time
     );
     html! {
         @if has_no_nodes { p.quiet { "There are no nodes yet. On each host that should run jobs, run " code { "trainyard-agent join" } "." } }
+        @else if !is_known { p.quiet { "Stalled and idle jobs could not be read." } }
         @else if problems == 0 && stalled.jobs + idle.jobs == 0 { p { span.state.succeeded { "No problems." } } }
         (findings::brief(&found[..problems.min(MAX_FINDINGS)]))
         ul.findings {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use axum::extract::{Path, Query};
 use axum::response::Response;
 use maud::{Markup, html};
-use tonic::Response as Reply;
+use tonic::{Response as Reply, Status};
 use trainyard_proto::v1::cluster_service_client::ClusterServiceClient;
 use trainyard_proto::v1::experiment_service_client::ExperimentServiceClient;
 use trainyard_proto::v1::summary_service_client::SummaryServiceClient;
@@ -135,8 +135,11 @@ pub(crate) async fn one(
     let (settings, activity) = tokio::join!(Box::pin(settings), Box::pin(activity));
     let (all_experiments, all_members, quota, all_clusters) = settings;
     let (usages, queues, held, month, finished, history) = activity;
-    let (held, queues) = (held.unwrap_or_default(), queues.unwrap_or_default());
-    let idle = Totals::of(&held).idle;
+    let idle = held.as_ref().ok().map(|held| Totals::of(held).idle);
+    // These tables would otherwise show that nobody holds a GPU.
+    let all_experiments = held.as_ref().map_err(Status::clone).and(all_experiments);
+    let all_members = held.as_ref().map_err(Status::clone).and(all_members);
+    let held = held.unwrap_or_default();
     let quota = quota.map(Reply::into_inner);
     let body = html! {
         (crumbs(&[("/ui/workspaces", "Workspaces")]))
@@ -145,7 +148,7 @@ pub(crate) async fn one(
             @for (name, label) in [("gpus", "GPUs held"), ("runningJobs", "Running jobs"), ("queuedJobs", "Queued jobs")] {
                 li { span { (label) } strong { (amount(quotas::total(usages, name))) } }
             }
-            li { span { "Idle GPUs" } strong.warn[idle > 0] { (number(idle)) } }
+            @if let Some(idle) = idle { li { span { "Idle GPUs" } strong.warn[idle > 0] { (number(idle)) } } }
         } }
         (period.charts(&history, &now))
         div.halves {
@@ -161,7 +164,7 @@ pub(crate) async fn one(
                     @if let Ok(quota) = &quota { (user_limits(quota)) }
                 }))
                 section.card #share data-part { h2 { "Share" } (share(&workspace)) }
-                (card("clusters", "Clusters", &all_clusters, |it| clusters::brief(&it.get_ref().clusters, &queues)))
+                (card("clusters", "Clusters", &all_clusters, |it| clusters::brief(&it.get_ref().clusters, queues.as_ref().ok())))
                 section.card #storage data-part {
                     header { h2 { "Bound storage" } a href=(address("/ui/storage", &[("workspace", &id)])) { "File servers" } }
                     (storage::bindings(std::slice::from_ref(&workspace), false))

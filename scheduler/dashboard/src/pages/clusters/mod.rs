@@ -72,7 +72,7 @@ pub(crate) async fn page(visitor: Visitor) -> Result<Response, Failure> {
 }
 
 /// The first of them, for a card.
-pub(crate) fn brief(clusters: &[Cluster], queues: &BTreeMap<String, u64>) -> Markup {
+pub(crate) fn brief(clusters: &[Cluster], queues: Option<&BTreeMap<String, u64>>) -> Markup {
     html! {
         @if clusters.is_empty() { p.quiet { "There are no clusters yet." } }
         @else {
@@ -82,7 +82,7 @@ pub(crate) fn brief(clusters: &[Cluster], queues: &BTreeMap<String, u64>) -> Mar
                     td.name { (link_below(&cluster.name)) }
                     td.number { (of_wanted(cluster)) }
                     td.bars { (node_bar(cluster)) }
-                    td.number { (queued(queues, cluster)) }
+                    td.number { @if let Some(queues) = queues { (queued(queues, cluster)) } }
                 } } }
             }
             @if clusters.len() > BRIEF { p { a href="/ui/clusters" { "All " (clusters.len()) " clusters" } } }

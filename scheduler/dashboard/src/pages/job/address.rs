@@ -7,9 +7,13 @@ use crate::view::text::href;
 /// The pairs of a URL's query.
 pub(super) type Pairs = [(String, String)];
 
-/// The first value of a key; empty if there is none.
+/// Longest value, which is that of a path. Pages repeat the values in many links.
+const MAX_VALUE: usize = 4_096;
+
+/// The first value of a key; empty if there is none, or if it is too long.
 pub(crate) fn value<'a>(query: &'a Pairs, key: &str) -> &'a str {
     let found = query.iter().find(|(own, _)| own == key);
+    let found = found.filter(|(_, value)| value.len() <= MAX_VALUE);
     found.map_or("", |(_, value)| value)
 }
 

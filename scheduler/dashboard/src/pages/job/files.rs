@@ -16,6 +16,8 @@ use crate::view::widgets::refused;
 
 /// Entries on a page.
 const FILES: usize = 200;
+/// Directories of the current path that are shown. The link of each repeats those before it.
+const PARTS: usize = 8;
 /// Bytes of a text that are shown.
 const PREVIEW: u64 = 64 << 10;
 /// Largest image that is shown.
@@ -82,7 +84,8 @@ fn places(job: &Job, wanted: &FileQuery) -> Markup {
         @if !parts.is_empty() {
             p.file-path {
                 a.button.small rel="up" href=(address(&path(parts.len() - 1))) { "↑ Up" }
-                @for (depth, part) in parts.iter().enumerate() { span.quiet { "/" } a href=(address(&path(depth + 1))) { (escape::line(part)) } }
+                @if parts.len() > PARTS { span.quiet { "…" } }
+                @for (depth, part) in parts.iter().enumerate().skip(parts.len().saturating_sub(PARTS)) { span.quiet { "/" } a href=(address(&path(depth + 1))) { (escape::line(part)) } }
             }
         }
     }

@@ -209,7 +209,7 @@ fn toolbar(visitor: &Visitor, found: &SearchJobsResponse) -> Markup {
         div.toolbar {
             span #selected role="status" { "Select jobs to act on them" }
             label #everything {
-                input type="checkbox" name="all" value="1" data-jobs=(found.total_jobs);
+                input type="checkbox" name="all" value="1" data-jobs=(found.total_jobs) disabled[found.incomplete];
                 " All " (number(found.total_jobs)) " matching"
             }
             span.space {}

@@ -29,7 +29,13 @@ impl JobQuery {
             .collect();
         if let Some(name) = all.remove("name") {
             let search = all.entry("q".to_owned()).or_default();
-            *search = format!("{search} {name}").trim().to_owned();
+            // This parameter matches only the names of jobs, unlike a word of the search.
+            let field = if name.is_empty() || name.contains(['*', '?', '/', ' ']) {
+                ""
+            } else {
+                "name:"
+            };
+            *search = format!("{search} {field}{name}").trim().to_owned();
         }
         let place = all.get("experiment").and_then(|it| it.split_once('/'));
         if let Some((workspace, experiment)) = place.map(|(w, e)| (w.to_owned(), e.to_owned())) {
@@ -172,6 +178,10 @@ mod tests {
         };
         assert_eq!(query.request(), Ok(expected));
         assert_eq!(query.watched(), "workspaces/w/");
+        assert_eq!(
+            JobQuery::read("name=lr").request().unwrap().filter,
+            r#"name : "lr""#
+        );
         assert!(JobQuery::read("workspace=a+b").request().is_err());
         assert_eq!(JobQuery::read("page=0").request().unwrap().skip, 0);
     }

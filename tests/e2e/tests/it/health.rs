@@ -217,6 +217,11 @@ fn jobs_that_take_what_they_can_leave_nothing_on_a_machine_with_its_own_kernel()
         exit_code == 0 && (400..500).contains(&count),
         "{exit_code}, {count}"
     );
+    // User-mode Linux may need a host mapping for each page of a process, and kills the process at the host's `vm.max_map_count`.
+    // The machine must run out of memory before that.
+    let ballast = "mkdir /run/ballast && mount -t tmpfs -o size=200m tmpfs /run/ballast && fallocate -l 200M /run/ballast/file";
+    let machine = cluster.machine("machine-1");
+    machine.uml.run(ballast, SECONDS).unwrap();
     let (exit_code, _) = run(
         &cluster,
         "eats",
@@ -230,6 +235,8 @@ fn jobs_that_take_what_they_can_leave_nothing_on_a_machine_with_its_own_kernel()
     );
 
     let machine = cluster.machine("machine-1");
+    let ballast = "umount /run/ballast && rmdir /run/ballast";
+    machine.uml.run(ballast, SECONDS).unwrap();
     wait_until("nothing is left", SECONDS, || {
         let after = machine.uml.run(TRACES, SECONDS)?;
         Ok((after == before).then_some(()))

@@ -11,5 +11,10 @@ int main(int count, char **arguments) {
     MPI_Allreduce(&rank, &sum, 1, MPI_INT, MPI_SUM, MPI_COMM_WORLD);
     gethostname(host, sizeof host);
     printf("rank %d sum %d on %s\n", rank, sum, host);
+#ifdef MPICH
+    /* MPICH 4.0 with UCX over TCP often hangs in MPI_Finalize, also without a scheduler. */
+    fflush(stdout);
+    alarm(10);
+#endif
     return MPI_Finalize();
 }

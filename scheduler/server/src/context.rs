@@ -15,7 +15,8 @@ use tonic::Status;
 use tonic::metadata::MetadataMap;
 use trainyard_core::clocks::onwards;
 use trainyard_core::levels::{self, Level, MemberRelease};
-use trainyard_core::{Refusal, Reply, State};
+use trainyard_core::{Refusal, Reply, Search, State};
+use trainyard_http::Cache;
 use trainyard_proto::store::v1::{Command, command::Kind};
 use trainyard_replication::ProposeError;
 use trainyard_shared::daemon::traces::Traces;
@@ -74,8 +75,8 @@ pub struct Context {
     pub secrets: Keyring,
     /// Calls that are still to be brought into the audit trail.
     pub audit: AuditBuffer,
-    /// Job searches that further callers can reuse.
-    pub searches: crate::services::RecentSearches,
+    /// Job searches that further callers can reuse, and whether each is incomplete.
+    pub searches: Arc<Cache<(Arc<Search>, bool)>>,
     /// Cancelled when the daemon stops.
     pub stopping: CancellationToken,
     /// Time of the last command, so that the time in the log does not go back with every correction of the host's clock.

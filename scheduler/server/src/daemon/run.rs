@@ -210,7 +210,7 @@ impl Daemon {
             logins: crate::login::Logins::new(&config.login).map_err(RunError::Login)?,
             secrets: secrets.unwrap_or_default(),
             audit: AuditBuffer::default(),
-            searches: crate::services::RecentSearches::default(),
+            searches: crate::services::recent_searches(),
             stopping: CancellationToken::new(),
             clock: Clock::default(),
             clocks: Clocks::default(),

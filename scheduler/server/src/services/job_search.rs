@@ -34,14 +34,9 @@ const FRESH: Duration = Duration::from_secs(1);
 const KEPT: usize = 16;
 const KEPT_ROWS: usize = 1_000;
 
-/// Recent searches, and whether each is incomplete. All open job lists refresh after the same change, and share one search.
-#[derive(Debug)]
-pub struct RecentSearches(Arc<Cache<(Arc<Search>, bool)>>);
-
-impl Default for RecentSearches {
-    fn default() -> Self {
-        Self(Cache::new(FRESH, KEPT))
-    }
+/// An empty [`Context::searches`]. All open job lists refresh after the same change, and share one search.
+pub fn recent_searches() -> Arc<Cache<(Arc<Search>, bool)>> {
+    Cache::new(FRESH, KEPT)
 }
 
 pub(super) async fn search(
@@ -68,7 +63,7 @@ pub(super) async fn search(
     let run = async || Ok(scan(context, query, &readable).await);
     let (search, incomplete) = if is_kept {
         let key = format!("{revision} {readable:?} {request:?}");
-        context.searches.0.get(&key, run).await?
+        context.searches.get(&key, run).await?
     } else {
         run().await?
     };

@@ -43,7 +43,7 @@ pub use clusters::Clusters;
 pub use experiments::Experiments;
 pub use file_servers::FileServers;
 pub use groups::Groups;
-pub use job_search::RecentSearches;
+pub use job_search::recent_searches;
 pub use jobs::Jobs;
 pub use login::Logins;
 pub use members::Members;

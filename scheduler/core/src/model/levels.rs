@@ -31,7 +31,7 @@ impl Level {
     /// What every release knows, also one that says nothing of levels.
     pub const LOWEST: Self = Self(1);
     /// The newest that this release knows.
-    pub const NEWEST: Self = Self(13);
+    pub const NEWEST: Self = Self(14);
     /// Members find each other by the log, so that they may join, leave and be replaced.
     pub const MEMBERSHIP: Self = Self(2);
     /// A job or a cluster may say what older releases would forget: see [`of_job`].

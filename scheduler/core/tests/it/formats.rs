@@ -3,6 +3,7 @@
 //! Members of two releases apply one log during a rolling upgrade, so a command must never change its meaning. Where this test fails,
 //! put the new behaviour behind a feature level of its own (see `levels`) instead of changing the files.
 
+use std::collections::HashSet;
 use std::mem::{Discriminant, discriminant};
 use std::path::{Path, PathBuf};
 
@@ -11,8 +12,8 @@ use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 use prost::Message;
 use trainyard_core::State;
-use trainyard_core::levels::{Level, level_of};
-use trainyard_proto::store::v1::{Command, Snapshot, command::Kind};
+use trainyard_core::levels::{self, Level, level_of};
+use trainyard_proto::store::v1::{Command, RaiseFeatureLevel, Snapshot, command::Kind};
 
 use crate::chaos::{Chaos, Step, prelude};
 
@@ -38,6 +39,7 @@ fn commands_of_earlier_releases_give_the_same_state() {
     same_state("level-10", Level::REVOCATION, 48);
     same_state("level-11", Level::HARDWARE_CHOICE, 54);
     same_state("level-12", Level::PLAIN_MESSAGES, 54);
+    same_state("level-13", Level::SLURM, 67);
 }
 
 /// Applies what a release wrote that knew commands of so many kinds, up to this level.
@@ -69,8 +71,11 @@ fn same_state(release: &str, newest: Level, known: usize) {
     assert_eq!(then.to_snapshot(), expected);
 }
 
-/// Kinds of commands that this release has.
+/// Kinds of commands that a history must have accepted, and its least length.
 const KINDS: usize = 53;
+const SHORTEST: usize = 1_600;
+/// From this command on, the history is at the newest level.
+const RISES_AT: usize = 200;
 
 /// A history that lacks something after so many commands is begun anew: the files stay small.
 const LONGEST: usize = 2_000;
@@ -85,7 +90,7 @@ fn write_files_of_this_release() {
     let mut accepted: Vec<Discriminant<Kind>> = Vec::new();
     let mut first = prelude().into_iter();
     // Every kind, and a state with something of everything in it.
-    while accepted.len() < KINDS || !is_full(&chaos.state) {
+    while accepted.len() < KINDS || chaos.log.len() < SHORTEST || !is_full(&chaos.state) {
         if chaos.log.len() == LONGEST {
             chaos = Chaos::default();
             accepted.clear();
@@ -100,9 +105,14 @@ fn write_files_of_this_release() {
             }
         };
         let step = first.next().unwrap_or_else(random);
-        let Some(command) = chaos.command(&step) else {
+        let Some(mut command) = chaos.command(&step) else {
             continue;
         };
+        if chaos.log.len() == RISES_AT {
+            let level = Level::NEWEST.number();
+            let raise = Kind::RaiseFeatureLevel(RaiseFeatureLevel { level });
+            command = levels::command(raise, command.time.unwrap());
+        }
         let Some(kind) = command.kind.as_ref().map(discriminant) else {
             continue;
         };
@@ -120,7 +130,10 @@ fn write_files_of_this_release() {
     std::fs::create_dir_all(&out).unwrap();
     std::fs::write(out.join("commands"), bytes).unwrap();
     std::fs::write(out.join("state"), chaos.state.to_snapshot()).unwrap();
-    println!("{} commands", chaos.log.len());
+    let kinds = chaos.log.iter().flat_map(|command| &command.kind);
+    let kinds: HashSet<_> = kinds.map(discriminant).collect();
+    let (count, level) = (chaos.log.len(), chaos.state.feature_level());
+    println!("{count} commands of {} kinds, at {level}", kinds.len());
 }
 
 fn is_full(state: &State) -> bool {

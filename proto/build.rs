@@ -23,6 +23,7 @@ const FILES: &[&str] = &[
     "trainyard/v1/access.proto",
     "trainyard/v1/summary.proto",
     "trainyard/v1/login.proto",
+    "trainyard/v1/witness.proto",
     "trainyard/v1/agent.proto",
     "trainyard/v1/groups.proto",
     "trainyard/v1/vouching.proto",

@@ -19,7 +19,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'The schedulers have no leader, so nothing can be submitted or changed.'
-          description: 'Start the schedulers that are down, or fix the network between them. Jobs keep running until their leases expire.'
+          description: 'Start the schedulers that are down, or fix the network between them. Jobs keep running, but without lease_witnesses only until their leases expire.'
           runbook_url: https://github.com/trainyard/trainyard/blob/main/docs/admin/troubleshooting.md#no-scheduler-responds
       - alert: TrainyardLeaderChanges
         expr: 'max(changes(trainyard_raft_term[15m])) > 4'

@@ -212,11 +212,11 @@ enum EntryKind {
 /// What agents lay down, see [`crate::layout`].
 fn known(name: &str) -> Option<EntryKind> {
     Some(match name.strip_suffix(".new").unwrap_or(name) {
-        "lock" | "lease" | "boot" | "reboot" | "term" | "vouched" => EntryKind::Bytes(SHORT),
+        "lock" | "boot" | "reboot" | "term" | "vouched" => EntryKind::Bytes(SHORT),
         // Of an agent whose note was removed.
         "gpus.json" | "mounted.json" | "users.json" => EntryKind::Bytes(RECORD),
         "known-gpus.json" | "known-ports.json" => EntryKind::Bytes(RECORD),
-        "reboot.log" => EntryKind::Bytes(RECORD),
+        "reboot.log" | "lease" | "addresses" => EntryKind::Bytes(RECORD),
         "sign-in.sock" => EntryKind::Socket,
         "attempts" | "spool" => {
             EntryKind::Entries(|name| attempt_of(name).is_some_and(|(uid, _)| is_uuid(uid)))

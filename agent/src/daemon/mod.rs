@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_stream::StreamExt as _;
 use tracing::{info, warn};
@@ -32,6 +32,7 @@ use trainyard_proto::v1::node_maintenance_service_server::NodeMaintenanceService
 use trainyard_proto::v1::node_metrics_service_server::NodeMetricsServiceServer;
 use trainyard_proto::v1::node_step_service_server::NodeStepServiceServer;
 use trainyard_proto::v1::node_task_service_server::NodeTaskServiceServer;
+use trainyard_proto::v1::node_witness_service_server::NodeWitnessServiceServer;
 use trainyard_shared::client::renewal;
 use trainyard_shared::daemon::spawn;
 use trainyard_shared::daemon::stop_signals::{Reload, Stop, StopSignal};
@@ -49,7 +50,9 @@ use crate::rpc::logs::Files;
 use crate::rpc::maintenance::Maintenance;
 use crate::rpc::remote_run::service::TaskService;
 use crate::rpc::steps::service::StepService;
-use crate::session::lease::Lease;
+use crate::rpc::witness::WitnessService;
+use crate::session::keeper::Keeper;
+use crate::session::outage::Asker;
 use crate::session::{self, Context, TermFile};
 use crate::sign_in;
 use crate::storage::nfs_server::{self, Exports};
@@ -96,7 +99,23 @@ pub async fn run(config: Config, read: reload::Read) -> Result<StopSignal, Daemo
     sign_in::start(&config, parts);
     let recovered = recover(&config, &node).await?;
     hooks::start(&node.host);
-    serve(config, node, recovered).await
+    let lease = Keeper::new(node.lease_file.load(), Arc::clone(&node.lease_file));
+    let asker = Asker {
+        node: format!("nodes/{}", config.node),
+        keeper: Arc::clone(&lease),
+        observed: node.host.observed.clone(),
+        tls: node.tls.clone(),
+        gate: node.trusted.gate(),
+    };
+    spawn::spawn(asker.clone().extend());
+    spawn::spawn(asker.probe());
+    spawn::spawn(session::names::remember(
+        node.known_hosts.clone(),
+        config.schedulers.clone(),
+        node.trusted.renewal(),
+        (Arc::clone(&lease), node.host.observed.clone()),
+    ));
+    serve(config, node, recovered, lease).await
 }
 
 /// Work that an earlier life of the agent left, taken up again.
@@ -160,8 +179,9 @@ async fn serve(
     config: Config,
     node: Prepared,
     recovered: Recovered,
+    lease: Arc<Keeper>,
 ) -> Result<StopSignal, DaemonError> {
-    let (listen, serving) = start_services(&config, &node).await?;
+    let (listen, serving) = start_services(&config, &node, &lease).await?;
     let monitoring = match &config.http {
         Some(port) => Some(monitoring::Port::open(port, &config.tls_dir).await?),
         None => None,
@@ -195,34 +215,30 @@ async fn serve(
         hello = registration.begin(config.gpus, host.driver.offer(), lease_left) => hello,
         asked = stop.asked() => return Ok(asked),
     };
-    let deadline = watch::Sender::new(lease_file.read());
     let (event_sender, events) = mpsc::channel(EVENTS_QUEUED);
-    let lease = Lease::restored(lease_file.read());
-    let deadline_receiver = deadline.subscribe();
+    let deadline = lease.deadline();
     let context = Context {
         servers: config.schedulers.clone(),
         tls: node.tls.clone(),
         hello,
         observed: host.observed.clone(),
         events: event_sender,
-        deadline,
-        lease_file: Arc::clone(lease_file),
+        lease,
         term: TermFile::open(host.dirs.data.join("term"), identity.cluster_id())
             .map_err(data(&host.dirs.data))?,
         trusted: Some(Arc::clone(&node.trusted)),
     };
     if let Some(port) = monitoring {
-        let (host, lease) = (Arc::clone(host), context.deadline.subscribe());
-        spawn::spawn(monitoring::serve(port, host, lease));
+        spawn::spawn(monitoring::serve(port, Arc::clone(host), deadline.clone()));
     }
-    let session = spawn::spawn(session::run(context, lease));
+    let session = spawn::spawn(session::run(context));
     let on_ready = move || {
         info!("trainyard-agent ready node={} listen={listen}", config.node);
     };
     let mut asked = StopSignal::Terminate;
     let until_stopped = async { asked = stop.asked().await };
     let events = tokio::select! {
-        events = recovered.supervisor.run(events, deadline_receiver, on_ready, until_stopped) => Some(events),
+        events = recovered.supervisor.run(events, deadline, on_ready, until_stopped) => Some(events),
         served = serving => {
             served.map_err(io::Error::other)??;
             None
@@ -250,6 +266,7 @@ async fn serve(
 async fn start_services(
     config: &Config,
     node: &Prepared,
+    lease: &Arc<Keeper>,
 ) -> Result<(SocketAddr, JoinHandle<Result<(), tonic::transport::Error>>), DaemonError> {
     let listener = TcpListener::bind(config.listen)
         .await
@@ -285,6 +302,10 @@ async fn start_services(
     });
     let cluster_id = identity.cluster_id().to_owned();
     let maintenance = Maintenance::new(host, cluster_id.clone(), config);
+    let witness = WitnessService {
+        keeper: Arc::clone(lease),
+        cluster_id: cluster_id.clone(),
+    };
     let inside = InsideService::new(Arc::clone(host), cluster_id, config.allow_node_exec);
     let serving = spawn::spawn(
         http2::server(tonic::transport::Server::builder())
@@ -298,6 +319,7 @@ async fn start_services(
             .add_service(NodeMetricsServiceServer::new(metrics))
             .add_service(NodeStepServiceServer::new(steps))
             .add_service(NodeTaskServiceServer::new(tasks))
+            .add_service(NodeWitnessServiceServer::new(witness))
             .serve_with_incoming(incoming),
     );
     Ok((listen, serving))

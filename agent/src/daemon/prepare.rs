@@ -10,7 +10,9 @@ use std::time::Duration;
 use nix::fcntl::{Flock, FlockArg};
 use tracing::{info, warn};
 use trainyard_proto::v1::Inventory;
+use trainyard_shared::daemon::known_hosts::KnownHosts;
 use trainyard_shared::daemon::spawn;
+use trainyard_shared::rpc::addresses;
 use trainyard_shared::tls::{Identity, Live};
 
 use super::checks::{absolute, closed, identity, kernel};
@@ -71,6 +73,7 @@ pub(super) struct Prepared {
     /// Without GPUs.
     pub(super) inventory: Inventory,
     pub(super) lease_file: Arc<LeaseFile>,
+    pub(super) known_hosts: KnownHosts,
     pub(super) watcher: Watcher,
     /// Program of the NFS server; `None`: this node exports nothing.
     pub(super) export_program: Option<PathBuf>,
@@ -114,7 +117,8 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
     let confinement = Confinement::detect();
     let controllers = delegation::controllers().await;
     let gpu_filter = GpuFilter::detect(config, controllers.as_ref(), &confinement);
-    let address = own_address(config).await?;
+    let known_hosts = KnownHosts::load(&dirs.data);
+    let address = own_address(config).await;
     let traces = traces::start(config).map_err(DaemonError::Traces)?;
     let (isolation, isolation_gaps) =
         isolation::decide(config, &support(&dirs, &helper, &users.default).await);
@@ -221,6 +225,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         address,
         inventory,
         lease_file,
+        known_hosts,
         watcher,
         export_program,
         _lock: lock,
@@ -263,16 +268,16 @@ async fn support(dirs: &Dirs, helper: &Helper, task_user: &TaskUser) -> HostSupp
 
 /// The address under which the others reach this host: as set, or that from which it reaches the schedulers. While there is no way to
 /// them, as before a host's network is up, there is nothing else to do either.
-async fn own_address(config: &Config) -> Result<String, DaemonError> {
+async fn own_address(config: &Config) -> String {
     if let Some(address) = &config.address {
-        return Ok(address.clone());
+        return address.clone();
     }
     let mut said = false;
     loop {
-        let (schedulers, listen) = (config.schedulers.clone(), config.listen.ip());
-        let found = tokio::task::spawn_blocking(move || network::own_address(&schedulers, listen));
-        if let Some(address) = found.await.map_err(io::Error::other)? {
-            return Ok(address.to_string());
+        let schedulers = addresses::system().resolve_all(&config.schedulers).await;
+        let schedulers: Vec<String> = schedulers.iter().map(ToString::to_string).collect();
+        if let Some(address) = network::own_address(&schedulers, config.listen.ip()) {
+            return address.to_string();
         }
         if !std::mem::replace(&mut said, true) {
             let error = DaemonError::NoAddress(config.schedulers.join(", "));

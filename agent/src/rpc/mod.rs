@@ -7,3 +7,4 @@ pub(crate) mod maintenance;
 pub(crate) mod permits;
 pub mod remote_run;
 pub mod steps;
+pub(crate) mod witness;

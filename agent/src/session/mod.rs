@@ -5,11 +5,15 @@
 //! After any failure, [`search`] decides which scheduler to try and when. The session makes no decisions about attempts and never stops
 //! on its own.
 
+pub mod keeper;
 pub mod lease;
+pub(crate) mod names;
 pub mod observed;
+pub(crate) mod outage;
 pub mod search;
 mod term;
 pub mod trust;
+pub mod witness;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +38,7 @@ use crate::node::health::clock::ClockWatch;
 use crate::os::clock;
 use crate::session::observed::ObservedState;
 use crate::session::trust::TrustState;
-use lease::{Lease, LeaseFile};
+use keeper::Keeper;
 use search::{Outcome, Search};
 pub use term::TermFile;
 
@@ -82,10 +86,8 @@ pub struct Context {
     pub observed: ObservedState,
     /// Takes the events. Bounded; the supervisor keeps up.
     pub events: mpsc::Sender<Event>,
-    /// Where the deadline of the lease goes, in nanoseconds of `CLOCK_BOOTTIME`.
-    pub deadline: watch::Sender<u64>,
-    /// Where it goes for the shims.
-    pub lease_file: Arc<LeaseFile>,
+    /// The lease that the session renews.
+    pub lease: Arc<Keeper>,
     /// The highest term.
     pub term: TermFile,
     /// Takes what the leader says of certificates and schedulers.
@@ -139,7 +141,7 @@ impl Ended {
 }
 
 /// Keeps a session for as long as the supervisor listens.
-pub async fn run(mut context: Context, mut lease: Lease) {
+pub async fn run(mut context: Context) {
     let servers = context.servers.clone();
     let Some((mut search, mut next)) = Search::new(servers, fastrand::f64()) else {
         return;
@@ -153,7 +155,7 @@ pub async fn run(mut context: Context, mut lease: Lease) {
         let mut window = None;
         let ended = match open(&context, &server, &mut kept).await {
             Ok(channel) => {
-                let ended = attempt(&mut context, &mut lease, &server, &channel, &mut window).await;
+                let ended = attempt(&mut context, &server, &channel, &mut window).await;
                 kept = matches!(ended, Ended::Busy { .. }).then_some(channel);
                 ended
             }
@@ -212,7 +214,6 @@ async fn open(
 /// One attempt at a session. `window` is set when it was accepted.
 async fn attempt(
     context: &mut Context,
-    lease: &mut Lease,
     server: &str,
     channel: &Channel,
     window: &mut Option<Duration>,
@@ -262,19 +263,20 @@ async fn attempt(
     };
     // Before the new lease, which must start nothing of an earlier view.
     place.send(Event::Welcomed);
-    let deadline = lease.welcomed(hello_sent_ns, welcome.lease_ms);
-    context.publish(deadline);
+    context.lease.welcomed(hello_sent_ns, &welcome);
     *window = Some(Duration::from_millis(welcome.return_window_ms));
     info!(server, term = welcome.term, "session accepted");
     let mut session = Session {
         context,
-        lease,
         incoming,
         outgoing,
         changes,
         urgent,
         observed: 1,
         heartbeat: 0,
+        heartbeat_ms: welcome.heartbeat_ms,
+        leader_ms: 0,
+        generation: 0,
         clock: ClockWatch::default(),
     };
     session.carry(&welcome).await
@@ -334,20 +336,9 @@ fn message(kind: agent_message::Kind) -> AgentMessage {
     AgentMessage { kind: Some(kind) }
 }
 
-impl Context {
-    fn publish(&self, deadline_ns: u64) {
-        // The file first: the shims' deadline must not be the earlier one for longer than it takes.
-        if let Err(error) = self.lease_file.write(deadline_ns) {
-            warn!(%error, "cannot write the lease file; tasks will be killed at the last deadline that was written");
-        }
-        self.deadline.send_replace(deadline_ns);
-    }
-}
-
 /// An accepted session.
 struct Session<'a> {
     context: &'a mut Context,
-    lease: &'a mut Lease,
     incoming: tonic::Streaming<SchedulerMessage>,
     outgoing: mpsc::Sender<AgentMessage>,
     changes: watch::Receiver<u64>,
@@ -355,6 +346,11 @@ struct Session<'a> {
     urgent: watch::Receiver<u64>,
     observed: u64,
     heartbeat: u64,
+    heartbeat_ms: u64,
+    /// The leader's time in the latest acknowledgement.
+    leader_ms: u64,
+    /// Generation of the witnesses in the latest desired view.
+    generation: u64,
     clock: ClockWatch,
 }
 
@@ -421,12 +417,19 @@ impl Session<'_> {
             Some(scheduler_message::Kind::HeartbeatAck(ack)) => {
                 self.clock
                     .heard(ack.time.as_ref(), &clock::wall(), &self.context.observed);
-                if let Some(deadline) = self.lease.acked(ack.sequence) {
-                    self.context.publish(deadline);
-                }
+                self.leader_ms = ack.leader_ms;
+                self.context.lease.acked(ack.sequence, self.heartbeat_ms);
                 Ok(())
             }
-            Some(scheduler_message::Kind::Desired(desired)) => {
+            Some(scheduler_message::Kind::Desired(mut desired)) => {
+                // Before any task of this view starts: the leader may have retired the witnesses that the node knew.
+                let witnesses = desired.witnesses.take();
+                let generation = witnesses.as_ref().map_or(0, |set| set.generation);
+                self.context.lease.adopt(witnesses);
+                if std::mem::replace(&mut self.generation, generation) != generation {
+                    // Until the leader knows, it must also wait for the earlier witnesses.
+                    self.beat().await?;
+                }
                 self.context.observed.set_dismissed(desired.dismissed);
                 self.context
                     .events
@@ -448,9 +451,12 @@ impl Session<'_> {
     async fn beat(&mut self) -> Result<(), Ended> {
         self.heartbeat += 1;
         let sequence = self.heartbeat;
-        self.lease.sent(sequence, clock::boottime_ns());
-        self.send(agent_message::Kind::Heartbeat(Heartbeat { sequence }))
-            .await
+        let witness = Some(self.context.lease.sent(sequence, self.leader_ms));
+        self.send(agent_message::Kind::Heartbeat(Heartbeat {
+            sequence,
+            witness,
+        }))
+        .await
     }
 
     async fn report(&mut self) -> Result<(), Ended> {

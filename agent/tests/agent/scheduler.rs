@@ -180,7 +180,7 @@ impl AgentService for Service {
                                 let _ = service.got.send(Got::Heartbeat);
                                 if !service.manner.lock().unwrap().mute {
                                     let sequence = beat.sequence;
-                                    let _ = say(scheduler_message::Kind::HeartbeatAck(HeartbeatAck { sequence, time: None })).await;
+                                    let _ = say(scheduler_message::Kind::HeartbeatAck(HeartbeatAck { sequence, leader_ms: 0, time: None })).await;
                                 }
                             }
                             agent_message::Kind::Usage(_) => {}

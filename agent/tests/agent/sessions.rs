@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 use trainyard_agent::os::clock;
+use trainyard_agent::session::keeper::Keeper;
 use trainyard_agent::session::lease::{Lease, LeaseFile};
 use trainyard_agent::session::observed::{AttemptFiles, ObservedState};
 use trainyard_agent::session::{self, Context, Event, TermFile};
@@ -29,8 +30,9 @@ impl Node {
         let identity = authority.issue(&Role::Node("n1".to_owned())).unwrap();
         let observed = ObservedState::default();
         let (sender, events) = mpsc::channel(16);
-        let deadline = watch::Sender::new(0);
-        let receiver = deadline.subscribe();
+        let file = Arc::new(LeaseFile::open(&dir.path().join("lease")).unwrap());
+        let lease = Keeper::new(Lease::restored(0), file);
+        let receiver = lease.deadline();
         let hello = watch::Sender::new(Hello {
             node: "n1".to_owned(),
             ..Hello::default()
@@ -41,8 +43,7 @@ impl Node {
             hello: hello.subscribe(),
             observed: observed.clone(),
             events: sender,
-            deadline,
-            lease_file: Arc::new(LeaseFile::open(&dir.path().join("lease")).unwrap()),
+            lease,
             term: TermFile::open(dir.path().join("term"), identity.cluster_id()).unwrap(),
             trusted: None,
         };
@@ -51,7 +52,7 @@ impl Node {
             events,
             deadline: receiver,
             hello,
-            run: tokio::spawn(session::run(context, Lease::restored(0))),
+            run: tokio::spawn(session::run(context)),
             dir,
         }
     }

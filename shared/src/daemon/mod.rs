@@ -2,6 +2,8 @@
 
 #[cfg(feature = "atomic-file")]
 pub mod atomic_file;
+#[cfg(feature = "tls")]
+pub mod known_hosts;
 #[cfg(feature = "telemetry")]
 pub mod logging;
 #[cfg(feature = "manual")]

@@ -211,12 +211,13 @@ pub fn silence(node: &Node, now: &Timestamp) -> Option<String> {
         u64::try_from(at(to) - at(from)).unwrap_or(0)
     };
     let seconds = ms(node.silent_since.as_ref()?, now) / 1_000;
-    let jobs = match node.lost_time.filter(|_| !node.attempts.is_empty()) {
+    let jobs = match node.lost_time {
+        _ if node.attempts.is_empty() => String::new(),
         Some(lost) => format!(
             ", and its jobs are queued again in {} s unless the agent responds",
             ms(now, &lost).div_ceil(1_000)
         ),
-        None => String::new(),
+        None => ", and its jobs are not queued again automatically, because too few witnesses can confirm that they have stopped".to_owned(),
     };
     Some(format!(
         "the agent has not responded for {seconds} s: the node accepts no new jobs{jobs}"

@@ -30,7 +30,7 @@ pub fn of_schedulers(members: &[Member], now: &Timestamp) -> Vec<Finding> {
     if !leads {
         add(
             Severity::Error,
-            "no scheduler is the leader: no new jobs start, and running jobs stop when their leases expire".into(),
+            "no scheduler is the leader: no new jobs start, and without `lease_witnesses`, running jobs stop when their leases expire".into(),
             "start schedulers until a majority is running; if that is not possible, restore a backup with `trainyard-scheduler restore`".into(),
             Vec::new(),
         );
@@ -59,6 +59,9 @@ pub fn of_schedulers(members: &[Member], now: &Timestamp) -> Vec<Finding> {
                 "wait; if the number grows, check the scheduler's disk and network".into(),
                 about(),
             );
+        }
+        for notice in &member.notices {
+            add(Severity::Notice, notice.clone(), String::new(), Vec::new());
         }
         for warning in &member.warnings {
             add(

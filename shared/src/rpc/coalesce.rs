@@ -7,16 +7,20 @@
 //! No bytes may remain buffered after a flush, and at most [`ROOM_BYTES`] before it.
 
 use std::io::{self, IoSlice};
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use http::Uri;
 use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tower::{Service, ServiceExt as _};
+
+use super::addresses;
 
 /// Bytes that may gather. More than that goes out as it comes, so that long streams are not copied.
 const ROOM_BYTES: usize = 32 * 1024;
@@ -129,7 +133,13 @@ pub fn connector(
 > + Clone
 + Send
 + 'static {
-    let mut connector = HttpConnector::new();
+    let resolver = tower::service_fn(|name: Name| {
+        Box::pin(async move {
+            let found = addresses::system().resolve(name.as_str()).await?;
+            io::Result::Ok(found.into_iter().map(|ip| SocketAddr::new(ip, 0)))
+        })
+    });
+    let mut connector = HttpConnector::new_with_resolver(resolver);
     connector.enforce_http(false);
     connector.set_nodelay(true);
     connector.set_connect_timeout(Some(timeout));

@@ -1,5 +1,7 @@
 //! Conventions of the gRPC protocol that both sides follow: error reasons, overload, backoff and connection settings.
 
+#[cfg(feature = "coalesce")]
+pub mod addresses;
 pub mod backoff;
 #[cfg(feature = "coalesce")]
 pub mod coalesce;

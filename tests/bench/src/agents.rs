@@ -14,6 +14,7 @@ use tempfile::TempDir;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use trainyard_agent::os::clock;
+use trainyard_agent::session::keeper::Keeper;
 use trainyard_agent::session::lease::{Lease, LeaseFile};
 use trainyard_agent::session::observed::ObservedState;
 use trainyard_agent::session::{self, Event, TermFile};
@@ -192,22 +193,21 @@ impl Agents {
             };
             let (events, receiver) = mpsc::channel(4);
             tasks.spawn(count(receiver, Arc::clone(&seen)));
-            let deadline = watch::Sender::new(0);
-            leases.push(deadline.subscribe());
+            let lease = Keeper::new(Lease::restored(0), Arc::clone(&lease_file));
+            leases.push(lease.deadline());
             let context = session::Context {
                 servers: rig.addresses().to_vec(),
                 tls: Live::new(identity.clone()).cannot("use an identity")?,
                 hello: watch::channel(hello(node, gpus)).1,
                 observed: ObservedState::default(),
                 events,
-                deadline,
-                lease_file: Arc::clone(&lease_file),
+                lease,
                 term: TermFile::open(terms.path().join(node), identity.cluster_id())
                     .cannot("make a file")?,
                 trusted: None,
             };
             pace.tick().await;
-            tasks.spawn(session::run(context, Lease::restored(0)));
+            tasks.spawn(session::run(context));
         }
         let fenced = Arc::new(AtomicUsize::new(0));
         tasks.spawn(watch_leases(leases, Arc::clone(&fenced)));

@@ -39,11 +39,17 @@ pub enum Fault {
     RunTwice,
     /// The leader's loops end when a proposal meets a transfer of the leadership, even if it comes to nothing.
     LoopsEnd,
+    /// The leader declares a node lost without waiting for the witnesses.
+    IgnoreWitnesses,
+    /// A witness confirms an outage and does not tell the next leader.
+    HideConfirmation,
+    /// The leader forgets earlier witnesses while a node may still use them.
+    RetireWitnesses,
 }
 
 impl Fault {
     /// All of them.
-    pub const ALL: [Fault; 15] = [
+    pub const ALL: [Fault; 18] = [
         Fault::SendBeforePersist,
         Fault::SkipSync,
         Fault::ForgetVote,
@@ -59,6 +65,9 @@ impl Fault {
         Fault::OutliveLease,
         Fault::RunTwice,
         Fault::LoopsEnd,
+        Fault::IgnoreWitnesses,
+        Fault::HideConfirmation,
+        Fault::RetireWitnesses,
     ];
 
     /// Its name on a command line.
@@ -80,6 +89,9 @@ impl Fault {
             Fault::OutliveLease => "outlive-lease",
             Fault::RunTwice => "run-twice",
             Fault::LoopsEnd => "loops-end",
+            Fault::IgnoreWitnesses => "ignore-witnesses",
+            Fault::HideConfirmation => "hide-confirmation",
+            Fault::RetireWitnesses => "retire-witnesses",
         }
     }
 

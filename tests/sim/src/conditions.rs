@@ -75,6 +75,12 @@ pub struct Conditions {
     pub copies: Nanos,
     /// Between full disks of GPU hosts.
     pub full_hosts: Nanos,
+    /// Witnesses extend leases. With `patient`, outages of the schedulers last for many leases, and still no host may lose one.
+    pub witnesses: bool,
+    /// Between sieges, in which one host is cut off from the schedulers for long, and the others for moments.
+    pub sieges: Nanos,
+    /// The leader switches silent hosts off.
+    pub fences: bool,
     /// Every job fails on one host until the history heals, and on no other. No host loses its power then.
     pub bad_host: Option<BadHost>,
 }
@@ -202,7 +208,35 @@ impl Conditions {
             outages,
             copies,
             full_hosts,
+            witnesses: false,
+            sieges: 0,
+            fences: false,
             bad_host,
+        }
+    }
+
+    /// Adds witnesses and fencing to some histories. The seed decides, so that the others stay what they were.
+    pub fn add_lease_features(&mut self, seed: u64) {
+        self.fences = seed % 3 == 1 && !self.patient && self.copies == 0;
+        self.witnesses = matches!(seed % 5, 0 | 2) && self.bad_host.is_none();
+        if !self.witnesses {
+            return;
+        }
+        let mut rng = Rng::with_seed(!seed);
+        // A copy that dies with jobs needs an administrator on a site of fewer than three hosts.
+        self.copies = 0;
+        if self.patient {
+            self.lease.lease_ms = 60_000;
+            self.lease.fence_ms = LeaseTimes::fence_of(60_000);
+            self.heal_at = rng.u64(200..=400) * SECOND;
+            self.outages = rng.u64(30..=90) * SECOND;
+            // What may rightly cost a host its lease.
+            [self.partitions, self.agent_pauses, self.host_crashes] = [0; 3];
+            self.loss = self.loss.min(5);
+        } else {
+            self.hosts = self.hosts.max(rng.usize(1..=6));
+            self.outages = *pick(&mut rng, &[0, 0, 30]) * SECOND;
+            self.sieges = *pick(&mut rng, &[0, 15, 15]) * SECOND;
         }
     }
 

@@ -4,6 +4,7 @@
 //! missed here as well. Only the waiting is done with events.
 
 mod sessions;
+mod silence;
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -12,6 +13,7 @@ use std::task::{Context, Waker};
 use prost_types::Timestamp;
 use tokio::sync::Notify;
 use trainyard_core::deadlines::Deadlines;
+use trainyard_core::fence::{FencePolicy, Fencer};
 use trainyard_core::lease::LeaseTimes;
 use trainyard_core::placement::{Next, Planner};
 use trainyard_core::sessions::SessionTable;
@@ -65,6 +67,10 @@ pub(crate) struct Duties {
     deadlines: Loop,
     sweep: Loop,
     proof: Loop,
+    silence: Loop,
+    fencer: Fencer,
+    /// Hosts for which the fence command has finished.
+    pub(crate) fence_results: Vec<(usize, Result<(), String>)>,
     /// For whom the leadership was confirmed, or not.
     pub(crate) confirmed: Vec<(Reader, bool)>,
     /// By connection.
@@ -140,6 +146,9 @@ impl Duties {
             deadlines: Loop::Looks,
             sweep: Loop::Looks,
             proof: Loop::Looks,
+            silence: Loop::Looks,
+            fencer: fencer(lease),
+            fence_results: Vec::new(),
             confirmed: Vec::new(),
             greeted: BTreeMap::new(),
             sessions: BTreeMap::new(),
@@ -154,6 +163,7 @@ impl Duties {
             self.deadlines,
             self.sweep,
             self.proof,
+            self.silence,
         ]
         .into_iter()
         .filter_map(Loop::until)
@@ -243,6 +253,7 @@ impl Member {
         }
         duties.prove(&mut desk);
         duties.leases(&mut desk);
+        duties.watch_silence(&mut desk, id);
         duties.placement(&mut desk);
         duties.deadlines(&mut desk);
         duties.sweep(&mut desk);
@@ -284,6 +295,9 @@ impl Duties {
                 NextStep::Retry => self.mark_lost(desk, nodes),
                 NextStep::End => self.leases = Loop::Ended,
             },
+            (Duty::Witnesses, Ok(_)) => self.silence = Loop::Waits(now_ms + PAUSE_MS),
+            (Duty::Witnesses, Err(error)) => self.silence = Loop::failed(&error, now_ms),
+            (Duty::Fenced, _) => {}
             (Duty::Overdue, Ok(_)) => self.deadlines = Loop::Looks,
             (Duty::Overdue, Err(error)) => self.deadlines = Loop::failed(&error, now_ms),
             (Duty::Sweep, Ok(applied)) => {
@@ -345,7 +359,7 @@ impl Duties {
 
     fn mark_lost(&mut self, desk: &mut Desk<'_>, nodes: Vec<LostNode>) {
         desk.env.note(|| format!("lost: {nodes:?}"));
-        if desk.env.conditions.patient {
+        if desk.env.conditions.patient && !desk.env.conditions.witnesses {
             desk.env
                 .witness
                 .accuse(|| format!("{nodes:?} count as lost, though no outage was that long"));
@@ -426,4 +440,12 @@ impl Duties {
             false => Loop::Waits(u64::MAX),
         };
     }
+}
+
+/// The fencing decisions of a term.
+fn fencer(lease: LeaseTimes) -> Fencer {
+    Fencer::new(FencePolicy {
+        after_ms: lease.silent_ms() * 3 / 2,
+        max_nodes: 2,
+    })
 }

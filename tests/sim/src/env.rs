@@ -55,9 +55,10 @@ impl Env {
     /// The beginning of a history.
     pub(crate) fn new(seed: u64, traced: bool) -> Self {
         let mut rng = Rng::with_seed(seed);
-        let conditions = Conditions::draw(&mut rng);
+        let mut conditions = Conditions::draw(&mut rng);
+        conditions.add_lease_features(seed);
         let mut witness = Witness::default();
-        witness.rebooted = conditions.patient.then(BTreeSet::new);
+        witness.rebooted = (conditions.patient && !conditions.witnesses).then(BTreeSet::new);
         Env {
             now: 0,
             rng,

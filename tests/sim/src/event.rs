@@ -1,7 +1,9 @@
 //! All events of the simulation. `life` identifies one start of a process, and an event for an earlier start is dropped.
 
 use crate::call::{Answer, Call};
+use crate::clock::Nanos;
 use crate::group::Step;
+use crate::questions::Question;
 use crate::work::Work;
 use bytes::Bytes;
 use trainyard_agent::supervisor::reconcile::AttemptKey;
@@ -106,6 +108,8 @@ pub(crate) enum Event {
         /// What.
         step: AgentStep,
     },
+    /// A host asks a witness whether it has no leader either.
+    Question(Question),
     /// Starts the agent of a host, if it does not run.
     StartAgent(usize),
     /// Something happens to a task, whether the agent lives or not.
@@ -210,6 +214,10 @@ pub(crate) enum AgentStep {
     Ended(AttemptKey),
     /// An attempt may have reached its time limit.
     Limit(AttemptKey),
+    /// It may be time to ask the witnesses.
+    AskWitnesses,
+    /// A witness confirms the outage in this round.
+    Confirmed(u64),
 }
 
 /// What happens to a task.
@@ -268,4 +276,20 @@ pub(crate) enum Fault {
     HostFull,
     /// There is room on the disk of this one again.
     HostRoom(usize),
+    /// One host is cut off from the schedulers for long.
+    Siege,
+    /// The other hosts lose the schedulers for a moment, again and again until this time.
+    Flicker(Nanos),
+    /// The fence command switches a host off, or fails.
+    Fence(FenceRun),
+    /// The leader learns whether it succeeded.
+    FenceResult(FenceRun, bool),
+}
+
+/// One run of the fence command.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct FenceRun {
+    pub(crate) member: u64,
+    pub(crate) term: u64,
+    pub(crate) host: usize,
 }

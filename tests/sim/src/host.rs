@@ -7,18 +7,20 @@
 use std::collections::BTreeMap;
 
 use trainyard_agent::session::lease::Lease;
+use trainyard_agent::session::witness::Witness;
 use trainyard_agent::supervisor::reconcile::{
     Action, AttemptKey, Held, Holding, Node, Reason, reconcile,
 };
 use trainyard_proto::v1::{
     Assignment, AttemptNodePhase, AttemptNodeStatus, AttemptPhase, Desired, Observed,
-    ObservedAttempt,
+    ObservedAttempt, WitnessSet,
 };
 
 use crate::clock::{Clock, MS, Nanos};
 use crate::env::Env;
 use crate::event::{AgentStep, Event};
 use crate::place::Place;
+use crate::questions::Asking;
 use crate::session::SessionState;
 use crate::tasks::Shim;
 
@@ -42,6 +44,7 @@ pub(crate) struct Disk {
     pub(crate) boot: u64,
     /// End of the lease.
     pub(crate) lease_ns: u64,
+    pub(crate) witnesses: Option<WitnessSet>,
     pub(crate) records: BTreeMap<AttemptKey, Record>,
 }
 
@@ -93,6 +96,9 @@ pub(crate) enum At {
 /// The agent's process.
 pub(crate) struct Agent {
     pub(crate) lease: Lease,
+    pub(crate) witness: Witness,
+    /// The latest rounds, newest first.
+    pub(crate) asking: Vec<Asking>,
     pub(crate) session: SessionState,
     pub(crate) desired: Option<Desired>,
     pub(crate) revision: u64,
@@ -160,6 +166,7 @@ impl Host {
         if self.disk.boot != self.boot {
             // The clock of leases begins anew at each boot.
             self.disk.lease_ns = 0;
+            self.disk.witnesses = None;
             self.disk.boot = self.boot;
         }
         let Some(session) = SessionState::new(env) else {
@@ -167,6 +174,8 @@ impl Host {
         };
         let mut agent = Agent {
             lease: Lease::restored(self.disk.lease_ns),
+            witness: Witness::new(self.life << 32),
+            asking: Vec::new(),
             session,
             desired: None,
             revision: 0,
@@ -184,8 +193,12 @@ impl Host {
         }
         let (index, found) = (self.index, agent.slots.len());
         env.note(|| format!("agent n{index} starts, finds {found} attempts"));
+        agent.lease.adopt(self.disk.witnesses.clone());
         self.agent = Some(agent);
         self.soon(env, AgentStep::Connect);
+        if env.conditions.witnesses {
+            self.soon(env, AgentStep::AskWitnesses);
+        }
     }
 
     /// Ends the agent's process; tasks live on.

@@ -46,7 +46,7 @@ pub(crate) fn spec(env: &mut Env) -> JobSpec {
     let hosts = u32::try_from(env.conditions.hosts).unwrap_or(1);
     let endless = env.rng.u32(..10) == 0;
     // In these histories some run through an outage.
-    let long = env.conditions.patient && env.rng.u32(..5) == 0;
+    let long = (env.conditions.patient || env.conditions.witnesses) && env.rng.u32(..5) == 0;
     let run_ms = match endless {
         true => 100_000_000,
         false if long => 80_000,

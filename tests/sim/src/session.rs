@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use trainyard_agent::session::search::{Outcome, Search};
 use trainyard_proto::v1::{
-    AgentMessage, Gpu, Heartbeat, Hello, Inventory, SchedulerMessage, agent_message,
+    AgentMessage, Gpu, Heartbeat, Hello, Inventory, SchedulerMessage, WitnessReport, agent_message,
     scheduler_message,
 };
 
@@ -41,6 +41,8 @@ struct Connection {
     pace_ms: Option<u64>,
     heard: Nanos,
     heartbeat: u64,
+    /// The leader's time in the latest acknowledgement.
+    leader_ms: u64,
     observed: u64,
 }
 
@@ -105,6 +107,7 @@ impl Host {
             pace_ms: None,
             heard: env.now,
             heartbeat: 0,
+            leader_ms: 0,
             observed: 1,
         });
         env.push(link, true, Frame::Hello(Box::new(hello)));
@@ -199,11 +202,16 @@ impl Host {
             return;
         };
         connection.heartbeat += 1;
-        let sequence = connection.heartbeat;
-        if let Some(agent) = &mut self.agent {
+        let (sequence, leader_ms) = (connection.heartbeat, connection.leader_ms);
+        let witness = self.agent.as_mut().map(|agent| {
             agent.lease.sent(sequence, now_ns);
-        }
-        let heartbeat = agent_message::Kind::Heartbeat(Heartbeat { sequence });
+            WitnessReport {
+                token: agent.witness.token(),
+                leader_ms,
+                generation: agent.lease.generation(),
+            }
+        });
+        let heartbeat = agent_message::Kind::Heartbeat(Heartbeat { sequence, witness });
         say(env, link, heartbeat);
         let next = self.clock.when(now_ns + pace_ms * MS);
         self.later(env, next.saturating_sub(env.now), AgentStep::Beat(link));
@@ -227,11 +235,12 @@ impl Host {
 
     /// Something from the scheduler.
     pub(crate) fn hear(&mut self, env: &mut Env, link: u64, frame: Frame) {
-        let now = env.now;
+        let (now, now_ns) = (env.now, self.now_ns(env));
         let Some(connection) = self.connection(link) else {
             return;
         };
         connection.heard = now;
+        let pace_ms = connection.pace_ms.unwrap_or(0);
         if self.goes(env, link, &frame) {
             return;
         }
@@ -248,6 +257,7 @@ impl Host {
                     let sent_ns = self.connection(link).map_or(0, |known| known.hello_sent_ns);
                     if let Some(agent) = &mut self.agent {
                         self.disk.lease_ns = agent.lease.welcomed(sent_ns, welcome.lease_ms);
+                        agent.witness.renewed(now_ns, welcome.heartbeat_ms);
                         agent.revision = 0;
                         agent.desired = None;
                         let window = Duration::from_millis(welcome.return_window_ms);
@@ -259,10 +269,14 @@ impl Host {
                     self.report(env);
                 }
                 Some(scheduler_message::Kind::HeartbeatAck(ack)) => {
+                    if let Some(connection) = self.connection(link) {
+                        connection.leader_ms = ack.leader_ms;
+                    }
                     if let Some(agent) = &mut self.agent
                         && let Some(deadline_ns) = agent.lease.acked(ack.sequence)
                     {
                         self.disk.lease_ns = deadline_ns;
+                        agent.witness.renewed(now_ns, pace_ms);
                         if agent.waits_for_lease {
                             self.reconcile(env);
                         }
@@ -273,6 +287,8 @@ impl Host {
                         && desired.revision >= agent.revision
                     {
                         agent.revision = desired.revision;
+                        agent.lease.adopt(desired.witnesses.clone());
+                        self.disk.witnesses.clone_from(&desired.witnesses);
                         let news = agent.dismissed != desired.dismissed;
                         agent.dismissed = desired.dismissed;
                         agent.desired = Some(desired);

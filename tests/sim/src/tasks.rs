@@ -148,7 +148,8 @@ impl Host {
 
     /// The lease of a task is over.
     fn outlasted(&self, env: &mut Env, key: &AttemptKey) {
-        if env.conditions.patient {
+        let is_protected = !env.conditions.witnesses || self.disk.witnesses.is_some();
+        if env.conditions.patient && is_protected {
             let index = self.index;
             env.witness.accuse(|| {
                 format!(

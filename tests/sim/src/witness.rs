@@ -418,6 +418,9 @@ impl Ledger {
             self.violation.get_or_insert(twice);
         }
         for job in changed.iter().filter_map(|name| self.state.job(name)) {
+            if let Some(what) = started_on_drained(&self.state, &job) {
+                self.violation.get_or_insert(what);
+            }
             if has_ended(&job) {
                 self.ended.insert(job.uid.clone());
             } else if self.ended.contains(&job.uid) {
@@ -475,4 +478,22 @@ impl StateMachine for Watched {
         self.compare(&mut lock(&ledger));
         Ok(())
     }
+}
+
+/// The violation, if the latest log entry has started this job on a drained host.
+fn started_on_drained(state: &State, job: &Job) -> Option<String> {
+    let attempt = job
+        .attempts
+        .last()
+        .filter(|attempt| attempt.epoch == state.index())?;
+    let nodes = attempt
+        .nodes
+        .iter()
+        .filter_map(|part| state.node(&part.node));
+    let mut drained = nodes.filter(|node| !node.reservations.is_empty());
+    Some(format!(
+        "{} starts on {}, which is drained",
+        job.name,
+        drained.next()?.name
+    ))
 }

@@ -14,6 +14,10 @@ pub(crate) enum Duty {
     Plan,
     /// Lost nodes.
     Lost(Vec<LostNode>),
+    /// A change of the witnesses.
+    Witnesses,
+    /// A node whose host was switched off. If this is lost, its lease applies.
+    Fenced,
     /// The end of a job that ran too long.
     Overdue,
     /// A piece of a deletion.

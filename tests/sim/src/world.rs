@@ -90,7 +90,10 @@ impl World {
                     client,
                     nodes,
                     conditions.shared,
-                    conditions.tended || conditions.patient,
+                    conditions.tended
+                        || conditions.patient
+                        || conditions.witnesses
+                        || conditions.fences,
                 )
             })
             .collect();
@@ -127,6 +130,7 @@ impl World {
             Fault::Outage,
             Fault::Copy,
             Fault::HostFull,
+            Fault::Siege,
         ] {
             world.again(fault);
         }
@@ -182,6 +186,7 @@ impl World {
             | Event::Membership(Step::Ask { member: id, .. }) => member(id),
             Event::Peer { to, .. } => member(&member_of(*to)),
             Event::Agent { host: index, .. } => host(*index),
+            Event::Question(question) => host(question.to),
             Event::Stream { link, up } => match (self.env.link(*link), up) {
                 (Some(link), true) => member(&link.member.0),
                 (Some(link), false) => host(link.host.0),
@@ -272,9 +277,12 @@ impl World {
                         AgentStep::Attempt(key) => host.step(env, &key),
                         AgentStep::Ended(key) => host.collect(env, &key),
                         AgentStep::Limit(key) => host.watch_time_limit(env, &key),
+                        AgentStep::AskWitnesses => host.ask_witnesses(env),
+                        AgentStep::Confirmed(round) => host.count_confirmations(env, round, 1),
                     }
                 }
             }
+            Event::Question(question) => self.hosts[question.to].respond(env, question),
             Event::StartAgent(host) => self.hosts[host].start(env),
             Event::Task {
                 host,
@@ -348,7 +356,7 @@ impl World {
             self.done = (done, self.env.now);
         }
         let since = self.done.1.max(self.env.conditions.heal_at);
-        let progress = match self.env.conditions.patient {
+        let progress = match self.env.conditions.patient || self.env.conditions.witnesses {
             true => SLOW_PROGRESS,
             false => PROGRESS,
         };

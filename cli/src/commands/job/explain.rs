@@ -157,11 +157,17 @@ fn change_text(change: &Change) -> String {
 
 fn silent_text(silent: &SilentNode, now: &Timestamp) -> String {
     let node = last_segment(&silent.node);
+    let confirm = format!("you confirm that it is off with `trainyard node lost -n {node}`");
+    let until = match &silent.lost_time {
+        Some(lost) => format!(
+            ", {confirm}, or the timeout expires at {}",
+            time(Some(lost))
+        ),
+        None => format!(" or {confirm}"),
+    };
     format!(
-        "- {node} has not responded for {}\n  the job will not restart elsewhere until the host reboots, you confirm that it is off \
-         with `trainyard node lost -n {node}`, or the timeout expires at {}\n",
+        "- {node} has not responded for {}\n  the job will not restart elsewhere until the host reboots{until}\n",
         age(silent.silent_since.as_ref(), now),
-        time(silent.lost_time.as_ref())
     )
 }
 

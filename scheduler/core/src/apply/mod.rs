@@ -162,6 +162,8 @@ impl State {
             }
             Kind::UpdateSlurmConfig(c) => self.update_slurm_config(c),
             Kind::MarkNodesFenced(c) => self.mark_nodes_fenced(context, c),
+            Kind::SetWitnesses(c) => self.set_witnesses(context, c),
+            Kind::MarkNodesUnconfirmed(c) => self.mark_nodes_unconfirmed(context, c),
             Kind::StartRecovery(c) => self.start_recovery(context, c),
             Kind::CreateSubscription(c) => self.create_subscription(context, c),
             Kind::DeleteSubscription(c) => self.delete_subscription(context, c),

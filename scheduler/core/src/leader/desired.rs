@@ -36,6 +36,7 @@ impl State {
                 .is_some_and(|node| self.is_dismissed(node)),
             lost: self.nodes.get(node).is_some_and(|node| !is_live(node)),
             hardware_orders: self.nodes.get(node).and_then(|node| node.hardware_orders),
+            witnesses: self.witness_sets().last().cloned(),
             // Only the session knows what the node keeps.
             deleted_jobs: Vec::new(),
         }

@@ -77,7 +77,7 @@ impl Fencer {
         (now_ms, now): (u64, &Timestamp),
     ) -> Orders {
         let after_ms = self.policy.after_ms;
-        let silent_ms = |node: &Node| leases.outlook(node, now_ms).for_ms;
+        let silent_ms = |node: &Node| leases.silent_for_ms(&node.name, now_ms);
         let silent = leases.unresponsive(state, now_ms);
         let answering = live_nodes(state).count().saturating_sub(silent.len());
         let lost = state.nodes.values().filter(|n| was_lost_recently(n, now));
@@ -163,7 +163,7 @@ impl Fencer {
         }
         let running_ms = now_ms.saturating_sub(at_ms);
         let node = state.nodes.get(node);
-        node.is_some_and(|node| leases.outlook(node, now_ms).for_ms > running_ms)
+        node.is_some_and(|node| leases.silent_for_ms(&node.name, now_ms) > running_ms)
     }
 }
 

@@ -17,3 +17,4 @@ pub mod remarks;
 pub mod sessions;
 pub mod stacks;
 pub mod stalls;
+pub mod witnesses;

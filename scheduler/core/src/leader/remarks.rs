@@ -22,7 +22,7 @@ pub fn annotate(node: &mut Node, remark: &Remark, now: &Timestamp) {
         Remark::Silent(silence) => {
             let (since, lost) = times(*silence, now);
             node.silent_since = Some(since);
-            node.lost_time = Some(lost);
+            node.lost_time = lost;
             health::silence(node, now).unwrap_or_default()
         }
         Remark::Copied(twin) => {
@@ -63,23 +63,26 @@ pub fn add_silent_nodes(
             explanation.silent_nodes.push(SilentNode {
                 node: node.node.clone(),
                 silent_since: Some(since),
-                lost_time: Some(lost),
+                lost_time: lost,
             });
+            let fate = match silence.lost_in_ms {
+                Some(ms) => format!("will be marked as lost within {} s", ms.div_ceil(1000)),
+                None => "may still be running the job".to_owned(),
+            };
             explanation.summary = format!(
-                "{}; {} has not responded for {} s and will be marked as lost within {} s",
+                "{}; {} has not responded for {} s and {fate}",
                 explanation.summary,
                 node.node,
                 silence.for_ms / 1000,
-                silence.lost_in_ms.div_ceil(1000)
             );
         }
     }
 }
 
 /// Since when, and until when at most.
-fn times(silence: Silence, now: &Timestamp) -> (Timestamp, Timestamp) {
+fn times(silence: Silence, now: &Timestamp) -> (Timestamp, Option<Timestamp>) {
     (
         time::before_ms(now, silence.for_ms),
-        time::after_ms(now, silence.lost_in_ms),
+        silence.lost_in_ms.map(|ms| time::after_ms(now, ms)),
     )
 }

@@ -162,6 +162,8 @@ impl Level {
     pub const SLURM: Self = Self(13);
     /// The site has aliases and defaults for Slurm's commands.
     pub const SLURM_CONFIG: Self = Self(13);
+    /// Witnesses let nodes keep their leases while no scheduler leads.
+    pub const WITNESSES: Self = Self(14);
 
     /// The level of this number; 0, which is what an older release says, is the lowest.
     pub fn new(number: u32) -> Self {
@@ -353,6 +355,10 @@ pub fn level_of(kind: &Kind) -> Level {
         | Kind::IssueCertificate(_)
         | Kind::RevokeCertificate(_) => Level::JOINING,
         Kind::ReplaceAuthority(_) | Kind::RemoveAuthority(_) => Level::AUTHORITIES,
+        Kind::SetWitnesses(_) | Kind::MarkNodesUnconfirmed(_) => Level::WITNESSES,
+        Kind::SetSiteSettings(set) if set.settings.is_some_and(|site| site.lease_witnesses) => {
+            Level::WITNESSES
+        }
         Kind::SetSiteSettings(_) => Level::SITE_SETTINGS,
         Kind::StartNodeTest(_) | Kind::RecordNodeTest(_) => Level::NODE_TESTS,
         Kind::ShareCluster(_) => Level::SHARED_CLUSTERS,

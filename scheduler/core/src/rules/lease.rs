@@ -6,14 +6,15 @@
 //! seen no heartbeats and counts from the start of its term, which extends every lease by up to one period and disturbs no job. Times are
 //! milliseconds of any monotonic clock.
 //!
-//! A lease lasts for minutes, so that jobs survive an outage of the schedulers. Faster reactions depend only on heartbeats: a node that
-//! misses [`SILENT_BEATS`] heartbeats gets no new jobs.
+//! While no scheduler leads, [witnesses](super::witnesses) extend leases. A node with jobs is then lost only when they prove that its
+//! lease was not extended. Faster reactions depend only on heartbeats: a node that misses [`SILENT_BEATS`] heartbeats gets no new jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use trainyard_proto::store::v1::LostNode;
-use trainyard_proto::v1::Node;
+use trainyard_proto::v1::{Node, WitnessReport};
 
+use crate::rules::witnesses::Reports;
 use crate::state::State;
 pub use crate::state::nodes::is_live;
 
@@ -71,8 +72,8 @@ impl LeaseTimes {
 pub struct Silence {
     /// Milliseconds since it was heard, or since this leader began if that was later.
     pub for_ms: u64,
-    /// Milliseconds until the node is lost, unless it is heard again.
-    pub lost_in_ms: u64,
+    /// Milliseconds until the node is lost, unless it is heard again. `None`: too few witnesses respond for that to happen.
+    pub lost_in_ms: Option<u64>,
 }
 
 /// Leases as one leader knows them; made anew by each leader.
@@ -83,6 +84,7 @@ pub struct LeaseTable {
     /// See [`LeaseTable::honour`].
     earlier_ms: u64,
     renewed: BTreeMap<String, Renewal>,
+    reports: Reports,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -94,6 +96,17 @@ struct Renewal {
     hello_ms: Option<u64>,
 }
 
+/// What it takes to know that a silent node runs no tasks.
+#[derive(Debug, Clone, Copy)]
+enum Proof {
+    /// The end of its lease: it has no jobs, or cannot extend the lease.
+    Lease,
+    /// Also the witnesses of every set from this generation on.
+    Witnesses(u64),
+    /// An administrator's word: after a restore, the node may have jobs and witnesses that the backup does not know.
+    Administrator,
+}
+
 impl LeaseTable {
     /// Becomes leader at `now_ms`.
     pub fn new(times: LeaseTimes, now_ms: u64) -> Self {
@@ -102,6 +115,7 @@ impl LeaseTable {
             since_ms: now_ms,
             earlier_ms: 0,
             renewed: BTreeMap::new(),
+            reports: Reports::default(),
         }
     }
 
@@ -135,9 +149,19 @@ impl LeaseTable {
         }
     }
 
+    /// Records what a heartbeat says about witnesses.
+    pub fn witnessed(&mut self, node: &str, report: Option<WitnessReport>, now_ms: u64) {
+        self.reports.take(node, report, now_ms);
+    }
+
+    pub(crate) fn reports(&self) -> &Reports {
+        &self.reports
+    }
+
     /// A Hello arrived, whose session has no epoch yet. The node is not lost for a whole lease: else it could be called
     /// lost between the registration in the log and the begin of its session.
     pub fn hello_received(&mut self, node: &str, now_ms: u64) {
+        self.reports.hello_received(node);
         self.renewed
             .entry(node.to_owned())
             .and_modify(|known| {
@@ -164,7 +188,7 @@ impl LeaseTable {
     /// Nodes whose tasks are dead by now.
     pub fn lost(&self, state: &State, now_ms: u64) -> Vec<LostNode> {
         live_nodes(state)
-            .filter(|node| now_ms >= self.lost_at(node))
+            .filter(|node| self.is_lost(state, node, now_ms))
             .map(|node| LostNode {
                 node: node.name.clone(),
                 session_epoch: node.session_epoch,
@@ -193,7 +217,7 @@ impl LeaseTable {
     /// session is silent, although each Welcome may have given it a lease.
     pub fn silence(&self, state: &State, node: &str, now_ms: u64) -> Option<Silence> {
         let node = state.nodes.get(node).filter(|node| is_live(node))?;
-        let mut silence = self.outlook(node, now_ms);
+        let mut silence = self.outlook(state, node, now_ms);
         if let Some(hello_ms) = self.renewed.get(&node.name).and_then(|r| r.hello_ms) {
             silence.for_ms = now_ms.saturating_sub(hello_ms);
         }
@@ -205,18 +229,70 @@ impl LeaseTable {
     }
 
     /// As [`LeaseTable::silence`], however short it is.
-    pub(crate) fn outlook(&self, node: &Node, now_ms: u64) -> Silence {
+    pub(crate) fn outlook(&self, state: &State, node: &Node, now_ms: u64) -> Silence {
+        let responding_ms = now_ms.saturating_sub(self.times.silent_ms());
+        let proof_ms = match self.proof_for(state, node) {
+            Proof::Lease => Some(0),
+            Proof::Witnesses(generation) => self.reports.forecast(state, generation, responding_ms),
+            Proof::Administrator => None,
+        };
+        let lost_ms = proof_ms.map(|at_ms| at_ms.max(self.expiry_ms(&node.name)));
         Silence {
-            for_ms: now_ms.saturating_sub(self.heard_at(&node.name)),
-            lost_in_ms: self.lost_at(node).saturating_sub(now_ms),
+            for_ms: self.silent_for_ms(&node.name, now_ms),
+            lost_in_ms: lost_ms.map(|at_ms| at_ms.saturating_sub(now_ms)),
         }
+    }
+
+    /// Milliseconds since the node was heard, or since this leader started if that was later.
+    pub(crate) fn silent_for_ms(&self, node: &str, now_ms: u64) -> u64 {
+        now_ms.saturating_sub(self.heard_at(node))
     }
 
     /// When [`LeaseTable::lost`] may next have something new to say; `None` without nodes.
     pub fn next_check(&self, state: &State, now_ms: u64) -> Option<u64> {
-        live_nodes(state)
-            .map(|node| self.lost_at(node).max(now_ms))
-            .min()
+        let check_ms = |node: &Node| match self.expiry_ms(&node.name) {
+            at_ms if at_ms > now_ms => at_ms,
+            _ if self.is_lost(state, node, now_ms) => now_ms,
+            // It waits for the heartbeats of the witnesses.
+            _ => now_ms.saturating_add(self.times.heartbeat_ms.div_ceil(2)),
+        };
+        live_nodes(state).map(check_ms).min()
+    }
+
+    /// Whether the witnesses prove that every lease from before this term has expired, also those of nodes that the state does not know.
+    /// A site that is too small for witnesses has no such proof, and needs none: see [`Proof::Administrator`].
+    pub fn have_earlier_leases_expired(&self, state: &State) -> bool {
+        let mut sets = state.witness_sets().iter();
+        sets.any(|set| set.lease_ms > 0 && set.witnesses.is_empty())
+            || self.reports.prove_expiry(state, 0, self.since_ms)
+    }
+
+    fn is_lost(&self, state: &State, node: &Node, now_ms: u64) -> bool {
+        let expiry_ms = self.expiry_ms(&node.name);
+        now_ms >= expiry_ms
+            && match self.proof_for(state, node) {
+                Proof::Lease => true,
+                Proof::Witnesses(generation) => {
+                    self.reports.prove_expiry(state, generation, expiry_ms)
+                }
+                Proof::Administrator => false,
+            }
+    }
+
+    fn proof_for(&self, state: &State, node: &Node) -> Proof {
+        #[cfg(feature = "planted")]
+        if trainyard_planted::is_planted(trainyard_planted::Fault::IgnoreWitnesses) {
+            return Proof::Lease;
+        }
+        if !state.has_witnesses() {
+            Proof::Lease
+        } else if state.is_unseen_since_restore(node) {
+            Proof::Administrator
+        } else if state.is_busy(&node.name) {
+            Proof::Witnesses(self.reports.generation(&node.name))
+        } else {
+            Proof::Lease
+        }
     }
 
     fn heard_at(&self, node: &str) -> u64 {
@@ -225,8 +301,9 @@ impl LeaseTable {
             .map_or(self.since_ms, |r| r.at_ms.max(self.since_ms))
     }
 
-    fn lost_at(&self, node: &Node) -> u64 {
-        let renewed = self.heard_at(&node.name);
+    /// When the leases that the node has from leaders have expired, with their fencing time.
+    pub(crate) fn expiry_ms(&self, node: &str) -> u64 {
+        let renewed = self.heard_at(node);
         #[cfg(feature = "planted")]
         if trainyard_planted::is_planted(trainyard_planted::Fault::LeaseWithoutFence) {
             return renewed.saturating_add(self.times.lease_ms);

@@ -21,3 +21,4 @@ pub mod site_settings;
 pub(crate) mod status;
 pub(crate) mod teams;
 pub mod user_limits;
+pub(crate) mod witnesses;

@@ -52,6 +52,8 @@ pub fn agreed(current: Option<SiteSettings>, files: &[SiteSettings]) -> Option<S
     if let Some(lease) = unanimous(files, |file| (file.lease_ms, file.fence_ms)) {
         (next.lease_ms, next.fence_ms) = lease;
     }
+    next.lease_witnesses =
+        unanimous(files, |file| file.lease_witnesses).unwrap_or(next.lease_witnesses);
     next.retention = unanimous(files, |file| file.retention).unwrap_or(next.retention);
     next.usage_retention_days =
         unanimous(files, |file| file.usage_retention_days).unwrap_or(next.usage_retention_days);
@@ -72,6 +74,7 @@ fn most_cautious(one: SiteSettings, other: SiteSettings) -> SiteSettings {
     SiteSettings {
         lease_ms: one.lease_ms.max(other.lease_ms),
         fence_ms: one.fence_ms.max(other.fence_ms),
+        lease_witnesses: one.lease_witnesses && other.lease_witnesses,
         retention: Some(RetentionPolicy {
             max_age: ages.map(|(a, b)| std::cmp::max_by_key(a, b, |age| (age.seconds, age.nanos))),
             max_finished_jobs: match counts {

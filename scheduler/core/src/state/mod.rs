@@ -70,6 +70,7 @@ pub struct State {
     pub(crate) site_settings: Option<SiteSettings>,
     /// See [`State::earlier_lease_ms`].
     pub(crate) earlier_lease_ms: u64,
+    pub(crate) witness_sets: Arc<Vec<trainyard_proto::v1::WitnessSet>>,
     pub(crate) recovery: Option<Recovery>,
     /// By cluster.
     pub(crate) queue_reservations: OrdMap<String, QueueReservations>,
@@ -113,6 +114,7 @@ impl State {
             certificates: self.certificates.clone(),
             site_settings: self.site_settings,
             earlier_lease_ms: self.earlier_lease_ms,
+            witness_sets: Arc::clone(&self.witness_sets),
             recovery: self.recovery,
             queue_reservations: self.queue_reservations.clone(),
             notifications: self.notifications.clone(),

@@ -95,6 +95,7 @@ impl State {
             site_settings: self.site_settings,
             slurm_config: self.slurm_config.as_deref().cloned(),
             earlier_lease_ms: self.earlier_lease_ms,
+            witness_sets: self.witness_sets.to_vec(),
             recovery: self.recovery,
             queue_reservations: self.queue_reservations.values().cloned().collect(),
             notifications: self.notifications.to_snapshot(),
@@ -158,6 +159,7 @@ impl State {
             site_settings: snapshot.site_settings,
             slurm_config: snapshot.slurm_config.map(Arc::new),
             earlier_lease_ms: snapshot.earlier_lease_ms,
+            witness_sets: snapshot.witness_sets.into(),
             recovery: snapshot.recovery,
             last_job_number: snapshot.last_job_number,
             ..Self::default()

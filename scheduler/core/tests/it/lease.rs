@@ -35,7 +35,7 @@ fn a_node_is_lost_only_after_the_fencing_time() {
     );
     let silence = Silence {
         for_ms: 10_000,
-        lost_in_ms: 335_000,
+        lost_in_ms: Some(335_000),
     };
     assert_eq!(table.silence(&w.state, "nodes/n1", 15_000), Some(silence));
     assert_eq!(
@@ -153,7 +153,7 @@ fn an_agent_that_only_says_hello_is_silent_and_its_leases_are_waited_for() {
     }
     let silence = Silence {
         for_ms: 10_000,
-        lost_in_ms: 345_000,
+        lost_in_ms: Some(345_000),
     };
     assert_eq!(table.silence(&w.state, "nodes/n1", 11_000), Some(silence));
     table.renew("nodes/n1", 1, 12_000);

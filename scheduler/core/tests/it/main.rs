@@ -68,4 +68,5 @@ mod teams;
 mod time_limits;
 mod usage;
 mod usage_history;
+mod witnesses;
 mod world;

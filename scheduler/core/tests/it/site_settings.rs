@@ -13,6 +13,7 @@ fn file(lease_ms: u64, days: Option<i64>, max_finished_jobs: u32) -> SiteSetting
     SiteSettings {
         lease_ms,
         fence_ms: lease_ms / 10,
+        lease_witnesses: false,
         retention: Some(RetentionPolicy {
             max_age: days.map(|days| Duration {
                 seconds: days * 86_400,

@@ -146,7 +146,9 @@ pub fn keep_in_force(table: &mut Table, dir: &Path, in_force: &SiteSettings) -> 
              backup had {in_file}"
         ));
         if !matches!(key, "lease_ms" | "fence_ms") {
-            let value = value.parse().map_or(Value::String(value), Value::Integer);
+            let typed = value.parse().map(Value::Integer).ok();
+            let typed = typed.or_else(|| value.parse().map(Value::Boolean).ok());
+            let value = typed.unwrap_or(Value::String(value));
             table.insert(key.to_owned(), value);
             continue;
         }

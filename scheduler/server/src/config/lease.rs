@@ -11,7 +11,7 @@ use trainyard_core::levels::Level;
 use super::Config;
 use super::error::ConfigError;
 
-/// Long enough for a switch, or all schedulers, to be started again.
+/// Long enough for a switch to be restarted.
 const LEASE_MS: u64 = 300_000;
 /// What it was before [`Level::PATIENT_LEASES`].
 const OLDER_LEASE_MS: u64 = 20_000;
@@ -19,6 +19,12 @@ const HEARTBEAT_MS: u64 = 2_000;
 /// Least fencing time: with less, no majority could confirm the leader often enough for any lease to be renewed.
 const MIN_FENCE_MS: u64 = 200;
 const DAY_MS: u64 = 86_400_000;
+
+/// The lines that `init` writes.
+pub(crate) const NEW_SITE: &str = "\
+# Jobs keep running while no scheduler leads.
+lease_witnesses = true
+";
 
 /// As in the file.
 #[derive(Debug, Default, Clone, Copy, Deserialize)]

@@ -8,7 +8,7 @@ mod batchai;
 mod error;
 pub(crate) mod housekeeping;
 mod http;
-mod lease;
+pub(crate) mod lease;
 pub mod login;
 mod members;
 pub mod node_test;
@@ -91,6 +91,9 @@ pub struct Config {
     /// Whether programs on this host need the metrics token too, unless they run as root or as the scheduler's account. It is not in
     /// `[http]`, because `init` writes it and that table turns the port on.
     pub restrict_local_metrics: bool,
+    /// Whether jobs keep running while no scheduler leads. `None`: not set, which means no. It is not in `[lease]`, because `init`
+    /// writes it and administrators append that table.
+    pub lease_witnesses: Option<bool>,
     /// What names in programs of Batch AI stand for.
     pub batchai: BatchAiConfig,
     /// What is logged, as `TRAINYARD_LOG`, which comes first; empty: the usual.
@@ -228,6 +231,7 @@ struct File {
     administrators: Vec<Spanned<String>>,
     #[serde(default)]
     restrict_local_metrics: bool,
+    lease_witnesses: Option<bool>,
     batchai: Option<Spanned<BatchAiConfig>>,
     log: Option<Spanned<String>>,
 }
@@ -436,6 +440,7 @@ impl Config {
             node_test: node_test.unwrap_or_default(),
             administrators,
             restrict_local_metrics: file.restrict_local_metrics,
+            lease_witnesses: file.lease_witnesses,
             retention,
             power,
             fence,

@@ -61,6 +61,7 @@ fn waiting(old: &Config, new: &Config) -> Vec<&'static str> {
         "members": members,
         "join": join,
         "lease": lease,
+        "lease_witnesses": lease_witnesses,
         "raft": raft,
         "stop_grace_ms": stop_grace_ms,
         "export_dir": export_dir,

@@ -25,6 +25,7 @@ use trainyard_replication::transport::{GrpcTransport, PeerServer};
 use trainyard_replication::{
     Handle, Member, Options, REMOVED, Release, Replication, RunState, Status, VotingStatus,
 };
+use trainyard_shared::daemon::known_hosts::{self, KnownHosts};
 use trainyard_shared::daemon::spawn;
 use trainyard_shared::daemon::stop_signals::{Reload, Stop, StopSignal};
 use trainyard_shared::rpc::{http2, status_size};
@@ -136,6 +137,17 @@ pub fn until_stopped(
     result
 }
 
+/// Resolves the names of the other schedulers in advance: two followers may first connect during an election.
+async fn remember_addresses(context: Arc<Context>, mut known: KnownHosts) {
+    let remember = async {
+        loop {
+            known.refresh(&context.addresses()).await;
+            tokio::time::sleep(known_hosts::INTERVAL).await;
+        }
+    };
+    context.stopping.run_until_cancelled(remember).await;
+}
+
 /// A running daemon.
 #[derive(Debug)]
 pub struct Daemon {
@@ -161,6 +173,7 @@ impl Daemon {
         let identity = load_identity(&config)?;
         let live = Live::new(identity.clone())?;
         let secrets = Keyring::load(&config.tls_dir)?;
+        let known_hosts = KnownHosts::load(&config.data_dir);
         let listener = match listener {
             Some(listener) => listener,
             None => TcpListener::bind(&config.listen)
@@ -229,6 +242,7 @@ impl Daemon {
         let drain = CancellationToken::new();
         spawn::spawn(certificates::run(Arc::clone(&context)));
         spawn::spawn(super::old_exports::run(Arc::clone(&context)));
+        spawn::spawn(remember_addresses(Arc::clone(&context), known_hosts));
         spawn::spawn(authority::follow(Arc::clone(&context)));
         let open = context.connections.clone();
         let (incoming, listening) = connections::accept(listener, max_connections(), open);

@@ -15,7 +15,7 @@ use trainyard_core::lease::LeaseTimes;
 pub use trainyard_core::sessions::{Heard, Superseded};
 use trainyard_core::sessions::{Remark, SessionTable, StillHeard};
 use trainyard_proto::store::v1::LostNode;
-use trainyard_proto::v1::Hello;
+use trainyard_proto::v1::{Hello, WitnessReport};
 
 use crate::leader::usage::LiveUsage;
 
@@ -122,6 +122,12 @@ impl Leadership {
         }
         let now_ms = self.now_ms();
         self.lock().renew(node, epoch, now_ms)
+    }
+
+    /// Records the witness report of a heartbeat that [`Leadership::renew`] has accepted.
+    pub fn witnessed(&self, node: &str, report: Option<WitnessReport>) {
+        let now_ms = self.now_ms();
+        self.lock().witnessed(node, report, now_ms);
     }
 
     /// The session has ended. Without effect if a newer one has begun.

@@ -8,6 +8,8 @@ use std::sync::atomic::Ordering;
 
 use nix::sys::statvfs::statvfs;
 use prost_types::Timestamp;
+use trainyard_core::witnesses;
+use trainyard_shared::names::last_segment;
 use trainyard_shared::text::time;
 
 use crate::context::Context;
@@ -37,6 +39,38 @@ pub fn current(context: &Context) -> Vec<String> {
         .chain(site_settings::warnings(context))
         .chain(of_leader(context));
     all.chain(history_warnings(context)).collect()
+}
+
+/// The leader's advice on what would not survive an outage of the schedulers.
+pub fn notices(context: &Context) -> Vec<String> {
+    let Some(leadership) = context.leadership.borrow().clone() else {
+        return Vec::new();
+    };
+    let lease = format!("{} s", leadership.lease.lease_ms.div_ceil(1000));
+    if !site_settings::in_force(context).lease_witnesses {
+        let advice = format!(
+            "an outage of all schedulers stops every job after {lease}: add `lease_witnesses = true` at the top of each \
+             scheduler.toml, and restart the schedulers one at a time"
+        );
+        let is_unset = context.config.lease_witnesses.is_none();
+        return is_unset.then_some(advice).into_iter().collect();
+    }
+    let state = context.state();
+    let outdated = leadership.read(|table, _| {
+        let mut nodes = witnesses::outdated_nodes(&state, table.leases());
+        Some((last_segment(nodes.next()?).to_owned(), nodes.count()))
+    });
+    let advice = outdated.map(|(node, others)| {
+        let others = match others {
+            0 => String::new(),
+            count => format!(" and {count} more"),
+        };
+        format!(
+            "an outage of all schedulers stops the jobs on {node}{others} after {lease}: upgrade the agents, which are too old for \
+             `lease_witnesses`"
+        )
+    });
+    advice.into_iter().collect()
 }
 
 /// A recovery in progress, what keeps silent hosts from being fenced, and undelivered notifications.

@@ -18,6 +18,7 @@ pub fn of_file(config: &Config) -> SiteSettings {
     SiteSettings {
         lease_ms: config.lease.lease_ms,
         fence_ms: config.lease.fence_ms,
+        lease_witnesses: config.lease_witnesses == Some(true),
         retention: Some(config.retention),
         usage_retention_days: config.usage_retention_days,
     }
@@ -135,13 +136,14 @@ pub(crate) fn differing(
         .map(|((name, one), (_, other))| (name, one, other))
 }
 
-fn values(settings: &SiteSettings) -> [(&'static str, String); 5] {
+fn values(settings: &SiteSettings) -> [(&'static str, String); 6] {
     let retention = settings.retention.unwrap_or_default();
     let age = retention.max_age.as_ref().map(duration::format);
     let days = settings.usage_retention_days;
     [
         ("lease_ms", settings.lease_ms.to_string()),
         ("fence_ms", settings.fence_ms.to_string()),
+        ("lease_witnesses", settings.lease_witnesses.to_string()),
         ("keep_jobs_for", age.unwrap_or_else(|| "none".to_owned())),
         ("keep_jobs", retention.max_finished_jobs.to_string()),
         ("usage_retention_days", days.to_string()),

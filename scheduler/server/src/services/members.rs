@@ -178,6 +178,11 @@ impl Members {
                 } else {
                     Vec::new()
                 },
+                notices: if own {
+                    warnings::notices(&self.0)
+                } else {
+                    Vec::new()
+                },
                 free_disk_bytes: match own {
                     true => warnings::free_disk(data_dir).unwrap_or_default(),
                     false => 0,

@@ -515,6 +515,7 @@ fn methods() -> Vec<String> {
                 "NodeMetricsService",
                 "NodeStepService",
                 "NodeTaskService",
+                "NodeWitnessService",
                 "PeerService",
                 "AgentService",
                 "VouchService",

@@ -28,6 +28,7 @@ pub struct Builder {
     hosts: Vec<String>,
     gpus: Option<u32>,
     timing: Timing,
+    lease_witnesses: bool,
     task_user: Option<String>,
     isolate_jobs: bool,
     snapshot_log_bytes: Option<u64>,
@@ -50,6 +51,7 @@ impl Default for Builder {
             hosts: Vec::new(),
             gpus: Some(4),
             timing: Timing::default(),
+            lease_witnesses: false,
             task_user: None,
             isolate_jobs: true,
             snapshot_log_bytes: None,
@@ -103,6 +105,12 @@ impl Builder {
     /// Leases and election times.
     pub fn timing(mut self, timing: Timing) -> Self {
         self.timing = timing;
+        self
+    }
+
+    /// Turns `lease_witnesses` on, as on a new site. Otherwise the setting is absent, so that older releases can read the file.
+    pub fn lease_witnesses(mut self) -> Self {
+        self.lease_witnesses = true;
         self
     }
 
@@ -165,8 +173,12 @@ impl Builder {
 
         let mut schedulers = BTreeMap::new();
         for (id, host) in scheduler_hosts {
-            let file =
-                layout.write_scheduler(id, &members, &self.timing, self.snapshot_log_bytes)?;
+            let file = layout.write_scheduler(
+                id,
+                &members,
+                (&self.timing, self.lease_witnesses),
+                self.snapshot_log_bytes,
+            )?;
             let log = layout.log(host.name());
             let member = Member::new(host, Binary::Scheduler, file, &log)?;
             schedulers.insert(id, member);

@@ -138,7 +138,7 @@ impl Layout {
         &self,
         id: u64,
         members: &[(u64, SocketAddr)],
-        timing: &Timing,
+        (timing, lease_witnesses): (&Timing, bool),
         snapshot_log_bytes: Option<u64>,
     ) -> Result<PathBuf> {
         let Timing {
@@ -150,6 +150,9 @@ impl Layout {
         let mut text = format!(
             "member_id = {id}\ndata_dir = \"data\"\ntls_dir = \"tls\"\nstop_grace_ms = {STOP_GRACE_MS}\n"
         );
+        if lease_witnesses {
+            text.push_str("lease_witnesses = true\n");
+        }
         if let Some((_, address)) = members.iter().find(|(member, _)| *member == id) {
             let _ = writeln!(text, "listen = \"{address}\"");
         }

@@ -78,3 +78,4 @@ mod traces;
 mod training;
 mod units;
 mod upgrade;
+mod witnesses;

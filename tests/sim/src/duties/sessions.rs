@@ -181,9 +181,14 @@ impl Duties {
         let session = &mut serving.session;
         match message.kind {
             Some(agent_message::Kind::Heartbeat(heartbeat)) => {
-                match self.table.renew(session.node(), session.epoch(), now_ms) {
+                let heard = self.table.renew(session.node(), session.epoch(), now_ms);
+                if heard.is_ok() {
+                    self.table
+                        .witnessed(session.node(), heartbeat.witness, now_ms);
+                }
+                match heard {
                     Ok(Heard::Renewed { was_silent }) => {
-                        session.renewed(heartbeat.sequence);
+                        session.renewed(heartbeat.sequence, now_ms);
                         return was_silent;
                     }
                     Ok(Heard::Unproven) => {}

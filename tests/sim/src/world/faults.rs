@@ -30,6 +30,8 @@ impl World {
             Fault::Outage => conditions.outages,
             Fault::Copy => conditions.copies,
             Fault::HostFull => conditions.full_hosts,
+            Fault::Siege => conditions.sieges,
+            Fault::Flicker(_) | Fault::Fence(_) | Fault::FenceResult(..) => 0,
             Fault::HostRoom(_) | Fault::HandOver | Fault::Mend(_) | Fault::DiskRepaired(_) => 0,
         };
         if mean > 0 {
@@ -63,6 +65,26 @@ impl World {
         match fault {
             Fault::Outage => self.outage(),
             Fault::Copy => self.copy(),
+            Fault::Siege => self.siege(),
+            Fault::Flicker(until) => self.flicker(until),
+            Fault::Fence(run) => {
+                let succeeds = self.env.rng.u32(..5) > 0;
+                if succeeds {
+                    self.hosts[run.host].lose_power(&mut self.env);
+                }
+                // The host may be back before the leader knows.
+                let delay = self.env.between(MS, 8_000 * MS);
+                let result = Fault::FenceResult(run, succeeds);
+                self.env.after(delay, Event::Fault(result));
+            }
+            Fault::FenceResult(run, succeeded) => {
+                let member = self.members.get_mut(&run.member);
+                let duties = member.and_then(|member| member.process.as_mut()?.duties.as_mut());
+                if let Some(duties) = duties.filter(|duties| duties.term == run.term) {
+                    let result = succeeded.then_some(()).ok_or_else(|| "no BMC".to_owned());
+                    duties.fence_results.push((run.host, result));
+                }
+            }
             Fault::HostFull => {
                 let host = self.env.rng.usize(..hosts);
                 self.hosts[host].fill(&mut self.env);
@@ -195,9 +217,15 @@ impl World {
         }
     }
 
-    /// Jobs must run on: leases are longer than this in the histories that have it.
+    /// In patient histories jobs must keep running: leases are longer than this, or witnesses extend them.
     fn outage(&mut self) {
-        let longest = self.env.between(20 * SECOND, 150 * SECOND);
+        let conditions = &self.env.conditions;
+        let most = if conditions.patient && conditions.witnesses {
+            400
+        } else {
+            150
+        };
+        let longest = self.env.between(20 * SECOND, most * SECOND);
         if self.env.rng.bool() {
             let until = self.env.now + longest;
             for member in self.members.values_mut() {
@@ -205,15 +233,43 @@ impl World {
                 member.crash(&mut self.env, true, "no power for long");
             }
         } else {
-            let hosts = (0..self.hosts.len()).map(Place::Host);
-            let ways = hosts.flat_map(|host| {
-                let members = self.members.keys().copied().map(Place::Member);
-                members.flat_map(move |member| [(host, member), (member, host)])
-            });
-            let ways = ways.collect();
             self.env.note(|| "no host reaches any scheduler".to_owned());
-            self.cut(ways, longest);
+            self.cut(self.ways_to_members(0..self.hosts.len()), longest);
         }
+    }
+
+    /// The host can keep its lease for as long as the witnesses keep losing the leader, although they also keep finding it.
+    fn siege(&mut self) {
+        let host = self.env.rng.usize(..self.hosts.len());
+        self.env.note(|| format!("n{host} reaches no scheduler"));
+        self.cut(self.ways_to_members(host..host + 1), 120 * SECOND);
+        match self.env.rng.u32(..3) {
+            0 => {}
+            1 => self.flicker(self.env.now + 60 * SECOND),
+            _ => {
+                let other = self.env.rng.usize(..self.hosts.len());
+                self.env.note(|| format!("n{other} reaches no scheduler"));
+                self.cut(self.ways_to_members(other..other + 1), 120 * SECOND);
+            }
+        }
+    }
+
+    fn flicker(&mut self, until: Nanos) {
+        let lease = self.env.conditions.lease;
+        let ways = self.ways_to_members(0..self.hosts.len());
+        self.cut(ways, 6 * lease.heartbeat_ms * MS);
+        if self.env.now < until {
+            let again = Event::Fault(Fault::Flicker(until));
+            self.env.after(lease.lease_ms * MS * 2 / 3, again);
+        }
+    }
+
+    fn ways_to_members(&self, hosts: std::ops::Range<usize>) -> Vec<(Place, Place)> {
+        let ways = hosts.map(Place::Host).flat_map(|host| {
+            let members = self.members.keys().copied().map(Place::Member);
+            members.flat_map(move |member| [(host, member), (member, host)])
+        });
+        ways.collect()
     }
 
     fn copy(&mut self) {

@@ -11,3 +11,4 @@ pub(crate) mod reboots;
 pub(crate) mod reports;
 pub(crate) mod reservations;
 pub(crate) mod setup;
+pub(crate) mod witnesses;

@@ -13,6 +13,7 @@ use trainyard_shared::names::NodeName;
 use crate::apply::context::{Applied, Context, incomplete, parse};
 use crate::apply::nodes::deletion::AgentResources;
 use crate::apply::nodes::setup;
+use crate::apply::nodes::witnesses::NOT_RESPONDING;
 use crate::model::attempt::{advance, blame_first, epoch_of, mark_lost, merge_status, phase_of};
 use crate::model::levels::Level;
 use crate::model::outcome::{Change, Refusal, RefusalKind, Reply};
@@ -184,6 +185,7 @@ impl State {
             return;
         };
         node.set_state(NodeState::Lost);
+        node.conditions.retain(|c| c.name != NOT_RESPONDING);
         if node.power_state() == PowerState::Stopping {
             node.set_power_state(PowerState::Off);
             node.power_state_transition_time = Some(context.now);

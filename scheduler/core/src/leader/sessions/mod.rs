@@ -20,7 +20,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trainyard_proto::store::v1::{LostNode, ReportAttempts};
 use trainyard_proto::v1::{
-    Assignment, HeartbeatAck, Hello, KeptResults, Observed, SchedulerMessage, scheduler_message,
+    Assignment, HeartbeatAck, Hello, KeptResults, Observed, SchedulerMessage, WitnessReport,
+    scheduler_message,
 };
 use trainyard_shared::validate::stop_grace_ms;
 
@@ -137,9 +138,12 @@ impl<T> SessionTable<T> {
         let name = format!("nodes/{}", hello.node);
         let node = state.nodes.get(&name);
         let verdict = match (self.rivalry(&name, identity::speaker(hello), now_ms), node) {
-            (OtherAgent::None, Some(node)) if !identity::is_believed(node, hello) => Err(
-                Doubt::Unproven(Twin::new(node, hello), self.leases.outlook(node, now_ms)),
-            ),
+            (OtherAgent::None, Some(node)) if !identity::is_believed(node, hello) => {
+                Err(Doubt::Unproven(
+                    Twin::new(node, hello),
+                    self.leases.outlook(state, node, now_ms),
+                ))
+            }
             (OtherAgent::None, _) => Ok(()),
             (OtherAgent::Alive, Some(node)) => Err(Doubt::Served(Twin::new(node, hello))),
             (OtherAgent::Undecided | OtherAgent::Alive, _) => {
@@ -230,6 +234,11 @@ impl<T> SessionTable<T> {
         Ok(Heard::Renewed { was_silent })
     }
 
+    /// Records the witness report of a heartbeat that [`SessionTable::renew`] has accepted.
+    pub fn witnessed(&mut self, node: &str, report: Option<WitnessReport>, now_ms: u64) {
+        self.leases.witnessed(node, report, now_ms);
+    }
+
     /// The session has ended. Without effect if a newer one has begun.
     pub fn close(&mut self, node: &str, epoch: u64) {
         if self.live.get(node).is_some_and(|live| live.epoch == epoch) {
@@ -248,8 +257,8 @@ impl<T> SessionTable<T> {
         self.live.contains_key(node)
     }
 
-    /// Nodes whose tasks are dead by now, and the handles of their sessions, which must end: no heartbeat of theirs is
-    /// acknowledged any more.
+    /// Nodes whose tasks are dead by now, and the handles of the sessions whose leases have expired. These must end: no heartbeat of
+    /// theirs is acknowledged any more.
     pub fn expire_leases(&mut self, state: &State, now_ms: u64) -> (Vec<LostNode>, Vec<T>) {
         let lost = self.leases.lost(state, now_ms);
         let mut ended = Vec::new();
@@ -265,6 +274,12 @@ impl<T> SessionTable<T> {
                 ended.push(live.handle);
             }
         }
+        // Nodes that wait for their witnesses must register again too.
+        let leases = &self.leases;
+        let overdue = self
+            .live
+            .extract_if(.., |node, _| now_ms >= leases.expiry_ms(node));
+        ended.extend(overdue.map(|(_, live)| live.handle));
         (lost, ended)
     }
 
@@ -281,10 +296,8 @@ impl<T> SessionTable<T> {
         };
         // A heartbeat counts here even if it renewed no lease.
         let spoke = self.live.get(&node.name).map(|live| live.spoke_ms);
-        let silence = self.leases.outlook(node, now_ms);
-        let for_ms = spoke.map_or(silence.for_ms, |at| {
-            silence.for_ms.min(now_ms.saturating_sub(at))
-        });
+        let silent_ms = self.leases.silent_for_ms(&node.name, now_ms);
+        let for_ms = spoke.map_or(silent_ms, |at| silent_ms.min(now_ms.saturating_sub(at)));
         if for_ms < self.times.silent_ms() {
             return Err(StillHeard(for_ms));
         }
@@ -333,8 +346,8 @@ pub struct Session {
     epoch: u64,
     /// Sequence of the newest view after Hello.
     sequence: u64,
-    /// Heartbeat to acknowledge; a newer one acknowledges the older ones too.
-    ack: Option<u64>,
+    /// Heartbeat to acknowledge, and when it arrived; a newer one acknowledges the older ones too.
+    ack: Option<(u64, u64)>,
     /// Whether the desired view changed since it was last sent.
     push: bool,
     /// The newest view that was not compared with the state yet.
@@ -373,8 +386,8 @@ impl Session {
     }
 
     /// The lease was renewed by this heartbeat.
-    pub fn renewed(&mut self, sequence: u64) {
-        self.ack = Some(sequence);
+    pub fn renewed(&mut self, sequence: u64, now_ms: u64) {
+        self.ack = Some((sequence, now_ms));
         self.step_reports = 0;
         self.observed = self.observed.take().or(self.postponed.take());
     }
@@ -402,10 +415,11 @@ impl Session {
     /// The acknowledgement that is due. It goes out first, since a lease hangs on it, and without a look at the state, which may be
     /// busy with a long command.
     pub fn next_ack(&mut self) -> Option<SchedulerMessage> {
-        let sequence = self.ack.take()?;
+        let (sequence, leader_ms) = self.ack.take()?;
         let kind = scheduler_message::Kind::HeartbeatAck(HeartbeatAck {
             sequence,
             time: None,
+            leader_ms,
         });
         Some(SchedulerMessage { kind: Some(kind) })
     }

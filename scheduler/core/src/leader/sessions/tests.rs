@@ -181,14 +181,15 @@ fn a_node_is_written_off_only_when_it_is_silent() {
 fn acknowledgements_go_before_views_and_only_the_newest_counts() {
     let state = State::default();
     let mut session = Session::new("nodes/n", 5);
-    session.renewed(1);
-    session.renewed(2);
+    session.renewed(1, 10);
+    session.renewed(2, 20);
     let first = session.next_message(&state, 7).kind;
     assert_eq!(
         first,
         Some(scheduler_message::Kind::HeartbeatAck(HeartbeatAck {
             sequence: 2,
-            time: None
+            time: None,
+            leader_ms: 20
         }))
     );
     let second = session.next_message(&state, 7).kind;

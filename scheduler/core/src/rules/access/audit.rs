@@ -281,6 +281,8 @@ fn asked(kind: &Kind) -> Option<(&'static str, &str)> {
         | Kind::RaiseFeatureLevel(_)
         | Kind::SetSiteSettings(_)
         | Kind::MarkNodesFenced(_)
+        | Kind::SetWitnesses(_)
+        | Kind::MarkNodesUnconfirmed(_)
         | Kind::StartRecovery(_)
         | Kind::EndRecovery(_)
         | Kind::SettleNotification(_)

@@ -327,6 +327,8 @@ impl Chaos {
                 hello: Some(self.hello(s)),
             }),
             50..68 => self.report(s)?,
+            69 if c % 4 == 1 => Kind::MarkNodesUnconfirmed(self.lost(a, b)?),
+            69 if c % 8 == 3 => crate::witnesses::random(&self.state, a, b),
             69 if c.is_multiple_of(2) => Kind::MarkNodesFenced(self.lost(a, b)?),
             68 | 69 => Kind::MarkNodesLost(self.lost(a, b)?),
             70 => Kind::DeleteNode(delete(format!("nodes/{}", node(a)))),

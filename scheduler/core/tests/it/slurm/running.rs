@@ -143,7 +143,7 @@ fn thousands_of_steps_make_few_and_small_reports() {
         reports += u32::from(pass_on(&mut w, &mut session));
     }
     assert_eq!(reports, 5);
-    session.renewed(1);
+    session.renewed(1, 0);
     assert!(pass_on(&mut w, &mut session));
     let steps = w.attempt("j").nodes.remove(0).status.unwrap().steps;
     assert_eq!(

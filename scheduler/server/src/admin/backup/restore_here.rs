@@ -313,7 +313,10 @@ fn settle(
     let raise = Kind::RaiseFeatureLevel(RaiseFeatureLevel { level });
     state.apply(position, &levels::command(raise, taken));
     // Attempts from an older backup would be charged, and held to their time limits, for hours in which they may not have run.
-    let running = if age_ms > lease_ms {
+    // With witnesses, they have probably kept running.
+    let running = if state.has_witnesses() {
+        "jobs that were running at the time of the backup continue if their nodes still run them, and are queued again otherwise"
+    } else if age_ms > lease_ms {
         lose_all_nodes(&mut state, position + 1, taken);
         "jobs that were running at the time of the backup are queued again"
     } else {
@@ -322,9 +325,13 @@ fn settle(
     };
     let start = Kind::StartRecovery(StartRecovery { wait_ms });
     state.apply(position + 2, &levels::command(start, taken));
+    let when = if state.has_witnesses() {
+        "once all nodes have connected and a lease has passed".to_owned()
+    } else {
+        format!("after {} s", wait_ms.div_ceil(1000))
+    };
     let said = format!(
-        "{running}. Queued jobs from the backup start after {} s, when they can no longer be running on a node; new jobs start immediately",
-        wait_ms.div_ceil(1000)
+        "{running}. Queued jobs from the backup start {when}, when they can no longer be running on a node; new jobs start immediately"
     );
     (state, said)
 }

@@ -25,6 +25,7 @@ mod retention;
 mod retry;
 mod site_settings;
 mod stalls;
+mod witnesses;
 
 use std::sync::Arc;
 
@@ -78,6 +79,7 @@ fn all(context: &Arc<Context>, leadership: &Arc<Leadership>) -> Vec<Boxed<()>> {
         boxed(placement::run(context(), leadership())),
         boxed(leases::run(context(), leadership())),
         boxed(confirm::run(context(), leadership())),
+        boxed(witnesses::run(context(), leadership())),
         boxed(levels::run(context())),
         boxed(site_settings::run(context(), leadership())),
         boxed(recovery::run(context(), leadership())),

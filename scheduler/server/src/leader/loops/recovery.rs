@@ -1,12 +1,14 @@
 //! Ends the recovery after a restore, once no task that the lost schedulers started can still run unnoticed.
 //!
-//! Their leases must have expired, and every node that has a new lease must have stopped the tasks that the state does not know.
+//! Their leases must have expired, and every node that has a new lease must have stopped the tasks that the state does not know. With
+//! witnesses, a lease has no fixed end, so every node must also have connected or have been declared lost by an administrator.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use trainyard_core::State;
 use trainyard_proto::store::v1::{EndRecovery, command::Kind};
+use trainyard_shared::names::last_segment;
 
 use super::retry::{NextStep, after};
 use crate::context::Context;
@@ -35,6 +37,16 @@ pub(super) async fn run(context: Arc<Context>, leadership: Arc<Leadership>) {
 
 /// What jobs from a restored backup still wait for. `None`: nothing.
 pub(crate) fn waits_for(state: &State, leadership: &Leadership) -> Option<String> {
+    if let Some(node) = state
+        .nodes_unseen_since_restore()
+        .next()
+        .filter(|_| state.has_witnesses())
+    {
+        let name = last_segment(node);
+        return Some(format!(
+            "until {node} has connected: if its host is off, run `trainyard node lost -n {name}`"
+        ));
+    }
     let left_ms = state
         .recovery()?
         .wait_ms
@@ -44,6 +56,11 @@ pub(crate) fn waits_for(state: &State, leadership: &Leadership) -> Option<String
             "another {} s, until the leases of the lost schedulers have expired",
             left_ms.div_ceil(1000)
         ));
+    }
+    if !leadership.read(|table, _| table.leases().have_earlier_leases_expired(state)) {
+        return Some(
+            "until a majority of the witnesses has been connected for a whole lease".to_owned(),
+        );
     }
     if let Some(node) = state.cleaning_nodes().next() {
         return Some(format!(

@@ -28,6 +28,7 @@ pub(super) async fn run(context: Arc<Context>, leadership: Arc<Leadership>) {
     }
     let own = site_settings::of_file(&context.config);
     loop {
+        let knows_witnesses = *level.borrow() >= Level::WITNESSES;
         let (current, earlier_ms, lease) = {
             let state = context.state();
             let lease = state.lease_times(context.config.lease);
@@ -37,11 +38,14 @@ pub(super) async fn run(context: Arc<Context>, leadership: Arc<Leadership>) {
             tracing::info!(lease.lease_ms, lease.fence_ms, "the lease has changed");
             return leadership.ended.cancel();
         }
-        let next = match current == Some(own) {
+        let mut next = match current == Some(own) {
             true if earlier_ms == 0 => return,
             true => current,
             false => agreed(current, &files(&context, own).await),
         };
+        if let Some(next) = &mut next {
+            next.lease_witnesses &= knows_witnesses;
+        }
         let expired = earlier_ms > 0 && leadership.now_ms() >= earlier_ms;
         if next != current || expired {
             let command = Kind::SetSiteSettings(SetSiteSettings {

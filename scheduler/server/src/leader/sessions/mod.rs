@@ -357,12 +357,15 @@ impl Session<'_> {
                 }
                 self.owes_trust |= self.named != self.context.addresses();
                 let (node, epoch) = (self.view.node(), self.view.epoch());
-                match self.leadership.renew(node, epoch).map_err(superseded)? {
+                let heard = self.leadership.renew(node, epoch).map_err(superseded)?;
+                self.leadership.witnessed(node, heartbeat.witness);
+                match heard {
                     Heard::Renewed { was_silent } => {
                         if was_silent {
                             self.context.changes.placement.notify_one();
                         }
-                        self.view.renewed(heartbeat.sequence);
+                        self.view
+                            .renewed(heartbeat.sequence, self.leadership.now_ms());
                     }
                     Heard::Unproven => {
                         tracing::debug!(

@@ -20,6 +20,7 @@ fn methods() -> BTreeSet<(String, String)> {
                 "NodeMetricsService",
                 "NodeStepService",
                 "NodeTaskService",
+                "NodeWitnessService",
             ]
             .contains(&service.name())
         })

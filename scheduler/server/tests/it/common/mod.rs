@@ -336,8 +336,11 @@ impl FakeAgent {
 
     /// Sends a heartbeat and waits for its acknowledgement.
     pub async fn heartbeat(&mut self, sequence: u64) -> Result<(), Status> {
-        self.send(agent_message::Kind::Heartbeat(Heartbeat { sequence }))
-            .await;
+        self.send(agent_message::Kind::Heartbeat(Heartbeat {
+            sequence,
+            witness: None,
+        }))
+        .await;
         loop {
             if let scheduler_message::Kind::HeartbeatAck(ack) = self.next().await? {
                 assert_eq!(ack.sequence, sequence);

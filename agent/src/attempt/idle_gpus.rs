@@ -2,10 +2,11 @@
 //! schedulers' notices to the execution log.
 //!
 //! The report changes only when that time is reached and when the GPUs are used again, so samples cause no entries in the Raft log.
+//! The idle time starts again after a pause of the site, after an outage, and after a long time without a scheduler.
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
@@ -15,6 +16,8 @@ use crate::supervisor::reconcile::{AttemptKey, Goal};
 
 /// Without a sample for this long, the use of the GPUs is checked again: it may have become unknown.
 const STALE_CHECK: Duration = Duration::from_secs(5);
+/// A longer time without a scheduler is more than a change of leader, and a job may have waited for it.
+const DISCONNECTED_MAX: Duration = Duration::from_secs(10);
 
 /// Keeps the report of an attempt up to date until it is dropped.
 pub(super) async fn watch(
@@ -23,14 +26,31 @@ pub(super) async fn watch(
     mut goal: watch::Receiver<Goal>,
 ) -> Infallible {
     let mut samples = host.metrics.samples();
-    let mut paced = 0;
+    let (mut paced, mut is_idle) = (0, false);
+    let (mut was_suspended, mut disconnected) = (false, None);
     loop {
-        let seconds = goal.borrow_and_update().assignment.idle_warning_seconds;
+        let (seconds, is_suspended) = {
+            let assignment = &goal.borrow_and_update().assignment;
+            (assignment.idle_warning_seconds, assignment.is_suspended)
+        };
+        let was_cut_off =
+            disconnected.is_some_and(|since: Instant| since.elapsed() > DISCONNECTED_MAX);
+        disconnected = (seconds > 0 && !host.metrics.is_connected())
+            .then(|| disconnected.unwrap_or_else(Instant::now));
+        let has_resumed = std::mem::replace(&mut was_suspended, is_suspended);
+        if is_suspended || has_resumed || was_cut_off || host.observed.has_outage() {
+            host.metrics.restart_idle_time(&key);
+        }
         if std::mem::replace(&mut paced, seconds) != seconds {
             host.metrics.set_idle_warning(&key, seconds);
         }
         let idle_for = host.metrics.gpus_idle_for(&key);
-        let is_idle = seconds > 0 && idle_for.is_some_and(|it| it.as_secs() >= seconds.into());
+        if seconds > 0 && idle_for.is_some() {
+            host.hung_storage.checks.request();
+        }
+        is_idle = seconds > 0
+            && idle_for.is_some_and(|it| it.as_secs() >= seconds.into())
+            && (is_idle || !host.hung_storage.checks.is_slow());
         host.observed
             .set_gpus_idle(&key, if is_idle { seconds } else { 0 });
         tokio::select! {

@@ -13,6 +13,7 @@
 //! the same step while the tasks keep running under their shims. A runner never decides whether an attempt should exist; it follows its
 //! [`Goal`].
 
+mod account;
 mod allocation;
 mod binding;
 mod cause;
@@ -83,13 +84,12 @@ impl Attempt {
             fence: false,
         });
         let idle_gpus = idle_gpus::watch(Arc::clone(host), key.clone(), goal.subscribe());
-        let runner = runner::Runner::new(Arc::clone(host), key, goal.subscribe(), found);
-        let runner = Box::new(runner);
+        let runner = account::runner(host, key, goal.subscribe(), found);
         Attempt {
             goal,
             runner: spawn::spawn(async move {
                 tokio::select! {
-                    () = runner.run() => {}
+                    () = async { runner.await.run().await } => {}
                     never = idle_gpus => match never {},
                 }
             }),

@@ -10,7 +10,7 @@ use trainyard_proto::v1::{Assignment, BatchAiError, NameValuePair};
 use crate::attempt::record::Problem as Recorded;
 use crate::container::ContainerError;
 use crate::launch::LaunchError;
-use crate::layout::{LayoutError, USER};
+use crate::layout::{LayoutError, USER, USER_LOOKUP};
 use crate::os::clock;
 use crate::process::job_files::JobFilesError;
 use crate::process::shim::TaskLost;
@@ -22,7 +22,7 @@ const KILLED: &str = " (SIGKILL: killed from outside, often for lack of memory)"
 /// Value of the detail `cause` by which schedulers know that a GPU failed.
 const GPU_FAULT: &str = "GpuFault";
 
-/// Value of the detail `cause` when storage did not answer: schedulers queue the job again.
+/// Value of the detail `cause` when storage or the directory service did not answer: schedulers queue the job again.
 const STORAGE_TIMEOUT: &str = "StorageTimeout";
 /// Value of the detail `cause` when the job would fail in the same way on every node: schedulers try no other.
 const JOB_DEFINITION: &str = "JobDefinition";
@@ -269,7 +269,10 @@ impl Problem {
     /// A path of the job cannot be used.
     pub(super) fn layout(assignment: &Assignment, error: &LayoutError) -> Problem {
         let mut problem = Problem::launch(assignment, error.to_string());
-        if error.field == USER {
+        if error.field == USER_LOOKUP {
+            problem.error.details.push(detail("cause", STORAGE_TIMEOUT));
+        }
+        if error.field == USER || error.field == USER_LOOKUP {
             // Another node may know the user.
             "JobUserError".clone_into(&mut problem.error.code);
             return problem;

@@ -13,6 +13,7 @@ use super::problem::Problem;
 use super::runner::{Runner, task_user};
 use super::step::{Step, interruptible};
 use crate::isolation::paths::UserPath;
+use crate::node::health::outages;
 use crate::node::health::storage::{self, Storage};
 use crate::node::host::Host;
 use crate::process::helper::HelperError;
@@ -67,7 +68,16 @@ impl Runner {
             if host.hung_storage.is_empty() || !host.hung_storage.contains(&storage()) {
                 match interruptible(&mut self.goal, call(deadline)).await? {
                     Err(error) if error.is_timeout() => {}
-                    answer => return Ok(answer),
+                    Ok(()) => return Ok(Ok(())),
+                    // A mount whose server is gone may fail instead of hanging.
+                    Err(error) => {
+                        let failing = outages::failing_mount_of(&host, paths);
+                        let Some(name) = interruptible(&mut self.goal, failing).await? else {
+                            return Ok(Err(error));
+                        };
+                        let waited = started.elapsed();
+                        return Err(Problem::storage(&self.assignment, code, &name, waited).into());
+                    }
                 }
                 let call = call.clone();
                 storage::probe(&host, storage(), move |deadline| {

@@ -215,7 +215,7 @@ fn known(name: &str) -> Option<EntryKind> {
         "lock" | "boot" | "reboot" | "term" | "vouched" => EntryKind::Bytes(SHORT),
         // Of an agent whose note was removed.
         "gpus.json" | "mounted.json" | "users.json" => EntryKind::Bytes(RECORD),
-        "known-gpus.json" | "known-ports.json" => EntryKind::Bytes(RECORD),
+        "known-gpus.json" | "known-ports.json" | "task-users.json" => EntryKind::Bytes(RECORD),
         "reboot.log" | "lease" | "addresses" => EntryKind::Bytes(RECORD),
         "sign-in.sock" => EntryKind::Socket,
         "attempts" | "spool" => {

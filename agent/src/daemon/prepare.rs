@@ -87,7 +87,11 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
     let identity = identity(config)?;
     let tls = Live::new(identity.clone())?;
     let dirs = Dirs::new(absolute(&config.data_dir)?);
-    let users = task_users(config).await?;
+    let wanted = TaskUsersRequest {
+        task_user: config.task_user.clone(),
+        task_users: config.task_users.clone(),
+    };
+    let users = task_users(config, &wanted, &dirs).await?;
     let all = std::iter::once(&users.default).chain(&users.further);
     if let Some(error) = all.filter_map(|user| closed(&dirs.data, user)).next() {
         return Err(error);
@@ -96,6 +100,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
     dirs.prepare().map_err(data(&dirs.data))?;
     let lock = lock(&dirs)?;
     data_dir::note(&dirs.data, &config.node).map_err(data(&dirs.data))?;
+    wanted.store(&users, &dirs.task_users_file());
     let lease_file = Arc::new(LeaseFile::open(&dirs.lease_file()).map_err(data(&dirs.data))?);
     let boot_id = clock::boot_id();
     forget_other_boot(&dirs, &boot_id, &lease_file).map_err(data(&dirs.data))?;
@@ -232,14 +237,14 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
     })
 }
 
-async fn task_users(config: &Config) -> Result<TaskUsers, DaemonError> {
-    let request = TaskUsersRequest {
-        task_user: config.task_user.clone(),
-        task_users: config.task_users.clone(),
-    };
+async fn task_users(
+    config: &Config,
+    request: &TaskUsersRequest,
+    dirs: &Dirs,
+) -> Result<TaskUsers, DaemonError> {
     // No fork server yet: the start may be refused.
     let helper = Helper::new(PathBuf::from(SELF), config.mount_deadline);
-    let answer = request.ask(&helper).await;
+    let answer = request.ask(&helper, &dirs.task_users_file()).await;
     Ok(answer.map_err(DaemonError::UserLookup)??)
 }
 

@@ -1,7 +1,9 @@
 //! Maps each client to the host account that runs its jobs, if the administrator has set `job_users`.
 //!
-//! Accounts may come from a directory service, which can hang, so a helper process looks them up. The results are cached on disk, so
-//! tasks keep running after a restart of the agent even if the service is down.
+//! Accounts may come from a directory service, which can hang, so [`lookup`] asks a helper process. The results are cached on disk, so
+//! a job's files stay readable after a restart of the agent even if the service is down.
+
+pub(crate) mod lookup;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -14,7 +16,7 @@ use tracing::warn;
 
 use crate::os::file::replace;
 use crate::os::user::TaskUser;
-use crate::process::helper::{Failure, Helper, Request};
+use lookup::Lookups;
 
 /// The word for the user whose name the client has.
 const SAME: &str = "same";
@@ -28,12 +30,8 @@ const FIRST_REGULAR_UID: u32 = 1_000;
 const RESERVED: RangeInclusive<u32> = 60_000..=65_533;
 /// `nobody` in its forms.
 const NOBODY: [u32; 3] = [65_534, 65_535, u32::MAX - 1];
-/// With `auto`, an account that the host does not have is looked up again after this time.
-const FRESH_ABSENCE: Duration = Duration::from_secs(5);
-/// Groups change: a new job asks again after this time.
-const FRESH: Duration = Duration::from_secs(300);
-/// Longest that jobs wait for the directory service.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+/// A new job asks again after this time: groups change, and a job must not start while the directory service is down.
+const FRESH: Duration = Duration::from_secs(5);
 
 /// The setting `job_users`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -91,14 +89,25 @@ impl JobUsers {
 /// Users by their names, as the host knew them last.
 type Known = BTreeMap<String, Account>;
 
+/// An account of the host.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Entry {
+    #[serde(flatten)]
+    user: TaskUser,
+    /// Whether it comes from a directory service, and not from `/etc/passwd`.
+    #[serde(default)]
+    is_remote: bool,
+}
+
 /// What the host said of a name.
 #[derive(Debug, Clone)]
 enum Account {
-    Found(TaskUser),
+    Found(Entry),
     /// It has never had it.
     Absent,
-    /// It had it before. A directory service that is down looks like this too, so the user's jobs must not fall back to the shared account.
-    Gone(TaskUser),
+    /// It had it until that time. A directory service that is down can look like this too, so the user's jobs must not fall back to the
+    /// shared account.
+    Gone(Entry, Instant),
 }
 
 /// See the head of this file. Cheap to share. The default gives all jobs to the agent's task user.
@@ -112,6 +121,7 @@ struct Inner {
     known: Mutex<Known>,
     /// Until when each name need not be looked up again.
     fresh: Mutex<BTreeMap<String, Instant>>,
+    lookups: Lookups,
     /// Id of the agent's task user.
     shared_uid: u32,
 }
@@ -138,7 +148,7 @@ impl JobOwners {
     #[must_use]
     pub fn open(rule: JobUsers, file: PathBuf, shared_uid: u32) -> Self {
         let text = std::fs::read(&file).unwrap_or_default();
-        let known: BTreeMap<String, TaskUser> = serde_json::from_slice(&text).unwrap_or_default();
+        let known: BTreeMap<String, Entry> = serde_json::from_slice(&text).unwrap_or_default();
         let known = known
             .into_iter()
             .map(|(name, user)| (name, Account::Found(user)));
@@ -147,6 +157,7 @@ impl JobOwners {
             file,
             known: Mutex::new(known.collect()),
             fresh: Mutex::default(),
+            lookups: Lookups::default(),
             shared_uid,
         })))
     }
@@ -159,7 +170,7 @@ impl JobOwners {
         let is_auto = inner.rule.is_auto();
         let known = lock(&inner.known).get(&name).cloned();
         match known {
-            Some(Account::Found(user))
+            Some(Account::Found(Entry { user, .. }))
                 if !user.credentials.is_root() && (written || inner.is_personal(&user)) =>
             {
                 Some(Ok(user))
@@ -168,38 +179,10 @@ impl JobOwners {
             Some(Account::Found(_)) => Some(Err(format!(
                 "`{name}` is a system account and cannot run jobs: map this client to another account in the job_users table"
             ))),
-            Some(Account::Absent | Account::Gone(_)) => Some(Err(unknown(&name))),
+            Some(Account::Absent | Account::Gone(..)) => Some(Err(unknown(&name))),
             None => Some(Err(format!(
                 "looking up the user `{name}` timed out on this host; check its directory service with `getent passwd {name}`"
             ))),
-        }
-    }
-
-    /// Asks the host for the users of these clients, if it was not asked lately.
-    pub(crate) async fn learn(&self, helper: &Helper, clients: impl Iterator<Item = &str>) {
-        let Some(inner) = &self.0 else {
-            return;
-        };
-        let names = clients.filter_map(|client| inner.rule.of(client));
-        let mut names: Vec<String> = names.map(|(name, _)| name).collect();
-        names.sort_unstable();
-        names.dedup();
-        names.retain(|name| {
-            lock(&inner.fresh)
-                .get(name)
-                .is_none_or(|until| *until <= Instant::now())
-        });
-        if names.is_empty() {
-            return;
-        }
-        let request = UsersRequest {
-            names: names.clone(),
-        };
-        match helper.ask_within(request, ANSWER_MAX).await {
-            Ok(found) => inner.take(names, found),
-            Err(error) => {
-                warn!(%error, "cannot look up the users of jobs; using the cached users");
-            }
         }
     }
 }
@@ -212,26 +195,32 @@ impl Inner {
         uid >= FIRST_REGULAR_UID && uid != self.shared_uid && !NOBODY.contains(&uid) && !is_service
     }
 
-    fn take(&self, names: Vec<String>, mut found: BTreeMap<String, TaskUser>) {
+    /// Records the host's answer for a name.
+    fn take(&self, name: &str, found: Option<Entry>) {
         let mut known = lock(&self.known);
-        for name in names {
-            let (account, fresh) = match (found.remove(&name), known.remove(&name)) {
-                (Some(user), _) => (Account::Found(user), FRESH),
-                (None, Some(Account::Found(user) | Account::Gone(user))) => {
-                    (Account::Gone(user), Duration::ZERO)
-                }
-                (None, _) if self.rule.is_auto() => (Account::Absent, FRESH_ABSENCE),
-                // It may be created at any time.
-                (None, _) => (Account::Absent, Duration::ZERO),
-            };
-            lock(&self.fresh).insert(name.clone(), Instant::now() + fresh);
-            known.insert(name, account);
+        let before = known.remove(name);
+        let is_new = found.as_ref().is_some_and(|entry| {
+            !matches!(&before, Some(Account::Found(known) | Account::Gone(known, _)) if known == entry)
+        });
+        let now = Instant::now();
+        let (account, fresh) = match (found, before) {
+            (Some(entry), _) => (Account::Found(entry), FRESH),
+            (None, Some(Account::Found(entry))) => (Account::Gone(entry, now), Duration::ZERO),
+            (None, Some(gone @ Account::Gone(..))) => (gone, Duration::ZERO),
+            (None, _) if self.rule.is_auto() => (Account::Absent, FRESH),
+            // It may be created at any time.
+            (None, _) => (Account::Absent, Duration::ZERO),
+        };
+        lock(&self.fresh).insert(name.to_owned(), now + fresh);
+        known.insert(name.to_owned(), account);
+        if !is_new {
+            return;
         }
         let kept = known.iter().filter_map(|(name, account)| match account {
-            Account::Found(user) | Account::Gone(user) => Some((name, user)),
+            Account::Found(entry) | Account::Gone(entry, _) => Some((name, entry)),
             Account::Absent => None,
         });
-        let kept: BTreeMap<&String, &TaskUser> = kept.collect();
+        let kept: BTreeMap<&String, &Entry> = kept.collect();
         let stored = serde_json::to_vec(&kept).map_err(std::io::Error::other);
         if let Err(error) = stored.and_then(|text| replace(&self.file, &text)) {
             warn!(file = %self.file.display(), %error, "cannot save the users of jobs");
@@ -245,38 +234,13 @@ fn unknown(name: &str) -> String {
     )
 }
 
-/// Looks users up.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct UsersRequest {
-    names: Vec<String>,
-}
-
-impl Request for UsersRequest {
-    /// Those that exist.
-    type Answer = BTreeMap<String, TaskUser>;
-    const KIND: &'static str = "users";
-
-    fn what(&self) -> String {
-        format!("looking up {}", self.names.join(", "))
-    }
-
-    fn perform(self) -> Result<Self::Answer, Failure> {
-        let mut found = BTreeMap::new();
-        for name in self.names {
-            let user = TaskUser::named(&name).map_err(|error| Failure::new(error.to_string()))?;
-            found.extend(user.map(|user| (name, user)));
-        }
-        Ok(found)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::os::user::Credentials;
 
-    fn user(name: &str, uid: u32) -> TaskUser {
-        TaskUser {
+    pub(super) fn entry(name: &str, uid: u32) -> Entry {
+        let user = TaskUser {
             name: name.to_owned(),
             home: None,
             is_locked: name.starts_with("slurm"),
@@ -285,17 +249,21 @@ mod tests {
                 gid: uid,
                 groups: Vec::new(),
             },
+        };
+        Entry {
+            user,
+            is_remote: true,
         }
     }
 
-    fn owners(rule: JobUsers, users: &[(&str, u32)]) -> (tempfile::TempDir, JobOwners) {
+    pub(super) fn owners(rule: JobUsers, users: &[(&str, u32)]) -> (tempfile::TempDir, JobOwners) {
         let dir = tempfile::tempdir().unwrap();
         let owners = JobOwners::open(rule, dir.path().join("users"), 61_000);
-        let found = users.iter();
-        let found = found.map(|(name, uid)| ((*name).to_owned(), user(name, *uid)));
-        let names = users.iter().map(|(name, _)| *name).chain(["nobody-here"]);
-        let names = names.map(str::to_owned).collect();
-        owners.0.as_ref().unwrap().take(names, found.collect());
+        let inner = owners.0.as_ref().unwrap();
+        for (name, uid) in users {
+            inner.take(name, Some(entry(name, *uid)));
+        }
+        inner.take("nobody-here", None);
         (dir, owners)
     }
 
@@ -339,7 +307,7 @@ mod tests {
         assert!(owners.of("nobody-here").is_none());
         assert!(name(owners.of("never-asked")).contains("timed out on this host"));
         let inner = owners.0.as_ref().unwrap();
-        inner.take(vec!["alice".to_owned()], BTreeMap::new());
+        inner.take("alice", None);
         assert!(name(owners.of("alice")).contains("has no user `alice`"));
     }
 

@@ -1,16 +1,24 @@
 //! The task users that the agent's settings name, looked up once at startup.
 //!
-//! A helper process does the lookup, because a directory service can hang and the C library never unloads its lookup modules.
+//! A helper process does the lookup, because a directory service can hang and the C library never unloads its lookup modules. The
+//! answer is stored, so that an agent that restarts during an outage of that service takes over its jobs before their lease expires.
 
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::time::Duration;
 
+use nix::unistd::Uid;
 use serde::{Deserialize, Serialize};
+use tracing::warn;
 
+use crate::os::file::replace;
 use crate::os::user::{TaskUser, UserError};
 use crate::process::helper::{Failure, Helper, HelperError, Request};
 
 /// Longest that the start waits for a directory service, which may be starting too.
 const ANSWER_MAX: Duration = Duration::from_secs(120);
+/// The same if an earlier answer is stored.
+const ANSWER_MAX_IF_STORED: Duration = Duration::from_secs(8);
 
 /// Whom tasks may run as.
 #[derive(Debug, Serialize, Deserialize)]
@@ -24,19 +32,51 @@ pub(crate) struct TaskUsers {
 }
 
 /// Looks them up.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TaskUsersRequest {
     pub(crate) task_user: Option<String>,
     pub(crate) task_users: Vec<String>,
 }
 
 impl TaskUsersRequest {
-    /// The outer error: nobody answered. The inner one: the settings are to blame.
+    /// The outer error: nobody answered. The inner one: the settings are to blame. `file`: see [`Self::store`].
     pub(crate) async fn ask(
-        self,
+        &self,
         helper: &Helper,
+        file: &Path,
     ) -> Result<Result<TaskUsers, UserError>, HelperError> {
-        helper.ask_within(self, ANSWER_MAX).await
+        let Some(stored) = self.stored(file) else {
+            return helper.ask_within(self.clone(), ANSWER_MAX).await;
+        };
+        match helper.ask_within(self.clone(), ANSWER_MAX_IF_STORED).await {
+            Err(HelperError::Deadline { .. }) | Ok(Err(UserError::Database(_))) => {
+                warn!(
+                    "the directory service does not answer; using the task users of the agent's last start"
+                );
+                Ok(Ok(stored))
+            }
+            answer => answer,
+        }
+    }
+
+    /// Stores the answer for the next start.
+    pub(crate) fn store(&self, users: &TaskUsers, file: &Path) {
+        let text = serde_json::to_vec(&(self, users)).map_err(std::io::Error::other);
+        if let Err(error) = text.and_then(|text| replace(file, &text)) {
+            warn!(file = %file.display(), %error, "cannot save the task users");
+        }
+    }
+
+    /// The stored answer, if it is for the same settings and the same user of the agent. The data directory has not been checked yet, so
+    /// the file must be the agent's own.
+    fn stored(&self, file: &Path) -> Option<TaskUsers> {
+        let (own, metadata) = (Uid::effective().as_raw(), file.symlink_metadata().ok()?);
+        if !metadata.is_file() || metadata.uid() != own {
+            return None;
+        }
+        let text = std::fs::read(file).ok()?;
+        let (request, users): (Self, TaskUsers) = serde_json::from_slice(&text).ok()?;
+        (request == *self && users.root.credentials.uid == own).then_some(users)
     }
 
     fn resolve(&self) -> Result<TaskUsers, UserError> {

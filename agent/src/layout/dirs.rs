@@ -50,6 +50,12 @@ impl Dirs {
         self.data.join("users.json")
     }
 
+    /// The task users that the agent found at its last start.
+    #[must_use]
+    pub fn task_users_file(&self) -> PathBuf {
+        self.data.join("task-users.json")
+    }
+
     /// State of attempts.
     #[must_use]
     pub fn attempts(&self) -> PathBuf {

@@ -18,6 +18,8 @@ use crate::process::tools::Tools;
 
 /// What an error is about where the host does not have the owner of a job.
 pub(crate) const USER: &str = "user";
+/// The same where the directory service does not say whether it has.
+pub(crate) const USER_LOOKUP: &str = "user lookup";
 
 /// What the node knows and the assignment does not say.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -113,7 +115,8 @@ impl NodeFacts {
     /// The user of an attempt's tasks.
     ///
     /// # Errors
-    /// The cluster chose one that this node's agent does not allow, or the host does not know the owner of the job.
+    /// The cluster chose one that this node's agent does not allow, or the host does not know the owner of the job, or cannot
+    /// look it up at the moment.
     pub fn user_of(&self, assignment: &Assignment) -> Result<TaskUser, LayoutError> {
         if let Some(user) = &self.attempt_user {
             return Ok(user.clone());
@@ -124,6 +127,10 @@ impl NodeFacts {
             user,
             ..
         } = assignment;
+        // A cached account would do for the start, but most programs look up their user again.
+        if let Some(outage) = self.owners.outage(user).filter(|_| !run_as_root) {
+            return Err(LayoutError::new(USER_LOOKUP, outage));
+        }
         self.user(*run_as_root, task_user, user)
     }
 

@@ -64,8 +64,8 @@ use crate::process::tools::Tools;
 
 pub use dirs::{Dirs, attempt_of};
 pub use error::LayoutError;
-pub(crate) use facts::USER;
 pub use facts::{NodeFacts, Site};
+pub(crate) use facts::{USER, USER_LOOKUP};
 pub use mounts::{MountPoint, cluster_volumes};
 use mounts::{check_relative, check_separate, mount_points};
 pub use mpi::Mpi;

@@ -1,9 +1,14 @@
 //! Users of the host that tasks run as, and their credentials.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use nix::unistd::{Gid, Uid, User, getgrouplist, setgroups, setresgid, setresuid};
 use serde::{Deserialize, Serialize};
+
+/// Longest wait for the storage of a home directory.
+const HOME_WAIT: Duration = Duration::from_secs(2);
 
 /// What a process drops to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,7 +60,7 @@ impl Credentials {
 pub struct TaskUser {
     /// Login name; the number where there is none.
     pub name: String,
-    /// Home directory, if it exists.
+    /// Home directory, unless it is known not to exist.
     pub home: Option<PathBuf>,
     /// Whether its shell is `nologin` or `false`.
     #[serde(default)]
@@ -127,7 +132,7 @@ impl TaskUser {
             name: entry
                 .as_ref()
                 .map_or_else(|| uid.to_string(), |user| user.name.clone()),
-            home: entry.map(|user| user.dir).filter(|home| home.is_dir()),
+            home: entry.map(|user| user.dir).filter(|home| may_exist(home)),
             is_locked: false,
             credentials: Credentials::own(),
         })
@@ -144,13 +149,29 @@ impl TaskUser {
         Ok(Some(Self {
             is_locked: is_locked(&user),
             name: user.name,
-            home: Some(user.dir).filter(|home| home.is_dir()),
+            home: Some(user.dir).filter(|home| may_exist(home)),
             credentials: Credentials {
                 uid: user.uid.as_raw(),
                 gid: user.gid.as_raw(),
                 groups: groups.into_iter().map(Gid::as_raw).collect(),
             },
         }))
+    }
+}
+
+/// Whether a home directory exists, or lies on storage that hangs or fails. Such an outage must not look like one of the user database.
+fn may_exist(home: &Path) -> bool {
+    let (sender, answer) = std::sync::mpsc::channel();
+    let home = home.to_owned();
+    // A thread that hangs ends with the helper process.
+    let _ = std::thread::Builder::new().spawn(move || sender.send(home.metadata()).is_ok());
+    match answer.recv_timeout(HOME_WAIT) {
+        Ok(Ok(found)) => found.is_dir(),
+        Ok(Err(error)) => !matches!(
+            error.kind(),
+            ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::PermissionDenied
+        ),
+        Err(_) => true,
     }
 }
 

@@ -361,6 +361,12 @@ impl ObservedState {
         }
     }
 
+    /// Whether a condition reports an outage of storage or of the directory service.
+    pub(crate) fn has_outage(&self) -> bool {
+        let is_outage = |found: &Vec<_>| trainyard_shared::health::outage::among(found).is_some();
+        self.of_node().conditions.values().any(is_outage)
+    }
+
     /// Whether this finder has reported its conditions since the agent started.
     pub(crate) fn has_reported(&self, finder: &str) -> bool {
         self.of_node().finders.contains(finder)

@@ -164,8 +164,6 @@ impl Supervisor {
                         if let Some(on_ready) = on_ready.take() {
                             on_ready();
                         }
-                        let clients = desired.assignments.iter().map(|order| order.user.as_str());
-                        self.host.facts.owners.learn(&self.host.helper, clients).await;
                         self.take(desired)
                     }
                     Some(Event::Closed) => {

@@ -169,6 +169,9 @@ impl Api {
             change_node_hardware(ChangeNodeHardwareRequest) -> Node;
             reboot_nodes(RebootNodesRequest) -> RebootNodesResponse;
             cancel_reboots(CancelRebootsRequest) -> CancelRebootsResponse;
+            pause_site(PauseSiteRequest) -> SitePause;
+            resume_site(ResumeSiteRequest) -> ResumeSiteResponse;
+            get_site_pause(GetSitePauseRequest) -> GetSitePauseResponse;
             get_node_class(GetNodeClassRequest) -> NodeClass;
             list_node_classes(ListNodeClassesRequest) -> ListNodeClassesResponse;
             create_node_class(CreateNodeClassRequest) -> NodeClass;

@@ -24,6 +24,7 @@ mod member;
 mod node;
 mod node_class;
 mod notification;
+mod pause;
 mod run;
 mod scheduler_addresses;
 mod site;
@@ -126,6 +127,10 @@ pub(crate) enum Noun {
     Notification(notification::Command),
     /// Show the health of the site: its problems, most severe first, and how to fix them
     Status(status::StatusArgs),
+    /// Suspend starts and automatic stops on the whole site, for planned work
+    Pause(pause::PauseArgs),
+    /// End the pause of the site
+    Resume,
     /// Manage nodes, the hosts that run jobs: list, drain, reserve, add and delete them
     #[command(subcommand)]
     Node(node::Command),
@@ -216,6 +221,8 @@ async fn dispatch(context: &Context, noun: Noun) -> Result<u8, Error> {
         Noun::Events(args) => events::run(context, &args).await,
         Noun::Notification(command) => notification::run(context, command).await,
         Noun::Status(args) => status::run(context, &args).await,
+        Noun::Pause(args) => pause::pause(context, args).await,
+        Noun::Resume => pause::resume(context).await,
         Noun::SupportBundle(args) => support_bundle::run(context, &args).await,
         Noun::Node(command) => node::run(context, command).await,
         Noun::NodeClass(command) => node_class::run(context, command).await,

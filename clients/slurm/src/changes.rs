@@ -44,7 +44,7 @@ pub(crate) async fn apply(
         // A job's credential expires with its attempt, so a repeated request cannot requeue the next one.
         let is_own = matches!(jobs, [job] if own_job() == Some(job.number));
         let result = match change.action() {
-            JobAction::Signal => site.client.update(call).await,
+            JobAction::Signal | JobAction::Retry => site.client.update(call).await,
             JobAction::Requeue if !is_own => site.client.update(call).await,
             _ => site.client.unary(call).await,
         };

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use tokio::signal::unix::{SignalKind, signal};
-use trainyard_proto::v1::{JobAction, JobChange, JobSummary, ListJobSummariesRequest};
+use trainyard_proto::v1::{
+    ExecutionState, JobAction, JobChange, JobSummary, ListJobSummariesRequest,
+};
 use trainyard_shared::limits::UNLIMITED_TIME_S;
 
 use crate::changes::{self, action};
@@ -132,7 +134,17 @@ async fn requeue(words: &[&str], hold: bool) -> Result<Vec<String>, Error> {
         id.exact = Some(id.number) == own;
     }
     let site = Site::connect()?;
-    let found = jobs::find(&site, &ids).await?;
+    let request = ListJobSummariesRequest {
+        include_details: true,
+        ..jobs::named(&ids)
+    };
+    let found = jobs::list(&site, request).await?.jobs;
+    let may_retry = |job: &&JobSummary| {
+        job.state() == ExecutionState::Failed
+            && !job.details.iter().any(|details| details.no_requeue)
+    };
+    let failed: Vec<&JobSummary> = found.iter().filter(may_retry).collect();
+    ids.retain(|id| !failed.iter().any(|job| id.matches(job)));
     // Several tasks of a job may ask for the same requeue.
     let (selected, mut problems) = select(&ids, &found, |job| {
         hold || !is_pending(job) || job.restart_count > 0
@@ -147,6 +159,11 @@ async fn requeue(words: &[&str], hold: bool) -> Result<Vec<String>, Error> {
         ..action(JobAction::Requeue)
     };
     problems.extend(changes::apply(&site, &running, &change).await?);
+    let retry = JobChange {
+        hold,
+        ..action(JobAction::Retry)
+    };
+    problems.extend(changes::apply(&site, &failed, &retry).await?);
     Ok(problems)
 }
 

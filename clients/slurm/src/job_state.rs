@@ -121,6 +121,15 @@ pub(crate) fn reason(job: &JobSummary) -> &'static str {
     }
 }
 
+/// The reason as `squeue` shows it: that of a pause also says by whom and why.
+pub(crate) fn long_reason(job: &JobSummary) -> String {
+    match job.pause.as_str() {
+        "" => reason(job).to_owned(),
+        // Scripts split rows at `|`.
+        pause => format!("{} {}", reason(job), pause.replace('|', "/")),
+    }
+}
+
 fn wait_reason(job: &JobSummary) -> &'static str {
     match (job.wait_reason(), job.limit_name.as_str()) {
         (WaitReason::Unspecified, _) => "None",
@@ -142,6 +151,7 @@ fn wait_reason(job: &JobSummary) -> &'static str {
         (WaitReason::PreviousAttempt, _) => "Cleaning",
         (WaitReason::Storage, _) => "BeginTime",
         (WaitReason::ClusterDeleting, _) => "PartitionDown",
+        (WaitReason::SitePaused, _) => "SitePaused",
     }
 }
 

@@ -50,12 +50,16 @@ pub(crate) async fn find(site: &Site, ids: &[JobId]) -> Result<Vec<JobSummary>, 
     if ids.is_empty() {
         return Ok(Vec::new());
     }
-    let request = ListJobSummariesRequest {
+    Ok(list(site, named(ids)).await?.jobs)
+}
+
+/// The request of [`find`].
+pub(crate) fn named(ids: &[JobId]) -> ListJobSummariesRequest {
+    ListJobSummariesRequest {
         numbers: ids.iter().map(JobId::to_message).collect(),
         finished_since: Some(Timestamp::default()),
         ..Default::default()
-    };
-    Ok(list(site, request).await?.jobs)
+    }
 }
 
 /// The job with exactly this number.

@@ -68,4 +68,5 @@ pub use rules::access::certificates::Revocations;
 pub use rules::{access, idle_gpus, job_limits, lease, site_settings, user_limits};
 pub use state::State;
 pub use state::history::History;
+pub use state::scripts::KEPT_DAYS as SCRIPT_KEPT_DAYS;
 pub use state::snapshot::SnapshotError;

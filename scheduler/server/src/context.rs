@@ -3,17 +3,15 @@
 //! It is also the only way to propose a command. Non-deterministic values (time, UUIDs) are chosen here, on the leader, and are carried
 //! in the command.
 
-use std::sync::{Arc, Mutex, PoisonError, RwLockReadGuard, TryLockError};
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::sync::{Arc, PoisonError, RwLockReadGuard, TryLockError};
+use std::time::Instant;
 
 use prost::Message as _;
-use prost_types::Timestamp;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
-use trainyard_core::clocks::onwards;
 use trainyard_core::levels::{self, Level, MemberRelease};
 use trainyard_core::{Refusal, Reply, Search, State};
 use trainyard_http::Cache;
@@ -30,6 +28,7 @@ use crate::monitoring::meters::Meters;
 use crate::notifications::Notifier;
 use crate::pki::secrets::Keyring;
 use crate::replica::changes::Changes;
+use crate::replica::clock::Clock;
 use crate::replica::clock_trust::Clocks;
 use crate::replica::feature_level::releases;
 use crate::replica::state_machine::{Decision, SharedState};
@@ -79,7 +78,7 @@ pub struct Context {
     pub searches: Arc<Cache<(Arc<Search>, bool)>>,
     /// Cancelled when the daemon stops.
     pub stopping: CancellationToken,
-    /// Time of the last command, so that the time in the log does not go back with every correction of the host's clock.
+    /// The time of commands, credentials and responses.
     pub clock: Clock,
     /// Whether that clock may be gone by when something is removed because of its age.
     pub clocks: Clocks,
@@ -94,27 +93,6 @@ impl std::fmt::Debug for Context {
         f.debug_struct("Context")
             .field("member_id", &self.config.member_id)
             .finish_non_exhaustive()
-    }
-}
-
-/// The leader's clock.
-#[derive(Debug, Default)]
-pub struct Clock(Mutex<(i64, i32)>);
-
-impl Clock {
-    /// The host's time, but never a little before a time that was given out already.
-    pub fn now(&self) -> Timestamp {
-        let since = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default();
-        let seconds = i64::try_from(since.as_secs()).unwrap_or(i64::MAX);
-        let nanos = i32::try_from(since.subsec_nanos()).unwrap_or_default();
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        *last = onwards(*last, (seconds, nanos));
-        Timestamp {
-            seconds: last.0,
-            nanos: last.1,
-        }
     }
 }
 

@@ -9,7 +9,7 @@ use tonic::transport::{Channel, Endpoint};
 use super::config::check_address;
 use super::config_error::ConfigError;
 use super::credentials::{Calls, Credentials};
-use super::failure::{Failure, chain};
+use super::failure::{Failure, Kind, chain};
 use crate::rpc::coalesce::connector;
 use crate::rpc::http2;
 
@@ -87,6 +87,11 @@ impl Servers {
         &self.addresses
     }
 
+    /// Whether the credential comes from an agent, which can renew it.
+    pub(super) fn is_renewable(&self) -> bool {
+        matches!(self.credentials, Credentials::Agent(_))
+    }
+
     /// A connection to the scheduler to ask now. The lock is held while connecting, so that callers at the same time
     /// share one connection.
     pub(super) async fn get(&self) -> Result<Connection, Failure> {
@@ -151,6 +156,9 @@ impl Servers {
     pub(super) async fn report(&self, connection: &Connection, failure: &Failure) {
         if !failure.may_repeat() || failure.is_busy() {
             return;
+        }
+        if let (Kind::Expired, Credentials::Agent(credential)) = (failure.kind, &self.credentials) {
+            credential.expire();
         }
         let mut state = self.state.lock().await;
         let index = connection.index;

@@ -24,6 +24,8 @@ pub(super) enum Kind {
     Busy(Duration),
     /// The scheduler is connected and does not answer.
     Silent,
+    /// The scheduler calls the credential expired. Its clock may be wrong, or that of the scheduler that issued the credential.
+    Expired,
     /// An answer.
     Answer,
 }
@@ -111,7 +113,9 @@ impl Failure {
 
     /// Whether the call may have been carried out although it failed.
     pub(super) fn may_be_done(&self) -> bool {
-        self.may_repeat() && !self.is_busy() && !has_reason(&self.status, reason::NOT_LEADER)
+        self.may_repeat()
+            && !matches!(self.kind, Kind::Busy(_) | Kind::Expired)
+            && !has_reason(&self.status, reason::NOT_LEADER)
     }
 
     /// What to tell somebody whose change may have been made or not.
@@ -153,8 +157,14 @@ fn kind_of(status: &Status) -> Kind {
         Code::Unavailable => Kind::Unavailable,
         Code::Aborted if has_reason(status, reason::LEADERSHIP_LOST) => Kind::Unavailable,
         Code::ResourceExhausted => overload::delay(status).map_or(Kind::Answer, Kind::Busy),
+        Code::Unauthenticated if is_expired(status) => Kind::Expired,
         _ => Kind::Answer,
     }
+}
+
+fn is_expired(status: &Status) -> bool {
+    let info = status.get_details_error_info();
+    info.is_some_and(|info| info.metadata.contains_key(reason::EXPIRED_KEY))
 }
 
 /// Whether a refusal has this reason.

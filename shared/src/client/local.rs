@@ -81,6 +81,11 @@ impl AgentCredential {
         self.current().0.clone()
     }
 
+    /// Makes a renewal due.
+    pub(super) fn expire(&self) {
+        self.current().1 = Instant::now();
+    }
+
     /// Renews the credential if that is due. After a failure the old one stays, and the schedulers decide whether it is still valid.
     pub(super) async fn refresh(self: &Arc<Self>) {
         if self.current().1 > Instant::now() {

@@ -11,8 +11,10 @@
 //! - ABORTED with the reason [`LEADERSHIP_LOST`](crate::rpc::reason::LEADERSHIP_LOST).
 //! - RESOURCE_EXHAUSTED with the reason [`OVERLOADED`](crate::rpc::reason::OVERLOADED), after the delay that the scheduler requests. An
 //!   exceeded quota has the same code and is not retried.
+//! - UNAUTHENTICATED for an expired credential, because a scheduler's clock may be wrong: once on each scheduler, and for a few seconds
+//!   if an agent can renew the credential.
 //!
-//! In every case except the last, the first request may have been applied. A create must therefore carry a `request_id` (see
+//! In the first three cases, the first request may have been applied. A create must therefore carry a `request_id` (see
 //! [`new_request_id`]), which lets the schedulers recognise the retry. Gets, lists and TerminateJob are always safe to retry. Deletes go
 //! through [`Client::delete`], which accepts that a retry finds nothing. Updates go through [`Client::update`], which does not retry a
 //! request that may have been applied. Any other code is returned to the caller.

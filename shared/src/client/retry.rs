@@ -12,6 +12,8 @@ use crate::rpc::backoff::Backoff;
 /// Pauses grow from the first to the last.
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const LAST_PAUSE: Duration = Duration::from_millis(500);
+/// For how long a credential that is called expired is renewed. An agent hands out the same one for five seconds.
+const RENEWAL: Duration = Duration::from_secs(8);
 
 /// What to do after a failure.
 #[derive(Debug)]
@@ -30,6 +32,10 @@ pub(super) struct Retry {
     deadline: Option<Instant>,
     failures: usize,
     certificate_failures: usize,
+    /// Whether the credential comes from an agent, which can renew it.
+    is_renewable: bool,
+    /// When the credential was first called expired, and how often.
+    expired: Option<(Instant, usize)>,
     backoff: Backoff,
     /// The last answer, if it was that a node does not answer.
     of_node: Option<Status>,
@@ -45,6 +51,8 @@ impl Retry {
             deadline,
             failures: 0,
             certificate_failures: 0,
+            is_renewable: servers.is_renewable(),
+            expired: None,
             backoff: Backoff::new(FIRST_PAUSE, LAST_PAUSE),
             of_node: None,
         }
@@ -55,6 +63,7 @@ impl Retry {
         self.deadline = None;
         self.failures = 0;
         self.certificate_failures = 0;
+        self.expired = None;
         self.backoff.reset();
         self.of_node = None;
     }
@@ -66,6 +75,7 @@ impl Retry {
         self.failures = self.failures.saturating_add(1);
         match failure.kind {
             Kind::Answer => return Next::GiveUp(failure.status),
+            Kind::Expired => return self.after_expiry(failure.status, now, deadline),
             Kind::Certificate => self.certificate_failures += 1,
             Kind::Broken | Kind::Unavailable | Kind::Busy(_) | Kind::Silent => {
                 self.certificate_failures = 0;
@@ -91,6 +101,19 @@ impl Retry {
         Next::Wait(pause)
     }
 
+    /// Asks each scheduler once, and continues for a while if the credential is renewed in between.
+    fn after_expiry(&mut self, status: Status, now: Instant, deadline: Instant) -> Next {
+        let (since, count) = self.expired.get_or_insert((now, 0));
+        *count += 1;
+        if *count < self.addresses.len() {
+            Next::Wait(Duration::ZERO)
+        } else if self.is_renewable && now + LAST_PAUSE < deadline.min(*since + RENEWAL) {
+            Next::Wait(LAST_PAUSE)
+        } else {
+            Next::GiveUp(status)
+        }
+    }
+
     /// As long as a busy scheduler asks for. Else at once while there may be a scheduler that was not asked yet; then ever
     /// longer.
     fn pause(&mut self, kind: Kind, chance: f64) -> Duration {
@@ -111,9 +134,12 @@ impl Retry {
         );
         match failure.kind {
             Kind::Silent => Status::deadline_exceeded(message),
-            Kind::Broken | Kind::Certificate | Kind::Unavailable | Kind::Busy(_) | Kind::Answer => {
-                Status::unavailable(message)
-            }
+            Kind::Broken
+            | Kind::Certificate
+            | Kind::Unavailable
+            | Kind::Busy(_)
+            | Kind::Expired
+            | Kind::Answer => Status::unavailable(message),
         }
     }
 }

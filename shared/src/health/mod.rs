@@ -4,6 +4,7 @@
 //! They must never decide for themselves what is a problem. Pure: the time is a parameter.
 
 mod node;
+pub mod outage;
 pub mod reboot;
 mod schedulers;
 #[cfg(test)]
@@ -59,7 +60,7 @@ pub struct Finding {
     pub remedy: String,
     /// Resource names of the schedulers or nodes.
     pub resources: Vec<String>,
-    /// Start of the drain, if the finding is one. Of several nodes, the earliest.
+    /// Start of the drain or the pause, if the finding is one. Of several nodes, the earliest.
     pub since: Option<Timestamp>,
 }
 

@@ -34,3 +34,7 @@ pub const NODE_DELETED: &str = "NODE_DELETED";
 
 /// A node, or the storage behind it, does not answer. The schedulers do.
 pub const NODE_UNREACHABLE: &str = "NODE_UNREACHABLE";
+
+/// With UNAUTHENTICATED, as a key in the metadata of the details: the credential has expired by this scheduler's clock. Nothing was
+/// carried out, and another scheduler may accept it.
+pub const EXPIRED_KEY: &str = "expired";

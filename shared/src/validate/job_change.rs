@@ -33,7 +33,7 @@ pub fn job_change(change: &JobChange) -> Vec<FieldViolation> {
         ("audience", change.audience != 0, &[Signal]),
         ("displayName", change.display_name.is_some(), &[Update]),
         ("comment", change.comment.is_some(), &[Update]),
-        ("hold", change.hold, &[Requeue]),
+        ("hold", change.hold, &[Requeue, Retry]),
     ];
     for (field, is_set, actions) in fields {
         if is_set && !actions.contains(&action) {

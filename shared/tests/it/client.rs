@@ -103,6 +103,40 @@ async fn a_busy_scheduler_is_left_alone_for_as_long_as_it_asks() {
 }
 
 #[tokio::test]
+async fn a_credential_that_one_scheduler_calls_expired_is_shown_to_the_others() {
+    let authority = authority();
+    let refusing = || {
+        let facts = HashMap::from([(reason::EXPIRED_KEY.to_owned(), "true".to_owned())]);
+        let details = ErrorDetails::with_error_info("UNAUTHENTICATED", reason::DOMAIN, facts);
+        let expired = Status::with_error_details(Code::Unauthenticated, "expired", details);
+        Scheduler {
+            refusals: Arc::new(Mutex::new(vec![expired; 100])),
+            ..Default::default()
+        }
+    };
+    let (ahead, other) = (refusing(), refusing());
+    let refusers = [
+        member(&authority, &ahead).await,
+        member(&authority, &other).await,
+    ];
+    let status = list(&client(&authority, &refusers, LONG))
+        .await
+        .unwrap_err();
+    assert_eq!(
+        (status.code(), status.message()),
+        (Code::Unauthenticated, "expired")
+    );
+    let calls = [&ahead, &other].map(|scheduler| scheduler.calls.load(Ordering::SeqCst));
+    assert_eq!(calls, [1, 1]);
+
+    let servers = [refusers[0], member(&authority, &Scheduler::default()).await];
+    // A client draws the scheduler that it asks first.
+    while ahead.calls.load(Ordering::SeqCst) == 1 {
+        list(&client(&authority, &servers, LONG)).await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn an_update_is_repeated_only_while_it_had_no_effect() {
     let authority = authority();
     let not_leader = {

@@ -27,6 +27,8 @@ pub struct Conditions {
     pub shared: bool,
     /// An administrator drains hosts, and takes some out.
     pub tended: bool,
+    /// Jobs have a stall timeout, the storage of all hosts hangs now and then, and an operator pauses the site.
+    pub stalling: bool,
     /// When all faults are repaired.
     pub heal_at: Nanos,
     /// Messages lost, of a thousand.
@@ -129,6 +131,7 @@ impl Conditions {
         let patient = own.u32(..6) == 0;
         let shared = own.clone().u32(..4) == 0;
         let tended = !patient && own.clone().u64(..).is_multiple_of(5);
+        let stalling = !patient && own.clone().u64(..).is_multiple_of(7);
         let outages = match patient {
             true => own.u64(10..=60) * SECOND,
             false => 0,
@@ -176,6 +179,7 @@ impl Conditions {
             hasty,
             shared,
             tended,
+            stalling,
             heal_at: heal_at * SECOND,
             loss: *pick(rng, &[0, 0, 5, 50, 200]),
             duplicate: *pick(rng, &[0, 0, 10, 100]),

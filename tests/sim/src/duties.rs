@@ -299,6 +299,7 @@ impl Duties {
             (Duty::Witnesses, Err(error)) => self.silence = Loop::failed(&error, now_ms),
             (Duty::Fenced, _) => {}
             (Duty::Overdue, Ok(_)) => self.deadlines = Loop::Looks,
+            (Duty::Repeated, _) => {}
             (Duty::Overdue, Err(error)) => self.deadlines = Loop::failed(&error, now_ms),
             (Duty::Sweep, Ok(applied)) => {
                 if applied.outcome == Ok(Reply::Count(0)) {

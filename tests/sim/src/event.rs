@@ -67,6 +67,8 @@ pub(crate) enum Event {
     },
     /// A change of the membership goes on.
     Membership(Step),
+    /// A poll of progress, an outage of storage, or a pause of the site.
+    Stalls(StallStep),
     /// Starts a scheduler that is down.
     StartMember(u64),
     /// A request reaches a scheduler.
@@ -292,4 +294,17 @@ pub(crate) struct FenceRun {
     pub(crate) member: u64,
     pub(crate) term: u64,
     pub(crate) host: usize,
+}
+
+/// What happens next in a history with stalls.
+#[derive(Debug)]
+pub(crate) enum StallStep {
+    /// Each leader polls the attempts that are due.
+    Look,
+    /// The storage starts or stops hanging.
+    Storage,
+    /// The agent of this host checks the storage.
+    Notice(usize),
+    /// The operator wants to pause the site, or to resume it.
+    Operator,
 }

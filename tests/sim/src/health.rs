@@ -56,7 +56,8 @@ impl Host {
             time: None,
             tolerated: false,
         });
-        full.into_iter().collect()
+        let outage = self.knows_outage.then(storage_hangs);
+        full.into_iter().chain(outage).collect()
     }
 
     pub(crate) fn fail(
@@ -84,5 +85,15 @@ impl Host {
             });
             status.set_phase(AttemptNodePhase::Failed);
         });
+    }
+}
+
+/// What an agent reports while the storage hangs.
+fn storage_hangs() -> NodeCondition {
+    NodeCondition {
+        name: "StorageHangs".to_owned(),
+        severity: NodeConditionSeverity::Warning.into(),
+        message: "the storage is not responding".to_owned(),
+        ..NodeCondition::default()
     }
 }

@@ -66,6 +66,8 @@ pub(crate) struct Host {
     pub(crate) is_full: bool,
     /// Its agent has noticed.
     pub(crate) knows_full: bool,
+    /// Its agent has noticed that the storage hangs.
+    pub(crate) knows_outage: bool,
 }
 
 /// How the agent holds an attempt.
@@ -126,6 +128,7 @@ impl Host {
             paused_until: 0,
             is_full: false,
             knows_full: false,
+            knows_outage: false,
         }
     }
 

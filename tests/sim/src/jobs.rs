@@ -8,6 +8,15 @@ use trainyard_proto::v1::{
 use crate::conditions::pick;
 use crate::env::Env;
 
+/// The stall timeout of all jobs.
+const STALL_TIMEOUT: prost_types::Duration = prost_types::Duration {
+    seconds: 2,
+    nanos: 0,
+};
+
+/// The run time of a task that never exits.
+pub(crate) const ENDLESS_MS: u64 = 100_000_000;
+
 /// A job whose task runs so many milliseconds and exits with this status.
 fn job(run_ms: u64, status: i32) -> JobSpec {
     JobSpec {
@@ -48,7 +57,7 @@ pub(crate) fn spec(env: &mut Env) -> JobSpec {
     // In these histories some run through an outage.
     let long = (env.conditions.patient || env.conditions.witnesses) && env.rng.u32(..5) == 0;
     let run_ms = match endless {
-        true => 100_000_000,
+        true => ENDLESS_MS,
         false if long => 80_000,
         false => *pick(&mut env.rng, &[10, 300, 2_000, 8_000]),
     };
@@ -82,6 +91,9 @@ pub(crate) fn spec(env: &mut Env) -> JobSpec {
     };
     // Histories with shared nodes run at the newest feature level.
     let singleton = env.conditions.shared && run_ms == 300;
+    // In these histories a job that runs without end has hung, and only its stall timeout stops it.
+    let stall_timeout = env.conditions.stalling.then_some(STALL_TIMEOUT);
+    let limit = limit.filter(|_| !(endless && env.conditions.stalling));
     JobSpec {
         singleton,
         display_name: if singleton { "chain" } else { "" }.to_owned(),
@@ -96,6 +108,7 @@ pub(crate) fn spec(env: &mut Env) -> JobSpec {
         constraints: Some(Box::new(JobConstraints {
             max_wall_clock_time: limit,
             max_retry_count: retries,
+            stall_timeout,
             no_requeue: env.conditions.shared && status == 1,
             ..JobConstraints::default()
         })),

@@ -41,6 +41,7 @@ mod place;
 mod questions;
 mod session;
 mod setup;
+mod stalls;
 mod streams;
 mod tasks;
 mod timing;

@@ -20,6 +20,8 @@ pub(crate) enum Duty {
     Fenced,
     /// The end of a job that ran too long.
     Overdue,
+    /// A verdict on a stall, or a pause of the site. One that is not written is proposed again.
+    Repeated,
     /// A piece of a deletion.
     Sweep,
     /// An agent's Hello.

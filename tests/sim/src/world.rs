@@ -18,6 +18,7 @@ use crate::member::Member;
 use crate::membership::Administrator;
 use crate::place::Place;
 use crate::setup;
+use crate::stalls;
 use crate::streams::Arrival;
 
 /// Once all faults are repaired, something that was asked for is done at least so often.
@@ -49,7 +50,8 @@ pub struct World {
     pub(crate) env: Env,
     pub(crate) members: BTreeMap<u64, Member>,
     pub(crate) administrator: Administrator,
-    hosts: Vec<Host>,
+    pub(crate) hosts: Vec<Host>,
+    pub(crate) stalls: stalls::Watch,
     clients: Vec<Client>,
     cuts: BTreeMap<u64, Vec<(Place, Place)>>,
     cut_number: u64,
@@ -92,12 +94,14 @@ impl World {
                     conditions.shared,
                     conditions.tended
                         || conditions.patient
+                        || conditions.stalling
                         || conditions.witnesses
                         || conditions.fences,
                 )
             })
             .collect();
         env.at(conditions.heal_at, Event::Heal);
+        stalls::begin(&mut env);
         if conditions.changes > 0 {
             let first = Event::Membership(Step::Administrator(0));
             env.at(conditions.changes, first);
@@ -107,6 +111,7 @@ impl World {
             members,
             administrator: Administrator::default(),
             hosts,
+            stalls: stalls::Watch::default(),
             clients,
             cuts: BTreeMap::new(),
             cut_number: 0,
@@ -242,6 +247,7 @@ impl World {
                 }
             }
             Event::Membership(step) => self.change(step),
+            Event::Stalls(step) => self.stall_step(step),
             Event::StartMember(id) => {
                 if let Some(member) = self.members.get_mut(&id) {
                     member.start(env);

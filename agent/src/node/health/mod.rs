@@ -9,6 +9,8 @@ pub(crate) mod clock;
 mod containers;
 pub mod custom_checks;
 pub(crate) mod infiniband;
+mod outage_checks;
+pub(crate) mod outages;
 mod processes;
 pub mod storage;
 mod volumes;
@@ -33,6 +35,7 @@ pub fn start(host: &Arc<Host>, checks: &[Check], tls: Live) {
     }
     let observed = || host.observed.clone();
     spawn::spawn(volumes::watch(Arc::clone(host)));
+    spawn::spawn(outages::watch(Arc::clone(host)));
     spawn::spawn(infiniband::watch(Arc::clone(host)));
     let program = host.helper.program().path().to_owned();
     spawn::spawn(processes::watch(program, observed()));

@@ -13,6 +13,7 @@ use tracing::{info, warn};
 use trainyard_shared::daemon::spawn;
 
 use crate::node::condition::warning;
+use crate::node::health::outage_checks::Checks;
 use crate::node::host::Host;
 
 /// Deadline of the first probe. Each further one gets twice as long.
@@ -32,22 +33,26 @@ pub(crate) struct Storage {
     pub(crate) uid: u32,
 }
 
-/// refused; retrying
+/// The storage that is reported, each with the time of its last failure.
 #[derive(Debug, Default)]
-pub struct HungStorage(watch::Sender<BTreeMap<Storage, Instant>>);
+pub struct HungStorage {
+    reported: watch::Sender<BTreeMap<Storage, Instant>>,
+    /// The search for further outages.
+    pub(crate) checks: Checks,
+}
 
 impl HungStorage {
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.borrow().is_empty()
+        self.reported.borrow().is_empty()
     }
 
     pub(crate) fn contains(&self, storage: &Storage) -> bool {
-        self.0.borrow().contains_key(storage)
+        self.reported.borrow().contains_key(storage)
     }
 
     /// Returns when the storage is no longer reported.
     pub(crate) async fn answered(&self, storage: &Storage) {
-        let mut hung = self.0.subscribe();
+        let mut hung = self.reported.subscribe();
         let _ = hung.wait_for(|hung| !hung.contains_key(storage)).await;
     }
 }
@@ -81,7 +86,7 @@ pub(crate) fn mount_timed_out(host: &Arc<Host>, storage: Storage) {
     let host = Arc::clone(host);
     spawn::spawn(async move {
         let left = || {
-            let last = host.hung_storage.0.borrow().get(&storage).copied()?;
+            let last = host.hung_storage.reported.borrow().get(&storage).copied()?;
             MOUNT_REPORTED.checked_sub(last.elapsed())
         };
         while let Some(left) = left() {
@@ -93,7 +98,7 @@ pub(crate) fn mount_timed_out(host: &Arc<Host>, storage: Storage) {
 
 /// The storage has answered.
 pub(crate) fn clear(host: &Host, storage: &Storage) {
-    let hung = &host.hung_storage.0;
+    let hung = &host.hung_storage.reported;
     if hung.send_if_modified(|hung| hung.remove(storage).is_some()) {
         info!("{} is no longer reported as hung", storage.name);
         report(host);
@@ -102,7 +107,7 @@ pub(crate) fn clear(host: &Host, storage: &Storage) {
 
 /// Returns whether the storage is reported from now on.
 fn add(host: &Host, storage: &Storage) -> bool {
-    let is_new = host.hung_storage.0.send_if_modified(|hung| {
+    let is_new = host.hung_storage.reported.send_if_modified(|hung| {
         let has_room = hung.len() < MAX_REPORTED || hung.contains_key(storage);
         has_room && hung.insert(storage.clone(), Instant::now()).is_none()
     });
@@ -114,7 +119,7 @@ fn add(host: &Host, storage: &Storage) -> bool {
 }
 
 fn report(host: &Host) {
-    let hung = host.hung_storage.0.borrow();
+    let hung = host.hung_storage.reported.borrow();
     let names: BTreeSet<&str> = hung.keys().map(|storage| storage.name.as_str()).collect();
     let conditions = names.into_iter().map(|name| {
         let message = format!(

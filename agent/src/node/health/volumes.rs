@@ -30,7 +30,7 @@ const INTERVAL: Duration = Duration::from_secs(60);
 /// While a volume fails.
 const SOON: Duration = Duration::from_secs(10);
 /// A volume that takes longer is of no use to jobs.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// After this a helper is given up and another one sent.
 const HELPER_MAX: Duration = Duration::from_secs(3_600);
 /// A volume is full when it has less room than this, and less than one part in so many.
@@ -40,7 +40,7 @@ const MIN_FREE_PART: u64 = 20;
 /// Looks at one volume.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct VolumeRequest {
-    path: PathBuf,
+    pub(super) path: PathBuf,
 }
 
 /// What a volume says.
@@ -186,7 +186,7 @@ pub(crate) async fn broken(host: &Host, points: Vec<MountPoint>) -> Option<Mount
 }
 
 /// Why a volume is of no use.
-fn failure(answer: &Answer) -> Option<String> {
+pub(super) fn failure(answer: &Answer) -> Option<String> {
     match answer {
         Ok(Volume::Works { .. }) => None,
         Ok(Volume::Fails(why)) => Some(why.clone()),

@@ -57,6 +57,11 @@ impl Hooks {
         self.config.borrow().clone()
     }
 
+    /// Whether this is a required mount that is reported as failing.
+    pub(crate) fn has_failed(&self, mount: &Path) -> bool {
+        self.faults().mounts.contains_key(mount)
+    }
+
     pub(super) fn faults(&self) -> MutexGuard<'_, Faults> {
         self.faults.lock().unwrap_or_else(PoisonError::into_inner)
     }

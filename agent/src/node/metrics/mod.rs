@@ -121,6 +121,13 @@ impl Metrics {
         Duration::try_from_secs_f64(recorder.idle_for(age(recorder.begun_ns))?).ok()
     }
 
+    /// Forgets for how long the GPUs of an attempt have been idle.
+    pub(crate) fn restart_idle_time(&self, key: &AttemptKey) {
+        if let Some(recorder) = self.attempts().recorders.get_mut(key) {
+            recorder.restart_idle_time();
+        }
+    }
+
     /// Samples often enough for an attempt that is warned after this idle time. 0: it is never warned.
     pub fn set_idle_warning(&self, key: &AttemptKey, seconds: u32) {
         let mut attempts = self.attempts();

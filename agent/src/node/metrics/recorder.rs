@@ -184,6 +184,13 @@ impl Recorder {
         is_known.then(|| (self.sampled - since).max(0.0))
     }
 
+    /// The GPUs that are idle count as idle since the last sample.
+    pub(super) fn restart_idle_time(&mut self) {
+        for since in self.idle_since.values_mut() {
+            *since = self.sampled;
+        }
+    }
+
     /// Notes a checkpoint, which is reported with the next sample. Files from before the launch are none.
     pub(super) fn set_checkpoint(&mut self, at: f64) {
         let seconds = at.round() as u32;

@@ -39,6 +39,8 @@ const HELPER_MS: u64 = 30 * 60_000;
 const DUMP_MS: u64 = 5_000;
 /// How long a job counts as computing after it last did, so that one idle sample does not shorten its timeout.
 const COMPUTING_MS: u64 = 5_000;
+/// Polls come at least every 30 s. A longer time without one was an outage of the schedulers.
+const UNWATCHED_MS: u64 = 120_000;
 /// For how many samples after the job's last write a change of a file is its own. Other jobs may use the same directory.
 const WRITE_SAMPLES: u8 = 4;
 
@@ -71,6 +73,13 @@ impl Monitors {
             uid: key.uid.clone(),
             ..progress
         })
+    }
+
+    /// The time until now is no pause of the job's own, so its pace must not be learned from it.
+    pub(crate) fn excuse(&self, key: &AttemptKey) {
+        if let Ok(mut monitor) = self.of(key).try_lock() {
+            monitor.excused_ms = Some(monitor.now_ms());
+        }
     }
 
     /// Whether to read the attempt's files now. If so, [`Monitors::add_files`] must follow.
@@ -125,6 +134,7 @@ struct Monitor {
     step_ms: u64,
     progress_ms: Option<u64>,
     output_ms: Option<u64>,
+    excused_ms: Option<u64>,
     computed_ms: Option<u64>,
     dump_until_ms: Option<u64>,
 }
@@ -143,6 +153,9 @@ impl Monitor {
             self.pace = serde_json::from_slice(&stored).unwrap_or_default();
         }
         let (now_ms, pace) = (self.now_ms(), self.pace);
+        if now_ms - self.sampled_ms > UNWATCHED_MS {
+            self.excused_ms = Some(now_ms);
+        }
         let (processes, has_session) = job_processes(state_dir);
         let counters = work::sample(&processes);
         let (shown, log_bytes) = self.output.read(logs, now_ms);
@@ -194,6 +207,7 @@ impl Monitor {
             runs(&NOTEBOOKS) || !self.pace.has_steps && (has_session || runs(&SERVERS));
         AttemptProgress {
             uid: String::new(),
+            has_outage: false,
             watched_ms: now_ms,
             progress_age_ms: self.progress_ms.map(|at| now_ms - at),
             output_age_ms: self.output_ms.map(|at| now_ms - at),
@@ -243,7 +257,11 @@ impl Monitor {
         if has_progressed || has_output && !self.pace.has_steps {
             let output_ms = self.output_ms.filter(|_| !self.pace.has_steps);
             // Up to the previous sample: the progress may have come directly after it.
-            let last_ms = self.progress_ms.max(output_ms).unwrap_or(0);
+            let last_ms = self
+                .progress_ms
+                .max(output_ms)
+                .max(self.excused_ms)
+                .unwrap_or(0);
             let pause = self.sampled_ms.saturating_sub(last_ms);
             self.pace.longest_pause_ms = self.pace.longest_pause_ms.max(pause);
         }

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use serde_json::Value;
 
 use crate::container::AttachRequest;
-use crate::isolation::job_users::UsersRequest;
+use crate::isolation::job_users::lookup::UserRequest;
 use crate::isolation::sandbox::ProbeRequest;
 use crate::isolation::task_users::TaskUsersRequest;
 use crate::launch::PreflightRequest;
@@ -56,7 +56,7 @@ fn dispatch(Envelope { kind, request }: Envelope<Value>) -> Result<Value, Failur
         ProbeRequest::KIND => perform::<ProbeRequest>(request),
         AttachRequest::KIND => perform::<AttachRequest>(request),
         TaskUsersRequest::KIND => perform::<TaskUsersRequest>(request),
-        UsersRequest::KIND => perform::<UsersRequest>(request),
+        UserRequest::KIND => perform::<UserRequest>(request),
         AccountsRequest::KIND => perform::<AccountsRequest>(request),
         VolumeRequest::KIND => perform::<VolumeRequest>(request),
         DirectoryRequest::KIND => perform::<DirectoryRequest>(request),

@@ -25,10 +25,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use trainyard_proto::v1::node_inside_service_server::NodeInsideService;
 use trainyard_proto::v1::{
-    ExecResponse, ExecStart, ForwardResponse, ForwardStart, GetProgressHereRequest,
-    GetProgressHereResponse, InsideTarget, NodeExecRequest, NodeForwardRequest, NodeStacks,
-    NodeStorageRequest, SaveStacksHereRequest, SaveStacksHereResponse, StorageResponse,
-    exec_request, forward_request,
+    AttemptProgress, ExecResponse, ExecStart, ForwardResponse, ForwardStart,
+    GetProgressHereRequest, GetProgressHereResponse, InsideTarget, NodeExecRequest,
+    NodeForwardRequest, NodeStacks, NodeStorageRequest, SaveStacksHereRequest,
+    SaveStacksHereResponse, StorageResponse, exec_request, forward_request,
 };
 use trainyard_shared::daemon::spawn;
 
@@ -168,17 +168,30 @@ impl NodeInsideService for InsideService {
         let sample = move || {
             let is_running = |key: &AttemptKey| host.remote.orders(key).is_some();
             monitors.retain(is_running);
+            let has_outage = host.observed.has_outage();
             let keys = request.get_ref().attempts.iter().map(key);
             let attempts = keys.filter(is_running).filter_map(|key| {
                 let (dirs, uid, attempt) = (&host.dirs, &key.uid, key.attempt);
                 let (spool, scratch) =
                     (dirs.spool_dir(uid, attempt), dirs.scratch_dir(uid, attempt));
                 let logs = open_logs(&spool, &scratch, LOGS_MAX);
+                if has_outage || request.get_ref().suspended.contains(uid) {
+                    monitors.excuse(&key);
+                }
                 let progress = monitors.sample(&key, &dirs.state_dir(uid, attempt), logs);
+                if progress
+                    .iter()
+                    .any(|progress| progress.progress_age_ms != Some(0))
+                {
+                    host.hung_storage.checks.request();
+                }
                 if monitors.wants_files(&key) {
                     spawn::spawn(read_files(Arc::clone(&host), monitors.clone(), key));
                 }
-                progress
+                progress.map(|progress| AttemptProgress {
+                    has_outage: has_outage || host.hung_storage.checks.is_slow(),
+                    ..progress
+                })
             });
             attempts.collect::<Vec<_>>()
         };

@@ -45,8 +45,7 @@ pub(super) async fn begin(
     let failed = |error: &dyn std::fmt::Display| {
         Status::unavailable(format!("the helper process failed: {error}"))
     };
-    let clients = std::iter::once(place.user.as_str());
-    host.facts.owners.learn(&host.helper, clients).await;
+    host.facts.owners.learn(&host.helper, &place.user).await;
     let known = find(host, place)?;
     let argument = serde_json::to_string(&known).map_err(|error| failed(&error))?;
     let mut child = Command::new(host.share.program.path())

@@ -281,8 +281,7 @@ impl Files {
         let (finder, shared) = self.shared.as_ref().zip(shared).ok_or_else(missing)?;
         // This node may never have run a job of that user.
         let helper = Helper::new(&self.share.program, self.share.deadline);
-        let clients = std::iter::once(shared.user.as_str());
-        finder.facts.owners.learn(&helper, clients).await;
+        finder.facts.owners.learn(&helper, &shared.user).await;
         finder.find(id, shared, &self.observed.exports())
     }
 

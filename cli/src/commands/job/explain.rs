@@ -8,6 +8,8 @@ use trainyard_proto::v1::{
     Blocker, EstimateBasis, ExecutionState, ExplainJobRequest, GetJobRequest, JobExplanation,
     NodeProblem, NotEnoughNodes, OverQuota, SilentNode, StartEstimate,
 };
+use trainyard_shared::health::outage;
+use trainyard_shared::names::host_list;
 use trainyard_shared::text::duration;
 
 use super::outcome::reasons;
@@ -52,11 +54,16 @@ pub(super) async fn run(context: &Context, args: &NameArg) -> Result<u8, Error> 
 }
 
 fn text(explanation: &JobExplanation, now: &Timestamp) -> String {
-    let mut text = format!(
-        "{} is {}",
-        explanation.job,
-        state(explanation.execution_state())
-    );
+    let preparing = &explanation.preparing_nodes;
+    let mut text = if preparing.is_empty() {
+        format!(
+            "{} is {}",
+            explanation.job,
+            state(explanation.execution_state())
+        )
+    } else {
+        format!("{} is starting", explanation.job)
+    };
     if explanation.queue_position > 0 {
         text.push_str(&format!(
             ", place {} of {} in the queue of its cluster",
@@ -67,6 +74,18 @@ fn text(explanation: &JobExplanation, now: &Timestamp) -> String {
         text.push_str(&format!(" on {}", explanation.location));
     }
     text.push('\n');
+    if !preparing.is_empty() {
+        text.push_str(&format!(
+            "- waiting for {} to prepare the job (prolog, mounts, image, job preparation)\n  the job's execution log shows the current step\n",
+            host_list::compress(preparing.iter().map(|node| last_segment(node)))
+        ));
+    }
+    if !explanation.suspension.is_empty() {
+        text.push_str(&format!(
+            "- stall and idle times are not counted while {}\n",
+            one_line(&explanation.suspension)
+        ));
+    }
     if let Some(idle) = &explanation.idle_gpus {
         let warning = trainyard_shared::job::idle_gpus::describe(idle);
         text.push_str(&format!("- {warning}\n"));
@@ -263,6 +282,10 @@ fn blocker_text(blocker: &Blocker) -> String {
         }
         Some(Reason::ClusterDeleting(it)) => {
             format!("cluster {} is being deleted", ids(&it.cluster))
+        }
+        Some(Reason::SitePaused(pause)) => outage::describe(pause),
+        Some(Reason::WaitingForStorage(wait)) if wait.is_directory_service => {
+            format!("waiting for the directory service: {}", wait.message)
         }
         Some(Reason::WaitingForStorage(it)) => format!("waiting for storage: {}", it.message),
         Some(Reason::NoSuitableNodes(it)) => it.message.clone(),

@@ -7,7 +7,10 @@ mod queues;
 use clap::Args;
 use prost_types::Timestamp;
 use serde_json::{Value, json};
-use trainyard_proto::v1::{ListMembersRequest, Member, MemberRole, Node, NodeState};
+use tonic::Code;
+use trainyard_proto::v1::{
+    GetSitePauseRequest, ListMembersRequest, Member, MemberRole, Node, NodeState, SitePause,
+};
 use trainyard_shared::health::{self, Finding, Severity, last_backup};
 
 use crate::api::Api;
@@ -38,6 +41,7 @@ struct Site {
     members: Vec<Member>,
     /// Absent without a leader, who alone knows them.
     rest: Option<(Vec<Node>, Vec<Queue>)>,
+    pause: Option<SitePause>,
 }
 
 /// Asks the leader.
@@ -47,7 +51,27 @@ async fn ask(api: &Api) -> Result<Site, Error> {
         true => Some((api.all_nodes("").await?, queues::ask(api).await?)),
         false => None,
     };
-    Ok(Site { members, rest })
+    let pause = if rest.is_some() {
+        pause(api).await?
+    } else {
+        None
+    };
+    Ok(Site {
+        members,
+        rest,
+        pause,
+    })
+}
+
+async fn pause(api: &Api) -> Result<Option<SitePause>, Error> {
+    match api.get_site_pause(GetSitePauseRequest {}).await {
+        Ok(response) => Ok(response.pause),
+        // A scheduler of an older release cannot be paused, and takes an unknown method for one of administrators.
+        Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {
+            Ok(None)
+        }
+        Err(status) => Err(status.into()),
+    }
 }
 
 /// Runs the command.
@@ -56,6 +80,7 @@ pub(crate) async fn run(context: &Context, _: &StatusArgs) -> Result<u8, Error> 
     let without_leader = |members| Site {
         members,
         rest: None,
+        pause: None,
     };
     let site = tokio::select! {
         asked = ask(&api) => match asked {
@@ -68,6 +93,7 @@ pub(crate) async fn run(context: &Context, _: &StatusArgs) -> Result<u8, Error> 
     let now = now();
     let nodes = site.rest.as_ref().map_or(&[][..], |(nodes, _)| nodes);
     let mut found = health::of_site(Some(&site.members), nodes, &now);
+    health::outage::add_pause(&mut found, site.pause.as_ref());
     let notices = found.split_off(found.partition_point(|it| it.severity < Severity::Notice));
     let output = context.output();
     match output.format() {
@@ -216,6 +242,9 @@ fn value(site: &Site, found: &[Finding], notices: &[Finding], now: &Timestamp) -
         "members": resources(&site.members),
         "lastBackupTime": time(last_backup(&site.members).as_ref()),
     });
+    if let Some(pause) = &site.pause {
+        value["pause"] = trainyard_shared::text::json::to_json(pause);
+    }
     if let Some((nodes, queues)) = &site.rest {
         let in_state = |state| nodes.iter().filter(|node| node.state() == state).count();
         value["nodes"] = json!({
@@ -260,6 +289,7 @@ mod tests {
         let site = Site {
             members: vec![member],
             rest: Some((vec![node], Vec::new())),
+            pause: None,
         };
         assert_eq!(
             text(&site, &[], &[], &now),

@@ -29,7 +29,7 @@ const OPTIONS: &[Opt] = &[
     Opt::flag("parsable").works("Print only the job ID"),
     Opt::flag("wait").short('W').env(&["WAIT"]).works("Wait for the job, and exit with its status"),
     Opt::flag("test-only").works("Check the job without submitting it"),
-    Opt::flag("requeue").env(&["REQUEUE"]).works("Let the job be requeued (default)"),
+    Opt::flag("requeue").env(&["REQUEUE"]).works("Let the job be requeued, also after a stall (default)"),
     Opt::flag("no-requeue").env(&["NO_REQUEUE"]).works("Never requeue the job"),
     Opt::value("export-file", "PATH|FD").works("Take the environment from a file of NUL-separated NAME=VALUE"),
     Opt::optional("get-user-env", "").env(&["GET_USER_ENV"]).works("Add the environment variables to those of a login"),

@@ -143,7 +143,7 @@ fn array_index<'a>(record: &Record<'a>) -> Value<'a> {
 fn nodes_or_reason<'a>(record: &Record<'a>) -> Value<'a> {
     match record.state() {
         State::Pending | State::Failed | State::Timeout | State::OutOfMemory => {
-            text(format!("({})", job_state::reason(record.job)))
+            text(format!("({})", job_state::long_reason(record.job)))
         }
         _ => text(record.node_list()),
     }
@@ -180,7 +180,7 @@ const FIELDS: &[Field] = &[
     field("q", "qos", "QOS", Nothing, |it| text(it.qos())),
     field("T", "state", "STATE", Nothing, |it| text(it.state().name())),
     field("t", "statecompact", "ST", Nothing, |it| text(it.state().short())),
-    field("r", "reason", "REASON", Reasons, |it| text(job_state::reason(it.job))),
+    field("r", "reason", "REASON", Reasons, |it| text(job_state::long_reason(it.job))),
     field("R", "reasonlist", "NODELIST(REASON)", Reasons, nodes_or_reason),
     field("Q", "prioritylong", "PRIORITY", Reasons, |it| number(it.priority())),
     field("p", "priority", "PRIORITY", Reasons, |it| text(format!("{:.14}", f64::from(it.priority()) / f64::from(u32::MAX)))),

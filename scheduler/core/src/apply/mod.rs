@@ -21,6 +21,7 @@ mod quotas;
 mod recovery;
 mod sharing;
 mod slurm_config;
+mod suspension;
 mod workspaces;
 
 use trainyard_proto::store::v1::Command;
@@ -46,6 +47,7 @@ impl State {
             self.note(index, command, caller, &reply);
         }
         self.update_fleets();
+        self.limit_scripts();
         let attempts = self.indexes.runs.take_turns();
         match reply {
             Ok(reply) => {
@@ -161,6 +163,12 @@ impl State {
                 Ok(Reply::None)
             }
             Kind::UpdateSlurmConfig(c) => self.update_slurm_config(c),
+            Kind::PauseSite(c) => self.pause_site(context, c),
+            Kind::ResumeSite(_) => self.resume_site(context),
+            Kind::DropScripts(c) => {
+                self.drop_scripts(&c.before.unwrap_or_default());
+                Ok(Reply::None)
+            }
             Kind::MarkNodesFenced(c) => self.mark_nodes_fenced(context, c),
             Kind::SetWitnesses(c) => self.set_witnesses(context, c),
             Kind::MarkNodesUnconfirmed(c) => self.mark_nodes_unconfirmed(context, c),

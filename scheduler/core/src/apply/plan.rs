@@ -25,6 +25,13 @@ use crate::state::State;
 
 impl State {
     pub(super) fn apply_plan(&mut self, context: &mut Context, command: &ApplyPlan) -> Applied {
+        // The plan may be older than the pause. Verdicts are verified one by one.
+        let remaining = self.pause.is_some().then(|| {
+            let mut plan = command.clone();
+            self.remove_suspended(&mut plan);
+            plan
+        });
+        let command = remaining.as_ref().unwrap_or(command);
         for verdict in &command.verdicts {
             self.apply_verdict(context, verdict);
         }

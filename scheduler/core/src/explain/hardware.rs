@@ -30,6 +30,8 @@ const MAX_CHECKED: usize = 64;
 const REMEDY: &str =
     "change the requirements or the cluster, or ask an administrator for suitable nodes";
 
+const REPAIR_REMEDY: &str = "the job starts when the GPUs are back in service; `trainyard node list` shows why they are out of service";
+
 /// For a job that takes whole nodes and finds only nodes with GPUs that are out of service.
 pub(super) const INCOMPLETE_REMEDY: &str = "request a number of GPUs (`--gpus N`) instead of whole nodes, or wait until the GPUs are back in service \
     (`trainyard node undrain --gpu`) or an operator accepts their loss (`trainyard node accept`); `trainyard node list` shows why they are out of service";
@@ -187,11 +189,15 @@ impl State {
         }
         let (field, mut message) = self.shortage(&[cluster], spec);
         let mut remedy = REMEDY.to_owned();
-        if hardware::takes_whole_nodes(spec)
-            && let Some(lacking) = self.gpus_out_of_service(cluster)
-        {
-            message = format!("{message}; {lacking}");
-            INCOMPLETE_REMEDY.clone_into(&mut remedy);
+        if let Some(lacking) = self.gpus_out_of_service(cluster) {
+            let repaired = Selection::new(self, cluster).after_repairs();
+            if hardware::takes_whole_nodes(spec) {
+                message = format!("{message}; {lacking}");
+                INCOMPLETE_REMEDY.clone_into(&mut remedy);
+            } else if !repaired.excludes(Some(spec)) {
+                message = format!("{message}; {lacking}");
+                REPAIR_REMEDY.clone_into(&mut remedy);
+            }
         }
         let reason = NoSuitableNodes {
             wanted: capacity::fewest_nodes(spec),

@@ -1,12 +1,18 @@
 //! Describes in one clause where a job is running, in the terms that placement used: the position of its nodes in the network, or the
-//! links between its GPUs.
+//! links between its GPUs. Also finds the nodes that have not started it yet.
 
-use trainyard_proto::v1::{Attempt, AttemptNode, AttemptPhase, Gpu, Job, Node};
+use prost_types::Timestamp;
+use trainyard_proto::v1::{Attempt, AttemptNode, AttemptNodePhase, AttemptPhase, Gpu, Job, Node};
 use trainyard_shared::job::gpu_links::{NUMA, NVLINK, SWITCH, closeness};
 use trainyard_shared::names::last_segment;
 
+use crate::model::attempt::phase_of;
+use crate::model::time;
 use crate::state::State;
 use crate::state::index::topology::{common, label_of};
+
+/// A node that has reported nothing for this long after the start is behind. Usually it reports within milliseconds.
+const FIRST_REPORT_MS: u64 = 3_000;
 
 /// Such as `2 nodes of row1/rack3`, or `GPUs 0, 1 of n1, which NVLink joins`; empty for a job that holds no node.
 pub(crate) fn of(state: &State, job: &Job) -> String {
@@ -29,6 +35,25 @@ pub(crate) fn of(state: &State, job: &Job) -> String {
             format!("{} nodes{within}", held.len())
         }
     }
+}
+
+/// The nodes that the job's tasks wait for, because they have not finished their prolog, mounts or job preparation.
+pub(crate) fn preparing_nodes(job: &Job, now: &Timestamp) -> Vec<String> {
+    let is_live =
+        |attempt: &&Attempt| matches!(attempt.phase(), AttemptPhase::Prepare | AttemptPhase::Run);
+    let Some(attempt) = job.attempts.last().filter(is_live) else {
+        return Vec::new();
+    };
+    let due = time::after_ms(&attempt.start_time.unwrap_or_default(), FIRST_REPORT_MS);
+    let is_preparing = |part: &&AttemptNode| match phase_of(part) {
+        AttemptNodePhase::Preparing => true,
+        AttemptNodePhase::Unspecified => time::passed(&due, now),
+        _ => false,
+    };
+    // A node that joins an elastic attempt does not hold up the others.
+    let original = attempt.nodes.iter().filter(|part| part.epoch == 0);
+    let preparing = original.filter(is_preparing);
+    preparing.map(|part| part.node.clone()).collect()
 }
 
 fn on_one(part: &AttemptNode, node: &Node) -> String {

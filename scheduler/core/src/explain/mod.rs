@@ -24,10 +24,11 @@ use trainyard_proto::v1::{
     EndingPreviousAttempt, EstimateBasis, ExecutionState, Job, JobExplanation, JobHeld, RoomKept,
     SchedulingPriority, SharedNodes, StartEstimate, WaitingForJobs, blocker::Reason,
 };
+use trainyard_shared::health::outage;
 use trainyard_shared::job::accessors::SINGLETON_SUFFIX;
 use trainyard_shared::job::accessors::is_cancelled;
 use trainyard_shared::job::stall;
-use trainyard_shared::names::last_segment;
+use trainyard_shared::names::{host_list, last_segment};
 use trainyard_shared::text::plural;
 
 use crate::explain::phrases::{amount, count};
@@ -61,10 +62,18 @@ impl State {
         };
         if job.execution_state() != ExecutionState::Queued {
             explanation.location = location::of(self, job);
-            explanation.summary = state_summary(job, &explanation.location);
+            explanation.preparing_nodes = location::preparing_nodes(job, now);
+            explanation.summary = state_summary(job, &explanation);
             explanation.stall = stall::of(job).copied();
             if let Some(stall) = &explanation.stall {
                 explanation.summary += &format!(", but has stalled: {}", stall::describe(stall));
+            }
+            let running = job.attempts.last();
+            let running = running.filter(|_| job.execution_state() == ExecutionState::Running);
+            if let Some(suspension) = running.and_then(|attempt| self.suspension(attempt)) {
+                explanation.suspension = suspension.to_string();
+                explanation.summary +=
+                    &format!("; its stall and idle times are not counted while {suspension}");
             }
             explanation.idle_gpus = trainyard_shared::job::idle_gpus::of(job).copied();
             return Some(explanation);
@@ -383,8 +392,10 @@ let more = plural::count(more as u64, "more job");
         ),
         Some(Reason::ClusterDeleting(r)) => format!("{} is being deleted", r.cluster),
         Some(Reason::WaitingForStorage(r)) => {
-            format!("the job is waiting for storage: {}", r.message.trim_end_matches('.'))
+            let service = if r.is_directory_service { "the directory service" } else { "storage" };
+            format!("the job is waiting for {service}: {}", r.message.trim_end_matches('.'))
         }
+        Some(Reason::SitePaused(pause)) => outage::describe(pause),
         Some(Reason::NoSuitableNodes(r)) => r.message.clone(),
         Some(Reason::Held(_)) => "the job is held".to_owned(),
         None => "unknown".to_owned(),
@@ -395,6 +406,13 @@ let more = plural::count(more as u64, "more job");
 /// What helps against a limit.
 fn limit_remedy(reason: &Reason) -> String {
     match reason {
+        Reason::SitePaused(_) => {
+            "no job starts until an operator runs `trainyard resume`".to_owned()
+        }
+        Reason::WaitingForStorage(wait) if wait.is_directory_service => {
+            "it is retried within 30 s, until the service responds or the job is cancelled"
+                .to_owned()
+        }
         Reason::WaitingForStorage(_) => {
             "it is retried within 30 s, until the storage responds or the job is cancelled"
                 .to_owned()
@@ -405,8 +423,13 @@ fn limit_remedy(reason: &Reason) -> String {
     }
 }
 
-fn state_summary(job: &Job, location: &str) -> String {
+fn state_summary(job: &Job, explanation: &JobExplanation) -> String {
+    let (location, preparing) = (&explanation.location, &explanation.preparing_nodes);
     match job.execution_state() {
+        ExecutionState::Running if !preparing.is_empty() => {
+            let nodes = host_list::compress(preparing.iter().map(|node| last_segment(node)));
+            format!("the job is starting on {location}, and waits for {nodes} to prepare it")
+        }
         ExecutionState::Running if !location.is_empty() => {
             format!("the job is running on {location}")
         }

@@ -6,6 +6,7 @@ use prost_types::Timestamp;
 use trainyard_proto::v1::{
     Blocker, Cluster, ExecutionState, Job, JobSummary, WaitReason, blocker::Reason,
 };
+use trainyard_shared::health::outage;
 
 use crate::model::job::{OrderKey, cluster_of, is_startable};
 use crate::placement::queue::forecast::forecast;
@@ -167,6 +168,10 @@ fn set_reason(row: &mut JobSummary, job: &Job, reason: &Reason) {
         Reason::NoSuitableNodes(_) => WaitReason::NodesUnavailable,
         Reason::EndingPreviousAttempt(_) => WaitReason::PreviousAttempt,
         Reason::WaitingForStorage(_) => WaitReason::Storage,
+        Reason::SitePaused(pause) => {
+            row.pause = outage::attribution(pause);
+            WaitReason::SitePaused
+        }
         Reason::ClusterDeleting(_) => WaitReason::ClusterDeleting,
     };
     row.set_wait_reason(short);

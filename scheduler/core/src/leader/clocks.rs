@@ -1,4 +1,5 @@
-//! Decides whether the leader may trust its clock when it removes old data.
+//! Decides which time a scheduler uses after its clock was set back ([`onwards`], [`SetBack`]), and whether the leader may trust its
+//! clock when it removes old data.
 //!
 //! Data with a wrong timestamp still exists, but removed data is gone. So before anything is removed because of its age:
 //!
@@ -16,6 +17,8 @@ use trainyard_shared::health::majority_clock;
 /// Seconds by which two clocks may differ and still show the same time: a removal that is so much too early harms nobody, and a time
 /// zone that was set wrong is found.
 pub const TOLERANCE_S: i64 = 3_600;
+/// Seconds by which a clock can be set back without the time going back.
+const SMALL_STEP_S: i64 = 2;
 /// Seconds that a scheduler may have been off, and seconds that its clock has to go on after a longer gap.
 pub const DAY_S: i64 = 86_400;
 
@@ -105,12 +108,52 @@ fn length(seconds: i64) -> String {
     format!("{seconds} seconds")
 }
 
-/// The time that a leader goes by, as seconds and nanoseconds: its host's, but not a little earlier than it said `last`, so that small
-/// corrections leave the log in order. A clock that was far ahead and is set right counts at once.
+/// The time that a scheduler uses, as seconds and nanoseconds: its host's, or the time that it gave out `last` if the host's clock was
+/// set back by a moment, so that small corrections leave the log in order. A larger correction counts at once.
 pub fn onwards(last: (i64, i32), host: (i64, i32)) -> (i64, i32) {
-    match last.0.saturating_sub(host.0) > TOLERANCE_S {
-        true => host,
-        false => last.max(host),
+    if last.0.saturating_sub(host.0) > SMALL_STEP_S {
+        host
+    } else {
+        last.max(host)
+    }
+}
+
+/// Notices when the host's clock is set back. That is a correction or a new error, and only the other schedulers can tell which. Until
+/// they do, and for as long as they disagree with the host, the scheduler keeps the time from before the step.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct SetBack {
+    /// By how much the host's clock was ahead of the monotonic clock when it was last read.
+    lead_ms: Option<i64>,
+    held_ms: i64,
+}
+
+impl SetBack {
+    /// Takes a reading of both clocks. Returns the milliseconds to add to the host's.
+    pub fn read(&mut self, host_ms: i64, monotonic_ms: i64) -> i64 {
+        let lead_ms = host_ms.saturating_sub(monotonic_ms);
+        let before_ms = self.lead_ms.replace(lead_ms).unwrap_or(lead_ms);
+        let held_ms = (self.held_ms).saturating_add(before_ms.saturating_sub(lead_ms));
+        self.held_ms = if held_ms > SMALL_STEP_S * 1_000 {
+            held_ms
+        } else {
+            0
+        };
+        self.held_ms
+    }
+
+    /// Whether the time differs from the host's.
+    pub fn is_held(&self) -> bool {
+        self.held_ms > 0
+    }
+
+    /// Accepts the host's time, unless a majority of all voters, not counting this one, still has the earlier time. `others`: the seconds
+    /// that each other voter is ahead of the held time, if it responded.
+    pub fn settle(&mut self, others: &[Option<i64>]) {
+        let is_near = |ahead_s: &&i64| ahead_s.unsigned_abs() <= SMALL_STEP_S.unsigned_abs();
+        let agreeing = others.iter().flatten().filter(is_near).count();
+        if agreeing * 2 <= others.len() + 1 {
+            self.held_ms = 0;
+        }
     }
 }
 
@@ -240,11 +283,39 @@ mod tests {
     }
 
     #[test]
-    fn time_goes_back_only_when_it_was_far_ahead() {
+    fn time_stands_still_for_a_small_correction_and_follows_any_other() {
         assert_eq!(onwards((9, 5), (9, 6)), (9, 6));
         assert_eq!(onwards((9, 5), (9, 4)), (9, 5));
-        assert_eq!(onwards((TOLERANCE_S, 5), (0, 0)), (TOLERANCE_S, 5));
-        assert_eq!(onwards((TOLERANCE_S + 1, 0), (0, 7)), (0, 7));
+        assert_eq!(onwards((SMALL_STEP_S, 5), (0, 0)), (SMALL_STEP_S, 5));
+        for ahead_s in [SMALL_STEP_S + 1, 60, 600, 3_600, 3_601, 400 * DAY_S] {
+            assert_eq!(onwards((ahead_s, 0), (0, 7)), (0, 7));
+        }
+    }
+
+    #[test]
+    fn a_clock_that_is_set_back_counts_unless_the_majority_has_the_earlier_time() {
+        let set_back = || {
+            let mut clock = SetBack::default();
+            assert_eq!(clock.read(5_000_000, 0), 0);
+            assert_eq!(clock.read(5_600_000, 1_000), 0, "a step forward counts");
+            assert_eq!(clock.read(5_001_000, 2_000), 600_000);
+            clock
+        };
+        let corrections: [&[Option<i64>]; 4] = [
+            &[],
+            &[Some(-600), Some(-601)],
+            &[Some(0), None],
+            &[Some(0), Some(1), Some(-600), Some(-600)],
+        ];
+        for others in corrections {
+            let mut clock = set_back();
+            clock.settle(others);
+            assert_eq!(clock.read(5_002_000, 3_000), 0, "{others:?}");
+        }
+        let mut wrong = set_back();
+        wrong.settle(&[Some(0), Some(-1)]);
+        assert_eq!(wrong.read(5_002_000, 3_000), 600_000);
+        assert_eq!(wrong.read(5_603_000, 4_000), 0, "the error was undone");
     }
 
     #[test]

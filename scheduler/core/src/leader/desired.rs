@@ -171,6 +171,7 @@ impl State {
             signals: attempt.signals.clone(),
             idle_warning_seconds: self.idle_warning_seconds(job, phase_of(mine)),
             idle_notice: crate::rules::idle_gpus::notice(attempt),
+            is_suspended: self.is_suspended(attempt),
             number: job.number,
             array: job.array.clone(),
             restart_count: restart_count(job),

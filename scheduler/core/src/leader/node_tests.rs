@@ -69,6 +69,9 @@ pub fn orders(
         .filter(holds)
         .map(|it| it.name.clone())
         .collect();
+    if state.pause().is_some() {
+        return orders;
+    }
     let mut due: Vec<&Node> = Vec::new();
     for node in state.nodes.values().filter(is_testable) {
         match due_time(node, policy, now).map(|at| at.saturating_sub(now.seconds)) {

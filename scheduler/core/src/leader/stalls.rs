@@ -1,7 +1,8 @@
 //! Decides which attempts have stalled, from the progress that the leader polls from their nodes.
 //!
 //! A job is judged as a whole: progress on any node counts, and there is no verdict unless every node responds. Only monotonic clocks
-//! are compared. Time before a node was unreachable, or before this leader first saw the attempt, never counts towards a stall.
+//! are compared, and only time in which this leader watched the whole job counts. The count starts again after a node was unreachable,
+//! after a pause of the site, and after an outage that one of the job's nodes reported.
 
 use std::collections::BTreeMap;
 
@@ -34,6 +35,8 @@ const STARTUP: u64 = 4;
 /// Polls within the shorter of the two times, and the bounds of their interval.
 const POLLS: u64 = 10;
 const POLL_MS: (u64, u64) = (250, 30_000);
+/// A poll that is later than this was not just slow: the leader was stopped or cut off, and the job may have waited for it.
+const LATE_MS: u64 = 5_000;
 /// Longest interval for a job that fails on a NaN loss.
 const NAN_POLL_MS: u64 = 2_000;
 
@@ -51,10 +54,13 @@ pub struct RunningAttempt {
 pub struct Watched {
     /// Where it runs.
     pub running: RunningAttempt,
+    /// Whether the site was paused, or one of its nodes reported an outage, since the last poll.
+    pub is_suspended: bool,
     epoch: u64,
     stall: Option<Stall>,
     timeout_ms: Option<u64>,
     warning_ms: u64,
+    interval_ms: u64,
     fails_on_nan: bool,
     /// A loss among the stored metrics that is not finite. These include TensorBoard scalars, which polls do not.
     stored_nan: Option<String>,
@@ -81,8 +87,12 @@ pub struct Stalls {
 #[derive(Debug, Clone, Copy)]
 struct Poll {
     last_ms: u64,
-    /// Since when all nodes have responded.
-    complete_ms: u64,
+    /// When the attempt was last judged, or first seen.
+    judged_ms: u64,
+    /// The time without progress that counts towards a stall.
+    quiet_ms: u64,
+    /// Whether the attempt was suspended at some time since it was last judged.
+    was_suspended: bool,
     /// A node that joins or leaves an elastic attempt interrupts the others.
     nodes: usize,
     is_pending: bool,
@@ -103,17 +113,20 @@ impl Stalls {
             let known = self.polls.get(&key).filter(|poll| poll.nodes == nodes);
             let mut poll = known.copied().unwrap_or(Poll {
                 last_ms: now_ms,
-                complete_ms: now_ms,
+                judged_ms: now_ms,
+                quiet_ms: 0,
+                was_suspended: false,
                 nodes,
                 is_pending: false,
             });
+            poll.was_suspended |= state.suspension(attempt).is_some();
             let settings = Settings::of(state, job);
             // Multiples of the interval, so that the jobs of a node share one request.
             let interval = settings.interval_ms();
             let at = (poll.last_ms / interval + 1) * interval;
             if !poll.is_pending && at <= now_ms {
                 (poll.last_ms, poll.is_pending) = (now_ms, true);
-                due.push(watched(state, job, attempt, settings));
+                due.push(watched(state, job, attempt, settings, poll.was_suspended));
             } else if !poll.is_pending {
                 next = Some(next.map_or(at, |next| next.min(at)));
             }
@@ -134,10 +147,23 @@ impl Stalls {
         let Some(poll) = self.polls.get_mut(&watched.key()) else {
             return Verdict::Unchanged;
         };
+        let passed_ms = now_ms.saturating_sub(std::mem::replace(&mut poll.judged_ms, now_ms));
         if reports.len() < watched.running.nodes.len() {
-            poll.complete_ms = now_ms;
+            poll.quiet_ms = 0;
             return Verdict::Unchanged;
         }
+        let pace = Pace::of(reports);
+        // A node may know of an outage before the log does, or may only suspect one. That stops the count, and does not restart it.
+        let counted_ms = if reports.iter().any(|report| report.has_outage) {
+            0
+        } else {
+            passed_ms.min(watched.interval_ms + LATE_MS)
+        };
+        poll.quiet_ms = if std::mem::take(&mut poll.was_suspended) {
+            0
+        } else {
+            pace.quiet_ms.min(poll.quiet_ms.saturating_add(counted_ms))
+        };
         let write = |stall, error| ReportProgress {
             job: watched.running.target.job.clone(),
             epoch: watched.epoch,
@@ -147,7 +173,6 @@ impl Stalls {
         if let Some(loss) = nan_loss(watched, reports) {
             return Verdict::Write(write(None, Some(nan_error(loss))));
         }
-        let pace = Pace::of(reports);
         let (warning_ms, timeout_ms) = pace.limits(watched);
         let has_resumed = pace.progress_age_ms.is_some_and(|age| age < warning_ms);
         if has_resumed || reports.iter().any(|it| it.is_interactive) {
@@ -156,7 +181,7 @@ impl Stalls {
                 None => Verdict::Unchanged,
             };
         }
-        let quiet_ms = pace.quiet_ms.min(now_ms.saturating_sub(poll.complete_ms));
+        let quiet_ms = poll.quiet_ms;
         if quiet_ms < warning_ms {
             return Verdict::Unchanged;
         }
@@ -279,15 +304,23 @@ impl Settings {
     }
 }
 
-fn watched(state: &State, job: &Job, attempt: &Attempt, settings: Settings) -> Watched {
+fn watched(
+    state: &State,
+    job: &Job,
+    attempt: &Attempt,
+    settings: Settings,
+    is_suspended: bool,
+) -> Watched {
     let mut statuses = attempt.nodes.iter().filter_map(|node| node.status.as_ref());
     let stored_nan = statuses.find_map(|status| stored_divergence(&status.metrics));
     Watched {
         running: state.running_attempt(job),
+        is_suspended,
         epoch: attempt.epoch,
         stall: attempt.stall,
         timeout_ms: settings.timeout_ms,
         warning_ms: settings.warning_ms,
+        interval_ms: settings.interval_ms(),
         fails_on_nan: settings.fails_on_nan,
         stored_nan: stored_nan.map(|metric| metric.name.clone()),
     }

@@ -5,7 +5,8 @@ use std::cmp::Reverse;
 
 use prost_types::Duration;
 use trainyard_proto::v1::{
-    Attempt, AttemptNodePhase, AttemptPhase, ExecutionState, Job, Quota, SchedulingPriority,
+    Attempt, AttemptNodePhase, AttemptPhase, ExecutionState, Job, JobSpec, Quota,
+    SchedulingPriority,
 };
 use trainyard_shared::job::accessors::has_ended;
 use trainyard_shared::job::hardware;
@@ -120,6 +121,19 @@ pub(crate) fn is_over(job: &Job) -> bool {
             .attempts
             .last()
             .is_none_or(|a| a.phase() == AttemptPhase::Ended)
+}
+
+/// Whether this is a Slurm job with a script.
+pub(crate) fn is_batch_job(job: &Job) -> bool {
+    let mut settings = job.spec.iter().flat_map(|spec| &spec.slurm_settings);
+    settings.any(|settings| !settings.allocation)
+}
+
+/// Whether the job was created with secrets. Their values are blank in the spec.
+pub(crate) fn has_secrets(spec: &JobSpec) -> bool {
+    let container = spec.container_settings.as_ref();
+    let registry = container.and_then(|container| container.image_source_registry.as_ref());
+    !spec.secrets.is_empty() || registry.is_some_and(|registry| registry.credentials.is_some())
 }
 
 /// Place of the job in the order of creation.

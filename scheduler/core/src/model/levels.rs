@@ -146,6 +146,10 @@ impl Level {
     pub const GOODPUT: Self = Self(13);
     /// Attempts are marked as stalled, and can fail for a stall or a NaN loss.
     pub const STALLS: Self = Self(13);
+    /// The site can be paused. Pauses and outages suspend the idle-GPU policy, and get no node quarantined.
+    pub const PAUSES: Self = Self(14);
+    /// A Slurm job that has failed keeps its script for a retry, and one that has stalled is queued again.
+    pub const SLURM_RETRIES: Self = Self(14);
     /// Nodes can be tested with jobs that bypass the queues, and remember the result.
     pub const NODE_TESTS: Self = Self(13);
     /// Users sign in with invitations and with OpenID Connect.
@@ -237,6 +241,9 @@ pub fn level_of(kind: &Kind) -> Level {
         | Kind::WarnOfTimeLimits(_) => Level::NOTIFICATIONS,
         _ if asks_for_notifications(kind) => Level::NOTIFICATIONS,
         Kind::ReportProgress(_) => Level::STALLS,
+        Kind::PauseSite(_) | Kind::ResumeSite(_) => Level::PAUSES,
+        Kind::DropScripts(_) => Level::SLURM_RETRIES,
+        _ if slurm::retries_on_hold(kind) => Level::SLURM_RETRIES,
         Kind::UpdateSlurmConfig(_) => Level::SLURM_CONFIG,
         Kind::ChangeGroupRole(_) | Kind::TrustHost(_) | Kind::RecordMemberships(_) => Level::GROUPS,
         Kind::CreateUser(it) if it.user.as_ref().is_some_and(|it| it.unix_uid > 0) => Level::GROUPS,

@@ -6,10 +6,16 @@ use trainyard_proto::v1::{
     Attempt, AttemptOutcome, AttemptPhase, BatchAiError, Job, JobConstraints, ProvisioningState,
     RetryCause,
 };
+use trainyard_shared::job::accessors::forbids_requeue;
 use trainyard_shared::job::stall::{JOB_STALLED, LOSS_IS_NAN};
 
 use crate::model::attempt::{JOB_FAILED, WALL_CLOCK, ran_too_long};
 use crate::model::cause::{MOUNT_ERROR, PREPARATION_FAILED};
+use crate::model::job::is_batch_job;
+use crate::model::levels::Level;
+
+/// Retries that a Slurm job gets after stalls, unless it forbids requeues.
+const STALL_REQUEUES: u32 = 3;
 
 /// Code by which a node reports that its tasks exited after they had received the warning signal.
 const EXITED_AFTER_WARNING: &str = "ExitedAfterWarning";
@@ -47,13 +53,21 @@ pub(crate) fn time_out_warned_exit(job: &mut Job) {
 }
 
 /// Whether the job, whose latest attempt has ended like this, runs again.
-pub(crate) fn is_due(job: &Job, attempt: &Attempt) -> bool {
-    let Some(constraints) = job.spec.as_ref().and_then(|s| s.constraints.as_ref()) else {
+pub(crate) fn is_due(job: &Job, attempt: &Attempt, level: Level) -> bool {
+    let Some((spec, cause)) = job.spec.as_ref().zip(cause_of(attempt)) else {
         return false;
     };
-    job.provisioning_state() != ProvisioningState::Deleting
-        && job.retry_count < constraints.max_retry_count
-        && cause_of(attempt).is_some_and(|cause| covers(constraints, cause, attempt.exit_code))
+    let is_requested = spec.constraints.as_ref().is_some_and(|constraints| {
+        job.retry_count < constraints.max_retry_count
+            && covers(constraints, cause, attempt.exit_code)
+    });
+    // `sbatch` has no option for retries, and `--requeue` is its default.
+    let is_requeued = level >= Level::SLURM_RETRIES
+        && cause == RetryCause::Stall
+        && is_batch_job(job)
+        && !forbids_requeue(spec)
+        && job.retry_count < STALL_REQUEUES;
+    job.provisioning_state() != ProvisioningState::Deleting && (is_requested || is_requeued)
 }
 
 /// What kind of failure this is; `None`: one that is never retried.

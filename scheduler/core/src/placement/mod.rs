@@ -100,6 +100,10 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
         queue_reservations: Vec::new(),
         idle_stops: Vec::new(),
     };
+    state.remove_suspended(&mut plan);
+    if state.pause().is_some() {
+        return plan;
+    }
     let leaving: BTreeSet<String> = plan.releases.iter().map(|r| r.node.clone()).collect();
     plan.replacements = replacements(state, unresponsive, &leaving, now);
     let given: BTreeSet<&str> = plan

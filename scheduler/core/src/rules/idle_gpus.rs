@@ -62,8 +62,9 @@ impl State {
             .idle_gpu_policy
             .as_ref()?;
         let is_exempt = policy.exemptions.iter().any(|it| covers(it, job));
-        let is_running = job.attempts.last()?.phase() == AttemptPhase::Run;
-        Some((policy, warning_seconds(policy)?)).filter(|_| is_running && !is_exempt)
+        let attempt = job.attempts.last()?;
+        let counts = attempt.phase() == AttemptPhase::Run && !self.is_suspended(attempt);
+        Some((policy, warning_seconds(policy)?)).filter(|_| counts && !is_exempt)
     }
 
     /// The idle time that a node in this phase must report; 0 for none. The time before the tasks start does not count.

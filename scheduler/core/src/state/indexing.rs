@@ -134,11 +134,10 @@ impl State {
             self.record_usage(name);
         }
         if over {
+            self.settle_secrets(name, job);
             // Whoever holds it would make a copy necessary.
             drop(kept);
             self.jobs.seal(name);
-            // Nobody needs them any more.
-            self.secrets.remove(&**name);
         }
     }
 
@@ -162,6 +161,7 @@ impl State {
     }
 
     fn forget_end(&mut self, name: &str, job: &Job) {
+        self.indexes.scripts.remove(&end_key(job));
         let workspace = workspace_of(name);
         if let Some(ends) = self.indexes.finished.get_mut(workspace) {
             ends.remove(&end_key(job));

@@ -17,6 +17,7 @@ pub(crate) mod ledger;
 pub(crate) mod nodes;
 pub(crate) mod notifications;
 pub(crate) mod requests;
+pub(crate) mod scripts;
 pub(crate) mod similar_failures;
 pub(crate) mod snapshot;
 pub(crate) mod usage;
@@ -62,7 +63,7 @@ pub struct State {
     pub(crate) usage: Ledger,
     pub(crate) history: History,
     pub(crate) requests: Requests,
-    /// Sealed secrets by resource name, of clusters, of subscriptions and of jobs that are not over.
+    /// Sealed secrets by resource name, of clusters, of subscriptions, of jobs that are not over, and see [`scripts`].
     pub(crate) secrets: OrdMap<String, Arc<[u8]>>,
     pub(crate) similar: SimilarTable,
     pub(crate) access: Access,
@@ -72,6 +73,7 @@ pub struct State {
     pub(crate) earlier_lease_ms: u64,
     pub(crate) witness_sets: Arc<Vec<trainyard_proto::v1::WitnessSet>>,
     pub(crate) recovery: Option<Recovery>,
+    pub(crate) pause: Option<trainyard_proto::v1::SitePause>,
     /// By cluster.
     pub(crate) queue_reservations: OrdMap<String, QueueReservations>,
     pub(crate) notifications: Notifications,
@@ -116,6 +118,7 @@ impl State {
             earlier_lease_ms: self.earlier_lease_ms,
             witness_sets: Arc::clone(&self.witness_sets),
             recovery: self.recovery,
+            pause: self.pause.clone(),
             queue_reservations: self.queue_reservations.clone(),
             notifications: self.notifications.clone(),
             slurm_config: self.slurm_config.clone(),
@@ -137,7 +140,7 @@ impl State {
             .map(|(resource, sealed)| (resource.as_str(), sealed.as_ref()))
     }
 
-    /// The sealed secrets of a cluster, or of a job that may still run.
+    /// The sealed secrets of a cluster, or of a job that may still run or be retried.
     pub fn sealed_secrets(&self, resource: &str) -> Option<&[u8]> {
         self.secrets.get(resource).map(AsRef::as_ref)
     }

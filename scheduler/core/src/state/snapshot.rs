@@ -97,6 +97,7 @@ impl State {
             earlier_lease_ms: self.earlier_lease_ms,
             witness_sets: self.witness_sets.to_vec(),
             recovery: self.recovery,
+            pause: self.pause.clone(),
             queue_reservations: self.queue_reservations.values().cloned().collect(),
             notifications: self.notifications.to_snapshot(),
             limited_users: self.access.limited.iter().cloned().collect(),
@@ -161,6 +162,7 @@ impl State {
             earlier_lease_ms: snapshot.earlier_lease_ms,
             witness_sets: snapshot.witness_sets.into(),
             recovery: snapshot.recovery,
+            pause: snapshot.pause,
             last_job_number: snapshot.last_job_number,
             ..Self::default()
         };
@@ -234,6 +236,7 @@ impl State {
         let blocks = blocks.into_iter().map(Part::Block);
         let parts: Vec<Part<'_>> = blocks.chain(jobs.chunks(PART).map(Part::Jobs)).collect();
         state.take_jobs(&parts)?;
+        state.index_scripts();
         // What runs has begun before.
         state.indexes.runs.take_turns();
         state.usage = Ledger::from_records(snapshot.usage, snapshot.usage_complete_since, |name| {

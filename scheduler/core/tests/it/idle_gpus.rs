@@ -8,6 +8,7 @@ use trainyard_proto::store::v1 as store;
 use trainyard_proto::store::v1::command::Kind;
 use trainyard_proto::v1::*;
 
+use crate::suspension::{pause, report_conditions, resume};
 use crate::world::{C, W, World, job, spec, status};
 
 const WARNING_S: u32 = 50;
@@ -266,4 +267,35 @@ fn each_option_changes_alone_and_the_result_is_checked() {
         (seconds(100), seconds(10))
     );
     assert!(policy.dry_run && cluster.scheduling_policy.is_some());
+}
+
+#[test]
+fn a_pause_or_an_outage_on_one_node_withdraws_the_warning_and_tells_all_nodes() {
+    type Switch = fn(&mut World);
+    let switches: [(Switch, Switch); 2] = [
+        (|w| pause(w, ""), |w| drop(resume(w))),
+        (
+            |w| report_conditions(w, "n2", &["StorageHangs"]),
+            |w| report_conditions(w, "n2", &[]),
+        ),
+    ];
+    for (suspend, lift) in switches {
+        let mut w = site(2);
+        start(&mut w, "idle", 2, 4, WARNING_S);
+        w.submit("next", 1);
+        assert!(w.attempt("idle").idle_gpus.is_some());
+        suspend(&mut w);
+        let order = w.state.desired("nodes/n1").assignments.remove(0);
+        assert_eq!((order.is_suspended, order.idle_warning_seconds), (true, 0));
+        later(&mut w);
+        assert_eq!(w.attempt("idle").idle_gpus, None);
+        assert!(stopped(&w, &["idle"]).is_empty());
+
+        // Even if the nodes still report the old idle time, the job gets its whole notice.
+        lift(&mut w);
+        w.plan();
+        assert!(stopped(&w, &["idle"]).is_empty());
+        later(&mut w);
+        assert_eq!(stopped(&w, &["idle"]), ["idle"]);
+    }
 }

@@ -64,6 +64,7 @@ mod site_settings;
 mod slurm;
 mod stalls;
 mod summaries;
+mod suspension;
 mod teams;
 mod time_limits;
 mod usage;

@@ -4,9 +4,10 @@ use AttemptNodePhase::{Cleaned, Prepared, Running};
 use prost_types::Duration;
 use trainyard_core::levels::{Level, level_of};
 use trainyard_core::stalls::{Stalls, Verdict, timed_out};
-use trainyard_proto::store::v1::command::Kind;
+use trainyard_proto::store::v1::{ReportProgress, command::Kind};
 use trainyard_proto::v1::*;
 
+use crate::suspension::{pause, report_conditions, resume};
 use crate::world::{self, World};
 
 /// A job `j` on two nodes, and a leader that polls it every second.
@@ -175,6 +176,79 @@ fn time_in_which_a_node_was_unreachable_does_not_count() {
         _ => vec![stepped(5, now), silent(now)],
     });
     assert_eq!(written, [60]);
+}
+
+/// Reports of a job whose last step was at second 5.
+fn stuck(now_s: u64) -> Vec<AttemptProgress> {
+    vec![stepped(5, now_s), silent(now_s)]
+}
+
+#[test]
+fn an_outage_on_any_node_does_not_count_then_or_afterwards() {
+    for name in [
+        "VolumeFails",
+        "JobVolumeFails",
+        "StorageHangs",
+        "UserLookupFails",
+    ] {
+        let mut site = Site::new(timeout(10));
+        assert!(site.run(12, stuck).is_empty());
+        report_conditions(&mut site.w, "n2", &[name]);
+        assert!(site.run(500, stuck).is_empty(), "{name}");
+        let summary = site.w.explain("j").summary;
+        assert!(
+            summary.contains(&format!("node n2 reports {name}")),
+            "{summary}"
+        );
+        report_conditions(&mut site.w, "n2", &[]);
+        assert_eq!(site.run(600, stuck), [510], "{name}");
+    }
+}
+
+#[test]
+fn other_conditions_do_not_delay_a_stall() {
+    let mut site = Site::new(timeout(10));
+    report_conditions(&mut site.w, "n2", &["VolumeFull", "ClockOff"]);
+    assert_eq!(site.run(99, stuck), [15]);
+}
+
+#[test]
+fn the_count_stands_still_while_a_node_checks_for_an_outage() {
+    let written = Site::new(timeout(10)).run(99, |now| {
+        let checking = AttemptProgress {
+            has_outage: (8..=50).contains(&now),
+            ..silent(now)
+        };
+        vec![stepped(5, now), checking]
+    });
+    assert_eq!(written, [58]);
+}
+
+#[test]
+fn a_pause_does_not_count_and_overrides_an_earlier_verdict() {
+    let mut site = Site::new(timeout(10));
+    assert!(site.run(12, stuck).is_empty());
+    pause(&mut site.w, "");
+    assert!(site.run(500, stuck).is_empty());
+    let late = ReportProgress {
+        job: world::job("j"),
+        epoch: site.w.attempt("j").epoch,
+        ..ReportProgress::default()
+    };
+    let late = timed_out(late, &JobStacks::default(), false);
+    site.w.ok(Kind::ReportProgress(late));
+    assert_eq!(site.w.attempt("j").phase(), AttemptPhase::Run);
+    resume(&mut site.w);
+    assert_eq!(site.run(600, stuck), [510]);
+}
+
+#[test]
+fn time_in_which_the_leader_stood_still_does_not_count() {
+    let mut site = Site::new(timeout(60));
+    assert!(site.run(12, stuck).is_empty());
+    site.now_s += 7_200;
+    // Seven seconds before the gap, and one interval with its tolerance.
+    assert_eq!(site.run(9_000, stuck), [7_260]);
 }
 
 #[test]

@@ -67,6 +67,13 @@ pub(crate) async fn members(calls: &Calls) -> Result<ListMembersResponse, Status
         .into_inner())
 }
 
+/// The pause that the site is in. `None` also if the leader does not say, as one of an older release.
+pub(crate) async fn pause(calls: &Calls) -> Option<v1::SitePause> {
+    let mut client = NodeServiceClient::new(calls.clone());
+    let response = client.get_site_pause(v1::GetSitePauseRequest {}).await;
+    response.ok()?.into_inner().pause
+}
+
 /// All clusters that the visitor may see, by name: a thousand at most.
 pub(crate) async fn clusters(calls: &Calls) -> Result<Vec<Cluster>, Status> {
     let request = ListClustersRequest {

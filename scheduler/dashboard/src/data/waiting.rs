@@ -93,6 +93,10 @@ pub(crate) fn label(blocker: Option<&Blocker>) -> &'static str {
         Some(Why::ArrayLimit(_)) => "Array concurrency limit reached",
         Some(Why::ClusterDeleting(_)) => "Cluster is being deleted",
         Some(Why::RoomKept(_)) => "A reservation starts before the job would finish",
+        Some(Why::SitePaused(_)) => "The site is paused",
+        Some(Why::WaitingForStorage(wait)) if wait.is_directory_service => {
+            "The directory service is not responding"
+        }
         Some(Why::WaitingForStorage(_)) => "Storage is not responding",
         Some(Why::Held(_)) => "On hold",
         Some(Why::SharedNodes(_)) => "Other workspaces are using the shared nodes",

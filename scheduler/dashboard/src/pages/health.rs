@@ -60,11 +60,12 @@ pub(crate) async fn page(visitor: Visitor) -> Result<Response, Failure> {
             .into_inner()
             .subscriptions)
     };
-    let (members, all_nodes, certificates, subscriptions) = tokio::join!(
+    let (members, all_nodes, certificates, subscriptions, pause) = tokio::join!(
         calls::members(&calls),
         calls::nodes(&calls, ""),
         certificates,
-        subscriptions
+        subscriptions,
+        calls::pause(&calls)
     );
     let now = now();
     // An open page must not keep showing a leader that is gone, so it is drawn without a leader too.
@@ -74,7 +75,9 @@ pub(crate) async fn page(visitor: Visitor) -> Result<Response, Failure> {
     };
     let found = members.clone().and_then(|members| {
         let listed = all_nodes.as_ref().map_err(Clone::clone)?;
-        Ok(health::of_site(Some(&members), listed, &now))
+        let mut found = health::of_site(Some(&members), listed, &now);
+        health::outage::add_pause(&mut found, pause.as_ref());
+        Ok(found)
     });
     let own = if visitor.rights().administer() {
         "Notification destinations"

@@ -60,6 +60,7 @@ pub(crate) async fn page(
             calls::queue_lengths(&calls),
             calls::usages(&calls, if reads_site { "" } else { "workspaces/-" }),
             holdings::list(&calls, ""),
+            calls::pause(&calls),
         )
     };
     let activity = async {
@@ -73,7 +74,7 @@ pub(crate) async fn page(
         )
     };
     let (state, activity) = tokio::join!(Box::pin(state), Box::pin(activity));
-    let (members, nodes, clusters, queues, usages, held) = state;
+    let (members, nodes, clusters, queues, usages, held, pause) = state;
     let (reasons, waits, own, finished, node_events, history) = activity;
     if let Err(status) = &nodes
         && schedulers::is_leaderless(visitor.schedulers())
@@ -82,7 +83,9 @@ pub(crate) async fn page(
     }
     let found = members.and_then(|members| {
         let nodes = nodes.as_ref().map_err(Status::clone)?;
-        Ok(health::of_site(members.as_deref(), nodes, &now))
+        let mut found = health::of_site(members.as_deref(), nodes, &now);
+        health::outage::add_pause(&mut found, pause.as_ref());
+        Ok(found)
     });
     let is_empty = reads_site && nodes.as_ref().is_ok_and(Vec::is_empty);
     let holders = held.as_deref().ok();

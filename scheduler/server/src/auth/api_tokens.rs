@@ -144,13 +144,12 @@ pub async fn sign_in(
     from: Option<IpAddr>,
 ) -> Result<String, Status> {
     let from = from.map_or_else(String::new, |address| address.to_string());
-    let refused = |token: Option<&str>, why: String| {
+    let refused = |token: Option<&str>, status: Status| {
         let caller = Caller {
             user: token.map_or("", user_of).to_owned(),
             address: from.clone(),
             job: String::new(),
         };
-        let status = status::unauthenticated(why);
         let what = ("SignIn", token.unwrap_or_default());
         let now = context.clock.now();
         context.audit.note(now, &caller, what, Err(&status));
@@ -158,7 +157,7 @@ pub async fn sign_in(
     };
     let Some(id) = id_of(value) else {
         let why = "this is not an API token: a token has the form ty_ID_SECRET and 48 characters; copy the whole value";
-        return Err(refused(None, why.to_owned()));
+        return Err(refused(None, status::unauthenticated(why)));
     };
     let hash = hash(value);
     let look = || holder(context, id, &hash);
@@ -172,7 +171,10 @@ pub async fn sign_in(
         peers::catch_up(context).await?;
         found = look();
     }
-    found.map_err(|why| refused(why.token(), why.to_string()))
+    found.map_err(|why| match why {
+        TokenRefusal::Expired(_) => refused(why.token(), status::expired(why.to_string())),
+        _ => refused(why.token(), status::unauthenticated(why.to_string())),
+    })
 }
 
 /// The name of the user whose token this is, by its resource name.

@@ -52,20 +52,20 @@ pub async fn sign_in(
     value: &str,
     from: Option<IpAddr>,
 ) -> Result<Ticket, Status> {
-    let refused = |ticket: &Ticket, why: String| {
+    let refused = |ticket: &Ticket, status: Status| {
         let caller = Caller {
             user: ticket.user.clone(),
             address: from.map_or_else(String::new, |address| address.to_string()),
             ..Caller::default()
         };
-        let (status, now) = (status::unauthenticated(why), context.clock.now());
+        let now = context.clock.now();
         let what = ("SignIn", ticket.job.as_str());
         context.audit.note(now, &caller, what, Err(&status));
         status
     };
     let Some(ticket) = open(context, value) else {
         let why = "this credential is damaged, or belongs to another site; start the command again";
-        return Err(refused(&Ticket::default(), why.to_owned()));
+        return Err(refused(&Ticket::default(), status::unauthenticated(why)));
     };
     let is_behind = context.state().index() < ticket.revision;
     if is_behind {
@@ -73,8 +73,14 @@ pub async fn sign_in(
     }
     let now = context.clock.now();
     let checked = context.state().check_ticket(&ticket, Some(&now));
-    match checked {
-        Ok(()) => Ok(ticket),
-        Err(refusal) => Err(refused(&ticket, refusal.message)),
-    }
+    let Err(refusal) = checked else {
+        return Ok(ticket);
+    };
+    let is_only_late = context.state().check_ticket(&ticket, None).is_ok();
+    let status = if is_only_late {
+        status::expired(refusal.message)
+    } else {
+        status::unauthenticated(refusal.message)
+    };
+    Err(refused(&ticket, status))
 }

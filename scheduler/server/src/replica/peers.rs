@@ -2,6 +2,7 @@
 //! log.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use prost_types::Timestamp;
@@ -27,6 +28,8 @@ const PROBE_WAIT: Duration = Duration::from_secs(3);
 const LEADER_WAIT: Duration = Duration::from_secs(1);
 /// How long a follower may take to catch up before the client is sent to another scheduler.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(3);
+/// Pause between two comparisons of a clock that was set back.
+const COMPARISON_PAUSE: Duration = Duration::from_secs(1);
 
 /// Waits until the state here holds everything that was acknowledged before the call. A follower asks the leader how far that is.
 pub async fn catch_up(context: &Context) -> Result<(), Status> {
@@ -89,6 +92,30 @@ pub async fn majority_time(context: &Context) -> Timestamp {
     let ahead_s = answers.values().filter_map(|answer| answer.ahead_s);
     now.seconds = now.seconds.saturating_add(correction_s(ahead_s));
     now
+}
+
+/// Asks the other voters whenever the host's clock was set back, until its time is accepted or corrected. Runs until the daemon stops.
+pub async fn settle_clock(context: Arc<Context>) {
+    let settle = async {
+        loop {
+            context.clock.set_back().await;
+            loop {
+                let voters = voters(&context);
+                let answers = ask(&context, voters.clone()).await;
+                let ahead = voters.iter().map(|(id, _)| answers.get(id)?.ahead_s);
+                if !context.clock.settle(&ahead.collect::<Vec<_>>()) {
+                    break;
+                }
+                tokio::time::sleep(COMPARISON_PAUSE).await;
+            }
+            // Placement sleeps until a time that it has computed from the earlier clock.
+            context.changes.placement.notify_one();
+        }
+    };
+    tokio::select! {
+        () = settle => {}
+        () = context.stopping.cancelled() => {}
+    }
 }
 
 /// A member in its own words.

@@ -15,7 +15,7 @@ use trainyard_core::{Refusal, RefusalKind};
 use trainyard_replication::{ProposeError, ReadError};
 use trainyard_shared::names::NameError;
 use trainyard_shared::rpc::overload;
-use trainyard_shared::rpc::reason::DOMAIN;
+use trainyard_shared::rpc::reason::{DOMAIN, EXPIRED_KEY};
 pub use trainyard_shared::rpc::reason::{LEADERSHIP_LOST, NOT_LEADER, QUOTA_EXCEEDED};
 use trainyard_shared::text::shorten;
 use trainyard_shared::validate::FieldViolation;
@@ -171,6 +171,13 @@ pub fn out_of_range(message: impl Into<String>, oldest: u64) -> Status {
 /// Nobody knows who calls.
 pub fn unauthenticated(message: impl Into<String>) -> Status {
     let details = reasoned("UNAUTHENTICATED");
+    Status::with_error_details(Code::Unauthenticated, message, details)
+}
+
+/// The caller's credential has expired by this scheduler's clock. Clients then try the other schedulers.
+pub fn expired(message: impl Into<String>) -> Status {
+    let facts = HashMap::from([(EXPIRED_KEY.to_owned(), "true".to_owned())]);
+    let details = ErrorDetails::with_error_info("UNAUTHENTICATED", DOMAIN, facts);
     Status::with_error_details(Code::Unauthenticated, message, details)
 }
 

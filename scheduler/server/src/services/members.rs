@@ -172,7 +172,7 @@ impl Members {
                 version: release.map_or_else(String::new, |release| release.version.clone()),
                 feature_level: release.map_or(0, |release| release.feature_level),
                 disk_bytes: if own { log.disk_bytes } else { 0 },
-                time: own.then(|| self.0.clock.now()),
+                time: own.then(|| std::time::SystemTime::now().into()),
                 warnings: if own {
                     warnings::current(&self.0)
                 } else {

@@ -10,11 +10,12 @@ use trainyard_proto::store::v1::{self as store, command::Kind};
 use trainyard_proto::v1::node_service_server::NodeService;
 use trainyard_proto::v1::{
     CancelRebootsRequest, CancelRebootsResponse, ChangeNodeHardwareRequest, CreateNodeClassRequest,
-    DeleteNodeClassRequest, DeleteNodeRequest, GetNodeClassRequest, GetNodeRequest, HardwareAction,
-    ListNodeClassesRequest, ListNodeClassesResponse, ListNodeMetricsRequest,
-    ListNodeMetricsResponse, ListNodesRequest, ListNodesResponse, MarkNodeLostRequest, Node,
-    NodeClass, RebootNodesRequest, RebootNodesResponse, ReserveNodeRequest, RetryNodeRequest,
-    TestNodesRequest, UnreserveNodeRequest,
+    DeleteNodeClassRequest, DeleteNodeRequest, GetNodeClassRequest, GetNodeRequest,
+    GetSitePauseRequest, GetSitePauseResponse, HardwareAction, ListNodeClassesRequest,
+    ListNodeClassesResponse, ListNodeMetricsRequest, ListNodeMetricsResponse, ListNodesRequest,
+    ListNodesResponse, MarkNodeLostRequest, Node, NodeClass, PauseSiteRequest, RebootNodesRequest,
+    RebootNodesResponse, ReserveNodeRequest, ResumeSiteRequest, ResumeSiteResponse,
+    RetryNodeRequest, SitePause, TestNodesRequest, UnreserveNodeRequest,
 };
 use trainyard_shared::names::{NodeName, WorkspaceName};
 
@@ -170,6 +171,38 @@ impl NodeService for Nodes {
     ) -> Result<Response<CancelRebootsResponse>, Status> {
         let cancelled = reboots::cancel(&self.0, request.into_inner()).await;
         cancelled.map(Response::new)
+    }
+
+    async fn pause_site(
+        &self,
+        request: Request<PauseSiteRequest>,
+    ) -> Result<Response<SitePause>, Status> {
+        self.0
+            .propose(Kind::PauseSite(request.into_inner()))
+            .await?;
+        let pause = self.0.state().pause().cloned();
+        Ok(Response::new(pause.unwrap_or_default()))
+    }
+
+    async fn resume_site(
+        &self,
+        request: Request<ResumeSiteRequest>,
+    ) -> Result<Response<ResumeSiteResponse>, Status> {
+        let reply = self
+            .0
+            .propose(Kind::ResumeSite(request.into_inner()))
+            .await?;
+        let was_paused = reply == trainyard_core::Reply::Count(1);
+        Ok(Response::new(ResumeSiteResponse { was_paused }))
+    }
+
+    async fn get_site_pause(
+        &self,
+        request: Request<GetSitePauseRequest>,
+    ) -> Result<Response<GetSitePauseResponse>, Status> {
+        self.0.catch_up(request.metadata()).await?;
+        let pause = self.0.state().pause().cloned();
+        Ok(Response::new(GetSitePauseResponse { pause }))
     }
 
     type TestNodesStream = node_tests::TestStream;

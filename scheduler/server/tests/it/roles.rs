@@ -111,12 +111,15 @@ NodeService/DeleteNode OA
 NodeService/DeleteNodeClass OA
 NodeService/GetNode ROA
 NodeService/GetNodeClass rcoROA
+NodeService/GetSitePause rcoROA
 NodeService/ListNodeClasses rcoROA
 NodeService/ListNodeMetrics rcoROA
 NodeService/ListNodes rcoROA
 NodeService/MarkNodeLost OA
+NodeService/PauseSite OA
 NodeService/RebootNodes OA
 NodeService/ReserveNode OA
+NodeService/ResumeSite OA
 NodeService/RetryNode OA
 NodeService/TestNodes OA
 NodeService/UnreserveNode OA

@@ -109,6 +109,36 @@ fn a_leader_removes_what_is_too_old_only_if_a_majority_has_the_same_time() {
     assert!(exports.is_dir(), "{}", exports.display());
 }
 
+#[test]
+fn nightly_a_corrected_clock_counts_within_seconds_and_a_wrong_step_back_does_not() {
+    let (cluster, clocks) = with_history(3);
+    let leader = &clocks[usize::try_from(cluster.leader().unwrap()).unwrap() - 1];
+    let mut number = 0;
+    let mut wait_for_offset = |offset_s: i64| {
+        wait_until("the leader has that time", Duration::from_secs(15), || {
+            number += 1;
+            let name = format!("job-{number}");
+            cluster.submit(&name, &JobFile::custom("true"))?;
+            let now = prost_types::Timestamp::from(SystemTime::now());
+            let off_s = seconds(&cluster.show(&name)?, "/creationTime") - now.seconds;
+            Ok(((off_s - offset_s).abs() <= 5).then_some(()))
+        })
+        .unwrap();
+    };
+    for (clock, offset_s) in [("+600", 600), ("+0", 0), ("+30", 30), ("+0", 0)] {
+        leader.set(clock).unwrap();
+        wait_for_offset(offset_s);
+    }
+    leader.set("-3600").unwrap();
+    std::thread::sleep(Duration::from_secs(8));
+    wait_for_offset(0);
+    let status = cluster.attempt(["status"]).unwrap().stdout;
+    assert!(
+        status.contains("the clocks of the schedulers differ"),
+        "{status}"
+    );
+}
+
 fn seconds(value: &Value, pointer: &str) -> i64 {
     let time: prost_types::Timestamp = text(value, pointer).parse().unwrap();
     time.seconds

@@ -239,6 +239,9 @@ impl State {
 
     /// Counts a failure at that time against a node.
     fn add_fault(&mut self, context: &mut Context, evidence: &Evidence, at: &Timestamp) {
+        if self.is_blame_suspended(&evidence.node) {
+            return;
+        }
         let Some(node) = self.nodes.get_mut(&evidence.node) else {
             return;
         };

@@ -84,7 +84,7 @@ impl State {
                     name: name.to_owned(),
                     uid: String::new(),
                 };
-                self.apply_retry(context, &job, spec.constraints)?;
+                self.apply_retry(context, &job, spec.constraints, change.hold)?;
             }
             JobAction::Requeue => self.requeue_on_request(context, name, change.hold)?,
             JobAction::Signal => self.signal_job(context, name, change)?,

@@ -4,17 +4,18 @@
 //! and the history of its attempts, and its count of automatic retries starts again.
 
 use trainyard_proto::store::v1::{JobReference, RetryJob, UpdateJob};
-use trainyard_proto::v1::{ExecutionState, Job, JobConstraints, JobSpec};
+use trainyard_proto::v1::{ExecutionState, Job, JobConstraints};
 use trainyard_shared::job::accessors::set_clusters;
 use trainyard_shared::names::JobName;
 
 use crate::apply::context::{Applied, Context, alive, check_etag, incomplete, parse, set_state};
 use crate::apply::jobs::dependencies::{CONDITION, Waits};
 use crate::apply::jobs::running::check_update;
-use crate::model::job::{is_over, order_key};
+use crate::model::job::{has_secrets, is_batch_job, is_over, order_key};
 use crate::model::levels::{COMMENT, DISPLAY_NAME, Level};
 use crate::model::outcome::{Refusal, Reply};
 use crate::state::State;
+use crate::state::scripts::KEPT_DAYS;
 
 /// What [`UpdateJob`] can change.
 pub(in crate::apply) const HELD: &str = "held";
@@ -168,16 +169,17 @@ impl State {
         command: &RetryJob,
     ) -> Applied {
         let meant = command.job.as_ref().ok_or_else(|| incomplete("job"))?;
-        self.apply_retry(context, meant, None)?;
+        self.apply_retry(context, meant, None, false)?;
         Ok(self.reply_with(&meant.name))
     }
 
-    /// [`State::retry_job`] without the reply. `constraints` replace those of the job.
+    /// [`State::retry_job`] without the reply. `constraints` replace those of the job. `hold`: the job is queued on hold.
     pub(in crate::apply) fn apply_retry(
         &mut self,
         context: &mut Context,
         meant: &JobReference,
         constraints: Option<Box<JobConstraints>>,
+        hold: bool,
     ) -> Result<(), Refusal> {
         let name = meant.name.as_str();
         let parsed = parse::<JobName>(name)?;
@@ -207,7 +209,7 @@ impl State {
         }
         let mut spec = job.spec.clone().unwrap_or_default();
         spec.constraints = constraints.or(spec.constraints);
-        if spec.slurm_settings.is_some() {
+        if spec.slurm_settings.is_some() && self.level < Level::SLURM_RETRIES {
             return refuse(format!(
                 "{name} has finished, and its script and environment were deleted; submit it again"
             ));
@@ -215,6 +217,16 @@ impl State {
         if has_secrets(&spec) {
             return refuse(format!(
                 "the secrets of {name} were deleted when it finished; create the job again with its secrets"
+            ));
+        }
+        if spec.slurm_settings.is_some() && !is_batch_job(&job) {
+            return refuse(format!(
+                "{name} was an allocation, which has no script; run salloc or srun again"
+            ));
+        }
+        if spec.slurm_settings.is_some() && self.sealed_secrets(name).is_none() {
+            return refuse(format!(
+                "the script and environment of {name} were deleted, because they are kept for at most {KEPT_DAYS} days; submit it again"
             ));
         }
         // A shared cluster may have taken the name of a deleted one.
@@ -261,7 +273,7 @@ impl State {
             job.spec = Some(spec);
             job.execution_info = None;
             job.retry_count = 0;
-            job.held = false;
+            job.held = hold;
             job.ended_by.clear();
             job.waiting_for = waiting_for;
             set_state(job, ExecutionState::Queued, context);
@@ -285,11 +297,4 @@ pub(in crate::apply) fn does(state: ExecutionState) -> &'static str {
         ExecutionState::Succeeded => "has succeeded",
         ExecutionState::Failed => "has failed",
     }
-}
-
-/// Whether the job had secrets, which are blank by now.
-fn has_secrets(spec: &JobSpec) -> bool {
-    let container = spec.container_settings.as_ref();
-    let registry = container.and_then(|container| container.image_source_registry.as_ref());
-    !spec.secrets.is_empty() || registry.is_some_and(|registry| registry.credentials.is_some())
 }

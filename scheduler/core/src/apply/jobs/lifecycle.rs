@@ -5,6 +5,7 @@
 //! | is running | a node's fault prevents it from running | queued again for another node, `retryCount` unchanged: see [`super::blame`] |
 //! | is running | a GPU fails | the same, unless this happens immediately wherever it runs |
 //! | is running | fails for a cause in `retryOn`, with retries left | queued again once its nodes are clean, `retryCount` + 1 |
+//! | is a running Slurm job without `noRequeue` | stalls | the same, up to three times |
 //! | is running | fails for another cause, or with no retry left | `failed` with the error of the last attempt |
 //! | is running | a node is lost, or leaves its cluster | queued again, `retryCount` unchanged, any number of times |
 //! | is running | a user requeues it | queued again, `retryCount` unchanged |
@@ -516,7 +517,7 @@ fn conclude(job: &mut Job, context: &Context, rules: &Rules) {
             if job
                 .attempts
                 .last()
-                .is_some_and(|attempt| retry::is_due(job, attempt))
+                .is_some_and(|attempt| retry::is_due(job, attempt, rules.level))
             {
                 job.retry_count = job.retry_count.saturating_add(1);
                 set_state(job, ExecutionState::Queued, context);

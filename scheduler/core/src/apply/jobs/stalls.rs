@@ -2,6 +2,7 @@
 
 use trainyard_proto::store::v1::ReportProgress;
 use trainyard_proto::v1::AttemptPhase;
+use trainyard_shared::job::stall::JOB_STALLED;
 
 use crate::apply::context::{Applied, Context};
 use crate::model::attempt;
@@ -9,16 +10,18 @@ use crate::model::outcome::Reply;
 use crate::state::State;
 
 impl State {
-    /// Has no effect on an attempt that has been stopped or replaced since the leader decided.
+    /// Has no effect on an attempt that has been stopped or replaced since the leader decided, and fails no suspended one for a stall.
     pub(in crate::apply) fn report_progress(
         &mut self,
         context: &mut Context,
         command: &ReportProgress,
     ) -> Applied {
         let job = self.jobs.open(&command.job);
+        let is_stall = (command.error.iter()).any(|error| error.code == JOB_STALLED);
         let applies = job.and_then(|job| job.attempts.last()).is_some_and(|it| {
             it.epoch == command.epoch
                 && it.phase() == AttemptPhase::Run
+                && !(is_stall && self.is_suspended(it))
                 && (it.stall != command.stall || command.error.is_some())
         });
         let job = applies.then(|| self.jobs.get_mut(&command.job)).flatten();

@@ -12,6 +12,7 @@ use trainyard_proto::v1::{
     Attempt, AttemptNodePhase, AttemptOutcome, AttemptPhase, AvoidedNode, BatchAiError,
     FailureCause, Job, Node, NodeCondition, NodeConditionSeverity, NodeState,
 };
+use trainyard_shared::health::outage;
 
 use crate::apply::context::Context;
 use crate::apply::nodes::quarantine::end_with_storage;
@@ -285,7 +286,9 @@ impl State {
             condition.time = before.map_or(Some(context.now), |before| before.time);
             condition.tolerated = tolerated && is_doubtful(condition);
         }
-        end_with_storage(node, &known, &context.now);
+        end_with_storage(node, &known, self.level, &context.now);
+        let had_outage = outage::among(&known).is_some();
+        let has_outage = outage::among(&node.conditions).is_some();
         let own = known.into_iter().filter(|other| !is_agents(other));
         node.conditions.extend(own);
         self.indexes.failed_checks.insert(node);
@@ -293,6 +296,9 @@ impl State {
         // First of all, so that a node does not go only to come back.
         self.weigh_checks(context, &cluster);
         self.conditions_changed(context, name);
+        if had_outage != has_outage {
+            self.outage_changed(context, name, had_outage);
+        }
     }
 
     /// To be called when checks of a cluster's nodes fail or succeed, and when it gets or loses nodes: see [`crate::state::index::failed_checks`].

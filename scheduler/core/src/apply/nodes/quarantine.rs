@@ -19,6 +19,7 @@ use trainyard_proto::v1::{
     Attempt, BatchAiError, ExecutionState, Job, Node, NodeCondition, NodeConditionSeverity,
     NodeQuarantine,
 };
+use trainyard_shared::health::outage::USER_LOOKUP_FAILS;
 use trainyard_shared::job::accessors::detail;
 use trainyard_shared::names::last_segment;
 use trainyard_shared::text::shorten::cut;
@@ -27,6 +28,7 @@ use crate::apply::context::Context;
 use crate::apply::nodes::health::{JOBS_FAIL, reports_error};
 use crate::model::cause::{self, Failure, NODE_QUARANTINED, QUICK_S, blamed_node, failure};
 use crate::model::job::workspace_of;
+use crate::model::levels::Level;
 use crate::model::outcome::Change;
 use crate::model::time;
 use crate::state::index::failed_checks::{budget, is_doubtful};
@@ -110,7 +112,8 @@ impl State {
 
     /// Quarantines a node, or adds the evidence to the quarantine that it is in.
     pub(in crate::apply) fn quarantine(&mut self, context: &mut Context, evidence: &Evidence) {
-        let Some(node) = self.nodes.get(&evidence.node) else {
+        let node = self.nodes.get(&evidence.node);
+        let Some(node) = node.filter(|node| !self.is_blame_suspended(&node.name)) else {
             return;
         };
         let tally = (self.similar).tally(evidence.key, &evidence.node, context.now.seconds);
@@ -354,13 +357,16 @@ pub(in crate::apply) fn blame(attempt: &mut Attempt, node: &str, is_final: bool)
     });
 }
 
-/// Cuts a quarantine short when the node's storage answers again. `before`: the node's previous conditions.
+/// Cuts a quarantine short when the node's storage or directory service answers again. `before`: the node's previous conditions.
 pub(in crate::apply) fn end_with_storage(
     node: &mut Node,
     before: &[NodeCondition],
+    level: Level,
     now: &Timestamp,
 ) {
-    let hangs = |all: &[NodeCondition]| all.iter().any(|it| it.name == STORAGE_HANGS);
+    let is_outage =
+        |name: &str| name == STORAGE_HANGS || level >= Level::PAUSES && name == USER_LOOKUP_FAILS;
+    let hangs = |all: &[NodeCondition]| all.iter().any(|it| is_outage(&it.name));
     if hangs(before)
         && !hangs(&node.conditions)
         && let Some(quarantine) = node.quarantine.as_mut().filter(|it| !it.on_probation)

@@ -1,7 +1,7 @@
 //! Finds the fields for Slurm's commands in the commands that existed before them.
 
 use trainyard_proto::store::v1::command::Kind;
-use trainyard_proto::v1::{DependencyCondition, Job, JobChange, JobSpec};
+use trainyard_proto::v1::{DependencyCondition, Job, JobAction, JobChange, JobSpec};
 use trainyard_shared::text::signals;
 
 pub(super) const LABEL_PATHS: [&str; 2] = ["spec.display_name", "spec.comment"];
@@ -27,6 +27,14 @@ pub(super) fn has_settings(kind: &Kind) -> bool {
         }
         _ => false,
     }
+}
+
+pub(super) fn retries_on_hold(kind: &Kind) -> bool {
+    let Kind::ChangeJobs(command) = kind else {
+        return false;
+    };
+    let mut changes = command.change.iter();
+    changes.any(|change| change.hold && change.action() == JobAction::Retry)
 }
 
 fn spec_has_settings(spec: &JobSpec) -> bool {

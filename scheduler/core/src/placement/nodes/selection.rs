@@ -3,6 +3,7 @@
 //! Requirements are hard: a job never uses another node, however long it waits. A job for which there are too few suitable nodes blocks no
 //! one. Each set of requirements is evaluated once, however many jobs have it.
 
+use std::borrow::Cow;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use std::sync::Arc;
 use trainyard_proto::v1::{Cluster, JobSpec, Node, NodeSelector};
 use trainyard_shared::job::gpu_sharing::WantedGpus;
 use trainyard_shared::job::hardware::{
-    Requirement, Requirements, is_selective, least_gpu_memory_gb, takes_whole_nodes,
+    Requirement, Requirements, is_selective, lacking_gpus, least_gpu_memory_gb, takes_whole_nodes,
 };
 
 use crate::model::capacity::{self, Part, count};
@@ -25,6 +26,8 @@ pub(crate) struct Selection<'a> {
     cluster: &'a Cluster,
     fleet_nodes: &'a [FleetNode],
     known: RefCell<Known>,
+    /// Whether GPUs that are out of service count.
+    is_repaired: bool,
 }
 
 /// Least GPU memory, number of GPUs (where the cluster can have nodes with divided cards), and whether all GPUs of a node are needed; and
@@ -76,6 +79,7 @@ impl<'a> Selection<'a> {
             cluster,
             fleet_nodes: fleet.map_or(&[][..], Fleet::fleet_nodes),
             known: RefCell::default(),
+            is_repaired: false,
         }
     }
 
@@ -171,7 +175,21 @@ impl<'a> Selection<'a> {
     /// The same selection as if all GPUs were repaired.
     pub(crate) fn after_repairs(self) -> Self {
         self.known.borrow_mut().has_incomplete = Some(false);
-        self
+        Self {
+            is_repaired: true,
+            ..self
+        }
+    }
+
+    /// The node with the GPUs that count.
+    fn counted(&self, node: &'a Node) -> Cow<'a, Node> {
+        let mut counted = Cow::Borrowed(node);
+        let lacking = lacking_gpus(node).filter(|_| self.is_repaired);
+        for gpu in lacking.filter_map(|withheld| withheld.gpu.clone()) {
+            let inventory = counted.to_mut().inventory.get_or_insert_default();
+            inventory.gpus.push(gpu);
+        }
+        counted
     }
 
     fn evaluate(&self, requirements: &Requirements<'_>, id: usize) -> Supply {
@@ -183,14 +201,19 @@ impl<'a> Selection<'a> {
         };
         for (place, fleet_node) in self.fleet_nodes.iter().enumerate() {
             let node = self.state.nodes.get(&*fleet_node.name);
+            let node = node.map(|node| self.counted(node));
             match node.filter(|node| requirements.allow(node)) {
                 None => supply.unsuitable.push(place),
                 Some(node) if node.leaving => {}
+                Some(Cow::Owned(node)) => {
+                    *supply.held.entry(capacity::size(&node)).or_default() += 1
+                }
                 Some(_) => *supply.held.entry(fleet_node.size).or_default() += 1,
             }
         }
-        for node in self.obtainable().filter(|node| requirements.allow(node)) {
-            *supply.obtainable.entry(capacity::size(node)).or_default() += 1;
+        let obtainable = self.obtainable().map(|node| self.counted(node));
+        for node in obtainable.filter(|node| requirements.allow(node)) {
+            *supply.obtainable.entry(capacity::size(&node)).or_default() += 1;
         }
         supply
     }

@@ -14,7 +14,7 @@ use trainyard_proto::store::v1::{NodeTally, NodeVerdict, SimilarJobs, Verdict};
 use trainyard_proto::v1::{Attempt, AttemptPhase, Job, NodeQuarantine, WaitingForStorage};
 
 use crate::model::capacity::Shape;
-use crate::model::cause::{Failure, failure};
+use crate::model::cause::{Failure, USER_ERROR, failure};
 use crate::model::time;
 use crate::state::index::fleet::Fleet;
 use crate::state::similar_failures::{is_expired, is_same_batch, key_in, key_of, start_of};
@@ -283,6 +283,7 @@ pub(crate) fn storage_pause(job: &Job, now: i64) -> Option<WaitingForStorage> {
     let waited = since_release(last, now);
     (waited < pause).then(|| WaitingForStorage {
         message: error.message.clone(),
+        is_directory_service: error.code == USER_ERROR,
     })
 }
 

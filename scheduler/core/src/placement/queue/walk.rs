@@ -217,6 +217,9 @@ impl<'a> Walk<'a> {
         if self.bounds.excludes(&waits.shape) || self.selection.excludes(spec) {
             return Decision::NeverFits;
         }
+        if let Some(pause) = self.state.pause() {
+            return Decision::Limited(Reason::SitePaused(pause.clone()));
+        }
         if let Err(reason) =
             admission.admits_queued(self.state, &self.cluster.name, waits.job, waits.gpus)
         {

@@ -104,9 +104,12 @@ impl State {
     }
 }
 
-/// What a change of several jobs did and to which of them, or the new groups of a user. Empty for other commands.
+/// What a change of several jobs did and to which of them, the new groups of a user, or the reason of a pause. Empty for other commands.
 fn details(command: &Command, reply: &Reply) -> String {
     const NAMED: usize = 20;
+    if let Some(Kind::PauseSite(command)) = &command.kind {
+        return command.reason.clone();
+    }
     if let Some(Kind::RecordMemberships(command)) = &command.kind {
         let memberships = command
             .updates
@@ -237,6 +240,8 @@ fn asked(kind: &Kind) -> Option<(&'static str, &str)> {
             ("RecordMemberships", first.map_or("", |it| it.user.as_str()))
         }
         Kind::UpdateSlurmConfig(_) => ("UpdateSlurmConfig", "slurm"),
+        Kind::PauseSite(_) => ("PauseSite", ""),
+        Kind::ResumeSite(_) => ("ResumeSite", ""),
         Kind::EnforceRoles(_) => ("EnforceRoles", ""),
         Kind::CreateToken(c) => {
             let kept = c.token.as_ref().and_then(|kept| kept.token.as_ref());
@@ -277,6 +282,7 @@ fn asked(kind: &Kind) -> Option<(&'static str, &str)> {
         | Kind::StartNodeTest(_)
         | Kind::RecordNodeTest(_)
         | Kind::DropUsage(_)
+        | Kind::DropScripts(_)
         | Kind::RecordHistory(_)
         | Kind::RaiseFeatureLevel(_)
         | Kind::SetSiteSettings(_)

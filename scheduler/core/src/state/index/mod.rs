@@ -8,6 +8,7 @@ pub(crate) mod fleet;
 pub(crate) mod namesakes;
 pub(crate) mod queue;
 pub(crate) mod running;
+pub(crate) mod scripts;
 pub(crate) mod topology;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,7 @@ use crate::state::index::fleet::Fleet;
 use crate::state::index::namesakes::Namesakes;
 use crate::state::index::queue::QueueIndex;
 use crate::state::index::running::RunningJobs;
+use crate::state::index::scripts::KeptScripts;
 use crate::state::jobs::shared_job::SharedJob;
 use crate::state::ledger::{PeriodTotals, UserHistories};
 
@@ -66,6 +68,8 @@ pub(crate) struct Indexes {
     pub(crate) waiting: BTreeMap<String, BTreeSet<Arc<str>>>,
     /// Jobs of each workspace of which nothing runs any more, by their end. Names are shared with the table of jobs.
     pub(crate) finished: BTreeMap<String, BTreeMap<EndKey, Arc<str>>>,
+    /// The finished jobs that still have their script.
+    pub(crate) scripts: KeptScripts,
     /// Workspaces and experiments that are being deleted.
     pub(crate) deleting: BTreeSet<String>,
     /// Jobs that wait for each job.

@@ -351,6 +351,7 @@ impl Chaos {
             }
             88 | 97 if self.state.recovery().is_some() => Kind::EndRecovery(store::EndRecovery {}),
             89 | 91 if b >= 160 => notifications::command(&self.state, s, uid, request_id),
+            89 if d % 8 == 1 => stalls::suspension(&self.state, s),
             89 if d.is_multiple_of(2) => Kind::ReportProgress(stalls::report(&self.state, s)?),
             88 => Kind::ApplyPlan(self.stale.clone()),
             89 => Kind::ApplyPlan(self.wild_plan(s)),

@@ -1,9 +1,9 @@
-//! Random verdicts on the progress of attempts, including outdated ones.
+//! Random verdicts on the progress of attempts, including outdated ones; pauses of the site; and the expiry of scripts.
 
 use trainyard_core::State;
 use trainyard_core::stalls::timed_out;
-use trainyard_proto::store::v1::ReportProgress;
-use trainyard_proto::v1::{JobStacks, Stall};
+use trainyard_proto::store::v1::{DropScripts, ReportProgress, command::Kind};
+use trainyard_proto::v1::{JobStacks, PauseSiteRequest, ResumeSiteRequest, Stall};
 
 use super::{Step, node};
 
@@ -21,4 +21,15 @@ pub(super) fn report(state: &State, s: &Step) -> Option<ReportProgress> {
         2 => timed_out(mark, &JobStacks::default(), false),
         _ => mark,
     })
+}
+
+pub(super) fn suspension(state: &State, s: &Step) -> Kind {
+    if state.pause().is_some() {
+        Kind::ResumeSite(ResumeSiteRequest {})
+    } else if s.a.is_multiple_of(2) {
+        Kind::PauseSite(PauseSiteRequest::default())
+    } else {
+        let before = state.newest_end();
+        Kind::DropScripts(DropScripts { before })
+    }
 }

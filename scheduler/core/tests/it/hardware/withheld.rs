@@ -172,3 +172,35 @@ fn usage_keeps_the_model_of_a_gpu_that_is_drained_or_fails() {
     let models: Vec<&str> = rows.iter().map(|(model, _)| model.as_str()).collect();
     assert_eq!(models, ["H100"]);
 }
+
+#[test]
+fn a_job_for_a_named_node_waits_for_its_gpu_instead_of_being_refused() {
+    let mut w = site();
+    register(&mut w, "n1", true);
+    register(&mut w, "n2", false);
+    cluster(&mut w, "a", fixed(2), None);
+    w.plan();
+    let on_n1 = |gpus| {
+        let mut spec = one_gpu();
+        spec.resources_per_node.get_or_insert_default().gpus = Some(gpus);
+        spec.node_selector.get_or_insert_default().nodes = texts(&["n1"]);
+        spec
+    };
+    let workspace = crate::world::W.parse().unwrap();
+    assert_eq!(w.state.unmet_hardware(&workspace, &on_n1(2), None), None);
+    assert!(
+        w.state
+            .unmet_hardware(&workspace, &on_n1(3), None)
+            .is_some()
+    );
+    w.try_job("j", on_n1(2), "").unwrap();
+    w.plan();
+    let summary = w.explain("j").summary;
+    assert!(
+        summary.contains("node n1 has only 1 of its 2 GPUs in service"),
+        "{summary}"
+    );
+    register(&mut w, "n1", false);
+    w.plan();
+    assert_eq!(w.nodes_of("j"), ["n1"]);
+}

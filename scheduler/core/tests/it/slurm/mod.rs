@@ -1,6 +1,7 @@
 //! What the schedulers decide for Slurm's commands: job numbers, singletons, requeues, signals and steps.
 
 mod numbers;
+mod retries;
 mod running;
 mod waiting;
 

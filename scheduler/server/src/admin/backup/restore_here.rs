@@ -29,8 +29,8 @@ use crate::admin::init::{InitError, create_private_dir};
 use crate::admin::settings_transfer;
 use crate::admin::setup::{HostArgs, create_client_files};
 use crate::config::{Config, Overrides, listen_at};
-use crate::context::Clock;
 use crate::pki::secrets::{DecryptError, KEY_FILE, Keyring};
+use crate::replica::clock::Clock;
 use crate::replica::peers;
 use crate::rpc::channels::Channels;
 

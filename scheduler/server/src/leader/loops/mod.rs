@@ -97,6 +97,7 @@ fn all(context: &Arc<Context>, leadership: &Arc<Leadership>) -> Vec<Boxed<()>> {
         boxed(notifications::time_limits(context())),
         boxed(retention::jobs(context())),
         boxed(retention::usage(context())),
+        boxed(retention::scripts(context())),
         boxed(history::run(context(), leadership())),
         boxed(traces::run(context(), leadership())),
     ];

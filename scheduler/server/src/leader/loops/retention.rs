@@ -1,4 +1,5 @@
-//! Exports and then deletes finished jobs that are past their workspace's retention, and old usage records.
+//! Exports and then deletes finished jobs that are past their workspace's retention, and old usage records. Also deletes the
+//! scripts that failed Slurm jobs keep for a retry.
 //!
 //! The export is on disk before the deletion is proposed. If the leader crashes in between, both the file and the jobs remain, and the
 //! next leader exports the jobs again to its own directory. The loop must never propose deleting data that it could not export, or any
@@ -8,8 +9,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use prost_types::Timestamp;
-use trainyard_core::Reply;
-use trainyard_proto::store::v1::{DropUsage, JobReference, RemoveJobs, command::Kind};
+use trainyard_core::{Reply, SCRIPT_KEPT_DAYS};
+use trainyard_proto::store::v1::{DropScripts, DropUsage, JobReference, RemoveJobs, command::Kind};
 use trainyard_proto::v1::Job;
 
 use super::clocks;
@@ -116,6 +117,28 @@ async fn retire(context: &Arc<Context>, now: Timestamp, retired: Vec<Job>) -> St
             NextStep::Retry => Step::Later(PAUSE),
             NextStep::End => Step::End,
         },
+    }
+}
+
+/// Deletes expired scripts until the leadership is lost. A command that is not written is proposed again in the next round.
+pub(super) async fn scripts(context: Arc<Context>) {
+    loop {
+        let before = Timestamp {
+            seconds: context.clock.now().seconds - SCRIPT_KEPT_DAYS * DAY_S,
+            nanos: 0,
+        };
+        let is_due = context.state().has_scripts_before(&before);
+        if is_due && clocks::are_sure(&context).await {
+            let command = Kind::DropScripts(DropScripts {
+                before: Some(before),
+            });
+            if let Err(error) = context.decide(command).await
+                && matches!(after("expired scripts", &error), NextStep::End)
+            {
+                return;
+            }
+        }
+        tokio::time::sleep(LONGEST).await;
     }
 }
 

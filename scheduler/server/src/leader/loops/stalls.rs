@@ -67,11 +67,15 @@ pub(super) async fn run(context: Arc<Context>, leadership: Arc<Leadership>) {
 async fn poll(context: Arc<Context>, leadership: Arc<Leadership>, due: Vec<Watched>) -> Polled {
     let silent = leadership.unresponsive(&context.state());
     let mut requests: BTreeMap<_, GetProgressHereRequest> = BTreeMap::new();
-    for running in due.iter().map(|watched| &watched.running) {
+    for watched in &due {
+        let running = &watched.running;
         let nodes = running.nodes.iter();
         for node in nodes.filter(|(name, _)| !silent.contains(name)) {
             let request = requests.entry(node.clone()).or_default();
             request.attempts.push(running.target.clone());
+            if watched.is_suspended {
+                request.suspended.push(running.target.uid.clone());
+            }
         }
     }
     let mut reports: BTreeMap<String, Vec<AttemptProgress>> = BTreeMap::new();
@@ -162,6 +166,7 @@ mod tests {
                 uid: "own".to_owned(),
                 ..InsideTarget::default()
             }],
+            suspended: Vec::new(),
         };
         let reports = ["other", "own", "own"].map(|uid| AttemptProgress {
             uid: uid.to_owned(),

@@ -158,6 +158,7 @@ fn code(reason: &Blocked) -> &'static str {
         Blocked::SharedNodes(_) => "sharedNodes",
         Blocked::Held(_) => "held",
         Blocked::WaitingForStorage(_) => "waitingForStorage",
+        Blocked::SitePaused(_) => "sitePaused",
     }
 }
 

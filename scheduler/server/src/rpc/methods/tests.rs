@@ -72,6 +72,8 @@ fn only_reads_may_be_stale() {
             "Unreserve",
             "RebootNodes",
             "CancelReboots",
+            "PauseSite",
+            "ResumeSite",
             "Grant",
             "Share",
             "Enforce",

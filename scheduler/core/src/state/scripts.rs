@@ -1,0 +1,69 @@
+//! Keeps the sealed script and environment of a Slurm job that did not succeed, so that the job can be retried.
+//!
+//! They are deleted after [`KEPT_DAYS`], or earlier, oldest first, when all of them take more than [`MAX_BYTES`]. The secrets of every
+//! other job are deleted as soon as it is over.
+
+use std::sync::Arc;
+
+use prost_types::Timestamp;
+use trainyard_proto::v1::{ExecutionState, Job};
+
+use crate::model::job::{end_key, has_secrets, is_batch_job, is_over};
+use crate::model::levels::Level;
+use crate::model::time;
+use crate::state::State;
+
+/// Days for which a script is kept after its job has ended.
+pub const KEPT_DAYS: i64 = 7;
+/// Bytes of all kept scripts and environments. The jobs of an array share theirs.
+const MAX_BYTES: usize = 64 << 20;
+
+impl State {
+    /// Deletes or keeps the secrets of a job that is over.
+    pub(super) fn settle_secrets(&mut self, name: &Arc<str>, job: &Job) {
+        // A job's other secrets are sealed together with its script, and must not outlive it.
+        let is_kept = self.level >= Level::SLURM_RETRIES
+            && job.execution_state() == ExecutionState::Failed
+            && is_batch_job(job)
+            && !job.spec.as_ref().is_some_and(has_secrets);
+        match self.secrets.get(&**name).filter(|_| is_kept) {
+            Some(sealed) => (self.indexes.scripts).insert(end_key(job), name, sealed.len()),
+            None => drop(self.secrets.remove(&**name)),
+        }
+    }
+
+    /// Builds the index after a snapshot was read.
+    pub(super) fn index_scripts(&mut self) {
+        let sealed = self.secrets.iter();
+        for (name, sealed) in sealed.filter(|(name, _)| self.jobs.model(name).is_none()) {
+            let job = self.jobs.lean(name).filter(|job| is_over(job));
+            if let Some((job, name)) = job.zip(self.jobs.key(name)) {
+                (self.indexes.scripts).insert(end_key(&job), &name, sealed.len());
+            }
+        }
+    }
+
+    /// Whether a job that ended before this time still has its script.
+    pub fn has_scripts_before(&self, before: &Timestamp) -> bool {
+        let oldest = self.indexes.scripts.oldest();
+        oldest.is_some_and(|(seconds, nanos, ..)| (seconds, nanos) < time::key(before))
+    }
+
+    /// Deletes the scripts of the jobs that ended before this time.
+    pub(crate) fn drop_scripts(&mut self, before: &Timestamp) {
+        self.drop_scripts_while(|state| state.has_scripts_before(before));
+    }
+
+    /// Deletes the oldest scripts until the others are within the limit.
+    pub(crate) fn limit_scripts(&mut self) {
+        self.drop_scripts_while(|state| state.indexes.scripts.bytes > MAX_BYTES);
+    }
+
+    fn drop_scripts_while(&mut self, is_due: impl Fn(&Self) -> bool) {
+        while let Some(oldest) = self.indexes.scripts.oldest().filter(|_| is_due(self)) {
+            if let Some(name) = self.indexes.scripts.remove(&oldest) {
+                self.secrets.remove(&*name);
+            }
+        }
+    }
+}

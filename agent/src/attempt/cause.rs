@@ -7,8 +7,6 @@
 //! | the end of the task's stderr | the exception and a hint, but no blame, because a program can print anything |
 //! | the files that a shell error in stderr names, read as the job's user | a hint |
 
-use std::fs::File;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -16,6 +14,7 @@ use tokio::io::AsyncReadExt;
 use trainyard_shared::text::{escape, shorten};
 
 use super::exception;
+use super::lost_peer::{LONG_TAIL, tail};
 use super::problem::Problem;
 use super::runner::{Runner, task_user};
 use crate::isolation::paths::UserPath;
@@ -27,9 +26,8 @@ use crate::process::job_files::Root;
 
 /// Exit statuses of a shell that cannot run a program.
 const NOT_RUN: [i32; 2] = [126, 127];
-/// Bytes of stderr that are looked at for what a shell says, and for known words.
+/// Bytes of stderr that are looked at for what a shell says.
 const TAIL: u64 = 2_048;
-pub(super) const LONG_TAIL: u64 = 32_768;
 /// Bytes that are searched for an exception. Each rank may print a long traceback.
 const EXCEPTION_TAIL: u64 = 256 << 10;
 /// Exit statuses after an uncaught exception: that of Python, and SIGABRT. With any other, the program handled the exception.
@@ -284,14 +282,6 @@ fn printed(said: &str) -> Option<String> {
         ))
     };
     said.lines().rev().find_map(known)
-}
-
-pub(super) fn tail(path: &Path, most: u64) -> std::io::Result<String> {
-    let file = File::open(path)?;
-    let length = file.metadata()?.len();
-    let mut text = vec![0; usize::try_from(length.min(most)).unwrap_or(0)];
-    file.read_exact_at(&mut text, length.saturating_sub(most))?;
-    Ok(String::from_utf8_lossy(&text).into_owned())
 }
 
 /// Files that a shell complains of: it sets each between colons.

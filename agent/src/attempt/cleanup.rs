@@ -12,6 +12,9 @@ use tracing::warn;
 use trainyard_proto::v1::AttemptNodePhase;
 use trainyard_shared::text::plural;
 
+use super::ending::Origin;
+use super::ends::Verdict;
+use super::monitor::Report;
 use super::problem::Problem;
 use super::runner::Runner;
 use super::stuck;
@@ -23,6 +26,7 @@ use crate::launch::{self, Purpose, TaskPlan};
 use crate::os::removal::remove_tree;
 use crate::os::user::Credentials;
 use crate::process::shim::{self, Leftover};
+use crate::rpc::remote_run;
 use crate::storage::volumes::{self, Interrupted, Unmounted};
 use crate::storage::{disk, workdir};
 
@@ -43,6 +47,10 @@ impl Runner {
         self.end_tasks().await;
         self.finish_steps(started.into()).await;
         self.socket = None;
+        while let Some(report) = self.tasks.try_next() {
+            self.evaluate(&[], report).await;
+        }
+        self.unreachable.clear();
         self.say_killed();
         self.holding = None;
         self.look_for_broken_gpus().await;
@@ -89,6 +97,7 @@ impl Runner {
             files.is_left_unchanged = left.as_ref().is_some_and(|left| left.is_unchanged);
             files.left_bytes = left.map(|left| left.bytes);
         });
+        self.credit_subtasks();
         self.set_phase(AttemptNodePhase::Cleaned);
     }
 
@@ -112,8 +121,7 @@ impl Runner {
     async fn look_for_broken_gpus(&self) {
         let index = usize::try_from(self.assignment.node_index).unwrap_or(usize::MAX);
         let own = self.assignment.nodes.get(index);
-        if own.is_some_and(|node| !node.gpus.is_empty()) && !self.progress.status.errors.is_empty()
-        {
+        if own.is_some_and(|node| !node.gpus.is_empty()) && self.has_failures() {
             self.host.driver.check_after_failure().await;
         }
     }
@@ -133,19 +141,23 @@ impl Runner {
             ));
         }
         let plans = self.plans();
-        loop {
-            let next = tokio::select! {
-                next = self.tasks.next() => next,
+        while self.tasks.len() > 0 {
+            let report = tokio::select! {
+                report = self.tasks.next() => report,
                 // The lease may end while tasks use up their grace.
                 Ok(_) = self.goal.wait_for(|goal| goal.fence), if !self.goal.borrow().fence => {
                     self.tasks.kill();
                     continue;
                 }
             };
-            let Some((name, end)) = next else { break };
             // Other nodes may have failed because a rank did here, and have said so first.
-            let failed_here = end.as_ref().is_ok_and(|record| record.failed_ms.is_some());
-            if let Some((exit_code, Some(problem))) = self.ended(&plans, &name, end).await
+            let failed_here = matches!(&report, Report::Ended(ended)
+                if ended.end.as_ref().is_ok_and(|record| record.failed_ms.is_some()));
+            if let Verdict::Exited {
+                exit_code,
+                problem: Some(problem),
+                ..
+            } = self.evaluate(&plans, report).await
                 && failed_here
                 && self.progress.status.errors.is_empty()
             {
@@ -197,12 +209,15 @@ impl Runner {
             if self.tasks.contains(&name) || name.starts_with(super::mounts::TASK_PREFIX) {
                 continue;
             }
-            match shim::adopt(&task.path()).await {
-                Ok(adopted) => {
-                    let plan = plans.iter().find(|plan| plan.name == name);
-                    let purpose = plan.map_or(Purpose::Remote, |plan| plan.purpose);
-                    self.tasks.adopt(&name, purpose, adopted);
-                }
+            let plan = plans.iter().find(|plan| plan.name == name);
+            let (origin, purpose) = match plan {
+                Some(plan) => (Origin::Launcher, plan.purpose),
+                None if remote_run::is_task_name(&name) => (Origin::Command, Purpose::Remote),
+                None => (Origin::Exec, Purpose::Exec),
+            };
+            match self.tasks.monitor.adopt(origin, &name).await {
+                Ok(Some(task)) => self.tasks.adopt(purpose, task),
+                Ok(None) => {}
                 Err(error) => self.log.line(&format!("task {name}: {error}")),
             }
         }

@@ -2,13 +2,14 @@
 
 use tokio::sync::mpsc;
 
-use super::tasks::{End, Tasks};
+use super::monitor::Report;
+use super::tasks::Tasks;
 use crate::rpc::remote_run::RunnerRequest;
 
 /// What can happen while tasks run.
 pub(super) enum Event {
-    /// A task has ended.
-    Ended(String, End),
+    /// The monitor reports something, such as the end of a task.
+    Reported(Report),
     /// A process of the job asks for something.
     Ordered(RunnerRequest),
     /// The scheduler said something new.
@@ -19,7 +20,7 @@ pub(super) enum Event {
     FollowersOverdue,
 }
 
-/// The next end or order. Cancelling it loses nothing.
+/// The next report or order. Cancelling it loses nothing.
 pub(super) async fn next(
     tasks: &mut Tasks,
     orders: &mut Option<mpsc::Receiver<Box<RunnerRequest>>>,
@@ -31,8 +32,7 @@ pub(super) async fn next(
         }
     };
     tokio::select! {
-        Some((name, end)) = tasks.next() => Event::Ended(name, end),
+        report = tasks.next() => Event::Reported(report),
         Some(order) = asked => Event::Ordered(*order),
-        else => std::future::pending().await,
     }
 }

@@ -7,12 +7,11 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
+use super::ending::{End, Origin};
 use super::runner::{ExecRecord, Runner};
-use super::tasks::End;
 use crate::launch::{self, Purpose, SpecOptions, TaskPlan};
 use crate::layout::Layout;
 use crate::os::removal::remove_tree;
-use crate::process::shim;
 use crate::rpc::exec::command::{ExecCommand, GRACE_MS, RunningCommand};
 
 /// Commands that people run at a time in one attempt on one node.
@@ -52,23 +51,22 @@ impl Runner {
         spec.binding.clone_from(&self.progress.binding);
         self.apply_job_container(&mut spec)?;
         streams.lead(&mut spec);
-        let handle = match shim::spawn(self.host.helper.program(), &spec).await {
-            Ok(handle) => handle,
-            Err(error) => {
-                let _ = remove_tree(&spec.dir);
-                return Err(error.to_string());
-            }
-        };
+        let spawned = self.tasks.monitor.spawn(Origin::Exec, &spec, Vec::new());
+        let task = spawned.await.map_err(|ended| {
+            let _ = remove_tree(&spec.dir);
+            ended.message().to_owned()
+        })?;
+        let (control, shim) = task.control().ok_or("the command has exited")?.for_exec();
         self.log
             .line(&format!("{user} runs {program} in the job ({name})"));
         let (sender, ended) = oneshot::channel();
         let entered = RunningCommand {
-            control: handle.control(),
-            shim: handle.pid(),
+            control,
+            shim,
             dir: spec.dir,
             ended,
         };
-        self.tasks.add(&name, Purpose::Exec, handle);
+        self.tasks.add(Purpose::Exec, task);
         self.visits.insert(
             name,
             ExecRecord {
@@ -105,14 +103,13 @@ impl Runner {
         Some((layout, tasks))
     }
 
-    /// Tells whoever ran a command how it ended. `None`: the task was no such command.
-    pub(super) fn visit_ended(&mut self, name: &str, end: End) -> Option<()> {
-        let ExecRecord { user, ended } = self.visits.remove(name)?;
+    /// Tells the user of a command how it ended, unless the agent has restarted since.
+    pub(super) fn visit_ended(&mut self, name: &str, end: End) {
+        let Some(ExecRecord { user, ended }) = self.visits.remove(name) else {
+            return;
+        };
         let how = match &end {
-            Ok(record) => {
-                self.left.extend(&record.leftover);
-                format!("exited with status {}", record.exit_code)
-            }
+            Ok(record) => format!("exited with status {}", record.exit_code),
             Err(lost) => lost.to_string(),
         };
         self.log.line(&format!("{name} of {user}: {how}"));
@@ -121,6 +118,5 @@ impl Runner {
         let _ = remove_tree(&tasks.join("tasks").join(name));
         // Whoever has left needs no answer.
         let _ = ended.send(end);
-        Some(())
     }
 }

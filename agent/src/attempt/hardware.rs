@@ -26,7 +26,7 @@ impl Runner {
     /// What the driver knows of a fault that explains the failure of the attempt.
     pub(super) fn driver_fault(&self) -> Option<String> {
         let fault = self.host.driver.explanation(held(&self.assignment));
-        fault.filter(|_| !self.progress.status.errors.is_empty())
+        fault.filter(|_| self.has_failures())
     }
 
     /// `None`: the cluster leaves it to the node.

@@ -10,7 +10,7 @@ use super::runner::Runner;
 use crate::launch::slurm::{StepTask, cpus_on_node};
 use crate::layout::Layout;
 use crate::os::removal::remove_tree;
-use crate::process::shim::TaskSpec;
+use crate::rpc::remote_run::PlannedTask;
 use crate::rpc::steps::{Context, DIRECTORY, Order, Steps, task_gpus, task_name};
 
 /// Time for the last output of steps to reach their clients.
@@ -24,7 +24,7 @@ impl Runner {
             key: self.key.clone(),
             goal: self.goal.clone(),
             state_dir: layout.state_dir.clone(),
-            program: host.helper.program().clone(),
+            monitor: self.tasks.monitor.clone(),
             remote: host.remote.clone(),
             observed: host.observed.clone(),
             metrics: host.metrics.clone(),
@@ -38,8 +38,8 @@ impl Runner {
         self.tasks.steps = Some(steps);
     }
 
-    /// The tasks of a step on this node, with their ranks.
-    pub(super) fn plan_step(&mut self, part: &StepPart) -> Result<Vec<(u32, TaskSpec)>, String> {
+    /// The tasks of a step on this node.
+    pub(super) fn plan_step(&mut self, part: &StepPart) -> Result<Vec<PlannedTask>, String> {
         let layout = self.layout_with_secrets();
         let (Some(start), Some(plan), Some(layout)) = (&part.start, &part.plan, layout) else {
             return Err("not started, because the job is stopping".to_owned());
@@ -47,11 +47,14 @@ impl Runner {
         let node = self.assignment.node_index;
         let ranks = (0..).zip(&plan.task_nodes).filter(|(_, it)| **it == node);
         let ranks: Vec<u32> = ranks.map(|(rank, _)| rank).collect();
-        let step_gpus = plan.gpus.get(&node).map(|gpus| {
-            let positions = gpus.positions.iter();
-            let gpus = positions.filter_map(|it| layout.gpus.get(*it as usize));
-            gpus.copied().collect::<Vec<u32>>()
-        });
+        let of_step = |gpus: &[u32]| {
+            let positions = plan.gpus.get(&node)?.positions.iter();
+            let gpus = positions.filter_map(|it| gpus.get(*it as usize));
+            Some(gpus.copied().collect::<Vec<u32>>())
+        };
+        // With a device filter, tasks number the GPUs differently from the node.
+        let step_gpus = of_step(&layout.gpus);
+        let node_gpus = of_step(super::gpus::held(&self.assignment)).unwrap_or_default();
         let mut specs = Vec::new();
         for (local_rank, &rank) in ranks.iter().enumerate() {
             let gpus = (step_gpus.as_ref()).map(|gpus| task_gpus(start, gpus, local_rank));
@@ -75,7 +78,8 @@ impl Runner {
             ];
             let variables = variables.map(|(name, value)| (name.to_owned(), value.to_string()));
             spec.env.extend(variables);
-            specs.push((rank, spec));
+            let gpus = task_gpus(start, &node_gpus, local_rank);
+            specs.push(PlannedTask { rank, spec, gpus });
         }
         Ok(specs)
     }
@@ -120,7 +124,7 @@ impl Runner {
             () = delivered => {}
             () = &mut fenced => steps.end(Order::Kill),
         }
-        self.left.extend(steps.until_over().await);
+        steps.until_over().await;
         self.host.steps.remove(&self.key);
         self.progress.status.set_steps(&steps.finish());
         self.had_steps = steps.had_tasks() || self.resumed;

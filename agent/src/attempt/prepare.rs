@@ -62,10 +62,8 @@ impl Runner {
             self.begin_step(traces::Step::Prepare);
             self.log.line("job preparation: started");
             self.start(layout, &plan).await?;
-            let Some((name, end)) = self.interruptible_end().await? else {
-                return Ok(());
-            };
-            let (exit_code, problem) = self.judge(&plan, &name, end).await;
+            let ended = self.interruptible_end().await?;
+            let (exit_code, problem) = self.judge(&plan, &ended).await;
             self.log.line(&format!(
                 "job preparation: exited with status {exit_code} after {}",
                 took(started)

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use prost_types::Timestamp;
-use trainyard_proto::v1::{Assignment, BatchAiError, NameValuePair};
+use trainyard_proto::v1::{Assignment, BatchAiError, NameValuePair, SubtaskFailureKind};
 
 use crate::attempt::record::Problem as Recorded;
 use crate::container::ContainerError;
@@ -13,7 +13,6 @@ use crate::launch::LaunchError;
 use crate::layout::{LayoutError, USER, USER_LOOKUP};
 use crate::os::clock;
 use crate::process::job_files::JobFilesError;
-use crate::process::shim::TaskLost;
 use crate::storage::volumes::MountError;
 
 /// What is said of SIGKILL while nobody knows where it came from.
@@ -86,23 +85,50 @@ impl Problem {
         time: Timestamp,
     ) -> Problem {
         let node = node_name(assignment);
-        let message = format!(
-            "Task {task} exited with status {exit_code}{} on {node}; see {stderr} in the stdouterr directory.",
-            signal_words(exit_code)
-        );
+        let signal = signal_words(exit_code);
+        let mut message = format!("Task {task} exited with status {exit_code}{signal} on {node}");
+        let mut details = vec![detail("node", node), detail("task", task)];
+        if !stderr.is_empty() {
+            message.push_str(&format!("; see {stderr} in the stdouterr directory"));
+            details.push(detail("file", stderr));
+        }
+        details.push(detail("exitCode", exit_code.to_string()));
         Problem {
             exit_code: Some(exit_code),
             time,
-            ..Problem::new(
-                "JobFailed",
-                message,
-                vec![
-                    detail("node", node),
-                    detail("task", task),
-                    detail("file", stderr),
-                    detail("exitCode", exit_code.to_string()),
-                ],
-            )
+            ..Problem::new("JobFailed", message + ".", details)
+        }
+    }
+
+    /// The output of a subtask is incomplete.
+    pub(super) fn output_lost(assignment: &Assignment, task: &str, why: &str) -> Problem {
+        let node = node_name(assignment);
+        let message = format!("Task {task} lost output on {node}: {why}.");
+        Problem::new("JobFailed", message, vec![detail("node", node)])
+    }
+
+    /// A step or a command cannot reach the node `peer`. `blamed`: the node that is probably at fault.
+    pub(super) fn unreachable(
+        assignment: &Assignment,
+        peer: &str,
+        blamed: &str,
+        why: &str,
+    ) -> Problem {
+        let node = node_name(assignment);
+        let message = format!(
+            "{node} cannot reach {peer} to run a step or a command ({why}); check the network and the firewalls between their agents."
+        );
+        Problem::new("NodeError", message, vec![detail("node", blamed)])
+    }
+
+    /// What the error of a subtask says about who is at fault.
+    pub(super) fn subtask_kind(&self) -> SubtaskFailureKind {
+        match self.error.code.as_str() {
+            "JobFailed" if !Problem::blames_gpu(&(&self.error).into()) => {
+                SubtaskFailureKind::Program
+            }
+            LAUNCH_ERROR => SubtaskFailureKind::Start,
+            _ => SubtaskFailureKind::Node,
         }
     }
 
@@ -203,7 +229,7 @@ impl Problem {
     }
 
     /// The supervisor of a task is gone and left no exit status.
-    pub(super) fn task_lost(assignment: &Assignment, task: &str, lost: &TaskLost) -> Problem {
+    pub(super) fn task_lost(assignment: &Assignment, task: &str, lost: &str) -> Problem {
         let node = node_name(assignment);
         Problem::new(
             "TaskLost",

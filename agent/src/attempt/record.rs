@@ -14,6 +14,7 @@ use prost_types::Timestamp;
 use serde::{Deserialize, Serialize};
 use trainyard_proto::v1::{
     Assignment, AttemptNodePhase, AttemptNodeStatus, BatchAiError, NameValuePair, PrintedMetric,
+    Subtasks,
 };
 use trainyard_shared::job::log_metrics::last_value;
 use trainyard_shared::text::hex;
@@ -37,7 +38,7 @@ const PROGRESS: &str = "attempt.json";
 const WHOLE: usize = 4096;
 
 /// How far an attempt is, beyond what the scheduler is told.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Progress {
     /// Boot of the host in which the attempt was begun: its mounts and tasks live in no other.
     pub boot_id: String,
@@ -120,7 +121,7 @@ pub struct Directory {
 }
 
 /// [`AttemptNodeStatus`] in a form that people can read on the disk.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Status {
     /// `ATTEMPT_NODE_PHASE_...`.
     pub phase: String,
@@ -155,6 +156,26 @@ pub struct Status {
     /// Each encoded `Step` in hexadecimal digits, once the attempt has ended.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<String>,
+    /// See the protocol. Encoded in hexadecimal digits.
+    #[serde(default, with = "encoded")]
+    pub subtasks: Subtasks,
+}
+
+/// Stores [`Subtasks`] as a text.
+mod encoded {
+    use prost::Message;
+    use serde::{Deserialize, Deserializer, Serializer};
+    use trainyard_proto::v1::Subtasks;
+    use trainyard_shared::text::hex;
+
+    pub(super) fn serialize<S: Serializer>(value: &Subtasks, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(&hex::encode(&value.encode_to_vec()))
+    }
+
+    pub(super) fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<Subtasks, D::Error> {
+        let bytes = hex::decode(&String::deserialize(from)?).unwrap_or_default();
+        Ok(Subtasks::decode(bytes.as_slice()).unwrap_or_default())
+    }
 }
 
 /// [`BatchAiError`] on the disk.
@@ -204,6 +225,7 @@ impl Status {
                 .map(encode_usage)
                 .unwrap_or_default(),
             steps: encode_steps(&status.steps),
+            subtasks: status.subtasks.as_deref().cloned().unwrap_or_default(),
         }
     }
 
@@ -273,6 +295,9 @@ impl Status {
             steps: (self.steps.iter())
                 .filter_map(|step| Message::decode(hex::decode(step)?.as_slice()).ok())
                 .collect(),
+            subtasks: (self.subtasks != Subtasks::default())
+                .then(|| Box::new(self.subtasks.clone())),
+            standby: false,
             // Not stored: the runner measures it again after a restart.
             time_limit_reached: None,
             time_limit_seconds: None,
@@ -474,124 +499,4 @@ pub struct Times {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use trainyard_proto::v1::{EnvironmentVariableWithSecretValue, JobSpec};
-
-    fn assignment() -> Assignment {
-        Assignment {
-            job: "workspaces/w/experiments/e/jobs/j".to_owned(),
-            uid: "u-1".to_owned(),
-            attempt: 2,
-            epoch: 7,
-            spec: Some(JobSpec {
-                secrets: vec![EnvironmentVariableWithSecretValue {
-                    name: "TOKEN".to_owned(),
-                    value: "hush".to_owned(),
-                    value_secret_reference: None,
-                }],
-                ..JobSpec::default()
-            }),
-            ..Assignment::default()
-        }
-    }
-
-    #[test]
-    fn an_attempt_is_found_again_without_its_secrets() {
-        let root = tempfile::tempdir().unwrap();
-        let dirs = Dirs::new(root.path().to_owned());
-        let dir = dirs.state_dir("u-1", 2);
-        begin(&dir, &assignment()).unwrap();
-        let status = AttemptNodeStatus {
-            phase: AttemptNodePhase::Exited.into(),
-            exit_code: Some(3),
-            exit_signal: 9,
-            errors: vec![BatchAiError {
-                code: "JobFailed".to_owned(),
-                message: "no".to_owned(),
-                details: vec![NameValuePair {
-                    name: "a".to_owned(),
-                    value: "b".to_owned(),
-                }],
-            }],
-            files: vec!["stdout.txt".to_owned()],
-            rendezvous_port: 5,
-            failure_time: Some(Timestamp {
-                seconds: 1,
-                nanos: 2,
-            }),
-            peak_memory_bytes: 7,
-            oom_kills: 2,
-            steps: vec![trainyard_proto::v1::Step {
-                number: 4,
-                ..Default::default()
-            }],
-            gpus_idle_seconds: 0,
-            usage: Some(Box::new(trainyard_proto::v1::AttemptNodeUsage {
-                checkpoint_seconds: 3,
-                ..Default::default()
-            })),
-            run_time: Duration::from_millis(1_500).try_into().ok(),
-            time_limit_reached: None,
-            time_limit_seconds: None,
-            metrics: vec![PrintedMetric {
-                name: "loss".to_owned(),
-                last: f64::INFINITY,
-                last_is_nan: true,
-                lowest: 1e-9,
-                highest: 3.0,
-            }],
-        };
-        let progress = Progress {
-            boot_id: "b".to_owned(),
-            launched: true,
-            status: Status::of(&status),
-            ..Progress::default()
-        };
-        store(&dir, &progress).unwrap();
-
-        let Scan {
-            found, unreadable, ..
-        } = scan(&dirs).unwrap();
-        assert!(unreadable.is_empty());
-        assert_eq!(found.len(), 1);
-        assert_eq!(found[0].progress, progress);
-        assert_eq!(found[0].progress.status.to_proto(), status);
-        assert_eq!(found[0].assignment.epoch, 7);
-        let bytes = fs::read(dir.join(ASSIGNMENT)).unwrap();
-        assert!(!bytes.windows(4).any(|w| w == b"hush"));
-
-        for files in [0, 1_000, 3] {
-            let mut progress = progress.clone();
-            progress.closed_files = vec!["stdout.txt".to_owned(); files];
-            store(&dir, &progress).unwrap();
-            assert_eq!(read(&dir).unwrap().progress, progress, "{files} files");
-        }
-    }
-
-    #[test]
-    fn damaged_and_misplaced_records_are_told_apart() {
-        let root = tempfile::tempdir().unwrap();
-        let dirs = Dirs::new(root.path().to_owned());
-        begin(&dirs.state_dir("u-1", 2), &assignment()).unwrap();
-        let copy = dirs.state_dir("other", 2);
-        begin(&copy, &assignment()).unwrap();
-        store(&copy, &Progress::default()).unwrap();
-        let theirs = dirs.attempts().join("run-1");
-        fs::create_dir(&theirs).unwrap();
-        fs::write(theirs.join("results"), "").unwrap();
-        let mut scanned = scan(&dirs).unwrap();
-        assert!(scanned.found.is_empty());
-        assert_eq!(scanned.unreadable.len(), 1);
-        scanned.foreign.sort();
-        assert_eq!(scanned.foreign, [copy, theirs.clone()]);
-        let refused = begin(&theirs, &assignment()).unwrap_err();
-        assert!(
-            refused.to_string().contains("move them elsewhere"),
-            "{refused}"
-        );
-        assert!(theirs.join("results").exists());
-        let nothing = scan(&Dirs::new(root.path().join("nothing"))).unwrap();
-        assert!(nothing.found.is_empty());
-    }
-}
+mod tests;

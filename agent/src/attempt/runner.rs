@@ -7,19 +7,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tokio::sync::{mpsc, watch};
-use trainyard_proto::v1::{Assignment, AttemptNodePhase};
+use trainyard_proto::v1::{Assignment, AttemptNodePhase, BatchAiError};
 
-use super::event::{self, Event};
+use super::ending::{End, Ending};
 use super::log::ExecutionLog;
 use super::metrics::Collection;
+use super::monitor::Monitor;
 use super::problem::{Killed, Problem, node_name};
 use super::step::{Interrupt, Step};
-use super::tasks::{End, Tasks};
+use super::tasks::Tasks;
 use crate::attempt::record::{self, Progress};
 use crate::attempt::traces;
 use crate::container::Container;
 use crate::container::steps::StepContainers;
-use crate::launch::{self, Purpose, TaskPlan};
+use crate::launch::{self, TaskPlan};
 use crate::layout::{Layout, LayoutError, NodeFacts, last_segment};
 use crate::node::binding::Reservation;
 use crate::node::host::Host;
@@ -64,6 +65,12 @@ pub(super) struct Runner {
     pub(super) containers: StepContainers,
     /// Whether steps may have left something to remove.
     pub(super) had_steps: bool,
+    /// How the latest subtask ended here.
+    pub(super) last_subtask: Option<Ending>,
+    /// Lines about subtasks in the execution log.
+    pub(super) logged_subtasks: u32,
+    /// The nodes that do not respond, by index: how many steps and commands wait for each, and the warning.
+    pub(super) unreachable: BTreeMap<u32, (usize, BatchAiError)>,
     /// Processes of ended tasks that SIGKILL has not ended.
     pub(super) left: Vec<Leftover>,
     /// Tasks that did not end in time.
@@ -125,6 +132,8 @@ impl Runner {
         }
         let binding = progress.binding.as_ref();
         let reservation = binding.map(|binding| host.bindings.reserve(&assignment, binding));
+        let tasks = host.dirs.state_dir(&key.uid, key.attempt).join("tasks");
+        let monitor = Monitor::new(host.helper.program().clone(), tasks, host.metrics.clone());
         Runner {
             reservation,
             host,
@@ -134,13 +143,16 @@ impl Runner {
             progress,
             resumed,
             log,
-            tasks: Tasks::default(),
+            tasks: Tasks::new(monitor),
             share,
             first_layout,
             layout: None,
             facts,
             containers: StepContainers::default(),
             had_steps: false,
+            last_subtask: None,
+            logged_subtasks: 0,
+            unreachable: BTreeMap::new(),
             left: Vec::new(),
             killed: Vec::new(),
             warned: false,
@@ -188,51 +200,6 @@ impl Runner {
         self.until_stop().await;
         self.log_idle_notice();
         Box::pin(self.clean_up()).await;
-    }
-
-    /// Waits for the order to end, and keeps the lease meanwhile. Parameter servers and commands of other nodes may still run.
-    async fn until_stop(&mut self) {
-        loop {
-            {
-                let goal = self.goal.borrow_and_update();
-                if goal.stop {
-                    return;
-                }
-                if goal.fence {
-                    self.tasks.kill();
-                }
-            }
-            self.forward_signals();
-            self.log_idle_notice();
-            let event = tokio::select! {
-                changed = self.goal.changed() => match changed {
-                    Ok(()) => continue,
-                    // The agent stops; the attempt goes on without it.
-                    Err(_) => std::future::pending().await,
-                },
-                event = event::next(&mut self.tasks, &mut self.orders) => event,
-            };
-            match event {
-                Event::Ordered(order) => Box::pin(self.carry_out(order)).await,
-                Event::Ended(name, end) => Box::pin(self.ended_afterwards(&name, end)).await,
-                Event::GoalChanged | Event::MemoryCheck | Event::FollowersOverdue => {}
-            }
-        }
-    }
-
-    /// A server that fails while others still work fails the job.
-    async fn ended_afterwards(&mut self, name: &str, end: End) {
-        let plans = self.plans();
-        let is_service = self.tasks.purpose(name) == Some(Purpose::Service);
-        let well = self.progress.status.to_proto().phase() == AttemptNodePhase::Exited
-            && self.progress.status.errors.is_empty();
-        if let Some((_, Some(problem))) = self.ended(&plans, name, end).await
-            && is_service
-            && well
-        {
-            self.fail(problem);
-            self.tasks.stop();
-        }
     }
 
     async fn walk(&mut self) -> Step<()> {
@@ -410,7 +377,8 @@ impl Runner {
         self.note_metrics();
         self.note_usage();
         self.store();
-        let status = self.progress.status.to_proto();
+        let mut status = self.progress.status.to_proto();
+        status.subtasks = self.reported_subtasks();
         self.host.observed.set_status(&self.key, &status);
     }
 

@@ -1,28 +1,27 @@
-//! Launches the tasks on this node, monitors them and evaluates their exits.
+//! Launches the tasks on this node, and waits for those whose ends decide the result. [`super::ends`] evaluates each end.
 //!
 //! Starting a task is never cancelled midway, so the runner knows every task that was started.
 
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
-use prost_types::Timestamp;
 use tokio::sync::watch;
 use trainyard_proto::v1::AttemptNodePhase;
 use trainyard_shared::text::signals;
 
 use super::allocation::{self, Hold};
+use super::ending::{Ended, Origin};
+use super::ends::Verdict;
 use super::event::{self, Event};
 use super::memory;
-use super::problem::{Killed, Problem};
+use super::monitor::Report;
+use super::problem::Problem;
 use super::runner::Runner;
 use super::step::{Interrupt, Step, interruptible, took};
-use super::tasks::End;
 use crate::launch::{self, Purpose, TaskPlan};
 use crate::layout::environment::on_one_line;
 use crate::layout::{Layout, Mpi, NodeFacts};
-use crate::os::clock;
 use crate::os::file::replace;
 use crate::os::removal::remove_tree;
-use crate::process::shim::{self, ExitReason};
 use crate::rpc::remote_run::socket::RunSocket;
 use crate::rpc::remote_run::{self, COMMANDS_MAX, RunnerRequest};
 use crate::supervisor::reconcile::Goal;
@@ -94,11 +93,22 @@ impl Runner {
     /// Starts one task, unless an earlier life of the agent did.
     pub(super) async fn start(&mut self, layout: &Layout, plan: &TaskPlan) -> Step<()> {
         let dir = layout.task_dir(&plan.name);
+        let origin = match plan.purpose {
+            Purpose::Work | Purpose::Follower | Purpose::Service => Origin::Launcher,
+            Purpose::Remote => Origin::Command,
+            Purpose::Exec => Origin::Exec,
+        };
         if self.resumed && dir.exists() {
-            let adopted = shim::adopt(&dir).await.map_err(|error| {
-                Problem::launch(&self.assignment, format!("task {}: {error}", plan.name))
-            })?;
-            if self.tasks.adopt(&plan.name, plan.purpose, adopted) {
+            let adopted = self
+                .tasks
+                .monitor
+                .adopt(origin, &plan.name)
+                .await
+                .map_err(|error| {
+                    Problem::launch(&self.assignment, format!("task {}: {error}", plan.name))
+                })?;
+            if let Some(task) = adopted {
+                self.tasks.adopt(plan.purpose, task);
                 self.log.line(&format!("task {}: reattached", plan.name));
                 return Ok(());
             }
@@ -124,23 +134,17 @@ impl Runner {
         spec.signal_file = Some(self.signal_path());
         spec.has_ranks = job.is_some_and(|job| job.torchrun_settings.is_some())
             && matches!(plan.purpose, Purpose::Work | Purpose::Follower);
-        match shim::spawn(self.host.helper.program(), &spec).await {
-            Ok(handle) => {
-                self.tasks.add(&plan.name, plan.purpose, handle);
+        match self.tasks.monitor.spawn(origin, &spec, Vec::new()).await {
+            Ok(task) => {
+                self.tasks.add(plan.purpose, task);
                 Ok(())
             }
-            Err(error) => {
+            Err(ended) => {
+                let (name, why) = (&plan.name, ended.message());
                 self.log
-                    .line(&format!("task {} cannot be started: {error}", plan.name));
-                if let shim::SpawnError::Node(message) = error {
-                    let (task, error) = (
-                        format!("task {}", plan.name),
-                        std::io::Error::other(message),
-                    );
-                    return Err(Problem::node(&self.assignment, &task, &error).into());
-                }
-                let message = format!("task {}: {error}", plan.name);
-                Err(Problem::launch(&self.assignment, message).into())
+                    .line(&format!("task {name} cannot be started: {why}"));
+                let problem = ended.problem(&self.assignment, "");
+                problem.map_or(Ok(()), |problem| Err(problem.into()))
             }
         }
     }
@@ -172,10 +176,8 @@ impl Runner {
             return Ok(known);
         };
         self.start(layout, &question).await?;
-        let Some((_, end)) = self.interruptible_end().await? else {
-            return Ok(None);
-        };
-        let exit_code = end.map_or(-1, |record| record.exit_code);
+        let ended = self.interruptible_end().await?;
+        let exit_code = ended.end.map_or(-1, |record| record.exit_code);
         let dir = layout.task_dir(&question.name);
         let said = std::fs::read(dir.join(launch::PRIVATE_STDOUT)).unwrap_or_default();
         let said = String::from_utf8_lossy(&said[..said.len().min(VERSION_MAX)]).into_owned();
@@ -194,7 +196,15 @@ impl Runner {
         self.orders = Some(remote.open(&self.assignment, tasks));
         self.open_steps(layout).await;
         let (user, steps) = (&layout.user.credentials, self.host.steps.clone());
-        match RunSocket::open(&layout.run_socket, user, remote, steps, self.goal.clone()) {
+        let monitor = self.tasks.monitor.clone();
+        match RunSocket::open(
+            &layout.run_socket,
+            user,
+            remote,
+            steps,
+            monitor,
+            self.goal.clone(),
+        ) {
             Ok(socket) => self.socket = Some(socket),
             Err(error) => self.log.line(&format!(
                 "trainyard-run and steps will not work on this node: {}: {error}",
@@ -268,12 +278,18 @@ impl Runner {
                         .stop_if(|_, purpose| purpose == Purpose::Follower);
                     dismissed = true;
                 }
-                Event::Ended(name, end) => {
+                Event::Reported(report) => {
+                    let (name, exit_code, problem) =
+                        match Box::pin(self.evaluate(plans, report)).await {
+                            Verdict::Continue => continue,
+                            Verdict::Fail(problem) => return Err(problem.into()),
+                            Verdict::Exited {
+                                name,
+                                exit_code,
+                                problem,
+                            } => (name, exit_code, problem),
+                        };
                     let purpose = self.tasks.purpose(&name);
-                    let ended = Box::pin(self.ended(plans, &name, end)).await;
-                    let Some((exit_code, problem)) = ended else {
-                        continue;
-                    };
                     if name == launch::slurm::SCRIPT {
                         // Steps do not outlast their script.
                         self.tasks.kill();
@@ -307,34 +323,6 @@ impl Runner {
         interruptible(&mut self.goal, told).await
     }
 
-    /// Looks at the end of a task: its status, and the problem if there is one. `None`: the end concerns whoever asked for it.
-    pub(super) async fn ended(
-        &mut self,
-        plans: &[TaskPlan],
-        name: &str,
-        end: End,
-    ) -> Option<(i32, Option<Problem>)> {
-        let Some(plan) = plans.iter().find(|plan| plan.name == name) else {
-            if self.visits.contains_key(name) {
-                self.visit_ended(name, end);
-                return None;
-            }
-            match end {
-                Ok(record) => self.left.extend(&record.leftover),
-                Err(lost) => {
-                    // Whoever follows it waits for a record.
-                    let dir = self.host.dirs.state_dir(&self.key.uid, self.key.attempt);
-                    shim::write_lost(&dir.join("tasks").join(name), &lost);
-                }
-            }
-            return None;
-        };
-        let (exit_code, problem) = self.judge(plan, name, end).await;
-        self.log
-            .line(&format!("task {name} exited with status {exit_code}"));
-        Some((exit_code, problem))
-    }
-
     /// Does what a process of the job asked for.
     pub(super) async fn carry_out(&mut self, order: RunnerRequest) {
         match order {
@@ -345,6 +333,7 @@ impl Runner {
             RunnerRequest::Hold { answer, .. } => drop(answer.send(self.hold_response())),
             RunnerRequest::PlanStep { part, planned } => drop(planned.send(self.plan_step(&part))),
             RunnerRequest::EndInput { id } => self.tasks.end_input(&remote_run::task_name(&id)),
+            RunnerRequest::Abort { id, why } => self.tasks.abort(&remote_run::task_name(&id), why),
             RunnerRequest::Enter { entry, entered } => {
                 let answer = self.enter(*entry).await;
                 // One who has left ends what was begun.
@@ -399,148 +388,22 @@ impl Runner {
         Ok(())
     }
 
-    /// The next end of a task; interruptible.
-    pub(super) async fn interruptible_end(&mut self) -> Step<Option<(String, End)>> {
+    /// The end of the only task that runs before the launch; interruptible.
+    pub(super) async fn interruptible_end(&mut self) -> Step<Box<Ended>> {
         let mut views = self.goal.clone();
         loop {
             self.forward_signals();
-            let end = async {
+            let report = async {
                 tokio::select! {
-                    end = self.tasks.next() => Some(end),
+                    report = self.tasks.next() => Some(report),
                     Ok(()) = views.changed() => None,
                 }
             };
-            if let Some(end) = interruptible(&mut self.goal, end).await? {
-                return Ok(end);
+            if let Some(Report::Ended(ended)) = interruptible(&mut self.goal, report).await? {
+                return Ok(ended);
             }
         }
     }
-
-    /// What an end means: the exit status, and the problem unless it was 0.
-    pub(super) async fn judge(
-        &mut self,
-        plan: &TaskPlan,
-        name: &str,
-        end: End,
-    ) -> (i32, Option<Problem>) {
-        if self.progress.launched {
-            self.count_run_time(end.as_ref().ok().and_then(|record| record.end_ns));
-        }
-        self.close_files(plan, &end).await;
-        let record = match end {
-            Ok(record) => record.of_ranks(),
-            Err(lost) => {
-                return (-1, Some(Problem::task_lost(&self.assignment, name, &lost)));
-            }
-        };
-        self.left.extend(&record.leftover);
-        if name == launch::slurm::SCRIPT && record.reason == ExitReason::Exited {
-            self.progress.status.exit_signal = record.signal.unwrap_or_default();
-        }
-        self.warned |=
-            record.warned && record.reason == ExitReason::Exited && self.progress.launched;
-        // A server has no work of its own to finish. The followers of an elastic torchrun job do.
-        let is_torchrun = self
-            .assignment
-            .spec
-            .as_ref()
-            .is_some_and(|it| it.torchrun_settings.is_some());
-        if !record.overdue.is_empty() && (plan.purpose == Purpose::Work || is_torchrun) {
-            self.killed.push(Killed {
-                task: name.to_owned(),
-                processes: record.overdue,
-            });
-        }
-        let time = millis(record.failed_ms.unwrap_or(record.time_ms));
-        let problem = match record.reason {
-            ExitReason::Lease => Some(Problem::node_lost(
-                &self.assignment,
-                "the node was cut off from the schedulers for longer than its lease, so its tasks were killed",
-            )),
-            ExitReason::NotStarted => Some(Problem::launch(
-                &self.assignment,
-                format!("task {name}: {}", record.message),
-            )),
-            // Nobody asks this for a task whose end still counts: a service manager does that ends the agent's whole unit.
-            ExitReason::Stopped | ExitReason::Killed => Some(Problem::node_lost(
-                &self.assignment,
-                &format!(
-                    "task {name} was killed by something other than Trainyard on its host; run `trainyard-agent check-config` to see \
-                     whether stopping the agent's systemd unit kills tasks"
-                ),
-            )),
-            ExitReason::Exited => {
-                if record.exit_code == 0 {
-                    None
-                } else {
-                    let mut problem = if self.progress.prepared {
-                        Problem::job_failed(
-                            &self.assignment,
-                            name,
-                            &plan.stderr,
-                            record.exit_code,
-                            time,
-                        )
-                    } else {
-                        Problem::preparation_failed(
-                            &self.assignment,
-                            &plan.stderr,
-                            record.exit_code,
-                            time,
-                        )
-                    };
-                    if record.out_of_memory {
-                        problem.blame_memory(&self.assignment);
-                    } else if !self.blame_disk(&mut problem, record.written_bytes).await {
-                        self.explain(&mut problem, &plan.stderr).await;
-                        self.wait_for_first_cause(&mut problem, &plan.stderr).await;
-                    }
-                    Some(problem)
-                }
-            }
-        };
-        (record.exit_code, problem)
-    }
-
-    /// Tells the readers of a task's files that nothing more comes, and brings to the share what its shim could not.
-    async fn close_files(&mut self, plan: &TaskPlan, end: &End) {
-        let names = [&plan.stdout, &plan.stderr];
-        if names.iter().any(|name| name.is_empty()) {
-            return;
-        }
-        for name in names {
-            if !self.progress.closed_files.contains(name) {
-                self.progress.closed_files.push(name.clone());
-            }
-        }
-        self.host.observed.set_files(&self.key, |files| {
-            files.closed.extend(names.into_iter().cloned());
-        });
-        let missing = match end {
-            Ok(record) => record.share_error.clone(),
-            Err(_) => Some("the task's supervisor process has exited".to_owned()),
-        };
-        let (Some(missing), Some(layout)) = (missing, &self.layout) else {
-            return;
-        };
-        self.log.line(&format!(
-            "task {}: output on the share: {missing}",
-            plan.name
-        ));
-        for name in names.into_iter().filter(|_| layout.has_stdouterr) {
-            let (from, to) = (layout.spool(name), layout.stdouterr_dir.join(name));
-            if let Err(error) = self.share.copy(&from, &to, None).await {
-                self.log
-                    .line(&format!("{name} is incomplete on the share: {error}"));
-                // A share that hangs would cost the deadline for each file.
-                return;
-            }
-        }
-    }
-}
-
-fn millis(time_ms: u64) -> Timestamp {
-    clock::wall_at(UNIX_EPOCH + Duration::from_millis(time_ms))
 }
 
 /// Never, without a time.

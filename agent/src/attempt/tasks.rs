@@ -2,55 +2,51 @@
 
 use std::collections::BTreeMap;
 
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use super::monitor::{Control, Monitor, Report, Task};
 use crate::launch::Purpose;
-use crate::process::shim::{Adopted, Control, ExitRecord, Handle, TaskLost};
 use crate::rpc::steps::{Order, Steps};
 
-/// How a task ended.
-pub(super) type End = Result<ExitRecord, TaskLost>;
-
 /// The running tasks. Dropping the set leaves them running.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Tasks {
-    waiting: JoinSet<(String, End)>,
+    pub(super) monitor: Monitor,
+    reports: mpsc::UnboundedReceiver<Report>,
+    waiting: JoinSet<()>,
     /// With nothing to control: it has ended, and nobody has looked at that yet.
     running: BTreeMap<String, (Purpose, Option<Control>)>,
     known: BTreeMap<String, Purpose>,
-    /// Supervises the tasks of steps, which only the orders for all tasks reach.
+    /// Supervises the tasks of steps, which only the orders for all tasks reach. Their ends are reported like all others.
     pub(super) steps: Option<Steps>,
 }
 
 impl Tasks {
-    /// Attends to a task that was started.
-    pub(super) fn add(&mut self, name: &str, purpose: Purpose, mut handle: Handle) {
-        self.running
-            .insert(name.to_owned(), (purpose, Some(handle.control())));
-        self.known.insert(name.to_owned(), purpose);
-        let name = name.to_owned();
-        self.waiting
-            .spawn(async move { (name, handle.wait().await) });
+    pub(super) fn new((monitor, reports): (Monitor, mpsc::UnboundedReceiver<Report>)) -> Tasks {
+        Tasks {
+            monitor,
+            reports,
+            waiting: JoinSet::new(),
+            running: BTreeMap::new(),
+            known: BTreeMap::new(),
+            steps: None,
+        }
     }
 
-    /// Attends to a task that an earlier life of the agent started. Returns whether it was ever started.
-    pub(super) fn adopt(&mut self, name: &str, purpose: Purpose, adopted: Adopted) -> bool {
-        let end = match adopted {
-            Adopted::Running(handle) => {
-                // The file may have changed while no runner knew of the task.
-                handle.control().reload_signals();
-                self.add(name, purpose, handle);
-                return true;
-            }
-            Adopted::NeverStarted => return false,
-            Adopted::Ended(record) => Ok(record),
-            Adopted::Lost(lost) => Err(lost),
-        };
-        let name = name.to_owned();
-        self.known.insert(name.clone(), purpose);
-        self.running.insert(name.clone(), (purpose, None));
-        self.waiting.spawn(std::future::ready((name, end)));
-        true
+    /// Attends to a task that was started.
+    pub(super) fn add(&mut self, purpose: Purpose, task: Task) {
+        let name = task.name().to_owned();
+        self.running.insert(name.clone(), (purpose, task.control()));
+        self.known.insert(name, purpose);
+        self.waiting.spawn(async move { drop(task.wait().await) });
+    }
+
+    /// Attends to a task that was started before the agent restarted.
+    pub(super) fn adopt(&mut self, purpose: Purpose, task: Task) {
+        // The file may have changed while no runner knew of the task.
+        task.control().iter().for_each(Control::reload_signals);
+        self.add(purpose, task);
     }
 
     /// Whether a task of this name is or was attended to.
@@ -92,21 +88,30 @@ impl Tasks {
 
     /// How many run.
     pub(super) fn len(&self) -> usize {
-        self.waiting.len()
+        self.running.len()
     }
 
-    /// The next end of a task; `None` when none runs. Cancelling it loses nothing.
-    pub(super) async fn next(&mut self) -> Option<(String, End)> {
-        loop {
-            match self.waiting.join_next().await? {
-                Ok((name, end)) => {
-                    self.running.remove(&name);
-                    return Some((name, end));
-                }
-                // Only a runtime that shuts down cancels them.
-                Err(_) => continue,
-            }
+    /// The monitor's next report. Cancelling it loses nothing.
+    pub(super) async fn next(&mut self) -> Report {
+        match self.reports.recv().await {
+            Some(report) => self.take(report),
+            // The monitor is a field of this set.
+            None => std::future::pending().await,
         }
+    }
+
+    /// The next report, if there is one now.
+    pub(super) fn try_next(&mut self) -> Option<Report> {
+        let report = self.reports.try_recv().ok()?;
+        Some(self.take(report))
+    }
+
+    fn take(&mut self, report: Report) -> Report {
+        if let Report::Ended(ended) = &report {
+            self.running.remove(&ended.name);
+        }
+        while self.waiting.try_join_next().is_some() {}
+        report
     }
 
     /// Asks those to end of which this is true; their shims kill them after the grace.
@@ -124,6 +129,13 @@ impl Tasks {
     pub(super) fn end_input(&self, name: &str) {
         if let Some((_, Some(control))) = self.running.get(name) {
             control.end_input();
+        }
+    }
+
+    /// Kills a task that Trainyard can no longer serve.
+    pub(super) fn abort(&self, name: &str, why: String) {
+        if let Some((_, Some(control))) = self.running.get(name) {
+            control.abort(why);
         }
     }
 

@@ -3,6 +3,7 @@
 //! One binary, so that it is linked once. Nothing here needs root, a network or another machine.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
+#![allow(clippy::disallowed_methods)] // These tests start shims directly.
 
 mod attempts;
 mod attended;

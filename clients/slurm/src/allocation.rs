@@ -320,8 +320,41 @@ fn revoked(job: &Job) -> String {
         .and_then(|attempt| attempt.errors.first()));
     let reason = match error {
         _ if is_cancelled(job) => ": it was cancelled".to_owned(),
-        Some(error) => format!(": {}", error.message),
+        Some(error) => format!(": {}", without_requeue(&error.message)),
         None => String::new(),
     };
     format!("Job allocation {} has been revoked{reason}", job.number)
+}
+
+/// The errors of an attempt that is still stopping promise a requeue, which an allocation never gets.
+fn without_requeue(message: &str) -> String {
+    message.replace("; the job is queued again", "")
+}
+
+#[cfg(test)]
+mod tests {
+    use trainyard_proto::v1::{Attempt, BatchAiError};
+
+    use super::*;
+
+    #[test]
+    fn an_evicted_allocation_is_not_said_to_be_queued_again() {
+        let error = BatchAiError {
+            code: "NodeLost".to_owned(),
+            message: "nodes/n2 was lost while the job ran; the job is queued again.".to_owned(),
+            details: Vec::new(),
+        };
+        let job = Job {
+            number: 7,
+            attempts: vec![Attempt {
+                errors: vec![error],
+                ..Attempt::default()
+            }],
+            ..Job::default()
+        };
+        assert_eq!(
+            revoked(&job),
+            "Job allocation 7 has been revoked: nodes/n2 was lost while the job ran."
+        );
+    }
 }

@@ -233,6 +233,8 @@ pub(crate) enum TaskStep {
     Lease,
     /// The signal that was sent has ended it.
     Die,
+    /// Its shim is killed.
+    Lose,
 }
 
 /// What goes wrong.

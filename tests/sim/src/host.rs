@@ -432,6 +432,7 @@ impl Host {
             self.fail(env, key, "NodeLost", None);
         } else if matches!(phase, AttemptNodePhase::Exited | AttemptNodePhase::Failed) {
             self.put(key, At::Rests);
+            self.resume_step(env, key);
         } else {
             self.soon(env, AgentStep::Attempt(key.clone()));
             self.soon(env, AgentStep::Limit(key.clone()));
@@ -581,6 +582,7 @@ impl Host {
         self.show(env, key, |status| {
             status.set_phase(AttemptNodePhase::Running);
         });
+        self.stand_by(env, key);
     }
 
     /// Whether nothing is held but what was cleaned.

@@ -94,7 +94,7 @@ pub(crate) fn spec(env: &mut Env) -> JobSpec {
     // In these histories a job that runs without end has hung, and only its stall timeout stops it.
     let stall_timeout = env.conditions.stalling.then_some(STALL_TIMEOUT);
     let limit = limit.filter(|_| !(endless && env.conditions.stalling));
-    JobSpec {
+    let spec = JobSpec {
         singleton,
         display_name: if singleton { "chain" } else { "" }.to_owned(),
         scheduling_priority: priority.into(),
@@ -113,7 +113,8 @@ pub(crate) fn spec(env: &mut Env) -> JobSpec {
             ..JobConstraints::default()
         })),
         ..job(run_ms, status)
-    }
+    };
+    with_step(env, spec)
 }
 
 fn script_line(run_ms: u64, status: i32) -> String {
@@ -130,4 +131,17 @@ pub(crate) fn script(spec: Option<&JobSpec>) -> (u64, i32) {
         .map_or("", String::as_str);
     let (run_ms, status) = line.split_once(' ').unwrap_or(("0", "0"));
     (run_ms.parse().unwrap_or(0), status.parse().unwrap_or(0))
+}
+
+/// The comments of jobs with a step: the script exits with the step's status, or succeeds whatever the step does.
+const PASSES_ON: &str = "step";
+pub(crate) const HANDLES: &str = "step || true";
+
+/// Gives most gangs a step. Only histories with shared nodes have the feature level for that.
+fn with_step(env: &mut Env, mut spec: JobSpec) -> JobSpec {
+    if env.conditions.shared && spec.node_count > 1 && spec.torchrun_settings.is_none() {
+        let comments = ["", HANDLES, PASSES_ON, PASSES_ON, PASSES_ON];
+        comments[env.rng.usize(..comments.len())].clone_into(&mut spec.comment);
+    }
+    spec
 }

@@ -42,6 +42,8 @@ mod questions;
 mod session;
 mod setup;
 mod stalls;
+mod step_checks;
+mod steps;
 mod streams;
 mod tasks;
 mod timing;

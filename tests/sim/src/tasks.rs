@@ -3,7 +3,7 @@
 use trainyard_agent::supervisor::reconcile::AttemptKey;
 #[cfg(feature = "planted")]
 use trainyard_planted::{Fault, is_planted};
-use trainyard_proto::v1::{Assignment, AttemptNodePhase, BatchAiError, Job};
+use trainyard_proto::v1::{Assignment, AttemptNodePhase, Job};
 
 use crate::clock::{MS, Nanos};
 use crate::duties::STOP_GRACE_MS;
@@ -19,6 +19,8 @@ pub(crate) enum End {
     Exited(i32),
     /// The lease was over.
     Lease,
+    /// Its shim was killed.
+    Lost,
 }
 
 /// A shim with its task. It stays as the exit record until an agent has read it.
@@ -36,7 +38,7 @@ pub(crate) struct Shim {
 }
 
 impl Host {
-    fn task_later(&self, env: &mut Env, delay: Nanos, key: &AttemptKey, step: TaskStep) {
+    pub(crate) fn task_later(&self, env: &mut Env, delay: Nanos, key: &AttemptKey, step: TaskStep) {
         let (host, boot, key) = (self.index, self.boot, key.clone());
         let event = Event::Task {
             host,
@@ -124,10 +126,13 @@ impl Host {
                 self.started(env, key, &assignment);
             }
             TaskStep::Exit => {
-                let (_, status) = script(shim.assignment.spec.as_ref());
-                self.note_exit(env, key);
-                self.ended(env, key, End::Exited(status));
+                let assignment = shim.assignment.clone();
+                if let Some(status) = self.exit_status(env, key, &assignment) {
+                    self.note_exit(env, key);
+                    self.ended(env, key, End::Exited(status));
+                }
             }
+            TaskStep::Lose => self.ended(env, key, End::Lost),
             TaskStep::Die if shim.runs => {
                 let end = shim.ending.unwrap_or(End::Exited(137));
                 self.ended(env, key, end);
@@ -203,19 +208,17 @@ impl Host {
         }
         self.shims.remove(key);
         self.count_run_time(key, end_ns);
+        self.note_step(env, key, end);
         match (at, end) {
             (Some(At::Runs), End::Lease) => self.fail(env, key, "NodeLost", None),
             (Some(At::Runs), End::Exited(code)) => {
-                let time = self.clock.wall(env.now);
+                let (time, error) = (self.clock.wall(env.now), self.job_failed(key));
                 self.put(key, At::Rests);
                 self.show(env, key, |status| {
                     status.exit_code = Some(code);
                     if code != 0 {
                         status.failure_time = Some(time);
-                        status.errors.push(BatchAiError {
-                            code: "JobFailed".to_owned(),
-                            ..BatchAiError::default()
-                        });
+                        status.errors.push(error);
                     }
                     status.set_phase(AttemptNodePhase::Exited);
                 });

@@ -60,6 +60,8 @@ pub(crate) struct Witness {
     pub(crate) rebooted: Option<BTreeSet<String>>,
     /// When attempts really started and exited.
     pub(crate) timing: Timing,
+    /// What has happened in the steps of jobs.
+    pub(crate) steps: crate::step_checks::Steps,
     numbers: Numbers,
     /// One host fails every job, and no job fails by its own fault.
     pub(crate) has_bad_host: bool,
@@ -224,6 +226,7 @@ impl Witness {
             violation = violation.or_else(|| self.timing.judge(job.as_ref()?, level, now));
             violation = violation.or_else(|| self.numbers.judge(job.as_ref()?, level));
             violation = violation.or_else(|| wrongly_requeued(job.as_ref()?));
+            violation = violation.or_else(|| self.steps.judge(job.as_ref()?));
             let ended = job.as_ref().is_none_or(|job| has_ended(job));
             if self.has_bad_host && violation.is_none() {
                 violation = job.as_deref().and_then(crate::job_checks::wrongly_failed);

@@ -1,6 +1,7 @@
 //! What every change must pass: the same seeds each time, a few new ones, and the proof that a seed is a history.
 #![allow(clippy::panic)]
 
+use trainyard_sim::conditions::Conditions;
 use trainyard_sim::seeds::{run_many, run_one};
 
 /// Seeds that each run repeats.
@@ -50,4 +51,21 @@ fn the_same_seed_is_the_same_history() {
     // Looking at it must not change it.
     assert_eq!(run_one(7, true).digest, first.digest);
     assert_ne!(run_one(8, false).digest, first.digest);
+}
+
+/// Only some histories have jobs with steps.
+#[test]
+fn histories_in_which_steps_lose_their_tasks_hold() {
+    let has_steps = |seed: &u64| {
+        let conditions = Conditions::draw(&mut fastrand::Rng::with_seed(*seed));
+        conditions.shared && conditions.hosts > 2
+    };
+    let mut lost = 0;
+    for seed in (1..).filter(has_steps).take(6) {
+        let outcome = run_one(seed, true);
+        assert_eq!(outcome.violation, None, "seed {seed}");
+        let lines = outcome.trace.iter();
+        lost += lines.filter(|line| line.contains("ended: Lost")).count();
+    }
+    assert!(lost > 0);
 }

@@ -69,6 +69,7 @@ impl Reconciler {
         if self.running.is_none() {
             let _ = remove_tree(&task.spec.dir);
             self.change(|progress| progress.started = true);
+            #[allow(clippy::disallowed_methods)] // Not a task of an attempt.
             let spawned = shim::spawn(self.host.helper.program(), &task.spec).await;
             let handle = spawned
                 .map_err(|error| self.task_failed(&error.to_string(), None, String::new()))?;

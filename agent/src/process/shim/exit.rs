@@ -111,6 +111,34 @@ pub struct ExitRecord {
 }
 
 impl ExitRecord {
+    /// The record of a task of which nothing else is known.
+    #[must_use]
+    pub fn new(reason: ExitReason, exit_code: i32, time_ms: u64) -> ExitRecord {
+        ExitRecord {
+            exit_code,
+            signal: None,
+            reason,
+            message: String::new(),
+            time_ms,
+            end_ns: None,
+            share_error: None,
+            leftover: Vec::new(),
+            overdue: Vec::new(),
+            warned: false,
+            failed_ms: None,
+            out_of_memory: false,
+            written_bytes: 0,
+        }
+    }
+
+    /// The exit status for `srun` or `trainyard-run`: never 0 if the output is incomplete.
+    pub(crate) fn subtask_status(&self) -> i32 {
+        match self.exit_code {
+            0 if self.share_error.is_some() => 1,
+            status => status,
+        }
+    }
+
     /// The end of a launcher whose rank failed: it exits with 1 once it notices, but is often asked to end before that, since other nodes
     /// have failed because of this one. Any other end stays as it is.
     pub(crate) fn of_ranks(mut self) -> ExitRecord {

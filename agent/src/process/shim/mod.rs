@@ -3,7 +3,7 @@
 //! ```text
 //! agent --spawn--> shim (own session, subreaper) --fork--> task (own process group, job's user)
 //!                   |  \--clone--> copier (job's user): spool -> stdouterr directory
-//!                   |  \--clone--> relay (job's user), in Slurm jobs: pipes -> spool and the user's files
+//!                   |  \--clone--> relay (job's user), for Slurm tasks and commands: pipes -> spool and the user's files
 //!                   |  \--exec--> guard: kills the task if the shim dies
 //!                   `-- DIR/pid, DIR/exit
 //! ```
@@ -29,6 +29,7 @@ mod pid_file;
 mod protocol;
 mod ranks;
 mod relay;
+mod run_error;
 mod signals;
 mod slurm_exec;
 mod slurm_signals;
@@ -53,8 +54,10 @@ pub(crate) use protocol::{CALL_NAME, INPUT, READY};
 pub use protocol::{
     COPY_DEADLINE_MS, KILL_DEADLINE_MS, SlurmTask, Stream, StreamFiles, TaskSpec, Warning,
 };
+pub(crate) use relay::FULL_DISK_WAIT;
 pub(crate) use signals::SignalFile;
 pub use slurm_signals::send_signal;
+pub(crate) use task::lacks_directory;
 
 /// Entry point of the hidden subcommand.
 #[must_use]
@@ -105,19 +108,8 @@ fn refuse(message: &str) -> ExitCode {
 /// Writes the exit record of a task whose shim could not. Processes that wait for the task read that file.
 pub(crate) fn write_lost(dir: &Path, lost: &TaskLost) {
     let record = ExitRecord {
-        exit_code: -1,
-        signal: None,
-        reason: ExitReason::Killed,
         message: lost.message.clone(),
-        time_ms: clock::unix_ms(),
-        end_ns: None,
-        share_error: None,
-        leftover: Vec::new(),
-        overdue: Vec::new(),
-        warned: false,
-        failed_ms: None,
-        out_of_memory: false,
-        written_bytes: 0,
+        ..ExitRecord::new(ExitReason::Killed, -1, clock::unix_ms())
     };
     if let Err(error) = exit::ExitFile::reserve(dir).and_then(|file| file.write(&record)) {
         tracing::warn!(dir = %dir.display(), %error, "cannot write the exit record of a task");

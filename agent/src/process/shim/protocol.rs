@@ -72,7 +72,7 @@ pub struct TaskSpec {
     #[serde(default)]
     pub lingers: bool,
     /// Whether background processes keep running after the first process has exited with any status, as they do with SSH. The shim then
-    /// records that status at once; see `read_detached`.
+    /// records that status at once; see `read_detached`. The output of such a task passes through a relay.
     #[serde(default)]
     pub detaches: bool,
     /// Where stdout goes.

@@ -1,14 +1,18 @@
-//! Copies the output of a Slurm task from pipes to its spool and to the files that the user named.
+//! Copies the output of a Slurm task or of a command of `trainyard-run` from pipes to its spool and to the files that the user named.
 //!
 //! The relay is a process of the job's user, so a hung file system blocks only the task that writes. It always appends, which lets several
 //! tasks share a file. The task gets pipes instead of the spool itself, because scripts open `/dev/stderr`, which would truncate a file.
+//!
+//! The spool of a script is a log: what a full disk refuses is dropped. Any other spool is the only way to `srun` or `trainyard-run`, so the
+//! task blocks while the disk is full, and fails if its output cannot be stored in the end.
 
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::os::fd::{AsFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::OpenOptionsExt;
+use std::time::{Duration, Instant};
 
 use nix::fcntl::{FallocateFlags, FcntlArg, OFlag, fallocate, fcntl};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -24,7 +28,15 @@ use crate::isolation::paths::{AsUser, UserPath};
 use crate::os::user::Credentials;
 
 /// The message that the task has ended.
-pub(super) const END: &str = "\0";
+const END: &str = "\0";
+/// The message that asks for what is in the pipes to be stored.
+const FLUSH: &str = "\x01";
+/// How long a task blocks because the node's disk refuses its output or its input. The job itself may have filled the disk.
+pub(crate) const FULL_DISK_WAIT: Duration = Duration::from_secs(300);
+/// The same for the last output of a task that has exited, which delays the cleanup of its job.
+const LAST_OUTPUT_WAIT: Duration = Duration::from_secs(20);
+/// Time between two attempts to store that output.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The capacity of a pipe, so that a read does not split what the task wrote at once.
 const CHUNK_BYTES: usize = 64 * 1024;
 /// Most chunks after the task's end: a process outside the task may hold a pipe and keep writing.
@@ -44,6 +56,11 @@ struct Channel {
     is_trimmed: bool,
     /// Whether [`BACKLOG_MAX`] applies.
     is_limited: bool,
+    /// Whether the spool is the only way to the task's client.
+    is_data: bool,
+    /// Data that the spool has refused so far, and since when.
+    unstored: Vec<u8>,
+    refused_at: Option<Instant>,
     spooled: u64,
     freed: u64,
     path: Option<UserPath>,
@@ -52,12 +69,50 @@ struct Channel {
     error: Option<String>,
 }
 
-/// Starts the relay of a Slurm task that has no terminal. `closed`: a descriptor that it must not keep open.
+/// The shim's end of a relay.
+pub(super) struct Relay {
+    pub(super) process: Copier,
+    /// For a command: gets one byte when the relay has carried out [`FLUSH`], and is closed if output was lost.
+    flushed: Option<File>,
+}
+
+impl Relay {
+    /// Asks the relay of a command to store what the task has written so far.
+    pub(super) fn flush(&self) {
+        if self.flushed.is_some() {
+            self.process.notify(FLUSH);
+        }
+    }
+
+    /// Readable when [`Relay::flushed`] has a result.
+    pub(super) fn flush_reply(&self) -> Option<BorrowedFd<'_>> {
+        self.flushed.as_ref().map(File::as_fd)
+    }
+
+    /// Whether the output was stored. `None`: it is not known yet.
+    pub(super) fn flushed(&mut self) -> Option<bool> {
+        match self.flushed.as_mut().map(|reply| reply.read(&mut [0])) {
+            None | Some(Ok(1)) => Some(true),
+            Some(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => None,
+            Some(_) => Some(false),
+        }
+    }
+
+    /// Tells the relay that the task has ended.
+    pub(super) fn end(self) -> Copier {
+        self.process.notify(END);
+        self.process
+    }
+}
+
+/// Starts the relay of a Slurm task or a command, unless it has a terminal. `closed`: a descriptor that it must not keep open.
 pub(super) fn start(
     spec: &TaskSpec,
     closed: Option<RawFd>,
-) -> Result<Option<(Copier, Pipes)>, StartError> {
-    let Some(task) = spec.slurm.as_ref().filter(|_| spec.terminal.is_none()) else {
+) -> Result<Option<(Relay, Pipes)>, StartError> {
+    let command = (spec.slurm.is_none() && spec.detaches).then(SlurmTask::default);
+    let task = spec.slurm.as_deref().or(command.as_ref());
+    let Some(task) = task.filter(|_| spec.terminal.is_none()) else {
         return Ok(None);
     };
     let files = &task.files;
@@ -84,7 +139,9 @@ pub(super) fn start(
         stderr,
         opened,
     };
-    let relay = Copier::fork(spec, closed, move |user, control, report| {
+    let reply = command.as_ref().map(|_| pipe(OFlag::O_NONBLOCK));
+    let (flushed, reply) = reply.transpose()?.unzip();
+    let process = Copier::fork(spec, closed, move |user, control, report| {
         let _ = leave_pipes();
         umask(Mode::from_bits_truncate(task.umask));
         let user = user?;
@@ -92,18 +149,18 @@ pub(super) fn start(
             let result = open_files(&user, files, truncated, &mut channels).err();
             let _ = answer.write_all(result.as_deref().unwrap_or(OPENED).as_bytes());
         }
-        follow(&mut channels, control, report);
+        follow(&mut channels, control, report, reply);
         channels.iter_mut().try_for_each(Channel::finish)
     })?;
-    Ok(Some((relay, pipes)))
+    Ok(Some((Relay { process, flushed }, pipes)))
 }
 
 /// Writes to the script's stderr why it is being stopped.
-pub(super) fn announce_stop(spec: &TaskSpec, relay: &Copier) {
+pub(super) fn announce_stop(spec: &TaskSpec, relay: &Relay) {
     if spec.slurm.as_ref().is_some_and(|task| task.is_script)
         && let Some(file) = SignalFile::read(spec)
     {
-        relay.notify(&file.stop_notice);
+        relay.process.notify(&file.stop_notice);
     }
 }
 
@@ -166,11 +223,18 @@ fn truncate_once(file: &File, path: &UserPath, list: Option<&File>) -> io::Resul
 }
 
 /// Copies until the task has ended and the pipes are empty.
-fn follow(channels: &mut [Channel], control: &OwnedFd, mut report: &File) {
+fn follow(channels: &mut [Channel], control: &OwnedFd, report: &File, mut reply: Option<File>) {
     let mut buffer = vec![0; CHUNK_BYTES];
     let mut has_ended = false;
     while !has_ended {
         let count = channels.len();
+        for channel in &mut *channels {
+            channel.store(
+                channel
+                    .refused_at
+                    .is_some_and(|at| at.elapsed() > FULL_DISK_WAIT),
+            );
+        }
         let mut open: Vec<_> = channels.iter_mut().filter(|it| !it.is_full()).collect();
         let timeout = (open.len() < count).then_some(BACKLOG_CHECK_MS);
         let pipes = open.iter().filter_map(|it| it.pipe.as_ref());
@@ -185,14 +249,31 @@ fn follow(channels: &mut [Channel], control: &OwnedFd, mut report: &File) {
             let length = nix::unistd::read(control, &mut buffer).unwrap_or(0);
             let notice = buffer[..length].strip_suffix(END.as_bytes());
             has_ended = length == 0 || notice.is_some();
-            if let Some(stderr) = channels.last_mut() {
-                stderr.write(notice.unwrap_or(&buffer[..length]));
+            let message = notice.unwrap_or(&buffer[..length]);
+            if message == FLUSH.as_bytes() {
+                drain(channels, &mut buffer, report);
+                let is_stored = channels.iter().all(|channel| channel.error.is_none());
+                if let Some(mut reply) = reply.take().filter(|_| is_stored) {
+                    let _ = reply.write_all(&[MOVED]);
+                }
+            } else if let Some(stderr) = channels.last_mut() {
+                stderr.write(message);
             }
         }
     }
+    drain(channels, &mut buffer, report);
+}
+
+/// Copies what is in the pipes now.
+fn drain(channels: &mut [Channel], buffer: &mut [u8], mut report: &File) {
+    let end = Instant::now() + LAST_OUTPUT_WAIT;
     for channel in channels {
-        for _ in 0..LAST_CHUNKS {
-            if !channel.pass(&mut buffer) {
+        for chunk in 0..=LAST_CHUNKS {
+            while !channel.store(Instant::now() > end) {
+                let _ = report.write_all(&[MOVED]);
+                std::thread::sleep(RETRY_PAUSE);
+            }
+            if chunk == LAST_CHUNKS || !channel.pass(buffer) {
                 break;
             }
             let _ = report.write_all(&[MOVED]);
@@ -219,7 +300,11 @@ impl Channel {
             pipe: Some(read),
             spool: (task.is_script || path.is_none()).then_some(spool),
             is_trimmed: task.is_script && stream.share.is_none(),
-            is_limited: !task.is_script,
+            // Nothing confirms the output of a command.
+            is_limited: !task.is_script && spec.slurm.is_some(),
+            is_data: !task.is_script,
+            unstored: Vec::new(),
+            refused_at: None,
             spooled: 0,
             freed: 0,
             path: path.clone(),
@@ -229,8 +314,11 @@ impl Channel {
         Ok((channel, write))
     }
 
-    /// Never true on a file system that cannot free a part of a file, where the task would block for ever.
+    /// Whether the task must wait. A backlog never counts on a file system that cannot free a part of a file.
     fn is_full(&self) -> bool {
+        if !self.unstored.is_empty() {
+            return true;
+        }
         let is_large = self.is_limited && self.spooled > BACKLOG_MAX;
         let Some(spool) = self.spool.as_ref().filter(|_| is_large) else {
             return false;
@@ -255,7 +343,6 @@ impl Channel {
         false
     }
 
-    /// Bytes that a full disk refuses are dropped, so that the task keeps running.
     fn write(&mut self, bytes: &[u8]) {
         let written = self.file.as_mut().map(|file| file.write_all(bytes));
         self.write_spool(bytes);
@@ -264,8 +351,38 @@ impl Channel {
         }
     }
 
+    /// Writes the data that the spool has not taken yet, and returns whether none is left. After a failure on the last try the pipe is
+    /// closed, so that the task does not continue with a gap in its output.
+    fn store(&mut self, is_last_try: bool) -> bool {
+        while let Some(spool) = self.spool.as_mut().filter(|_| !self.unstored.is_empty()) {
+            match spool.write(&self.unstored) {
+                Ok(length) => {
+                    self.spooled += length as u64;
+                    self.unstored.drain(..length);
+                    self.refused_at = None;
+                }
+                Err(error) if is_last_try => {
+                    self.error = Some(format!(
+                        "its output is incomplete, because the node's disk refused it: {error}"
+                    ));
+                    (self.pipe, self.spool, self.unstored) = (None, None, Vec::new());
+                }
+                Err(_) => {
+                    self.refused_at.get_or_insert_with(Instant::now);
+                    return false;
+                }
+            }
+        }
+        true
+    }
+
     fn write_spool(&mut self, bytes: &[u8]) {
         let Some(spool) = &mut self.spool else { return };
+        if self.is_data {
+            self.unstored.extend_from_slice(bytes);
+            self.store(false);
+            return;
+        }
         if spool.write_all(bytes).is_ok() {
             self.spooled += bytes.len() as u64;
         }

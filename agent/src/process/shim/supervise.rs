@@ -21,6 +21,7 @@ use super::lease::Lease;
 use super::pid_file::{PidFile, claim};
 use super::protocol::{Answer, READY, TaskSpec, answer, leave_pipes};
 use super::ranks::{LOOK_AGAIN, Ranks, children};
+use super::run_error::RunError;
 use super::signals::Delivery;
 use super::slurm_signals::StepSignals;
 use super::{limits, relay, slurm_exec, stop, task};
@@ -117,7 +118,9 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
         lease,
         attendant,
         guard: Some(guard),
-        copiers: copier.iter().chain(&relay).map(Copier::pid).collect(),
+        copiers: (copier.iter().chain(relay.iter().map(|it| &it.process)))
+            .map(Copier::pid)
+            .collect(),
         relay,
         step_signals: StepSignals::default(),
         ending: None,
@@ -129,6 +132,7 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
         drain_until: None,
         status: None,
         detached: false,
+        unrecorded: None,
         killed_before,
     };
     let leftover = supervisor.watch();
@@ -138,8 +142,8 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
     let mut record = supervisor.record(leftover);
     slurm_exec::note_failure(late, &mut record);
     // The copier is the last to finish: it has inherited the pipe to the relay, which is therefore told by a message.
-    supervisor.relay.iter().for_each(|it| it.notify(relay::END));
-    for copier in supervisor.relay.take().into_iter().chain(copier) {
+    let relay = supervisor.relay.take().map(relay::Relay::end);
+    for copier in relay.into_iter().chain(copier) {
         let finished = copier.finish(Duration::from_millis(spec.copy_deadline_ms));
         share_error = share_error.or(finished.err());
     }
@@ -186,19 +190,9 @@ fn not_started(spec: &TaskSpec, exit: &ExitFile, error: RunError) -> RunError {
         ExitReason::NotStarted
     };
     let record = ExitRecord {
-        exit_code: -1,
-        signal: None,
-        reason,
         message: error.to_string(),
-        time_ms: clock::unix_ms(),
         end_ns: Some(clock::boottime_ns()),
-        share_error: None,
-        leftover: Vec::new(),
-        overdue: Vec::new(),
-        warned: false,
-        failed_ms: None,
-        out_of_memory: false,
-        written_bytes: 0,
+        ..ExitRecord::new(reason, -1, clock::unix_ms())
     };
     if let Some(group) = &spec.group {
         let _ = std::fs::remove_dir(group);
@@ -232,7 +226,7 @@ struct Supervisor<'a> {
     /// Not part of the task either.
     copiers: Vec<i32>,
     /// One of those.
-    relay: Option<Copier>,
+    relay: Option<relay::Relay>,
     step_signals: StepSignals,
     /// Why we end the task; none while it runs or when it ended by itself.
     ending: Option<ExitReason>,
@@ -251,6 +245,8 @@ struct Supervisor<'a> {
     status: Option<Status>,
     /// Whether background processes continue without the first process. See [`TaskSpec::detaches`].
     detached: bool,
+    /// The exit status of the first process, until the relay has stored its output.
+    unrecorded: Option<i32>,
     /// Processes of the job that had been killed for lack of memory when this task began.
     killed_before: u64,
 }
@@ -392,8 +388,17 @@ impl Supervisor<'_> {
             && !self.detached
             && !is_ending
         {
-            self.detached = write_detached(&self.spec.dir, status.code).is_ok();
-            self.input = None;
+            (self.detached, self.input) = (true, None);
+            self.unrecorded = Some(status.code);
+            self.relay.iter().for_each(relay::Relay::flush);
+        }
+        // The caller stops reading when it has the status, so the relay must have stored the output by then.
+        let relay = self.relay.as_mut();
+        if let Some(code) = self.unrecorded
+            && let Some(is_stored) = relay.map_or(Some(true), relay::Relay::flushed)
+        {
+            self.unrecorded = None;
+            self.detached = is_stored && write_detached(&self.spec.dir, code).is_ok();
         }
     }
 
@@ -403,6 +408,9 @@ impl Supervisor<'_> {
         if let Some(lease) = &self.lease {
             fds.push(PollFd::new(lease.alarm(), PollFlags::POLLIN));
         }
+        let relay = self.relay.iter().filter(|_| self.unrecorded.is_some());
+        let replies = relay.filter_map(relay::Relay::flush_reply);
+        fds.extend(replies.map(|reply| PollFd::new(reply, PollFlags::POLLIN)));
         let attendant = self.attendant.iter();
         fds.extend(attendant.map(|process| PollFd::new(process.as_fd(), PollFlags::POLLIN)));
         let asked = self.stop.iter().flat_map(Stop::awaited);
@@ -558,42 +566,4 @@ fn signal_name(signal: i32) -> String {
         |_| format!("signal {signal}"),
         |signal| signal.as_str().to_owned(),
     )
-}
-
-/// Why a task did not start.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum RunError {
-    #[error("cannot set up the shim: {0}")]
-    Setup(nix::Error),
-    #[error("cannot write the pid file in {0}: {1}")]
-    Claim(String, io::Error),
-    #[error("{0} belongs to another shim, or was abandoned by the agent")]
-    Taken(String),
-    #[error("cannot read the node's lease: {0}")]
-    Lease(io::Error),
-    #[error("the node's lease has expired: the node lost contact with the schedulers")]
-    LeasePassed,
-    #[error("the process that requested the task has exited: {0}")]
-    Alone(io::Error),
-    #[error("cannot start /bin/sh as the guard of the task: {0}")]
-    Guard(io::Error),
-    #[error(transparent)]
-    Start(task::StartError),
-    #[error("cannot write the exit record: {0}")]
-    Record(io::Error),
-}
-
-impl RunError {
-    /// Whether the node is at fault, whatever the job is.
-    pub(super) fn is_of_node(&self) -> bool {
-        match self {
-            Self::Setup(_)
-            | Self::Claim(..)
-            | Self::Lease(_)
-            | Self::Guard(_)
-            | Self::Record(_) => true,
-            Self::Taken(_) | Self::LeasePassed | Self::Alone(_) => false,
-            Self::Start(error) => error.is_of_node(),
-        }
-    }
 }

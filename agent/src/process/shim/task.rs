@@ -450,6 +450,13 @@ pub(super) enum StartError {
     Inside(String, io::Error),
 }
 
+/// Whether the message of a task that did not start says that it could not enter this directory.
+pub(crate) fn lacks_directory(message: &str, directory: &str) -> bool {
+    let rest = message.strip_prefix("cannot enter the working directory ");
+    rest.and_then(|rest| rest.strip_prefix(directory))
+        .is_some_and(|rest| rest.starts_with(": "))
+}
+
 impl StartError {
     /// Whether the node is at fault, whatever the job is.
     pub(super) fn is_of_node(&self) -> bool {

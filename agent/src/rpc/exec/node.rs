@@ -65,6 +65,7 @@ pub(super) async fn enter(host: &Host, entry: ExecCommand) -> Result<RunningComm
         name: entry.name,
     };
     entry.streams.lead(&mut spec);
+    #[allow(clippy::disallowed_methods)] // Not a task of an attempt.
     let spawned = shim::spawn(host.helper.program(), &spec).await;
     let dir = spec.dir;
     let mut handle = spawned.map_err(|error| {

@@ -223,6 +223,10 @@ fn follow(
                 write(&mut io::stderr().lock(), &bytes)
             }
             Some(Kind::Exit(exit)) => return Ok(exit),
+            Some(Kind::Warning(text)) => {
+                let line = format!("trainyard-run: warning: {text}\n");
+                write(&mut io::stderr().lock(), line.as_bytes())
+            }
             None => Ok(()),
         };
         written.map_err(|_| Broken::Output)?;

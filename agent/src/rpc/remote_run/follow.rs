@@ -106,7 +106,10 @@ impl OutputReader {
 fn exit_of(dir: &Path) -> io::Result<Option<TaskExit>> {
     let exit = match read_detached(dir)? {
         Some(exit_code) => Some((exit_code, String::new())),
-        None => read_exit(dir)?.map(|record| (record.exit_code, record.message)),
+        None => read_exit(dir)?.map(|record| {
+            let status = record.subtask_status();
+            (status, record.share_error.unwrap_or(record.message))
+        }),
     };
     Ok(exit.map(|(exit_code, message)| TaskExit { exit_code, message }))
 }

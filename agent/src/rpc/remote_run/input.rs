@@ -70,9 +70,13 @@ impl Remote {
             given.data.get(usize::try_from(known).ok()?..)
         };
         if begin(&input).is_none() {
-            return Err(Status::failed_precondition(
-                "an agent restarted while the command was receiving input, and part of the input was lost",
-            ));
+            let why = "an agent restarted while the command was receiving input, and part of the input was lost";
+            let abort = RunnerRequest::Abort {
+                id: id.to_owned(),
+                why: why.to_owned(),
+            };
+            let _ = open.orders.send(Box::new(abort)).await;
+            return Err(Status::failed_precondition(why));
         }
         if input.pipe.is_none() {
             match pipe::OpenOptions::new().open_sender(dir.join(shim::INPUT)) {

@@ -24,8 +24,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot, watch};
+use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Status};
 use trainyard_proto::v1::node_task_service_client::NodeTaskServiceClient;
 use trainyard_proto::v1::{Assignment, EndTaskRequest, RunTaskRequest, StepPart};
 use trainyard_shared::rpc::http2;
@@ -38,9 +38,11 @@ use crate::supervisor::reconcile::{AttemptKey, can_name_a_directory};
 
 use input::Inputs;
 
-/// Longest that a caller waits until this node has launched its part of the attempt: it may learn of that a little later than the
+/// Longest that one request waits until this node has launched its part of the attempt: it may learn of that a little later than the
 /// node that calls.
 const OPEN_MAX: Duration = Duration::from_secs(30);
+/// Start of the names of the commands' tasks.
+const TASK_PREFIX: &str = "remote-";
 /// Orders on their way to one attempt.
 const ORDERS_QUEUED: usize = 64;
 /// Commands of other nodes that an attempt runs at once on one node: each has a shim.
@@ -71,15 +73,26 @@ pub(crate) enum RunnerRequest {
         exit_code: Option<i32>,
         answer: oneshot::Sender<Result<trainyard_proto::v1::HoldAllocationResponse, String>>,
     },
-    /// Plan this node's tasks of a step, by rank.
+    /// Plan this node's tasks of a step.
     PlanStep {
         part: Box<StepPart>,
-        planned: oneshot::Sender<Result<Vec<(u32, TaskSpec)>, String>>,
+        planned: oneshot::Sender<Result<Vec<PlannedTask>, String>>,
     },
     /// The stdin of a task is complete.
     EndInput { id: String },
     /// End a task.
     End { id: String },
+    /// Kill a task that Trainyard can no longer serve.
+    Abort { id: String, why: String },
+}
+
+/// A task of a step that is about to start.
+#[derive(Debug)]
+pub(crate) struct PlannedTask {
+    pub(crate) rank: u32,
+    pub(crate) spec: TaskSpec,
+    /// The node's indexes of its GPUs, if the step has requested some.
+    pub(crate) gpus: Vec<u32>,
 }
 
 /// An attempt that takes orders.
@@ -104,7 +117,12 @@ pub struct Remote {
 
 /// Name of the task with this id: also of its directory.
 pub(crate) fn task_name(id: &str) -> String {
-    format!("remote-{id}")
+    format!("{TASK_PREFIX}{id}")
+}
+
+/// Whether this is the name of a command's task.
+pub(crate) fn is_task_name(name: &str) -> bool {
+    name.starts_with(TASK_PREFIX)
 }
 
 impl Remote {
@@ -200,9 +218,13 @@ impl Remote {
         let opening = open.wait_for(|all| all.contains_key(&key));
         let found = match tokio::time::timeout(OPEN_MAX, opening).await {
             Ok(Ok(all)) => all.get(&key).cloned(),
-            Ok(Err(_)) | Err(_) => None,
+            // After a restart, the agent may be waiting for the schedulers.
+            Ok(Err(_)) | Err(_) => {
+                return Err(Status::unavailable(
+                    "the job is not running on this node yet",
+                ));
+            }
         };
-        // Whoever is not of the attempt learns nothing of it, not even that it is there.
         found
             .filter(|open| open.nodes.iter().any(|node| node == caller))
             .ok_or_else(|| {
@@ -240,19 +262,6 @@ impl Remote {
             .await
             .map_err(unavailable)
     }
-}
-
-/// Whether asking again would not help.
-pub(crate) fn is_final(code: Code) -> bool {
-    matches!(
-        code,
-        Code::NotFound
-            | Code::PermissionDenied
-            | Code::Unauthenticated
-            | Code::InvalidArgument
-            | Code::FailedPrecondition
-            | Code::Unimplemented
-    )
 }
 
 /// An id becomes part of a path.

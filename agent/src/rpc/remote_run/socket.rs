@@ -26,14 +26,16 @@ use trainyard_proto::v1::{
     WriteTaskRequest, task_event::Kind,
 };
 use trainyard_shared::daemon::spawn;
-use trainyard_shared::rpc::backoff::Backoff;
 use trainyard_shared::rpc::frame::{self, shorten};
 
+use super::Remote;
 use super::follow::follow;
-use super::{Remote, is_final};
+use crate::attempt::monitor::Monitor;
+use crate::attempt::reach::{PAUSES, Target};
 use crate::layout::last_segment;
 use crate::os::sys;
 use crate::os::user::Credentials;
+use crate::rpc::callers::is_final;
 use crate::rpc::steps::socket::Caller;
 use crate::rpc::steps::{self, Registry};
 use crate::supervisor::reconcile::{AttemptKey, Goal};
@@ -42,8 +44,6 @@ use crate::supervisor::reconcile::{AttemptKey, Goal};
 const CALLS_MAX: usize = 1024;
 /// Time for a process to say what it wants.
 const REQUEST_MAX: Duration = Duration::from_secs(10);
-/// Pauses before a node is asked again that did not answer.
-const PAUSES: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 /// Exit status of a call that came to nothing, as ssh has it.
 pub(super) const NOT_RUN: i32 = 255;
 
@@ -71,6 +71,7 @@ impl RunSocket {
         user: &Credentials,
         remote: Remote,
         steps: Registry,
+        monitor: Monitor,
         goal: watch::Receiver<Goal>,
     ) -> io::Result<RunSocket> {
         let _ = std::fs::remove_file(path);
@@ -90,11 +91,11 @@ impl RunSocket {
                     continue;
                 };
                 let (remote, steps, goal) = (remote.clone(), steps.clone(), goal.clone());
-                let memory = memory.clone();
+                let (memory, monitor) = (memory.clone(), monitor.clone());
                 spawn::spawn(async move {
                     let mut goal = goal;
                     tokio::select! {
-                        () = answer(socket, &remote, &steps, &memory, goal.clone()) => {}
+                        () = answer(socket, &remote, &steps, &memory, &monitor, goal.clone()) => {}
                         // With the attempt's runner: the agent stops, and the process asks its next life.
                         () = until_dropped(&mut goal) => {}
                     }
@@ -116,6 +117,7 @@ async fn answer(
     remote: &Remote,
     steps: &Registry,
     memory: &steps::socket::Budget,
+    monitor: &Monitor,
     goal: watch::Receiver<Goal>,
 ) {
     // What it sends may stay unread while the command takes no more.
@@ -145,7 +147,7 @@ async fn answer(
     let fed = tokio::select! {
         biased;
         () = gone => Ok(()),
-        ended = call.relay(&mut writer, &begun) => match ended {
+        ended = call.relay(monitor, &mut writer, &begun) => match ended {
             true => return,
             false => Ok(()),
         },
@@ -215,10 +217,15 @@ impl<'a> Call<'a> {
 
     /// Passes on what the command writes; goes on where it was when the way there broke. Returns whether the command has ended or never
     /// began; else nobody listens any more.
-    async fn relay(&mut self, writer: &mut OwnedWriteHalf, begun: &watch::Sender<bool>) -> bool {
+    async fn relay(
+        &mut self,
+        monitor: &Monitor,
+        writer: &mut OwnedWriteHalf,
+        begun: &watch::Sender<bool>,
+    ) -> bool {
         let mut pauses = PAUSES;
         loop {
-            let failed = match self.begin().await {
+            let failed = match self.reach(monitor, writer).await {
                 Ok(mut events) => {
                     pauses.reset();
                     begun.send_replace(true);
@@ -235,7 +242,7 @@ impl<'a> Call<'a> {
                             Some(Kind::Stderr(bytes)) => {
                                 self.run.stderr_offset += bytes.len() as u64
                             }
-                            Some(Kind::Exit(_)) | None => {}
+                            Some(Kind::Exit(_) | Kind::Warning(_)) | None => {}
                         }
                         let last = matches!(event.kind, Some(Kind::Exit(_)));
                         let sent = frame::send(writer, &event).await;
@@ -320,6 +327,34 @@ impl<'a> Call<'a> {
         if let Err(status) = ended {
             tracing::debug!(%status, id = self.run.id, "cannot stop a remote command; it will stop with its attempt");
         }
+    }
+
+    /// Tries until the node responds, refuses for good or is given up.
+    async fn reach(
+        &self,
+        monitor: &Monitor,
+        writer: &mut OwnedWriteHalf,
+    ) -> Result<Events, Status> {
+        let other = self.other();
+        let target = Target {
+            index: self.node as u32,
+            name: last_segment(&other),
+            step: None,
+        };
+        let begin = || async {
+            self.begin().await.map_err(|status| {
+                // The other node may have cleaned up already.
+                if self.goal.borrow().stop {
+                    return Status::not_found("the job is stopping");
+                }
+                status
+            })
+        };
+        let warn = move |text| async move {
+            let kind = Some(Kind::Warning(text));
+            let _ = frame::send(writer, &TaskEvent { kind }).await;
+        };
+        monitor.reach(target, begin, warn).await
     }
 
     async fn begin(&self) -> Result<Events, Status> {

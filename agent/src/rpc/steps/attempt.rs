@@ -11,7 +11,6 @@ use super::context::{Context, until};
 use super::lifetime::Coordinator;
 use super::part::Order;
 use super::parts::Parts;
-use crate::process::shim::Leftover;
 use crate::supervisor::reconcile::AttemptKey;
 
 /// How long a request waits for an attempt that this node has not launched yet.
@@ -55,9 +54,9 @@ impl Steps {
         self.0.parts.had_any()
     }
 
-    /// Waits until no task is left on this node. Returns the processes that SIGKILL did not end.
-    pub(crate) async fn until_over(&self) -> Vec<Leftover> {
-        self.0.parts.until_over().await
+    /// Waits until no task is left on this node.
+    pub(crate) async fn until_over(&self) {
+        self.0.parts.until_over().await;
     }
 
     /// Waits until everything has been sent to the clients and to the first node, as far as they are connected.

@@ -1,18 +1,23 @@
 //! What all steps of an attempt share on one node.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 use tonic::Status;
 use tonic::transport::Channel;
 use trainyard_proto::v1::Assignment;
 use trainyard_shared::daemon::spawn;
 
+use crate::attempt::monitor::Monitor;
 use crate::container::steps::StepContainers;
+use crate::layout::last_segment;
 use crate::node::metrics::Metrics;
-use crate::process::program::Program;
+use crate::process::shim::FULL_DISK_WAIT;
 use crate::rpc::remote_run::{Remote, RunnerRequest};
 use crate::session::observed::ObservedState;
 use crate::supervisor::reconcile::{AttemptKey, Goal};
@@ -27,7 +32,8 @@ pub(crate) struct Context {
     pub(crate) key: AttemptKey,
     pub(crate) goal: watch::Receiver<Goal>,
     pub(crate) state_dir: PathBuf,
-    pub(crate) program: Program,
+    /// Starts the tasks, and reports how they end.
+    pub(crate) monitor: Monitor,
     pub(crate) remote: Remote,
     pub(crate) observed: ObservedState,
     pub(crate) metrics: Metrics,
@@ -79,6 +85,16 @@ impl Context {
         index: u32,
         request: impl FnOnce(Channel) -> F,
     ) -> Result<T, Status> {
+        let (key, channel) = self.connect(index).await?;
+        let response = request(channel).await;
+        if response.is_err() {
+            lock(&self.channels).remove(&key);
+        }
+        response
+    }
+
+    /// The connection to the agent of the node with this index, and its key.
+    pub(super) async fn connect(&self, index: u32) -> Result<((String, String), Channel), Status> {
         let assignment = self.assignment();
         let node = assignment.nodes.get(index as usize);
         let endpoint = assignment.endpoints.get(index as usize);
@@ -94,11 +110,32 @@ impl Context {
             None => self.remote.connect(&key.0, &key.1).await?,
         };
         lock(&self.channels).insert(key.clone(), channel.clone());
-        let response = request(channel).await;
-        if response.is_err() {
-            lock(&self.channels).remove(&key);
+        Ok((key, channel))
+    }
+
+    /// The short name of the node with this index.
+    pub(super) fn node_name(&self, index: u32) -> String {
+        let assignment = self.assignment();
+        let node = assignment.nodes.get(index as usize);
+        node.map_or("", |node| last_segment(&node.node)).to_owned()
+    }
+}
+
+/// Repeats a write for as long as a task would wait for a full disk.
+pub(super) async fn until_stored<T>(mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    let end = Instant::now() + FULL_DISK_WAIT;
+    let is_full = |error: &io::Error| {
+        matches!(
+            error.kind(),
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+        )
+    };
+    loop {
+        match write() {
+            Err(error) if is_full(&error) && Instant::now() < end => {}
+            result => return result,
         }
-        response
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 

@@ -14,7 +14,7 @@ use tokio::net::unix::pipe;
 use tokio::sync::watch;
 use trainyard_proto::v1::StepInput;
 
-use super::context::until;
+use super::context::{until, until_stored};
 use super::output::{CHUNK, punch};
 use crate::os::terminal::Terminal;
 use crate::process::shim;
@@ -166,7 +166,7 @@ impl Input {
         let Ok(pipe) = pipe::OpenOptions::new().open_sender(task_dir.join(shim::INPUT)) else {
             return Ok(());
         };
-        let record = open_private(&task_dir.join(OFFSET_FILE))?;
+        let record = until_stored(|| open_private(&task_dir.join(OFFSET_FILE))).await?;
         let mut bytes = [0; 8];
         record.read_at(&mut bytes, 0)?;
         let mut offset = u64::from_le_bytes(bytes);
@@ -188,10 +188,10 @@ impl Input {
                 ready = pipe.writable() => ready?,
                 () = stalled => return Err(FeedError::Stalled),
             }
-            record.write_all_at(&WRITING.to_le_bytes(), 0)?;
+            until_stored(|| record.write_all_at(&WRITING.to_le_bytes(), 0)).await?;
             let written = pipe.try_write(&data);
             offset += *written.as_ref().unwrap_or(&0) as u64;
-            record.write_all_at(&offset.to_le_bytes(), 0)?;
+            until_stored(|| record.write_all_at(&offset.to_le_bytes(), 0)).await?;
             if written.is_err_and(|error| error.kind() != io::ErrorKind::WouldBlock) {
                 return Ok(());
             }

@@ -12,11 +12,12 @@ use trainyard_proto::v1::{EndStepPartRequest, Step, StepStart, StepTaskExit};
 
 use super::context::{Context, lock, until};
 use super::ledger::{Ledger, Record};
-use super::link::{PAUSES, allocation};
+use super::link::allocation;
 use super::parts::Parts;
 use super::placement::{place, share_gpus};
+use crate::attempt::reach::PAUSES;
 use crate::os::clock;
-use crate::rpc::remote_run::is_final;
+use crate::rpc::callers::is_final;
 
 /// Open steps of an attempt. Further steps wait.
 const OPEN_MAX: usize = 512;
@@ -153,9 +154,9 @@ impl Coordinator {
         });
         drop(ledger);
         let record = record.map_err(|error| {
-            Status::failed_precondition(format!(
-                "cannot record the step on the job's first node: {error}"
-            ))
+            let message = format!("cannot record the step on the job's first node: {error}");
+            self.context.monitor.fault(None, message.clone());
+            Status::failed_precondition(message)
         })?;
         self.report();
         Ok(Some((record.clone(), self.attend(record, false))))

@@ -13,17 +13,15 @@ use trainyard_proto::v1::{
     Assignment, StepEvent, StepOffsets, StepPart, StepPartEvent, StepPartRequest, StepRequest,
     StepStart, StepTaskExit, step_event::Kind,
 };
-use trainyard_shared::rpc::backoff::Backoff;
 
 use super::client_state::{ClientState, Cursor};
 use super::context::{Context, QUEUED};
 use super::ledger::Record;
 use super::part::has_input;
 use super::parts::Parts;
-use crate::rpc::remote_run::is_final;
+use crate::attempt::reach::{PAUSES, Target};
+use crate::rpc::callers::is_final;
 
-/// Pauses before a node is asked again.
-pub(super) const PAUSES: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 /// How long a job that is stopping waits for a node that does not respond.
 const STOPPING_WAIT: Duration = Duration::from_secs(5);
 
@@ -120,11 +118,13 @@ impl Link {
                 Err(status) => Err(status),
             };
             match result {
-                Ok(()) => break String::new(),
+                Ok(()) => break Status::ok(""),
                 Err(status) if status.code() == tonic::Code::Unimplemented => {
-                    break "the agent of the task's node cannot run steps; upgrade it".to_owned();
+                    break Status::unimplemented(
+                        "the agent of the task's node cannot run steps; upgrade it",
+                    );
                 }
-                Err(status) if is_final(status.code()) => break status.message().to_owned(),
+                Err(status) if is_final(status.code()) => break status,
                 Err(status) => tracing::debug!(%status, self.node, "resuming a step"),
             }
             tokio::time::sleep(pauses.next(None, fastrand::f64())).await;
@@ -134,7 +134,8 @@ impl Link {
                 rank,
                 exit_code: 1,
                 signal: 0,
-                message: lost.clone(),
+                message: lost.message().to_owned(),
+                node_failure: lost.code() == tonic::Code::FailedPrecondition,
             };
             self.pass(Kind::Exit(exit)).await;
         }
@@ -143,18 +144,28 @@ impl Link {
         });
     }
 
-    /// Tries until the node responds, or refuses for good.
+    /// Tries until the node responds, refuses for good or is given up.
     async fn connect(&self) -> Result<(mpsc::Sender<StepRequest>, Events), Status> {
-        let mut pauses = PAUSES;
-        loop {
+        let Shared {
+            context,
+            record,
+            events,
+            ..
+        } = &*self.shared;
+        let target = Target {
+            index: self.node,
+            name: &context.node_name(self.node),
+            step: Some(record.plan.number),
+        };
+        let request = || async {
             let (sender, requests) = mpsc::channel(QUEUED);
-            match self.request(ReceiverStream::new(requests)).await {
-                Ok(events) => return Ok((sender, events)),
-                Err(status) if is_final(status.code()) => return Err(status),
-                Err(status) => tracing::debug!(%status, self.node, "retrying a step"),
-            }
-            tokio::time::sleep(pauses.next(None, fastrand::f64())).await;
-        }
+            Ok((sender, self.request(ReceiverStream::new(requests)).await?))
+        };
+        let warn = |text| async {
+            let kind = Some(Kind::Warning(text));
+            let _ = events.send(Ok(StepEvent { kind })).await;
+        };
+        context.monitor.reach(target, request, warn).await
     }
 
     async fn request(&self, requests: ReceiverStream<StepRequest>) -> Result<Events, Status> {

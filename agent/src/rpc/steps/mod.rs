@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The first node numbers and places a step and records that. Everything else is in the files of the tasks, so a client can resume after
-//! any daemon has restarted. The result of a step must never change the result of its job.
+//! any daemon has restarted. A failed step never fails its job, but may explain why the job failed: see `attempt::ends`.
 
 mod attempt;
 mod client_state;

@@ -10,6 +10,7 @@ use nix::fcntl::{FallocateFlags, fallocate};
 use nix::unistd::{Whence, lseek};
 use trainyard_proto::v1::{StepOffsets, StepOutput, step_event::Kind};
 
+use super::context::until_stored;
 use crate::launch::{PRIVATE_STDERR, PRIVATE_STDOUT};
 use crate::os::terminal::Terminal;
 
@@ -69,7 +70,10 @@ pub(super) async fn copy_terminal(terminal: &Terminal, task_dir: &Path) -> io::R
     let can_release = fallocate(&file, mode, file.metadata()?.len().cast_signed(), 1).is_ok();
     let mut block = vec![0; CHUNK];
     while let length @ 1.. = terminal.read(&mut block).await? {
-        file.write_all(&block[..length])?;
+        let mut rest = &block[..length];
+        while !rest.is_empty() {
+            rest = &rest[until_stored(|| file.write(rest)).await?..];
+        }
         while can_release && backlog(&file)? > TERMINAL_BACKLOG_MAX {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }

@@ -10,19 +10,20 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
+use tonic::Status;
 use trainyard_proto::v1::{StepPart, StepSignal, StepStart, StepTaskExit, TerminalSize};
 
 use super::context::{Context, lock, until};
 use super::input::{FeedError, Input};
 use super::output::copy_terminal;
+use crate::attempt::ending::{Ended, Ending, Origin};
+use crate::attempt::monitor::{self, Control};
 use crate::launch::slurm::{STEP_PREFIX, TRUNCATED};
 use crate::os::removal::remove_tree;
 use crate::os::terminal::{Terminal, TerminalPeer};
-use crate::process::shim::{
-    self, Adopted, Control, ExitReason, ExitRecord, Handle, Leftover, TaskLost, TaskSpec,
-};
+use crate::process::shim;
 use crate::rpc::exec::streams::size;
-use crate::rpc::remote_run::RunnerRequest;
+use crate::rpc::remote_run::{PlannedTask, RunnerRequest};
 
 /// Signals that are kept for tasks that have not started yet.
 pub(super) const SIGNALS_MAX: usize = 64;
@@ -36,6 +37,17 @@ pub(crate) enum Order {
     Stop,
     /// At once.
     Kill,
+}
+
+/// Why tasks are not started, with a sentence for the client.
+#[derive(Debug, Clone)]
+pub(super) struct Refusal(pub(super) Ending, pub(super) String);
+
+impl Refusal {
+    pub(super) fn stopping() -> Refusal {
+        let message = "not started, because the job is stopping";
+        Refusal(Ending::Cancelled, message.to_owned())
+    }
 }
 
 /// The name of a task and of its directory.
@@ -70,7 +82,6 @@ pub(super) struct State {
     requested: usize,
     order: Option<Order>,
     signals: Vec<StepSignal>,
-    pub(super) leftover: Vec<Leftover>,
 }
 
 impl State {
@@ -99,9 +110,14 @@ impl State {
 
     /// Whether tasks that have not started yet must not start.
     fn is_cancelled(&self) -> bool {
-        let fatal = [Signal::SIGKILL, Signal::SIGTERM, Signal::SIGINT].map(|it| it as i32);
-        self.order.is_some() || self.signals.iter().any(|it| fatal.contains(&it.signal))
+        self.order.is_some() || self.signals.iter().any(is_fatal)
     }
+}
+
+/// Whether a signal is meant to end the tasks.
+fn is_fatal(signal: &StepSignal) -> bool {
+    let fatal = [Signal::SIGKILL, Signal::SIGTERM, Signal::SIGINT];
+    fatal.iter().any(|fatal| *fatal as i32 == signal.signal)
 }
 
 /// See the header.
@@ -139,14 +155,18 @@ impl Part {
         self.context.dir().join(format!("{}.input", self.number))
     }
 
+    fn origin(&self, rank: u32) -> Origin {
+        let number = self.number;
+        Origin::Step { number, rank }
+    }
+
     /// Supervises a task that was started before the agent restarted.
     pub(super) async fn adopt(self: &Arc<Self>, rank: u32) {
-        match shim::adopt(&self.task_dir(rank)).await {
-            Ok(Adopted::Running(handle)) => self.supervise(rank, handle, None),
-            Ok(Adopted::Ended(record)) => self.ended(rank, Ok(record)),
-            Ok(Adopted::Lost(lost)) => self.fail(rank, lost.message),
-            Ok(Adopted::NeverStarted) => drop(remove_tree(&self.task_dir(rank))),
-            Err(error) => self.fail(rank, error.to_string()),
+        let name = task_name(self.number, rank);
+        match self.context.monitor.adopt(self.origin(rank), &name).await {
+            Ok(Some(task)) => self.supervise(rank, task, None).await,
+            Ok(None) => drop(remove_tree(&self.task_dir(rank))),
+            Err(error) => self.refuse(rank, Refusal(Ending::Lost, error.to_string())),
         }
     }
 
@@ -155,7 +175,7 @@ impl Part {
         self: &Arc<Self>,
         request: StepPart,
         ranks: &[u32],
-        refusal: Option<String>,
+        refusal: Option<Refusal>,
     ) -> std::io::Result<()> {
         if self.state.borrow().is_requested {
             return Ok(());
@@ -179,9 +199,9 @@ impl Part {
                 Some(refusal) => Err(refusal),
                 None => part.launch(request, &missing).await,
             };
-            if let Err(message) = launched {
+            if let Err(refusal) = launched {
                 for rank in missing {
-                    part.fail(rank, message.clone());
+                    part.refuse(rank, refusal.clone());
                 }
             }
             for rank in readers {
@@ -193,17 +213,20 @@ impl Part {
     }
 
     /// An error means that none of the tasks was started.
-    async fn launch(self: &Arc<Self>, request: StepPart, ranks: &[u32]) -> Result<(), String> {
+    async fn launch(self: &Arc<Self>, request: StepPart, ranks: &[u32]) -> Result<(), Refusal> {
         let context = &self.context;
         let start = request.start.as_ref();
         let terminal = start.and_then(|start| start.terminal);
         let container = start.and_then(|start| start.container.clone());
         let inside = tokio::select! {
             biased;
-            () = until(&self.state, State::is_cancelled) => return Err("cancelled before it was started".to_owned()),
-            inside = context.containers.enter(container.as_ref()) => inside?,
+            () = until(&self.state, State::is_cancelled) => {
+                return Err(Refusal(Ending::Cancelled, "cancelled before it was started".to_owned()));
+            }
+            inside = context.containers.enter(container.as_ref()) => inside,
         };
-        let stopping = || "not started, because the job is stopping".to_owned();
+        let inside = inside.map_err(|message| Refusal(Ending::NotStarted, message))?;
+        let stopping = Refusal::stopping;
         let (planned, specs) = oneshot::channel();
         let order = RunnerRequest::PlanStep {
             part: Box::new(request),
@@ -211,57 +234,65 @@ impl Part {
         };
         let runner = context.runner.as_ref().ok_or_else(stopping)?;
         runner.send(Box::new(order)).await.map_err(|_| stopping())?;
-        let mut specs = specs.await.map_err(|_| stopping())??;
-        specs.retain(|(rank, _)| ranks.contains(rank));
+        let planned = specs.await.map_err(|_| stopping())?;
+        let mut tasks = planned.map_err(|message| Refusal(Ending::Cancelled, message))?;
+        tasks.retain(|task| ranks.contains(&task.rank));
         let mut starting = JoinSet::new();
-        for (rank, mut spec) in specs {
+        for mut task in tasks {
             if let Some(inside) = &inside {
-                inside.apply(&mut spec);
+                inside.apply(&mut task.spec);
             }
-            spec.input = self.input.get().is_some_and(|input| input.is_for(rank));
-            let terminal = terminal.filter(|_| rank == 0);
+            task.spec.input = self
+                .input
+                .get()
+                .is_some_and(|input| input.is_for(task.rank));
+            let terminal = terminal.filter(|_| task.rank == 0);
             let part = Arc::clone(self);
-            starting.spawn(async move {
-                if let Err(message) = part.spawn(rank, spec, terminal).await {
-                    part.fail(rank, message);
-                }
-            });
+            starting.spawn(async move { part.spawn(task, terminal).await });
         }
         while starting.join_next().await.is_some() {}
         Ok(())
     }
 
-    async fn spawn(
-        self: &Arc<Self>,
-        rank: u32,
-        mut spec: TaskSpec,
-        terminal: Option<TerminalSize>,
-    ) -> Result<(), String> {
+    async fn spawn(self: &Arc<Self>, task: PlannedTask, terminal: Option<TerminalSize>) {
+        let PlannedTask {
+            rank,
+            mut spec,
+            gpus,
+        } = task;
         let terminal = terminal.map(|it| Terminal::open(size(&it), &spec.user));
-        let terminal = terminal.transpose();
-        let terminal = terminal.map_err(|error| format!("cannot open a terminal: {error}"))?;
-        let terminal = terminal.map(|(terminal, peer)| (Arc::new(terminal), peer));
+        let terminal = match terminal.transpose() {
+            Ok(terminal) => terminal.map(|(terminal, peer)| (Arc::new(terminal), peer)),
+            Err(error) => {
+                let message = format!("cannot open a terminal: {error}");
+                return self.refuse(rank, Refusal(Ending::NodeFailed, message));
+            }
+        };
         if let Some((terminal, peer)) = &terminal {
             (spec.terminal, spec.input) = (Some(peer.path.clone()), false);
             *lock(&self.terminal) = Some(Arc::clone(terminal));
         }
-        match shim::spawn(&self.context.program, &spec).await {
-            Ok(handle) => self.supervise(rank, handle, terminal),
-            Err(error) => match shim::read_exit(&spec.dir) {
-                Ok(Some(record)) => self.ended(rank, Ok(record)),
-                _ => return Err(error.to_string()),
-            },
+        match self
+            .context
+            .monitor
+            .spawn(self.origin(rank), &spec, gpus)
+            .await
+        {
+            Ok(task) => self.supervise(rank, task, terminal).await,
+            Err(ended) => self.ended(rank, &ended),
         }
-        Ok(())
     }
 
-    fn supervise(
+    /// Waits for a running task in the background.
+    async fn supervise(
         self: &Arc<Self>,
         rank: u32,
-        mut handle: Handle,
+        task: monitor::Task,
         terminal: Option<(Arc<Terminal>, TerminalPeer)>,
     ) {
-        let control = handle.control();
+        let Some(control) = task.control() else {
+            return self.ended(rank, &task.wait().await);
+        };
         self.update(|state| {
             for signal in &state.signals {
                 self.deliver(rank, &control, signal);
@@ -271,22 +302,26 @@ impl Part {
             if let Some(order) = state.order {
                 give(&control, order);
             }
-            state.tasks.entry(rank).or_default().control = Some(control);
+            state.tasks.entry(rank).or_default().control = Some(control.clone());
         });
         let part = Arc::clone(self);
         self.context.spawn(async move {
             let dir = part.task_dir(rank);
             let (terminal, peer) = terminal.unzip();
             let mut copying = std::pin::pin!(async {
-                if let Some(terminal) = &terminal {
-                    let _ = copy_terminal(terminal, &dir).await;
+                if let Some(terminal) = &terminal
+                    && let Err(error) = copy_terminal(terminal, &dir).await
+                    && error.kind() == std::io::ErrorKind::StorageFull
+                {
+                    control.abort(format!("its output could not be stored: {error}"));
                 }
             });
             let mut detaching = std::pin::pin!(part.until_detached(rank));
             let (mut is_copied, mut is_detached) = (false, false);
-            let end = loop {
+            let mut waiting = std::pin::pin!(task.wait());
+            let ended = loop {
                 tokio::select! {
-                    end = handle.wait() => break end,
+                    ended = &mut waiting => break ended,
                     () = &mut copying, if !is_copied => is_copied = true,
                     () = &mut detaching, if !is_detached => is_detached = true,
                 }
@@ -295,10 +330,7 @@ impl Part {
             if !is_copied {
                 let _ = tokio::time::timeout(TERMINAL_DRAIN, copying).await;
             }
-            match end {
-                Ok(record) => part.ended(rank, Ok(record)),
-                Err(lost) => part.fail(rank, lost.message),
-            }
+            part.ended(rank, &ended);
         });
     }
 
@@ -346,7 +378,9 @@ impl Part {
         self.update(|state| {
             let task = state.tasks.entry(rank).or_default();
             match (&task.control, &fed) {
-                (Some(control), Err(FeedError::Lost(_))) => control.kill(),
+                (Some(control), Err(error @ FeedError::Lost(_))) => {
+                    control.abort(error.to_string())
+                }
                 (Some(control), _) => control.end_input(),
                 (None, _) => {}
             }
@@ -354,25 +388,30 @@ impl Part {
         });
     }
 
-    /// Records that a task has no result of its own, so that it is not started later.
-    fn fail(&self, rank: u32, message: String) {
-        let (dir, lost) = (self.task_dir(rank), TaskLost { message });
-        let _ = std::fs::create_dir_all(&dir);
-        shim::write_lost(&dir, &lost);
-        self.ended(rank, Err(lost));
+    fn refuse(&self, rank: u32, Refusal(ending, message): Refusal) {
+        let (monitor, name) = (&self.context.monitor, task_name(self.number, rank));
+        self.ended(
+            rank,
+            &monitor.refuse(self.origin(rank), &name, ending, message),
+        );
     }
 
-    fn ended(&self, rank: u32, end: Result<ExitRecord, TaskLost>) {
+    /// Reports that this node cannot do its part. Returns the error for the first node.
+    pub(super) fn fault(&self, message: String) -> Status {
+        self.context
+            .monitor
+            .fault(Some(self.number), message.clone());
+        Status::failed_precondition(message)
+    }
+
+    fn ended(&self, rank: u32, ended: &Ended) {
         self.update(|state| {
             let task = state.tasks.entry(rank).or_default();
-            let mut exit = exit_of(rank, &end);
+            let mut exit = exit_of(rank, ended);
             if exit.message.is_empty() {
                 exit.message = std::mem::take(&mut task.note);
             }
             (task.control, task.exit) = (None, Some(exit));
-            state
-                .leftover
-                .extend(end.iter().flat_map(|it| &it.leftover));
         });
     }
 
@@ -413,9 +452,11 @@ impl Part {
     fn deliver(&self, rank: u32, control: &Control, signal: &StepSignal) {
         let dir = self.task_dir(rank);
         match shim::send_signal(&dir, signal.number, signal.signal, signal.unless_stopping) {
+            Ok(()) if is_fatal(signal) => control.deliver_fatal_signal(),
             Ok(()) => control.reload_signals(),
             // A full disk must not keep a task alive.
             Err(_) if signal.signal == Signal::SIGKILL as i32 => control.kill(),
+            Err(_) if is_fatal(signal) => control.stop(),
             Err(error) => tracing::warn!(dir = %dir.display(), %error, "cannot signal a task"),
         }
     }
@@ -480,24 +521,26 @@ fn give(control: &Control, order: Order) {
     }
 }
 
-fn exit_of(rank: u32, end: &Result<ExitRecord, TaskLost>) -> StepTaskExit {
-    let (exit_code, signal, message) = match end {
-        Err(lost) => (1, None, lost.message.clone()),
-        Ok(record) if record.exit_code < 0 => (1, None, record.message.clone()),
-        Ok(record) => {
-            let is_killed = record.signal == Some(Signal::SIGKILL as i32);
-            let message = match record.reason {
-                ExitReason::NotStarted | ExitReason::Lease => record.message.clone(),
-                _ if record.out_of_memory && is_killed => "out of memory".to_owned(),
-                _ => record.share_error.clone().unwrap_or_default(),
-            };
-            (record.exit_code, record.signal, message)
+fn exit_of(rank: u32, ended: &Ended) -> StepTaskExit {
+    let record = ended.end.as_ref().ok().filter(|it| it.exit_code >= 0);
+    let signal = record.and_then(|record| record.signal).unwrap_or(0);
+    let message = match (ended.ending, record) {
+        (Ending::Succeeded | Ending::Cancelled | Ending::Exited(_), Some(record)) => {
+            if record.out_of_memory && signal == Signal::SIGKILL as i32 {
+                "out of memory"
+            } else {
+                record.share_error.as_deref().unwrap_or_default()
+            }
         }
+        _ => ended.message(),
     };
+    let node_failure = ended.ending.is_node_failure();
+    let least = i32::from(node_failure);
     StepTaskExit {
         rank,
-        exit_code,
-        signal: signal.unwrap_or(0),
-        message,
+        exit_code: record.map_or(1, |record| record.subtask_status().max(least)),
+        signal,
+        message: message.to_owned(),
+        node_failure,
     }
 }

@@ -8,18 +8,20 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio_stream::{Stream, StreamExt};
 use tonic::Status;
 use trainyard_proto::v1::{
-    StepEvent, StepOffsets, StepPart, StepPartEvent, StepRequest, StepTaskExit, step_event::Kind,
-    step_request,
+    StepEvent, StepInput, StepOffsets, StepPart, StepPartEvent, StepRequest, StepTaskExit,
+    step_event::Kind, step_request,
 };
 
-use super::context::{Context, Counted, QUEUED, lock, until};
+use super::context::{Context, Counted, QUEUED, lock, until, until_stored};
 use super::output;
-use super::part::{Order, Part, State, changed, parse_task_name};
+use super::part::{Order, Part, Refusal, State, changed, parse_task_name};
 use super::placement::NODE_TASKS_MAX;
-use crate::process::shim::Leftover;
+use crate::attempt::ending::Ending;
 
 /// Removed parts that a delayed request cannot start again.
 const REMOVED_MAX: usize = 256;
+/// Chunks of input that may wait for a full disk. The first node sends at most 1 MiB beyond what is stored.
+const UNSTORED_MAX: usize = 2_048;
 
 pub(super) type PartEvents = mpsc::Receiver<Result<StepPartEvent, Status>>;
 type Sender = mpsc::Sender<Result<StepPartEvent, Status>>;
@@ -30,7 +32,6 @@ struct Table {
     removed: VecDeque<u32>,
     /// Set once the attempt ends its tasks.
     order: Option<Order>,
-    leftover: Vec<Leftover>,
 }
 
 /// See the header.
@@ -91,15 +92,11 @@ impl Parts {
         self.all().iter().for_each(|part| part.reload_signals());
     }
 
-    /// Waits until no task is left. Returns the processes that SIGKILL did not end.
-    pub(super) async fn until_over(&self) -> Vec<Leftover> {
-        let mut leftover = Vec::new();
+    /// Waits until no task is left.
+    pub(super) async fn until_over(&self) {
         for part in self.all() {
             until(&part.state, State::is_over).await;
-            leftover.extend(&part.state.borrow().leftover);
         }
-        leftover.extend(&lock(&self.table).leftover);
-        leftover
     }
 
     /// The highest exit of a step's tasks on this node.
@@ -121,11 +118,8 @@ impl Parts {
         }
         until(&part.state, State::is_over).await;
         part.remove().await;
-        let (mut table, state) = (lock(&self.table), part.state.borrow());
-        table.parts.remove(&number);
-        table.leftover.extend(&state.leftover);
-        table.leftover.retain(Leftover::is_alive);
-        state.highest().unwrap_or_default()
+        lock(&self.table).parts.remove(&number);
+        part.state.borrow().highest().unwrap_or_default()
     }
 
     /// Starts a part unless it was started, and follows it until its tasks have exited or the result is dropped.
@@ -156,15 +150,17 @@ impl Parts {
         let part = self.part(plan.number);
         let refusal = self.refusal(&part, ranks.len());
         part.start(request, &ranks, refusal)
-            .map_err(|error| input_error(&error))?;
+            .map_err(|error| input_error(&part, &error))?;
         let (sender, events) = mpsc::channel(QUEUED);
         let follower = Counted::new(&self.followers);
         self.context.spawn(async move {
             let _follower = follower;
+            let (chunks, unstored) = mpsc::channel(UNSTORED_MAX);
             let result = tokio::select! {
                 biased;
                 () = sender.closed() => Ok(()),
-                result = obey(&part, requests) => result,
+                () = obey(&part, requests, chunks) => Ok(()),
+                result = store_input(&part, unstored) => result,
                 () = send_input_offsets(&part, &sender) => Ok(()),
                 result = send_tasks(&part, offsets, &sender) => result,
             };
@@ -176,9 +172,9 @@ impl Parts {
     }
 
     /// Why this many new tasks of a part cannot start.
-    fn refusal(&self, part: &Arc<Part>, tasks: usize) -> Option<String> {
+    fn refusal(&self, part: &Arc<Part>, tasks: usize) -> Option<Refusal> {
         if self.is_stopping() {
-            return Some("not started, because the job is stopping".to_owned());
+            return Some(Refusal::stopping());
         }
         let others = self.all().into_iter().filter(|it| !Arc::ptr_eq(it, part));
         let running = others.map(|other| {
@@ -186,26 +182,40 @@ impl Parts {
             state.unfinished()
         });
         (running.sum::<usize>() + tasks > NODE_TASKS_MAX as usize).then(|| {
-            format!("the job's steps can run at most {NODE_TASKS_MAX} tasks on a node; wait for other steps to finish")
+            let message = format!("the job's steps can run at most {NODE_TASKS_MAX} tasks on a node; wait for other steps to finish");
+            Refusal(Ending::Cancelled, message)
         })
     }
 }
 
-fn input_error(error: &std::io::Error) -> Status {
-    Status::failed_precondition(format!("cannot store the input of the step: {error}"))
+fn input_error(part: &Part, error: &std::io::Error) -> Status {
+    let message = format!("cannot store the input of the step: {error}");
+    if error.kind() == std::io::ErrorKind::InvalidInput {
+        return Status::invalid_argument(message);
+    }
+    part.fault(message)
+}
+
+/// Stores the input. Other requests do not wait for a full disk.
+async fn store_input(part: &Part, mut chunks: mpsc::Receiver<StepInput>) -> Result<(), Status> {
+    while let Some(chunk) = chunks.recv().await {
+        if let Some(input) = part.input.get() {
+            let stored = until_stored(|| input.append(&chunk)).await;
+            stored.map_err(|error| input_error(part, &error))?;
+        }
+    }
+    Ok(())
 }
 
 /// Carries out requests until their stream ends.
 async fn obey(
     part: &Part,
     mut requests: impl Stream<Item = StepRequest> + Unpin,
-) -> Result<(), Status> {
+    chunks: mpsc::Sender<StepInput>,
+) {
     while let Some(request) = requests.next().await {
         match request.kind {
-            Some(step_request::Kind::Input(chunk)) => {
-                let appended = part.input.get().map(|input| input.append(&chunk));
-                appended.transpose().map_err(|error| input_error(&error))?;
-            }
+            Some(step_request::Kind::Input(chunk)) => drop(chunks.send(chunk).await),
             Some(step_request::Kind::Signal(signal)) => part.signal(signal),
             Some(step_request::Kind::Size(size)) => part.resize(&size),
             Some(step_request::Kind::Received(received)) => {
@@ -221,7 +231,6 @@ async fn obey(
             Some(step_request::Kind::Start(_) | step_request::Kind::Done(_)) | None => {}
         }
     }
-    Ok(())
 }
 
 /// Returns whether the receiver still listens.
@@ -264,7 +273,7 @@ async fn send_tasks(
     }
     while let Some(sent) = tasks.join_next().await {
         sent.map_err(|error| Status::unavailable(error.to_string()))?
-            .map_err(|error| Status::internal(format!("cannot read a task's output: {error}")))?;
+            .map_err(|error| part.fault(format!("cannot read a task's output: {error}")))?;
     }
     Ok(())
 }

@@ -18,7 +18,6 @@ use super::client_state::ClientState;
 use super::context::{Counted, QUEUED, until};
 use super::lifetime::{Attendance, Coordinator};
 use super::link::{Link, Progress, Shared};
-use crate::layout::last_segment;
 use crate::supervisor::reconcile::can_name_a_directory;
 
 /// Maximum size of a step's command, environment and options. The kernel accepts about as much.
@@ -135,10 +134,7 @@ async fn take_requests(
 /// Sends everything from `begin` to `end`, and then waits, because `done` may follow.
 async fn send_events(coordinator: &Arc<Coordinator>, shared: &Arc<Shared>, session: Counted) {
     let (record, assignment) = (&shared.record, shared.context.assignment());
-    let name = |index: &u32| {
-        let node = assignment.nodes.get(*index as usize);
-        node.map_or("", |node| last_segment(&node.node)).to_owned()
-    };
+    let name = |index: &u32| shared.context.node_name(*index);
     let begin = StepBegin {
         attempt: assignment.attempt,
         number: record.plan.number,

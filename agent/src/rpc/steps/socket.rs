@@ -21,7 +21,8 @@ use super::attempt::{Registry, Steps};
 use super::context::QUEUED;
 use super::placement::WORD_BYTES;
 use super::session;
-use crate::rpc::remote_run::is_final;
+use crate::attempt::reach::Target;
+use crate::rpc::callers::is_final;
 use crate::supervisor::reconcile::AttemptKey;
 
 type Events = Box<dyn Stream<Item = Result<StepEvent, Status>> + Send + Unpin>;
@@ -82,7 +83,7 @@ pub(crate) async fn serve(registry: &Registry, budget: &Budget, key: &AttemptKey
     let opened = tokio::select! {
         biased;
         // The first node may be waiting for other steps to finish.
-        opened = open(&steps, caller.start, caller.job_number, requests) => opened,
+        opened = open(&steps, caller.start, caller.job_number, requests, &mut writer) => opened,
         () = &mut read => return,
     };
     let mut events = match opened {
@@ -117,6 +118,7 @@ async fn open(
     start: StepStart,
     job_number: u32,
     requests: mpsc::Receiver<StepRequest>,
+    writer: &mut OwnedWriteHalf,
 ) -> Result<Events, Status> {
     let context = Arc::clone(&steps.0.context);
     let assignment = context.assignment();
@@ -130,6 +132,17 @@ async fn open(
         let events = session::open(&steps.0, start, false, requests).await?;
         return Ok(Box::new(ReceiverStream::new(events)));
     }
+    let target = Target {
+        index: 0,
+        name: &context.node_name(0),
+        step: None,
+    };
+    let warn = move |text| async move {
+        let kind = Some(step_event::Kind::Warning(text));
+        let _ = frame::send(writer, &StepEvent { kind }).await;
+    };
+    let connect = || context.connect(0);
+    context.monitor.reach(target, connect, warn).await?;
     let first = NodeStepRequest {
         target: Some(InsideTarget {
             user: String::new(),

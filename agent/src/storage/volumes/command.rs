@@ -62,6 +62,7 @@ async fn start(helper: &Helper, spec: &TaskSpec) -> Result<Handle, HelperError> 
         .mode(0o700)
         .create(&spec.dir);
     created.map_err(HelperError::Start)?;
+    #[allow(clippy::disallowed_methods)] // Not a task of an attempt.
     let spawned = shim::spawn(helper.program(), spec).await;
     spawned.map_err(|error| HelperError::Failed {
         message: format!("cannot start mountCommand: {error}"),

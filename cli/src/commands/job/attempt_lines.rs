@@ -119,6 +119,7 @@ fn node_line(node: &AttemptNode, known: &[&BatchAiError]) -> String {
     let errors: String = status
         .errors
         .iter()
+        .chain(status.subtasks.iter().flat_map(|it| &it.unreachable))
         .filter(|error| !known.contains(error))
         .map(|error| format!(", {}", error_text(error)))
         .collect();

@@ -97,7 +97,10 @@ impl Policy {
             exit.rank,
             describe(exit)
         ))];
-        if self.rules.kill_on_bad_exit && exit.exit_code != 0 {
+        if exit.node_failure {
+            // As in Slurm. The other tasks would often wait for the lost one without end.
+            actions.extend(self.terminate(&format!("{node} has failed"), now + GRACE));
+        } else if self.rules.kill_on_bad_exit && exit.exit_code != 0 {
             actions.extend(self.terminate("a task failed", now + GRACE));
         }
         actions
@@ -248,8 +251,20 @@ mod tests {
             rank,
             exit_code,
             signal,
-            message: String::new(),
+            ..StepTaskExit::default()
         }
+    }
+
+    #[test]
+    fn a_task_that_its_node_has_lost_terminates_the_step() {
+        let (mut policy, at) = started(Rules::default());
+        let lost = StepTaskExit {
+            node_failure: true,
+            ..exit(2, 1)
+        };
+        let actions = policy.exit(&lost, at(0));
+        assert_eq!(actions.last(), Some(&Action::Stop(Signal::SIGTERM)));
+        assert!(matches!(&actions[1], Error(text) if text.ends_with("b has failed")));
     }
 
     #[test]

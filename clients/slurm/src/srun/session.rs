@@ -204,6 +204,9 @@ impl Session {
                 self.sinks.finish(exit.rank);
                 return Ok(self.policy.exit(&exit, Instant::now()));
             }
+            Kind::Warning(text) => self
+                .sinks
+                .remark(&format!("warning: {text}"), self.raw.is_some()),
             Kind::Begin(_) | Kind::End(_) | Kind::Error(_) => {}
         }
         Ok(Vec::new())

@@ -3,12 +3,13 @@
 //! It sees each node as `ListNodes` returns it, with the leader's remarks, so it finds the same problems as clients do.
 
 use prost_types::Timestamp;
-use trainyard_proto::v1::{JobExplanation, Node, NodeProblem, NodeState, blocker::Reason};
+use trainyard_proto::v1::{Attempt, JobExplanation, Node, NodeProblem, NodeState, blocker::Reason};
 use trainyard_shared::health::{self, Kind, Problem};
 
 use crate::leader::remarks::annotate;
 use crate::leader::sessions::Remark;
 use crate::model::attempt::phase_of;
+use crate::model::cause::node_in;
 use crate::model::job::{cluster_of, node_is_involved};
 use crate::state::{State, nodes_of};
 
@@ -61,7 +62,21 @@ pub fn add_to(
         message: problem.headline(),
         remedy: problem.remedy(node),
     });
-    explanation.node_problems = described.take(MAX_EXPLAINED).collect();
+    let unreachable = job.attempts.last().into_iter().flat_map(unreachable_nodes);
+    explanation.node_problems = unreachable.chain(described).take(MAX_EXPLAINED).collect();
+}
+
+/// The nodes that the steps or commands of a running attempt are waiting for.
+fn unreachable_nodes(attempt: &Attempt) -> impl Iterator<Item = NodeProblem> {
+    let statuses = attempt.nodes.iter().flat_map(|part| &part.status);
+    let subtasks = statuses.flat_map(|status| &status.subtasks);
+    let warnings = subtasks.flat_map(|subtasks| &subtasks.unreachable);
+    warnings.map(|warning| NodeProblem {
+        node: node_in(warning).unwrap_or_default().to_owned(),
+        severity: "warning".to_owned(),
+        message: warning.message.clone(),
+        remedy: String::new(),
+    })
 }
 
 fn of<'a>(

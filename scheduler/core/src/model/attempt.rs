@@ -27,7 +27,7 @@ use crate::model::levels::Level;
 use crate::model::{time, wording};
 
 /// Code of the error of a node that was lost; agents report it as well.
-const NODE_LOST: &str = "NodeLost";
+pub(crate) const NODE_LOST: &str = "NodeLost";
 /// Code of the error of a job that ran too long.
 pub(crate) const WALL_CLOCK: &str = "JobWallClockTimeExceeded";
 /// Code of an attempt that a user requeued.
@@ -47,11 +47,13 @@ const REPORT_MS: u64 = 1_000;
 /// A reported run time of more than twenty years is ignored.
 const LONGEST_RUN_MS: u64 = 20 * 365 * 86_400_000;
 
-/// Phase that the node reported last.
+/// Phase that the node reported last. A node on standby is shown as running, but nothing waits for it, as if it had exited.
 pub(crate) fn phase_of(node: &AttemptNode) -> AttemptNodePhase {
-    node.status
-        .as_ref()
-        .map_or(AttemptNodePhase::Unspecified, |s| s.phase())
+    match node.status.as_ref().map(|s| (s.phase(), s.standby)) {
+        Some((AttemptNodePhase::Running, true)) => AttemptNodePhase::Exited,
+        Some((phase, _)) => phase,
+        None => AttemptNodePhase::Unspecified,
+    }
 }
 
 /// Takes over what a node's agent reported. Returns whether anything changed. A node that is CLEANED or LOST has

@@ -17,7 +17,7 @@ pub(crate) const MOUNT_ERROR: &str = "MountError";
 /// Code of a job preparation that ended with another status than 0.
 pub(crate) const PREPARATION_FAILED: &str = "JobPreparationFailed";
 /// Code of a task that could not be started.
-const LAUNCH_ERROR: &str = "LaunchError";
+pub(crate) const LAUNCH_ERROR: &str = "LaunchError";
 /// Code of a task that ended without leaving an exit status.
 const TASK_LOST: &str = "TaskLost";
 
@@ -112,6 +112,11 @@ pub(crate) fn blamed_node(attempt: &Attempt) -> Option<&str> {
     node_in(errors.find(|error| error.code == NODE_QUARANTINED)?)
 }
 
+/// Whether an error is that of a task of a step or of a command: see `subtasks`.
+pub(crate) fn is_of_subtask(error: &BatchAiError) -> bool {
+    error.details.iter().any(|detail| detail.name == "subtask")
+}
+
 fn has_cause(error: &BatchAiError, cause: &str) -> bool {
     let mut details = error.details.iter();
     details.any(|detail| detail.name == "cause" && detail.value == cause)
@@ -148,6 +153,7 @@ pub(crate) fn of(attempt: &Attempt, level: Level) -> FailureCause {
             JOB_STALLED => FailureCause::Stall,
             LOSS_IS_NAN => FailureCause::Nan,
             code if code.ends_with(MOUNT_ERROR) => FailureCause::Storage,
+            LAUNCH_ERROR if attempt.errors.first().is_some_and(is_of_subtask) => FailureCause::Node,
             _ if level < Level::QUARANTINE => FailureCause::User,
             _ if matches!(failure(attempt), Some((Failure::StorageTimeout, ..))) => {
                 FailureCause::Storage

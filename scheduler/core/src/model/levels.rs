@@ -128,6 +128,8 @@ impl Level {
     pub const LIMITS: Self = Self(11);
     /// Failures are blamed by evidence from other nodes, and a quarantine ends automatically.
     pub const QUARANTINE: Self = Self(11);
+    /// Nodes report the failures of steps and commands, and a node without a task of its own is shown as running.
+    pub const SUBTASKS: Self = Self(14);
     /// A cluster can be shared with other workspaces.
     pub const SHARED_CLUSTERS: Self = Self(11);
     /// Nodes have labels, and a job can choose its hardware and wait in several clusters.
@@ -235,6 +237,8 @@ pub(crate) const SHARING: [&str; 2] = ["weight", "guaranteed_nodes"];
 /// The level that a member must know to apply this command: that of its kind, or of the newest field in it that changes what it does.
 pub fn level_of(kind: &Kind) -> Level {
     match kind {
+        Kind::ReportAttempts(it) if it.attempts.iter().any(has_subtasks) => Level::SUBTASKS,
+        Kind::RegisterNode(it) if reports_subtasks(it.hello.as_ref()) => Level::SUBTASKS,
         Kind::CreateSubscription(_)
         | Kind::DeleteSubscription(_)
         | Kind::SettleNotification(_)
@@ -404,6 +408,16 @@ fn concerns_idle_gpus(kind: &Kind) -> bool {
         }
         _ => false,
     }
+}
+
+fn has_subtasks(attempt: &ObservedAttempt) -> bool {
+    let status = attempt.status.as_ref();
+    status.is_some_and(|it| it.standby || it.subtasks.is_some())
+}
+
+fn reports_subtasks(hello: Option<&Hello>) -> bool {
+    let observed = hello.and_then(|hello| hello.observed.as_ref());
+    observed.is_some_and(|observed| observed.attempts.iter().any(has_subtasks))
 }
 
 fn has_usage(attempt: &ObservedAttempt) -> bool {

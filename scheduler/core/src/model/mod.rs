@@ -17,6 +17,7 @@ pub(crate) mod restarts;
 pub(crate) mod retry;
 pub(crate) mod run_time;
 pub(crate) mod samples;
+pub(crate) mod subtasks;
 pub(crate) mod time;
 pub(crate) mod wire_fields;
 pub(crate) mod wording;

@@ -63,6 +63,7 @@ mod shutdown;
 mod site_settings;
 mod slurm;
 mod stalls;
+mod subtasks;
 mod summaries;
 mod suspension;
 mod teams;

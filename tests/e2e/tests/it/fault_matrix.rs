@@ -1,5 +1,7 @@
 //! One fault on one of four nodes, with 60 jobs queued. In every row no job with a retry fails, few without one do, `trainyard status`
-//! names the fault within a minute, and the node returns automatically.
+//! names the fault within a minute, and the node returns automatically. Each row runs with job files, and with `sbatch -N2` and `srun`.
+
+mod steps;
 
 use std::fs;
 use std::process::Command;
@@ -42,6 +44,32 @@ struct Row {
     restarts_agent: bool,
     /// Whether the GPUs are those of an imitated driver, which says what is in the file `driver-NODE/driver`.
     has_driver: bool,
+    /// Whether a step blocks on the fault instead of failing, and continues after the repair.
+    blocks_steps: bool,
+}
+
+/// How the jobs of a row are started.
+#[derive(Clone, Copy)]
+enum Way {
+    /// On one node each.
+    JobFiles,
+    /// As a step on two nodes, so that the bad node has no task of its own.
+    Steps,
+}
+
+/// Makes a test of a row for each way.
+macro_rules! row {
+    ($row:ident, $job_files:ident, $steps:ident) => {
+        #[test]
+        fn $job_files() {
+            $row(Way::JobFiles);
+        }
+
+        #[test]
+        fn $steps() {
+            $row(Way::Steps);
+        }
+    };
 }
 
 /// Repairs the host when the test ends: a frozen file system would outlive it.
@@ -131,29 +159,53 @@ fn finish(cluster: &Cluster) -> Vec<Value> {
     jobs(cluster, "state = failed").unwrap()
 }
 
-fn check(row: &Row, job: impl FnOnce(&Cluster) -> JobFile) {
+/// Injects the fault, which lasts until the result is dropped.
+fn strike(cluster: &mut Cluster, row: &Row) -> Repair {
+    output(&mut script(cluster, BAD, row.fault)).unwrap();
+    if row.restarts_agent {
+        let node = cluster.node(BAD);
+        node.daemon.terminate(TIMEOUT).unwrap();
+        node.daemon.start().unwrap();
+        node.wait_ready().unwrap();
+    }
+    Repair(script(cluster, BAD, row.repair))
+}
+
+fn wait_until_named(cluster: &Cluster, row: &Row) {
+    let mut status = String::new();
+    wait_until("status names the fault", NAMED_WITHIN, || {
+        std::thread::sleep(Duration::from_millis(500));
+        status = cluster.attempt(["status"])?.stdout;
+        let names = |line: &str| line.contains(BAD) && line.contains(row.words);
+        Ok(status.lines().any(names).then_some(()))
+    })
+    .unwrap_or_else(|error| panic!("{error}\n{status}"));
+}
+
+fn is_healthy(cluster: &Cluster) -> trainyard_e2e::Result<bool> {
+    let conditions = &cluster.show_node(BAD)?["conditions"];
+    let names = conditions.as_array().into_iter().flatten();
+    let mut names = names.map(|condition| text(condition, "/name"));
+    // A loaded machine may warn of that on any node.
+    Ok(names.all(|name| name == "ProcessesStartSlowly"))
+}
+
+fn check(way: Way, row: &Row, job: impl FnOnce(&Cluster) -> JobFile) {
     let mut cluster = start(row);
     let job = job(&cluster);
-    for retries in [0, 1] {
-        output(&mut script(&mut cluster, BAD, row.fault)).unwrap();
-        if row.restarts_agent {
-            let node = cluster.node(BAD);
-            node.daemon.terminate(TIMEOUT).unwrap();
-            node.daemon.start().unwrap();
-            node.wait_ready().unwrap();
-        }
-        let repair = Repair(script(&mut cluster, BAD, row.repair));
-        submit(&cluster, &format!("retries{retries}"), &job, JOBS, retries);
-        let mut status = String::new();
-        wait_until("status names the fault", NAMED_WITHIN, || {
-            std::thread::sleep(Duration::from_millis(500));
-            status = cluster.attempt(["status"])?.stdout;
-            let names = |line: &str| line.contains(BAD) && line.contains(row.words);
-            Ok(status.lines().any(names).then_some(()))
-        })
-        .unwrap_or_else(|error| panic!("{error}\n{status}"));
+    match way {
+        Way::JobFiles => check_job_files(&mut cluster, row, &job),
+        Way::Steps => steps::check(&mut cluster, row, &job),
+    }
+}
 
-        let failed = finish(&cluster);
+fn check_job_files(cluster: &mut Cluster, row: &Row, job: &JobFile) {
+    for retries in [0, 1] {
+        let repair = strike(cluster, row);
+        submit(cluster, &format!("retries{retries}"), job, JOBS, retries);
+        wait_until_named(cluster, row);
+
+        let failed = finish(cluster);
         let most = match row.fails_programs && retries == 0 {
             true => 2 * GPUS as usize,
             false => 0,
@@ -183,15 +235,9 @@ fn check(row: &Row, job: impl FnOnce(&Cluster) -> JobFile) {
         wait_until("the node has no condition", TIMEOUT, || {
             round += 1;
             let name = format!("after{retries}-{round}");
-            submit(&cluster, &name, &job, NODES * GPUS as usize, 0);
-            assert_eq!(finish(&cluster), [Value::Null; 0]);
-            let conditions = &cluster.show_node(BAD)?["conditions"];
-            let names = conditions.as_array().into_iter().flatten();
-            let mut names = names.map(|condition| text(condition, "/name"));
-            // A loaded machine may warn of that on any node.
-            Ok(names
-                .all(|name| name == "ProcessesStartSlowly")
-                .then_some(()))
+            submit(cluster, &name, job, NODES * GPUS as usize, 0);
+            assert_eq!(finish(cluster), [Value::Null; 0]);
+            Ok(is_healthy(cluster)?.then_some(()))
         })
         .unwrap();
     }
@@ -230,40 +276,44 @@ const DATA_ON_EXT4: &str = "truncate -s 300M disk; mkfs.ext4 -q disk; mount -o l
 /// Stops a loop that a fault has started, and waits for its end.
 const UNTIL_STOPPED: &str = "touch stop; while [ -e stop ]; do sleep 0.1; done";
 
-#[test]
-fn missing_home() {
-    check(&without_home("home/project"), |cluster| {
+fn missing_home_row(way: Way) {
+    check(way, &without_home("home/project"), |cluster| {
         plain(cluster).set("workingDirectory", json!(project(cluster)))
     });
 }
+row!(missing_home_row, missing_home, nightly_steps_missing_home);
 
-#[test]
-fn failing_program() {
+fn failing_program_row(way: Way) {
     let row = Row {
         fails_programs: true,
         ..without_home("status 127")
     };
-    check(&row, |cluster| {
+    check(way, &row, |cluster| {
         JobFile::custom(&format!("test -e {} || exit 127; {WORK}", project(cluster)))
     });
 }
+row!(
+    failing_program_row,
+    failing_program,
+    nightly_steps_failing_program
+);
 
-#[test]
-fn hung_share() {
+fn hung_share_row(way: Way) {
     let row = Row {
         setup_bad: "truncate -s 64M disk; mkfs.ext4 -q disk; mount -o loop disk logs; chmod 777 logs",
         fault: "fsfreeze --freeze logs",
         repair: "fsfreeze --unfreeze logs",
         words: "/dev/loop",
+        blocks_steps: true,
         ..Row::default()
     };
-    check(&row, |cluster| {
+    check(way, &row, |cluster| {
         plain(cluster).log_below(&cluster.logs().display().to_string())
     });
 }
+row!(hung_share_row, hung_share, nightly_steps_hung_share);
 
-#[test]
-fn nightly_missing_interpreter() {
+fn missing_interpreter_row(way: Way) {
     let row = Row {
         setup_bad: "mkdir home/bin; ln -s /bin/sh home/bin/python",
         fault: "mount -t tmpfs none home/bin",
@@ -271,7 +321,7 @@ fn nightly_missing_interpreter() {
         words: "bin/python",
         ..Row::default()
     };
-    check(&row, |cluster| {
+    check(way, &row, |cluster| {
         let settings = json!({
             "pythonScriptFilePath": format!("{}/train.py", project(cluster)),
             "pythonInterpreterPath": cluster.folder().join("home/bin/python"),
@@ -279,9 +329,13 @@ fn nightly_missing_interpreter() {
         JobFile::of("caffe2Settings", settings)
     });
 }
+row!(
+    missing_interpreter_row,
+    nightly_missing_interpreter,
+    nightly_steps_missing_interpreter
+);
 
-#[test]
-fn nightly_missing_user() {
+fn missing_user_row(way: Way) {
     let row = Row {
         settings: "job_users = \"same\"\n",
         setup: "cp /etc/passwd passwd-$(hostname); mount --bind passwd-$(hostname) /etc/passwd; \
@@ -292,34 +346,46 @@ fn nightly_missing_user() {
         restarts_agent: true,
         ..Row::default()
     };
-    check(&row, plain);
+    check(way, &row, plain);
 }
+row!(
+    missing_user_row,
+    nightly_missing_user,
+    nightly_steps_missing_user
+);
 
-#[test]
-fn nightly_read_only_share() {
+fn read_only_share_row(way: Way) {
     let row = Row {
         fault: "mount --bind -o ro logs logs",
         repair: "umount --lazy logs",
         words: "Read-only file system",
         ..Row::default()
     };
-    check(&row, plain);
+    check(way, &row, plain);
 }
+row!(
+    read_only_share_row,
+    nightly_read_only_share,
+    nightly_steps_read_only_share
+);
 
-#[test]
-fn nightly_full_disk() {
+fn full_disk_row(way: Way) {
     let fill = "cat /dev/zero >data/node-2/filler || true";
-    check(&on_data_disk(fill, "rm data/node-2/filler"), plain);
+    check(way, &on_data_disk(fill, "rm data/node-2/filler"), plain);
 }
+row!(full_disk_row, nightly_full_disk, nightly_steps_full_disk);
 
-#[test]
-fn nightly_no_free_inodes() {
+fn no_free_inodes_row(way: Way) {
     let fill = "mkdir data/node-2/filler; cd data/node-2/filler; seq 8000 | xargs touch 2>/dev/null || true";
-    check(&on_data_disk(fill, "rm -r data/node-2/filler"), plain);
+    check(way, &on_data_disk(fill, "rm -r data/node-2/filler"), plain);
 }
+row!(
+    no_free_inodes_row,
+    nightly_no_free_inodes,
+    nightly_steps_no_free_inodes
+);
 
-#[test]
-fn nightly_read_only_disk() {
+fn read_only_disk_row(way: Way) {
     let row = Row {
         // A file system with open files cannot be mounted read-only.
         setup_bad: DATA_ON_EXT4,
@@ -328,11 +394,15 @@ fn nightly_read_only_disk() {
             "chattr -R -i data/node-2 || true",
         )
     };
-    check(&row, plain);
+    check(way, &row, plain);
 }
+row!(
+    read_only_disk_row,
+    nightly_read_only_disk,
+    nightly_steps_read_only_disk
+);
 
-#[test]
-fn nightly_slow_disk() {
+fn slow_disk_row(way: Way) {
     let row = Row {
         setup_bad: DATA_ON_EXT4,
         fault: "(while [ ! -e stop ]; do fsfreeze --freeze data/node-2; sleep 9; fsfreeze --unfreeze data/node-2; sleep 0.5; done; rm stop) >/dev/null 2>&1 &",
@@ -340,11 +410,11 @@ fn nightly_slow_disk() {
         words: "DiskSlow",
         ..Row::default()
     };
-    check(&row, plain);
+    check(way, &row, plain);
 }
+row!(slow_disk_row, nightly_slow_disk, nightly_steps_slow_disk);
 
-#[test]
-fn nightly_broken_container_runtime() {
+fn broken_container_runtime_row(way: Way) {
     let image = Image::make("matrix", TOOLS, &[]);
     let row = Row {
         fault: "mount --bind /bin/false $(command -v podman)",
@@ -352,12 +422,16 @@ fn nightly_broken_container_runtime() {
         words: "cannot run a container of",
         ..Row::default()
     };
-    check(&row, |cluster| in_image(plain(cluster), &image.0));
+    check(way, &row, |cluster| in_image(plain(cluster), &image.0));
 }
+row!(
+    broken_container_runtime_row,
+    nightly_broken_container_runtime,
+    nightly_steps_broken_container_runtime
+);
 
 /// The kernel's OOM killer is imitated: the hosts of this test share one kernel.
-#[test]
-fn nightly_host_out_of_memory() {
+fn host_out_of_memory_row(way: Way) {
     let row = Row {
         fault: "(while [ ! -e stop ]; do pkill -KILL -xf 'sleep 1.5' || true; sleep 0.1; done; rm stop) >/dev/null 2>&1 &",
         repair: UNTIL_STOPPED,
@@ -365,20 +439,28 @@ fn nightly_host_out_of_memory() {
         fails_programs: true,
         ..Row::default()
     };
-    check(&row, plain);
+    check(way, &row, plain);
 }
+row!(
+    host_out_of_memory_row,
+    nightly_host_out_of_memory,
+    nightly_steps_host_out_of_memory
+);
 
-#[test]
-fn nightly_failing_prolog() {
+fn failing_prolog_row(way: Way) {
     let row = Row {
         settings: "prolog = [\"/usr/bin/test\", \"-e\", \"DIR/home/project\"]\n",
         ..without_home("prolog")
     };
-    check(&row, plain);
+    check(way, &row, plain);
 }
+row!(
+    failing_prolog_row,
+    nightly_failing_prolog,
+    nightly_steps_failing_prolog
+);
 
-#[test]
-fn nightly_missing_required_mount() {
+fn missing_required_mount_row(way: Way) {
     let row = Row {
         settings: "required_mounts = [\"DIR/home\"]\n",
         setup: "mount --bind home home",
@@ -387,11 +469,16 @@ fn nightly_missing_required_mount() {
         words: "is not mounted",
         ..Row::default()
     };
-    check(&row, plain);
+    check(way, &row, plain);
 }
+row!(
+    missing_required_mount_row,
+    nightly_missing_required_mount,
+    nightly_steps_missing_required_mount
+);
 
 /// `fault` adds a line to what the driver says. Programs then fail on the GPUs that match the shell pattern `broken`.
-fn check_gpu(fault: &'static str, broken: &str, words: &'static str) {
+fn check_gpu(way: Way, fault: &'static str, broken: &str, words: &'static str) {
     let row = Row {
         fault,
         repair: "echo count 2 >driver-node-2/driver",
@@ -399,7 +486,7 @@ fn check_gpu(fault: &'static str, broken: &str, words: &'static str) {
         has_driver: true,
         ..Row::default()
     };
-    check(&row, |cluster| {
+    check(way, &row, |cluster| {
         let file = format!(
             "{}/driver-$TRAINYARD_NODE/driver",
             cluster.folder().display()
@@ -410,35 +497,45 @@ fn check_gpu(fault: &'static str, broken: &str, words: &'static str) {
     });
 }
 
-#[test]
-fn nightly_lost_gpu() {
+fn lost_gpu_row(way: Way) {
     check_gpu(
+        way,
         "echo lost 0 >>driver-node-2/driver",
         "*0",
         "fell off the bus",
     );
 }
+row!(lost_gpu_row, nightly_lost_gpu, nightly_steps_lost_gpu);
 
-#[test]
-fn nightly_gpu_needs_a_reset() {
+fn gpu_needs_a_reset_row(way: Way) {
     check_gpu(
+        way,
         "echo recovery 1 >>driver-node-2/driver",
         "*0",
         "needs a reset",
     );
 }
+row!(
+    gpu_needs_a_reset_row,
+    nightly_gpu_needs_a_reset,
+    nightly_steps_gpu_needs_a_reset
+);
 
-#[test]
-fn nightly_stopped_fabric_manager() {
+fn stopped_fabric_manager_row(way: Way) {
     check_gpu(
+        way,
         "echo fabric 2 >>driver-node-2/driver",
         "*",
         "GpuFabricNotReady",
     );
 }
+row!(
+    stopped_fabric_manager_row,
+    nightly_stopped_fabric_manager,
+    nightly_steps_stopped_fabric_manager
+);
 
-#[test]
-fn nightly_infiniband_port_down() {
+fn infiniband_port_down_row(way: Way) {
     let row = Row {
         setup_bad: WITH_PORT,
         fault: "echo '1: DOWN' >ib/$(hostname)/mlx5_0/ports/1/state",
@@ -448,5 +545,10 @@ fn nightly_infiniband_port_down() {
         restarts_agent: true,
         ..Row::default()
     };
-    check(&row, plain);
+    check(way, &row, plain);
 }
+row!(
+    infiniband_port_down_row,
+    nightly_infiniband_port_down,
+    nightly_steps_infiniband_port_down
+);

@@ -27,6 +27,7 @@ use crate::model::cause::{
 };
 use crate::model::job::{cluster_of, is_node_test};
 use crate::model::levels::Level;
+use crate::model::subtasks::is_start_of_subtask;
 use crate::model::time;
 use crate::state::State;
 use crate::state::similar_failures::{did_work, key_of};
@@ -274,6 +275,7 @@ fn reason(kind: Failure, error: &BatchAiError, job: &Job) -> String {
             format!("{} exited with status {code}", job.name)
         }
         (Failure::QuickExit, None) => "the program failed".to_owned(),
+        (Failure::Interrupted, _) if is_start_of_subtask(error) => error.message.clone(),
         (Failure::Interrupted, _) => format!("a running job failed with {}", error.code),
         _ => error.message.clone(),
     }

@@ -47,6 +47,7 @@ use crate::model::goodput;
 use crate::model::job::{cluster_of, is_node_test, is_over};
 use crate::model::levels::Level;
 use crate::model::outcome::{Change, Refusal, Reply};
+use crate::model::subtasks;
 use crate::model::{attempt, cause, restarts, retry};
 use crate::rules::scaling::is_deleting;
 use crate::rules::{job_limits, resolve};
@@ -380,6 +381,10 @@ impl State {
     /// The state of the job if it has ended.
     fn settle_job(&mut self, context: &mut Context, name: &str) -> Option<ExecutionState> {
         self.hide_preemptor(name);
+        let last = self.jobs.open(name).and_then(|job| job.attempts.last());
+        if last.is_some_and(subtasks::is_due) {
+            self.jobs.edit(name, subtasks::settle);
+        }
         self.update_idle_warning(context, name);
         let rules = Rules {
             names_killed: self.level >= Level::STOP_GRACE,

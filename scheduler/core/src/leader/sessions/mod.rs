@@ -498,6 +498,7 @@ pub fn leave_out_news(observed: &mut Observed, group: Level) {
             }
         }
         steps::bound(status);
+        crate::model::subtasks::prepare_report(status, group);
         if group < Level::SLURM {
             (status.steps, status.exit_signal) = (Vec::new(), 0);
         }

@@ -1,0 +1,124 @@
+use super::*;
+use trainyard_proto::v1::{EnvironmentVariableWithSecretValue, JobSpec};
+
+fn assignment() -> Assignment {
+    Assignment {
+        job: "workspaces/w/experiments/e/jobs/j".to_owned(),
+        uid: "u-1".to_owned(),
+        attempt: 2,
+        epoch: 7,
+        spec: Some(JobSpec {
+            secrets: vec![EnvironmentVariableWithSecretValue {
+                name: "TOKEN".to_owned(),
+                value: "hush".to_owned(),
+                value_secret_reference: None,
+            }],
+            ..JobSpec::default()
+        }),
+        ..Assignment::default()
+    }
+}
+
+#[test]
+fn an_attempt_is_found_again_without_its_secrets() {
+    let root = tempfile::tempdir().unwrap();
+    let dirs = Dirs::new(root.path().to_owned());
+    let dir = dirs.state_dir("u-1", 2);
+    begin(&dir, &assignment()).unwrap();
+    let status = AttemptNodeStatus {
+        phase: AttemptNodePhase::Exited.into(),
+        exit_code: Some(3),
+        exit_signal: 9,
+        errors: vec![BatchAiError {
+            code: "JobFailed".to_owned(),
+            message: "no".to_owned(),
+            details: vec![NameValuePair {
+                name: "a".to_owned(),
+                value: "b".to_owned(),
+            }],
+        }],
+        files: vec!["stdout.txt".to_owned()],
+        rendezvous_port: 5,
+        failure_time: Some(Timestamp {
+            seconds: 1,
+            nanos: 2,
+        }),
+        peak_memory_bytes: 7,
+        oom_kills: 2,
+        steps: vec![trainyard_proto::v1::Step {
+            number: 4,
+            ..Default::default()
+        }],
+        gpus_idle_seconds: 0,
+        standby: false,
+        subtasks: Some(Box::new(Subtasks {
+            last_run_step: Some(4),
+            ..Subtasks::default()
+        })),
+        usage: Some(Box::new(trainyard_proto::v1::AttemptNodeUsage {
+            checkpoint_seconds: 3,
+            ..Default::default()
+        })),
+        run_time: Duration::from_millis(1_500).try_into().ok(),
+        time_limit_reached: None,
+        time_limit_seconds: None,
+        metrics: vec![PrintedMetric {
+            name: "loss".to_owned(),
+            last: f64::INFINITY,
+            last_is_nan: true,
+            lowest: 1e-9,
+            highest: 3.0,
+        }],
+    };
+    let progress = Progress {
+        boot_id: "b".to_owned(),
+        launched: true,
+        status: Status::of(&status),
+        ..Progress::default()
+    };
+    store(&dir, &progress).unwrap();
+
+    let Scan {
+        found, unreadable, ..
+    } = scan(&dirs).unwrap();
+    assert!(unreadable.is_empty());
+    assert_eq!(found.len(), 1);
+    assert_eq!(found[0].progress, progress);
+    assert_eq!(found[0].progress.status.to_proto(), status);
+    assert_eq!(found[0].assignment.epoch, 7);
+    let bytes = fs::read(dir.join(ASSIGNMENT)).unwrap();
+    assert!(!bytes.windows(4).any(|w| w == b"hush"));
+
+    for files in [0, 1_000, 3] {
+        let mut progress = progress.clone();
+        progress.closed_files = vec!["stdout.txt".to_owned(); files];
+        store(&dir, &progress).unwrap();
+        assert_eq!(read(&dir).unwrap().progress, progress, "{files} files");
+    }
+}
+
+#[test]
+fn damaged_and_misplaced_records_are_told_apart() {
+    let root = tempfile::tempdir().unwrap();
+    let dirs = Dirs::new(root.path().to_owned());
+    begin(&dirs.state_dir("u-1", 2), &assignment()).unwrap();
+    let copy = dirs.state_dir("other", 2);
+    begin(&copy, &assignment()).unwrap();
+    store(&copy, &Progress::default()).unwrap();
+    let theirs = dirs.attempts().join("run-1");
+    fs::create_dir(&theirs).unwrap();
+    fs::write(theirs.join("results"), "").unwrap();
+    let mut scanned = scan(&dirs).unwrap();
+    assert!(scanned.found.is_empty());
+    assert_eq!(scanned.unreadable.len(), 1);
+    scanned.foreign.sort();
+    assert_eq!(scanned.foreign, [copy, theirs.clone()]);
+    let refused = begin(&theirs, &assignment()).unwrap_err();
+    assert!(
+        refused.to_string().contains("move them elsewhere"),
+        "{refused}"
+    );
+    assert!(theirs.join("results").exists());
+    let nothing = scan(&Dirs::new(root.path().join("nothing"))).unwrap();
+    assert!(nothing.found.is_empty());
+}

@@ -64,37 +64,41 @@ impl Relay {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transfer_that_breaks_goes_on_where_it_was() {
     const SNAPSHOT: u64 = 20_000_000;
+    const COMMANDS: u64 = 40;
     let mut rig = Rig::new(true);
-    rig.snapshot_after_log_bytes = SNAPSHOT / 2;
     for id in 1..=3 {
         rig.start(id).await;
     }
     let leader = rig.leader().await;
     let away = (1..=3).find(|id| *id != leader).unwrap();
     rig.stop(away).await;
-    let mut expected = Vec::new();
-    for number in 0..40 {
-        let command = format!("{number} {}", "x".repeat(SNAPSHOT as usize / 40));
-        rig.insist(&command).await;
-        expected.push(command);
+    let command = |number| format!("{number} {}", "x".repeat((SNAPSHOT / COMMANDS) as usize));
+    for number in 1..COMMANDS {
+        rig.insist(&command(number)).await;
     }
-    until("the log was compacted", || {
-        let mut running = rig.running.values();
-        running
-            .all(|running| running.handle.status().borrow().first_index > 10)
-            .then_some(())
-    })
-    .await;
+    let expected: Vec<String> = (1..=COMMANDS).map(command).collect();
 
     // No connection lives long enough for half of the snapshot.
     let address = rig.members[away as usize - 1].address.clone();
     let relay = Relay::to(address.clone(), SNAPSHOT / 4).await;
-    rig.listeners.insert(away, rig::rebind(&address).await);
     rig.members[away as usize - 1].address = relay.address.clone();
+
+    // When snapshots are taken depends on timing, and a leader keeps the log for a member that it has heard lately. After a restart it has
+    // not heard this one, and with this limit the last command causes a snapshot of everything.
+    rig.snapshot_after_log_bytes = SNAPSHOT / COMMANDS / 2;
     for id in (1..=3).filter(|id| *id != away) {
         rig.stop(id).await;
         rig.start(id).await;
     }
+    rig.insist(&command(COMMANDS)).await;
+    until("the log was compacted", || {
+        let mut running = rig.running.values();
+        running
+            .all(|running| running.handle.status().borrow().first_index >= COMMANDS)
+            .then_some(())
+    })
+    .await;
+    rig.listeners.insert(away, rig::rebind(&address).await);
     rig.start(away).await;
     rig.all_have(&expected).await;
     assert!(relay.cuts.load(Ordering::Relaxed) >= 2);

@@ -30,6 +30,7 @@ const FILES: &[&str] = &[
     "trainyard/store/v1/groups.proto",
     "trainyard/v1/peer.proto",
     "trainyard/store/v1/login.proto",
+    "trainyard/store/v1/failures.proto",
     "trainyard/store/v1/notifications.proto",
     "trainyard/store/v1/store.proto",
 ];

@@ -147,6 +147,13 @@ groups:
           summary: 'Node {{ $labels.node }} accepts no jobs.'
           description: 'trainyard node show -n {{ $labels.node }} shows the problem and how to fix it.'
           runbook_url: https://github.com/trainyard/trainyard/blob/main/docs/admin/troubleshooting.md#a-node-accepts-no-jobs
+      - alert: TrainyardRebootFailed
+        expr: 'max by (node) (max_over_time(trainyard_node_problem{state="reboot_failed"}[1m])) == 1'
+        labels: {severity: warning}
+        annotations:
+          summary: 'The reboot of node {{ $labels.node }} failed, and its rolling reboot was stopped.'
+          description: 'trainyard node reboot --status shows why. Fix the host and undrain the node, or drain it again to acknowledge the failure.'
+          runbook_url: https://github.com/trainyard/trainyard/blob/main/docs/admin/troubleshooting.md#a-node-accepts-no-jobs
       - alert: TrainyardGpusBroken
         expr: 'max by (node) (max_over_time(trainyard_node_conditions{condition="GpuNotOffered", severity="warning"}[1m])) > 0'
         for: 5m

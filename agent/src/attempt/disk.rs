@@ -57,14 +57,14 @@ pub(crate) fn is_expendable(status: &AttemptNodeStatus) -> bool {
 }
 
 impl Runner {
-    /// Changes a failure if the disk explains it, and returns whether it does. `written`: bytes that the task wrote.
+    /// Changes a failure if the disk or a lack of processes explains it, and returns whether it does. `written`: bytes that the task wrote.
     pub(super) async fn blame_disk(&self, problem: &mut Problem, written: u64) -> bool {
         // First of all: the node's condition reaches the schedulers no later than the failure.
         disk::probe(&self.host).await;
         let recently = clock::boottime_ns().saturating_sub(RECENT_NS);
         let refusing = self.refusing_disk(recently);
         let Some(space) = refusing.filter(|_| problem.error.code != "NodeLost") else {
-            return false;
+            return self.blame_processes(problem);
         };
         let filled = self.filled(&space, written).await;
         let error = &mut problem.error;

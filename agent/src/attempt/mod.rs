@@ -40,6 +40,7 @@ mod mounts;
 mod peers;
 mod prepare;
 pub(crate) mod problem;
+mod processes;
 pub(crate) mod reach;
 pub mod record;
 mod runner;

@@ -4,7 +4,14 @@ use serde::Deserialize;
 
 /// Conditions that Trainyard finds itself and that no check may have the name of. Those that came later are not among them: a check that has
 /// such a name keeps working.
-const TAKEN: [&str; 4] = ["DiskFull", "GpuDriverFails", "GpuNotOffered", "JobsFail"];
+const TAKEN: [&str; 6] = [
+    "DiskFull",
+    "GpuDriverFails",
+    "GpuNotOffered",
+    "JobsFail",
+    "JobsFailInARow",
+    "JobsFailOnGpu",
+];
 
 /// Most checks of a host.
 const CHECKS_MAX: usize = 32;

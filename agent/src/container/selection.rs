@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tracing::warn;
+use trainyard_shared::daemon::program::{self, Keep};
 
 use super::command::{PATH, plain};
 use super::runtime::Runtime;
@@ -123,12 +124,13 @@ impl Runtime {
 
     async fn says_version(&self) -> String {
         let mut command = plain(&self.program);
-        let output = command.arg("--version").output();
-        let Ok(Ok(output)) = tokio::time::timeout(VERSION_MAX, output).await else {
+        let finished =
+            program::run(command.arg("--version"), VERSION_MAX, Keep::First(4_096)).await;
+        let Some(finished) = finished.ok().filter(|finished| finished.status.is_some()) else {
             warn!(program = %self.program.display(), "does not report its version");
             return String::new();
         };
-        String::from_utf8_lossy(&output.stdout).into_owned()
+        finished.stdout
     }
 }
 

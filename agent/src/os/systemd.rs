@@ -4,15 +4,17 @@
 //! killed for lack of memory. Trainyard's own unit overrides these defaults, but a custom unit may not. Nothing here changes a unit.
 
 use std::path::Path;
-use std::process::Stdio;
 use std::time::Duration;
 
 use tokio::process::Command;
+use trainyard_shared::daemon::program::{self, Keep};
 
 /// The unit that comes with Trainyard.
 const OUR_UNIT: &str = "trainyard-agent.service";
 /// Longest that systemd may take to answer.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
+/// Most bytes of its response.
+const OUTPUT_MAX: usize = 64 << 10;
 
 /// A unit, and the manager that has it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,15 +65,9 @@ pub(super) fn runs_systemd() -> bool {
 /// What systemd says; nothing, if it does not answer.
 async fn systemctl(arguments: &[&str]) -> String {
     let mut command = Command::new("systemctl");
-    command
-        .args(arguments)
-        .stdin(Stdio::null())
-        .stderr(Stdio::null())
-        .kill_on_drop(true);
-    match tokio::time::timeout(ANSWER_MAX, command.output()).await {
-        Ok(Ok(output)) => String::from_utf8_lossy(&output.stdout).into_owned(),
-        Ok(Err(_)) | Err(_) => String::new(),
-    }
+    let finished = program::run(command.args(arguments), ANSWER_MAX, Keep::First(OUTPUT_MAX)).await;
+    let finished = finished.ok().filter(|finished| finished.status.is_some());
+    finished.map_or_else(String::new, |finished| finished.stdout)
 }
 
 /// The service whose group a process is in, by `/proc/PID/cgroup`.

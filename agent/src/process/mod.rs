@@ -12,6 +12,7 @@
 
 pub mod helper;
 pub mod job_files;
+pub(crate) mod log_gaps;
 pub mod program;
 pub mod shim;
 pub mod tools;

@@ -1,6 +1,7 @@
 //! A data directory that is full, out of inodes or read-only. These tests need root, for a small file system.
 
 use std::fs;
+use std::io::Read as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -107,7 +108,6 @@ async fn a_job_that_fills_the_disk_is_told_so_and_the_node_recovers() {
         (FILLERS[0], "JobFailed"),
         (FILLERS[1], "JobFailed"),
         ("cat /dev/zero >fill; true", "DiskFull"),
-        ("cat /dev/zero; true", "DiskFull"),
     ] {
         let job = node.submit(command).await;
         node.agent.until(&job, Phase::Exited).await;
@@ -125,6 +125,48 @@ async fn a_job_that_fills_the_disk_is_told_so_and_the_node_recovers() {
         node.agent.desire(&[]).await;
         node.until_condition(str::is_empty).await;
     }
+}
+
+#[tokio::test]
+#[ignore = "needs permission to mount"]
+async fn output_that_exceeds_the_disk_reaches_a_working_share_completely() {
+    let mut node = Node::start();
+    let job = node.submit("yes | head -c 300M").await;
+    node.agent.until(&job, Phase::Exited).await;
+    let status = node.agent.finish(&job).await;
+    assert_eq!((status.exit_code, status.errors), (Some(0), Vec::new()));
+    let mut copy = fs::File::open(node.place.stdouterr().join("stdout.txt")).unwrap();
+    let (expected, mut found) = (b"y\n".repeat(1 << 19), vec![0; 1 << 20]);
+    for mib in 0..300 {
+        copy.read_exact(&mut found).unwrap();
+        assert!(found == expected, "MiB {mib}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs permission to mount"]
+async fn output_does_not_fill_the_disk_while_the_share_hangs() {
+    let mut node = Node::start();
+    // Stopped, the copier is as silent as on a server that does not respond. It is another child of the shim.
+    let signal = |name: &str| {
+        format!(
+            r#"for p in $(grep -lx "PPid:.$PPID" /proc/[0-9]*/status 2>/dev/null | cut -d/ -f3); do [ $p = $$ ] || kill -{name} $p; done"#
+        )
+    };
+    let log = node.place.stdouterr().join("stdout.txt");
+    let script = format!(
+        "set -e; echo first; until [ -s {} ]; do sleep 0.01; done; {}; yes | head -c 300M; head -c 20M /dev/zero >neighbour; {}; echo last",
+        log.display(),
+        signal("STOP"),
+        signal("CONT")
+    );
+    let job = node.submit(&script).await;
+    node.agent.until(&job, Phase::Exited).await;
+    let status = node.agent.finish(&job).await;
+    assert_eq!((status.exit_code, status.errors), (Some(0), Vec::new()));
+    let copy = fs::read_to_string(log).unwrap();
+    assert!(copy.starts_with("first\n") && copy.ends_with("y\nlast\n"));
+    assert!(copy.contains("\0\ntrainyard: output left out: output before byte "));
 }
 
 #[tokio::test]

@@ -254,6 +254,30 @@ async fn the_begin_of_a_long_log_is_read_on_the_share() {
 }
 
 #[tokio::test]
+async fn a_reader_skips_output_that_was_left_out_and_gets_the_notice() {
+    use std::os::unix::fs::FileExt;
+    const GAP: u64 = 1 << 20;
+    const REST: &[u8] = b"\ntrainyard: output left out: the reason\nend\0\0";
+    let node = Node::start().await;
+    let mut client = node.member().await;
+    let spool = fs::File::create(node.spool("a.txt")).unwrap();
+    spool.write_all_at(REST, GAP).unwrap();
+    let share = fs::File::create(node.dir.path().join("stdouterr/b.txt")).unwrap();
+    share.write_all_at(b"\0start", 0).unwrap();
+    share.write_all_at(REST, GAP).unwrap();
+    for (name, start) in [("a.txt", &b""[..]), ("b.txt", b"\0start")] {
+        let stream = client.read_node_file(ask("stdouterr", "", name)).await;
+        let mut stream = stream.unwrap().into_inner();
+        let (mut bytes, mut gaps) = (Vec::new(), Vec::new());
+        while let Some(chunk) = chunk(&mut stream).await {
+            gaps.extend(chunk.after_gap.then_some(chunk.offset));
+            bytes.extend(chunk.data);
+        }
+        assert_eq!((bytes, gaps), ([start, REST].concat(), vec![GAP]), "{name}");
+    }
+}
+
+#[tokio::test]
 async fn a_file_that_never_comes_ends_with_the_attempt() {
     let node = Node::start().await;
     let mut client = node.member().await;

@@ -90,6 +90,7 @@ impl Logs {
                 });
                 if start < end {
                     let chunk = StreamLogsResponse {
+                        after_gap: false,
                         offset,
                         data: file.data[start..end].to_vec().into(),
                         attempt: key.0,

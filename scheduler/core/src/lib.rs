@@ -68,5 +68,6 @@ pub use rules::access::certificates::Revocations;
 pub use rules::{access, idle_gpus, job_limits, lease, site_settings, user_limits};
 pub use state::State;
 pub use state::history::History;
+pub use state::notifications::summarized_count;
 pub use state::scripts::KEPT_DAYS as SCRIPT_KEPT_DAYS;
 pub use state::snapshot::SnapshotError;

@@ -15,6 +15,16 @@ tests:
         eval_time: 5m15s
         exp_samples:
           - {labels: 'ALERTS{alertname="TrainyardNodeUnusable", alertstate="firing", node="a", severity="warning"}', value: 1}
+  - name: a failed reboot alerts at once
+    interval: 15s
+    input_series:
+      - series: 'trainyard_node_problem{instance="s1", node="a", state="reboot_failed"}'
+        values: 1x4
+    promql_expr_test:
+      - expr: ALERTS
+        eval_time: 30s
+        exp_samples:
+          - {labels: 'ALERTS{alertname="TrainyardRebootFailed", alertstate="firing", node="a", severity="warning"}', value: 1}
   - name: each condition has one alert with its node, and those of a drained node have none
     interval: 15s
     input_series:

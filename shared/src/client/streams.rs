@@ -154,6 +154,9 @@ impl Logs {
         &mut self,
         mut chunk: StreamLogsResponse,
     ) -> Result<Option<StreamLogsResponse>, Status> {
+        if chunk.after_gap {
+            self.request.offset = self.request.offset.max(chunk.offset);
+        }
         let wanted = self.request.offset;
         if chunk.offset > wanted {
             return Err(Status::data_loss(format!(

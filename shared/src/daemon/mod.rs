@@ -8,6 +8,8 @@ pub mod known_hosts;
 pub mod logging;
 #[cfg(feature = "manual")]
 pub mod man_pages;
+#[cfg(feature = "program")]
+pub mod program;
 pub mod prometheus;
 #[cfg(feature = "settings")]
 pub mod settings;

@@ -16,8 +16,8 @@ use prost_types::Timestamp;
 use trainyard_proto::v1::{Member, Node};
 
 pub use node::{
-    Kind, Problem, broken_gpus, drain, effective_start, of_conditions, of_node, reason, silence,
-    takes_jobs,
+    JOBS_FAIL_ON_GPU, Kind, Problem, broken_gpus, drain, effective_start, failed_reboot,
+    of_conditions, of_node, reason, silence, takes_jobs,
 };
 pub use schedulers::{last_backup, majority_clock, of_schedulers};
 

@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{
-    GpuSource, Node, NodeCondition, NodeConditionSeverity, NodeReservation, NodeState, PowerState,
-    WithheldGpuCause,
+    GpuSource, Node, NodeCondition, NodeConditionSeverity, NodeReboot, NodeRebootPhase,
+    NodeReservation, NodeState, PowerState, WithheldGpuCause,
 };
 
 use super::Severity;
@@ -14,7 +14,9 @@ use crate::names::last_segment;
 
 /// The condition that a node has once for each GPU that it withholds.
 const GPU_WITHHELD: &str = "GpuNotOffered";
-/// The one condition that `trainyard node retry` clears.
+/// The condition that a node has once for each GPU that is quarantined or on probation.
+pub const JOBS_FAIL_ON_GPU: &str = "JobsFailOnGpu";
+/// The one error that `trainyard node retry` clears.
 const JOBS_FAIL: &str = "JobsFail";
 /// Most problems in the one-line [`reason`].
 const MAX_IN_LINE: usize = 3;
@@ -29,6 +31,8 @@ const RETRY: &str =
 pub enum Kind {
     /// The node is drained, or in a maintenance window.
     Drained,
+    /// It did not return from a rolling reboot, or could not be rebooted.
+    RebootFailed,
     /// Its lease has expired.
     Lost,
     /// Its agent misses heartbeats.
@@ -85,6 +89,7 @@ impl Problem {
             // The message counts seconds, which differ from node to node.
             Kind::Silent => return "not responding".to_owned(),
             Kind::Lost => "lost",
+            Kind::RebootFailed => "reboot failed",
             Kind::Unusable | Kind::Blocking => "accepts no jobs",
             Kind::Drained | Kind::BrokenGpu | Kind::Degraded | Kind::Isolation => "",
         };
@@ -106,8 +111,8 @@ pub(super) fn remedy_for(remedy: &str, node: &str) -> String {
 
 /// All problems of a node, worst first; of equal ones the newest first.
 ///
-/// The faults of a drained node are only notices, since an administrator has already taken it out of service. The exception is a silent
-/// node that still holds jobs.
+/// The faults of a drained node are only notices, since an administrator has already taken it out of service. The exceptions are a silent
+/// node that still holds jobs, and a failed reboot, whose drain no administrator has seen.
 #[must_use]
 pub fn of_node(node: &Node, now: &Timestamp) -> Vec<Problem> {
     let asleep = matches!(
@@ -126,19 +131,41 @@ pub fn of_node(node: &Node, now: &Timestamp) -> Vec<Problem> {
                 problem.severity = Severity::Notice;
             }
         }
-        let mut message = match drain.reason.as_str() {
-            "" => "drained".to_owned(),
-            reason => format!("drained: {reason}"),
-        };
-        if let Some(Timestamp { seconds, .. }) = drain.deadline {
-            let deadline = crate::text::time::format(&Timestamp { seconds, nanos: 0 });
-            message.push_str(&format!(", deadline {deadline}"));
-        }
-        let drained = Problem::new(Severity::Notice, Kind::Drained, &message, "");
-        problems.push(drained.since(drain.start_time));
+        problems.push(failed_reboot(node, now).map_or_else(|| drained(drain), of_reboot));
     }
     sort(&mut problems);
     problems
+}
+
+fn drained(drain: &NodeReservation) -> Problem {
+    let mut message = match drain.reason.as_str() {
+        "" => "drained".to_owned(),
+        reason => format!("drained: {reason}"),
+    };
+    if let Some(Timestamp { seconds, .. }) = drain.deadline {
+        let deadline = crate::text::time::format(&Timestamp { seconds, nanos: 0 });
+        message.push_str(&format!(", deadline {deadline}"));
+    }
+    Problem::new(Severity::Notice, Kind::Drained, &message, "").since(drain.start_time)
+}
+
+/// The node's failed reboot, until an administrator undrains the node or drains it again.
+#[must_use]
+pub fn failed_reboot<'a>(node: &'a Node, now: &Timestamp) -> Option<&'a NodeReboot> {
+    let reboot = node.reboot.as_deref()?;
+    let order = |time: Option<Timestamp>| time.map(|time| (time.seconds, time.nanos));
+    let drained = drain(node, now)?.start_time;
+    let is_open = drained == reboot.drain_time || order(drained) <= order(reboot.phase_time);
+    (reboot.phase() == NodeRebootPhase::Failed && is_open).then_some(reboot)
+}
+
+fn of_reboot(failed: &NodeReboot) -> Problem {
+    let message = format!(
+        "{}; the node stays drained, and its rolling reboot was stopped",
+        failed.message
+    );
+    let remedy = "fix the host and run `trainyard node undrain -n NODE`, or acknowledge the failure with `trainyard node drain -n NODE`";
+    Problem::new(Severity::Error, Kind::RebootFailed, &message, remedy).since(failed.phase_time)
 }
 
 fn sort(problems: &mut [Problem]) {
@@ -155,7 +182,7 @@ pub fn of_conditions(conditions: &[NodeCondition]) -> Vec<Problem> {
         let (severity, kind, remedy) = match condition.name.as_str() {
             JOBS_FAIL if blocks(condition) => (Severity::Error, Kind::Blocking, RETRY),
             _ if blocks(condition) => (Severity::Error, Kind::Blocking, FIX),
-            GPU_WITHHELD => (Severity::Warning, Kind::BrokenGpu, ""),
+            GPU_WITHHELD | JOBS_FAIL_ON_GPU => (Severity::Warning, Kind::BrokenGpu, ""),
             _ => (Severity::Warning, Kind::Degraded, ""),
         };
         let message = match condition.tolerated {
@@ -288,7 +315,8 @@ pub fn takes_jobs(node: &Node, now: &Timestamp) -> bool {
 #[must_use]
 pub fn broken_gpus(node: &Node) -> u64 {
     let conditions = node.conditions.iter();
-    conditions.filter(|it| it.name == GPU_WITHHELD).count() as u64
+    let quarantined = node.gpu_quarantines.iter().filter(|gpu| !gpu.on_probation);
+    (conditions.filter(|it| it.name == GPU_WITHHELD).count() + quarantined.count()) as u64
 }
 
 /// One line for lists of nodes: the worst problems, without those of isolation. Empty if all is well.

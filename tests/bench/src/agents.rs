@@ -4,7 +4,7 @@
 //! disk. So the scheduler's load and the search for the next leader are both real.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use clap::Args;
@@ -16,9 +16,13 @@ use tokio::task::JoinSet;
 use trainyard_agent::os::clock;
 use trainyard_agent::session::keeper::Keeper;
 use trainyard_agent::session::lease::{Lease, LeaseFile};
-use trainyard_agent::session::observed::ObservedState;
+use trainyard_agent::session::observed::{AttemptFiles, ObservedState};
 use trainyard_agent::session::{self, Event, TermFile};
-use trainyard_proto::v1::{Gpu, Hello, Inventory, Node, NodeState};
+use trainyard_agent::supervisor::reconcile::AttemptKey;
+use trainyard_proto::v1::{
+    Assignment, AttemptNodePhase, AttemptNodeStatus, Gpu, Hello, Inventory, Node, NodeState,
+    ObservedAttempt,
+};
 use trainyard_shared::tls::{Authority, Identity, Live, Role};
 
 use crate::calls;
@@ -174,6 +178,8 @@ pub(crate) struct Agents {
     seen: watch::Receiver<(Vec<Instant>, u32)>,
     /// Agents whose lease has ever run out: real ones would have ended their tasks.
     fenced: Arc<AtomicUsize>,
+    /// See [`Agents::finish_attempts`].
+    finishes: Arc<AtomicBool>,
 }
 
 impl Agents {
@@ -186,20 +192,27 @@ impl Agents {
         let seen = Arc::new(seen);
         let mut tasks = JoinSet::new();
         let mut leases = Vec::new();
+        let finishes = Arc::new(AtomicBool::new(false));
         let mut pace = tokio::time::interval(Duration::from_secs(1) / STARTS_PER_SECOND);
         for identity in identities {
             let Role::Node(node) = identity.role() else {
                 continue;
             };
             let (events, receiver) = mpsc::channel(4);
-            tasks.spawn(count(receiver, Arc::clone(&seen)));
+            let observed = ObservedState::default();
+            tasks.spawn(count(
+                receiver,
+                Arc::clone(&seen),
+                observed.clone(),
+                Arc::clone(&finishes),
+            ));
             let lease = Keeper::new(Lease::restored(0), Arc::clone(&lease_file));
             leases.push(lease.deadline());
             let context = session::Context {
                 servers: rig.addresses().to_vec(),
                 tls: Live::new(identity.clone()).cannot("use an identity")?,
                 hello: watch::channel(hello(node, gpus)).1,
-                observed: ObservedState::default(),
+                observed,
                 events,
                 lease,
                 term: TermFile::open(terms.path().join(node), identity.cluster_id())
@@ -216,7 +229,13 @@ impl Agents {
             _terms: terms,
             seen: watcher,
             fenced,
+            finishes,
         })
+    }
+
+    /// From now on, every attempt succeeds at once.
+    pub(crate) fn finish_attempts(&self) {
+        self.finishes.store(true, Ordering::Relaxed);
     }
 
     fn counts(&self) -> Counts {
@@ -256,13 +275,44 @@ impl Agents {
     }
 }
 
-async fn count(mut events: mpsc::Receiver<Event>, seen: Arc<watch::Sender<(Vec<Instant>, u32)>>) {
+async fn count(
+    mut events: mpsc::Receiver<Event>,
+    seen: Arc<watch::Sender<(Vec<Instant>, u32)>>,
+    observed: ObservedState,
+    finishes: Arc<AtomicBool>,
+) {
     while let Some(event) = events.recv().await {
         match event {
             Event::Welcomed => seen.send_modify(|seen| seen.0.push(Instant::now())),
             Event::Closed => seen.send_modify(|seen| seen.1 += 1),
+            Event::Desired(desired) if finishes.load(Ordering::Relaxed) => {
+                finish(&observed, &desired.assignments);
+            }
             Event::Desired(_) => {}
         }
+    }
+}
+
+/// Reports each attempt as succeeded, and forgets those that the leader no longer lists.
+fn finish(observed: &ObservedState, assignments: &[Assignment]) {
+    for ObservedAttempt { uid, attempt, .. } in observed.attempts() {
+        if assignments.iter().all(|assignment| assignment.uid != uid) {
+            observed.remove(&AttemptKey { uid, attempt });
+        }
+    }
+    for assignment in assignments {
+        let attempt = ObservedAttempt {
+            job: assignment.job.clone(),
+            uid: assignment.uid.clone(),
+            attempt: assignment.attempt,
+            epoch: assignment.epoch,
+            status: Some(AttemptNodeStatus {
+                phase: AttemptNodePhase::Cleaned.into(),
+                exit_code: Some(0),
+                ..AttemptNodeStatus::default()
+            }),
+        };
+        observed.put(attempt, true, AttemptFiles::default());
     }
 }
 

@@ -18,7 +18,7 @@ use trainyard_proto::v1::{
     JobSpec, ListJobsRequest, ListMembersRequest, ListMembersResponse, ListNodesRequest,
     ManualScaleSettings, MemberRole, Node, ResourceId, ResourcesPerNode, RetentionPolicy,
     ScaleSettings, TerminateJobRequest, TerminateJobsRequest, Token, UpdateClusterRequest,
-    Workspace,
+    UpdateWorkspaceRequest, Workspace,
 };
 use trainyard_shared::client::{Calls, Client, MAX_MESSAGE_BYTES, new_request_id};
 use trainyard_shared::job::accessors::has_ended;
@@ -72,6 +72,30 @@ pub(crate) async fn prepare(client: &Client, nodes: u64) -> Result<()> {
         })
         .await?;
     }
+    Ok(())
+}
+
+/// Lets the workspace keep only so many finished jobs.
+pub(crate) async fn keep_jobs(client: &Client, max_finished_jobs: u32) -> Result<()> {
+    call(client, "update the workspace", |channel| async move {
+        let request = UpdateWorkspaceRequest {
+            workspace: Some(Workspace {
+                name: WORKSPACE.into(),
+                retention: Some(RetentionPolicy {
+                    max_finished_jobs,
+                    max_age: None,
+                }),
+                ..Workspace::default()
+            }),
+            update_mask: Some(FieldMask {
+                paths: vec!["retention".to_owned()],
+            }),
+        };
+        WorkspaceServiceClient::new(channel)
+            .update_workspace(request)
+            .await
+    })
+    .await?;
     Ok(())
 }
 

@@ -38,6 +38,7 @@ mod submit;
 mod sweep;
 mod throughput;
 mod trace;
+mod turnover;
 mod usage;
 mod writer;
 
@@ -92,6 +93,8 @@ enum Benchmark {
     Quotas(quotas::QuotasArgs),
     /// Whether costs grow faster than the load: history, limits, watchers, followers
     Growth(growth::GrowthArgs),
+    /// Whether the leader's memory levels off while jobs come and go
+    Turnover(turnover::TurnoverArgs),
     /// Cost of placing jobs on a large cluster
     Placement(placement::PlacementArgs),
     /// How fast a long queue starts when nodes are added, through the replicated log
@@ -120,6 +123,7 @@ impl Benchmark {
             }
             Self::Starts(args) => ("starts", starts::run(rig, args).await?),
             Self::Growth(args) => ("growth", growth::run(rig, args).await?),
+            Self::Turnover(args) => ("turnover", turnover::run(rig, args).await?),
             Self::Sweep(args) => ("sweep", sweep::run(rig, args).await?),
             Self::Submit(args) => ("submit", submit::run(rig, args).await?),
             Self::Latency(args) => ("latency", latency::run(rig, args).await?),

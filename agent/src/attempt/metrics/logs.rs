@@ -14,6 +14,7 @@ use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 use trainyard_shared::job::log_metrics::{Parser, Source, Summary, may_have_readings};
 
 use crate::isolation::paths::beneath::open_root;
+use crate::process::log_gaps::first_byte;
 
 /// Bytes of one read. A longer line is ignored.
 const BLOCK: usize = 64 << 10;
@@ -88,6 +89,11 @@ impl Cursor {
         let length = file.metadata().map_or(0, |metadata| metadata.len());
         let mut skipped = 0;
         let mut buffer = Vec::new();
+        // Output that has left the node's disk would be read as zeros.
+        let first = first_byte(file, self.offset);
+        if first > self.offset {
+            (self.offset, self.is_inside_line) = (first, true);
+        }
         while self.offset < length {
             if Instant::now() >= deadline {
                 if !is_last {

@@ -1,22 +1,24 @@
 //! Runs the administrator's own health checks: programs that exit with status 0 when the host is healthy.
 
-use std::process::Stdio;
 use std::time::Duration;
 
-use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 use tracing::{info, warn};
 use trainyard_proto::v1::NodeCondition;
+use trainyard_shared::daemon::program::{self, Keep};
 
+use super::processes;
 use crate::config::Check;
 use crate::layout::environment::on_one_line;
 use crate::node::condition::error;
 use crate::session::observed::ObservedState;
 
-/// Bytes that are read of what a check says.
-const OUTPUT_MAX: u64 = 4_096;
+/// Bytes that are kept of a check's output.
+const OUTPUT_MAX: usize = 4_096;
 /// Letters of it that are told.
 const MESSAGE_MAX: usize = 200;
+/// The pause after the host could not start a process.
+const RETRY: Duration = Duration::from_secs(5);
 
 /// The name under which a check reports its condition. No other finder has a name like this.
 pub(crate) fn finder(check: &Check) -> String {
@@ -46,37 +48,27 @@ pub(super) async fn watch(check: Check, observed: ObservedState) {
 async fn run(check: &Check) -> Option<NodeCondition> {
     let wrong = |message: String| Some(error(&check.name, message));
     let (program, arguments) = check.command.split_first()?;
-    let child = Command::new(program)
-        .args(arguments)
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::null())
-        .kill_on_drop(true)
-        .spawn();
-    let mut child = match child {
-        Ok(child) => child,
-        Err(error) => return wrong(format!("cannot run {program}: {error}")),
-    };
-    let mut said = Vec::new();
-    let ended = async {
-        if let Some(stdout) = child.stdout.take() {
-            let mut stdout = stdout.take(OUTPUT_MAX);
-            let _ = stdout.read_to_end(&mut said).await;
+    let mut command = Command::new(program);
+    command.args(arguments);
+    let deadline = Duration::from_secs(check.deadline_s);
+    let finished = loop {
+        match program::run(&mut command, deadline, Keep::First(OUTPUT_MAX)).await {
+            Ok(finished) => break finished,
+            // The host's own condition reports this, and the check keeps its last result.
+            Err(error) if processes::is_shortage(&error) => tokio::time::sleep(RETRY).await,
+            Err(error) => return wrong(format!("cannot run {program}: {error}")),
         }
-        child.wait().await
     };
-    match tokio::time::timeout(Duration::from_secs(check.deadline_s), ended).await {
-        Ok(Ok(status)) if status.success() => None,
-        Ok(Ok(status)) => {
-            let said = String::from_utf8_lossy(&said);
-            let first = said.lines().find(|line| !line.trim().is_empty());
+    match finished.status {
+        Some(status) if status.success() => None,
+        Some(status) => {
+            let first = finished.stdout.lines().find(|line| !line.trim().is_empty());
             let told: String = first
                 .map(|line| on_one_line(line.trim()).chars().take(MESSAGE_MAX).collect())
                 .unwrap_or_else(|| format!("{program} failed with {status}"));
             wrong(told)
         }
-        Ok(Err(error)) => wrong(format!("{program}: {error}")),
-        Err(_) => wrong(format!(
+        None => wrong(format!(
             "{program} did not finish within {} s",
             check.deadline_s
         )),
@@ -126,6 +118,20 @@ mod tests {
                 .message
                 .contains("cannot run /no/such")
         );
+    }
+
+    #[tokio::test]
+    async fn a_check_that_exits_with_0_has_passed() {
+        for command in [
+            "set -e; seq 50000; sleep 0.1; echo more",
+            "sleep 100 & exit 0",
+        ] {
+            let patient = Check {
+                deadline_s: 30,
+                ..check(command)
+            };
+            assert_eq!(run(&patient).await, None, "{command}");
+        }
     }
 
     #[test]

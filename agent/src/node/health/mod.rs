@@ -11,7 +11,7 @@ pub mod custom_checks;
 pub(crate) mod infiniband;
 mod outage_checks;
 pub(crate) mod outages;
-mod processes;
+pub(crate) mod processes;
 pub mod storage;
 mod volumes;
 
@@ -37,8 +37,7 @@ pub fn start(host: &Arc<Host>, checks: &[Check], tls: Live) {
     spawn::spawn(volumes::watch(Arc::clone(host)));
     spawn::spawn(outages::watch(Arc::clone(host)));
     spawn::spawn(infiniband::watch(Arc::clone(host)));
-    let program = host.helper.program().path().to_owned();
-    spawn::spawn(processes::watch(program, observed()));
+    spawn::spawn(processes::watch(host.helper.clone(), observed()));
     let node = host.node.clone();
     spawn::spawn(certificate::watch(node, tls, observed()));
     for check in checks {

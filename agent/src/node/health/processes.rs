@@ -1,27 +1,38 @@
 //! Reports when the host cannot start processes, or takes seconds for each, because it is short of memory or has too many processes.
 
+use std::io;
 use std::path::Path;
-use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use tokio::process::Command;
 use trainyard_proto::v1::NodeCondition;
+use trainyard_shared::daemon::program::{self, Keep};
 
 use crate::node::condition::{error, warning};
+use crate::process::helper::Helper;
 use crate::session::observed::ObservedState;
 
+/// Name of the condition.
+pub(crate) const PROCESSES_FAIL: &str = "ProcessesFail";
 const INTERVAL: Duration = Duration::from_secs(60);
 /// While something is wrong.
 const SOON: Duration = Duration::from_secs(10);
+/// While helpers keep failing to start.
+const LEAST_PAUSE: Duration = Duration::from_secs(1);
 /// Usual are some milliseconds.
 const SLOW: Duration = Duration::from_secs(3);
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// Tries it for ever, with this program.
-pub(super) async fn watch(program: std::path::PathBuf, observed: ObservedState) {
+/// Whether a process could not be started because the host is short of processes or memory.
+pub(crate) fn is_shortage(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(libc::EAGAIN | libc::ENOMEM))
+}
+
+/// Starts this program regularly, and whenever a helper could not be started.
+pub(super) async fn watch(helper: Helper, observed: ObservedState) {
     let mut before = None;
     loop {
-        let found = look(&program, DEADLINE).await;
+        let found = look(helper.program().path(), DEADLINE).await;
         // As long as it lasts it is told in the same words.
         let same = |one: &NodeCondition, other: &NodeCondition| one.severity == other.severity;
         before = match (before, found) {
@@ -30,34 +41,29 @@ pub(super) async fn watch(program: std::path::PathBuf, observed: ObservedState) 
         };
         let pause = if before.is_some() { SOON } else { INTERVAL };
         observed.set_conditions("processes", before.clone().into_iter().collect());
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(LEAST_PAUSE).await;
+        let _ = tokio::time::timeout(pause, helper.start_has_failed()).await;
     }
 }
 
 async fn look(program: &Path, deadline: Duration) -> Option<NodeCondition> {
     let started = Instant::now();
     let mut command = Command::new(program);
-    command
-        .arg("--version")
-        .env_clear()
-        .current_dir("/")
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .kill_on_drop(true);
-    let why = match tokio::time::timeout(deadline, command.status()).await {
-        Ok(Ok(_)) if started.elapsed() < SLOW => return None,
-        Ok(Ok(_)) => {
+    command.arg("--version").env_clear().current_dir("/");
+    let finished = program::run(&mut command, deadline, Keep::Nothing).await;
+    let why = match finished.map(|finished| finished.status) {
+        Ok(Some(_)) if started.elapsed() < SLOW => return None,
+        Ok(Some(_)) => {
             let took = started.elapsed().as_secs();
             let message =
                 format!("it took {took} s to start a process: check what is overloading this host");
             return Some(warning("ProcessesStartSlowly", message));
         }
-        Ok(Err(error)) => error.to_string(),
-        Err(_) => format!("timed out after {} s", deadline.as_secs()),
+        Err(error) => error.to_string(),
+        Ok(None) => format!("timed out after {} s", deadline.as_secs()),
     };
     let message = format!("no process can be started ({why}): check what is overloading this host");
-    Some(error("ProcessesFail", message))
+    Some(error(PROCESSES_FAIL, message))
 }
 
 #[cfg(test)]

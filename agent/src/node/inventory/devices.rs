@@ -4,12 +4,12 @@
 //! first jobs would find no GPU.
 
 use std::path::Path;
-use std::process::Stdio;
 use std::time::Duration;
 
 use nix::unistd::Uid;
 use tokio::process::Command;
 use trainyard_proto::v1::NodeCondition;
+use trainyard_shared::daemon::program::{self, Keep};
 
 use crate::node::condition::warning;
 
@@ -45,22 +45,17 @@ async fn make_by(programs: &[&str], device: &Path) -> Result<(), String> {
         return Err(missing("install the package nvidia-modprobe".to_owned()));
     };
     let mut command = Command::new(program);
-    command
-        .args(["-u", "-c", "0"])
-        .env_clear()
-        .current_dir("/")
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .kill_on_drop(true);
-    let ended = tokio::time::timeout(DEADLINE, command.status()).await;
+    command.args(["-u", "-c", "0"]).env_clear().current_dir("/");
+    let finished = program::run(&mut command, DEADLINE, Keep::Nothing).await;
     if device.exists() {
         return Ok(());
     }
-    let why = match ended {
-        Ok(Ok(status)) => format!("{program} finished with {status} and did not create the device"),
-        Ok(Err(error)) => format!("cannot run {program}: {error}"),
-        Err(_) => format!("{program} did not finish within {} s", DEADLINE.as_secs()),
+    let why = match finished.map(|finished| finished.status) {
+        Ok(Some(status)) => {
+            format!("{program} finished with {status} and did not create the device")
+        }
+        Err(error) => format!("cannot run {program}: {error}"),
+        Ok(None) => format!("{program} did not finish within {} s", DEADLINE.as_secs()),
     };
     Err(missing(why))
 }

@@ -238,6 +238,11 @@ impl Poller {
                 self.fail(format!("the NVIDIA driver is hung: {error}"));
                 return (HANG_INTERVAL, true);
             }
+            // This says nothing about the driver. `health::processes` reports it.
+            Err(HelperError::Start(error)) => {
+                warn!(%error, "cannot start the process that queries the GPUs");
+                return (FAULT_INTERVAL, false);
+            }
             Err(error) => (
                 Answer::fault(format!("cannot query the NVIDIA driver: {error}")),
                 None,

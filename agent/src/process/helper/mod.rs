@@ -7,11 +7,13 @@
 pub mod dispatch;
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
+use tokio::sync::Notify;
 
 use crate::process::program::{HelperProcess, Program, Role};
 
@@ -23,6 +25,7 @@ const ANSWER_MAX_BYTES: u64 = 1024 * 1024;
 pub struct Helper {
     program: Program,
     deadline: Duration,
+    failed_start: Arc<Notify>,
 }
 
 /// Work for a helper process. Whoever sends it also says how it is done.
@@ -71,7 +74,16 @@ impl Helper {
     #[must_use]
     pub fn new(program: impl Into<Program>, deadline: Duration) -> Self {
         let program = program.into();
-        Self { program, deadline }
+        Self {
+            program,
+            deadline,
+            failed_start: Arc::default(),
+        }
+    }
+
+    /// Returns when a helper of this value or of one of its clones could not be started, now or since the last call.
+    pub(crate) async fn start_has_failed(&self) {
+        self.failed_start.notified().await;
     }
 
     /// The program, which is also the shim's.
@@ -111,6 +123,7 @@ impl Helper {
         } = self
             .program
             .start_helper(Role::Helper)
+            .inspect_err(|_| self.failed_start.notify_one())
             .map_err(HelperError::Start)?;
         let talk = async {
             // A helper that is gone says so by its missing answer.

@@ -24,6 +24,7 @@ use super::{follow, set_log_aside};
 use crate::isolation::paths::job_dirs::{self, JobDirectory};
 use crate::isolation::paths::{AsUser, UserPath, beneath};
 use crate::os::user::Credentials;
+use crate::process::log_gaps::read_after_gap;
 use crate::process::program::write_line;
 
 /// Longest request line, in bytes.
@@ -332,7 +333,8 @@ fn copy(user: &AsUser<'_>, from: &File, to: &UserPath, set_aside: Option<u32>) -
     let mut offset = target.metadata()?.len();
     let mut block = vec![0; BLOCK.min(64 * 1024)];
     loop {
-        let count = from.read_at(&mut block, offset)?;
+        let count;
+        (offset, count) = read_after_gap(from, &mut block, offset)?;
         if count == 0 {
             return Ok(());
         }

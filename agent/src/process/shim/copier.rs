@@ -6,10 +6,9 @@
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, OwnedFd, RawFd};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::time::{Duration, Instant};
 
-use nix::fcntl::{FallocateFlags, fallocate};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use nix::sys::signal::{Signal, kill};
@@ -19,12 +18,12 @@ use super::protocol::TaskSpec;
 use crate::isolation::paths::{AsUser, UserPath};
 use crate::os::sys;
 use crate::process::job_files::set_log_aside;
+use crate::process::log_gaps::{self, KEPT, Room, free};
 
-/// Newest bytes of a stream that stay on the node's disk. Older ones are read on the share, so that a task that writes without end fills
-/// no disk of its node.
-pub(super) const KEPT: u64 = 256 << 20;
 /// Most bytes moved by one write.
 const CHUNK_BYTES: usize = 256 * 1024;
+/// Bytes between two checks of the node's disk.
+const CHECK_BYTES: u64 = 256 * 1024;
 /// Shortest time between two passes: many small lines become one write on the share.
 const PASS_INTERVAL: Duration = Duration::from_millis(50);
 /// Time until a failed write is tried again.
@@ -67,6 +66,7 @@ impl Copier {
                     share: share.clone(),
                     target: None,
                     copied: 0,
+                    checked: 0,
                     freed: 0,
                     kept: KEPT,
                 });
@@ -181,9 +181,11 @@ struct Copy {
     share: UserPath,
     target: Option<File>,
     copied: u64,
+    /// The value of `copied` when the disk was last checked.
+    checked: u64,
     /// Bytes from the begin that the spool has given back to the disk.
     freed: u64,
-    /// See [`KEPT`].
+    /// Most bytes that stay in the spool once they are copied.
     kept: u64,
 }
 
@@ -252,7 +254,10 @@ impl Copy {
             None => self.target.insert(open(&self.share).map_err(failed)?),
         };
         loop {
-            let length = self.spool.read_at(buffer, self.copied).map_err(failed)?;
+            // The copy gets the same gap as the spool, and the notice that follows it.
+            let read = log_gaps::read_after_gap(&self.spool, buffer, self.copied);
+            let length;
+            (self.copied, length) = read.map_err(failed)?;
             if length == 0 {
                 return Ok(());
             }
@@ -263,13 +268,23 @@ impl Copy {
             if let Some(mut told) = told {
                 let _ = told.write_all(&[MOVED]);
             }
-            if self.copied >= self.freed + 2 * self.kept {
+            if self.copied < self.checked + CHECK_BYTES {
+                continue;
+            }
+            self.checked = self.copied;
+            let most = Room::of(&self.spool).map_or(u64::MAX, Room::most_bytes);
+            let kept = self.kept.min(most / 4);
+            if self.copied >= self.freed + 2 * kept {
                 if is_remote(target) {
                     target.sync_data().map_err(failed)?;
                 }
-                let end = self.copied - self.kept;
+                // Whole pages, because the rest of a page would be read as zeros.
+                let end = (self.copied - kept) / CHECK_BYTES * CHECK_BYTES;
                 free(&self.spool, self.freed, end);
                 self.freed = end;
+            }
+            if !is_remote(target) {
+                limit_local_copy(&self.spool, target, self.copied, most);
             }
         }
     }
@@ -288,11 +303,14 @@ impl Copy {
     }
 }
 
-/// Gives a part of a file back to the disk; its length stays. Where the file system cannot do that, nothing changes.
-pub(super) fn free(file: &File, from: u64, to: u64) {
-    let flags = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
-    if let (Ok(from), Ok(length)) = (i64::try_from(from), i64::try_from(to - from)) {
-        let _ = fallocate(file, flags, from, length);
+/// A log directory on the disk of the spool has the same limit as the spool. `length`: of the copy.
+fn limit_local_copy(spool: &File, copy: &File, length: u64, most: u64) {
+    let device = |file: &File| file.metadata().ok().map(|found| found.dev());
+    if device(spool) == device(copy)
+        && length.saturating_sub(log_gaps::first_byte(copy, 0)) > most
+        && log_gaps::can_free(copy, length)
+    {
+        log_gaps::leave_out(copy, length - most / 2);
     }
 }
 
@@ -409,6 +427,7 @@ mod tests {
             share: dir.path().join("share").into(),
             target: None,
             copied: 0,
+            checked: 0,
             freed: 0,
             kept: 1 << 20,
         };

@@ -25,6 +25,7 @@ mod guard;
 mod handle;
 mod lease;
 mod limits;
+mod log_limit;
 mod pid_file;
 mod protocol;
 mod ranks;

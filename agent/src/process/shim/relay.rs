@@ -19,13 +19,14 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{Whence, lseek};
 
-use super::copier::{Copier, KEPT, MOVED, free, is_remote};
+use super::copier::{Copier, MOVED, is_remote};
 use super::protocol::{SlurmTask, Stream, StreamFiles, TaskSpec, leave_pipes};
 use super::signals::SignalFile;
 use super::slurm_exec::OPENED;
 use super::task::{Pipes, StartError, open_spool, pipe};
 use crate::isolation::paths::{AsUser, UserPath};
 use crate::os::user::Credentials;
+use crate::process::log_gaps::Room;
 
 /// The message that the task has ended.
 const END: &str = "\0";
@@ -44,6 +45,8 @@ const LAST_CHUNKS: usize = 64;
 
 /// Output of a step that its client has not confirmed, at which the task's writes block. The agent frees what is confirmed.
 const BACKLOG_MAX: u64 = 64 << 20;
+/// The same on a disk with little room. It must exceed what a client receives before it confirms.
+const BACKLOG_MIN: u64 = 2 << 20;
 /// Milliseconds between two checks of a full spool.
 const BACKLOG_CHECK_MS: u16 = 10;
 
@@ -52,8 +55,6 @@ struct Channel {
     /// `None` at its end.
     pipe: Option<File>,
     spool: Option<File>,
-    /// Whether old bytes of the spool are freed, because the user's file has them and no copier needs them.
-    is_trimmed: bool,
     /// Whether [`BACKLOG_MAX`] applies.
     is_limited: bool,
     /// Whether the spool is the only way to the task's client.
@@ -62,7 +63,6 @@ struct Channel {
     unstored: Vec<u8>,
     refused_at: Option<Instant>,
     spooled: u64,
-    freed: u64,
     path: Option<UserPath>,
     file: Option<File>,
     /// The first failure to write the file.
@@ -299,14 +299,12 @@ impl Channel {
         let channel = Self {
             pipe: Some(read),
             spool: (task.is_script || path.is_none()).then_some(spool),
-            is_trimmed: task.is_script && stream.share.is_none(),
-            // Nothing confirms the output of a command.
+            // The shim limits the output of a command.
             is_limited: !task.is_script && spec.slurm.is_some(),
             is_data: !task.is_script,
             unstored: Vec::new(),
             refused_at: None,
             spooled: 0,
-            freed: 0,
             path: path.clone(),
             file: None,
             error: None,
@@ -319,14 +317,15 @@ impl Channel {
         if !self.unstored.is_empty() {
             return true;
         }
-        let is_large = self.is_limited && self.spooled > BACKLOG_MAX;
+        let is_large = self.is_limited && self.spooled > BACKLOG_MIN;
         let Some(spool) = self.spool.as_ref().filter(|_| is_large) else {
             return false;
         };
         let punch = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
         // Blocks would count what XFS allocates ahead of a growing file.
         let first = lseek(spool, 0, Whence::SeekData).map_or(self.spooled, i64::cast_unsigned);
-        self.spooled.saturating_sub(first) > BACKLOG_MAX
+        let most = Room::of(spool).map_or(BACKLOG_MAX, Room::most_bytes);
+        self.spooled.saturating_sub(first) > most.clamp(BACKLOG_MIN, BACKLOG_MAX)
             && fallocate(spool, punch, self.spooled.cast_signed() + (1 << 30), 1).is_ok()
     }
 
@@ -385,10 +384,6 @@ impl Channel {
         }
         if spool.write_all(bytes).is_ok() {
             self.spooled += bytes.len() as u64;
-        }
-        if self.is_trimmed && self.spooled >= self.freed + 2 * KEPT {
-            free(spool, self.freed, self.spooled - KEPT);
-            self.freed = self.spooled - KEPT;
         }
     }
 

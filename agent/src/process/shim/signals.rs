@@ -7,7 +7,8 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use nix::sys::signal::Signal;
+use nix::sys::signal::{SigSet, Signal};
+use nix::sys::signalfd::{SfdFlags, SignalFd};
 use serde::{Deserialize, Serialize};
 
 use super::protocol::{TaskSpec, Warning};
@@ -159,4 +160,21 @@ fn send_to_handlers(processes: &[Process], signal: Signal) -> bool {
     let handlers: Vec<Process> = handlers.copied().collect();
     signal_all(&handlers, signal);
     !handlers.is_empty()
+}
+
+/// Blocks the signals by which the shim gets its orders, and returns the descriptor from which they are read.
+pub(super) fn take_signals() -> nix::Result<SignalFd> {
+    let mut taken = SigSet::empty();
+    for signal in [
+        Signal::SIGCHLD,
+        Signal::SIGTERM,
+        Signal::SIGINT,
+        Signal::SIGQUIT,
+        Signal::SIGUSR1,
+        Signal::SIGHUP,
+    ] {
+        taken.add(signal);
+    }
+    taken.thread_block()?;
+    SignalFd::with_flags(&taken, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)
 }

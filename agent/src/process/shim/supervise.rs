@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::signal::{SigSet, Signal};
-use nix::sys::signalfd::{SfdFlags, SignalFd};
+use nix::sys::signal::Signal;
+use nix::sys::signalfd::SignalFd;
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, getpid, getppid, getsid, setsid};
 
@@ -18,11 +18,12 @@ use super::exit::{ExitFile, ExitReason, ExitRecord, Leftover};
 use super::graceful::Stop;
 use super::guard::Guard;
 use super::lease::Lease;
+use super::log_limit::LogLimit;
 use super::pid_file::{PidFile, claim};
 use super::protocol::{Answer, READY, TaskSpec, answer, leave_pipes};
 use super::ranks::{LOOK_AGAIN, Ranks, children};
 use super::run_error::RunError;
-use super::signals::Delivery;
+use super::signals::{Delivery, take_signals};
 use super::slurm_signals::StepSignals;
 use super::{limits, relay, slurm_exec, stop, task};
 use crate::os::controllers::LimitGroup;
@@ -127,6 +128,7 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
         stop: None,
         overdue: Vec::new(),
         ranks: Ranks::default(),
+        logs: LogLimit::new(spec),
         delivery,
         kill_until: None,
         drain_until: None,
@@ -148,6 +150,7 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
         share_error = share_error.or(finished.err());
     }
     record.share_error = share_error;
+    supervisor.logs.finish();
     if let Some(group) = &spec.group {
         let _ = std::fs::remove_dir(group);
     }
@@ -165,22 +168,6 @@ fn attendant(pid: i32) -> io::Result<OwnedFd> {
 
 fn killed_for_memory(spec: &TaskSpec) -> u64 {
     spec.bounds.iter().map(LimitGroup::killed_for_memory).sum()
-}
-
-fn take_signals() -> nix::Result<SignalFd> {
-    let mut taken = SigSet::empty();
-    for signal in [
-        Signal::SIGCHLD,
-        Signal::SIGTERM,
-        Signal::SIGINT,
-        Signal::SIGQUIT,
-        Signal::SIGUSR1,
-        Signal::SIGHUP,
-    ] {
-        taken.add(signal);
-    }
-    taken.thread_block()?;
-    SignalFd::with_flags(&taken, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)
 }
 
 fn not_started(spec: &TaskSpec, exit: &ExitFile, error: RunError) -> RunError {
@@ -236,6 +223,7 @@ struct Supervisor<'a> {
     overdue: Vec<String>,
     /// Of a launcher.
     ranks: Ranks,
+    logs: LogLimit,
     /// What the task is still to be told.
     delivery: Delivery,
     /// SIGKILL was sent; then what is left is given up.
@@ -295,7 +283,13 @@ impl Supervisor<'_> {
                 (None, None) if self.spec.has_ranks => Some(now + LOOK_AGAIN),
                 (None, None) => drain,
             };
-            let until = until.into_iter().chain(self.deliver(now)).min();
+            let task = || living(&self.copiers, self.guard.as_ref());
+            let checked = self.logs.check(now, self.detached, task);
+            let until = until
+                .into_iter()
+                .chain(self.deliver(now))
+                .chain(checked)
+                .min();
             self.sleep(until.map_or(PollTimeout::NONE, timeout_until));
             self.obey();
             self.check_lease();

@@ -8,6 +8,7 @@
 mod shared_storage;
 mod spool;
 mod watch;
+mod zeros;
 
 use std::path::{Path, PathBuf};
 
@@ -25,6 +26,7 @@ use trainyard_shared::daemon::spawn;
 use trainyard_shared::job::files::REMOVED;
 use trainyard_shared::text::file_name::decode;
 
+use self::zeros::{HeldZeros, ZEROS, Zeros};
 use crate::isolation::paths::beneath;
 use crate::layout::{Dirs, NodeFacts};
 use crate::process::helper::Helper;
@@ -161,6 +163,7 @@ impl Files {
         let out = ResponseSender {
             sender,
             offset: asked.offset,
+            after_gap: false,
             _permit: reader,
         };
         let (spool, alive) = {
@@ -353,23 +356,47 @@ impl NodeFileService for Files {
 struct ResponseSender {
     sender: mpsc::Sender<Result<FileChunk, Status>>,
     offset: u64,
+    after_gap: bool,
     _permit: Permit,
 }
 
 impl ResponseSender {
+    /// Continues at this offset, after output that was left out.
+    fn skip_to(&mut self, offset: u64) {
+        self.after_gap |= offset > self.offset;
+        self.offset = offset;
+    }
+
     /// Sends bytes, in chunks; waits for a slow reader. `false`: the reader is gone.
     async fn send(&mut self, mut bytes: Bytes) -> bool {
         while !bytes.is_empty() {
             let data = bytes.split_to(bytes.len().min(CHUNK_MAX));
-            let offset = self.offset;
-            self.offset += data.len() as u64;
-            if self
-                .sender
-                .send(Ok(FileChunk { offset, data }))
-                .await
-                .is_err()
-            {
+            let chunk = FileChunk {
+                offset: self.offset,
+                data,
+                after_gap: std::mem::take(&mut self.after_gap),
+            };
+            self.offset += chunk.data.len() as u64;
+            if self.sender.send(Ok(chunk)).await.is_err() {
                 return false;
+            }
+        }
+        true
+    }
+
+    /// `false`: the reader is gone.
+    async fn send_zeros(&mut self, zeros: Zeros) -> bool {
+        match zeros {
+            Zeros::Gap(count) => self.skip_to(self.offset + count),
+            Zeros::Data(mut count) => {
+                while count > 0 {
+                    let block =
+                        usize::try_from(count).map_or(ZEROS.len(), |it| it.min(ZEROS.len()));
+                    count -= block as u64;
+                    if !self.send(Bytes::from_static(&ZEROS[..block])).await {
+                        return false;
+                    }
+                }
             }
         }
         true
@@ -390,6 +417,7 @@ async fn relay(
     mut out: ResponseSender,
 ) {
     let mut told = false;
+    let mut zeros = HeldZeros::default();
     loop {
         if !told && (!files.borrow_and_update().alive || files.has_changed().is_err()) {
             sending.writer_ended();
@@ -403,9 +431,9 @@ async fn relay(
             () = out.sender.closed() => return,
         };
         match read {
-            Ok(0) => return,
-            Ok(_) => {
-                if !out.send(block.freeze()).await {
+            Ok(length) => {
+                let (before, bytes) = zeros.pass(block.freeze());
+                if !(out.send_zeros(before).await && out.send(bytes).await) || length == 0 {
                     return;
                 }
             }

@@ -3,17 +3,17 @@
 //! The check whether the writer has finished comes before the last read, so that no byte is missed.
 
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use nix::unistd::{Whence, lseek};
 use prost::bytes::Bytes;
 use tokio::sync::watch;
 use tonic::Status;
 
 use super::{ResponseSender, Watcher};
 use crate::isolation::paths::beneath;
+use crate::process::log_gaps::{NOTICE, first_byte, is_left_out, read_after_gap};
 use crate::session::observed::AttemptFiles;
 
 /// Bytes per read.
@@ -79,8 +79,8 @@ impl SpoolReader {
                 }
             }
             while let Some(open) = &file {
-                let bytes = read(Arc::clone(open), out.offset).await?;
-                let is_at_end = bytes.len() < BLOCK;
+                let (offset, bytes, is_at_end) = read(Arc::clone(open), out.offset).await?;
+                out.skip_to(offset);
                 if !out.send(bytes).await {
                     return Ok(());
                 }
@@ -112,12 +112,9 @@ impl SpoolReader {
     }
 }
 
-/// Whether a log no longer has this byte, since it is on the share. A log has no other holes: it is only appended to.
+/// Whether a log no longer has this byte, since it is on the share.
 pub(crate) fn is_freed(file: &File, offset: u64) -> bool {
-    let Ok(offset) = i64::try_from(offset) else {
-        return false;
-    };
-    matches!(lseek(file, offset, Whence::SeekData), Ok(next) if next > offset)
+    first_byte(file, offset) > offset && !is_left_out(file, offset)
 }
 
 /// The same, of a file in a spool. One that is not there has nothing to miss.
@@ -131,21 +128,19 @@ pub(super) async fn has_freed(spool: &Path, name: &str, offset: u64) -> bool {
     matches!(found, Ok(Ok(true)))
 }
 
-/// A whole block, or all that there is. Followers mostly get one line, for which no block is cleared.
-async fn read(file: Arc<File>, offset: u64) -> io::Result<Bytes> {
+/// A whole block or all that there is, with its offset and whether it is the last. Skips output that was left out.
+async fn read(file: Arc<File>, offset: u64) -> io::Result<(u64, Bytes, bool)> {
     tokio::task::spawn_blocking(move || {
-        let left = file.metadata()?.len().saturating_sub(offset);
-        let mut block =
-            Vec::with_capacity(usize::try_from(left).map_or(BLOCK, |left| left.min(BLOCK)));
-        (&*file).seek(SeekFrom::Start(offset))?;
-        let count = (&*file)
-            .take(left.min(BLOCK as u64))
-            .read_to_end(&mut block)?;
-        // After the read: it may have been freed meanwhile.
-        if count > 0 && is_freed(&file, offset) {
+        // Followers mostly get one line, for which no whole block is allocated.
+        let length = file.metadata()?.len();
+        let left = usize::try_from(length.saturating_sub(offset)).unwrap_or(BLOCK);
+        let mut block = vec![0; left.min(BLOCK)];
+        let (first, count) = read_after_gap(&file, &mut block, offset)?;
+        block.truncate(count);
+        if first > offset && !block.starts_with(NOTICE) {
             return Err(io::ErrorKind::StaleNetworkFileHandle.into());
         }
-        Ok(Bytes::from(block))
+        Ok((first, Bytes::from(block), first + count as u64 >= length))
     })
     .await
     .map_err(io::Error::other)?

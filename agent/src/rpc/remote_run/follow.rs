@@ -4,7 +4,6 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use tokio::sync::mpsc;
@@ -13,6 +12,7 @@ use trainyard_proto::v1::{TaskEvent, TaskExit, task_event::Kind};
 use trainyard_shared::daemon::spawn;
 
 use crate::launch::{PRIVATE_STDERR, PRIVATE_STDOUT};
+use crate::process::log_gaps::{KEPT_FOR_CALLER, free, read_after_gap};
 use crate::process::shim::{read_detached, read_exit};
 use crate::rpc::logs::{CHUNK_MAX, Watcher};
 
@@ -114,10 +114,19 @@ fn exit_of(dir: &Path) -> io::Result<Option<TaskExit>> {
     Ok(exit.map(|(exit_code, message)| TaskExit { exit_code, message }))
 }
 
+/// Also frees what was sent long before, which lets a task continue that its shim has paused.
 fn read(path: &Path, offset: u64) -> io::Result<Vec<u8>> {
+    let file = File::options().read(true).write(true).open(path)?;
     let mut block = vec![0; CHUNK_MAX];
-    let count = File::open(path)?.read_at(&mut block, offset)?;
+    let (first, count) = read_after_gap(&file, &mut block, offset)?;
+    if first > offset {
+        return Err(io::Error::other(format!(
+            "bytes {offset} to {first} are no longer kept"
+        )));
+    }
     block.truncate(count);
+    let sent = offset.saturating_sub(KEPT_FOR_CALLER);
+    free(&file, 0, sent - sent % CHUNK_MAX as u64);
     Ok(block)
 }
 

@@ -102,8 +102,8 @@ fn withheld(node: &Node) -> impl Iterator<Item = &WithheldGpu> {
 }
 
 fn is_pending(node: &Node) -> bool {
-    use WithheldGpuCause::{Drained, Occupied};
-    withheld(node).any(|it| it.expected && !matches!(it.cause(), Drained | Occupied))
+    use WithheldGpuCause::{Drained, Occupied, Quarantined};
+    withheld(node).any(|it| it.expected && !matches!(it.cause(), Drained | Occupied | Quarantined))
         || node
             .conditions
             .iter()

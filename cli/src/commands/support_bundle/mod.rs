@@ -7,13 +7,13 @@ mod redact;
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::Duration;
 
 use clap::Args;
 use tokio::process::Command;
 use trainyard_proto::v1::{ListJobsRequest, ListMembersRequest};
 use trainyard_shared::daemon::atomic_file::replace;
+use trainyard_shared::daemon::program::{self, Keep};
 use trainyard_shared::text::json::to_json;
 
 use crate::api::Api;
@@ -61,6 +61,8 @@ const COMMANDS: [&[&str]; 8] = [
 const JOBS: u32 = 200;
 /// Longest that one of them may take.
 const COMMAND_MAX: Duration = Duration::from_secs(20);
+/// Most bytes of a program's output.
+const OUTPUT_MAX: usize = 16 << 20;
 
 /// See the head of this file.
 #[derive(Debug, Args)]
@@ -163,16 +165,9 @@ async fn said(words: &[&str]) -> String {
         return String::new();
     };
     let mut command = Command::new(program);
-    command
-        .args(arguments)
-        .stdin(Stdio::null())
-        .kill_on_drop(true);
-    match tokio::time::timeout(COMMAND_MAX, command.output()).await {
-        Ok(Ok(output)) => {
-            String::from_utf8_lossy(&output.stdout).into_owned()
-                + &String::from_utf8_lossy(&output.stderr)
-        }
-        Ok(Err(error)) => error.to_string(),
-        Err(_) => "timed out".to_owned(),
+    match program::run(command.args(arguments), COMMAND_MAX, Keep::Last(OUTPUT_MAX)).await {
+        Ok(finished) if finished.status.is_some() => finished.stdout + &finished.stderr,
+        Ok(_) => "timed out".to_owned(),
+        Err(error) => error.to_string(),
     }
 }

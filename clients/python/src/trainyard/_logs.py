@@ -58,6 +58,8 @@ def stream_file(request: services_pb2.StreamLogsRequest, consume: Callable[[byte
     """Passes a file's bytes to `consume`, and emits what it returns. Advances the request, so that a broken stream resumes."""
     stream = Next(request)
     while (chunk := (yield stream)) is not None:
+        if chunk.after_gap:
+            request.offset = max(request.offset, chunk.offset)
         if chunk.offset > request.offset:
             raise TrainyardError(f"{chunk.file} of {request.name} has no bytes from {request.offset} to {chunk.offset}", code="DATA_LOSS")
         # A resumed stream may start before the requested offset.

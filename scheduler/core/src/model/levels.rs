@@ -130,6 +130,12 @@ impl Level {
     pub const QUARANTINE: Self = Self(11);
     /// Nodes report the failures of steps and commands, and a node without a task of its own is shown as running.
     pub const SUBTASKS: Self = Self(14);
+    /// Failures in a row of unrelated jobs are evidence against a node or a single GPU.
+    pub const FAILURE_SERIES: Self = Self(14);
+    /// A full queue of notifications makes room with a summary.
+    pub const NOTIFICATION_SUMMARIES: Self = Self(14);
+    /// A failed reboot is notified, and the absence of a node during a planned reboot is not.
+    pub const REBOOT_ALERTS: Self = Self(14);
     /// A cluster can be shared with other workspaces.
     pub const SHARED_CLUSTERS: Self = Self(11);
     /// Nodes have labels, and a job can choose its hardware and wait in several clusters.

@@ -9,6 +9,7 @@ pub mod idle_gpus;
 pub mod job_limits;
 pub mod lease;
 pub(crate) mod node_class;
+pub(crate) mod node_failures;
 pub(crate) mod node_reservations;
 pub(crate) mod node_tests;
 pub(crate) mod notifications;

@@ -14,6 +14,7 @@ pub(crate) mod index;
 pub(crate) mod indexing;
 pub(crate) mod jobs;
 pub(crate) mod ledger;
+pub(crate) mod node_failures;
 pub(crate) mod nodes;
 pub(crate) mod notifications;
 pub(crate) mod requests;
@@ -39,6 +40,7 @@ use crate::state::history::History;
 use crate::state::index::Indexes;
 use crate::state::jobs::JobTable;
 use crate::state::ledger::Ledger;
+use crate::state::node_failures::FailureTable;
 use crate::state::nodes::NodeTable;
 use crate::state::notifications::Notifications;
 use crate::state::requests::Requests;
@@ -66,6 +68,7 @@ pub struct State {
     /// Sealed secrets by resource name, of clusters, of subscriptions, of jobs that are not over, and see [`scripts`].
     pub(crate) secrets: OrdMap<String, Arc<[u8]>>,
     pub(crate) similar: SimilarTable,
+    pub(crate) failures: FailureTable,
     pub(crate) access: Access,
     pub(crate) certificates: Certificates,
     pub(crate) site_settings: Option<SiteSettings>,
@@ -112,6 +115,7 @@ impl State {
             requests: self.requests.capture(),
             secrets: self.secrets.clone(),
             similar: self.similar.clone(),
+            failures: self.failures.clone(),
             access: self.access.clone(),
             certificates: self.certificates.clone(),
             site_settings: self.site_settings,

@@ -171,9 +171,13 @@ pub(crate) fn start_of(attempt: &Attempt) -> i64 {
 
 /// Whether a quarantine or probation is over. One that starts in the future was stamped by a clock that was ahead.
 pub(crate) fn is_expired(quarantine: &NodeQuarantine, now: &Timestamp) -> bool {
-    let start = quarantine.start_time.unwrap_or_default().seconds;
-    time::passed(&quarantine.end_time.unwrap_or_default(), now)
-        || start.saturating_sub(now.seconds) > CLOCK_ERROR_S
+    is_over(quarantine.start_time, quarantine.end_time, now)
+}
+
+/// The same for any period.
+pub(crate) fn is_over(start: Option<Timestamp>, end: Option<Timestamp>, now: &Timestamp) -> bool {
+    let start = start.unwrap_or_default().seconds;
+    time::passed(&end.unwrap_or_default(), now) || start.saturating_sub(now.seconds) > CLOCK_ERROR_S
 }
 
 /// Similar jobs have the same key. It is stored, so this function must not change.

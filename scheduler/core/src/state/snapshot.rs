@@ -81,6 +81,7 @@ impl State {
             secrets: self.secrets_of_snapshot(),
             last_job_number: self.last_job_number,
             similar_jobs: self.similar.all().cloned().collect(),
+            node_failures: self.failures.values().cloned().collect(),
             users: self.access.users.values().cloned().collect(),
             tokens: self.access.tokens().cloned().collect(),
             roles_enforced: self.access.enforced,
@@ -209,6 +210,8 @@ impl State {
         state.notifications =
             Notifications::from_snapshot(snapshot.notifications.unwrap_or_default());
         state.similar = snapshot.similar_jobs.into_iter().collect();
+        let failures = snapshot.node_failures.into_iter();
+        state.failures = failures.map(|it| (it.node.clone(), it)).collect();
         state.access = Access::new(snapshot.users, snapshot.tokens, snapshot.roles_enforced);
         state.access.audit = Audit::new(snapshot.audit);
         let groups = snapshot.groups.into_iter();

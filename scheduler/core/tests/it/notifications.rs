@@ -1,6 +1,6 @@
 //! Which changes of jobs, arrays and nodes queue a notification, and for whom.
 
-use trainyard_core::Change;
+use trainyard_core::{Change, summarized_count};
 use trainyard_proto::store::v1::command::Kind;
 use trainyard_proto::store::v1::{self as store, DeliveryResult, Notification};
 use trainyard_proto::v1::NotificationEvent::{self as Event, *};
@@ -21,7 +21,7 @@ fn world(nodes: u32) -> World {
     w
 }
 
-fn subscribe(w: &mut World, user: &str, workspace: &str, events: &[Event]) -> String {
+pub(crate) fn subscribe(w: &mut World, user: &str, workspace: &str, events: &[Event]) -> String {
     let name = format!("users/{user}/subscriptions/s{}", w.log.len());
     w.ok(Kind::CreateSubscription(store::CreateSubscription {
         subscription: Some(Subscription {
@@ -84,7 +84,7 @@ fn asking(wanted: JobNotifications) -> JobSpec {
 }
 
 /// Checks that the queues survive a snapshot, and empties one.
-fn take(w: &mut World, queue: &str) -> Vec<Notification> {
+pub(crate) fn take(w: &mut World, queue: &str) -> Vec<Notification> {
     w.check();
     let mut taken = Vec::new();
     while let Some(next) = w.state.next_notification(queue) {
@@ -92,6 +92,7 @@ fn take(w: &mut World, queue: &str) -> Vec<Notification> {
             queue: queue.to_owned(),
             sequence: next.sequence,
             result: DeliveryResult::Delivered.into(),
+            summarized: summarized_count(&next),
         }));
         taken.push(Notification::clone(&next));
     }
@@ -309,4 +310,53 @@ fn an_installation_without_subscriptions_stores_nothing() {
     assert!(!changes.contains(&Change::Notifications));
     let snapshot: store::Snapshot = prost::Message::decode(&*w.state.to_snapshot()).unwrap();
     assert_eq!(snapshot.notifications, None);
+}
+
+#[test]
+fn a_burst_becomes_a_summary_and_nothing_is_dropped() {
+    let mut w = world(0);
+    let queues = [
+        subscribe(&mut w, "ann", "", &[Ended]),
+        subscribe(&mut w, "ann", W, &[Ended]),
+    ];
+    let each = asking(JobNotifications {
+        each_job: true,
+        ..Default::default()
+    });
+    submit_array(&mut w, "a", 700, each);
+    (0..699).for_each(|index| w.terminate(&format!("a-{index}")));
+
+    // A summary that grows while it is being sent stays queued.
+    let second = |w: &World| {
+        w.state
+            .notifications_from(&queues[0], 0)
+            .nth(1)
+            .cloned()
+            .unwrap()
+    };
+    let sent = second(&w);
+    w.terminate("a-699");
+    w.ok(Kind::SettleNotification(store::SettleNotification {
+        queue: queues[0].clone(),
+        sequence: sent.sequence,
+        result: DeliveryResult::Delivered.into(),
+        summarized: summarized_count(&sent),
+    }));
+    assert!(summarized_count(&second(&w)) > summarized_count(&sent));
+    assert_eq!(w.state.notification_totals().1, 1_000);
+
+    for queue in &queues {
+        let taken = take(&mut w, queue);
+        let [kind] = &taken[1].summarized[..] else {
+            panic!("{:?}", taken[1]);
+        };
+        assert_eq!(
+            (&*kind.workspace, kind.event(), kind.cancelled),
+            (W, Ended, true)
+        );
+        assert_eq!(kind.examples[0], job("a-1"));
+        assert_eq!(kind.count + taken.len() as u64 - 1, 700);
+    }
+    let (totals, _) = w.state.notification_totals();
+    assert_eq!((totals.delivered, totals.dropped), (1_400, 0));
 }

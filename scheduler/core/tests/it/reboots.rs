@@ -8,7 +8,9 @@ use trainyard_proto::v1::NodeRebootPhase::{
 };
 use trainyard_proto::v1::*;
 use trainyard_shared::health::reboot::phase;
+use trainyard_shared::health::{self, Severity};
 
+use crate::notifications::{subscribe, take};
 use crate::world::{World, spec};
 
 const TIMEOUT_S: u64 = 900;
@@ -269,4 +271,47 @@ fn only_the_archives_of_jobs_that_succeeded_long_ago_are_released() {
     let needed = |before_s| Vec::from_iter(w.state.capture().needed_contexts(before_s));
     assert_eq!(needed(0), ["0", "1", "2"].map(archive));
     assert_eq!(needed(i64::MAX), ["1", "2"].map(archive));
+}
+
+#[test]
+fn only_a_failed_reboot_is_an_error_and_a_message_until_an_operator_has_seen_it() {
+    for is_lost in [true, false] {
+        let mut site = Site::new(3);
+        let queue = subscribe(&mut site.w, "ops", "", &[NotificationEvent::Node]);
+        let errors = |site: &Site| {
+            let found = health::of_site(None, &site.w.state.nodes("", 99), &site.w.time());
+            let errors = found
+                .into_iter()
+                .filter(|it| it.severity != Severity::Notice);
+            errors.map(|it| it.problem).collect::<Vec<String>>()
+        };
+        site.reboot(&["n1", "n2", "n3"], 1, &[]);
+        site.settle();
+        site.w.lose("n1");
+        site.settle();
+        assert_eq!(errors(&site), [""; 0]);
+        site.boot("n1");
+        assert_eq!(site.settle(), [Done, Rebooting, Waiting]);
+        if is_lost {
+            site.w.lose("n2");
+        }
+        assert_eq!(take(&mut site.w, &queue), []);
+
+        site.now_s += TIMEOUT_S + 1;
+        assert_eq!(site.settle(), [Done, Failed, Cancelled]);
+        let found = errors(&site);
+        assert!(
+            matches!(&found[..], [one] if one.starts_with("node n2: reboot failed: the ")),
+            "{found:?}"
+        );
+        let messages = take(&mut site.w, &queue);
+        assert_eq!(
+            (messages.len(), &*messages[0].problems[0].name),
+            (1, "RebootFailed")
+        );
+
+        site.drain("n2");
+        assert_eq!(errors(&site), [""; 0]);
+        assert_eq!(take(&mut site.w, &queue)[0].cleared, ["RebootFailed"]);
+    }
 }

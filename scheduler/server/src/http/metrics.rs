@@ -232,7 +232,7 @@ fn site(page: &mut Page, context: &Context, leadership: &Leadership) {
 fn problems(page: &mut Page, found: &[(String, Problem)]) {
     let mut named = page.gauge(
         "trainyard_node_problem",
-        "Nodes that accept no jobs because of a fault (lost, silent or unusable), at most 100. Drained nodes are omitted unless they \
+        "Nodes that accept no jobs because of a fault (lost, silent, unusable or reboot_failed), at most 100. Drained nodes are omitted unless they \
          are silent and have jobs.",
     );
     let mut seen = BTreeSet::new();
@@ -246,6 +246,7 @@ fn problems(page: &mut Page, found: &[(String, Problem)]) {
         let state = match problem.kind {
             Kind::Lost => "lost",
             Kind::Silent => "silent",
+            Kind::RebootFailed => "reboot_failed",
             _ => "unusable",
         };
         named.with(&[("node", last_segment(node)), ("state", state)], true);

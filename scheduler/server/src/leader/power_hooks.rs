@@ -1,23 +1,18 @@
 //! Switches a host on or off by running the administrator's command or sending a Wake-on-LAN packet.
 //!
-//! A command has a deadline, gets no input and no shell, and only enough of its output is kept for an error message. Its whole process
-//! group is killed with it, also when the daemon stops waiting, so no process in the group is left behind. This module does not decide
-//! whether a host should be on.
+//! A command has a deadline and gets no shell. This module does not decide whether a host should be on.
 
 use std::net::SocketAddr;
-use std::process::Stdio;
 use std::time::Duration;
 
-use nix::sys::signal::{Signal, killpg};
-use nix::unistd::Pid;
-use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::net::UdpSocket;
 use tokio::process::Command;
+use trainyard_shared::daemon::program::{self, Finished, Keep};
 use trainyard_shared::names::last_segment;
 
 use crate::config::{PowerConfig, Wake};
 
-/// Bytes of a command's output, the last ones, that go into a reason.
+/// The last bytes of each of a command's streams that go into a reason.
 const MAX_WORDS: usize = 512;
 /// Magic packets that are sent: UDP may lose one.
 const PACKETS: usize = 3;
@@ -49,16 +44,6 @@ pub async fn stop(config: &PowerConfig, host: &Host) -> Result<(), String> {
     run(command, host, config.command_deadline).await
 }
 
-/// Ends a process group when it is dropped.
-struct ProcessGroupGuard(Pid);
-
-impl Drop for ProcessGroupGuard {
-    fn drop(&mut self) {
-        // ESRCH: nothing is left of it, which is what is wanted.
-        let _ = killpg(self.0, Signal::SIGKILL);
-    }
-}
-
 /// Runs a command with the node's name appended.
 pub async fn run(command: &[String], host: &Host, deadline: Duration) -> Result<(), String> {
     let (program, arguments) = command.split_first().ok_or("the command is empty")?;
@@ -68,98 +53,32 @@ pub async fn run(command: &[String], host: &Host, deadline: Duration) -> Result<
             "{program} would read the name {node} as an option; give the node another name"
         ));
     }
-    let mut child = Command::new(program)
+    let mut command = Command::new(program);
+    command
         .args(arguments)
         .arg(node)
         .env("TRAINYARD_NODE", node)
         .env("TRAINYARD_NODE_ADDRESS", &host.address)
-        .env("TRAINYARD_NODE_MAC", &host.mac)
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .process_group(0)
-        .kill_on_drop(true)
-        .spawn()
-        .map_err(|e| format!("{program} cannot be started: {e}"))?;
-    let group = child
-        .id()
-        .and_then(|id| i32::try_from(id).ok())
-        .map(|id| ProcessGroupGuard(Pid::from_raw(id)));
-    let mut output = child.stdout.take();
-    let mut errors = child.stderr.take();
-    let mut words = OutputTail::default();
-    let (mut a, mut b) = ([0; 1024], [0; 1024]);
-    let over = tokio::time::sleep(deadline);
-    tokio::pin!(over);
-    let status = loop {
-        // The exit of the command itself counts, though something else may hold its pipes open.
-        tokio::select! {
-            n = read(&mut output, &mut a) => words.push(&a[..n]),
-            n = read(&mut errors, &mut b) => words.push(&b[..n]),
-            status = child.wait() => break Some(status),
-            () = &mut over => break None,
-        }
-    };
-    drop(group);
-    let rest = async {
-        while output.is_some() || errors.is_some() {
-            tokio::select! {
-                n = read(&mut output, &mut a) => words.push(&a[..n]),
-                n = read(&mut errors, &mut b) => words.push(&b[..n]),
-            }
-        }
-    };
-    // The group is dead, so its ends of the pipes are closed; only what left the group could hold them.
-    let _ = tokio::time::timeout(Duration::from_millis(200), rest).await;
-    match status {
-        Some(Ok(status)) if status.success() => Ok(()),
-        Some(Ok(status)) => Err(format!("{program} ended with {status}; {words}")),
-        Some(Err(error)) => Err(format!("cannot wait for {program}: {error}")),
-        None => {
-            // It was killed with its group; this only takes its exit status away.
-            let _ = child.wait().await;
-            Err(format!(
-                "{program} took longer than {} s and was killed; {words}",
-                deadline.as_secs_f32()
-            ))
-        }
+        .env("TRAINYARD_NODE_MAC", &host.mac);
+    let finished = program::run(&mut command, deadline, Keep::Last(MAX_WORDS)).await;
+    let finished = finished.map_err(|e| format!("{program} cannot be started: {e}"))?;
+    let words = printed(&finished);
+    match finished.status {
+        Some(status) if status.success() => Ok(()),
+        Some(status) => Err(format!("{program} ended with {status}; {words}")),
+        None => Err(format!(
+            "{program} took longer than {} s and was killed; {words}",
+            deadline.as_secs_f32()
+        )),
     }
 }
 
-/// Reads a piece; at the end the pipe becomes `None`, which is pending for ever.
-async fn read<R: AsyncRead + Unpin>(pipe: &mut Option<R>, buffer: &mut [u8]) -> usize {
-    let n = match pipe {
-        Some(open) => open.read(buffer).await.unwrap_or(0),
-        None => std::future::pending().await,
-    };
-    if n == 0 {
-        *pipe = None;
-    }
-    n
-}
-
-/// The last words of a command.
-#[derive(Debug, Default)]
-struct OutputTail(Vec<u8>);
-
-impl OutputTail {
-    fn push(&mut self, bytes: &[u8]) {
-        self.0.extend_from_slice(bytes);
-        let excess = self.0.len().saturating_sub(MAX_WORDS);
-        self.0.drain(..excess);
-    }
-}
-
-impl std::fmt::Display for OutputTail {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let text: String = String::from_utf8_lossy(&self.0)
-            .chars()
-            .map(|c| if c.is_control() { ' ' } else { c })
-            .collect();
-        match text.trim() {
-            "" => f.write_str("it printed nothing"),
-            text => write!(f, "it printed: {text}"),
-        }
+/// A command's output on one line.
+fn printed(finished: &Finished) -> String {
+    let text = format!("{}{}", finished.stdout, finished.stderr);
+    match text.replace(char::is_control, " ").trim() {
+        "" => "it printed nothing".to_owned(),
+        text => format!("it printed: {text}"),
     }
 }
 

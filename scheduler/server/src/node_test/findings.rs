@@ -112,8 +112,9 @@ impl Output {
 /// A node before its jobs have run: its hardware, and the problems that its agent reports.
 pub(super) fn describe(node: &Node) -> TestedNode {
     let conditions = node.conditions.iter();
-    // These two are reasons to test a node.
-    let reported = conditions.filter(|it| it.name != NODE_TEST_FAILS && it.name != "JobsFail");
+    // These are reasons to test a node.
+    let reported =
+        conditions.filter(|it| it.name != NODE_TEST_FAILS && !it.name.starts_with("JobsFail"));
     let mut checks: Vec<NodeCheck> = reported
         .map(|it| {
             let is_error = it.severity() == NodeConditionSeverity::Error;

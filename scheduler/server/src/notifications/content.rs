@@ -13,6 +13,8 @@ use trainyard_shared::job::{idle_gpus, stall};
 use trainyard_shared::names::{ids, last_segment};
 use trainyard_shared::text::{escape, hex, plural, shorten, time};
 
+use super::summary;
+
 /// Most bytes of the summary.
 const MAX_SUMMARY: usize = 400;
 /// Slack accepts at most 3,000 characters in a block.
@@ -37,11 +39,22 @@ impl Content {
     /// `output` is the end of the job's log, or empty.
     pub(crate) fn new(queue: &str, facts: Notification, output: &str) -> Self {
         let at = facts.time.unwrap_or_default();
-        let identity = format!("{queue} {} {} {}", facts.sequence, at.seconds, at.nanos);
+        let mut identity = format!("{queue} {} {} {}", facts.sequence, at.seconds, at.nanos);
+        // A summary that has grown is another message.
+        identity.extend(
+            facts
+                .summarized
+                .iter()
+                .map(|kind| format!(" {}", kind.count)),
+        );
         let hash = digest(&SHA256, identity.as_bytes());
         Self {
             id: hex::encode(&hash.as_ref()[..16]),
-            event: event_name(facts.event()),
+            event: if facts.summarized.is_empty() {
+                event_name(facts.event())
+            } else {
+                "summary"
+            },
             summary: escape::bounded(&summary(&facts), MAX_SUMMARY),
             last_lines: last_lines(output),
             facts,
@@ -58,7 +71,9 @@ impl Content {
             "summary": self.summary,
             "text": self.details().join("\n"),
         });
-        if it.event() == Event::Node {
+        if !it.summarized.is_empty() {
+            body["summarized"] = it.summarized.iter().map(summary::json).collect();
+        } else if it.event() == Event::Node {
             let problems = it.problems.iter().map(|problem| {
                 let is_error = problem.severity() == NodeConditionSeverity::Error;
                 json!({
@@ -135,7 +150,7 @@ impl Content {
     /// The lines below the summary.
     fn details(&self) -> Vec<String> {
         let it = &self.facts;
-        let mut lines = Vec::new();
+        let mut lines: Vec<String> = it.summarized.iter().map(summary::line).collect();
         if it.array.is_some() && !it.resource.is_empty() {
             lines.push(format!("Job: {}", ids(&it.resource)));
         }
@@ -227,6 +242,7 @@ fn summary(it: &Notification) -> String {
         _ => code,
     };
     let what = match it.event() {
+        _ if !it.summarized.is_empty() => return summary::title(&it.summarized),
         Event::Unspecified => return "Test message".to_owned(),
         Event::Node => return node_summary(it),
         Event::Started if it.attempt > 1 => format!("started again (attempt {})", it.attempt),

@@ -12,13 +12,11 @@ use rustls_pki_types::CertificateDer;
 use tokio::sync::Semaphore;
 
 use super::content::Content;
-use super::failure::Failure;
+use super::failure::{Failure, Scope};
 use crate::config::{NotificationsConfig, SmtpTls};
 
 /// Most connections to the mail server at a time.
 const MAX_CONNECTIONS: usize = 16;
-/// Replies that refuse one recipient or message, rather than all messages.
-const REJECTIONS: [u16; 4] = [550, 551, 552, 553];
 
 pub(super) struct Mailer {
     transport: AsyncSmtpTransport<Tokio1Executor>,
@@ -95,9 +93,12 @@ impl Mailer {
         match tokio::time::timeout(self.deadline, self.transport.send(message)).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(Failure {
-                is_rejection: error
-                    .status()
-                    .is_some_and(|it| REJECTIONS.contains(&it.into())),
+                scope: match error.status().map(u16::from) {
+                    None | Some(421 | 454 | 530..=538) => Scope::All,
+                    Some(550..=553) => Scope::Message,
+                    Some(500..) => Scope::MessageOrAll,
+                    Some(_) => Scope::Temporary,
+                },
                 ..Failure::new(format!("mail server: {error}"))
             }),
             Err(_) => Err(Failure::new(format!(

@@ -7,12 +7,24 @@ use trainyard_shared::text::escape;
 /// Most bytes of an error, which may quote a server.
 const MAX_ERROR: usize = 300;
 
+/// Which messages a failure concerns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// The destination is down or overloaded.
+    All,
+    /// The destination works, but will never accept this message.
+    Message,
+    /// The destination refuses this message for good, or else all messages until it is repaired.
+    MessageOrAll,
+    /// The destination could not handle this message now.
+    Temporary,
+}
+
 /// Why a message was not delivered.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Failure {
     pub(crate) reason: String,
-    /// The destination works, but refuses this message.
-    pub(crate) is_rejection: bool,
+    pub(crate) scope: Scope,
     /// The pause that the destination asks for before the next attempt.
     pub(crate) retry_after: Option<Duration>,
 }
@@ -21,7 +33,7 @@ impl Failure {
     pub(super) fn new(reason: impl ToString) -> Self {
         Self {
             reason: escape::bounded(&reason.to_string(), MAX_ERROR),
-            is_rejection: false,
+            scope: Scope::All,
             retry_after: None,
         }
     }

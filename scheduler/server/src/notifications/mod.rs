@@ -5,7 +5,9 @@
 
 pub(crate) mod content;
 mod email;
-mod failure;
+pub(crate) mod failure;
+pub(crate) mod retries;
+mod summary;
 mod webhook;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -68,7 +70,7 @@ pub struct Notifier {
     config: NotificationsConfig,
     http: Option<HttpClient>,
     mailer: Option<Mailer>,
-    /// The last error of each queue whose first message is being retried.
+    /// The last error of each queue that has a message which is being retried.
     failing: Mutex<BTreeMap<String, String>>,
     /// The users whose test message is on its way.
     testing: Mutex<BTreeSet<String>>,
@@ -218,7 +220,7 @@ impl Notifier {
         .is(totals.delivered);
         page.counter(
             "trainyard_notifications_dropped_total",
-            "Notifications that were dropped: the queue was full, they were too old, or the destination rejected them.",
+            "Notifications that were dropped: there was no room for a summary, they were too old, or the destination rejected them.",
         )
         .is(totals.dropped);
     }

@@ -9,11 +9,8 @@ use trainyard_shared::text::hex;
 use url::Url;
 
 use super::content::Content;
-use super::failure::Failure;
+use super::failure::{Failure, Scope};
 use crate::outgoing::HttpClient;
-
-/// Statuses that refuse one message, rather than all messages.
-const REJECTIONS: [u16; 3] = [400, 413, 422];
 
 /// Sends signed JSON if there is a key, and Slack's format otherwise.
 pub(super) async fn send(
@@ -50,7 +47,13 @@ pub(super) async fn send(
     let pause = response.headers().get(header::RETRY_AFTER);
     let pause = pause.and_then(|it| it.to_str().ok()?.parse().ok());
     Err(Failure {
-        is_rejection: REJECTIONS.contains(&status.as_u16()),
+        scope: match status.as_u16() {
+            400 | 413 | 422 => Scope::Message,
+            0..400 | 408 | 429 | 502..=504 => Scope::All,
+            _ if pause.is_some() => Scope::All,
+            401..500 => Scope::MessageOrAll,
+            _ => Scope::Temporary,
+        },
         retry_after: pause.map(Duration::from_secs),
         ..Failure::new(format!("the server responded with HTTP {status}{note}"))
     })

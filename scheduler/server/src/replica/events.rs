@@ -142,8 +142,10 @@ impl Ring {
     }
 
     /// Appends what a batch of entries up to `applied` changed. Called by applying only, after the state was changed.
-    pub fn append(&self, applied: u64, events: Vec<Event>) {
+    pub fn append(&self, applied: u64, mut events: Vec<Event>) {
         let some = !events.is_empty();
+        // Most batches have one event, in a vector with room for four.
+        events.shrink_to_fit();
         {
             let mut kept = self.lock();
             kept.applied = applied;

@@ -58,7 +58,13 @@ impl NodeFileService for Files {
             for chunk in CHUNKS {
                 if offset >= request.offset {
                     let data = chunk.as_bytes().to_vec().into();
-                    let _ = sender.send(Ok(FileChunk { offset, data })).await;
+                    let _ = sender
+                        .send(Ok(FileChunk {
+                            offset,
+                            data,
+                            after_gap: false,
+                        }))
+                        .await;
                     if first {
                         let _ = sender.send(Err(Status::unavailable("restarting"))).await;
                         return;

@@ -224,6 +224,7 @@ impl JobService for Scheduler {
             while (offset as usize) < log.len() {
                 let end = (offset as usize + 10_000).min(log.len());
                 let chunk = StreamLogsResponse {
+                    after_gap: false,
                     offset,
                     data: log[offset as usize..end].to_vec().into(),
                     attempt: 3,

@@ -2,7 +2,6 @@
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -10,6 +9,7 @@ use tokio::process::Command;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use trainyard_proto::v1::ExecStart;
+use trainyard_shared::daemon::program::{self, Keep};
 
 use crate::node::host::Host;
 use crate::os::user::Credentials;
@@ -48,7 +48,7 @@ impl Printed {
         let both =
             async { tokio::join!(stdout.read_to_end(&mut out), stderr.read_to_end(&mut err)) };
         if timeout(time, both).await.is_err() {
-            err = format!("no result within {} seconds", time.as_secs()).into_bytes();
+            err = late(time).into_bytes();
         }
         Self {
             stdout: String::from_utf8_lossy(&out).into_owned(),
@@ -63,18 +63,19 @@ pub(super) async fn output_of(mut command: Command, time: Duration) -> Printed {
         .env_clear()
         .env("PATH", DIRECTORIES)
         .current_dir("/");
-    command
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped());
-    let mut child = match command.kill_on_drop(true).spawn() {
-        Ok(child) => child,
-        Err(error) => return Printed::failure(&error),
-    };
-    match (child.stdout.take(), child.stderr.take()) {
-        (Some(stdout), Some(stderr)) => Printed::read(stdout, stderr, time).await,
-        _ => Printed::default(),
+    match program::run(&mut command, time, Keep::First(OUTPUT_MAX as usize)).await {
+        Ok(finished) => Printed {
+            stdout: finished.stdout,
+            stderr: finished
+                .status
+                .map_or_else(|| late(time), |_| finished.stderr),
+        },
+        Err(error) => Printed::failure(&error),
     }
+}
+
+fn late(time: Duration) -> String {
+    format!("no result within {} seconds", time.as_secs())
 }
 
 /// Runs a command in the job as `job exec` does: with its user, limits and container.

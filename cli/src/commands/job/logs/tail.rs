@@ -40,6 +40,9 @@ pub(crate) async fn begin(
             ..request.clone()
         });
         while let Some(chunk) = chunks.message().await? {
+            if chunk.after_gap {
+                found.at = chunk.offset;
+            }
             found.push(&chunk.data);
         }
         match found.begin() {

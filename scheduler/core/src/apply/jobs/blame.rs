@@ -9,6 +9,7 @@
 //! | a node, a volume or Trainyard failed the running program | is queued again, a limited number of times in a row | is compared with other nodes |
 //! | the program failed quickly | fails | is compared with other nodes, and gets a fault if a retry succeeds elsewhere |
 //! | one of the last four, on a suspected node | is queued again and avoids the node | is quarantined |
+//! | the program failed quickly, after many others there | the same | is quarantined, or only its GPU: see `rules::node_failures` |
 //!
 //! A job that is queued again here keeps its retries. Three faults in a row quarantine a node: see `apply::nodes::quarantine`.
 
@@ -19,17 +20,20 @@ use trainyard_proto::v1::{
 };
 
 use crate::apply::context::Context;
+use crate::apply::nodes::failures::failed_gpus;
 use crate::apply::nodes::health::{MAX_FAULTS, MAX_TRIED, avoid, leaves_gpu, reports_error};
-use crate::apply::nodes::quarantine::{Evidence, blame};
+use crate::apply::nodes::quarantine::{Culprit, Evidence, blame};
 use crate::model::attempt::{is_vacant, phase_of};
 use crate::model::cause::{
-    Failure, MOUNT_ERROR, NODE_ERROR, QUICK_S, blamed_node, failure, hidden_cause, run_time_s,
+    Failure, MOUNT_ERROR, NODE_ERROR, NODE_QUARANTINED, QUICK_S, blamed_node, failure,
+    hidden_cause, run_time_s,
 };
 use crate::model::job::{cluster_of, is_node_test};
 use crate::model::levels::Level;
 use crate::model::subtasks::is_start_of_subtask;
 use crate::model::time;
 use crate::state::State;
+use crate::state::node_failures::gpus_in;
 use crate::state::similar_failures::{did_work, key_of};
 
 /// Times that a job is queued again because its program failed on a suspected node.
@@ -53,7 +57,7 @@ impl State {
             self.edit_attempt(name, |attempt| attempt.launch_time = Some(context.now));
             self.blame_failed_starts(context, name);
         }
-        match outcome {
+        let is_excused = match outcome {
             AttemptOutcome::Succeeded if has_ended => {
                 self.blame_failed_starts(context, name);
                 self.note_success(context, name);
@@ -68,7 +72,11 @@ impl State {
                 self.note_failure(context, name)
             }
             _ => false,
+        };
+        if has_ended {
+            self.add_ended_attempt(context, name);
         }
+        is_excused
     }
 
     fn note_failure(&mut self, context: &mut Context, name: &str) -> bool {
@@ -78,7 +86,8 @@ impl State {
         let Some((kind, error, node)) = job.attempts.last().and_then(failure) else {
             return false;
         };
-        let evidence = Evidence::of(&job, node, reason(kind, error, &job), kind == Failure::Node);
+        let mut evidence =
+            Evidence::of(&job, node, reason(kind, error, &job), kind == Failure::Node);
         let avoided = |counted: bool| AvoidedNode {
             node: node.to_owned(),
             reason: error.message.clone(),
@@ -107,23 +116,45 @@ impl State {
         let nodes = self.node_counts(cluster_of(&job)).0;
         let places = job.attempts.last().map_or(0, |attempt| attempt.nodes.len());
         let excuses = job.attempts.iter().filter_map(blamed_node).count();
+        let is_suspected = self.is_suspected(&evidence, now);
+        let found = (kind == Failure::QuickExit)
+            .then(|| self.add_quick_failure(context, &job, is_suspected))
+            .flatten();
+        if let Some(culprit @ Culprit::Gpus(gpus)) = &found {
+            let is_excused = excuses < MAX_EXCUSES;
+            self.edit_attempt(name, |attempt| blame(attempt, node, culprit, !is_excused));
+            self.jobs.edit(name, |job| avoid(job, counted));
+            self.quarantine_gpus(context, node, gpus, &evidence.reason);
+            return is_excused;
+        }
         let is_excused =
-            self.is_suspected(&evidence, now) && nodes > places && excuses < MAX_EXCUSES;
+            (is_suspected || found.is_some()) && nodes > places && excuses < MAX_EXCUSES;
         if is_excused && let Some(tally) = self.similar.tally_mut(evidence.key, node) {
             tally.suspect_since.get_or_insert(now);
         }
         self.similar.add_failure(&job, node, &evidence.reason, now);
         if is_excused {
-            self.edit_attempt(name, |attempt| blame(attempt, node, false));
+            let quarantine = self.nodes.get(node).and_then(|it| it.quarantine.as_ref());
+            let mut culprit = Culprit::Node;
+            if found.is_some() || quarantine.is_some_and(|it| it.unrelated_jobs) {
+                (culprit, evidence) = (Culprit::NodeOfUnrelatedJobs, evidence.of_unrelated_jobs());
+            }
+            self.edit_attempt(name, |attempt| blame(attempt, node, &culprit, false));
             if kind != Failure::StorageTimeout {
                 self.jobs.edit(name, |job| avoid(job, counted));
             }
             self.quarantine(context, &evidence);
             return true;
         }
-        let earlier = job.attempts.iter().rev().skip(1).map_while(blamed_node);
-        for blamed in earlier.filter(|blamed| *blamed != node) {
-            self.acquit(context, blamed, evidence.key);
+        let failed = (job.attempts.last()).map_or_else(Vec::new, |it| failed_gpus(it, error, node));
+        for (blamed, gpus) in job.attempts.iter().rev().skip(1).map_while(blamed_part) {
+            if gpus.is_empty() && blamed != node {
+                self.acquit(context, blamed, &job);
+            } else if !gpus.is_empty()
+                && (blamed != node || !gpus.iter().any(|gpu| failed.contains(gpu)))
+            {
+                self.acquit_gpus(context, blamed, &gpus, &job.user);
+            }
         }
         match kind {
             Failure::Start => {
@@ -205,6 +236,11 @@ impl State {
                 tally.is_proven = true;
             }
         }
+        let blamed = job.attempts.iter().filter_map(blamed_part);
+        let blamed: Vec<_> = blamed.map(|(node, gpus)| (node.to_owned(), gpus)).collect();
+        for (node, gpus) in blamed {
+            self.prove_gpus(context, &node, &gpus);
+        }
         for node in on_probation {
             self.end_quarantine(context, &node);
         }
@@ -279,6 +315,13 @@ fn reason(kind: Failure, error: &BatchAiError, job: &Job) -> String {
         (Failure::Interrupted, _) => format!("a running job failed with {}", error.code),
         _ => error.message.clone(),
     }
+}
+
+/// The node that is blamed for the failure of an attempt, and its GPUs if only those are.
+fn blamed_part(attempt: &Attempt) -> Option<(&str, Vec<u32>)> {
+    let mut errors = attempt.errors.iter();
+    let error = errors.find(|error| error.code == NODE_QUARANTINED)?;
+    Some((blamed_node(attempt)?, gpus_in(error)))
 }
 
 /// Whether the tasks have started on all nodes, and some still run.

@@ -126,6 +126,7 @@ impl State {
             self.indexes.failed_checks.remove(node);
         }
         self.nodes.remove(name);
+        self.failures.remove(name);
         self.settle_cluster(context, &cluster);
         context.changed(Change::Node(name.to_owned()));
         context.changed(Change::Desired(name.to_owned()));

@@ -36,7 +36,7 @@ pub(super) fn replace_inventory(node: &mut Node, inventory: Option<Inventory>) {
         }
     }
     node.gpu_drains = drains;
-    apply_drains(node);
+    withhold_gpus(node);
 }
 
 /// All GPUs of the inventory, also the missing ones.
@@ -48,15 +48,16 @@ fn listed(node: &Node) -> impl Iterator<Item = &Gpu> {
     })
 }
 
-/// Moves the drained GPUs out of the inventory, and the others back.
-fn apply_drains(node: &mut Node) {
+/// Moves the drained and the quarantined GPUs out of the inventory, and the others back.
+pub(super) fn withhold_gpus(node: &mut Node) {
+    use WithheldGpuCause::{Drained, Quarantined};
     let Some(inventory) = &mut node.inventory else {
         return;
     };
     let withheld = &mut inventory.withheld_gpus;
-    let was_drained = withheld.extract_if(.., |it| it.cause() == WithheldGpuCause::Drained);
-    let returning: Vec<Gpu> = was_drained.filter_map(|it| it.gpu).collect();
-    if returning.is_empty() && node.gpu_drains.is_empty() {
+    let were_out = withheld.extract_if(.., |it| matches!(it.cause(), Drained | Quarantined));
+    let returning: Vec<Gpu> = were_out.filter_map(|it| it.gpu).collect();
+    if returning.is_empty() && node.gpu_drains.is_empty() && node.gpu_quarantines.is_empty() {
         return;
     }
     let mut gpus = std::mem::take(&mut inventory.gpus);
@@ -68,14 +69,25 @@ fn apply_drains(node: &mut Node) {
         .filter(is_named)
         .map(|gpu| card_of(gpu.index))
         .collect();
-    let drained = gpus.extract_if(.., |gpu| cards.contains(&card_of(gpu.index)));
-    withheld.extend(drained.map(|gpu| WithheldGpu {
-        gpu: Some(gpu),
-        cause: WithheldGpuCause::Drained.into(),
-        reason: "an operator has drained it".to_owned(),
-        expected: true,
-        until_retry: false,
-    }));
+    let closed = node.gpu_quarantines.iter().filter(|it| !it.on_probation);
+    let closed: BTreeSet<u32> = closed.map(|it| it.index).collect();
+    for (cards, cause, reason) in [
+        (cards, Drained, "an operator has drained it"),
+        (
+            closed,
+            Quarantined,
+            "jobs fail on it, but not on the node's other GPUs",
+        ),
+    ] {
+        let out = gpus.extract_if(.., |gpu| cards.contains(&card_of(gpu.index)));
+        withheld.extend(out.map(|gpu| WithheldGpu {
+            gpu: Some(gpu),
+            cause: cause.into(),
+            reason: reason.to_owned(),
+            expected: true,
+            until_retry: false,
+        }));
+    }
     inventory.gpus = in_order(gpus, closeness);
 }
 
@@ -187,7 +199,7 @@ impl State {
         let drains = drains_after(node, command, context)?;
         if let Some(node) = self.nodes.get_mut(name) {
             node.gpu_drains = drains;
-            apply_drains(node);
+            withhold_gpus(node);
             if command.action() == HardwareAction::Accept {
                 node.hardware_orders.get_or_insert_default().accept_epoch = context.index;
             }

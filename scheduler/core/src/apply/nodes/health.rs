@@ -12,7 +12,7 @@ use trainyard_proto::v1::{
     Attempt, AttemptNodePhase, AttemptOutcome, AttemptPhase, AvoidedNode, BatchAiError,
     FailureCause, Job, Node, NodeCondition, NodeConditionSeverity, NodeState,
 };
-use trainyard_shared::health::outage;
+use trainyard_shared::health::{JOBS_FAIL_ON_GPU, outage};
 
 use crate::apply::context::Context;
 use crate::apply::nodes::quarantine::end_with_storage;
@@ -23,6 +23,7 @@ use crate::model::cause::{
 use crate::model::job::cluster_of;
 use crate::model::levels::Level;
 use crate::model::outcome::Change;
+use crate::rules::node_failures::JOBS_FAIL_IN_A_ROW;
 use crate::rules::node_tests::NODE_TEST_FAILS;
 use crate::state::State;
 use crate::state::index::failed_checks::is_doubtful;
@@ -50,7 +51,13 @@ pub(in crate::apply) fn state(node: &Node) -> Option<(NodeState, String)> {
 
 /// Whether an agent finds such a condition, and not the schedulers.
 fn is_agents(condition: &NodeCondition) -> bool {
-    condition.name != JOBS_FAIL && condition.name != NODE_TEST_FAILS
+    ![
+        JOBS_FAIL,
+        JOBS_FAIL_IN_A_ROW,
+        JOBS_FAIL_ON_GPU,
+        NODE_TEST_FAILS,
+    ]
+    .contains(&&*condition.name)
 }
 
 /// The node that is to blame for a job's latest attempt, which has failed; and whether that is certain.
@@ -261,7 +268,7 @@ impl State {
         if forgiven {
             self.conditions_changed(context, name);
         }
-        forgiven
+        self.forget_failures(context, name) || forgiven
     }
 
     /// Takes over what an agent says of its host's health.

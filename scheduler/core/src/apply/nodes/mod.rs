@@ -3,6 +3,8 @@
 pub(crate) mod acceptance;
 pub(crate) mod classes;
 pub(crate) mod deletion;
+pub(crate) mod failures;
+pub(crate) mod gpu_quarantine;
 pub(crate) mod hardware;
 pub(crate) mod health;
 pub(crate) mod power;

@@ -31,7 +31,9 @@ use crate::model::job::workspace_of;
 use crate::model::levels::Level;
 use crate::model::outcome::Change;
 use crate::model::time;
+use crate::rules::node_failures::{Failures, Support, name_gpus};
 use crate::state::index::failed_checks::{budget, is_doubtful};
+use crate::state::node_failures::GPUS;
 use crate::state::similar_failures::{self, REMEMBERED_S, is_expired, key_of, start_of};
 use crate::state::{State, another_user_waits, nodes_of};
 
@@ -48,6 +50,17 @@ const SEARCHED: usize = 1_000;
 /// Name of the condition by which an agent reports storage that does not answer.
 const STORAGE_HANGS: &str = "StorageHangs";
 
+/// What a failure is attributed to instead of its job.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(in crate::apply) enum Culprit {
+    /// The node, because similar jobs ran on other nodes.
+    Node,
+    /// The node, because unrelated jobs of several users failed on it in a row.
+    NodeOfUnrelatedJobs,
+    /// These physical GPUs of the node.
+    Gpus(Vec<u32>),
+}
+
 /// A failure that counts against a node.
 #[derive(Debug)]
 pub(in crate::apply) struct Evidence {
@@ -57,6 +70,7 @@ pub(in crate::apply) struct Evidence {
     pub(in crate::apply) reason: String,
     user: String,
     reported_by_node: bool,
+    unrelated_jobs: bool,
 }
 
 impl Evidence {
@@ -72,6 +86,16 @@ impl Evidence {
             reason: cut(reason.trim_end_matches('.'), REASON_MAX).into_owned(),
             user: job.user.clone(),
             reported_by_node,
+            unrelated_jobs: false,
+        }
+    }
+
+    /// The same as the last of a series of failures of several users.
+    pub(in crate::apply) fn of_unrelated_jobs(self) -> Self {
+        Self {
+            user: String::new(),
+            unrelated_jobs: true,
+            ..self
         }
     }
 }
@@ -95,6 +119,7 @@ impl State {
                     reason: tally.reason.clone(),
                     user: set.user.clone(),
                     reported_by_node: false,
+                    unrelated_jobs: false,
                 };
                 self.quarantine(context, &evidence);
             }
@@ -106,14 +131,25 @@ impl State {
                 }
             }
             (Verdict::Expired, _) => self.expire_quarantine(context, name),
+            (Verdict::Review, _) => self.review_failures(context, name),
             _ => {}
         }
     }
 
-    /// Quarantines a node, or adds the evidence to the quarantine that it is in.
+    /// Quarantines a node, or adds the evidence to the quarantine that it is in. If some GPUs explain the evidence, only they are quarantined.
     pub(in crate::apply) fn quarantine(&mut self, context: &mut Context, evidence: &Evidence) {
-        let node = self.nodes.get(&evidence.node);
-        let Some(node) = node.filter(|node| !self.is_blame_suspended(&node.name)) else {
+        if self.is_blame_suspended(&evidence.node) {
+            return;
+        }
+        let failures = Failures::of(&self.failures, &evidence.node);
+        let gpus = failures
+            .filter(|_| !evidence.reported_by_node)
+            .map(|failures| failures.faulty_gpus(Support::NodeSuspected(evidence.key)));
+        if let Some(gpus) = gpus.filter(|gpus| !gpus.is_empty()) {
+            self.quarantine_gpus(context, &evidence.node, &gpus, &evidence.reason);
+            return self.review_failures(context, &evidence.node);
+        }
+        let Some(node) = self.nodes.get(&evidence.node) else {
             return;
         };
         let tally = (self.similar).tally(evidence.key, &evidence.node, context.now.seconds);
@@ -126,12 +162,23 @@ impl State {
                 tally.suspect_since.get_or_insert(context.now.seconds);
                 tally.quarantines = earlier.saturating_add(u32::from(earlier == 0 || !is_closed));
             }
-            if earlier == 0 {
+            if earlier == 0 && !evidence.unrelated_jobs {
                 self.mark_failed_jobs(context, &evidence.node, evidence.key, true);
             }
         }
         if next.is_some() {
-            self.set_quarantine(context, &evidence.node, next);
+            let node = &evidence.node;
+            self.set_quarantine(context, node, next);
+            let failures = self.explain_failures(node, None);
+            if evidence.unrelated_jobs {
+                self.mark_failures(
+                    context,
+                    node,
+                    &failures,
+                    Some(&Culprit::NodeOfUnrelatedJobs),
+                );
+            }
+            self.review_failures(context, node);
         }
     }
 
@@ -148,6 +195,7 @@ impl State {
             on_probation: true,
             // Other jobs have succeeded there since these failed.
             partial: earlier > 0,
+            unrelated_jobs: evidence.unrelated_jobs,
             ..NodeQuarantine::default()
         });
         let was_whole = !next.on_probation && !next.partial;
@@ -232,7 +280,8 @@ impl State {
     }
 
     /// A job whose failure was blamed on a node has failed elsewhere too. The blame is withdrawn, unless another job has proven it.
-    pub(in crate::apply) fn acquit(&mut self, context: &mut Context, name: &str, key: u64) {
+    pub(in crate::apply) fn acquit(&mut self, context: &mut Context, name: &str, job: &Job) {
+        let key = key_of(job);
         let tally = self.similar.tally(key, name, context.now.seconds);
         if tally.is_some_and(|it| it.is_proven) || self.runs_after_blame(name, context.now.seconds)
         {
@@ -251,11 +300,14 @@ impl State {
             }
             let remains = left.reported_by_node || !left.similar_jobs.is_empty();
             self.set_quarantine(context, name, remains.then_some(left));
+            if !remains {
+                self.refute_failures(context, name, None, &job.user);
+            }
         }
     }
 
     /// Whether a job whose failure was blamed on this node has been running elsewhere for longer than a quick failure takes.
-    fn runs_after_blame(&self, node: &str, now: i64) -> bool {
+    pub(super) fn runs_after_blame(&self, node: &str, now: i64) -> bool {
         let mut running = self
             .indexes
             .runs
@@ -295,22 +347,7 @@ impl State {
         };
         let finished = self.indexes.finished.get(workspace_of(&set.experiment));
         let since = finished.map(|jobs| jobs.range((from, 0, 0, 0)..).rev());
-        let is_affected = |job: &Job| {
-            let Some(attempt) = job.attempts.last() else {
-                return false;
-            };
-            let failed = failure(attempt).filter(|(.., on)| *on == node);
-            job.execution_state() == ExecutionState::Failed
-                && matches!(
-                    failed,
-                    Some((
-                        Failure::QuickExit | Failure::Start | Failure::Interrupted,
-                        ..
-                    ))
-                )
-                && blamed_node(attempt).is_some() != is_blamed
-                && key_of(job) == key
-        };
+        let is_affected = |job: &Job| can_mark(job, node, is_blamed) && key_of(job) == key;
         let names = since.into_iter().flatten().map(|(_, name)| name);
         let names = names.filter(|name| name.starts_with(&set.experiment));
         let affected: Vec<Arc<str>> = (names.take(SEARCHED))
@@ -318,29 +355,61 @@ impl State {
             .cloned()
             .collect();
         for name in affected {
-            let level = self.level;
-            self.jobs.edit(&name, |job| {
-                let (Some(attempt), Some(info)) =
-                    (job.attempts.last_mut(), &mut job.execution_info)
-                else {
-                    return;
-                };
-                attempt.errors.retain(|it| it.code != NODE_QUARANTINED);
-                info.errors.retain(|it| it.code != NODE_QUARANTINED);
-                if is_blamed {
-                    blame(attempt, node, true);
-                    info.errors.extend(attempt.errors.last().cloned());
-                }
-                attempt.set_cause(cause::of(attempt, level));
-                job.etag = context.etag();
-            });
-            context.changed(Change::Job(name.to_string()));
+            self.mark_job(context, &name, node, is_blamed.then_some(&Culprit::Node));
         }
+    }
+
+    /// Adds the error `NodeQuarantined` to a job that has failed for good, or without a culprit removes it.
+    pub(super) fn mark_job(
+        &mut self,
+        context: &mut Context,
+        name: &str,
+        node: &str,
+        culprit: Option<&Culprit>,
+    ) {
+        let level = self.level;
+        self.jobs.edit(name, |job| {
+            let (Some(attempt), Some(info)) = (job.attempts.last_mut(), &mut job.execution_info)
+            else {
+                return;
+            };
+            attempt.errors.retain(|it| it.code != NODE_QUARANTINED);
+            info.errors.retain(|it| it.code != NODE_QUARANTINED);
+            if let Some(culprit) = culprit {
+                blame(attempt, node, culprit, true);
+                info.errors.extend(attempt.errors.last().cloned());
+            }
+            attempt.set_cause(cause::of(attempt, level));
+            job.etag = context.etag();
+        });
+        context.changed(Change::Job(name.to_owned()));
     }
 }
 
+/// Whether a job has failed for good in a way that the node may explain, and its error `NodeQuarantined` is not yet as `is_blamed` says.
+pub(super) fn can_mark(job: &Job, node: &str, is_blamed: bool) -> bool {
+    let Some(attempt) = job.attempts.last() else {
+        return false;
+    };
+    let failed = failure(attempt).filter(|(.., on)| *on == node);
+    job.execution_state() == ExecutionState::Failed
+        && matches!(
+            failed,
+            Some((
+                Failure::QuickExit | Failure::Start | Failure::Interrupted,
+                ..
+            ))
+        )
+        && blamed_node(attempt).is_some() != is_blamed
+}
+
 /// Adds to a failed attempt that its node is blamed. `is_final`: the job is not queued again.
-pub(in crate::apply) fn blame(attempt: &mut Attempt, node: &str, is_final: bool) {
+pub(in crate::apply) fn blame(
+    attempt: &mut Attempt,
+    node: &str,
+    culprit: &Culprit,
+    is_final: bool,
+) {
     let next = match is_final {
         true => format!(
             "Run `trainyard job retry --blamed-node {}` to queue these jobs again.",
@@ -348,12 +417,27 @@ pub(in crate::apply) fn blame(attempt: &mut Attempt, node: &str, is_final: bool)
         ),
         false => "The job is queued again and keeps its retries.".to_owned(),
     };
+    let mut details = vec![detail("node", node)];
+    let finding = match culprit {
+        Culprit::Node => format!(
+            "{node} is the likely cause: jobs failed there while similar ones ran on other nodes, so it was quarantined."
+        ),
+        Culprit::NodeOfUnrelatedJobs => format!(
+            "{node} is the likely cause: unrelated jobs of several users failed there in a row, so it was quarantined."
+        ),
+        Culprit::Gpus(gpus) => {
+            let indexes: Vec<String> = gpus.iter().map(u32::to_string).collect();
+            details.push(detail(GPUS, indexes.join(",")));
+            format!(
+                "Jobs failed on {} of {node} while others ran on its other GPUs. This is the likely cause, and was quarantined.",
+                name_gpus(gpus)
+            )
+        }
+    };
     attempt.errors.push(BatchAiError {
         code: NODE_QUARANTINED.to_owned(),
-        message: format!(
-            "{node} is the likely cause: jobs failed there while similar ones ran on other nodes, so it was quarantined. {next}"
-        ),
-        details: vec![detail("node", node)],
+        message: format!("{finding} {next}"),
+        details,
     });
 }
 
@@ -375,7 +459,7 @@ pub(in crate::apply) fn end_with_storage(
     }
 }
 
-fn length_s(round: u32) -> u64 {
+pub(super) fn length_s(round: u32) -> u64 {
     (FIRST_S << round.saturating_sub(1).min(16)).min(LONGEST_S)
 }
 
@@ -387,9 +471,12 @@ fn condition(node: &str, quarantine: &NodeQuarantine, since: Timestamp) -> NodeC
         true => format!("jobs of {}", quarantine.user),
         false => "jobs".to_owned(),
     };
-    let what = match quarantine.reported_by_node {
-        true => format!("it could not run several {jobs} in a row"),
-        false => format!("{jobs} failed on it while similar ones ran on other nodes"),
+    let what = if quarantine.reported_by_node {
+        format!("it could not run several {jobs} in a row")
+    } else if quarantine.unrelated_jobs {
+        "unrelated jobs of several users failed on it in a row".to_owned()
+    } else {
+        format!("{jobs} failed on it while similar ones ran on other nodes")
     };
     let state = match (quarantine.on_probation, quarantine.partial) {
         (true, _) => "on probation until a job succeeds on it".to_owned(),

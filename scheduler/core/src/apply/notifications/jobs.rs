@@ -149,7 +149,8 @@ impl State {
             record.reported.push(key);
             message.array = Some(summary(job, array));
         }
-        self.notifications.push(&queues, message, context.now);
+        self.notifications
+            .push(&queues, message, context.now, self.level);
         context.changed(Change::Notifications);
     }
 
@@ -214,7 +215,8 @@ impl State {
             ..Notification::default()
         });
         message.array = Some(summary);
-        self.notifications.push(&queues, message, context.now);
+        self.notifications
+            .push(&queues, message, context.now, self.level);
         context.changed(Change::Notifications);
     }
 }

@@ -19,6 +19,7 @@ use crate::model::outcome::{Change, Refusal, Reply};
 use crate::state::State;
 use crate::state::jobs::JobTable;
 use crate::state::nodes::NodeTable;
+use crate::state::notifications::summarized_count;
 
 /// Most subscriptions of one user, and of all users.
 const MAX_OF_USER: usize = 20;
@@ -147,8 +148,12 @@ impl State {
         command: &SettleNotification,
     ) -> Applied {
         let (queue, result) = (&command.queue, command.result());
-        self.notifications
-            .settle(queue, command.sequence, result, context.now);
+        let message = self.notifications.message(queue, command.sequence);
+        // A message that has absorbed others while it was being sent is sent again.
+        if message.is_some_and(|message| summarized_count(message) == command.summarized) {
+            self.notifications
+                .settle(queue, command.sequence, result, context.now);
+        }
         Ok(Reply::None)
     }
 }

@@ -1,14 +1,20 @@
 //! Queues a notification when a node gets a new problem or loses one. A problem whose message changes is not new.
+//!
+//! A node that is away for a planned reboot has no problem until the reboot fails.
 
+use prost_types::Timestamp;
 use trainyard_proto::store::v1::Notification;
 use trainyard_proto::v1::{
-    Node, NodeCondition, NodeConditionSeverity as Severity, NodeState, NotificationEvent,
-    PowerState,
+    Node, NodeCondition, NodeConditionSeverity as Severity, NodeRebootPhase, NodeState,
+    NotificationEvent, PowerState,
 };
+use trainyard_shared::health::{failed_reboot, reboot};
 use trainyard_shared::text::shorten;
 
 use crate::apply::context::Context;
+use crate::model::levels::Level;
 use crate::model::outcome::Change;
+use crate::model::time;
 use crate::state::State;
 
 /// Most problems in one message, and most bytes of each.
@@ -20,6 +26,7 @@ impl State {
         let Some(node) = self.nodes.get(name) else {
             return;
         };
+        let problems = |node: &Node| problems(node, self.level, &context.now);
         let (mut gone, mut new) = (old.map_or_else(Vec::new, problems), problems(node));
         // Several problems can have the same name, such as one for each GPU. Those with equal messages are paired first.
         for is_exact in [true, false] {
@@ -54,13 +61,21 @@ impl State {
             ..Notification::default()
         };
         let queues: Vec<String> = self.node_recipients().map(|it| it.name.clone()).collect();
-        self.notifications.push(&queues, message, context.now);
+        self.notifications
+            .push(&queues, message, context.now, self.level);
         context.changed(Change::Notifications);
     }
 }
 
 /// The node's conditions, and its state if that is a problem that no condition explains.
-fn problems(node: &Node) -> Vec<NodeCondition> {
+fn problems(node: &Node, level: Level, now: &Timestamp) -> Vec<NodeCondition> {
+    let knows_reboots = level >= Level::REBOOT_ALERTS;
+    let ordered = (node.reboot.as_ref()).filter(|_| knows_reboots && reboot::is_ordered(node));
+    let is_planned = ordered.is_some_and(|reboot| {
+        let lost = node.state_transition_time.unwrap_or_default();
+        reboot.phase() == NodeRebootPhase::Checking
+            || time::passed(&reboot.phase_time.unwrap_or_default(), &lost)
+    });
     let is_switched_off = matches!(
         node.power_state(),
         PowerState::Off | PowerState::Waking | PowerState::Stopping
@@ -70,7 +85,7 @@ fn problems(node: &Node) -> Vec<NodeCondition> {
         .iter()
         .any(|it| it.severity() == Severity::Error);
     let name = match node.state() {
-        NodeState::Lost if !is_switched_off => Some("Lost"),
+        NodeState::Lost if !is_switched_off && !is_planned => Some("Lost"),
         NodeState::Unusable if !is_explained => Some("Unusable"),
         _ => None,
     };
@@ -81,8 +96,20 @@ fn problems(node: &Node) -> Vec<NodeCondition> {
         time: node.state_transition_time,
         ..NodeCondition::default()
     });
-    state
+    let failed = failed_reboot(node, now).filter(|_| knows_reboots);
+    let failed = failed.map(|reboot| NodeCondition {
+        name: "RebootFailed".to_owned(),
+        severity: Severity::Error.into(),
+        message: format!(
+            "{}; the node stays drained, and its rolling reboot was stopped",
+            reboot.message
+        ),
+        time: reboot.phase_time,
+        ..NodeCondition::default()
+    });
+    failed
         .into_iter()
+        .chain(state)
         .chain(node.conditions.iter().cloned())
         .collect()
 }

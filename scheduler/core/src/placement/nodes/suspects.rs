@@ -17,6 +17,7 @@ use crate::model::capacity::Shape;
 use crate::model::cause::{Failure, USER_ERROR, failure};
 use crate::model::time;
 use crate::state::index::fleet::Fleet;
+use crate::state::node_failures::is_review_due;
 use crate::state::similar_failures::{is_expired, is_same_batch, key_in, key_of, start_of};
 use crate::state::{State, another_user_waits};
 
@@ -308,6 +309,8 @@ pub(crate) fn verdicts(state: &State, now: &Timestamp) -> Vec<NodeVerdict> {
             all.push(verdict(name, Verdict::Narrow, 0));
         }
     }
+    let due = (state.failures.values()).filter(|record| is_review_due(record, now.seconds));
+    all.extend(due.map(|record| verdict(&record.node, Verdict::Review, 0)));
     for trial in Trial::all(state, now.seconds) {
         for (node, finding) in trial.findings() {
             if let Finding::Verdict(found) = finding {
@@ -333,7 +336,9 @@ pub(crate) fn next_change(state: &State, now: &Timestamp) -> Option<Timestamp> {
     };
     let soon = Trial::all(state, now.seconds).any(is_open);
     let ends = quarantined(state).filter_map(|(_, it)| it.end_time);
-    ends.chain(soon.then(|| time::after_ms(now, 1_000)))
+    let reviews = state.failures.values().filter_map(|it| it.review_time);
+    ends.chain(reviews.map(|seconds| Timestamp { seconds, nanos: 0 }))
+        .chain(soon.then(|| time::after_ms(now, 1_000)))
         .min_by_key(time::key)
 }
 

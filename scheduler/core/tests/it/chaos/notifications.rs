@@ -17,6 +17,7 @@ pub fn command(state: &State, s: &Step, uid: String, request_id: String) -> Kind
         1 | 2 => {
             let queue = state.notification_queues().next().unwrap_or(&name);
             Kind::SettleNotification(store::SettleNotification {
+                summarized: 0,
                 queue: queue.to_owned(),
                 sequence: state.next_notification(queue).map_or(1, |it| it.sequence),
                 result: i32::from(s.c % 5),

@@ -4,11 +4,13 @@
 //! it, so the next leader may send it again, with the same ID.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::{AbortHandle, JoinSet};
 use trainyard_core::access::Need;
+use trainyard_core::summarized_count;
 use trainyard_proto::store::v1::command::Kind;
 use trainyard_proto::store::v1::{
     DeliveryResult, Notification, SettleNotification, WarnOfTimeLimits,
@@ -22,6 +24,8 @@ use super::retry::{NextStep, after, until};
 use crate::auth;
 use crate::context::Context;
 use crate::notifications::content::Content;
+use crate::notifications::failure::{Failure, Scope};
+use crate::notifications::retries::Retries;
 use crate::notifications::{Destination, OnDrop};
 use crate::services::logs;
 
@@ -30,8 +34,8 @@ const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(300);
 /// Seconds after which a message whose delivery fails is dropped.
 const MAX_AGE_S: i64 = 3 * 86_400;
-/// How often a message is offered to a destination that rejects it.
-const MAX_REJECTIONS: u32 = 3;
+/// How often a queue whose messages were refused is checked for a new one.
+const NEW_MESSAGE_POLL: Duration = Duration::from_millis(250);
 /// How long a message waits for the job's last lines.
 const OUTPUT_DEADLINE: Duration = Duration::from_secs(3);
 /// Changes that come closer together than this are handled together. Also the pause after a failed proposal.
@@ -71,108 +75,168 @@ pub(super) async fn run(context: Arc<Context>) {
     }
 }
 
-/// Delivers the messages of one queue in order, until it is empty.
+/// Delivers the messages of one queue, round after round, until it is empty.
 async fn drain(context: Arc<Context>, queue: String) {
-    let _clear = OnDrop(|| context.notifier.set_error(&queue, None));
-    let mut pause = FIRST_PAUSE;
-    loop {
-        let next = context.state().next_notification(&queue);
-        let Some(message) = next else { return };
-        let Some(result) = deliver(&context, &queue, &message, &mut pause).await else {
-            continue;
-        };
-        let settle = SettleNotification {
-            queue: queue.clone(),
-            sequence: message.sequence,
-            result: result.into(),
-        };
-        while let Err(error) = context
-            .decide(Kind::SettleNotification(settle.clone()))
-            .await
-        {
-            if after("notification", &error) == NextStep::End {
-                return;
-            }
-            tokio::time::sleep(GATHER).await;
+    let notifier = &context.notifier;
+    let _clear = OnDrop(|| notifier.set_error(&queue, None));
+    let mut delivery = Delivery {
+        context: &context,
+        queue: &queue,
+        retries: Retries::default(),
+        pause: FIRST_PAUSE,
+    };
+    while context.state().next_notification(&queue).is_some() {
+        match delivery.round().await {
+            ControlFlow::Break(()) => return,
+            ControlFlow::Continue(Some(failure)) => delivery.wait_after(&failure).await,
+            ControlFlow::Continue(None) => {}
         }
     }
 }
 
-/// Retries one message until its result is known. `None` if it has left its queue meanwhile.
-async fn deliver(
+/// The state of the task that delivers one queue.
+struct Delivery<'a> {
+    context: &'a Arc<Context>,
+    queue: &'a str,
+    retries: Retries,
+    /// The next pause between two rounds.
+    pause: Duration,
+}
+
+impl Delivery<'_> {
+    /// Sends the messages that are due. Continues with the last failure of a message that stays queued; breaks when the leadership is
+    /// lost.
+    async fn round(&mut self) -> ControlFlow<(), Option<Failure>> {
+        let (context, queue) = (self.context, self.queue);
+        let queued = (context.state().notifications_from(queue, 0))
+            .map(|message| message.sequence)
+            .collect();
+        self.retries.start_round(&queued);
+        let (mut from, mut last_failure) = (0, None);
+        while let Some(message) = self.next_due(from) {
+            from = message.sequence + 1;
+            let result = match send(context, queue, &message).await {
+                Ok(result) => result,
+                Err(failure) if self.gives_up(&message, &failure) => DeliveryResult::Dropped,
+                Err(failure) if failure.scope == Scope::All => {
+                    return ControlFlow::Continue(Some(failure));
+                }
+                Err(failure) => {
+                    last_failure = Some(failure);
+                    continue;
+                }
+            };
+            if result == DeliveryResult::Delivered {
+                self.retries.accept(message.sequence);
+                self.pause = FIRST_PAUSE;
+            }
+            if last_failure.is_none() {
+                context.notifier.set_error(queue, None);
+            }
+            settle(context, queue, &message, result).await?;
+        }
+        ControlFlow::Continue(last_failure)
+    }
+
+    fn next_due(&self, from: u64) -> Option<Arc<Notification>> {
+        let state = self.context.state();
+        let mut messages = state.notifications_from(self.queue, from);
+        messages
+            .find(|message| self.retries.is_due(message.sequence))
+            .cloned()
+    }
+
+    /// Records a failure, and returns whether the message is dropped.
+    fn gives_up(&mut self, message: &Notification, failure: &Failure) -> bool {
+        let (queue, error, notifier) = (self.queue, &failure.reason, &self.context.notifier);
+        let age_s = self.context.clock.now().seconds - message.time.unwrap_or_default().seconds;
+        if self.retries.fail(message.sequence, failure.scope) || age_s > MAX_AGE_S {
+            tracing::warn!(queue, error, message.resource, "a notification was dropped");
+            return true;
+        }
+        if notifier.error(queue).as_ref() != Some(error) {
+            tracing::warn!(queue, error, "a notification was not delivered; retrying");
+        }
+        notifier.set_error(queue, Some(error));
+        false
+    }
+
+    /// Pauses until the next round. A successful test message ends the pause, and so does a new message unless the destination is down.
+    async fn wait_after(&mut self, failure: &Failure) {
+        let wait = (failure.retry_after.unwrap_or_default()).clamp(self.pause, LONGEST_PAUSE);
+        self.pause = (self.pause * 2).min(LONGEST_PAUSE);
+        let has_new = || {
+            let state = self.context.state();
+            let mut messages = state.notifications_from(self.queue, 0);
+            messages.any(|message| !self.retries.is_refused(message.sequence))
+        };
+        let new_message = async {
+            while !has_new() {
+                tokio::time::sleep(NEW_MESSAGE_POLL).await;
+            }
+        };
+        tokio::select! {
+            () = tokio::time::sleep(wait) => {}
+            () = self.context.notifier.recovery_of(self.queue) => {}
+            () = new_message, if failure.scope != Scope::All => {}
+        }
+    }
+}
+
+/// Removes a message from its queue. Breaks when the leadership is lost.
+async fn settle(
+    context: &Context,
+    queue: &str,
+    message: &Notification,
+    result: DeliveryResult,
+) -> ControlFlow<()> {
+    let command = Kind::SettleNotification(SettleNotification {
+        queue: queue.to_owned(),
+        sequence: message.sequence,
+        result: result.into(),
+        summarized: summarized_count(message),
+    });
+    while let Err(error) = context.decide(command.clone()).await {
+        if after("notification", &error) == NextStep::End {
+            return ControlFlow::Break(());
+        }
+        tokio::time::sleep(GATHER).await;
+    }
+    ControlFlow::Continue(())
+}
+
+/// Tries once to deliver what the recipient may read of a message.
+async fn send(
     context: &Arc<Context>,
     queue: &str,
     message: &Notification,
-    pause: &mut Duration,
-) -> Option<DeliveryResult> {
-    let (user, notifier) = (subscriber(queue), &context.notifier);
-    let can_read =
-        |name: &str| auth::authorize(context, user, Need::Role(Role::Reader), name).is_ok();
-    let is_allowed = || match (message.event(), &message.array) {
-        (NotificationEvent::Node, _) => {
-            auth::authorize(context, user, Need::Role(Role::Operator), "").is_ok()
-        }
-        (_, Some(array)) => can_read(&array.name),
-        (_, None) => can_read(&message.resource),
+) -> Result<DeliveryResult, Failure> {
+    let user = subscriber(queue);
+    let has_role =
+        |role, name: &str| auth::authorize(context, user, Need::Role(role), name).is_ok();
+    let can_read = |name: &str| has_role(Role::Reader, name);
+    let is_allowed = |event, name: &str| match event {
+        NotificationEvent::Node => has_role(Role::Operator, ""),
+        // It has only a count.
+        _ if name == "workspaces/-" => true,
+        _ => can_read(name),
     };
-    let output = match is_allowed() {
-        true => last_output(context, message).await,
-        false => String::new(),
-    };
-    let mut rejections = 0;
-    loop {
-        let destination = {
-            let state = context.state();
-            state
-                .next_notification(queue)
-                .filter(|it| it.sequence == message.sequence)?;
-            Destination::of(&state, &context.secrets, queue)
-        };
-        if !is_allowed() {
-            return Some(DeliveryResult::Withheld);
-        }
-        let mut facts = message.clone();
-        if let Some(cause) = &mut facts.cause {
-            redact::in_message(cause, &can_read);
-        }
-        let (content, now) = (Content::new(queue, facts, &output), context.clock.now());
-        let sent = match destination {
-            Ok(destination) => notifier.send(&destination, &content, &now).await,
-            Err(failure) => Err(failure),
-        };
-        let Err(failure) = sent else {
-            notifier.set_error(queue, None);
-            *pause = FIRST_PAUSE;
-            return Some(DeliveryResult::Delivered);
-        };
-        if notifier.error(queue).as_ref() != Some(&failure.reason) {
-            tracing::warn!(
-                queue,
-                error = failure.reason,
-                "a notification was not delivered; retrying"
-            );
-        }
-        notifier.set_error(queue, Some(&failure.reason));
-        rejections += u32::from(failure.is_rejection);
-        let age_s = now.seconds - message.time.unwrap_or_default().seconds;
-        if rejections >= MAX_REJECTIONS || age_s > MAX_AGE_S {
-            tracing::warn!(
-                queue,
-                id = content.id,
-                error = failure.reason,
-                "a notification was dropped"
-            );
-            *pause = FIRST_PAUSE;
-            return Some(DeliveryResult::Dropped);
-        }
-        let wait = failure
-            .retry_after
-            .unwrap_or_default()
-            .clamp(*pause, LONGEST_PAUSE);
-        *pause = (*pause * 2).min(LONGEST_PAUSE);
-        // A successful test message ends the pause.
-        let _ = tokio::time::timeout(wait, notifier.recovery_of(queue)).await;
+    let mut facts = message.clone();
+    (facts.summarized).retain(|kind| is_allowed(kind.event(), &kind.workspace));
+    let name = (message.array.as_ref()).map_or(&message.resource, |array| &array.name);
+    if facts.summarized.is_empty()
+        && !(message.summarized.is_empty() && is_allowed(message.event(), name))
+    {
+        return Ok(DeliveryResult::Withheld);
     }
+    if let Some(cause) = &mut facts.cause {
+        redact::in_message(cause, &can_read);
+    }
+    let content = Content::new(queue, facts, &last_output(context, message).await);
+    let destination = Destination::of(&context.state(), &context.secrets, queue)?;
+    let now = context.clock.now();
+    context.notifier.send(&destination, &content, &now).await?;
+    Ok(DeliveryResult::Delivered)
 }
 
 /// The end of the log of an attempt that failed. Empty for a job with secrets, which it may have printed.

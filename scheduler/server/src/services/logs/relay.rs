@@ -250,6 +250,9 @@ impl Relay {
                 Err(status) => return sort(node, status),
             };
             self.failing = None;
+            if chunk.after_gap {
+                self.offset = self.offset.max(chunk.offset);
+            }
             if chunk.offset != self.offset {
                 return RelayOutcome::Refused(status::internal(format!(
                     "{node} sent byte {} of {}, but byte {} was expected",
@@ -260,6 +263,7 @@ impl Relay {
             let response = StreamLogsResponse {
                 offset: chunk.offset,
                 data: chunk.data,
+                after_gap: chunk.after_gap,
                 attempt: found.attempt,
                 file: found.file.clone(),
             };

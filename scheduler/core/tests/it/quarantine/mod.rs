@@ -1,5 +1,7 @@
 //! Blame by evidence: a cluster in which jobs fail on some nodes, run second by second.
 
+mod series;
+
 use std::collections::BTreeMap;
 
 use trainyard_core::placement;
@@ -18,6 +20,8 @@ enum End {
     NoStart(&'static str),
     /// After 10 s without an answer from its storage.
     Timeout,
+    /// At once with status 1 if the job has this GPU, and otherwise well after so many seconds.
+    BadGpu(u32, i64),
 }
 
 struct Site {
@@ -153,7 +157,13 @@ impl Site {
             errors,
             ..status(AttemptNodePhase::Failed)
         };
-        let mut last = match end(id, node.trim_start_matches("nodes/")) {
+        let end = match end(id, node.trim_start_matches("nodes/")) {
+            End::BadGpu(gpu, _) if attempt.nodes[0].gpus.contains(&gpu) => End::Exit(0, 1),
+            End::BadGpu(_, after) => End::Exit(after, 0),
+            end => end,
+        };
+        let mut last = match end {
+            End::BadGpu(..) => unreachable!(),
             End::NoStart(code) => failed(error(code, "")),
             End::Timeout if ran < 10 => return,
             End::Timeout => failed(error("OutputDirectoryError", "StorageTimeout")),

@@ -1,7 +1,9 @@
 //! Subscriptions, and the queues of undelivered notifications.
 //!
-//! The queues are bounded. When they are full, the oldest message of the longest queue of the user with the most messages is dropped and
-//! counted, so a destination that is down takes no room from the others.
+//! The queues are bounded. When they are full, the longest queue of the user with the most messages makes room, so a destination that is
+//! down takes no room from the others: its oldest messages become one summary. Only a queue that is too short for this drops a message.
+
+mod summary;
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -15,7 +17,10 @@ use trainyard_proto::store::v1::{
 use trainyard_proto::v1::{NotificationEvent, Subscription};
 use trainyard_shared::job::notifications::subscriber;
 
+use crate::model::levels::Level;
 use crate::state::State;
+
+pub use summary::summarized_count;
 
 /// Most undelivered messages of one user, and of all users.
 const MAX_OF_USER: usize = 1_000;
@@ -109,7 +114,13 @@ impl Notifications {
     }
 
     /// Adds a message to each of these queues.
-    pub(crate) fn push(&mut self, queues: &[String], mut message: Notification, now: Timestamp) {
+    pub(crate) fn push(
+        &mut self,
+        queues: &[String],
+        mut message: Notification,
+        now: Timestamp,
+        level: Level,
+    ) {
         message.sequence = self.totals.queued + 1;
         message.time = Some(now);
         let message = Arc::new(message);
@@ -122,13 +133,35 @@ impl Notifications {
             {
                 self.count(name, 1, 0);
             }
-            if let Some((queue, sequence)) = self.surplus(subscriber(name)) {
+            if let Some((queue, sequence)) = self.surplus(subscriber(name))
+                && !(level >= Level::NOTIFICATION_SUMMARIES && self.summarize(&queue))
+            {
                 self.settle(&queue, sequence, DeliveryResult::Dropped, now);
             }
         }
     }
 
-    /// The message to drop after one was added for this user.
+    /// Merges the second and the third message of a queue, if it has them. The first is probably being sent.
+    fn summarize(&mut self, name: &str) -> bool {
+        let Some(queue) = self.queues.get_mut(name) else {
+            return false;
+        };
+        let mut oldest = queue.values().skip(1).cloned();
+        let (Some(second), Some(third)) = (oldest.next(), oldest.next()) else {
+            return false;
+        };
+        queue.remove(&third.sequence);
+        queue.insert(second.sequence, Arc::new(summary::merge(&second, &third)));
+        self.count(name, 0, 1);
+        true
+    }
+
+    /// A message that is still queued.
+    pub(crate) fn message(&self, queue: &str, sequence: u64) -> Option<&Notification> {
+        Some(self.queues.get(queue)?.get(&sequence)?)
+    }
+
+    /// The queue that must make room after a message was added for this user, and its oldest message.
     fn surplus(&self, user: &str) -> Option<(String, u64)> {
         let user = if *self.pending.get(user)? > MAX_OF_USER {
             user
@@ -152,16 +185,17 @@ impl Notifications {
         let Some(queue) = self.queues.get_mut(name) else {
             return;
         };
-        if queue.remove(&sequence).is_none() {
+        let Some(message) = queue.remove(&sequence) else {
             return;
-        }
+        };
         if queue.is_empty() {
             self.queues.remove(name);
         }
         self.count(name, 0, 1);
+        let count = summarized_count(&message).max(1);
         let (delivered, dropped) = match how {
-            DeliveryResult::Delivered => (1, 0),
-            DeliveryResult::Dropped | DeliveryResult::Unspecified => (0, 1),
+            DeliveryResult::Delivered => (count, 0),
+            DeliveryResult::Dropped | DeliveryResult::Unspecified => (0, count),
             DeliveryResult::Withheld => return,
         };
         self.totals.delivered += delivered;
@@ -248,12 +282,17 @@ impl State {
 
     /// The oldest message of a queue.
     pub fn next_notification(&self, queue: &str) -> Option<Arc<Notification>> {
-        self.notifications
-            .queues
-            .get(queue)?
-            .values()
-            .next()
-            .cloned()
+        self.notifications_from(queue, 0).next().cloned()
+    }
+
+    /// The messages of a queue from this sequence number on.
+    pub fn notifications_from(
+        &self,
+        queue: &str,
+        sequence: u64,
+    ) -> impl Iterator<Item = &Arc<Notification>> + use<'_> {
+        let queue = self.notifications.queues.get(queue).into_iter();
+        queue.flat_map(move |queue| queue.range(sequence..).map(|(_, message)| message))
     }
 
     /// The counters of all notifications, and the number of undelivered messages.
@@ -272,12 +311,13 @@ mod tests {
                 &[queue.to_owned()],
                 Notification::default(),
                 Timestamp::default(),
+                Level::NOTIFICATIONS,
             );
         }
     }
 
     #[test]
-    fn full_queues_drop_the_oldest_messages_of_the_longest_queue() {
+    fn before_summaries_full_queues_drop_the_oldest_messages_of_the_longest_queue() {
         let (healthy, down) = ("users/a/subscriptions/up", "users/a/subscriptions/down");
         let mut all = Notifications::default();
         push(&mut all, healthy, 1);

@@ -1,0 +1,154 @@
+//! Returns the old parts of a log to the disk, and finds such gaps. A log keeps its length, so that offsets stay valid.
+//!
+//! A gap whose bytes exist nowhere else is followed by a line that says so. Every reader that skips the gap therefore passes the notice
+//! on, and the notice tells this kind of gap from bytes that have only moved to the share.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+
+use nix::fcntl::{FallocateFlags, fallocate};
+use nix::sys::statvfs::fstatvfs;
+use nix::unistd::{Whence, lseek};
+
+/// Newest bytes of a stream that stay on a disk with enough room.
+pub(crate) const KEPT: u64 = 256 << 20;
+/// Bytes that stay after they were sent to the caller of a remote command, which may ask for them again after a broken connection.
+pub(crate) const KEPT_FOR_CALLER: u64 = 16 << 20;
+/// How the line after a gap starts. Files of running jobs contain it, so it must not change.
+pub(crate) const NOTICE: &[u8] = b"\ntrainyard: output left out: ";
+/// Gaps end at a multiple of this, which is a whole number of blocks on all file systems.
+const ALIGNMENT: u64 = 64 << 10;
+/// The smallest limit of a stream.
+const LEAST: u64 = 1 << 20;
+
+/// The space on a disk, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Room {
+    pub(crate) free: u64,
+    total: u64,
+}
+
+impl Room {
+    /// Of the disk that holds this file. `None` if the file system reports no size.
+    pub(crate) fn of(file: &File) -> Option<Self> {
+        let disk = fstatvfs(file).ok().filter(|disk| disk.blocks() > 0)?;
+        Some(Self {
+            free: disk.blocks_available().saturating_mul(disk.fragment_size()),
+            total: disk.blocks().saturating_mul(disk.fragment_size()),
+        })
+    }
+
+    /// What one stream may hold: a third of what is free beyond a quarter of the disk, or a small part if the disk is fuller than that.
+    /// The limit falls as streams grow, so that they cannot fill the disk together.
+    pub(crate) fn most_bytes(self) -> u64 {
+        let spare = self.free.saturating_sub(self.total / 4);
+        let small = (self.total / 512).min(self.free / 64);
+        (spare / 3).max(small).max(LEAST)
+    }
+}
+
+/// Frees a part of a file. Where the file system cannot do that, nothing changes.
+pub(crate) fn free(file: &File, from: u64, to: u64) -> bool {
+    let flags = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
+    let length = to.saturating_sub(from);
+    fallocate(file, flags, from.cast_signed(), length.cast_signed()).is_ok()
+}
+
+/// Whether [`free`] works on this file, which has this length.
+pub(crate) fn can_free(file: &File, length: u64) -> bool {
+    let unused = length + (1 << 40);
+    free(file, unused, unused + 1)
+}
+
+/// Frees about the first `end` bytes, which exist nowhere else, and overwrites the next ones with the notice. Returns where that starts.
+/// The file must not be open for appending, and must support [`free`].
+pub(crate) fn leave_out(file: &File, end: u64) -> u64 {
+    let end = end - end % ALIGNMENT;
+    let first = first_byte(file, 0);
+    if end <= first {
+        return first;
+    }
+    let text = format!(
+        "output before byte {end} was removed, so that it does not fill the node's disk. All output is kept only while it can be written to a share.\n"
+    );
+    let write = || file.write_all_at(&[NOTICE, text.as_bytes()].concat(), end);
+    // First, so that no reader finds the gap without it. A full disk may accept it only afterwards.
+    let written = write();
+    free(file, 0, end);
+    let _ = written.or_else(|_| write());
+    end
+}
+
+/// The first byte from `offset` on that the file still has.
+pub(crate) fn first_byte(file: &File, offset: u64) -> u64 {
+    lseek(file, offset.cast_signed(), Whence::SeekData).map_or(offset, i64::cast_unsigned)
+}
+
+/// Whether this byte lies in a gap that [`leave_out`] made.
+pub(crate) fn is_left_out(file: &File, offset: u64) -> bool {
+    let mut found = [0; NOTICE.len()];
+    loop {
+        let first = first_byte(file, offset);
+        let is_notice = file.read_exact_at(&mut found, first).is_ok() && found == NOTICE;
+        // The gap may have grown meanwhile.
+        if first == first_byte(file, offset) {
+            return first > offset && is_notice;
+        }
+    }
+}
+
+/// Reads the first bytes from `offset` on that the file still has. Returns their offset and their number.
+pub(crate) fn read_after_gap(
+    file: &File,
+    buffer: &mut [u8],
+    mut offset: u64,
+) -> std::io::Result<(u64, usize)> {
+    loop {
+        let length = file.read_at(buffer, offset)?;
+        // After the read, because the bytes may be freed at any time.
+        match first_byte(file, offset) {
+            first if first == offset => return Ok((offset, length)),
+            first => offset = first,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_number_of_streams_leaves_room_for_other_jobs() {
+        for (total, used) in [(1 << 30, 0), (1 << 30, 600 << 20), (1 << 40, 1_000 << 30)] {
+            for streams in [1, 2, 16, 64] {
+                let mut room = Room {
+                    free: total - used,
+                    total,
+                };
+                // Each stream takes its limit and keeps it.
+                for _ in 0..streams {
+                    room.free -= room.most_bytes();
+                }
+                assert!(room.free >= (total - used) / 8, "{streams}: {room:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_reader_that_skips_a_gap_finds_the_notice() {
+        let file = tempfile::tempfile().unwrap();
+        file.write_all_at(&vec![b'x'; 4 << 20], 0).unwrap();
+        assert!(can_free(&file, 4 << 20) && free(&file, 0, 1 << 20));
+        assert!(!is_left_out(&file, 0));
+
+        assert_eq!(leave_out(&file, (2 << 20) + 7), 2 << 20);
+        assert!(is_left_out(&file, 5) && !is_left_out(&file, 2 << 20));
+        let mut buffer = [0; 200];
+        assert_eq!(
+            read_after_gap(&file, &mut buffer, 5).unwrap(),
+            (2 << 20, 200)
+        );
+        assert!(buffer.starts_with(NOTICE) && buffer.ends_with(b"xx"));
+        assert_eq!(file.metadata().unwrap().len(), 4 << 20);
+    }
+}

@@ -108,7 +108,7 @@ async fn views_and_heartbeats_are_carried_and_the_lease_is_renewed() {
     let renewed = *renewed.unwrap().unwrap();
     assert!(renewed <= clock::boottime_ns() + twenty);
     let file = std::fs::read(node.dir.path().join("lease")).unwrap();
-    assert!(u64::from_le_bytes(file.try_into().unwrap()) >= renewed);
+    assert!(u64::from_le_bytes(file[..8].try_into().unwrap()) >= renewed);
 
     // Many changes, few messages; the last message has the last change.
     for attempt in 1..=100 {

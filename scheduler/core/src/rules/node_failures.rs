@@ -7,8 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trainyard_proto::store::v1::{Comparison, NodeFailures, QuickFailure};
+use trainyard_proto::v1::{Attempt, AttemptNode, AttemptPhase, Job};
 
-use crate::state::node_failures::FailureTable;
+use crate::model::job::is_node_test;
+use crate::state::State;
+use crate::state::node_failures::{FailureTable, TOGETHER_S, cards, compare, good_run_s};
 
 /// Name of the warning of a [`Series`].
 pub(crate) const JOBS_FAIL_IN_A_ROW: &str = "JobsFailInARow";
@@ -28,6 +31,8 @@ const WARN_SEVERAL_USERS: usize = 6;
 const WARN_ONE_USER: usize = 12;
 /// Seconds for which a failure on another node suggests that the job is at fault.
 const ELSEWHERE_S: u64 = 900;
+/// Most seconds after a failure for which jobs wait to learn whether its GPU is at fault.
+const LONGEST_WAIT_S: i64 = 60;
 
 /// What supports the failures of a GPU.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,7 +94,7 @@ impl<'a> Failures<'a> {
             && on_gpu.len() >= WITH_OTHER_EVIDENCE
             && on_gpu.iter().any(|failure| failure.similar_jobs == key)
             && on_others.iter().all(|failure| failure.similar_jobs != key)
-            && beside != Comparison::Unspecified
+            && beside >= Comparison::SameUser
         {
             return true;
         }
@@ -158,6 +163,54 @@ impl<'a> Failures<'a> {
                 && (of_user().count() > 1
                     || of_user().any(|other| other.similar_jobs == failure.similar_jobs))
         })
+    }
+}
+
+impl State {
+    /// The attempts that are starting or running on a node.
+    pub(crate) fn running_on(
+        &self,
+        node: &str,
+    ) -> impl Iterator<Item = (&Job, &Attempt, &AttemptNode)> {
+        let held = self.indexes.holdings.get(node).into_iter();
+        let jobs = held.flat_map(|jobs| jobs.keys().filter_map(|name| self.jobs.open(name)));
+        jobs.filter_map(move |job| {
+            let attempt = job.attempts.last().filter(|_| !is_node_test(job))?;
+            let part = attempt.nodes.iter().find(|part| part.node == node)?;
+            let runs = matches!(attempt.phase(), AttemptPhase::Prepare | AttemptPhase::Run);
+            runs.then_some((job, attempt, part))
+        })
+    }
+
+    /// The users whose jobs do not start on this node yet, because several have failed on one GPU, and the jobs on its other GPUs are about
+    /// to show whether that GPU is at fault. Without the wait, it would fail a whole queue in those seconds.
+    pub(crate) fn users_awaiting_comparison<'a>(
+        &'a self,
+        record: &'a NodeFailures,
+        now: i64,
+    ) -> BTreeSet<&'a str> {
+        let good_s = good_run_s(record);
+        let longest_s = good_s.saturating_add(TOGETHER_S).min(LONGEST_WAIT_S);
+        let is_fresh = now.abs_diff(record.last_failure) < longest_s.unsigned_abs();
+        let Some(last) = record.failures.last().filter(|_| is_fresh) else {
+            return BTreeSet::new();
+        };
+        let shares_gpu = |failure: &&QuickFailure| {
+            !failure.is_blamed && failure.gpus.iter().any(|gpu| last.gpus.contains(gpu))
+        };
+        let series: Vec<&QuickFailure> = record.failures.iter().filter(shares_gpu).collect();
+        let will_tell = |(job, attempt, part): (&Job, &Attempt, &AttemptNode)| {
+            let ran_s = attempt
+                .launch_time
+                .map_or(0, |time| now.saturating_sub(time.seconds));
+            ran_s < good_s
+                && cards(&part.gpus).iter().any(|gpu| !last.gpus.contains(gpu))
+                && compare(last, job) > worked_beside(&series)
+        };
+        if series.len() < WITH_OTHER_EVIDENCE || !self.running_on(&record.node).any(will_tell) {
+            return BTreeSet::new();
+        }
+        series.iter().map(|failure| &*failure.user).collect()
     }
 }
 

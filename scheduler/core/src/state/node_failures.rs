@@ -59,24 +59,28 @@ pub(crate) fn add_good_run(
     attempt: &Attempt,
     part: &AttemptNode,
 ) {
-    let (gpus, key, start) = (cards(&part.gpus), key_of(job), start_of(attempt));
+    let (gpus, start) = (cards(&part.gpus), start_of(attempt));
     record.refuted_users.retain(|user| *user != job.user);
     record.failures.retain_mut(|failure| {
         let had_gpus = !failure.gpus.is_empty();
         if start.saturating_add(TOGETHER_S) < failure.start || had_gpus && gpus.is_empty() {
             return true;
         }
-        let comparison = if failure.similar_jobs == key {
-            Comparison::Similar
-        } else if failure.user == job.user {
-            Comparison::SameUser
-        } else {
-            Comparison::OtherUser
-        };
-        failure.set_worked_beside(comparison.max(failure.worked_beside()));
+        failure.set_worked_beside(compare(failure, job).max(failure.worked_beside()));
         failure.gpus.retain(|gpu| !gpus.contains(gpu));
         !failure.gpus.is_empty()
     });
+}
+
+/// How closely a job is related to one that failed.
+pub(crate) fn compare(failure: &QuickFailure, job: &Job) -> Comparison {
+    if failure.similar_jobs == key_of(job) {
+        Comparison::Similar
+    } else if failure.user == job.user {
+        Comparison::SameUser
+    } else {
+        Comparison::OtherUser
+    }
 }
 
 /// Whether the time has come to review the record.

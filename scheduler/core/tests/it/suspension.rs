@@ -161,9 +161,11 @@ fn explain_names_the_node_that_is_still_preparing() {
 fn run_with_outage(w: &mut World, jobs: &[String], affected: &[&str], seconds: i64) {
     let end = w.now + seconds;
     while w.now < end {
-        w.now += 1;
+        // Every command advances the clock, but a round takes one second.
+        let now = w.now + 1;
         w.plan();
         for id in jobs {
+            w.now = now;
             if w.execution(id) != ExecutionState::Running {
                 continue;
             }
@@ -175,14 +177,21 @@ fn run_with_outage(w: &mut World, jobs: &[String], affected: &[&str], seconds: i
                 ended = status(AttemptNodePhase::Failed);
                 ended.errors.push(BatchAiError {
                     code: "JobUserError".to_owned(),
-                    details: vec![NameValuePair {
-                        name: "cause".to_owned(),
-                        value: "StorageTimeout".to_owned(),
-                    }],
+                    details: [
+                        ("cause", "StorageTimeout"),
+                        ("node", &format!("nodes/{node}")),
+                    ]
+                    .map(|(name, value)| NameValuePair {
+                        name: name.to_owned(),
+                        value: value.to_owned(),
+                    })
+                    .into(),
                     ..BatchAiError::default()
                 });
             }
-            for status in [ended, status(AttemptNodePhase::Cleaned)] {
+            let mut cleaned = ended.clone();
+            cleaned.set_phase(AttemptNodePhase::Cleaned);
+            for status in [ended, cleaned] {
                 let name = format!("nodes/{node}");
                 let known = w.state.node(&name).unwrap();
                 let mut conditions = known.conditions;
@@ -196,13 +205,14 @@ fn run_with_outage(w: &mut World, jobs: &[String], affected: &[&str], seconds: i
                 }));
             }
         }
+        w.now = now;
     }
 }
 
-/// The nodes that were quarantined at any time, after 24 jobs have run through an outage on some nodes of four.
+/// The nodes that were quarantined at any time, after 64 jobs have run through an outage on some nodes of four.
 fn quarantined_by_outage(affected: &[&str]) -> Vec<String> {
     let mut w = site(4);
-    let jobs: Vec<String> = (0..24).map(|index| format!("j{index}")).collect();
+    let jobs: Vec<String> = (0..64).map(|index| format!("j{index}")).collect();
     for id in &jobs {
         w.submit_gpus(id, 1, 1);
     }

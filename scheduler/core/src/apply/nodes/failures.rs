@@ -4,15 +4,13 @@
 
 use trainyard_proto::store::v1::{NodeFailures, QuickFailure};
 use trainyard_proto::v1::{
-    Attempt, AttemptNode, AttemptOutcome, AttemptPhase, BatchAiError, Job, NodeCondition,
-    NodeConditionSeverity,
+    Attempt, AttemptNode, AttemptOutcome, BatchAiError, Job, NodeCondition, NodeConditionSeverity,
 };
 
 use crate::apply::context::Context;
 use crate::apply::nodes::health::reports_error;
 use crate::apply::nodes::quarantine::Culprit;
 use crate::model::cause::{QUICK_S, failure, run_time_s};
-use crate::model::job::is_node_test;
 use crate::model::levels::Level;
 use crate::model::outcome::Change;
 use crate::rules::node_failures::{
@@ -106,18 +104,6 @@ impl State {
             }
             self.review_failures(context, &part.node);
         }
-    }
-
-    /// The attempts that are starting or running on a node.
-    fn running_on(&self, node: &str) -> impl Iterator<Item = (&Job, &Attempt, &AttemptNode)> {
-        let held = self.indexes.holdings.get(node).into_iter();
-        let jobs = held.flat_map(|jobs| jobs.keys().filter_map(|name| self.jobs.open(name)));
-        jobs.filter_map(move |job| {
-            let attempt = job.attempts.last().filter(|_| !is_node_test(job))?;
-            let part = attempt.nodes.iter().find(|part| part.node == node)?;
-            let runs = matches!(attempt.phase(), AttemptPhase::Prepare | AttemptPhase::Run);
-            runs.then_some((job, attempt, part))
-        })
     }
 
     /// Counts the jobs that have been running for much longer than the failed ones as good runs.

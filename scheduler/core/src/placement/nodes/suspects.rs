@@ -188,6 +188,8 @@ pub(crate) struct Suspects<'a> {
     cluster: &'a str,
     trials: Vec<Trial<'a>>,
     quarantined: Vec<(&'a str, &'a NodeQuarantine)>,
+    /// Pairs of a node and a user: see [`State::users_awaiting_comparison`].
+    awaited: Vec<(&'a str, &'a str)>,
     now: i64,
 }
 
@@ -198,6 +200,7 @@ impl<'a> Suspects<'a> {
             cluster,
             trials: trials.collect(),
             quarantined: quarantined(state).collect(),
+            awaited: awaited(state, now).collect(),
             now,
         }
     }
@@ -210,7 +213,7 @@ impl<'a> Suspects<'a> {
         })
     }
 
-    /// The nodes that are quarantined for this job only.
+    /// The nodes that are quarantined for this job only, or closed to its user for some seconds.
     pub(crate) fn closed(&self, job: &Job) -> impl Iterator<Item = &'a str> {
         let closed = self.quarantined.iter().filter(move |(_, it)| {
             let is_owners = it.reported_by_node && it.user == job.user;
@@ -218,7 +221,8 @@ impl<'a> Suspects<'a> {
                 && !it.on_probation
                 && (is_owners || it.similar_jobs.contains(&key_in(job, self.cluster)))
         });
-        closed.map(|(node, _)| *node)
+        let awaited = self.awaited.iter().filter(|(_, user)| *user == job.user);
+        (closed.map(|(node, _)| *node)).chain(awaited.map(|(node, _)| *node))
     }
 
     /// The nodes on which a job should not start, even if it has to wait for others.
@@ -334,12 +338,20 @@ pub(crate) fn next_change(state: &State, now: &Timestamp) -> Option<Timestamp> {
             || trial.set.nodes.iter().any(awaits_test)
             || trial.findings().any(|(_, it)| it == Finding::Wait)
     };
-    let soon = Trial::all(state, now.seconds).any(is_open);
+    let soon =
+        Trial::all(state, now.seconds).any(is_open) || awaited(state, now.seconds).next().is_some();
     let ends = quarantined(state).filter_map(|(_, it)| it.end_time);
     let reviews = state.failures.values().filter_map(|it| it.review_time);
     ends.chain(reviews.map(|seconds| Timestamp { seconds, nanos: 0 }))
         .chain(soon.then(|| time::after_ms(now, 1_000)))
         .min_by_key(time::key)
+}
+
+fn awaited(state: &State, now: i64) -> impl Iterator<Item = (&str, &str)> {
+    state.failures.values().flat_map(move |record| {
+        let users = state.users_awaiting_comparison(record, now).into_iter();
+        users.map(|user| (&*record.node, user))
+    })
 }
 
 fn quarantined(state: &State) -> impl Iterator<Item = (&str, &NodeQuarantine)> {

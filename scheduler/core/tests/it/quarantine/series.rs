@@ -214,9 +214,13 @@ fn bad_parameters_that_land_on_one_gpu_leave_it_unblamed() {
                 failed.len() == bad.len() && !failed.iter().any(is_blamed),
                 "{case}"
             );
-            assert!(
-                failed.iter().filter(|job| job.attempts.len() > 1).count() <= 1,
-                "{case}"
+            let repeated = failed.iter().filter(|job| job.attempts.len() > 1);
+            let tested: Vec<_> = repeated.map(|job| &job.attempts[0].nodes[0].gpus).collect();
+            let gpus: std::collections::BTreeSet<_> = tested.iter().collect();
+            assert_eq!(
+                tested.len(),
+                gpus.len(),
+                "one test job for each GPU: {case}"
             );
             assert_eq!(site.node("n1").gpu_quarantines, [], "{case}");
         }

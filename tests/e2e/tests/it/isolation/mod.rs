@@ -32,7 +32,7 @@ struct Site {
 impl Site {
     /// With one node, whose `agent.toml` also has these lines.
     fn start(settings: &str) -> Site {
-        Site::start_as(Cluster::builder(), settings)
+        Site::start_as(Cluster::builder().lease_witnesses(), settings)
     }
 
     fn start_as(builder: Builder, settings: &str) -> Site {

@@ -86,7 +86,7 @@ fn a_new_site_gives_jobs_their_users_accounts_and_their_own_shared_memory() {
 
 #[test]
 fn an_existing_site_keeps_what_jobs_share_and_status_names_it() {
-    let mut site = Site::start_as(Cluster::builder().existing_site(), "");
+    let mut site = Site::start_as(Cluster::builder().existing_site().lease_witnesses(), "");
     let job = JobFile::custom("id -un | tee /dev/shm/kept");
     assert_ne!(site.succeed("ann", "old", &job), "ann\n");
     assert!(on_node(&mut site, "ls /dev/shm").contains("kept"));

@@ -50,7 +50,7 @@ fn detail<'a>(error: &'a Value, name: &str) -> &'a str {
 
 #[test]
 fn a_failed_job_names_its_first_failed_task_and_a_lost_task_requeues_it() {
-    let site = Site::start(2);
+    let mut site = Site::start(2);
     let fails = "[ $SLURM_PROCID != 3 ] || exit 7; exec sleep 1000";
     let options = "-N2 -n4 --gpus-per-node=2";
     let job = site.submit(
@@ -85,7 +85,7 @@ fn a_failed_job_names_its_first_failed_task_and_a_lost_task_requeues_it() {
             site.run(&format!("trainyard job show {job}"))
                 .contains("node-2: running")
         );
-        let mut host = site.cluster.host("node-2").command("/bin/kill");
+        let mut host = site.cluster.node("node-2").host.command("/bin/kill");
         output(host.args(["-KILL", site.read("shim").trim()])).unwrap();
         assert_eq!(site.wait(&job), "COMPLETED|0:0");
         assert_eq!(
@@ -204,9 +204,10 @@ fn nightly_data_of_steps_and_commands_waits_for_a_full_disk() {
 
 #[test]
 fn nightly_a_step_that_cannot_reach_a_node_says_so_and_requeues_the_job() {
-    let site = Site::start(2);
-    let [first, second] = ["node-1", "node-2"].map(|node| site.cluster.host(node));
-    second.lose_from(&[first.address()]).unwrap();
+    let mut site = Site::start(2);
+    let first = site.cluster.node("node-1").host.address();
+    let second = &site.cluster.node("node-2").host;
+    second.lose_from(&[first]).unwrap();
     let job = site.submit("-N2 -o job.out", "trainyard-run node-2 true & srun true");
     let says = |command: &str| site.run(command).contains("cannot reach nodes/node-2");
     site.until("the job explains its wait", || {
@@ -225,7 +226,7 @@ fn nightly_a_step_that_cannot_reach_a_node_says_so_and_requeues_the_job() {
         Ok(site.show(&job)["attempts"][0].get("outcome").map(drop))
     })
     .unwrap();
-    second.lose_nothing().unwrap();
+    site.cluster.node("node-2").host.lose_nothing().unwrap();
     assert_eq!(site.first_failure(&job), "node NodeError nodes/node-2");
     assert_eq!(site.wait(&job), "COMPLETED|0:0");
 }

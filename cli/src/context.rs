@@ -12,6 +12,7 @@ use crate::api::Api;
 use crate::args::{GlobalArgs, OutputFlag};
 use crate::error::Error;
 use crate::output::Output;
+use crate::output::console::note;
 
 /// Characters of a line where the terminal does not say.
 const USUAL_WIDTH: usize = 80;
@@ -68,6 +69,7 @@ impl Context {
         let servers = found.config.servers.clone();
         let client = Client::new(found.config).map_err(failure)?;
         crate::api::clock::follow(&client);
+        client.wait_through_outages(|text| note(&format!("trainyard: {text}")));
         if let Some(path) = found.named_by {
             let _ = self.named.set((path, servers.clone()));
         }

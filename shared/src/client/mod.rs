@@ -32,6 +32,7 @@ pub mod join;
 pub mod local;
 #[cfg(feature = "client")]
 pub mod login;
+mod outage;
 #[cfg(feature = "client")]
 pub mod renewal;
 mod retry;
@@ -60,6 +61,7 @@ use trainyard_proto::v1::{Job, StreamLogsRequest, StreamLogsResponse, WatchEvent
 
 use connect::Servers;
 use failure::Failure;
+use outage::Outage;
 use retry::{Next, Retry};
 
 /// Header of answers: ids of the authorities that count, the one that issues first, with commas. Absent: the group has the one that it began with.
@@ -103,6 +105,7 @@ struct Inner {
     servers: Servers,
     timeout: Duration,
     server_info: Mutex<ServerInfo>,
+    outage: Arc<Outage>,
 }
 
 /// What an answer has last said of the group.
@@ -129,8 +132,15 @@ impl Client {
                 servers,
                 timeout: config.timeout,
                 server_info: Mutex::default(),
+                outage: Arc::default(),
             }),
         })
+    }
+
+    /// Makes watches and followed logs wait for the schedulers without a time limit, once one has answered. `report` tells the user when
+    /// an outage begins and ends.
+    pub fn wait_through_outages(&self, report: fn(&str)) {
+        self.inner.outage.report_with(report);
     }
 
     /// Ids of the authorities that count, as far as the schedulers have said it: the one that issues first.
@@ -174,6 +184,7 @@ impl Client {
 
     fn record_server_info(&self, from: &str, metadata: &MetadataMap) {
         let said = |name| metadata.get(name).and_then(|value| value.to_str().ok());
+        self.inner.outage.end();
         let mut server_info = self.server_info();
         server_info.token_expiry_s = said(TOKEN_EXPIRY).and_then(|time| time.parse().ok());
         if let Some(ids) = said(AUTHORITIES) {
@@ -310,7 +321,7 @@ impl Client {
 
     /// The bytes of a file of a job. When the connection is lost the stream goes on with the next byte, of the same file
     /// and attempt, so that no byte is missing or doubled. It ends with an error when no scheduler answers
-    /// for the client's timeout.
+    /// for the client's timeout, except with [`wait_through_outages`](Self::wait_through_outages).
     #[must_use]
     pub fn stream_logs(&self, request: StreamLogsRequest) -> Resumed<StreamLogsResponse> {
         streams::logs(self.clone(), request)

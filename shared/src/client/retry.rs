@@ -1,5 +1,6 @@
 //! Decides whether and when a failed request is retried, and builds the final error.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -7,6 +8,7 @@ use tonic::Status;
 
 use super::connect::Servers;
 use super::failure::{Failure, Kind};
+use super::outage::Outage;
 use crate::rpc::backoff::Backoff;
 
 /// Pauses grow from the first to the last.
@@ -39,6 +41,8 @@ pub(super) struct Retry {
     backoff: Backoff,
     /// The last answer, if it was that a node does not answer.
     of_node: Option<Status>,
+    /// Set for a stream that follows changes.
+    outage: Option<Arc<Outage>>,
 }
 
 impl Retry {
@@ -55,11 +59,25 @@ impl Retry {
             expired: None,
             backoff: Backoff::new(FIRST_PAUSE, LAST_PAUSE),
             of_node: None,
+            outage: None,
         }
+    }
+
+    /// For a stream that follows changes, and may wait beyond the timeout.
+    pub(super) fn follow(&mut self, outage: Arc<Outage>) {
+        self.outage = Some(outage);
     }
 
     /// The stream got a message: what failed before is past.
     pub(super) fn progress(&mut self) {
+        if let Some(outage) = &self.outage {
+            outage.end();
+        }
+        self.restart();
+    }
+
+    /// The next failure counts as the first.
+    pub(super) fn restart(&mut self) {
         self.deadline = None;
         self.failures = 0;
         self.certificate_failures = 0;
@@ -96,6 +114,10 @@ impl Retry {
         }
         if failure.kind == Kind::Silent || now + pause >= deadline {
             let of_node = self.of_node.take();
+            if !failure.is_of_node() && self.outage.as_ref().is_some_and(|outage| outage.begin()) {
+                self.restart();
+                return Next::Wait(LAST_PAUSE);
+            }
             return Next::GiveUp(of_node.unwrap_or_else(|| self.exhausted(&failure)));
         }
         Next::Wait(pause)

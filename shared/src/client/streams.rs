@@ -5,8 +5,10 @@
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tokio_stream::Stream;
 use tonic::Status;
 use trainyard_proto::v1::job_service_client::JobServiceClient;
@@ -21,6 +23,8 @@ use crate::job::accessors::has_ended;
 
 /// Messages read ahead of the reader. Log messages hold at most 64 KiB.
 const READ_AHEAD: usize = 16;
+/// A stream that has lasted this long was working, even if it carried no message.
+const ESTABLISHED: Duration = Duration::from_secs(30);
 
 /// A stream that goes on after lost connections. It ends after the last message, or with one error.
 #[derive(Debug)]
@@ -55,6 +59,9 @@ enum End {
 pub(super) trait Source: Send + 'static {
     type Message: Send + 'static;
 
+    /// Whether the stream waits for changes, as opposed to reading what exists.
+    fn follows(&self) -> bool;
+
     /// Reads from one connection until it ends.
     fn pass(
         &mut self,
@@ -84,7 +91,11 @@ async fn drive<S: Source>(
 ) {
     let servers = &client.inner.servers;
     let mut retry = Retry::new(servers, client.inner.timeout, None);
+    if source.follows() {
+        retry.follow(client.inner.outage.clone());
+    }
     loop {
+        let started = Instant::now();
         let end = match servers.get().await {
             Ok(connection) => match source.pass(&connection, &mut retry, sender).await {
                 Ok(()) => End::Done,
@@ -100,6 +111,9 @@ async fn drive<S: Source>(
             End::Done => return,
             End::Failed(failure) => failure,
         };
+        if source.follows() && started.elapsed() >= ESTABLISHED && !failure.is_of_node() {
+            retry.restart();
+        }
         match retry.next(failure) {
             Next::Wait(pause) => tokio::time::sleep(pause).await,
             Next::GiveUp(status) => {
@@ -123,6 +137,10 @@ struct Logs {
 
 impl Source for Logs {
     type Message = StreamLogsResponse;
+
+    fn follows(&self) -> bool {
+        self.request.follow
+    }
 
     async fn pass(
         &mut self,
@@ -197,6 +215,10 @@ struct Watch {
 
 impl Source for Watch {
     type Message = Job;
+
+    fn follows(&self) -> bool {
+        true
+    }
 
     async fn pass(
         &mut self,

@@ -36,6 +36,10 @@ struct Changes {
 impl Source for Changes {
     type Message = WatchEvent;
 
+    fn follows(&self) -> bool {
+        !self.request.until_now
+    }
+
     async fn pass(
         &mut self,
         connection: &Connection,

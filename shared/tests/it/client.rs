@@ -418,6 +418,37 @@ async fn watching_goes_on_until_the_job_has_ended() {
     assert!(stream.message().await.unwrap().is_none());
 }
 
+#[tokio::test]
+async fn a_watch_outlasts_an_outage_only_if_a_scheduler_has_answered_before() {
+    static REPORTS: Mutex<Vec<String>> = Mutex::new(Vec::new());
+    let report = |text: &str| REPORTS.lock().unwrap().push(text.to_owned());
+    let (authority, scheduler) = (authority(), Scheduler::default());
+    let timeout = Duration::from_millis(100);
+    let unanswered = client(&authority, &[dead().await], timeout);
+    unanswered.wait_through_outages(report);
+    let status = unanswered.watch_job("j").message().await.unwrap_err();
+    assert_eq!(status.code(), Code::Unavailable);
+
+    // Streams that end without a message fail like those of a scheduler that is shutting down.
+    let mut watches = vec![Vec::new(); 12];
+    watches[0] = vec![state("1", ExecutionState::Running)];
+    watches[11] = vec![state("2", ExecutionState::Succeeded)];
+    *scheduler.watches.lock().unwrap() = watches;
+    let client = client(&authority, &[member(&authority, &scheduler).await], timeout);
+    client.wait_through_outages(report);
+    let mut stream = client.watch_job("j");
+    for etag in ["1", "2"] {
+        assert_eq!(stream.message().await.unwrap().unwrap().etag, etag);
+    }
+    assert_eq!(
+        *REPORTS.lock().unwrap(),
+        [
+            "no scheduler responds; still waiting",
+            "a scheduler responds again"
+        ]
+    );
+}
+
 fn change(revision: u64, name: &str) -> WatchEvent {
     WatchEvent {
         revision,

@@ -1,13 +1,14 @@
 //! System calls that neither the standard library nor nix wraps. They go through rustix where it has a safe wrapper.
 #![allow(unsafe_code)] // Raw system calls on descriptors that we own; each says why it is sound.
 
-use std::ffi::CStr;
+use std::ffi::{CStr, CString};
 use std::io::{self, IoSliceMut};
 use std::mem::MaybeUninit;
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::sync::Arc;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::unistd::User;
 use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 use rustix::io::Errno;
 use rustix::mount::{self, MoveMountFlags, OpenTreeFlags};
@@ -17,6 +18,8 @@ use rustix::thread;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
+/// Most bytes of an entry of the user database.
+const ENTRY_MAX: usize = 1 << 20;
 /// The extended attribute that holds the access control list of a file.
 const ACCESS_ACL: &CStr = c"system.posix_acl_access";
 
@@ -238,4 +241,45 @@ impl FirstArgument {
         argument.fill(0);
         argument[..name.len()].copy_from_slice(name.as_bytes());
     }
+}
+
+/// What an account is looked up by.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum UserKey<'a> {
+    Name(&'a str),
+    Uid(u32),
+}
+
+/// Looks up an account. An unavailable source of accounts is an error, and only a missing entry is `None`.
+///
+/// For an unavailable source the C library returns `errno`, which the source may not have set, and which nix clears before its call.
+pub(crate) fn user(key: UserKey<'_>) -> nix::Result<Option<User>> {
+    let name = match key {
+        UserKey::Name(name) => CString::new(name).unwrap_or_default(),
+        UserKey::Uid(_) => CString::default(),
+    };
+    let mut entry = MaybeUninit::<libc::passwd>::uninit();
+    let mut buffer: Vec<libc::c_char> = vec![0; ENTRY_MAX];
+    let (room, mut found) = (buffer.as_mut_ptr(), std::ptr::null_mut());
+    nix::Error::EAGAIN.set();
+    // SAFETY: all pointers are valid for the call, and the buffer has the stated length.
+    let error = unsafe {
+        match key {
+            UserKey::Name(_) => libc::getpwnam_r(
+                name.as_ptr(),
+                entry.as_mut_ptr(),
+                room,
+                ENTRY_MAX,
+                &raw mut found,
+            ),
+            UserKey::Uid(uid) => {
+                libc::getpwuid_r(uid, entry.as_mut_ptr(), room, ENTRY_MAX, &raw mut found)
+            }
+        }
+    };
+    if error != 0 {
+        return Err(nix::Error::from_raw(error));
+    }
+    // SAFETY: `found` is null or points to `entry`, which the call has filled with pointers into `buffer`.
+    Ok(unsafe { found.as_ref() }.map(User::from))
 }

@@ -7,6 +7,8 @@ use std::time::Duration;
 use nix::unistd::{Gid, Uid, User, getgrouplist, setgroups, setresgid, setresuid};
 use serde::{Deserialize, Serialize};
 
+use super::sys::{self, UserKey};
+
 /// Longest wait for the storage of a home directory.
 const HOME_WAIT: Duration = Duration::from_secs(2);
 
@@ -140,7 +142,7 @@ impl TaskUser {
 
     /// The user of this name, if the host knows one. Asks whatever the host takes its users from, which may hang.
     pub(crate) fn named(name: &str) -> Result<Option<Self>, UserError> {
-        let Some(user) = User::from_name(name).map_err(database)? else {
+        let Some(user) = sys::user(UserKey::Name(name)).map_err(database)? else {
             return Ok(None);
         };
         let c_name =

@@ -9,6 +9,7 @@ use trainyard_proto::v1::HostAccount;
 
 use crate::config::Config;
 use crate::isolation::job_users::JobUsers;
+use crate::os::sys::{self, UserKey};
 use crate::os::user::{TaskUser, is_locked};
 use crate::process::helper::{Failure, Request};
 
@@ -61,6 +62,7 @@ struct Account {
     uid: u32,
     groups: Vec<String>,
     disabled: bool,
+    unconfirmed: bool,
 }
 
 impl Accounts {
@@ -72,6 +74,7 @@ impl Accounts {
             uid: account.uid,
             groups: account.groups,
             disabled: account.disabled,
+            unconfirmed: account.unconfirmed,
             unresolved_groups: self.unresolved_groups.clone(),
         };
         self.accounts.into_iter().map(message).collect()
@@ -91,7 +94,7 @@ impl Request for AccountsRequest {
         let mut found = Vec::new();
         match self.wanted {
             Wanted::Uid(uid) => {
-                let user = entry(User::from_uid(Uid::from_raw(uid)))?;
+                let user = sys::user(UserKey::Uid(uid));
                 let missing = Account {
                     uid,
                     ..Account::default()
@@ -100,7 +103,7 @@ impl Request for AccountsRequest {
             }
             Wanted::Names(names) => {
                 for name in names {
-                    let user = entry(User::from_name(&name))?;
+                    let user = sys::user(UserKey::Name(&name));
                     let missing = Account {
                         name,
                         ..Account::default()
@@ -134,16 +137,12 @@ impl Request for AccountsRequest {
     }
 }
 
-/// Lookup modules report a missing entry in several ways.
-fn entry(found: nix::Result<Option<User>>) -> Result<Option<User>, Failure> {
-    match found {
-        Err(nix::Error::ENOENT | nix::Error::ESRCH) => Ok(None),
-        other => other.map_err(|error| Failure::new(error.to_string())),
-    }
-}
-
-fn with_gids(user: Option<User>, missing: Account) -> Result<(Account, Vec<Gid>), Failure> {
-    let Some(user) = user else {
+fn with_gids(
+    found: nix::Result<Option<User>>,
+    mut missing: Account,
+) -> Result<(Account, Vec<Gid>), Failure> {
+    missing.unconfirmed = found.is_err();
+    let Ok(Some(user)) = found else {
         return Ok((missing, Vec::new()));
     };
     let name = CString::new(user.name.as_str()).unwrap_or_default();
@@ -155,7 +154,7 @@ fn with_gids(user: Option<User>, missing: Account) -> Result<(Account, Vec<Gid>)
         name: Some(missing.name)
             .filter(|name| !name.is_empty())
             .unwrap_or(user.name),
-        groups: Vec::new(),
+        ..Account::default()
     };
     Ok((account, gids))
 }

@@ -11,13 +11,14 @@
 pub(crate) mod accounts;
 mod cache;
 mod peers;
+mod recent;
 mod socket;
 mod sync;
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::{Notify, Semaphore};
 use tonic::{Code, Response, Status};
@@ -37,6 +38,7 @@ use crate::session::trust::TrustState;
 use crate::supervisor::reconcile::AttemptKey;
 use accounts::{AccountsRequest, Wanted};
 use cache::{Cache, Refusal};
+use recent::RecentAccounts;
 use socket::Peer;
 
 /// Longest wait for the directory service, and for the schedulers.
@@ -66,6 +68,7 @@ struct SignIn {
     /// The Unix groups that have a role, as last reported.
     role_groups: Mutex<Vec<String>>,
     cache: Cache,
+    recent: RecentAccounts,
     lookups: Semaphore,
     searches: Semaphore,
     /// A user has signed in.
@@ -82,6 +85,7 @@ pub(crate) fn start(config: &Config, parts: Parts) {
         shared_accounts: accounts::shared(config),
         role_groups: Mutex::default(),
         cache: Cache::default(),
+        recent: RecentAccounts::default(),
         lookups: Semaphore::new(LOOKUPS_MAX),
         searches: Semaphore::new(SEARCHES_MAX),
         vouched: Notify::new(),
@@ -180,7 +184,9 @@ impl SignIn {
     }
 
     async fn vouch_for_user(&self, uid: u32) -> Result<VouchResponse, Refusal> {
-        let account = self.look_up(Wanted::Uid(uid)).await?.pop();
+        let found = self.look_up(Wanted::Uid(uid)).await;
+        let found = found.map(|mut accounts| accounts.pop().unwrap_or_default());
+        let account = Some(self.recent.resolve(uid, found, Instant::now())?);
         let request = VouchForUserRequest { account };
         let response = self.call(|mut stub| {
             let request = request.clone();

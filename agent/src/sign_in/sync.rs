@@ -49,7 +49,8 @@ async fn sync(sign_in: &SignIn) -> Result<bool, Refusal> {
     }
     sign_in.set_role_groups(&wanted.groups);
     for names in wanted.users.chunks(BATCH) {
-        let accounts = sign_in.look_up(Wanted::Names(names.to_vec())).await?;
+        let mut accounts = sign_in.look_up(Wanted::Names(names.to_vec())).await?;
+        accounts.retain(|account| !account.unconfirmed);
         report(sign_in, accounts).await?;
     }
     Ok(wanted.trusted)

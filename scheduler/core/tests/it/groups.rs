@@ -236,6 +236,25 @@ fn leaving_a_group_holds_queued_jobs_and_an_outage_of_the_directory_does_not() {
 }
 
 #[test]
+fn a_directory_service_that_is_down_changes_no_role_and_renews_none() {
+    let mut w = site();
+    sign_in(&mut w, HOST, &ann()).unwrap();
+    let mut vanished = account("ann", 0, &[]);
+    vanished.unresolved_groups = vec!["vision".into()];
+    review(&mut w, HOST, &vanished);
+    let mut remembered = account("ann", 2001, &[]);
+    remembered.unconfirmed = true;
+    sign_in(&mut w, HOST, &remembered).unwrap();
+    assert!(contributes(&w, "ann", 0));
+    assert!(!contributes(&w, "ann", 24 * 3_600));
+
+    review(&mut w, HOST, &account("ann", 2001, &["users"]));
+    remembered.groups = ann().groups;
+    sign_in(&mut w, HOST, &remembered).unwrap();
+    assert!(!contributes(&w, "ann", 0), "she had left the group");
+}
+
+#[test]
 fn roles_follow_the_group_of_the_same_kind_and_its_workspace() {
     let mut w = site();
     let claim = store::MembershipUpdate {

@@ -223,3 +223,24 @@ fn nightly_python_and_containers_sign_in_through_any_scheduler_and_after_a_failo
     }
     site.wait_audited(&["UNKNOWN_ACCOUNT"]);
 }
+
+#[test]
+fn nightly_users_keep_their_roles_and_credentials_while_the_directory_service_is_down() {
+    let site = Site::start(1);
+    site.trust();
+    let sources = site.cluster.folder().join("nsswitch.conf");
+    fs::write(&sources, "passwd: files\n").unwrap();
+    let mut mount = site.host.command("mount");
+    output(mount.arg("--bind").arg(&sources).arg("/etc/nsswitch.conf")).unwrap();
+    site.run(ANN, &["ps"]).success().unwrap();
+
+    fs::write(&sources, "passwd: absent [UNAVAIL=return] files\n").unwrap();
+    // Longer than the agent's interval between two reports of groups.
+    std::thread::sleep(Duration::from_secs(35));
+    let shown = site.run(ANN, &["user", "show"]).success().unwrap();
+    assert!(shown.contains("contributor:"), "{shown}");
+    let refused = site.run(CARL, &["ps"]);
+    refused
+        .refused(1, &["check its directory service"])
+        .unwrap();
+}

@@ -197,6 +197,11 @@ impl State {
         if known.host != host {
             return Report::Known;
         }
+        // If a group of several users has disappeared together with the account, the directory service is down.
+        let is_lost = |group: &String| *group != account.name && known.groups.contains(group);
+        if account.uid == 0 && account.unresolved_groups.iter().any(is_lost) {
+            return Report::Known;
+        }
         let without_groups = HostAccount {
             uid: user.unix_uid,
             // A directory service that is down looks like a deleted account.
@@ -216,6 +221,9 @@ impl State {
         account: &HostAccount,
         now: &Timestamp,
     ) -> Report {
+        if account.unconfirmed {
+            return Report::Known;
+        }
         let mut groups = account.groups.clone();
         groups.retain(|group| self.group_has_role(GroupKind::Unix, group));
         groups.sort();

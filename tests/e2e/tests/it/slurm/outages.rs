@@ -17,11 +17,11 @@ const STALL_TIMEOUT: &str = "10s";
 /// More than three stall timeouts.
 const OUTAGE: Duration = Duration::from_secs(35);
 
-/// Gives the client an account whose home is `home`, and mounts `home` and `data` from a server of their own.
+/// Gives the client an account whose home is `home`, and mounts `home` and `corpus` from a server of their own.
 const SETUP: &str = r#"cp /etc/passwd passwd-$NODE; cp /etc/nsswitch.conf nsswitch-$NODE; mkfifo -m 666 silent-$NODE
     mount --bind passwd-$NODE /etc/passwd; mount --bind nsswitch-$NODE /etc/nsswitch.conf
     echo "admin:x:4321:4321::$PWD/home:/bin/sh" >>/etc/passwd
-    serve home; serve data"#;
+    serve home; serve corpus"#;
 /// Defines `serve DIRECTORY` for each script.
 const PRELUDE: &str = r#"cd "$0"
     serve() {
@@ -68,14 +68,14 @@ impl Drop for Servers {
 fn start() -> (Servers, Site) {
     let builder = Cluster::builder().nodes(NODES.len()).gpus(4);
     let mut cluster = builder.prepare().unwrap();
-    for name in ["export", "home", "data"] {
+    for name in ["export", "home", "corpus"] {
         cluster.open_folder(name).unwrap();
     }
-    let data = cluster.folder().join("data");
+    let corpus = cluster.folder().join("corpus");
     for node in NODES {
         let file = cluster.install().join(format!("nodes/{node}/agent.toml"));
         let settings = fs::read_to_string(&file).unwrap();
-        let more = format!("job_users = \"same\"\nrequired_mounts = [{data:?}]\n");
+        let more = format!("job_users = \"same\"\nrequired_mounts = [{corpus:?}]\n");
         fs::write(&file, settings + &more).unwrap();
     }
     on_all_nodes(&mut cluster, SETUP);
@@ -227,10 +227,10 @@ fn nightly_home_directories_fail() {
 #[test]
 fn nightly_file_server_of_a_required_mount_hangs() {
     check(&Row {
-        fault: "kill -STOP $(cat data-$NODE.pid)",
-        repair: "kill -CONT $(cat data-$NODE.pid)",
-        words: "data is not responding",
-        directory: "data",
+        fault: "kill -STOP $(cat corpus-$NODE.pid)",
+        repair: "kill -CONT $(cat corpus-$NODE.pid)",
+        words: "corpus is not responding",
+        directory: "corpus",
     });
 }
 

@@ -22,7 +22,7 @@ use crate::getopt::{Given, Parsed};
 use crate::job::{self, JobOptions, Payload};
 use crate::output;
 use crate::signals::{Signals, exit_status};
-use crate::site::Site;
+use crate::site::{Site, through_outage};
 
 /// The agent allows a minute between two requests.
 const HOLD_INTERVAL: Duration = Duration::from_secs(10);
@@ -74,10 +74,7 @@ impl Allocation {
         remarks: Remarks,
         signals: &mut Signals,
     ) -> Result<Allocation, Error> {
-        let interrupted = |signal, message: String| Error {
-            message,
-            exit_status: exit_status(signal),
-        };
+        let interrupted = |signal, message: String| Error::new(message, exit_status(signal));
         let mut submit = pin!(job::submit(site, options, payload));
         let (submitted, early) = tokio::select! {
             submitted = &mut submit => (submitted, None),
@@ -233,11 +230,22 @@ impl Allocation {
             return;
         }
         let status = *result.as_ref().unwrap_or_else(|error| &error.exit_status);
+        // Without the exit status, the job would count as failed.
+        let report = through_outage(async || {
+            match hold(&self.site, &self.job.name, Some(status.into())).await {
+                Ok(_) => Ok(true),
+                // The job has ended already.
+                Err(error) if matches!(error.code(), Code::FailedPrecondition | Code::NotFound) => {
+                    Ok(false)
+                }
+                Err(error) => Err(error.into()),
+            }
+        });
         let finished = tokio::select! {
-            finished = hold(&self.site, &self.job.name, Some(status.into())) => finished,
+            finished = report => finished,
             _ = signals.next_stop() => return,
         };
-        if finished.is_ok() {
+        if finished == Ok(true) {
             // The caller's next command may be `squeue`, which should no longer show the job as running.
             let ended = async {
                 while self.job.execution_state() == ExecutionState::Running
@@ -250,15 +258,10 @@ impl Allocation {
                 _ = signals.next_stop() => {}
             }
         }
-        // With these codes the job has ended already.
-        if let Some(status) = finished
-            .err()
-            .filter(|status| !matches!(status.code(), Code::FailedPrecondition | Code::NotFound))
-        {
+        if let Err(error) = finished {
             output::warn(format!(
                 "job {} keeps its nodes for another minute: {}",
-                self.job.number,
-                status.message()
+                self.job.number, error.message
             ));
         }
     }

@@ -1,37 +1,39 @@
 //! Errors of the commands, and their exit statuses.
 
 use tonic::Status;
+use trainyard_shared::client::is_outage;
 
 /// Printed to stderr as `COMMAND: error: MESSAGE`.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Error {
     pub(crate) message: String,
     pub(crate) exit_status: u8,
+    /// No scheduler responded.
+    pub(crate) is_outage: bool,
 }
 
 impl Error {
-    /// A request that was understood and failed.
-    pub(crate) fn failure(message: impl Into<String>) -> Error {
+    pub(crate) fn new(message: impl Into<String>, exit_status: u8) -> Error {
         Error {
             message: message.into(),
-            exit_status: 1,
+            exit_status,
+            is_outage: false,
         }
+    }
+
+    /// A request that was understood and failed.
+    pub(crate) fn failure(message: impl Into<String>) -> Error {
+        Error::new(message, 1)
     }
 
     /// An unknown option, or a value that cannot be read.
     pub(crate) fn usage(message: impl Into<String>) -> Error {
-        Error {
-            message: message.into(),
-            exit_status: 255,
-        }
+        Error::new(message, 255)
     }
 
     /// Not a failure: the command prints this text to stdout and exits with status 0, as for `--help`.
     pub(crate) fn finished(text: impl Into<String>) -> Error {
-        Error {
-            message: text.into(),
-            exit_status: 0,
-        }
+        Error::new(text, 0)
     }
 
     /// Puts a place, such as `job.sh, line 3`, in front of the message, unless the place is empty.
@@ -45,6 +47,9 @@ impl Error {
 
 impl From<Status> for Error {
     fn from(status: Status) -> Error {
-        Error::failure(status.message())
+        Error {
+            is_outage: is_outage(&status),
+            ..Error::failure(status.message())
+        }
     }
 }

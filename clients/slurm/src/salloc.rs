@@ -149,16 +149,11 @@ async fn supervise(
     pid: &Cell<Option<Pid>>,
     signals: &mut Signals,
 ) -> Result<u8, Error> {
-    let mut child = command.spawn().map_err(|error| Error {
-        message: format!(
-            "cannot run {}: {error}",
-            command.as_std().get_program().display()
-        ),
-        exit_status: if error.kind() == ErrorKind::NotFound {
-            127
-        } else {
-            126
-        },
+    let mut child = command.spawn().map_err(|error| {
+        let program = command.as_std().get_program().display();
+        let is_missing = error.kind() == ErrorKind::NotFound;
+        let exit_status = if is_missing { 127 } else { 126 };
+        Error::new(format!("cannot run {program}: {error}"), exit_status)
     })?;
     pid.set(
         child

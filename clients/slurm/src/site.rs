@@ -8,6 +8,7 @@ use trainyard_shared::client::{Client, ConfigError, MAX_MESSAGE_BYTES, local};
 
 use crate::error::Error;
 use crate::getopt::Parsed;
+use crate::output;
 use crate::partitions::{Partitions, UserDefaults};
 
 #[derive(Debug, Clone)]
@@ -21,7 +22,8 @@ impl From<ConfigError> for Error {
     fn from(error: ConfigError) -> Error {
         // The shared messages name flags that these commands do not have.
         let remedy = "run the `trainyard login` line from your administrator, or set TRAINYARD_CONFIG to a client configuration";
-        Error::failure(match error {
+        let is_outage = matches!(error, ConfigError::SignInUnavailable(_));
+        let error = Error::failure(match error {
             ConfigError::Read { path, error } => {
                 format!("cannot read {}: {error}; {remedy}", path.display())
             }
@@ -29,7 +31,22 @@ impl From<ConfigError> for Error {
                 format!("no configuration for Trainyard was found; {remedy}")
             }
             error => error.to_string(),
-        })
+        });
+        Error { is_outage, ..error }
+    }
+}
+
+/// Repeats a request for as long as no scheduler responds. It is for jobs that are running, and which the failure would harm.
+pub(crate) async fn through_outage<T>(
+    request: impl AsyncFn() -> Result<T, Error>,
+) -> Result<T, Error> {
+    loop {
+        match request().await {
+            Err(error) if error.is_outage => {
+                output::warn("no scheduler is available; still waiting")
+            }
+            result => return result,
+        }
     }
 }
 

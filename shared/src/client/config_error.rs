@@ -78,6 +78,12 @@ pub enum ConfigError {
         /// The reason, with the way out.
         String,
     ),
+    /// The same, for a reason that will pass, such as an outage of the schedulers.
+    #[error("{0}")]
+    SignInUnavailable(
+        /// The reason.
+        String,
+    ),
     /// An address is malformed.
     #[error(
         "{0:?} is not the address of a scheduler; write HOST:PORT, such as 10.0.0.4:7070 or [fd00::4]:7070"

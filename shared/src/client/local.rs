@@ -118,6 +118,9 @@ fn ask(socket: &Path) -> Result<Answer, ConfigError> {
         match ask_once(socket) {
             Ok(answer) if answer.error.is_empty() => return Ok(answer),
             Ok(answer) if answer.retry && started.elapsed() < DEFAULT_TIMEOUT => {}
+            Ok(answer) if answer.retry => {
+                return Err(ConfigError::SignInUnavailable(answer.error));
+            }
             Ok(answer) => return Err(ConfigError::SignIn(answer.error)),
             Err(_) if started.elapsed() < RESTART_WAIT => {}
             Err(error) => {

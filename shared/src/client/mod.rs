@@ -62,6 +62,7 @@ use trainyard_proto::v1::{Job, StreamLogsRequest, StreamLogsResponse, WatchEvent
 use connect::Servers;
 use failure::Failure;
 use outage::Outage;
+pub use outage::is_outage;
 use retry::{Next, Retry};
 
 /// Header of answers: ids of the authorities that count, the one that issues first, with commas. Absent: the group has the one that it began with.

@@ -4,6 +4,24 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use tonic::Status;
+use tonic::metadata::MetadataValue;
+
+/// Marks an error in its metadata.
+const MARK: &str = "trainyard-no-scheduler";
+
+/// Whether a call failed because no scheduler responded in time.
+#[must_use]
+pub fn is_outage(status: &Status) -> bool {
+    status.metadata().contains_key(MARK)
+}
+
+pub(super) fn mark(mut status: Status) -> Status {
+    let metadata = status.metadata_mut();
+    metadata.insert(MARK, MetadataValue::from_static("1"));
+    status
+}
+
 /// What the streams of one client know about an outage. It is reported once for all of them.
 #[derive(Debug, Default)]
 pub(super) struct Outage {

@@ -8,7 +8,7 @@ use tonic::Status;
 
 use super::connect::Servers;
 use super::failure::{Failure, Kind};
-use super::outage::Outage;
+use super::outage::{self, Outage};
 use crate::rpc::backoff::Backoff;
 
 /// Pauses grow from the first to the last.
@@ -118,7 +118,7 @@ impl Retry {
                 self.restart();
                 return Next::Wait(LAST_PAUSE);
             }
-            return Next::GiveUp(of_node.unwrap_or_else(|| self.exhausted(&failure)));
+            return Next::GiveUp(of_node.unwrap_or_else(|| outage::mark(self.exhausted(&failure))));
         }
         Next::Wait(pause)
     }

@@ -30,7 +30,7 @@ use crate::error::Error;
 use crate::getopt::{Given, Parsed};
 use crate::job::{self, JobOptions, Payload};
 use crate::signals::Signals;
-use crate::site::Site;
+use crate::site::{Site, through_outage};
 use crate::{container, output};
 use session::Step;
 use sinks::{Destination, Plan};
@@ -64,6 +64,7 @@ async fn run_in_job(parsed: &Parsed, number: u32, is_current: bool) -> Result<u8
     typed.cyclic |= inherited.cyclic && !parsed.has("distribution");
     let target = match Target::on_this_node(number).filter(|_| is_current) {
         Some(target) => target,
+        None if is_current => through_outage(async || Target::find(number).await).await?,
         None => Target::find(number).await?,
     };
     let mut step = describe(parsed, &typed, is_current)?;

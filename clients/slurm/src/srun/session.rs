@@ -10,6 +10,7 @@ use tonic::{Code, Status};
 use tonic_types::StatusExt;
 use trainyard_proto::v1::step_event::Kind;
 use trainyard_proto::v1::{StepBegin, StepOutput, StepStart};
+use trainyard_shared::client::is_outage;
 use trainyard_shared::client::step_socket::OTHER_JOB;
 use trainyard_shared::client::terminal::{self, RawMode};
 use trainyard_shared::rpc::backoff::Backoff;
@@ -48,6 +49,8 @@ pub(super) struct Step {
 struct Break {
     since: Instant,
     reason: String,
+    /// No scheduler responds. The job outlasts that, so a step waits to start.
+    is_outage: bool,
     is_reported: bool,
     has_new_credentials: bool,
 }
@@ -250,10 +253,15 @@ impl Session {
         let broken = self.broken.get_or_insert_with(|| Break {
             since: Instant::now(),
             reason: String::new(),
+            is_outage: false,
             is_reported: false,
             has_new_credentials: false,
         });
-        status.message().clone_into(&mut broken.reason);
+        broken.is_outage = is_outage(&status);
+        // The text of a broken connection comes from the HTTP/2 library.
+        broken.reason = std::error::Error::source(&status)
+            .map_or(status.message(), |_| "the connection was lost")
+            .to_owned();
         let needs_new_route = match self.target.route {
             Route::Socket { .. } => status.code() == OTHER_JOB,
             // Another command may have renewed the user's certificate.
@@ -281,7 +289,7 @@ impl Session {
         let must_report =
             duration >= REPORT_AFTER && !std::mem::replace(&mut broken.is_reported, true);
         if (self.policy.is_aborted() && duration >= KILL_TIMEOUT)
-            || (!self.has_started && duration >= START_TIMEOUT)
+            || (!self.has_started && !broken.is_outage && duration >= START_TIMEOUT)
         {
             return Err(self.failure(&reason));
         }

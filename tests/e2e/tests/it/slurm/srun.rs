@@ -121,3 +121,28 @@ fn nightly_steps_survive_a_killed_leader_and_restarted_agents() {
         );
     }
 }
+
+/// The outage lasts longer than a client tries to reach the schedulers.
+#[test]
+fn nightly_allocations_start_steps_and_finish_after_an_outage_of_the_scheduler() {
+    let mut site = Site::start(2);
+    let allocations = [("step", "srun true"), ("ends", "true")].map(|(name, last)| {
+        let script =
+            format!("echo $SLURM_JOB_ID >{name}; until [ -e down ]; do sleep 0.1; done; {last}");
+        let salloc = site.background(&format!("salloc sh -c '{script}' 2>{name}.log"));
+        site.until("the allocation starts", || !site.read(name).is_empty());
+        (name, salloc)
+    });
+    site.cluster.scheduler(1).daemon.kill().unwrap();
+    site.write("down", "");
+    site.until("both say that they wait", || {
+        ["step.log", "ends.log"]
+            .iter()
+            .all(|log| site.read(log).contains("still waiting"))
+    });
+    site.cluster.scheduler(1).daemon.start().unwrap();
+    for (name, salloc) in allocations {
+        salloc.finish(TIMEOUT).unwrap().success().unwrap();
+        assert_eq!(site.wait(site.read(name).trim()), "COMPLETED|0:0");
+    }
+}

@@ -316,8 +316,13 @@ fn lost(
 ) -> Status {
     let names: Vec<&str> = nodes.iter().map(|n| n.node.as_str()).collect();
     let path = path_on_share(job, wanted, file);
+    let place = if path.starts_with("$AZ_BATCHAI_JOB_TEMP") {
+        "its output is only on that node".to_owned()
+    } else {
+        format!("the output that reached the share is in {path}")
+    };
     let text = format!(
-        "attempt {} of {} ran on {}, which is lost; the output that reached the share is in {path}",
+        "attempt {} of {} ran on {}, which is lost; {place}",
         attempt.number,
         job.name,
         names.join(", ")

@@ -264,7 +264,7 @@ fn without_home(words: &'static str) -> Row {
 /// The agent's data directory is a small disk.
 fn on_data_disk(fault: &'static str, repair: &'static str) -> Row {
     Row {
-        setup_bad: "mount -t tmpfs -o size=200m,nr_inodes=8000,mode=755 none data/node-2",
+        setup_bad: "mount -t tmpfs -o size=400m,nr_inodes=8000,mode=755 none data/node-2",
         fault,
         repair,
         words: "data/node-2",

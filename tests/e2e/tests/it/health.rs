@@ -9,8 +9,8 @@ use trainyard_e2e::{output, wait_until};
 const BAD: &str = "node-1";
 const JOBS: usize = 20;
 const SECONDS: Duration = Duration::from_secs(60);
-/// Twice the room without which an agent takes no job.
-const DISK: &str = "size=200m,mode=755";
+/// Room for the copy of the agent that jobs use, and twice the room without which an agent takes no job.
+const DISK: &str = "size=400m,mode=755";
 
 fn nodes_of(job: &Value) -> Vec<&str> {
     let attempts = job["attempts"].as_array().map_or(&[][..], Vec::as_slice);

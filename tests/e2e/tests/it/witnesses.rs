@@ -73,16 +73,18 @@ fn wait_status(cluster: &Cluster, words: &str) -> String {
     .unwrap()
 }
 
-/// Waits until the node has the witnesses in its lease file.
-fn wait_witnesses(cluster: &Cluster, node: &str) {
+fn wait_lease_file(cluster: &Cluster, node: &str, is_ready: fn(&[u8]) -> bool) {
     let file = cluster.folder().join("data").join(node).join("lease");
-    wait_until("the node has witnesses", TIMEOUT, || {
-        let bytes = fs::read(&file).unwrap_or_default();
-        Ok(String::from_utf8_lossy(&bytes)
-            .contains("nodes/")
-            .then_some(()))
+    wait_until("the node knows its witnesses", TIMEOUT, || {
+        Ok(is_ready(&fs::read(&file).unwrap_or_default()).then_some(()))
     })
     .unwrap();
+}
+
+fn wait_witnesses(cluster: &Cluster, node: &str) {
+    wait_lease_file(cluster, node, |bytes| {
+        String::from_utf8_lossy(bytes).contains("nodes/")
+    });
 }
 
 #[test]
@@ -136,12 +138,14 @@ fn nightly_on_two_nodes_a_job_keeps_running_until_its_node_is_declared_lost() {
     let mut cluster = site(2);
     let job = Job::submit(&cluster, "train");
     let node = job.start(0);
+    // A new site stores its first set of witnesses within a second. An empty set follows the 16 bytes of the deadline.
+    wait_lease_file(&cluster, &node, |bytes| {
+        bytes.get(16).is_some_and(|length| *length > 0)
+    });
     cluster.node(&node).host.cut().unwrap();
-    let status = wait_status(&cluster, "its jobs may still be running");
-    assert!(
-        status.contains("not queued again automatically"),
-        "{status}"
-    );
+    wait_status(&cluster, "its jobs may still be running");
+    let shown = cluster.command(["node", "show", "-n", &node]).unwrap();
+    assert!(shown.contains("not queued again automatically"), "{shown}");
     sleep(LEASE);
     job.assert_running();
     cluster.node(&node).kill_all().unwrap();

@@ -157,7 +157,7 @@ fn nightly_data_of_steps_and_commands_waits_for_a_full_disk() {
     let mut mount = cluster.node("node-2").host.command("/bin/mount");
     output(
         mount
-            .args(["-t", "tmpfs", "-o", "size=200m,mode=755", "none"])
+            .args(["-t", "tmpfs", "-o", "size=400m,mode=755", "none"])
             .arg(data),
     )
     .unwrap();

@@ -46,7 +46,7 @@ struct Image<'a> {
     joined: Vec<CString>,
     /// Where the child says why it could not exec.
     report: File,
-    /// For a Slurm task: where it says so once the node's part of the start is over, and the shim no longer waits.
+    /// For a Slurm task or a command: where it says so once the node's part of the start is over, and the shim no longer waits.
     late: Option<File>,
     /// See [`Pipes::opened`].
     opened: Option<File>,
@@ -105,7 +105,8 @@ pub(super) fn start(spec: &TaskSpec, pipes: Option<Pipes>) -> Result<Started, St
             .collect::<io::Result<Vec<_>>>()
     };
     let (stdin, input) = open_stdin(spec).map_err(exec)?;
-    let late = spec.slurm.as_ref().map(|_| pipe(OFlag::O_NONBLOCK));
+    // A running job must not fail because the directory of a new task is on storage that hangs.
+    let late = (spec.slurm.is_some() || spec.detaches).then(|| pipe(OFlag::O_NONBLOCK));
     let (late, late_report) = late.transpose().map_err(exec)?.unzip();
     let image = Image {
         spec,
@@ -221,9 +222,12 @@ fn become_task(
     procs: Option<&CString>,
 ) -> ! {
     let joined = join(image, procs);
-    if let (Ok(()), Some(task), Some(late)) = (&joined, &image.spec.slurm, &image.late) {
+    let late = image.late.as_ref().filter(|_| joined.is_ok());
+    if late.is_some() {
         // SAFETY: this process execs or exits without using or dropping the file.
         unsafe { libc::close(image.report.as_raw_fd()) };
+    }
+    if let (Some(task), Some(late)) = (&image.spec.slurm, late) {
         let enter = || enter(image).map_err(|error| error.to_string());
         let code = slurm_exec::run(image.spec, task, image.opened.as_ref(), late, enter);
         // SAFETY: as below.
@@ -241,6 +245,12 @@ fn become_task(
         }
         Err(error) => error,
     };
+    if let Some(mut late) = late {
+        let _ = late.write_all(failed.to_string().as_bytes());
+        let _ = writeln!(io::stderr(), "trainyard-run: {failed}");
+        // SAFETY: as below. The status is that of `ssh` for a command that it could not run.
+        unsafe { libc::_exit(255) }
+    }
     let mark = if failed.is_of_node() { OF_NODE } else { "" };
     let _ = (&image.report).write_all(format!("{mark}{failed}").as_bytes());
     // SAFETY: ends the child without running anything of the shim's.

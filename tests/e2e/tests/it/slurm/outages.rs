@@ -137,8 +137,20 @@ fn check(row: &Row) {
     site.write("train.sh", &train);
     site.run(&format!("{run} --nodes 2 --each-node -- {command} run"));
     site.submit("-N2 --gpus-per-node=1", &format!("srun {command} step"));
-    site.until("both jobs run on both nodes", || {
-        site.run("ls").matches("started-").count() == 4
+    // A command waits for a directory that hangs, and fails like any program in one that returns errors.
+    let commands = format!(
+        "touch {work}/started-commands
+        until [ -e {work}/finish ]; do
+            said=$(trainyard-run --all true 2>&1) || echo $said | grep 'not connected' || exit
+            sleep 1
+        done"
+    );
+    site.write("commands.sh", &commands);
+    site.run(&format!(
+        "{run} --nodes 2 --directory {used} -- sh {work}/commands.sh"
+    ));
+    site.until("the jobs run on both nodes", || {
+        site.run("ls").matches("started-").count() == 5
     });
 
     on_all_nodes(&mut site.cluster, row.fault);
@@ -166,7 +178,7 @@ fn check(row: &Row) {
         site.all_jobs().iter().all(has_ended)
     });
     let jobs = site.all_jobs();
-    assert_eq!(jobs.len(), 8);
+    assert_eq!(jobs.len(), 9);
     for job in jobs {
         assert_eq!(text(&job, "/executionState"), "succeeded", "{job:#}");
         assert!(job["retryCount"].is_null(), "{job:#}");

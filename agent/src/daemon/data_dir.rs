@@ -216,7 +216,7 @@ fn known(name: &str) -> Option<EntryKind> {
         // Of an agent whose note was removed.
         "gpus.json" | "mounted.json" | "users.json" => EntryKind::Bytes(RECORD),
         "known-gpus.json" | "known-ports.json" | "task-users.json" => EntryKind::Bytes(RECORD),
-        "reboot.log" | "lease" | "addresses" => EntryKind::Bytes(RECORD),
+        "reboot.log" | "lease" | "addresses" | "checks.json" => EntryKind::Bytes(RECORD),
         "sign-in.sock" => EntryKind::Socket,
         "attempts" | "spool" => {
             EntryKind::Entries(|name| attempt_of(name).is_some_and(|(uid, _)| is_uuid(uid)))

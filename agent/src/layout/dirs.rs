@@ -44,6 +44,12 @@ impl Dirs {
         self.data.join("known-ports.json")
     }
 
+    /// The custom health checks that failed last.
+    #[must_use]
+    pub fn checks_file(&self) -> PathBuf {
+        self.data.join("checks.json")
+    }
+
     /// The users of the host that run jobs, as it knew them last.
     #[must_use]
     pub fn users_file(&self) -> PathBuf {

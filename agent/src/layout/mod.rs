@@ -8,6 +8,7 @@
 //! DATA/owner                           marker of the owning agent, see crate::daemon
 //! DATA/mounted.json                    what the agent has mounted
 //! DATA/lease                           deadline of the node's lease
+//! DATA/checks.json                     custom health checks that are failing
 //! DATA/mounts/W/C/...                  volumes of a cluster            $AZ_BATCHAI_MOUNT_ROOT
 //! DATA/tools/                          this program for processes of jobs
 //! DATA/sign-in.sock, tools/job.sock    credentials of users and jobs   $TRAINYARD_JOB_SOCKET

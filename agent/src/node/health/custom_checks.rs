@@ -1,16 +1,21 @@
 //! Runs the administrator's own health checks: programs that exit with status 0 when the host is healthy.
 
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::process::Command;
 use tracing::{info, warn};
 use trainyard_proto::v1::NodeCondition;
 use trainyard_shared::daemon::program::{self, Keep};
+use trainyard_shared::daemon::spawn;
 
 use super::processes;
 use crate::config::Check;
 use crate::layout::environment::on_one_line;
 use crate::node::condition::error;
+use crate::os::file::replace;
 use crate::session::observed::ObservedState;
 
 /// Bytes that are kept of a check's output.
@@ -25,10 +30,57 @@ pub(crate) fn finder(check: &Check) -> String {
     format!("check {}", check.name)
 }
 
+/// The messages of the failing checks by name, and the file that keeps them for the agent's next start.
+struct Failures {
+    file: PathBuf,
+    messages: Mutex<BTreeMap<String, String>>,
+}
+
+impl Failures {
+    fn record(&self, name: &str, found: Option<&NodeCondition>) {
+        let mut messages = self.messages.lock().unwrap_or_else(PoisonError::into_inner);
+        match found {
+            Some(found) => messages.insert(name.to_owned(), found.message.clone()),
+            None => messages.remove(name),
+        };
+        let text = serde_json::to_vec(&*messages).unwrap_or_default();
+        if let Err(error) = replace(&self.file, &text) {
+            warn!(%error, "cannot record the result of a health check");
+        }
+    }
+}
+
+/// Starts the checks. One that failed before the agent restarted counts as failing until it has passed.
+pub(super) fn start(checks: &[Check], file: PathBuf, observed: &ObservedState) {
+    let text = std::fs::read(&file).unwrap_or_default();
+    let mut known: BTreeMap<String, String> = serde_json::from_slice(&text).unwrap_or_default();
+    known.retain(|name, _| checks.iter().any(|check| check.name == *name));
+    let messages = Mutex::new(known.clone());
+    let failures = Arc::new(Failures { file, messages });
+    for check in checks {
+        let before = known
+            .remove(&check.name)
+            .map(|message| error(&check.name, message));
+        if let Some(before) = &before {
+            observed.set_conditions(&finder(check), vec![before.clone()]);
+        }
+        spawn::spawn(watch(
+            check.clone(),
+            before,
+            Arc::clone(&failures),
+            observed.clone(),
+        ));
+    }
+}
+
 /// Runs one check for ever, and shows what it finds.
-pub(super) async fn watch(check: Check, observed: ObservedState) {
+async fn watch(
+    check: Check,
+    mut before: Option<NodeCondition>,
+    failures: Arc<Failures>,
+    observed: ObservedState,
+) {
     let finder = finder(&check);
-    let mut before = None;
     loop {
         let found = run(&check).await;
         match (&before, &found) {
@@ -39,6 +91,12 @@ pub(super) async fn watch(check: Check, observed: ObservedState) {
             _ => {}
         }
         observed.set_conditions(&finder, found.clone().into_iter().collect());
+        if before != found {
+            let (failures, name, found) =
+                (Arc::clone(&failures), check.name.clone(), found.clone());
+            let record = move || failures.record(&name, found.as_ref());
+            let _ = tokio::task::spawn_blocking(record).await;
+        }
         before = found;
         tokio::time::sleep(Duration::from_secs(check.interval_s)).await;
     }
@@ -62,7 +120,8 @@ async fn run(check: &Check) -> Option<NodeCondition> {
     match finished.status {
         Some(status) if status.success() => None,
         Some(status) => {
-            let first = finished.stdout.lines().find(|line| !line.trim().is_empty());
+            let mut lines = finished.stdout.lines().chain(finished.stderr.lines());
+            let first = lines.find(|line| !line.trim().is_empty());
             let told: String = first
                 .map(|line| on_one_line(line.trim()).chars().take(MESSAGE_MAX).collect())
                 .unwrap_or_else(|| format!("{program} failed with {status}"));
@@ -100,6 +159,10 @@ mod tests {
             Some("port 2 is down".to_owned())
         );
         assert_eq!(
+            said("echo no link >&2; exit 1").await,
+            Some("no link".to_owned())
+        );
+        assert_eq!(
             said("exit 3").await,
             Some("/bin/sh failed with exit status: 3".to_owned())
         );
@@ -132,6 +195,35 @@ mod tests {
             };
             assert_eq!(run(&patient).await, None, "{command}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_failure_outlasts_a_restart_until_the_check_passes() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("checks.json");
+        let until_file_is = async |text: &str| {
+            while !std::fs::read_to_string(&file).is_ok_and(|found| found == text) {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        let patient = |command| {
+            [Check {
+                deadline_s: 60,
+                ..check(command)
+            }]
+        };
+        start(
+            &patient("echo down; exit 1"),
+            file.clone(),
+            &ObservedState::default(),
+        );
+        until_file_is(r#"{"Fabric":"down"}"#).await;
+
+        let restarted = ObservedState::default();
+        start(&patient("true"), file.clone(), &restarted);
+        assert_eq!(restarted.conditions()[0].message, "down");
+        until_file_is("{}").await;
+        assert_eq!(restarted.conditions(), []);
     }
 
     #[test]

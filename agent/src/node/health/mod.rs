@@ -40,7 +40,5 @@ pub fn start(host: &Arc<Host>, checks: &[Check], tls: Live) {
     spawn::spawn(processes::watch(host.helper.clone(), observed()));
     let node = host.node.clone();
     spawn::spawn(certificate::watch(node, tls, observed()));
-    for check in checks {
-        spawn::spawn(custom_checks::watch(check.clone(), host.observed.clone()));
-    }
+    custom_checks::start(checks, host.dirs.checks_file(), &host.observed);
 }

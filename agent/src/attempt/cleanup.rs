@@ -25,6 +25,7 @@ use crate::isolation::paths::UserPath;
 use crate::launch::{self, Purpose, TaskPlan};
 use crate::os::removal::remove_tree;
 use crate::os::user::Credentials;
+use crate::process::log_gaps;
 use crate::process::shim::{self, Leftover};
 use crate::rpc::remote_run;
 use crate::storage::volumes::{self, Interrupted, Unmounted};
@@ -87,6 +88,13 @@ impl Runner {
                 workdir::ID,
                 job_root.display()
             ));
+        }
+        let mut directories = self.progress.directories.iter();
+        if directories
+            .any(|directory| directory.id == "stdouterr" && is_in_scratch(directory, &job_root))
+        {
+            let spool = self.host.dirs.spool_dir(&self.key.uid, self.key.attempt);
+            let _ = tokio::task::spawn_blocking(move || log_gaps::give_up_moved(&spool)).await;
         }
         keep_directories(&mut self.progress.directories, &job_root, left.is_some());
         let directories = self.progress.directories.clone();
@@ -409,15 +417,19 @@ impl Runner {
     }
 }
 
+fn is_in_scratch(directory: &Directory, job_root: &Path) -> bool {
+    directory.path.starts_with(job_root) && directory.lasting.as_ref() == Some(&directory.path)
+}
+
 /// What lies in the working directory itself, and not on a volume that was mounted there, is found there for as long as it is kept.
 fn keep_directories(directories: &mut Vec<Directory>, job_root: &Path, kept: bool) {
     let scratch = UserPath::from(job_root);
-    let lasts = |directory: &Directory| {
-        directory.path.starts_with(job_root) && directory.lasting.as_ref() == Some(&directory.path)
-    };
     if !kept {
         directories.retain(|directory| directory.path != scratch);
-        for directory in directories.iter_mut().filter(|d| lasts(d)) {
+        for directory in directories
+            .iter_mut()
+            .filter(|d| is_in_scratch(d, job_root))
+        {
             directory.lasting = None;
         }
     } else if !directories.iter().any(|d| d.path == scratch) {

@@ -5,6 +5,7 @@
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
+use std::path::Path;
 
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::statvfs::fstatvfs;
@@ -79,6 +80,19 @@ pub(crate) fn leave_out(file: &File, end: u64) -> u64 {
     end
 }
 
+/// Adds the notice to each log in a spool whose start has moved to a copy that is not kept.
+pub(crate) fn give_up_moved(spool: &Path) {
+    for entry in std::fs::read_dir(spool).into_iter().flatten().flatten() {
+        let Ok(file) = File::options().read(true).write(true).open(entry.path()) else {
+            continue;
+        };
+        let first = first_byte(&file, 0);
+        if first > 0 && !is_left_out(&file, 0) {
+            leave_out(&file, first + ALIGNMENT);
+        }
+    }
+}
+
 /// The first byte from `offset` on that the file still has.
 pub(crate) fn first_byte(file: &File, offset: u64) -> u64 {
     lseek(file, offset.cast_signed(), Whence::SeekData).map_or(offset, i64::cast_unsigned)
@@ -132,6 +146,22 @@ mod tests {
                 assert!(room.free >= (total - used) / 8, "{streams}: {room:?}");
             }
         }
+    }
+
+    #[test]
+    fn the_rest_of_a_log_stays_readable_without_its_copy() {
+        let spool = tempfile::tempdir().unwrap();
+        let [long, short] = ["stdout.txt", "stderr.txt"]
+            .map(|name| File::create_new(spool.path().join(name)).unwrap());
+        long.write_all_at(&vec![b'x'; 2 << 20], 0).unwrap();
+        short.write_all_at(b"whole", 0).unwrap();
+        assert!(free(&long, 0, 1 << 20));
+        give_up_moved(spool.path());
+        assert!(is_left_out(&long, 0));
+        assert_eq!(
+            std::fs::read(spool.path().join("stderr.txt")).unwrap(),
+            b"whole"
+        );
     }
 
     #[test]

@@ -168,9 +168,14 @@ async fn print_present(
         };
         request.offset = args.start().offset(api, &request).await?;
         let mut chunks = api.client().stream_logs(request);
-        loop {
+        // The file may grow faster than it can be read.
+        let mut left = args.tail.unwrap_or(usize::MAX);
+        while left > 0 {
             match chunks.message().await {
-                Ok(Some(chunk)) => label.write(console, &lines.push(&chunk.data))?,
+                Ok(Some(chunk)) => {
+                    let data = tail::take_lines(&chunk.data, &mut left);
+                    label.write(console, &lines.push(data))?;
+                }
                 Ok(None) => break,
                 // Announced before the launch, which then failed.
                 Err(status) if is_no_file(&status) && may_lack_files(attempt) => break,

@@ -44,12 +44,27 @@ pub(crate) async fn begin(
                 found.at = chunk.offset;
             }
             found.push(&chunk.data);
+            // The file may grow faster than it can be read.
+            if found.at >= file.size_bytes {
+                break;
+            }
         }
         match found.begin() {
             Some(offset) => return Ok(offset),
             None => bytes = bytes.saturating_mul(4),
         }
     }
+}
+
+/// The start of `data` with at most `left` line ends, which are subtracted from it.
+pub(super) fn take_lines<'a>(data: &'a [u8], left: &mut usize) -> &'a [u8] {
+    let lines = data.split_inclusive(|byte| *byte == b'\n').take(*left);
+    let mut length = 0;
+    for line in lines {
+        length += line.len();
+        *left -= usize::from(line.ends_with(b"\n"));
+    }
+    &data[..length]
 }
 
 /// Beginnings of the last lines of what was read so far.
@@ -100,6 +115,14 @@ impl LineStarts {
 mod tests {
     use super::*;
     use crate::testing::FakeScheduler;
+
+    #[test]
+    fn no_more_lines_are_taken_than_were_requested() {
+        let mut left = 3;
+        assert_eq!(take_lines(b"a\nb", &mut left), b"a\nb");
+        assert_eq!(take_lines(b"c\nd\ne\n", &mut left), b"c\nd\n");
+        assert_eq!(left, 0);
+    }
 
     #[test]
     fn lines_are_counted_from_the_end() {

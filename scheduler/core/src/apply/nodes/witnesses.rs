@@ -54,7 +54,8 @@ impl State {
                 name: NOT_RESPONDING.to_owned(),
                 severity: NodeConditionSeverity::Warning.into(),
                 message: format!(
-                    "its jobs may still be running, and too few witnesses respond to rule that out: power the host off, then run \
+                    "its jobs may still be running, and too few witnesses respond to rule that out: check the network between the nodes \
+                     and the leading scheduler; if the host itself has failed, power it off, then run \
                      `trainyard node lost -n {}`",
                     last_segment(&node.name)
                 ),

@@ -11,6 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use tokio::io::AsyncReadExt;
+use trainyard_shared::job::secret_values;
 use trainyard_shared::text::{escape, shorten};
 
 use super::exception;
@@ -125,10 +126,8 @@ impl Runner {
         // The record from which a restarted agent resumes has no secrets. The schedulers send them again.
         let told = Arc::clone(&self.goal.borrow().assignment);
         let specs = told.spec.iter().chain(&self.assignment.spec);
-        let secrets: Vec<&str> = specs
-            .flat_map(|spec| &spec.secrets)
-            .map(|it| it.value.as_str())
-            .collect();
+        let secrets: Vec<String> = specs.flat_map(secret_values::of).collect();
+        let secrets: Vec<&str> = secrets.iter().map(String::as_str).collect();
         if self.progress.has_secrets && secrets.is_empty() {
             return;
         }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, watch};
 use trainyard_proto::v1::{Assignment, AttemptNodePhase, BatchAiError};
+use trainyard_shared::job::secret_values;
 
 use super::ending::{End, Ending};
 use super::log::ExecutionLog;
@@ -112,7 +113,10 @@ impl Runner {
             boot_id: host.boot_id.clone(),
             begun_ns: Some(clock::boottime_ns()),
             adjustable: true,
-            has_secrets: assignment.spec.iter().any(|it| !it.secrets.is_empty()),
+            has_secrets: assignment
+                .spec
+                .iter()
+                .any(|spec| !secret_values::of(spec).is_empty()),
             user: host.facts.user_of(&assignment).ok(),
             private: host.facts.isolation.private,
             cgroup_base: host.controllers.as_ref().and_then(Controllers::base),

@@ -15,6 +15,7 @@ pub mod log_metrics;
 pub mod mount_options;
 pub mod notifications;
 pub mod oom_kills;
+pub mod secret_values;
 pub mod shell;
 pub mod slurm_tasks;
 pub mod stall;

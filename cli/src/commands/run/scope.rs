@@ -91,7 +91,7 @@ pub(super) async fn clusters(
     }
     if all.is_empty() && !may_create_clusters(api).await {
         return Err(Error::failure(format!(
-            "workspace {0} has no cluster, and none is shared with it. Ask an operator to create one, or ask the owner of a cluster to \
+            "workspace {0} has no cluster, and none is shared with it. Ask an operator to create one, or to \
              run: trainyard cluster share -n WORKSPACE/CLUSTER --with {0}",
             workspace.id()
         )));

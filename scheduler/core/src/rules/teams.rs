@@ -39,6 +39,20 @@ impl State {
         cluster.is_some_and(|cluster| is_guest(cluster, workspace))
     }
 
+    /// Whether sharing the cluster would let root jobs of another workspace read the guest's jobs or managed file servers. Any workspace
+    /// with `allowRoot` counts for file servers, because the cluster's owner can invite its users: see `runs_as_root`.
+    pub fn sharing_exposes_to_root(&self, cluster: &str, guest: &str) -> bool {
+        let mut servers = self.indexes.exports.values().flatten();
+        let has_file_server = servers.any(|server| workspace_of(server) == guest);
+        let mut with_root = self
+            .workspaces
+            .values()
+            .filter(|workspace| workspace.allow_root);
+        with_root.any(|workspace| {
+            workspace.name == workspace_of(cluster) || (has_file_server && workspace.name != guest)
+        })
+    }
+
     /// Whether a job's workspace is a guest of the cluster, or was one and still has jobs running there. Both are resource names.
     pub fn is_guest_on(&self, cluster: &str, job: &str) -> bool {
         let cluster = self.clusters.get(cluster);

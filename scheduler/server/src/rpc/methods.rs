@@ -188,7 +188,8 @@ const SERVICES: &[(&str, &[(&str, Method)])] = &[
             ("GetCluster", READ.needs(Need::See, "name")),
             ("ListClusters", LIST.needs(Need::List, "parent")),
             ("UpdateCluster", CHANGE.needs(OWNER, "cluster.name")),
-            ("ShareCluster", CHANGE.needs(OWNER, "name")),
+            // The service checks the consent of both sides.
+            ("ShareCluster", CHANGE.needs(Need::AnyRole, "")),
             ("DeleteCluster", CHANGE.needs(OPERATOR, "")),
             ("GetClusterQueue", LIST.needs(Need::See, "name")),
         ],

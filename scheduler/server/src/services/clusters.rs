@@ -36,6 +36,37 @@ const MAX_WORKSPACES: usize = 1_000;
 #[derive(Debug, Clone)]
 pub struct Clusters(pub Arc<Context>);
 
+/// Refuses a change of a cluster's guests unless the caller can speak for every workspace that it affects. Either side can end a share.
+fn check_consent(
+    context: &Context,
+    cluster: &ClusterName,
+    add: &[String],
+    remove: &[String],
+) -> Result<(), Status> {
+    let owns = |resource: &str| auth::require(context, Need::Role(Role::Owner), resource);
+    let is_guest = |guest: &str| context.state().is_shared_with(cluster.as_str(), guest);
+    let is_leaving = add.is_empty()
+        && !remove.is_empty()
+        && remove
+            .iter()
+            .all(|guest| is_guest(guest) && owns(guest).is_ok());
+    if is_leaving {
+        return Ok(());
+    }
+    owns(cluster.as_str())?;
+    for guest in add {
+        let exposes = context
+            .state()
+            .sharing_exposes_to_root(cluster.as_str(), guest);
+        if exposes {
+            auth::require(context, Need::Role(Role::Operator), "")?;
+        } else if !is_guest(guest) {
+            owns(guest)?;
+        }
+    }
+    Ok(())
+}
+
 #[tonic::async_trait]
 impl ClusterService for Clusters {
     async fn create_cluster(
@@ -220,21 +251,19 @@ impl ClusterService for Clusters {
                 let _: WorkspaceName = name(field, workspace)?;
             }
         }
-        let allows_root = {
-            let state = self.0.state();
-            let owner = state.workspace(parsed.workspace().as_str());
-            owner.is_some_and(|owner| owner.allow_root)
-        };
-        // Its root jobs could read the guests' jobs and file servers.
-        if allows_root && !add.is_empty() {
-            auth::require(&self.0, Need::Role(Role::Operator), "")?;
-        }
+        check_consent(&self.0, &parsed, &add, &remove)?;
         let command = store::ShareCluster {
             name: cluster,
             add,
             remove,
         };
-        respond(self.0.propose(Kind::ShareCluster(command)).await?)
+        let mut response: Response<Cluster> =
+            respond(self.0.propose(Kind::ShareCluster(command)).await?)?;
+        // The caller may be a guest that has just left.
+        Reader::current()
+            .rights(&self.0, &self.0.state())
+            .limit_cluster(response.get_mut());
+        Ok(response)
     }
 
     async fn delete_cluster(

@@ -59,7 +59,7 @@ ClusterService/DeleteCluster OA
 ClusterService/GetCluster rcoROA
 ClusterService/GetClusterQueue rcoROA
 ClusterService/ListClusters rcoROA
-ClusterService/ShareCluster oOA
+ClusterService/ShareCluster rcoROA
 ClusterService/UpdateCluster oOA
 ExperimentService/CreateExperiment coOA
 ExperimentService/DeleteExperiment oOA

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use trainyard_proto::v1::{EnvironmentVariable, EnvironmentVariableWithSecretValue, JobSpec};
+use trainyard_shared::job::secret_values::is_secret;
 use trainyard_shared::job::shell::quote;
 
 use super::applied::Applied;
@@ -153,65 +154,9 @@ fn put<T>(list: &mut Vec<T>, known: Option<usize>, item: T) -> usize {
     index
 }
 
-/// Whether the name suggests a credential, or the value contains a URL with a password.
-fn is_secret(name: &str, value: &str) -> bool {
-    let has_password = |after_scheme: &str| {
-        let authority = after_scheme
-            .split(['/', '?', ' '])
-            .next()
-            .unwrap_or_default();
-        let user = authority
-            .rsplit_once('@')
-            .and_then(|(user, _)| user.split_once(':'));
-        user.is_some_and(|(_, password)| !password.is_empty())
-    };
-    !value.is_empty() && looks_secret(name) || value.split("://").skip(1).any(has_password)
-}
-
-/// Whether the name suggests a credential, such as `HF_TOKEN`, `WANDB_API_KEY` or `PGPASSWORD`.
-fn looks_secret(name: &str) -> bool {
-    const ENDINGS: [&str; 6] = [
-        "TOKEN",
-        "SECRET",
-        "PASSWORD",
-        "PASSWD",
-        "PASSPHRASE",
-        "APIKEY",
-    ];
-    let name = name.to_ascii_uppercase();
-    let name = name.trim_end_matches(|c: char| c.is_ascii_digit() || c == '_');
-    let last = name.rsplit(['_', '-', '.']).next().unwrap_or_default();
-    ["KEY", "PASS", "PAT"].contains(&last) || ENDINGS.iter().any(|it| last.ends_with(it))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn credentials_are_recognized_by_their_names() {
-        for name in ["HF_TOKEN", "wandb_api_key", "PGPASSWORD", "API_KEY_2"] {
-            assert!(looks_secret(name), "{name}");
-        }
-        for name in [
-            "MAX_TOKENS",
-            "TOKENIZERS_PARALLELISM",
-            "HF_TOKEN_PATH",
-            "MONKEY",
-        ] {
-            assert!(!looks_secret(name), "{name}");
-        }
-    }
-
-    #[test]
-    fn a_url_with_a_password_is_a_secret() {
-        for url in ["postgres://u:pw@db/x", "redis://:pw@cache:6379"] {
-            assert!(is_secret("URL", url), "{url}");
-        }
-        for url in ["http://proxy:3128/a@b", "ssh://git@host:22/x", "a:b@c"] {
-            assert!(!is_secret("URL", url), "{url}");
-        }
-    }
 
     #[test]
     fn a_flag_overrides_the_file_whose_credentials_are_secrets() {

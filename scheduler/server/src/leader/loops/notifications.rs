@@ -15,9 +15,10 @@ use trainyard_proto::store::v1::command::Kind;
 use trainyard_proto::store::v1::{
     DeliveryResult, Notification, SettleNotification, WarnOfTimeLimits,
 };
-use trainyard_proto::v1::{NotificationEvent, Role};
+use trainyard_proto::v1::{Job, NotificationEvent, Role};
 use trainyard_shared::daemon::spawn::boxed;
 use trainyard_shared::job::notifications::subscriber;
+use trainyard_shared::job::secret_values;
 use trainyard_shared::rpc::redact;
 
 use super::retry::{NextStep, after, until};
@@ -243,6 +244,7 @@ async fn send(
 async fn last_output(context: &Arc<Context>, message: &Notification) -> String {
     let is_wanted = message.attempt > 0
         && !message.has_secrets
+        && !may_have_inherited_secrets(context, &message.resource)
         && !message.cancelled
         && message.event() != NotificationEvent::Preempted;
     let Some(cause) = message.cause.as_ref().filter(|_| is_wanted) else {
@@ -259,6 +261,22 @@ async fn last_output(context: &Arc<Context>, message: &Notification) -> String {
     );
     let tail = tokio::time::timeout(OUTPUT_DEADLINE, tail).await;
     tail.ok().flatten().unwrap_or_default()
+}
+
+/// Whether the environment that a Slurm command gave the job has credentials, or can no longer be checked.
+fn may_have_inherited_secrets(context: &Context, name: &str) -> bool {
+    let state = context.state();
+    let is_slurm = |job: &Job| job.spec.iter().any(|spec| spec.slurm_settings.is_some());
+    if state.job(name).is_some_and(|job| !is_slurm(&job)) {
+        return false;
+    }
+    let sealed = state.sealed_secrets(name);
+    let values = sealed.and_then(|sealed| context.secrets.open(sealed).ok());
+    values.is_none_or(|values| {
+        secret_values::in_environment(&values.environment)
+            .next()
+            .is_some()
+    })
 }
 
 /// Proposes the warnings before time limits, until the leadership is lost.

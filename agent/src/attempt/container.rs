@@ -6,14 +6,15 @@ use std::time::Instant;
 
 use trainyard_proto::v1::StepContainer;
 use trainyard_shared::job::image::Reference;
+use trainyard_shared::names::JobName;
 
 use super::problem::Problem;
 use super::runner::Runner;
 use super::step::{Step, interruptible, took};
 use crate::container::steps::{self, JobPaths, Setup, StepContainers};
 use crate::container::{
-    Container, ContainerError, ContainerSpec, Login, Runtime, Started, Starter, extras, qualified,
-    working_directory,
+    Container, ContainerError, ContainerSpec, ImageAccess, Login, Runtime, Started, Starter,
+    extras, qualified, working_directory,
 };
 use crate::layout::{JobTemp, Layout};
 use crate::process::shim::TaskSpec;
@@ -135,10 +136,16 @@ impl Runner {
             false => layout.visible_directories(&self.assignment),
         };
         needed.push((&tools.dir).into());
+        let job: JobName =
+            (self.assignment.job.parse()).map_err(|_| "the job's name is invalid")?;
         let wanted = ContainerSpec {
             extras: extras::Extras::default(),
             name: name(layout),
             login: None,
+            access: ImageAccess {
+                workspace: job.workspace().to_string(),
+                registries: self.host.allowed_registries.clone(),
+            },
             image: String::new(),
             user: layout.user.credentials.clone(),
             shm_size: settings

@@ -172,6 +172,8 @@ pub struct ContainerSettings {
     /// Devices of the host that every container gets. Default: none.
     #[serde(default)]
     pub devices: Vec<String>,
+    /// Registries, each optionally with the start of a path, from which images may be pulled. Default: all.
+    pub allowed_registries: Option<Vec<String>>,
 }
 
 /// The settings as one source gives them; absent ones are left to the next source.
@@ -378,6 +380,8 @@ impl Settings {
                 options: first_given(self.container.options, below.container.options),
                 mounts: first_given(self.container.mounts, below.container.mounts),
                 devices: first_given(self.container.devices, below.container.devices),
+                allowed_registries: (self.container.allowed_registries)
+                    .or(below.container.allowed_registries),
             },
             http: self.http.or(below.http),
             traces: self.traces.or(below.traces),

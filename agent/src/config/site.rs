@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde::Deserialize;
+use trainyard_shared::job::image::Reference;
 use trainyard_shared::job::variables::{is_reserved, reference};
 
 use super::error::{ConfigError, value};
@@ -86,6 +87,25 @@ pub(super) fn mistakes(
     variables.chain(devices).collect()
 }
 
+/// What is wrong with `[container] allowed_registries`.
+pub(super) fn registry_mistakes(entries: Option<&[String]>) -> impl Iterator<Item = ConfigError> {
+    let wrong = entries
+        .into_iter()
+        .flatten()
+        .filter(|entry| !is_registry_entry(entry));
+    wrong.map(|entry| {
+        let why =
+            format!("{entry:?} must be HOST[:PORT][/PATH], such as \"registry.example.org/team\"");
+        value("container.allowed_registries", why)
+    })
+}
+
+fn is_registry_entry(entry: &str) -> bool {
+    // A name that does not start with a host would be completed with that of Docker Hub.
+    let example = format!("{entry}/a");
+    Reference::parse(&example).is_ok_and(|reference| reference.repository() == example)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -104,6 +124,23 @@ mod tests {
         assert_eq!(parsed("/a b:/c,d:rw").unwrap(), "/a b /c,d false");
         for text in ["", "a", "/", "/a:/", "/a:b", "/a:/b:z", "/a/../b", "/a\n"] {
             assert_eq!(parsed(text), None, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn an_allowed_registry_starts_with_a_host() {
+        for entry in ["docker.io", "localhost:5000", "r.example/team/a"] {
+            assert!(is_registry_entry(entry), "{entry}");
+        }
+        for entry in [
+            "",
+            "team",
+            "https://r.example",
+            "r.example/",
+            "*.example",
+            "r.example/a:1",
+        ] {
+            assert!(!is_registry_entry(entry), "{entry}");
         }
     }
 }

@@ -124,6 +124,9 @@ impl Settings {
         wrong.extend(self.hooks().mistakes());
         let environment = self.environment.clone().unwrap_or_default();
         wrong.extend(super::site::mistakes(&environment, &self.container.devices));
+        wrong.extend(super::site::registry_mistakes(
+            self.container.allowed_registries.as_deref(),
+        ));
         if self
             .metrics_interval_s
             .is_some_and(|it| !(1..=30).contains(&it))

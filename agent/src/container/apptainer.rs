@@ -194,6 +194,7 @@ pub(super) mod tests {
             name: "trainyard-n-1-u-1".into(),
             image: image.into(),
             login: None,
+            access: crate::container::ImageAccess::default(),
             user: Credentials {
                 uid: 990,
                 gid: 991,

@@ -12,6 +12,7 @@
 //!
 //! A task must never gain privileges from the contents of an image: a task that is not root cannot become root in the container.
 
+mod access;
 mod apptainer;
 mod attach;
 mod command;
@@ -22,6 +23,7 @@ mod login;
 mod preload;
 mod proxy;
 mod pulled;
+mod registries;
 mod running;
 mod runtime;
 mod selection;
@@ -34,6 +36,7 @@ pub(crate) mod working_directory;
 pub(crate) use attach::AttachRequest;
 pub use extras::Extras;
 pub use login::Login;
+pub use registries::ImageAccess;
 pub use running::Container;
 pub(crate) use running::{Namespaces, has_program};
 pub use runtime::{AllowedGpus, ContainerError, ContainerSpec, Runtime, qualified};

@@ -68,6 +68,10 @@ impl Runtime {
         }
     }
 
+    pub(super) fn was_pulled(&self, image: &str) -> bool {
+        self.record_of(image).exists()
+    }
+
     /// Has no effect for an image that the agent did not pull.
     pub(super) fn note_use(&self, image: &str) {
         let path = self.record_of(image);
@@ -76,7 +80,7 @@ impl Runtime {
         }
     }
 
-    async fn image_id(&self, image: &str) -> Result<String, ContainerError> {
+    pub(super) async fn image_id(&self, image: &str) -> Result<String, ContainerError> {
         let words = ["image", "inspect", "--format", "{{.Id}}", image];
         Ok(self.ask(&words, |_| ()).await?.trim().to_owned())
     }
@@ -100,6 +104,7 @@ impl Runtime {
                 match self.remove_image(&record).await {
                     Ok(was_there) => {
                         let _ = fs::remove_file(&path);
+                        self.forget_workspaces(image, &record.id).await;
                         if was_there {
                             info!(image, "housekeeping removed an unused image");
                             removed.push(record.image);

@@ -14,6 +14,7 @@ use super::command::{PATH, plain};
 use super::extras::Extras;
 use super::login::Login;
 use super::preload;
+use super::registries::ImageAccess;
 use super::running::Container;
 use crate::isolation::paths::UserPath;
 use crate::node::inventory::memory_bytes;
@@ -57,6 +58,8 @@ pub struct ContainerSpec {
     pub image: String,
     /// For its registry. `None`: the node's own, if it has any.
     pub login: Option<Login>,
+    /// Which of the node's images it may use, and which it may pull.
+    pub access: ImageAccess,
     /// The job's user.
     pub user: Credentials,
     /// Size of `/dev/shm`; empty: half of the memory.
@@ -189,12 +192,18 @@ impl Runtime {
             preload::TEMPLATE,
             &wanted.image,
         ];
-        let inspected = match self.ask(&known, |_| ()).await {
-            Ok(inspected) => inspected,
-            Err(_) => {
-                said(&format!("pulling {}", wanted.image));
-                self.pull(wanted, &mut said).await?;
-                self.note_pull(&wanted.image).await;
+        let found = self.ask(&known, |_| ()).await;
+        let inspected = match (
+            self.begin_pull(wanted, found.is_ok(), &mut said).await?,
+            found,
+        ) {
+            (None, Ok(inspected)) => inspected,
+            (pull, _) => {
+                if let Some(pull) = pull {
+                    said(&format!("pulling {}", wanted.image));
+                    let pulled = self.pull(wanted, &mut said).await;
+                    self.finish_pull(pull, wanted, pulled).await?;
+                }
                 self.ask(&known, |_| ()).await?
             }
         };

@@ -31,6 +31,12 @@ impl Runtime {
         said: &mut impl FnMut(&str),
     ) -> Result<(), ContainerError> {
         let cannot = |error: io::Error| directory.refuses(&error);
+        let pull = if wanted.image.starts_with('/') {
+            None
+        } else {
+            let is_present = self.image_file(&wanted.image).exists();
+            self.begin_pull(wanted, is_present, said).await?
+        };
         // Other lines of enroot are statistics of the programs that it calls.
         let mut said = |line: &str| {
             if !self.is_enroot() || line.starts_with('[') {
@@ -41,7 +47,10 @@ impl Runtime {
         let image = if wanted.image.starts_with('/') {
             PathBuf::from(&wanted.image)
         } else {
-            self.get(directory, wanted, &mut said).await?;
+            if let Some(pull) = pull {
+                let pulled = self.get(directory, wanted, &mut said).await;
+                self.finish_pull(pull, wanted, pulled).await?;
+            }
             files.join(IMAGE)
         };
         self.hand_over(&files, wanted).map_err(cannot)?;
@@ -96,7 +105,7 @@ impl Runtime {
         self.state.join(IMAGES).join(name)
     }
 
-    /// Sees to it that the image is there as a file.
+    /// Pulls the image into its file.
     async fn get(
         &self,
         directory: &ContainerDir,
@@ -105,9 +114,6 @@ impl Runtime {
     ) -> Result<(), ContainerError> {
         let cannot = |error: io::Error| directory.refuses(&error);
         let image = self.image_file(&wanted.image);
-        if image.exists() {
-            return Ok(());
-        }
         let scratch = directory.0.join("scratch");
         fs::create_dir(&scratch).map_err(cannot)?;
         let beside = scratch.join(IMAGE);
@@ -124,8 +130,9 @@ impl Runtime {
         fs::create_dir_all(&images).map_err(cannot)?;
         set_mode(&images, 0o700).map_err(cannot)?;
         fs::rename(beside, &image).map_err(cannot)?;
-        self.note_pull(&wanted.image).await;
-        discard(scratch).await.map_err(cannot)
+        // The container's directory is removed later in any case.
+        let _ = discard(scratch).await;
+        Ok(())
     }
 }
 

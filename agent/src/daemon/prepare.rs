@@ -201,6 +201,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         share: JobFilesHelper::new(program, SHARE_MAX.min(config.mount_deadline)),
         observed,
         containers,
+        allowed_registries: config.container.allowed_registries.clone(),
         container_extras: Extras {
             mounts: config.container.mounts.clone(),
             devices: config.container.devices.clone(),

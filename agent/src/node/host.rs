@@ -50,6 +50,8 @@ pub struct Host {
     pub containers: Option<Runtime>,
     /// What the site gives every container.
     pub container_extras: Extras,
+    /// The setting `allowed_registries`.
+    pub allowed_registries: Option<Vec<String>>,
     /// Which attempts are bound to which NUMA nodes.
     pub bindings: Bindings,
     /// Commands that nodes of one job start on each other.

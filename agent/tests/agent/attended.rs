@@ -79,6 +79,7 @@ impl Host {
             name: "c-1".into(),
             image: image.into(),
             login: None,
+            access: trainyard_agent::container::ImageAccess::default(),
             user: Credentials {
                 uid: 0,
                 gid: 0,

@@ -188,6 +188,7 @@ pub(crate) fn host(place: &Place) -> Host {
         observed: ObservedState::default(),
         containers: None,
         container_extras: Default::default(),
+        allowed_registries: None,
         bindings: Default::default(),
         steps: Default::default(),
         remote: Remote::new(Watcher::start().unwrap(), None),

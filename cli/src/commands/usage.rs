@@ -110,16 +110,19 @@ pub(crate) struct SetArgs {
     /// Maximum number of queued jobs
     #[arg(long, value_name = "COUNT|none", value_parser = limit::<u32>)]
     queued_jobs: Option<Limit<u32>>,
+    /// Maximum size of a user's jobs, with their scripts and variables, in MiB; for each user unless --user is given
+    #[arg(long, value_name = "MIB|none", value_parser = limit::<u32>)]
+    stored_mib: Option<Limit<u32>>,
     /// Maximum GPU-hours per period
     #[arg(long, value_name = "HOURS|none", value_parser = limit::<f64>)]
     gpu_hours: Option<Limit<f64>>,
     /// Length of the period for --gpu-hours, such as P30D
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     period: Option<prost_types::Duration>,
-    /// Apply --gpus and --running-jobs to each user separately
+    /// Apply --gpus, --running-jobs and --queued-jobs to each user separately
     #[arg(long, conflicts_with_all = SHARED_ONLY)]
     each_user: bool,
-    /// Apply --gpus, --running-jobs and --max-priority to this user; `none` restores the --each-user limit
+    /// Apply --gpus, --running-jobs, --queued-jobs, --stored-mib and --max-priority to this user; `none` restores the --each-user limit
     #[arg(long, value_name = "USER", conflicts_with = "each_user", conflicts_with_all = SHARED_ONLY)]
     user: Option<String>,
     /// Highest priority that users may request; operators are exempt [default: high]
@@ -128,7 +131,7 @@ pub(crate) struct SetArgs {
 }
 
 /// Flags whose limits cannot be set for users.
-const SHARED_ONLY: [&str; 5] = ["clusters", "nodes", "queued_jobs", "gpu_hours", "period"];
+const SHARED_ONLY: [&str; 4] = ["clusters", "nodes", "gpu_hours", "period"];
 
 /// See [`SetArgs`].
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -242,23 +245,35 @@ fn wanted(args: &SetArgs) -> Result<(Quota, Vec<String>), Error> {
     named(&format!("{scope}gpus"), args.gpus.is_some());
     named(&format!("{scope}running_jobs"), args.running_jobs.is_some());
     named(&format!("{users}max_priority"), args.max_priority.is_some());
-    named("queued_jobs", args.queued_jobs.is_some());
+    named(&format!("{scope}queued_jobs"), args.queued_jobs.is_some());
+    named(&format!("{users}stored_mib"), args.stored_mib.is_some());
     named("gpu_hours", args.gpu_hours.is_some());
     named("gpu_hours_period", args.period.is_some());
     if paths.is_empty() {
         return Err(Error::usage(
-            "nothing to set: pass --clusters, --nodes, --gpus, --running-jobs, --queued-jobs, --gpu-hours, --period or --max-priority",
+            "nothing to set: pass --clusters, --nodes, --gpus, --running-jobs, --queued-jobs, --stored-mib, --gpu-hours, --period or --max-priority",
         ));
     }
     quota.clusters = args.clusters.and_then(|limit| limit.0);
     quota.nodes = args.nodes.and_then(|limit| limit.0);
     let mut limits = UserLimits::default();
-    let (gpus, running_jobs) = match is_for_users {
-        true => (&mut limits.gpus, &mut limits.running_jobs),
-        false => (&mut quota.gpus, &mut quota.running_jobs),
+    let (gpus, running_jobs, queued_jobs) = if is_for_users {
+        (
+            &mut limits.gpus,
+            &mut limits.running_jobs,
+            &mut limits.queued_jobs,
+        )
+    } else {
+        (
+            &mut quota.gpus,
+            &mut quota.running_jobs,
+            &mut quota.queued_jobs,
+        )
     };
     *gpus = args.gpus.and_then(|limit| limit.0);
     *running_jobs = args.running_jobs.and_then(|limit| limit.0);
+    *queued_jobs = args.queued_jobs.and_then(|limit| limit.0);
+    limits.stored_mib = args.stored_mib.and_then(|limit| limit.0);
     limits.set_max_priority(match args.max_priority {
         Some(MaxPriority::Normal) => SchedulingPriority::Normal,
         Some(MaxPriority::High) => SchedulingPriority::High,
@@ -268,7 +283,6 @@ fn wanted(args: &SetArgs) -> Result<(Quota, Vec<String>), Error> {
         Some(user) => quota.users.extend([(user.clone(), limits)]),
         None => quota.each_user = (limits != UserLimits::default()).then_some(limits),
     }
-    quota.queued_jobs = args.queued_jobs.and_then(|limit| limit.0);
     quota.gpu_hours = args.gpu_hours.and_then(|limit| limit.0);
     quota.gpu_hours_period = args.period;
     Ok((quota, paths))
@@ -433,6 +447,10 @@ fn user_text(limits: &UserLimits) -> String {
         limits
             .running_jobs
             .map(|jobs| count(jobs.into(), "running job")),
+        limits
+            .queued_jobs
+            .map(|jobs| count(jobs.into(), "queued job")),
+        limits.stored_mib.map(|mib| format!("{mib} MiB of jobs")),
         priority,
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
@@ -481,6 +499,14 @@ mod tests {
         let (quota, paths) = wanted(&set_args("--gpus 2 --max-priority normal")).unwrap();
         assert_eq!(paths, ["gpus", "each_user.max_priority"]);
         assert_eq!((quota.gpus, quota.each_user.unwrap().gpus), (Some(2), None));
+        let (quota, paths) =
+            wanted(&set_args("--each-user --queued-jobs 5 --stored-mib 2")).unwrap();
+        assert_eq!(paths, ["each_user.queued_jobs", "each_user.stored_mib"]);
+        let limits = quota.each_user.unwrap();
+        assert_eq!(
+            (quota.queued_jobs, limits.queued_jobs, limits.stored_mib),
+            (None, Some(5), Some(2))
+        );
         for scope in ["--each-user", "--user=ann"] {
             let line = ["trainyard", "usage", "quota", "set", scope, "--nodes=1"];
             assert!(Arguments::try_parse_from(line).is_err(), "{scope}");

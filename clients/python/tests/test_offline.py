@@ -18,9 +18,9 @@ from trainyard._hardware import require, set_clusters
 from trainyard._job_file import read_job_file
 from trainyard._protocol import METHODS
 from trainyard._schedulers import ESTABLISHED_S, Backoff, Schedulers
-from trainyard._scope import all_clusters, only
+from trainyard._scope import all_clusters, only, preferred
 from trainyard._submit import Created
-from trainyard.v1 import job_pb2
+from trainyard.v1 import job_pb2, resources_pb2
 
 
 def field(number: int, value: bytes) -> bytes:
@@ -69,6 +69,12 @@ class Offline(unittest.TestCase):
         self.assertEqual([cluster.id for cluster in spec.clusters], ["a", "b"])
         self.assertEqual(list(spec.node_selector.gpu_models), ["a100", "h100"])
         self.assertEqual(list(spec.node_selector.exclude_nodes), ["n1", "gpu[1,3]"])
+
+    def test_a_new_share_changes_no_default(self) -> None:
+        late = resources_pb2.Cluster(name="late", shared_with=["a"], shared_since={"a": 9})
+        early = resources_pb2.Cluster(name="early", shared_with=["a"], shared_since={"a": 5})
+        self.assertEqual(preferred([late, early], "a"), ["early"])
+        self.assertEqual(preferred([late, early, resources_pb2.Cluster(name="own")], "a"), ["own"])
 
     def test_refusals_have_typed_facts(self) -> None:
         info = field(1, b"QUOTA_EXCEEDED") + field(3, field(1, b"limit") + field(2, b"8"))

@@ -133,10 +133,21 @@ impl Context {
 
     /// Proposes the creation of a resource or, when that is all that is asked for, checks what it would come to.
     pub async fn create(&self, kind: Kind, validate_only: bool) -> Result<Reply, Status> {
-        if !validate_only {
-            return self.propose(kind).await;
+        if validate_only {
+            audit::mark_recorded();
+            return self.dry_run(kind).await;
         }
-        audit::mark_recorded();
+        // A request beyond its user's limits must not enter the log, which every scheduler keeps. `apply` refuses what gets past a
+        // busy state.
+        let is_doubtful =
+            (self.state.try_read()).is_ok_and(|state| state.may_exceed_user_limits(&kind));
+        if is_doubtful {
+            self.dry_run(kind.clone()).await?;
+        }
+        self.propose(kind).await
+    }
+
+    async fn dry_run(&self, kind: Kind) -> Result<Reply, Status> {
         // What was acknowledged before counts.
         self.catch_up(&MetadataMap::new()).await?;
         let command = self.command(kind);

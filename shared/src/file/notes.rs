@@ -66,6 +66,7 @@ const IGNORED: &[(&str, &[&str], &str)] = &[
             "sequence",
             "followsJobs",
             "unsharedFrom",
+            "sharedSince",
         ],
         BY_SCHEDULER,
     ),

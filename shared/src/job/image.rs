@@ -102,6 +102,12 @@ impl Reference {
     pub fn registry(&self) -> &str {
         &self.registry
     }
+
+    /// Registry and path, without the tag and the digest.
+    #[must_use]
+    pub fn repository(&self) -> String {
+        format!("{}/{}", self.registry, self.path)
+    }
 }
 
 impl fmt::Display for Reference {

@@ -398,11 +398,15 @@ fn init(
     )))
 }
 
-/// Adds tables to the configuration of a member.
+/// Adds tables to the configuration of a member, and removes the limits for users.
 fn add_settings(root: &Path, id: u8, tables: &str) -> Result<()> {
     let path = config_of(root, id);
     let config = fs::read_to_string(&path).cannot(format_args!("read {}", path.display()))?;
-    let config = format!("{config}\n{tables}");
+    // One user submits up to a million jobs.
+    let is_limit =
+        |line: &&str| line.starts_with("user_queued_jobs") || line.starts_with("user_stored_mib");
+    let config: Vec<&str> = config.lines().filter(|line| !is_limit(line)).collect();
+    let config = format!("{}\n\n{tables}", config.join("\n"));
     fs::write(&path, config).cannot(format_args!("write {}", path.display()))
 }
 

@@ -52,6 +52,7 @@ fn a_runtime_that_is_root_gets_no_directory_of_the_job() {
         name: "trainyard-n-1-u-1".into(),
         image: "pytorch/pytorch:2".into(),
         login: None,
+        access: crate::container::ImageAccess::default(),
         user: Credentials {
             uid: 990,
             gid: 991,

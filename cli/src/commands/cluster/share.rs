@@ -3,6 +3,7 @@
 use clap::Args;
 use tonic::Code;
 use trainyard_proto::v1::{Cluster, GetClusterRequest, ShareClusterRequest};
+use trainyard_shared::job::default_cluster::preferred;
 use trainyard_shared::names::ClusterName;
 
 use super::name::NameArg;
@@ -53,7 +54,13 @@ pub(super) async fn share(context: &Context, args: &ShareArgs) -> Result<(), Err
 pub(super) async fn unshare(context: &Context, args: &ShareArgs) -> Result<(), Error> {
     let mut request = args.request()?;
     request.remove = std::mem::take(&mut request.add);
-    let cluster = context.api()?.share_cluster(request).await?;
+    let api = context.api()?;
+    // A guest that leaves knows the cluster by its short name.
+    let name = cluster_name(&args.name.workspace, &args.name.name)?;
+    if request.remove == [name.workspace().as_str()] {
+        request.name = find(&api, &name).await?.name;
+    }
+    let cluster = api.share_cluster(request).await?;
     if !cluster.unshared_from.is_empty() {
         let workspaces = names(&cluster.unshared_from);
         note(&format!(
@@ -69,7 +76,7 @@ pub(super) fn names(workspaces: &[String]) -> String {
     ids.join(",")
 }
 
-/// The cluster with this name or, if its workspace has none, the shared cluster with the same short name.
+/// The cluster with this name or, if its workspace has none, the cluster with the same short name that was shared with it first.
 pub(super) async fn find(api: &Api, name: &ClusterName) -> Result<Cluster, Error> {
     let request = GetClusterRequest {
         name: name.to_string(),
@@ -79,12 +86,11 @@ pub(super) async fn find(api: &Api, name: &ClusterName) -> Result<Cluster, Error
         found => return Ok(found?),
     };
     let listed = api.all_clusters(name.workspace().as_str()).await;
-    let mut shared = listed
-        .into_iter()
-        .flatten()
-        .filter(|it| last_segment(&it.name) == name.id());
+    let named = listed.iter().flatten();
+    let named = named.filter(|cluster| last_segment(&cluster.name) == name.id());
+    let mut shared = preferred(named, name.workspace().as_str()).into_iter();
     match (shared.next(), shared.next()) {
-        (Some(only), None) => Ok(only),
+        (Some(only), None) => Ok(only.clone()),
         (Some(one), Some(other)) => Err(Error::usage(format!(
             "the cluster name is ambiguous: both {} and {} are shared with {}; pass one of these names",
             ids(&one.name),

@@ -8,6 +8,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::client::new_request_id;
 use trainyard_shared::job::accessors::set_clusters;
+use trainyard_shared::job::default_cluster::preferred;
 use trainyard_shared::job::hardware::is_selective;
 use trainyard_shared::names::{ExperimentName, WorkspaceName};
 use trainyard_shared::validate::MAX_CLUSTERS;
@@ -96,13 +97,7 @@ pub(super) async fn clusters(
             workspace.id()
         )));
     }
-    let (shared, own): (Vec<_>, Vec<_>) = all.iter().partition(|cluster| {
-        cluster
-            .shared_with
-            .iter()
-            .any(|it| it == workspace.as_str())
-    });
-    let candidates = if own.is_empty() { shared } else { own };
+    let candidates = preferred(&all, workspace.as_str());
     let names = candidates.iter().map(|cluster| cluster.name.as_str());
     let id = only("cluster", "-c", names, || {
         format!(

@@ -6,10 +6,13 @@ use tonic::Code;
 use trainyard_proto::v1::{GetWorkspaceRequest, UpdateWorkspaceRequest, Workspace};
 
 use super::{UpdateArgs, check, retention, shares};
+use crate::api::Api;
 use crate::args::bindings;
 use crate::args::scope::workspace_name;
 use crate::context::Context;
 use crate::error::Error;
+use crate::output::console::warn;
+use crate::output::text::last_segment;
 
 /// Times an update is made anew when somebody else changed the workspace in between.
 const UPDATE_TRIES: u32 = 5;
@@ -45,12 +48,36 @@ pub(super) async fn update(context: &Context, args: &UpdateArgs) -> Result<(), E
         match api.update_workspace(request).await {
             Ok(updated) => {
                 shares::warn(&updated);
+                if updated.allow_root && !present.allow_root {
+                    name_exposed_teams(&api, &name).await;
+                }
                 return context.output().done("updated", &updated);
             }
             Err(status)
                 if matches!(status.code(), Code::Aborted | Code::FailedPrecondition)
                     && tries < UPDATE_TRIES => {}
             Err(status) => return Err(status.into()),
+        }
+    }
+}
+
+/// Tells the operator whose files the workspace's root jobs can now read.
+async fn name_exposed_teams(api: &Api, workspace: &str) {
+    let clusters = api.all_clusters(workspace).await.unwrap_or_default();
+    let prefix = format!("{workspace}/");
+    for cluster in clusters {
+        if cluster.name.starts_with(&prefix) && !cluster.shared_with.is_empty() {
+            let guests: Vec<&str> = cluster
+                .shared_with
+                .iter()
+                .map(|guest| last_segment(guest))
+                .collect();
+            warn(&[format!(
+                "cluster {} is shared with {}, whose jobs and managed file servers this workspace's jobs can now read as root; to \
+                 prevent that, run `trainyard cluster unshare`",
+                last_segment(&cluster.name),
+                guests.join(", ")
+            )]);
         }
     }
 }

@@ -12,7 +12,7 @@ from ._hardware import MAX_CLUSTERS, entries, is_selective, set_clusters
 from ._operations import send_change
 from ._options import spelled_out
 from ._steps import Steps
-from .v1 import job_pb2, services_pb2
+from .v1 import job_pb2, resources_pb2, services_pb2
 
 EXPERIMENT = "runs"
 """The default experiment, as for `trainyard run`."""
@@ -69,9 +69,14 @@ class Scope:
             raise InvalidArgumentError(
                 f"{workspace} has no cluster; ask an operator to run `trainyard cluster create` or `trainyard cluster share`"
             )
-        # A shared cluster is the default only if the workspace owns no cluster.
-        owned = [cluster.name for cluster in page.clusters if workspace not in cluster.shared_with]
-        return all_clusters(spec, names) or [only("cluster", owned or names)]
+        return all_clusters(spec, names) or [only("cluster", preferred(page.clusters, workspace))]
+
+
+def preferred(clusters: Sequence[resources_pb2.Cluster], workspace: str) -> list[str]:
+    """Returns the workspace's own clusters or, if it has none, the one that was shared with it first."""
+    ranks = {cluster.name: (workspace in cluster.shared_with, cluster.shared_since.get(workspace, 0)) for cluster in clusters}
+    first = min(ranks.values())
+    return [name for name, rank in ranks.items() if rank == first]
 
 
 def all_clusters(spec: job_pb2.JobSpec, names: list[str]) -> list[str]:

@@ -265,7 +265,8 @@ impl Partitions {
         real.chain(aliases).collect()
     }
 
-    /// The cluster that a partition stands for in a workspace. The workspace's own cluster takes precedence over a shared one.
+    /// The cluster that a partition stands for in a workspace. The workspace's own cluster takes precedence over a shared one, and an
+    /// earlier share over a later one.
     fn partition(&self, workspace: &str, name: &str) -> Option<&Partition> {
         let find = |name: &str| {
             let usable = self.all.iter().filter(|it| is_usable(it, workspace));
@@ -273,7 +274,7 @@ impl Partitions {
                 true => it.cluster == name || long_name(it) == name,
                 false => last_segment(&it.cluster) == name,
             });
-            named.min_by_key(|it| owner(it) != workspace)
+            named.min_by_key(|it| (it.shared_since.get(workspace), owner(it) != workspace))
         };
         alias(&self.config.partitions, name)
             .and_then(find)
@@ -368,7 +369,8 @@ impl Partitions {
         let any = |workspace: &str| {
             let usable = self.names_in(workspace).into_iter();
             Some(vec![usable.min_by_key(|it| {
-                (it.1.max_nodes == 0, owner(it.1) != workspace)
+                let since = it.1.shared_since.get(workspace);
+                (since, it.1.max_nodes == 0, owner(it.1) != workspace)
             })?])
         };
         search(&|workspace| named(workspace, &[&self.config.default_partition]).or_else(|| any(workspace))).ok_or_else(|| {

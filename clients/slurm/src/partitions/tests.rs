@@ -262,3 +262,23 @@ fn a_gpu_type_selects_its_model() {
         assert!(trainyard_shared::job::hardware::is_model(model, name));
     }
 }
+
+#[test]
+fn a_new_share_changes_no_default() {
+    let shared = |name: &str, since: u64| Partition {
+        shared_with: vec!["workspaces/vision".to_owned()],
+        shared_since: [("workspaces/vision".to_owned(), since)].into(),
+        ..partition(name, &[])
+    };
+    let mut site = site();
+    site.all = vec![shared("site/all", 5)];
+    let places = |site: &Partitions| ["", "all"].map(|name| place(site, "vision", name));
+    let before = places(&site);
+    assert!(
+        before.iter().all(|place| place.contains("site")),
+        "{before:?}"
+    );
+    site.all
+        .splice(0..0, [shared("other/a", 8), shared("other/all", 9)]);
+    assert_eq!(places(&site), before);
+}

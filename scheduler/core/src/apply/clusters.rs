@@ -61,6 +61,7 @@ impl State {
             self.resolve_exemptions(&name, policy)?;
         }
         cluster.shared_with.clear();
+        cluster.shared_since.clear();
         cluster.unshared_from.clear();
         cluster.creation_time = Some(context.now);
         cluster.allocation_state_transition_time = Some(context.now);

@@ -28,6 +28,7 @@ impl State {
                 existing.clone(),
             ))));
         }
+        self.admit_experiment(&name)?;
         let mut experiment = wanted.clone();
         experiment.creation_time = Some(context.now);
         experiment.set_provisioning_state(ProvisioningState::Succeeded);

@@ -42,7 +42,9 @@ impl State {
                 "gpu_hours_period" | "gpuHoursPeriod" => {
                     quota.gpu_hours_period = wanted.gpu_hours_period;
                 }
-                path if user_limits::PATHS.contains(&path) => {
+                path if user_limits::PATHS.contains(&path)
+                    || user_limits::SUBMISSION_LIMIT_PATHS.contains(&path) =>
+                {
                     user_limits::update(&mut quota, wanted, path);
                 }
                 other => {

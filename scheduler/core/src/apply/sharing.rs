@@ -32,7 +32,11 @@ impl State {
             let earlier = before.iter().chain(&cluster.unshared_from);
             let running = earlier.filter(|it| !guests.contains(*it) && self.runs_on(name, it));
             let unshared_from = running.cloned().collect();
+            let since = (self.level >= Level::SHARE_ORDER).then_some(context.index);
+            let added = command.add.iter().filter(|guest| !before.contains(guest));
             self.edit_guests(context, name, |cluster| {
+                let added = added.filter_map(|guest| Some((guest.clone(), since?)));
+                cluster.shared_since.extend(added);
                 cluster.shared_with = guests.into_iter().collect();
                 cluster.unshared_from = unshared_from;
             });
@@ -85,6 +89,10 @@ impl State {
     fn edit_guests(&mut self, context: &mut Context, name: &str, edit: impl FnOnce(&mut Cluster)) {
         if let Some(cluster) = self.clusters.get_mut(name) {
             edit(cluster);
+            let guests = &cluster.shared_with;
+            cluster
+                .shared_since
+                .retain(|guest, _| guests.contains(guest));
             cluster.etag = context.etag();
         }
         // The file servers of a former guest no longer admit the cluster's nodes.

@@ -11,6 +11,7 @@
 mod members;
 mod slurm;
 mod stalls;
+mod user_limits;
 
 use std::fmt;
 
@@ -22,6 +23,7 @@ use trainyard_shared::job::gpu_sharing;
 use trainyard_shared::job::hardware::is_selective;
 
 pub use self::members::{MemberRelease, admit, next, older_member};
+pub use self::user_limits::{SUBMISSION_LIMIT_PATHS, USER_LIMIT_PATHS};
 
 /// A feature level. The default is the lowest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -138,6 +140,10 @@ impl Level {
     pub const REBOOT_ALERTS: Self = Self(14);
     /// A cluster can be shared with other workspaces.
     pub const SHARED_CLUSTERS: Self = Self(11);
+    /// The state knows in which order clusters were shared with a workspace.
+    pub const SHARE_ORDER: Self = Self(14);
+    /// Jobs have a size, users have limits on queued jobs and stored bytes, and workspaces have one on experiments.
+    pub const SUBMISSION_LIMITS: Self = Self(14);
     /// Nodes have labels, and a job can choose its hardware and wait in several clusters.
     pub const HARDWARE_CHOICE: Self = Self(11);
     /// Messages are stored in today's wording: see `wording`.
@@ -219,16 +225,6 @@ pub const IDLE_POLICY_PATHS: [&str; 4] = [
 /// Paths of the stall settings in an update of a cluster.
 pub const STALL_PATHS: [&str; 2] = ["job_limits.stall_timeout", "job_limits.stall_warning_time"];
 
-/// Paths of the limits for users in an update of a quota.
-pub const USER_LIMIT_PATHS: [&str; 6] = [
-    "each_user.gpus",
-    "each_user.running_jobs",
-    "each_user.max_priority",
-    "users.gpus",
-    "users.running_jobs",
-    "users.max_priority",
-];
-
 /// Path of a job's display name in an update.
 pub(crate) const DISPLAY_NAME: &str = slurm::LABEL_PATHS[0];
 /// Path of its comment.
@@ -282,6 +278,7 @@ pub fn level_of(kind: &Kind) -> Level {
         }
         Kind::ReportAttempts(report) if report.shut_down => Level::SHUTDOWN,
         Kind::ReportAttempts(report) if report.dismissed => Level::NODE_DELETION,
+        _ if user_limits::limits_submissions(kind) => Level::SUBMISSION_LIMITS,
         Kind::UpdateQuota(update) if names_any(&update.update_mask, &USER_LIMIT_PATHS) => {
             Level::LIMITS
         }

@@ -121,6 +121,7 @@ impl State {
         let mut partition = Partition {
             cluster: cluster.name.clone(),
             shared_with: cluster.shared_with.clone(),
+            shared_since: cluster.shared_since.clone(),
             node_class: cluster.node_class.clone(),
             job_limits: cluster.job_limits,
             max_nodes: scaling::ceiling(cluster),

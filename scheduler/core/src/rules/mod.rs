@@ -20,6 +20,7 @@ pub(crate) mod resolve;
 pub(crate) mod scaling;
 pub mod site_settings;
 pub(crate) mod status;
+pub(crate) mod submission_limits;
 pub(crate) mod suspension;
 pub(crate) mod teams;
 pub mod user_limits;

@@ -82,6 +82,14 @@ impl<'a> Failures<'a> {
         gpus.filter(|gpu| self.is_faulty(*gpu, support)).collect()
     }
 
+    /// The user of the failures on these GPUs, if there is exactly one.
+    pub(crate) fn only_user_on(self, gpus: &[u32]) -> Option<&'a str> {
+        let is_on = |failure: &&QuickFailure| failure.gpus.iter().any(|gpu| gpus.contains(gpu));
+        let mut users = self.credible().filter(is_on).map(|failure| &*failure.user);
+        let first = users.next()?;
+        users.all(|user| user == first).then_some(first)
+    }
+
     fn is_faulty(self, gpu: u32, support: Support) -> bool {
         let counts = |failure: &&QuickFailure| support != Support::Nothing || !failure.is_blamed;
         let (on_gpu, on_others): (Vec<_>, Vec<_>) =

@@ -1,4 +1,4 @@
-//! Settings that must not depend on which scheduler leads: leases and retention.
+//! Settings that must not depend on which scheduler leads: leases, retention and the default limits of users.
 //!
 //! The state holds the values in force. They change only when the files of all schedulers agree on a new value, so one scheduler with
 //! another file can neither shorten a lease nor remove history. When leases get shorter, the state remembers the earlier length until
@@ -57,6 +57,10 @@ pub fn agreed(current: Option<SiteSettings>, files: &[SiteSettings]) -> Option<S
     next.retention = unanimous(files, |file| file.retention).unwrap_or(next.retention);
     next.usage_retention_days =
         unanimous(files, |file| file.usage_retention_days).unwrap_or(next.usage_retention_days);
+    next.user_queued_jobs =
+        unanimous(files, |file| file.user_queued_jobs).unwrap_or(next.user_queued_jobs);
+    next.user_stored_mib =
+        unanimous(files, |file| file.user_stored_mib).unwrap_or(next.user_stored_mib);
     Some(next)
 }
 
@@ -70,18 +74,17 @@ fn most_cautious(one: SiteSettings, other: SiteSettings) -> SiteSettings {
     let [a, b] = [one, other].map(|settings| settings.retention.unwrap_or_default());
     // No age and a count of 0 mean no limit.
     let ages = a.max_age.zip(b.max_age);
-    let counts = [a.max_finished_jobs, b.max_finished_jobs];
+    let looser = |a: u32, b: u32| if a == 0 || b == 0 { 0 } else { a.max(b) };
     SiteSettings {
         lease_ms: one.lease_ms.max(other.lease_ms),
         fence_ms: one.fence_ms.max(other.fence_ms),
         lease_witnesses: one.lease_witnesses && other.lease_witnesses,
         retention: Some(RetentionPolicy {
             max_age: ages.map(|(a, b)| std::cmp::max_by_key(a, b, |age| (age.seconds, age.nanos))),
-            max_finished_jobs: match counts {
-                [0, _] | [_, 0] => 0,
-                [a, b] => a.max(b),
-            },
+            max_finished_jobs: looser(a.max_finished_jobs, b.max_finished_jobs),
         }),
         usage_retention_days: one.usage_retention_days.max(other.usage_retention_days),
+        user_queued_jobs: looser(one.user_queued_jobs, other.user_queued_jobs),
+        user_stored_mib: looser(one.user_stored_mib, other.user_stored_mib),
     }
 }

@@ -4,6 +4,7 @@
 use std::ops::Bound;
 
 use trainyard_proto::v1::{Cluster, Job, Role, Workspace, WorkspaceShare};
+use trainyard_shared::job::default_cluster::preferred;
 use trainyard_shared::names::{ClusterName, WorkspaceName, last_segment};
 use trainyard_shared::validate::FieldViolation;
 
@@ -40,10 +41,9 @@ impl State {
     }
 
     /// Whether sharing the cluster would let root jobs of another workspace read the guest's jobs or managed file servers. Any workspace
-    /// with `allowRoot` counts for file servers, because the cluster's owner can invite its users: see `runs_as_root`.
+    /// with `allowRoot` counts for file servers, because its jobs may have run as root on these nodes, or may still do so.
     pub fn sharing_exposes_to_root(&self, cluster: &str, guest: &str) -> bool {
-        let mut servers = self.indexes.exports.values().flatten();
-        let has_file_server = servers.any(|server| workspace_of(server) == guest);
+        let has_file_server = self.has_managed_file_server(guest);
         let mut with_root = self
             .workspaces
             .values()
@@ -53,14 +53,19 @@ impl State {
         })
     }
 
+    fn has_managed_file_server(&self, workspace: &str) -> bool {
+        let mut servers = self.indexes.exports.values().flatten();
+        servers.any(|server| workspace_of(server) == workspace)
+    }
+
     /// Whether a job's workspace is a guest of the cluster, or was one and still has jobs running there. Both are resource names.
     pub fn is_guest_on(&self, cluster: &str, job: &str) -> bool {
         let cluster = self.clusters.get(cluster);
         cluster.is_some_and(|cluster| present(cluster).skip(1).any(|it| it == workspace_of(job)))
     }
 
-    /// The cluster that a job of `workspace` means by `id`. A name in its own workspace that no cluster has stands for the shared cluster
-    /// of that name, because clients expand short names before they send them.
+    /// The cluster that a job of `workspace` means by `id`. A name in its own workspace that no cluster has stands for the cluster of
+    /// that name that was shared with it first, because clients expand short names before they send them.
     pub(crate) fn cluster_meant(
         &self,
         workspace: &WorkspaceName,
@@ -73,6 +78,7 @@ impl State {
         let shared = self.clusters.values().filter(|cluster| {
             last_segment(&cluster.name) == name.id() && is_guest(cluster, workspace.as_str())
         });
+        let shared = preferred(shared, workspace.as_str()).into_iter();
         let shared: Vec<&str> = shared.map(|cluster| cluster.name.as_str()).collect();
         match shared[..] {
             [] => Ok(name.to_string()),
@@ -105,9 +111,20 @@ impl State {
     /// Whether a job of this workspace runs as root. Sharing alone never gives root on the nodes of an owner that does not allow it.
     pub(crate) fn runs_as_root(&self, workspace: &Workspace, job: &Job) -> bool {
         let cluster = cluster_of(job);
-        workspace.allow_root
-            && (self.both_allow_root(workspace, cluster)
-                || self.contributes_to_owner(&job.user, cluster))
+        // The cluster's owner chooses its contributors, so that role must not open the file server of another guest.
+        let is_trusted = || {
+            self.rights(&job.user, false).include(Role::Operator, "")
+                || self.contributes_to_owner(&job.user, cluster)
+                    && !self.reaches_file_server_of_other_guest(cluster, &workspace.name)
+        };
+        workspace.allow_root && (self.both_allow_root(workspace, cluster) || is_trusted())
+    }
+
+    fn reaches_file_server_of_other_guest(&self, cluster: &str, workspace: &str) -> bool {
+        self.clusters.get(cluster).is_some_and(|cluster| {
+            let mut guests = present(cluster).skip(1);
+            guests.any(|guest| guest != workspace && self.has_managed_file_server(guest))
+        })
     }
 
     /// The jobs of a workspace on a cluster that have not ended.

@@ -8,15 +8,17 @@ use crate::model::outcome::Refusal;
 use crate::rules::quota::quota_name;
 use crate::state::State;
 
-pub use crate::model::levels::USER_LIMIT_PATHS as PATHS;
+pub use crate::model::levels::{SUBMISSION_LIMIT_PATHS, USER_LIMIT_PATHS as PATHS};
 
-/// Copies the limit at one of [`PATHS`] from `wanted`, and drops entries that limit nothing.
+/// Copies the limit at one of [`PATHS`] or [`SUBMISSION_LIMIT_PATHS`] from `wanted`, and drops entries that limit nothing.
 pub(crate) fn update(quota: &mut Quota, wanted: &Quota, path: &str) {
     let copy = |current: Option<UserLimits>, wanted: UserLimits, field: &str| {
         let mut limits = current.unwrap_or_default();
         match field {
             "gpus" => limits.gpus = wanted.gpus,
             "running_jobs" => limits.running_jobs = wanted.running_jobs,
+            "queued_jobs" => limits.queued_jobs = wanted.queued_jobs,
+            "stored_mib" => limits.stored_mib = wanted.stored_mib,
             _ => limits.max_priority = wanted.max_priority,
         }
         (limits != UserLimits::default()).then_some(limits)

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use crate::model::iterators::merge;
 use crate::model::job::{EndKey, clusters_of, is_startable, workspace_of};
 use crate::state::State;
+use crate::state::index::user_totals::Amount;
 use crate::state::jobs::sealed::Finished;
 use crate::state::jobs::shared_job::SharedJob;
 use crate::state::jobs::variables::Variables;
@@ -37,6 +38,8 @@ impl State {
         if is_startable(model) && model.attempts.is_empty() {
             let name = self.jobs.insert_unordered(job.clone(), variables);
             self.indexes.namesakes.insert(model, job.order_key(), &name);
+            let amount = Amount::submitted(1, model.size);
+            (self.indexes.user_totals).add(&model.user, workspace_of(&name), amount);
             if model.number > 0 {
                 arrivals.numbers.push((job.number(), Arc::clone(&name)));
             }
@@ -57,8 +60,12 @@ impl State {
             name,
             number,
             end,
+            stored,
             job,
         } = finished;
+        if let Some((user, amount)) = stored {
+            (self.indexes.user_totals).add(&user, workspace_of(&name), amount);
+        }
         if number > 0 {
             arrivals.numbers.push((number, Arc::clone(&name)));
         }

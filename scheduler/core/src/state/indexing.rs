@@ -19,6 +19,7 @@ use crate::state::State;
 use crate::state::index::fleet::Fleet;
 use crate::state::index::queue::QueueIndex;
 use crate::state::index::running::RunningJobs;
+use crate::state::index::user_totals::Amount;
 use crate::state::index::{Indexes, remove_holding, set_member, set_name};
 use crate::state::jobs::shared_job::SharedJob;
 use crate::state::jobs::variables::Variables;
@@ -74,13 +75,45 @@ impl State {
     /// Adds a job to the table and to the indexes, as [`State::index_job`] does.
     pub(crate) fn add_job(&mut self, job: SharedJob, variables: Variables) {
         let name = self.jobs.insert(job.clone(), variables);
+        let model = job.model();
+        let stored = Amount::stored(model.size, false);
+        (self.indexes.user_totals).add(&model.user, workspace_of(&name), stored);
         self.note_job(&name, job);
+    }
+
+    /// Enters a job among the queued jobs of its workspace and its user, or takes it out.
+    fn set_waiting(&mut self, name: &Arc<str>, user: &str, waits: bool) {
+        let (workspace, indexes) = (workspace_of(name), &mut self.indexes);
+        let waiting = indexes.waiting.get(workspace);
+        if waits == waiting.is_some_and(|jobs| jobs.contains(name)) {
+            return;
+        }
+        set_name(&mut indexes.waiting, workspace, name, waits);
+        if waits {
+            indexes.user_totals.add(user, workspace, Amount::QUEUED);
+        } else {
+            indexes
+                .user_totals
+                .subtract(user, workspace, Amount::QUEUED);
+        }
+    }
+
+    /// Updates the stored bytes of a job's user. To be called before the job is sealed or unsealed.
+    fn recount_bytes(&mut self, name: &str, job: &Job, will_be_sealed: bool) {
+        let is_sealed = self.jobs.model(name).is_none();
+        let (totals, workspace) = (&mut self.indexes.user_totals, workspace_of(name));
+        totals.add(
+            &job.user,
+            workspace,
+            Amount::stored(job.size, will_be_sealed),
+        );
+        totals.subtract(&job.user, workspace, Amount::stored(job.size, is_sealed));
     }
 
     fn note_job(&mut self, name: &Arc<str>, kept: SharedJob) {
         let job = kept.model();
         let waits = job.execution_state() == ExecutionState::Queued;
-        set_name(&mut self.indexes.waiting, workspace_of(name), name, waits);
+        self.set_waiting(name, &job.user, waits);
         let was_live = self.indexes.runs.update(name, job);
         let over = is_over(job);
         if over {
@@ -135,6 +168,7 @@ impl State {
         }
         if over {
             self.settle_secrets(name, job);
+            self.recount_bytes(name, job, true);
             // Whoever holds it would make a copy necessary.
             drop(kept);
             self.jobs.seal(name);
@@ -156,6 +190,7 @@ impl State {
     pub(crate) fn reopen_job(&mut self, name: &str) {
         if let Some((_, job)) = self.jobs.entry(name) {
             self.forget_end(name, &job);
+            self.recount_bytes(name, &job, false);
         }
         self.jobs.unseal(name);
     }
@@ -178,9 +213,12 @@ impl State {
             self.record_usage(name);
         }
         self.secrets.remove(name);
+        let was_sealed = self.jobs.model(name).is_none();
         let Some(job) = self.jobs.remove(name) else {
             return;
         };
+        let stored = Amount::stored(job.size, was_sealed);
+        (self.indexes.user_totals).subtract(&job.user, workspace_of(name), stored);
         for dependency in &job.waiting_for {
             set_member(&mut self.indexes.dependents, dependency, name, false);
         }
@@ -191,7 +229,7 @@ impl State {
             self.indexes.remove_from_queue(cluster, &queue_key(&job));
             set_name(&mut self.indexes.unfinished, cluster, &key, false);
         }
-        set_name(&mut self.indexes.waiting, workspace_of(name), &key, false);
+        self.set_waiting(&key, &job.user, false);
         self.indexes.runs.remove(&key, &job);
         self.forget_end(name, &job);
         if let Some(attempt) = job.attempts.last() {

@@ -14,6 +14,8 @@ fn file(lease_ms: u64, days: Option<i64>, max_finished_jobs: u32) -> SiteSetting
         lease_ms,
         fence_ms: lease_ms / 10,
         lease_witnesses: false,
+        user_queued_jobs: 0,
+        user_stored_mib: 0,
         retention: Some(RetentionPolicy {
             max_age: days.map(|days| Duration {
                 seconds: days * 86_400,

@@ -275,6 +275,9 @@ fn user_limits(quota: &Quota) -> Markup {
             td.name { @match user { Some(user) => (user), None => em { "Each user" } } }
             td.number { (limit(limits.gpus, user.is_none())) }
             td.number { (limit(limits.running_jobs, user.is_none())) }
+            // The schedulers' settings apply where a quota has no value.
+            td.number { (limit(limits.queued_jobs, false)) }
+            td.number { (limit(limits.stored_mib, false)) }
             td { @match limits.max_priority() {
                 SchedulingPriority::High => "high",
                 SchedulingPriority::Normal => "normal",
@@ -286,7 +289,7 @@ fn user_limits(quota: &Quota) -> Markup {
         @if quota.each_user.is_some() || !quota.users.is_empty() {
             h3 { "Limits for each user" }
             table.plain {
-                thead { tr { th { "User" } th.number { "GPUs" } th.number { "Running jobs" } th { "Highest priority" } } }
+                thead { tr { th { "User" } th.number { "GPUs" } th.number { "Running jobs" } th.number { "Queued jobs" } th.number { "Stored MiB" } th { "Highest priority" } } }
                 tbody {
                     @if let Some(limits) = &quota.each_user { (row(None, limits)) }
                     @for (user, limits) in quota.users.iter().take(ROWS) { (row(Some(user), limits)) }

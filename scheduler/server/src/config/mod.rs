@@ -16,6 +16,7 @@ mod notifications;
 mod power;
 mod retention;
 mod traces;
+pub(crate) mod user_limits;
 
 use std::path::{Path, PathBuf};
 
@@ -38,6 +39,7 @@ pub use http::{HttpConfig, is_loopback};
 use members::{check_join, check_members};
 pub use notifications::{NotificationsConfig, SmtpTls};
 pub use power::{FenceConfig, PowerConfig, Wake};
+pub use user_limits::UserLimitsConfig;
 
 /// What one member is told when it starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -94,6 +96,8 @@ pub struct Config {
     /// Whether jobs keep running while no scheduler leads. `None`: not set, which means no. It is not in `[lease]`, because `init`
     /// writes it and administrators append that table.
     pub lease_witnesses: Option<bool>,
+    /// What each user may store, and whether owners may change bindings.
+    pub user_limits: UserLimitsConfig,
     /// What names in programs of Batch AI stand for.
     pub batchai: BatchAiConfig,
     /// What is logged, as `TRAINYARD_LOG`, which comes first; empty: the usual.
@@ -232,6 +236,9 @@ struct File {
     #[serde(default)]
     restrict_local_metrics: bool,
     lease_witnesses: Option<bool>,
+    user_queued_jobs: Option<u32>,
+    user_stored_mib: Option<u32>,
+    restrict_bindings: Option<bool>,
     batchai: Option<Spanned<BatchAiConfig>>,
     log: Option<Spanned<String>>,
 }
@@ -441,6 +448,11 @@ impl Config {
             administrators,
             restrict_local_metrics: file.restrict_local_metrics,
             lease_witnesses: file.lease_witnesses,
+            user_limits: UserLimitsConfig {
+                queued_jobs: file.user_queued_jobs,
+                stored_mib: file.user_stored_mib,
+                restrict_bindings: file.restrict_bindings,
+            },
             retention,
             power,
             fence,

@@ -62,6 +62,7 @@ fn waiting(old: &Config, new: &Config) -> Vec<&'static str> {
         "join": join,
         "lease": lease,
         "lease_witnesses": lease_witnesses,
+        "user_queued_jobs, user_stored_mib or restrict_bindings": user_limits,
         "raft": raft,
         "stop_grace_ms": stop_grace_ms,
         "export_dir": export_dir,

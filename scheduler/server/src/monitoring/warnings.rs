@@ -41,6 +41,16 @@ pub fn current(context: &Context) -> Vec<String> {
     all.chain(history_warnings(context)).collect()
 }
 
+/// The leader's advice on the settings that would protect users from each other.
+pub fn user_notices(context: &Context) -> Vec<String> {
+    if context.leadership.borrow().is_none() {
+        return Vec::new();
+    }
+    let each_user = context.state().quota("quota").each_user;
+    let has_quota = each_user.is_some_and(|limits| limits.stored_mib.is_some());
+    context.config.user_limits.notices(has_quota).collect()
+}
+
 /// The leader's advice on what would not survive an outage of the schedulers.
 pub fn notices(context: &Context) -> Vec<String> {
     let Some(leadership) = context.leadership.borrow().clone() else {

@@ -21,6 +21,8 @@ pub fn of_file(config: &Config) -> SiteSettings {
         lease_witnesses: config.lease_witnesses == Some(true),
         retention: Some(config.retention),
         usage_retention_days: config.usage_retention_days,
+        user_queued_jobs: config.user_limits.queued_jobs.unwrap_or(0),
+        user_stored_mib: config.user_limits.stored_mib.unwrap_or(0),
     }
 }
 
@@ -42,6 +44,10 @@ pub fn describe(context: &Context) -> MemberSettings {
     add("lease.heartbeat_ms", &config.lease.heartbeat_ms);
     add("raft.max_snapshot_bytes", &config.raft.max_snapshot_bytes);
     add("[power]", &(&config.power, &config.fence));
+    add(
+        "restrict_bindings",
+        &(config.user_limits.restrict_bindings == Some(true)),
+    );
     add("[node_test]", &config.node_test);
     add("[traces]", &config.traces.as_ref().map(|it| it.ratio));
     let it = &config.notifications;
@@ -136,7 +142,7 @@ pub(crate) fn differing(
         .map(|((name, one), (_, other))| (name, one, other))
 }
 
-fn values(settings: &SiteSettings) -> [(&'static str, String); 6] {
+fn values(settings: &SiteSettings) -> [(&'static str, String); 8] {
     let retention = settings.retention.unwrap_or_default();
     let age = retention.max_age.as_ref().map(duration::format);
     let days = settings.usage_retention_days;
@@ -147,5 +153,7 @@ fn values(settings: &SiteSettings) -> [(&'static str, String); 6] {
         ("keep_jobs_for", age.unwrap_or_else(|| "none".to_owned())),
         ("keep_jobs", retention.max_finished_jobs.to_string()),
         ("usage_retention_days", days.to_string()),
+        ("user_queued_jobs", settings.user_queued_jobs.to_string()),
+        ("user_stored_mib", settings.user_stored_mib.to_string()),
     ]
 }

@@ -268,6 +268,12 @@ fn kind_of(resource: &str) -> &'static str {
     }
 }
 
+/// Puts the reason why a role is needed before a denial.
+pub fn because(why: &str, denied: &Status) -> Status {
+    let text = format!("{why}: {}", denied.message());
+    Status::with_details(denied.code(), text, denied.details().to_vec().into())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -59,9 +59,14 @@ fn check_consent(
             .state()
             .sharing_exposes_to_root(cluster.as_str(), guest);
         if exposes {
-            auth::require(context, Need::Role(Role::Operator), "")?;
+            let why = format!("jobs that run as root on {cluster} could read the files of {guest}");
+            auth::require(context, Need::Role(Role::Operator), "")
+                .map_err(|denied| status::because(&why, &denied))?;
         } else if !is_guest(guest) {
-            owns(guest)?;
+            let why = format!(
+                "only an operator, or an owner of both workspaces, can share {cluster} with {guest}"
+            );
+            owns(guest).map_err(|denied| status::because(&why, &denied))?;
         }
     }
     Ok(())

@@ -179,7 +179,7 @@ impl Members {
                     Vec::new()
                 },
                 notices: if own {
-                    warnings::notices(&self.0)
+                    [warnings::notices(&self.0), warnings::user_notices(&self.0)].concat()
                 } else {
                     Vec::new()
                 },

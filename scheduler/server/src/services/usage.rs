@@ -66,6 +66,10 @@ impl UsageService for Usages {
         let has_users = quota.each_user.is_some() || !quota.users.is_empty();
         let mask = request.update_mask.as_ref();
         let mutable = update_mask::with_newer(mask, &MUTABLE, &user_limits::PATHS, has_users);
+        let mut limits = quota.each_user.iter().chain(quota.users.values());
+        let are_given = limits.any(|limits| limits.queued_jobs.or(limits.stored_mib).is_some());
+        let newest = &user_limits::SUBMISSION_LIMIT_PATHS;
+        let mutable = update_mask::with_newer(mask, &mutable, newest, are_given);
         let (_, mask) = update_mask::named(mask, "Quota", &mutable)?;
         check(&name, &validate::quota(&quota))?;
         let command = store::UpdateQuota {

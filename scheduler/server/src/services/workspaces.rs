@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
-use trainyard_core::Reply;
 use trainyard_core::access::Need;
+use trainyard_core::{Reply, State};
 use trainyard_proto::store::v1::{self as store, command::Kind};
 use trainyard_proto::v1::workspace_service_server::WorkspaceService;
 use trainyard_proto::v1::{
@@ -50,11 +50,11 @@ impl Workspaces {
         }
     }
 
-    /// Refuses new bindings that reach beyond the workspace, unless the caller is an operator.
+    /// Refuses bindings that reach beyond the workspace or change the jobs of other users, unless the caller is an operator.
     async fn check_bindings(
         &self,
         wanted: &mut Workspace,
-        changes_storage: bool,
+        (changes_storage, changes_images): (bool, bool),
     ) -> Result<(), Status> {
         let Err(denied) = auth::require(&self.0, Need::Role(Role::Operator), "") else {
             return Ok(());
@@ -69,10 +69,17 @@ impl Workspaces {
                 .storage_bindings
                 .clone_from(&current.storage_bindings);
         }
-        if let Some(why) = state.binding_for_operators(current, wanted) {
-            let text = format!("{why}: {}", denied.message());
-            let details = denied.details().to_vec().into();
-            return Err(Status::with_details(denied.code(), text, details));
+        if !changes_images {
+            wanted.image_bindings.clone_from(&current.image_bindings);
+        }
+        let is_restricted = self.0.config.user_limits.restrict_bindings == Some(true);
+        let rebinding =
+            || State::rebinding_for_operators(current, wanted).filter(|_| is_restricted);
+        if let Some(why) = state
+            .binding_for_operators(current, wanted)
+            .or_else(rebinding)
+        {
+            return Err(status::because(&why, &denied));
         }
         if wanted.etag.is_empty() {
             // What an operator takes away in this moment must not come back.
@@ -181,9 +188,12 @@ impl WorkspaceService for Workspaces {
             workspace.guaranteed_nodes = given.guaranteed_nodes;
         }
         check(&name, &validate::workspace(&workspace))?;
-        let changes_storage = paths.contains("storage_bindings");
-        if changes_storage || paths.contains("image_bindings") {
-            self.check_bindings(&mut workspace, changes_storage).await?;
+        let changes = (
+            paths.contains("storage_bindings"),
+            paths.contains("image_bindings"),
+        );
+        if changes != (false, false) {
+            self.check_bindings(&mut workspace, changes).await?;
         }
         let command = store::UpdateWorkspace {
             workspace: Some(workspace),

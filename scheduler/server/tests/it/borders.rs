@@ -17,7 +17,12 @@ const V: &str = "workspaces/v";
 
 /// A group where roles count, with the workspaces `w` and `v`, each with a cluster.
 async fn start() -> Group {
-    let group = Group::start_with(1, |config| config.administrators = vec!["admin".into()]).await;
+    let group = Group::start_with(1, |config| {
+        config.administrators = vec!["admin".into()];
+        // These borders hold on an existing site too.
+        config.user_limits.restrict_bindings = None;
+    })
+    .await;
     group.leader().await;
     let admin = group.admin(0);
     furnish(&admin, 0).await;

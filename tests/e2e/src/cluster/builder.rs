@@ -108,7 +108,7 @@ impl Builder {
         self
     }
 
-    /// Turns `lease_witnesses` on, as on a new site. Otherwise the setting is absent, so that older releases can read the file.
+    /// Turns `lease_witnesses` and the limits for users on, as on a new site. Otherwise they are absent, so that older releases can read the file.
     pub fn lease_witnesses(mut self) -> Self {
         self.lease_witnesses = true;
         self

@@ -152,6 +152,9 @@ impl Layout {
         );
         if lease_witnesses {
             text.push_str("lease_witnesses = true\n");
+            text.push_str(
+                "user_queued_jobs = 100000\nuser_stored_mib = 128\nrestrict_bindings = true\n",
+            );
         }
         if let Some((_, address)) = members.iter().find(|(member, _)| *member == id) {
             let _ = writeln!(text, "listen = \"{address}\"");

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use prost::Message;
 use trainyard_proto::store::v1::CreateJobArray;
 use trainyard_proto::v1::{
-    CreateJobArrayResponse, EnvironmentVariable, Job, JobArrayMember, JobSpec,
+    CreateJobArrayResponse, EnvironmentVariable, Job, JobArrayMember, JobSize, JobSpec,
 };
 use trainyard_shared::job::sweep;
 use trainyard_shared::names::{ExperimentName, JobName};
@@ -23,6 +23,7 @@ use crate::model::job::member_uid;
 use crate::model::outcome::{Change, Refusal, RefusalKind, Reply};
 use crate::state::State;
 use crate::state::bulk_insert::PendingInserts;
+use crate::state::index::user_totals::Amount;
 use crate::state::jobs::shared_job::SharedJob;
 use crate::state::jobs::variables::{Changed, Variables};
 
@@ -49,6 +50,7 @@ pub(in crate::apply) struct ArraySpec<'a> {
     max_running_jobs: u32,
     /// Number of the first job; 0 if jobs have none yet.
     number: u32,
+    job_size: Option<JobSize>,
     pub(in crate::apply) experiment: &'a ExperimentName,
     pub(in crate::apply) id: &'a str,
     /// Values of the parameters, by job.
@@ -145,18 +147,22 @@ impl State {
         self.parent_experiment(&experiment)?;
         self.admit_jobs(&template.name, u64::from(size))?;
         let (name, number) = self.numbered(parsed, size, command.append_number)?;
+        let rows = sweep::expand_for(spec, swept).map_err(invalid)?;
+        let job_size = self.job_size(spec, &command.secrets, &rows);
         let wanted = ArraySpec {
+            job_size,
             template,
             max_running_jobs: swept.max_running_jobs,
             number,
             experiment: &experiment,
             id: name.id(),
-            rows: sweep::expand_for(spec, swept).map_err(invalid)?,
+            rows,
         };
         let jobs = match self.similar_members(context, &wanted) {
             Some(jobs) => jobs,
             None => self.single_members(context, &wanted)?,
         };
+        self.admit_for_user(template, Amount::submitted(size, job_size))?;
         Ok(Prepared::New(Box::new(NewArray {
             name,
             answer: CreateJobArrayResponse {
@@ -275,6 +281,7 @@ impl State {
             } else {
                 0
             },
+            size: wanted.job_size,
             array: Some(JobArrayMember {
                 uid: array.clone(),
                 index,
@@ -495,6 +502,7 @@ mod tests {
                 sweep::Values::from([("X".into(), x.into()), ("Y".into(), y.into())])
             };
             let wanted = ArraySpec {
+                job_size: None,
                 template: &template,
                 max_running_jobs: 0,
                 number: 10_000,

@@ -15,6 +15,7 @@ use crate::model::job::{has_secrets, is_batch_job, is_over, order_key};
 use crate::model::levels::{COMMENT, DISPLAY_NAME, Level};
 use crate::model::outcome::{Refusal, Reply};
 use crate::state::State;
+use crate::state::index::user_totals::Amount;
 use crate::state::scripts::KEPT_DAYS;
 
 /// What [`UpdateJob`] can change.
@@ -260,6 +261,8 @@ impl State {
             }
         };
         self.admit_jobs(name, 1)?;
+        let counted = Amount::stored(job.size, self.jobs.model(name).is_none());
+        self.admit_for_user(&job, Amount::submitted(1, job.size).minus(counted))?;
         waiting_for.extend(self.singleton_wait(&job, true));
         let has_number = job.number > 0;
         drop(job);

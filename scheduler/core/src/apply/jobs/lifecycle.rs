@@ -52,6 +52,7 @@ use crate::model::{attempt, cause, restarts, retry};
 use crate::rules::scaling::is_deleting;
 use crate::rules::{job_limits, resolve};
 use crate::state::State;
+use crate::state::index::user_totals::Amount;
 use crate::state::jobs::shared_job::SharedJob;
 use crate::state::jobs::variables::Variables;
 
@@ -75,10 +76,16 @@ impl State {
         }
         self.parent_experiment(&parsed.experiment())?;
         let spec = wanted.spec.clone().unwrap_or_default();
+        let size = self.job_size(&spec, &command.secrets, &[]);
         let (parsed, number) = self.numbered(parsed, 1, command.append_number)?;
         let job = self.new_job(context, &parsed, wanted.uid.clone(), spec, wanted)?;
         self.admit_jobs(&job.name, 1)?;
-        Ok(Prepared::New(Box::new(Job { number, ..job })))
+        self.admit_for_user(&job, Amount::submitted(1, size))?;
+        Ok(Prepared::New(Box::new(Job {
+            number,
+            size,
+            ..job
+        })))
     }
 
     pub(in crate::apply) fn create_job(

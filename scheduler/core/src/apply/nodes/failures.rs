@@ -59,11 +59,14 @@ impl State {
         let failures = Failures::of(&self.failures, node)?;
         let mut faulty = self.quarantined_among(node, &gpus);
         if faulty.is_empty() {
-            faulty = failures.faulty_gpus(if is_suspected {
-                Support::NodeSuspected(key)
-            } else {
-                Support::TestJob
-            });
+            faulty = self.gpus_to_quarantine(
+                node,
+                if is_suspected {
+                    Support::NodeSuspected(key)
+                } else {
+                    Support::TestJob
+                },
+            );
         }
         if !faulty.is_empty() {
             return Some(Culprit::Gpus(faulty));
@@ -129,8 +132,7 @@ impl State {
         node_failures::forget_if_old(record, now);
         self.add_running_jobs(node, now);
         self.expire_gpu_quarantines(context, node);
-        let failures = Failures::of(&self.failures, node);
-        let faulty = failures.map_or_else(Vec::new, |it| it.faulty_gpus(Support::Nothing));
+        let faulty = self.gpus_to_quarantine(node, Support::Nothing);
         self.quarantine_gpus(context, node, &faulty, "the program exited with an error");
 
         let series = Failures::of(&self.failures, node).and_then(Failures::series);

@@ -12,9 +12,11 @@ use crate::apply::context::Context;
 use crate::apply::nodes::hardware::withhold_gpus;
 use crate::apply::nodes::quarantine::{Culprit, length_s};
 use crate::model::outcome::Change;
-use crate::state::State;
+use crate::rules::node_failures::{Failures, Support};
+use crate::state::index::failed_checks::budget;
 use crate::state::node_failures::cards;
 use crate::state::similar_failures::{REMEMBERED_S, is_over};
+use crate::state::{State, nodes_of};
 
 impl State {
     /// Those of these GPUs that are quarantined or on probation.
@@ -24,6 +26,28 @@ impl State {
             .flat_map(|node| &node.gpu_quarantines)
             .map(|gpu| gpu.index);
         indexes.filter(|index| gpus.contains(index)).collect()
+    }
+
+    /// The node's GPUs that its failures show to be faulty. While other users have jobs in the cluster, one user's failures take GPUs
+    /// out of service on at most half of its nodes.
+    pub(super) fn gpus_to_quarantine(&self, name: &str, support: Support) -> Vec<u32> {
+        let Some((failures, node)) = Failures::of(&self.failures, name).zip(self.nodes.get(name))
+        else {
+            return Vec::new();
+        };
+        let faulty = failures.faulty_gpus(support);
+        let is_over_budget = |user: &str| {
+            let others = nodes_of(self, &node.cluster).filter(|other| other.name != name);
+            let affected = others.filter(|other| {
+                (other.gpu_quarantines.iter()).any(|quarantine| !quarantine.on_probation)
+            });
+            affected.count() >= budget(self.node_counts(&node.cluster).0)
+                && self.has_other_users(node, user)
+        };
+        if failures.only_user_on(&faulty).is_some_and(is_over_budget) {
+            return Vec::new();
+        }
+        faulty
     }
 
     /// Withholds these GPUs. The failures then no longer count against their node.

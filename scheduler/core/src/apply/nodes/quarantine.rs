@@ -31,7 +31,7 @@ use crate::model::job::workspace_of;
 use crate::model::levels::Level;
 use crate::model::outcome::Change;
 use crate::model::time;
-use crate::rules::node_failures::{Failures, Support, name_gpus};
+use crate::rules::node_failures::{Support, name_gpus};
 use crate::state::index::failed_checks::{budget, is_doubtful};
 use crate::state::node_failures::GPUS;
 use crate::state::similar_failures::{self, REMEMBERED_S, is_expired, key_of, start_of};
@@ -141,11 +141,8 @@ impl State {
         if self.is_blame_suspended(&evidence.node) {
             return;
         }
-        let failures = Failures::of(&self.failures, &evidence.node);
-        let gpus = failures
-            .filter(|_| !evidence.reported_by_node)
-            .map(|failures| failures.faulty_gpus(Support::NodeSuspected(evidence.key)));
-        if let Some(gpus) = gpus.filter(|gpus| !gpus.is_empty()) {
+        let gpus = self.gpus_to_quarantine(&evidence.node, Support::NodeSuspected(evidence.key));
+        if !evidence.reported_by_node && !gpus.is_empty() {
             self.quarantine_gpus(context, &evidence.node, &gpus, &evidence.reason);
             return self.review_failures(context, &evidence.node);
         }
@@ -225,7 +222,7 @@ impl State {
     }
 
     /// Whether another user has a job that runs or waits in the node's cluster.
-    fn has_other_users(&self, node: &Node, user: &str) -> bool {
+    pub(super) fn has_other_users(&self, node: &Node, user: &str) -> bool {
         let nodes = nodes_of(self, &node.cluster);
         let held = nodes.filter_map(|node| self.indexes.holdings.get(&node.name));
         let mut running = held.flat_map(|jobs| jobs.keys().filter_map(|it| self.jobs.model(it)));

@@ -1,6 +1,7 @@
-//! Finds the changes to a workspace's bindings that have effects outside the workspace, and therefore need an operator.
+//! Finds the changes to a workspace's bindings that have effects outside the workspace or on other users, and therefore need an operator.
 
 use trainyard_proto::v1::{Workspace, image_binding, storage_binding};
+use trainyard_shared::job::bindings::{bind, bind_image};
 use trainyard_shared::job::image::Reference;
 
 use crate::model::job::workspace_of;
@@ -24,6 +25,40 @@ impl State {
         let cluster = self.redirected_setup(current, wanted)?;
         Some(format!(
             "{cluster} mounts this share for its setup task, which runs as root; bind another name, or ask an operator"
+        ))
+    }
+
+    /// With `restrict_bindings`: why only an operator may make this change, if it gives a name in other users' jobs another meaning.
+    /// Those jobs would then run the owner's code under their users' accounts.
+    pub fn rebinding_for_operators(current: &Workspace, wanted: &Workspace) -> Option<String> {
+        let mut images = current.image_bindings.iter().chain(&wanted.image_bindings);
+        let image = images.find(|binding| {
+            bind_image(current, &binding.image) != bind_image(wanted, &binding.image)
+        });
+        if let Some(binding) = image {
+            return Some(format!(
+                "the binding of the image {} decides what other users' jobs run, so only an operator can change it; name the image \
+                 in the job, or ask an operator",
+                binding.image
+            ));
+        }
+        // No job can use a share without a binding, so a new name changes no job. It can hide a shorter name, though.
+        let mut shares = current
+            .storage_bindings
+            .iter()
+            .chain(&wanted.storage_bindings);
+        let share = shares.find(|binding| {
+            let (account, share) = binding
+                .share
+                .split_once('/')
+                .unwrap_or(("", &binding.share));
+            let target = |workspace| bind(workspace, account, share).map(|found| &found.target);
+            target(current).is_some() && target(current) != target(wanted)
+        })?;
+        Some(format!(
+            "other users' jobs may run programs from the share {}, so only an operator can change or remove its binding; bind a new \
+             name, or ask an operator",
+            share.share
         ))
     }
 

@@ -10,6 +10,7 @@ pub(crate) mod queue;
 pub(crate) mod running;
 pub(crate) mod scripts;
 pub(crate) mod topology;
+pub(crate) mod user_totals;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use crate::state::index::namesakes::Namesakes;
 use crate::state::index::queue::QueueIndex;
 use crate::state::index::running::RunningJobs;
 use crate::state::index::scripts::KeptScripts;
+use crate::state::index::user_totals::UserTotals;
 use crate::state::jobs::shared_job::SharedJob;
 use crate::state::ledger::{PeriodTotals, UserHistories};
 
@@ -66,6 +68,8 @@ pub(crate) struct Indexes {
     pub(crate) exports: BTreeMap<String, BTreeSet<String>>,
     /// Jobs of each workspace that are queued, whatever they wait for.
     pub(crate) waiting: BTreeMap<String, BTreeSet<Arc<str>>>,
+    /// The queued jobs and stored bytes of each user.
+    pub(crate) user_totals: UserTotals,
     /// Jobs of each workspace of which nothing runs any more, by their end. Names are shared with the table of jobs.
     pub(crate) finished: BTreeMap<String, BTreeMap<EndKey, Arc<str>>>,
     /// The finished jobs that still have their script.

@@ -9,17 +9,19 @@ use std::sync::{Arc, OnceLock};
 use lz4_flex::block::{compress_prepend_size_with_dict, decompress_size_prepended_with_dict};
 use prost::Message;
 use prost_types::Timestamp;
-use trainyard_proto::v1::{AttemptPhase, ExecutionState, Job, JobArrayMember};
+use trainyard_proto::v1::{AttemptPhase, ExecutionState, Job, JobArrayMember, JobSize};
 use trainyard_shared::job::accessors::is_final;
 
 use crate::model::digest::Digest;
 use crate::model::job::{EndKey, derived_segment, is_derived, is_segment_of};
 use crate::model::wire_fields::{append, field, text, without};
+use crate::state::index::user_totals::Amount;
 
 /// Fields of `Job`.
 const NAME: u32 = 1;
 const UID: u32 = 3;
 pub(crate) const SEGMENT: u32 = 9;
+const USER: u32 = 14;
 const ARRAY: u32 = 17;
 /// Field of `JobArrayMember`.
 const ARRAY_UID: u32 = 1;
@@ -150,6 +152,8 @@ pub(crate) struct Finished {
     pub(crate) name: Arc<str>,
     pub(crate) number: u32,
     pub(crate) end: EndKey,
+    /// Its user and its bytes, if any count against that user.
+    pub(crate) stored: Option<(String, Amount)>,
     pub(crate) job: Sealed,
 }
 
@@ -169,10 +173,12 @@ impl Finished {
         let end = job.execution_info.and_then(|info| info.end_time);
         let end = end.unwrap_or_default();
         let index = job.array.map_or(0, |array| array.index);
+        let stored = Amount::stored(job.size, true);
         Some(Self {
             name: job.name.into(),
             number: job.number,
             end: (end.seconds, end.nanos, job.sequence, index),
+            stored: (stored.bytes > 0).then(|| (text(encoded, USER).to_owned(), stored)),
             job: Sealed::of_bytes(&without(encoded, &[NAME, SEGMENT]), state, true, beside),
         })
     }
@@ -201,6 +207,8 @@ struct Outline {
     array: Option<JobArrayMember>,
     #[prost(uint32, tag = "300")]
     number: u32,
+    #[prost(message, optional, tag = "309")]
+    size: Option<JobSize>,
 }
 
 /// Of `ExecutionInfo`.

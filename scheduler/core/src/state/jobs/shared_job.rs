@@ -273,6 +273,7 @@ fn is_rest_equal(one: &Job, other: &Job) -> bool {
         sequence,
         user,
         waiting_for,
+        size,
         retry_count,
         array,
         avoided_nodes,
@@ -299,6 +300,7 @@ fn is_rest_equal(one: &Job, other: &Job) -> bool {
     same_array
         && same_spec
         && same_name
+        && *size == other.size
         && *number == number_at(other, order_key(one).1)
         && *creation_time == other.creation_time
         && *provisioning_state == other.provisioning_state

@@ -372,11 +372,13 @@ impl Chaos {
                     each_user: (b % 4 == 1).then(|| UserLimits {
                         gpus: Some(u32::from(c % 9)),
                         running_jobs: Some(u32::from(c % 4)),
+                        queued_jobs: Some(u32::from(c % 8)),
                         ..UserLimits::default()
                     }),
                     ..Quota::default()
                 }),
                 update_mask: mask(match d % 4 {
+                    0 if c >= 192 => &["each_user.queued_jobs"],
                     0 => &["clusters", "queued_jobs"],
                     1 if c >= 192 => &["each_user.gpus", "each_user.running_jobs"],
                     1 => &["nodes", "gpus"],

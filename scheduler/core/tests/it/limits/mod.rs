@@ -3,6 +3,7 @@
 mod examples;
 mod explanations;
 mod kept;
+mod submissions;
 
 use fastrand::Rng;
 use prost_types::{Duration, FieldMask};

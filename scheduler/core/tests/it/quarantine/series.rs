@@ -226,3 +226,24 @@ fn bad_parameters_that_land_on_one_gpu_leave_it_unblamed() {
         }
     }
 }
+
+#[test]
+fn one_user_takes_gpus_out_of_service_on_at_most_half_of_the_nodes() {
+    let most_nodes = |has_other_user: bool| {
+        let mut site = Site::new(4, 4);
+        let end = unless_long(|_, _| End::BadGpu(3, 1));
+        site.submit("long", "bob", usize::from(has_other_user), 0);
+        site.run_for(1, &end);
+        site.submit("sweep", "ann", 120, 0);
+        let mut most = 0;
+        for _ in 0..12 {
+            site.tick(&end);
+            let nodes = site.w.state.nodes("", usize::MAX);
+            let affected = nodes.iter().filter(|node| !node.gpu_quarantines.is_empty());
+            most = most.max(affected.count());
+        }
+        assert_eq!(site.most_unusable, 0);
+        most
+    };
+    assert_eq!((most_nodes(true), most_nodes(false)), (2, 4));
+}

@@ -150,6 +150,30 @@ impl World {
         }));
     }
 
+    /// A managed file server on the new node `filer`.
+    fn add_file_server(&mut self, team: &str) {
+        let inventory = self.state.node("nodes/n1").unwrap().inventory.unwrap();
+        let hello = Some(Hello {
+            node: "filer".into(),
+            inventory: Some(Inventory {
+                address: "10.0.0.9".into(),
+                can_export: true,
+                ..inventory
+            }),
+            ..Hello::default()
+        });
+        self.ok(Kind::RegisterNode(store::RegisterNode { hello }));
+        let file_server = Some(FileServer {
+            name: format!("workspaces/{team}/fileServers/f"),
+            kind: Some(file_server::Kind::Managed(ManagedFileServer::default())),
+            ..FileServer::default()
+        });
+        self.ok(Kind::CreateFileServer(store::CreateFileServer {
+            file_server,
+            request_id: String::new(),
+        }));
+    }
+
     fn explain_to(&self, user: &str, id: &str) -> JobExplanation {
         let mut explanation = self.explain(id);
         let rights = self.state.rights(user, false);
@@ -182,7 +206,7 @@ fn teams_share_a_node_and_count_against_their_own_quotas() {
 }
 
 #[test]
-fn a_short_name_means_the_own_cluster_or_else_the_only_shared_one() {
+fn a_short_name_means_the_own_cluster_or_else_the_one_that_was_shared_first() {
     let mut w = site(1);
     let (own, other) = ("workspaces/a/clusters/c", "workspaces/b/clusters/c");
     w.cluster(own, 0).unwrap();
@@ -199,8 +223,13 @@ fn a_short_name_means_the_own_cluster_or_else_the_only_shared_one() {
 
     w.cluster(other, 0).unwrap();
     w.share(other, &["a"], &[]).unwrap();
-    let refused = w.team_job("a/y", gpus(1)).unwrap_err().to_string();
-    assert!(refused.contains(C) && refused.contains(other), "{refused}");
+    w.share(C, &["a"], &[]).unwrap();
+    w.team_job("a/y", gpus(1)).unwrap();
+    assert_eq!(w.cluster_of_job("a/y"), C);
+    w.share(C, &[], &["a"]).unwrap();
+    w.share(C, &["a"], &[]).unwrap();
+    w.team_job("a/z", gpus(1)).unwrap();
+    assert_eq!(w.cluster_of_job("a/z"), other);
     for (include_shared, expected) in [(false, 0), (true, 2)] {
         let query = ClustersQuery {
             parent: workspace("a"),
@@ -210,6 +239,22 @@ fn a_short_name_means_the_own_cluster_or_else_the_only_shared_one() {
         let listed = w.state.list_clusters(&query, &ListCursor::default(), 9, 9);
         assert_eq!(listed.items.len(), expected);
     }
+}
+
+#[test]
+fn shares_of_an_earlier_level_have_no_order() {
+    let mut w = World::new(0, 0);
+    let level = levels::Level::SHARE_ORDER.number() - 1;
+    w.ok(Kind::RaiseFeatureLevel(store::RaiseFeatureLevel { level }));
+    w.add_team("a");
+    w.add_team("b");
+    let other = "workspaces/b/clusters/c";
+    w.cluster(other, 0).unwrap();
+    w.share(C, &["a"], &[]).unwrap();
+    w.share(other, &["a"], &[]).unwrap();
+    w.rise();
+    let refused = w.team_job("a/y", gpus(1)).unwrap_err().to_string();
+    assert!(refused.contains(C) && refused.contains(other), "{refused}");
 }
 
 #[test]
@@ -232,26 +277,7 @@ fn sharing_with_a_wrong_workspace_changes_nothing() {
 #[test]
 fn after_unsharing_running_jobs_keep_their_storage_and_queued_ones_are_held() {
     let mut w = site(1);
-    let inventory = w.state.node("nodes/n1").unwrap().inventory.unwrap();
-    let hello = Some(Hello {
-        node: "filer".into(),
-        inventory: Some(Inventory {
-            address: "10.0.0.9".into(),
-            can_export: true,
-            ..inventory
-        }),
-        ..Hello::default()
-    });
-    w.ok(Kind::RegisterNode(store::RegisterNode { hello }));
-    let file_server = Some(FileServer {
-        name: "workspaces/a/fileServers/f".into(),
-        kind: Some(file_server::Kind::Managed(ManagedFileServer::default())),
-        ..FileServer::default()
-    });
-    w.ok(Kind::CreateFileServer(store::CreateFileServer {
-        file_server,
-        request_id: String::new(),
-    }));
+    w.add_file_server("a");
     let clients = |w: &World| w.state.exports_of("nodes/filer").remove(0).clients;
     assert_eq!(clients(&w), ["10.0.0.1"]);
     w.start_team_job("a/runs", gpus(4));
@@ -343,6 +369,35 @@ fn a_guest_is_root_only_if_the_owner_allows_root_too() {
     assert_eq!(as_root(&w), [false; 4]);
     w.change_team("w", "allow_root", root());
     assert_eq!(as_root(&w), [true, true, true, false]);
+}
+
+#[test]
+fn a_contributor_of_the_owner_is_not_root_beside_the_file_server_of_another_guest() {
+    let mut w = site(1);
+    let root = Workspace {
+        allow_root: true,
+        ..Workspace::default()
+    };
+    w.change_team("a", "allow_root", root);
+    w.start_team_job("a/x", gpus(1));
+    let is_root = |w: &World| {
+        ["a", "w", "admin"].map(|user| {
+            let user = user.to_owned();
+            w.state
+                .readers_of(&Job {
+                    user,
+                    ..w.job("a/x")
+                })
+                .1
+        })
+    };
+    assert_eq!(is_root(&w), [false, true, true]);
+    assert!(!w.state.sharing_exposes_to_root(C, "workspaces/b"));
+    w.add_file_server("b");
+    assert_eq!(is_root(&w), [false, false, true]);
+    assert!(w.state.sharing_exposes_to_root(C, "workspaces/b"));
+    w.share(C, &[], &["b"]).unwrap();
+    assert_eq!(is_root(&w), [false, true, true]);
 }
 
 #[test]

@@ -29,6 +29,7 @@ pub(super) async fn run(context: Arc<Context>, leadership: Arc<Leadership>) {
     let own = site_settings::of_file(&context.config);
     loop {
         let knows_witnesses = *level.borrow() >= Level::WITNESSES;
+        let knows_user_limits = *level.borrow() >= Level::SUBMISSION_LIMITS;
         let (current, earlier_ms, lease) = {
             let state = context.state();
             let lease = state.lease_times(context.config.lease);
@@ -45,6 +46,9 @@ pub(super) async fn run(context: Arc<Context>, leadership: Arc<Leadership>) {
         };
         if let Some(next) = &mut next {
             next.lease_witnesses &= knows_witnesses;
+            if !knows_user_limits {
+                (next.user_queued_jobs, next.user_stored_mib) = (0, 0);
+            }
         }
         let expired = earlier_ms > 0 && leadership.now_ms() >= earlier_ms;
         if next != current || expired {

@@ -175,7 +175,7 @@ const TABLE: &[(&str, Try)] = &[
       ExternalFileServer.mount_options ManagedFileServer.node ManagedFileServer.directory ManagedFileServer.vm_size \
       DataDisks.storage_account_type DataDisks.caching_type SshConfiguration.public_ips_to_allow",
         Not("only an operator sets it, who can become root on nodes")),
-    ("Cluster.shared_with Cluster.unshared_from \
+    ("Cluster.shared_with Cluster.shared_since Cluster.unshared_from \
       Cluster.name Cluster.etag Cluster.uid Cluster.nodes Cluster.node_class Cluster.allocation_reason SetupTask.std_out_err_path_suffix \
       FileServer.name FileServer.etag FileServer.uid MountSettings.mount_point MountSettings.file_server_public_ip \
       MountSettings.file_server_internal_ip BatchAiError.code BatchAiError.message NameValuePair.name NameValuePair.value",

@@ -1,5 +1,7 @@
 //! Jobs in containers of podman and docker, with images made of this host's own files.
 
+mod workspaces;
+
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::Duration;
@@ -462,6 +464,9 @@ fn an_image_is_pulled_from_a_registry_that_asks_for_a_password() {
         Ok(output(node.host.command("podman").args(push)).ok())
     })
     .unwrap();
+    // The node shares this store, and an image that it already has is not private.
+    drop(image);
+    let _pulled = Image(PRIVATE.to_owned());
 
     let registries = "[[registry]]\nlocation = 'localhost:5000'\ninsecure = true\n";
     let registries = file("registries.conf", registries);
@@ -495,6 +500,7 @@ fn an_image_is_pulled_from_a_registry_that_asks_for_a_password() {
             .to_string()
             .contains(PASSWORD)
     );
+    workspaces::check_private(&cluster, PRIVATE, &job, &properties);
     podman(&["rmi", "--force", PRIVATE]);
 
     // The administrator logs the node in.
@@ -511,7 +517,6 @@ fn an_image_is_pulled_from_a_registry_that_asks_for_a_password() {
     ];
     let node = cluster.node("node-1");
     output(node.host.command("podman").args(login)).unwrap();
-    let _pulled = Image(PRIVATE.to_owned());
     cluster.submit("reader", &job).unwrap();
     succeed(&cluster, "reader");
     let said = cluster.log("reader", "stdout.txt").unwrap();

@@ -8,6 +8,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::client::new_request_id;
 use trainyard_shared::job::accessors::set_clusters;
+use trainyard_shared::job::default_cluster::preferred;
 use trainyard_shared::job::hardware::is_selective;
 use trainyard_shared::names::{ExperimentName, WorkspaceName};
 use trainyard_shared::validate::MAX_CLUSTERS;
@@ -91,18 +92,12 @@ pub(super) async fn clusters(
     }
     if all.is_empty() && !may_create_clusters(api).await {
         return Err(Error::failure(format!(
-            "workspace {0} has no cluster, and none is shared with it. Ask an operator to create one, or ask the owner of a cluster to \
+            "workspace {0} has no cluster, and none is shared with it. Ask an operator to create one, or to \
              run: trainyard cluster share -n WORKSPACE/CLUSTER --with {0}",
             workspace.id()
         )));
     }
-    let (shared, own): (Vec<_>, Vec<_>) = all.iter().partition(|cluster| {
-        cluster
-            .shared_with
-            .iter()
-            .any(|it| it == workspace.as_str())
-    });
-    let candidates = if own.is_empty() { shared } else { own };
+    let candidates = preferred(&all, workspace.as_str());
     let names = candidates.iter().map(|cluster| cluster.name.as_str());
     let id = only("cluster", "-c", names, || {
         format!(

@@ -22,7 +22,7 @@ use crate::layout::Layout;
 use crate::layout::environment::on_one_line;
 use crate::node::health;
 use crate::node::inventory::kernel_log::{Culprit, Report};
-use crate::process::job_files::Root;
+use crate::process::job_files::{Access, Root};
 
 /// Exit statuses of a shell that cannot run a program.
 const NOT_RUN: [i32; 2] = [126, 127];
@@ -214,11 +214,13 @@ impl Runner {
         };
         let root = Root {
             export: None,
-            path: &directory,
-            known_as: &directory,
+            path: directory.clone(),
+            known_as: directory,
+            earlier_uid: None,
+            access: Access::Any,
         };
         let user = &task_user(&self.facts, &self.assignment).credentials;
-        let reading = self.host.share.read(user, root, Path::new(name), 0, false);
+        let reading = self.host.share.read(user, &root, Path::new(name), 0, false);
         let Ok(file) = reading.await else {
             return false;
         };

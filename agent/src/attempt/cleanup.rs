@@ -20,7 +20,6 @@ use super::runner::Runner;
 use super::stuck;
 use crate::attempt::record::Directory;
 use crate::attempt::traces;
-use crate::isolation::PrivateDirs;
 use crate::isolation::paths::UserPath;
 use crate::launch::{self, Purpose, TaskPlan};
 use crate::os::removal::remove_tree;
@@ -345,7 +344,7 @@ impl Runner {
         }
         self.host.unlink_temp(&self.key.uid, self.key.attempt);
         let state_dir = self.host.dirs.state_dir(&self.key.uid, self.key.attempt);
-        if self.progress.private != PrivateDirs::default() {
+        if self.progress.private.shm || self.progress.private.tmp {
             let released = workdir::remove_private_dirs(&self.host.helper, &state_dir).await;
             step(released.map_err(|error| error.to_string()))?;
         }

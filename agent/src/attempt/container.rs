@@ -194,6 +194,7 @@ impl Runner {
         let temp = JobTemp::of(&layout.job_root, self.host.facts.link_dir.as_deref());
         let paths = JobPaths {
             home: layout.user.home.clone(),
+            job_home: layout.home.clone(),
             scratch: layout.job_root.clone(),
             commands: tools.slurm_bin(true),
             programs: vec![layout.programs.clone(), tools.bin()],

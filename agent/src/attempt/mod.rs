@@ -165,6 +165,7 @@ pub fn show(host: &Host, assignment: &Assignment, found: Option<&Progress>, repo
             .map(|p| p.closed_files.iter().cloned().collect())
             .unwrap_or_default(),
         alive: !cleaned,
+        earlier_uid: None,
         left_bytes: found
             .and_then(|p| p.left.as_ref())
             .filter(|_| cleaned)

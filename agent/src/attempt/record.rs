@@ -159,6 +159,9 @@ pub struct Status {
     /// See the protocol. Encoded in hexadecimal digits.
     #[serde(default, with = "encoded")]
     pub subtasks: Subtasks,
+    /// See the protocol.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub account: String,
 }
 
 /// Stores [`Subtasks`] as a text.
@@ -226,6 +229,7 @@ impl Status {
                 .unwrap_or_default(),
             steps: encode_steps(&status.steps),
             subtasks: status.subtasks.as_deref().cloned().unwrap_or_default(),
+            account: status.account.clone(),
         }
     }
 
@@ -297,6 +301,7 @@ impl Status {
                 .collect(),
             subtasks: (self.subtasks != Subtasks::default())
                 .then(|| Box::new(self.subtasks.clone())),
+            account: self.account.clone(),
             standby: false,
             // Not stored: the runner measures it again after a restart.
             time_limit_reached: None,

@@ -20,6 +20,7 @@ use crate::attempt::record::{self, Progress};
 use crate::attempt::traces;
 use crate::container::Container;
 use crate::container::steps::StepContainers;
+use crate::isolation::Isolation;
 use crate::launch::{self, TaskPlan};
 use crate::layout::{Layout, LayoutError, NodeFacts, last_segment};
 use crate::node::binding::Reservation;
@@ -376,6 +377,9 @@ impl Runner {
     pub(super) fn report(&mut self) {
         self.note_metrics();
         self.note_usage();
+        if let Some(user) = &self.progress.user {
+            self.progress.status.account.clone_from(&user.name);
+        }
         self.store();
         let mut status = self.progress.status.to_proto();
         status.subtasks = self.reported_subtasks();
@@ -404,6 +408,10 @@ fn log_name(assignment: &Assignment) -> String {
 /// The facts of a node for an attempt: with the user that it started with, and those of its container if that runs already.
 fn facts_of(host: &Host, progress: &Progress) -> NodeFacts {
     let facts = NodeFacts {
+        isolation: Isolation {
+            private: progress.private,
+            ..host.facts.isolation
+        },
         attempt_user: progress.user.clone(),
         filtered_gpus: (progress.gpus.as_ref().map(JobGpus::indexes))
             .or_else(|| progress.gpu_access.order.clone()),

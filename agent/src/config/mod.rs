@@ -22,7 +22,7 @@ use trainyard_proto::v1::ImageReference;
 use trainyard_shared::daemon::settings::{self, key_on, place};
 use trainyard_shared::daemon::traces;
 
-use crate::isolation::job_users::JobUsers;
+use crate::isolation::job_users::{AccountRules, JobUsers};
 use crate::node::inventory::image;
 
 pub use checks::Check;
@@ -77,6 +77,10 @@ pub struct Config {
     pub task_users: Vec<String>,
     /// Who runs the jobs of single clients; `None`: nobody of their own.
     pub job_users: Option<JobUsers>,
+    /// What modifies `job_users`.
+    pub account_rules: AccountRules,
+    /// Whether a job in a container, or of a user without a home, has a `$HOME` apart from its working directory.
+    pub private_home: bool,
     /// Whether the host is a node. Otherwise the agent only identifies the users of a login node.
     pub accept_jobs: bool,
     /// Whether jobs get a credential of their user.
@@ -216,6 +220,12 @@ pub struct Settings {
     pub isolate_jobs: Option<bool>,
     /// `auto`, `same` or a table. See [`Config::job_users`]. Default: `auto` with `isolate_jobs`, else none.
     pub job_users: Option<JobUsers>,
+    /// See [`AccountRules::domains`]. Default: none.
+    pub account_domains: Option<Vec<String>>,
+    /// See [`AccountRules::shared_users`]. New nodes have it.
+    pub shared_account_users: Option<Vec<String>>,
+    /// See [`Config::private_home`]. New nodes have it. Default: false.
+    pub private_home: Option<bool>,
     /// See [`Config::accept_jobs`]. Default: true.
     pub accept_jobs: Option<bool>,
     /// See [`Config::job_credentials`]. Default: true.
@@ -362,6 +372,9 @@ impl Settings {
             task_users: first_given(self.task_users, below.task_users),
             isolate_jobs: self.isolate_jobs.or(below.isolate_jobs),
             job_users: self.job_users.or(below.job_users),
+            account_domains: self.account_domains.or(below.account_domains),
+            shared_account_users: self.shared_account_users.or(below.shared_account_users),
+            private_home: self.private_home.or(below.private_home),
             accept_jobs: self.accept_jobs.or(below.accept_jobs),
             job_credentials: self.job_credentials.or(below.job_credentials),
             private_shm: self.private_shm.or(below.private_shm),
@@ -449,6 +462,11 @@ impl Settings {
                 None => 0o755,
             },
             job_users,
+            account_rules: AccountRules {
+                domains: self.account_domains.unwrap_or_default(),
+                shared_users: self.shared_account_users,
+            },
+            private_home: self.private_home.unwrap_or(false),
             image: match &self.image {
                 Some(text) => Some(image::parse(text).map_err(|why| value("image", why))?),
                 None => None,

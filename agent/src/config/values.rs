@@ -9,7 +9,7 @@ use trainyard_shared::job::hardware::{LABEL_RULE, MAX_LABELS, is_label};
 use super::error::{ConfigError, value};
 use super::http::HttpSettings;
 use super::{Settings, checks};
-use crate::isolation::job_users::JobUsers;
+use crate::isolation::job_users::{AccountRules, JobUsers};
 use crate::node::inventory::image;
 use crate::node::inventory::kinds::MAX_REPLICAS;
 
@@ -118,6 +118,11 @@ impl Settings {
         wrong.extend(traces.filter_map(|it| it.err().map(|(key, why)| value(key, why))));
         let job_users = self.job_users.as_ref().and_then(JobUsers::mistake);
         wrong.extend(job_users.map(|why| value("job_users", why)));
+        let domains = self
+            .account_domains
+            .as_deref()
+            .and_then(AccountRules::domain_mistake);
+        wrong.extend(domains.map(|why| value("account_domains", why)));
         let mode = self.job_directory_mode.as_deref().map(directory_mode);
         wrong.extend(mode.and_then(Result::err));
         wrong.extend(checks::mistake(&self.checks).map(|why| value("checks", why)));

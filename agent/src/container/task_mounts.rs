@@ -15,17 +15,15 @@ use crate::isolation::mount_paths::isolate;
 use crate::isolation::paths::attach::Detached;
 use crate::isolation::paths::targets::{self, Kind};
 use crate::isolation::paths::{AsUser, UserPath};
-use crate::isolation::sandbox::{ContainerMounts, Sandbox};
+use crate::isolation::sandbox::ContainerMounts;
 use crate::os::user::Credentials;
 
-/// Moves this process into the container, with these mounts. It must be root and have one thread.
+/// Moves this process into the container, with these mounts. It must be root, have one thread, and be in the job's sandbox.
 pub(crate) fn enter(
     container: &Namespaces,
     wanted: &ContainerMounts,
-    sandbox: &Sandbox,
     user: &Credentials,
 ) -> io::Result<()> {
-    sandbox.enter(user)?;
     let mut trees = Vec::new();
     for mount in &wanted.mounts {
         let source = match AsUser::during(user, |user| user.open_source(&mount.source)) {

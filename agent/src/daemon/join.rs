@@ -78,7 +78,7 @@ pub async fn run(args: &JoinArgs) -> Result<(), String> {
             }
         );
     } else {
-        let mut text = agent_toml(&node, &answer.schedulers);
+        let mut text = agent_toml(&node, &answer.schedulers, &[]);
         if args.no_jobs {
             text.push_str("# A login node.\naccept_jobs = false\n");
         } else if args.dir == Path::new(DIR) && Path::new(SYSTEMCTL).exists() {

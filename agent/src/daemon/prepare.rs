@@ -251,9 +251,12 @@ async fn task_users(
 /// Users of single clients, which only root can be.
 fn owners(config: &Config, dirs: &Dirs, task_user: &TaskUser) -> JobOwners {
     match &config.job_users {
-        Some(rule) if Credentials::own().is_root() => {
-            JobOwners::open(rule.clone(), dirs.users_file(), task_user.credentials.uid)
-        }
+        Some(rule) if Credentials::own().is_root() => JobOwners::open(
+            rule.clone(),
+            config.account_rules.clone(),
+            dirs.users_file(),
+            task_user.credentials.uid,
+        ),
         _ => JobOwners::default(),
     }
 }

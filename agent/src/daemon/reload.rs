@@ -98,6 +98,8 @@ fn waiting(old: &Config, new: &Config) -> Vec<&'static str> {
         "accept_jobs": accept_jobs,
         "job_credentials": job_credentials,
         "job_users": job_users,
+        "account_domains or shared_account_users": account_rules,
+        "private_home": private_home,
         "private_shm": private_shm,
         "private_tmp": private_tmp,
         "job_directory_mode": job_directory_mode,

@@ -73,16 +73,77 @@ impl JobUsers {
         }
     }
 
+    /// Whether it selects no account for some users.
+    pub(crate) fn falls_back(&self) -> bool {
+        self.is_auto() || matches!(self, JobUsers::Table(table) if !table.contains_key(OTHERS))
+    }
+
     /// Name of the user that runs the jobs of this client, and whether the administrator wrote it; `None`: the usual one.
-    fn of(&self, client: &str) -> Option<(String, bool)> {
+    fn of(&self, client: &str, rules: &AccountRules) -> Option<(String, bool)> {
         match self {
             _ if client.is_empty() => None,
-            JobUsers::Word(_) => Some((client.to_owned(), false)),
+            JobUsers::Word(_) => Some((rules.account_name(client).to_owned(), false)),
             JobUsers::Table(table) => {
                 let user = table.get(client).or_else(|| table.get(OTHERS))?;
                 Some((user.clone(), true))
             }
         }
+    }
+}
+
+/// The settings that modify `job_users`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct AccountRules {
+    /// The setting `account_domains`: the user `NAME@DOMAIN` has the account `NAME`.
+    pub domains: Vec<String>,
+    /// The setting `shared_account_users`: who may use the shared account for lack of their own. `None`: everyone, by default.
+    pub shared_users: Option<Vec<String>>,
+}
+
+impl AccountRules {
+    /// What is wrong with `account_domains`, if anything is.
+    #[must_use]
+    pub fn domain_mistake(domains: &[String]) -> Option<String> {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-');
+        let wrong = domains
+            .iter()
+            .find(|domain| domain.is_empty() || !domain.chars().all(is_allowed))?;
+        Some(format!(
+            "{wrong:?} is not a domain; write the part after the @, such as \"example.org\""
+        ))
+    }
+
+    fn account_name<'a>(&self, client: &'a str) -> &'a str {
+        let is_listed = |domain: &str| {
+            self.domains
+                .iter()
+                .any(|own| own.eq_ignore_ascii_case(domain))
+        };
+        match client.split_once('@') {
+            Some((name, domain)) if !name.is_empty() && is_listed(domain) => name,
+            _ => client,
+        }
+    }
+
+    /// Why a client without an account cannot use the shared one. `None`: it can.
+    fn refusal(&self, client: &str, rule: &JobUsers) -> Option<String> {
+        let allowed = self.shared_users.as_ref()?;
+        if client.is_empty() || allowed.iter().any(|user| user == client || user == OTHERS) {
+            return None;
+        }
+        let name = self.account_name(client);
+        let remedy = match (rule, name.split_once('@')) {
+            (JobUsers::Table(_), _) => "add the user to job_users in its agent.toml".to_owned(),
+            (_, Some((name, domain))) => {
+                format!(
+                    "set account_domains = [\"{domain}\"] in its agent.toml to use the account `{name}`"
+                )
+            }
+            (_, None) => format!("create a personal account `{name}` there"),
+        };
+        Some(format!(
+            "`{client}` has no account on this host; ask an administrator to {remedy}, or to add the user to shared_account_users in agent.toml"
+        ))
     }
 }
 
@@ -117,6 +178,7 @@ pub struct JobOwners(Option<Arc<Inner>>);
 #[derive(Debug)]
 struct Inner {
     rule: JobUsers,
+    rules: AccountRules,
     file: PathBuf,
     known: Mutex<Known>,
     /// Until when each name need not be looked up again.
@@ -146,7 +208,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl JobOwners {
     /// By this rule. `file`: what an earlier life of the agent knew. `shared_uid`: id of the agent's task user.
     #[must_use]
-    pub fn open(rule: JobUsers, file: PathBuf, shared_uid: u32) -> Self {
+    pub fn open(rule: JobUsers, rules: AccountRules, file: PathBuf, shared_uid: u32) -> Self {
         let text = std::fs::read(&file).unwrap_or_default();
         let known: BTreeMap<String, Entry> = serde_json::from_slice(&text).unwrap_or_default();
         let known = known
@@ -154,6 +216,7 @@ impl JobOwners {
             .map(|(name, user)| (name, Account::Found(user)));
         Self(Some(Arc::new(Inner {
             rule,
+            rules,
             file,
             known: Mutex::new(known.collect()),
             fresh: Mutex::default(),
@@ -166,7 +229,10 @@ impl JobOwners {
     #[must_use]
     pub fn of(&self, client: &str) -> Option<Result<TaskUser, String>> {
         let inner = self.0.as_ref()?;
-        let (name, written) = inner.rule.of(client)?;
+        let shared = || inner.rules.refusal(client, &inner.rule).map(Err);
+        let Some((name, written)) = inner.rule.of(client, &inner.rules) else {
+            return shared();
+        };
         let is_auto = inner.rule.is_auto();
         let known = lock(&inner.known).get(&name).cloned();
         match known {
@@ -175,7 +241,7 @@ impl JobOwners {
             {
                 Some(Ok(user))
             }
-            Some(Account::Found(_) | Account::Absent) if is_auto => None,
+            Some(Account::Found(_) | Account::Absent) if is_auto => shared(),
             Some(Account::Found(_)) => Some(Err(format!(
                 "`{name}` is a system account and cannot run jobs: map this client to another account in the job_users table"
             ))),
@@ -257,8 +323,16 @@ mod tests {
     }
 
     pub(super) fn owners(rule: JobUsers, users: &[(&str, u32)]) -> (tempfile::TempDir, JobOwners) {
+        owners_with(rule, AccountRules::default(), users)
+    }
+
+    fn owners_with(
+        rule: JobUsers,
+        rules: AccountRules,
+        users: &[(&str, u32)],
+    ) -> (tempfile::TempDir, JobOwners) {
         let dir = tempfile::tempdir().unwrap();
-        let owners = JobOwners::open(rule, dir.path().join("users"), 61_000);
+        let owners = JobOwners::open(rule, rules, dir.path().join("users"), 61_000);
         let inner = owners.0.as_ref().unwrap();
         for (name, uid) in users {
             inner.take(name, Some(entry(name, *uid)));
@@ -312,6 +386,31 @@ mod tests {
     }
 
     #[test]
+    fn only_listed_users_share_an_account_and_only_listed_domains_are_removed() {
+        let rules = |user: &str| AccountRules {
+            domains: vec!["Example.org".to_owned()],
+            shared_users: Some(vec![user.to_owned()]),
+        };
+        let (_dir, owners) = owners_with(JobUsers::auto(), rules("nobody-here"), &USERS);
+        owners.0.as_ref().unwrap().take("alice@other.org", None);
+        assert_eq!(name(owners.of("alice@example.org")), "alice");
+        assert!(name(owners.of("alice@other.org")).contains("account_domains = [\"other.org\"]"));
+        assert!(owners.of("nobody-here").is_none() && owners.of("").is_none());
+        for client in ["nobody-here@example.org", "root@example.org", "trainyard"] {
+            assert!(
+                name(owners.of(client)).contains("create a personal account"),
+                "{client}"
+            );
+        }
+        let table = || JobUsers::Table(BTreeMap::new());
+        let (_dir, strict) = owners_with(table(), rules("admin"), &USERS);
+        assert!(name(strict.of("alice")).contains("add the user to job_users"));
+        let (_dir, open) = owners_with(table(), rules("*"), &USERS);
+        assert!(open.of("alice").is_none());
+        assert!(AccountRules::domain_mistake(&["@example.org".to_owned()]).is_some());
+    }
+
+    #[test]
     fn a_table_names_users_and_leaves_the_others_to_the_usual_one() {
         let table = |rows: &[(&str, &str)]| {
             let rows = rows.iter();
@@ -330,7 +429,12 @@ mod tests {
             "written by the administrator"
         );
         // The next life of the agent knows them without asking.
-        let again = JobOwners::open(table(&[("*", "guest")]), dir.path().join("users"), 61_000);
+        let again = JobOwners::open(
+            table(&[("*", "guest")]),
+            AccountRules::default(),
+            dir.path().join("users"),
+            61_000,
+        );
         assert_eq!(name(again.of("carol")), "guest");
         assert!(
             table(&[("x", "root")])

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use trainyard_proto::v1::IsolationGap;
 
 use crate::config::Config;
+use crate::isolation::job_users::JobUsers;
 use crate::isolation::paths::job_dirs::Sharing;
 use crate::isolation::sandbox::SandboxSupport;
 
@@ -35,6 +36,9 @@ pub struct PrivateDirs {
     pub shm: bool,
     /// `/tmp`.
     pub tmp: bool,
+    /// `$HOME`, where that is not the user's own directory on the host.
+    #[serde(default)]
+    pub home: bool,
 }
 
 /// What the host can do.
@@ -63,6 +67,7 @@ pub(crate) fn decide(config: &Config, host: &HostSupport) -> (Isolation, Vec<Iso
     let private = PrivateDirs {
         shm: config.private_shm && abilities.is_some(),
         tmp: config.private_tmp && abilities.is_some(),
+        home: config.private_home,
     };
     let has_namespaces = private.shm || private.tmp;
     let shares_mounts = abilities.is_some_and(|can| can.shares_mounts);
@@ -82,6 +87,19 @@ pub(crate) fn decide(config: &Config, host: &HostSupport) -> (Isolation, Vec<Iso
         gaps.push(gap(
             "jobs of all users share one account, and can read each other's files and secrets (change all nodes of a cluster together)",
             "set this in agent.toml: job_users = \"auto\"",
+        ));
+    }
+    let falls_back = config.job_users.as_ref().is_none_or(JobUsers::falls_back);
+    if falls_back && config.account_rules.shared_users.is_none() {
+        gaps.push(gap(
+            "users without an account on the host share one, and can read each other's files and secrets",
+            "set this in agent.toml: shared_account_users = [\"admin\"]",
+        ));
+    }
+    if !config.private_home {
+        gaps.push(gap(
+            "in a container $HOME is the working directory, so readers of a workspace get the files there that are not hidden",
+            "set this in agent.toml: private_home = true",
         ));
     }
     if !config.private_shm {
@@ -152,10 +170,24 @@ mod tests {
         let (isolation, fixes) = decided("", |_| ());
         assert_eq!(isolation.private, PrivateDirs::default());
         assert_eq!(isolation.sharing, Sharing::default());
-        assert_eq!(fixes.lines().count(), 2);
-        let tightened = decided(&fixes.replace("set this in agent.toml: ", ""), |_| ());
+        assert_eq!(fixes.lines().count(), 4);
+        let lines = |fixes: &str| fixes.replace("set this in agent.toml: ", "");
+        let tightened = decided(&lines(&fixes), |_| ());
         assert_eq!(tightened.1, "");
-        assert_eq!(tightened, decided("isolate_jobs = true", |_| ()));
+        let more = lines(&decided("isolate_jobs = true", |_| ()).1);
+        assert_eq!(
+            more,
+            "shared_account_users = [\"admin\"]\nprivate_home = true"
+        );
+        assert_eq!(
+            tightened,
+            decided(&format!("isolate_jobs = true\n{more}"), |_| ())
+        );
+        let strict = decided(
+            "isolate_jobs = true\nprivate_home = true\njob_users = \"same\"",
+            |_| (),
+        );
+        assert_eq!(strict, tightened);
         assert!(tightened.0.private.shm && tightened.0.hides_processes);
         assert_eq!(tightened.0.sharing.mode, 0o700);
     }

@@ -17,6 +17,7 @@
 //! DATA/caches/UID/                     caches of a user without a home  $XDG_CACHE_HOME
 //! DATA/jobs/UID12-N/                   scratch of an attempt           $AZ_BATCHAI_JOB_TEMP
 //! DATA/jobs/UID12-N/tmp/               temporary files                 $TMPDIR
+//! DATA/jobs/UID12-N/.home/             with `private_home`             $HOME
 //! DATA/jobs/UID12-N/bin/               trainyard-run, if there are several nodes
 //! DATA/jobs/UID12-N/run.sock           socket from trainyard-run to the agent
 //! DATA/jobs/UID12-N/slurm_script       copy of a Slurm job's script
@@ -72,6 +73,8 @@ pub use mpi::Mpi;
 pub(crate) use paths::{absolute, cluster_ids, file_name, last_segment, relative};
 pub use temp::{JobTemp, link_dir};
 
+/// Name of the private home directory in the scratch directory.
+pub(crate) const HOME_NAME: &str = ".home";
 /// Name of the socket by which it reaches the agent.
 const RUN_SOCKET: &str = "run.sock";
 /// Name of the program that runs a command on a node of the job.
@@ -112,6 +115,8 @@ pub struct Layout {
     /// Where `shared_temp` points to: a directory beside stdouterr, if that lies on a volume and there are several
     /// nodes; it is never removed. Else `shared_temp` is local and goes with the attempt.
     pub shared_target: Option<UserPath>,
+    /// `HOME` in a container, and of a user who has no home.
+    pub home: PathBuf,
     /// `TMPDIR`.
     pub temp: Option<JobTemp>,
     /// `XDG_CACHE_HOME` of a user who has no home: what is compiled or downloaded for one job is there for the next. A container has its own.
@@ -197,6 +202,11 @@ impl Layout {
             job_mounts: job_root.join("mounts"),
             shared_temp: job_root.join("shared"),
             shared_target: None,
+            home: if facts.isolation.private.home {
+                job_root.join(HOME_NAME)
+            } else {
+                job_root.clone()
+            },
             temp: JobTemp::of(&job_root, facts.link_dir.as_deref()),
             cache: (facts.image.is_none() && user.home.is_none())
                 .then(|| dirs.caches().join(user.credentials.uid.to_string())),
@@ -362,6 +372,7 @@ impl Layout {
             volume,
             segment: segment.to_owned(),
             rest: UserPath::default(),
+            is_marked: !is_in_scratch,
             sharing: Sharing {
                 several_accounts: sharing.several_accounts && !is_in_scratch,
                 ..sharing

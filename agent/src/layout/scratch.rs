@@ -58,6 +58,9 @@ impl Layout {
         if self.temp.is_some() {
             self.create_for_user(&scratch, temp::NAME.as_ref())?;
         }
+        if self.home != self.job_root {
+            self.create_for_user(&scratch, name(&self.home))?;
+        }
         create_file(&scratch, name(&self.hostfile), &self.hostfile_text, 0o644)?;
         if let Some(text) = &self.run_program
             && let Some(programs) = agent_directory(&scratch, name(&self.programs))?

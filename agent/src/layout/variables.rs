@@ -94,7 +94,7 @@ impl Layout {
         // The user's home is the host's; an image knows nothing of it.
         let home = match (&facts.image, &self.user.home) {
             (None, Some(home)) => home,
-            _ => &self.job_root,
+            _ => &self.home,
         };
 
         let mut variables: Vec<(&str, String)> = vec![
@@ -157,7 +157,7 @@ impl Layout {
             variables.push(("BASH_ENV", text(&tools.bash_env())));
         } else if facts.image.is_some() {
             // What the preparation adds to ~/.bashrc, such as the variables of an MPI, is there for every command after it.
-            variables.push(("BASH_ENV", text(&self.job_root.join(".bashrc"))));
+            variables.push(("BASH_ENV", text(&self.home.join(".bashrc"))));
         }
         if let Some(threads) = threads::per_process(assignment, facts.site.cpus)
             && of_image("OMP_NUM_THREADS").is_none()

@@ -30,8 +30,10 @@ const SLURM_COMMANDS: [&str; 10] = [
 /// `BASH_ENV` in a container whose image has its own. bash expands that value before it uses it as a file name, and so does this.
 const BASH_ENV: &str = r#"eval "trainyard_file=\"${TRAINYARD_IMAGE_BASH_ENV-}\""
 if [ -r "$trainyard_file" ]; then . "$trainyard_file"; fi
+for trainyard_file in "${AZ_BATCHAI_JOB_TEMP-}/.bashrc" "${AZ_BATCHAI_JOB_TEMP-}/.home/.bashrc"; do
+    if [ -r "$trainyard_file" ]; then . "$trainyard_file"; fi
+done
 unset trainyard_file
-if [ -r "${AZ_BATCHAI_JOB_TEMP-}/.bashrc" ]; then . "${AZ_BATCHAI_JOB_TEMP-}/.bashrc"; fi
 "#;
 
 /// Where the program lies for jobs, and how it is started from there.

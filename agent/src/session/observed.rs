@@ -43,6 +43,8 @@ pub struct AttemptFiles {
     pub removed: Removed,
     /// The export of this node that the directories are in, if they are read there directly.
     pub export: Option<PathBuf>,
+    /// The node's shared account, if the node has no record of the account that ran the attempt.
+    pub earlier_uid: Option<u32>,
 }
 
 impl AttemptFiles {

@@ -6,7 +6,7 @@
 //! contains nothing but its own entries, and reads nothing in it.
 
 use std::ffi::OsStr;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -22,7 +22,7 @@ use trainyard_shared::text::plural;
 
 use crate::isolation::paths::{UserPath, beneath};
 use crate::isolation::sandbox::{SHM_NAME, TMP_NAME};
-use crate::layout::Layout;
+use crate::layout::{HOME_NAME, Layout};
 use crate::os::removal::{remove_shallow, remove_tree};
 use crate::os::user::Credentials;
 use crate::process::helper::{Failure, Helper, HelperError, Request};
@@ -104,7 +104,8 @@ pub(crate) async fn tidy(
     let mut own = layout.own_names();
     own.extend(link_to_workdir(layout));
     // Most jobs leave nothing, and need no process for it. Apart from the agent's only thread: a file may be large.
-    let (path, names) = (layout.job_root.clone(), own.clone());
+    let (path, mut names) = (layout.job_root.clone(), own.clone());
+    names.push(HOME_NAME.to_owned());
     let shallow = tokio::task::spawn_blocking(move || remove_shallow(&path, &names));
     if shallow.await.unwrap_or(false) {
         return Ok(KeptFiles::default());
@@ -198,6 +199,13 @@ fn tidy_directory(
         .map(UserPath::from);
     let passed_over: Vec<UserPath> = mounts.chain([logs.clone()]).collect();
     let top = beneath::open_root(directory)?;
+    if let Ok(home) = beneath::open_without_links(&top, HOME_NAME.as_ref()) {
+        // By its descriptor, because the user can replace the directory with a link.
+        let home = PathBuf::from(format!("/proc/self/fd/{}", home.as_raw_fd()));
+        for cache in CACHES {
+            remove_entry(&home.join(cache))?;
+        }
+    }
     for entry in entries {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
@@ -300,6 +308,8 @@ mod tests {
         let work = root.path().join("work");
         fs::create_dir_all(work.join("runs/1")).unwrap();
         fs::create_dir_all(work.join(".cache/pip")).unwrap();
+        fs::create_dir_all(work.join(".home/.cache")).unwrap();
+        fs::write(work.join(".home/.cache/model"), "x").unwrap();
         fs::create_dir(work.join("tmp")).unwrap();
         fs::write(work.join("tmp/x"), "x").unwrap();
         fs::write(work.join("hostfile"), "x").unwrap();
@@ -316,7 +326,8 @@ mod tests {
             (2, vec!["model.pt".to_owned(), "runs".to_owned()])
         );
         assert!(left.bytes >= 10_000);
-        assert_eq!(fs::read_dir(&work).unwrap().count(), 2);
+        assert_eq!(fs::read_dir(work.join(".home")).unwrap().count(), 0);
+        assert_eq!(fs::read_dir(&work).unwrap().count(), 3);
         assert!(root.path().join("elsewhere").exists());
 
         fs::create_dir_all(&logs).unwrap();

@@ -462,7 +462,12 @@ async fn tasks_and_their_directories_are_the_users_or_roots_where_it_is_allowed(
     other.facts.task_user = user;
     let games = TaskUser::resolve(Some("games")).unwrap().credentials.uid;
     let table = [("alice".to_owned(), "games".to_owned())].into();
-    other.facts.owners = JobOwners::open(JobUsers::Table(table), other.dirs.users_file(), 0);
+    other.facts.owners = JobOwners::open(
+        JobUsers::Table(table),
+        Default::default(),
+        other.dirs.users_file(),
+        0,
+    );
     let mut agent = Agent::start_as(other, 1 << 30);
     for (client, run_as_root, uid) in [
         ("bob", false, uid),

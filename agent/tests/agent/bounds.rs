@@ -55,7 +55,9 @@ async fn a_task_that_wants_more_memory_than_its_job_has_is_ended_and_says_so() {
 #[tokio::test]
 #[ignore = "needs cgroup controllers"]
 async fn a_task_that_forks_without_end_leaves_the_host_its_processes() {
+    // The process that copies the logs has joined the job once it has copied something.
     let bomb = r#"exec /usr/bin/perl -e '
+        print STDERR "x"; select(undef, undef, undef, 0.01) until -s "../share/stderr.txt";
         while (defined(my $child = fork)) { if (!$child) { sleep 100; exit } push @children, $child }
         print scalar @children; kill 9, @children'"#;
     let part = ResourcesPerNode::default();
@@ -63,8 +65,8 @@ async fn a_task_that_forks_without_end_leaves_the_host_its_processes() {
     assert_eq!(record.exit_code, 0);
     assert_eq!(
         scene.read("spool/stdout.txt"),
-        "63",
-        "and the one that forks"
+        "62",
+        "and the one that forks, and the one that copies the logs"
     );
 }
 

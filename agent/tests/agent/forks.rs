@@ -56,6 +56,7 @@ async fn one_helper_serves_job_after_job_and_may_be_killed_between_them() {
             prefix: place.path().into(),
             volume: None,
             is_top_trusted: false,
+            is_marked: false,
             segment: name.into(),
             rest: Default::default(),
             sharing: Default::default(),

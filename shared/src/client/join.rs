@@ -195,7 +195,12 @@ pub(super) fn is_refused_by_tls(error: &(dyn Error + 'static)) -> bool {
 
 /// The settings of an agent.
 #[must_use]
-pub fn agent_toml(node: &str, schedulers: &[String]) -> String {
+pub fn agent_toml(node: &str, schedulers: &[String], administrators: &[String]) -> String {
+    // They can become root on nodes anyway. `admin` is the first administrator of most sites.
+    let shared = match administrators {
+        [] => list(&["admin".to_owned()]),
+        known => list(known),
+    };
     let one_host = !schedulers.is_empty() && schedulers.iter().all(|a| is_loopback(a));
     // The file's own directory holds a key and is closed to others, but jobs must reach their directories. Several nodes of one host
     // cannot share the place of one.
@@ -203,8 +208,12 @@ pub fn agent_toml(node: &str, schedulers: &[String]) -> String {
     let mut text = format!(
         "# Trainyard agent. Paths are relative to this file.\n\
          node = \"{node}\"\nschedulers = {}\ntls_dir = \"tls\"\ndata_dir = \"{data}\"\n\
-         # Jobs run under their users' own accounts where the host has them, each with its own /dev/shm.\n\
+         # Jobs run under their users' own accounts, each with its own /dev/shm.\n\
          isolate_jobs = true\n\
+         # Users who may run jobs under the shared account if they have none on this host. Jobs of other such users are refused.\n\
+         shared_account_users = {shared}\n\
+         # A job in a container has a $HOME apart from its results.\n\
+         private_home = true\n\
          # Images that the agent pulled are removed when no job has used them for this many days. 0 keeps them.\n\
          image_keep_days = 30\n",
         list(schedulers)

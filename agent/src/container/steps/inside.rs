@@ -34,6 +34,8 @@ const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 pub(crate) struct JobPaths {
     /// The user's home directory.
     pub(crate) home: Option<PathBuf>,
+    /// `HOME` if that one is not mounted.
+    pub(crate) job_home: PathBuf,
     /// The attempt's scratch directory.
     pub(crate) scratch: PathBuf,
     /// The agent's tools directory.
@@ -187,7 +189,7 @@ fn variables(
             .any(|it| Path::new(path).starts_with(&it.target))
     };
     if !caller.get("HOME").is_some_and(is_mounted) {
-        let home = home(wanted, paths).unwrap_or(&paths.scratch);
+        let home = home(wanted, paths).unwrap_or(&paths.job_home);
         variables.insert("HOME".to_owned(), text(home));
     }
     if let Some((link, directory)) = &paths.temp
@@ -209,6 +211,7 @@ mod tests {
     fn paths() -> JobPaths {
         JobPaths {
             home: Some("/home/ann".into()),
+            job_home: "/d/job".into(),
             scratch: "/d/job".into(),
             commands: "/d/slurm".into(),
             programs: vec!["/d/job/bin".into()],

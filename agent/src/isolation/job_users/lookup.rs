@@ -47,7 +47,7 @@ struct Unanswered {
 impl JobOwners {
     fn name_of(&self, client: &str) -> Option<(&Inner, String)> {
         let inner = self.0.as_deref()?;
-        Some((inner, inner.rule.of(client)?.0))
+        Some((inner, inner.rule.of(client, &inner.rules)?.0))
     }
 
     /// Looks up the account of a client, unless it is fresh or unanswered.

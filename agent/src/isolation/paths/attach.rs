@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2, readlinkat};
 use nix::mount::{MsFlags, mount};
-use nix::sys::stat::{Mode, fchmod, mkdirat};
+use nix::sys::stat::{Mode, fchmod, fstat, mkdirat, stat};
 
 use super::{AsUser, UserPath, beneath};
 use crate::os::sys;
@@ -77,6 +77,11 @@ impl Binds {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 opened => opened.map_err(|error| path.error(error))?,
             };
+            if is_root_directory(&directory)? {
+                // The host's `/proc` would come with it.
+                let text = "it leads to the host's root directory; choose a directory below it";
+                return Err(path.error(io::Error::other(text)));
+            }
             let is_covered =
                 |path: &UserPath| trees.iter().any(|(above, _)| path.0.starts_with(&above.0));
             // Below another one it is visible already, unless a link on the way leads elsewhere: then it must be there.
@@ -130,6 +135,11 @@ impl Binds {
         }
         Ok(())
     }
+}
+
+fn is_root_directory(directory: &OwnedFd) -> io::Result<bool> {
+    let (found, root) = (fstat(directory)?, stat("/")?);
+    Ok((found.st_dev, found.st_ino) == (root.st_dev, root.st_ino))
 }
 
 /// Opens a directory below `root`, and creates what is missing of it, also behind at most `links` dangling links.

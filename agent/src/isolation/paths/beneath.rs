@@ -10,6 +10,7 @@ use std::path::{Component, Path, PathBuf};
 
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 use nix::sys::stat::{FileStat, SFlag, fstat};
+use nix::sys::statfs::{PROC_SUPER_MAGIC, fstatfs};
 
 /// Links followed for one path, as the kernel does.
 const LINKS_MAX: usize = 40;
@@ -43,7 +44,20 @@ pub fn open(root: &OwnedFd, path: &Path, flags: OFlag) -> io::Result<OwnedFd> {
     let how = OpenHow::new()
         .flags(flags | harmless | OFlag::O_CLOEXEC)
         .resolve(ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_MAGICLINKS);
-    openat2(root, path, how).map_err(io::Error::from)
+    refuse_proc(openat2(root, path, how)?)
+}
+
+/// Refuses a file in `/proc`, which shows the processes of other users outside a job's sandbox.
+pub(super) fn refuse_proc(opened: OwnedFd) -> io::Result<OwnedFd> {
+    // Its files have no blocks. This spares most other files a request to their server.
+    if fstat(&opened)?.st_blocks == 0
+        && fstatfs(&opened).is_ok_and(|found| found.filesystem_type() == PROC_SUPER_MAGIC)
+    {
+        let text =
+            "it leads into /proc, which only the job's own processes can read; choose another path";
+        return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
+    }
+    Ok(opened)
 }
 
 /// Opens a directory below `root` as a place in the tree. No link is followed.
@@ -204,6 +218,13 @@ mod tests {
         for path in ["out", "passwd", "loop", "missing", "../secret"] {
             assert!(opened(path).is_err(), "{path}");
         }
+    }
+
+    #[test]
+    fn proc_is_refused_from_above() {
+        let root = open_root(Path::new("/")).unwrap();
+        let error = open_file(&root, Path::new("proc/1/cmdline")).unwrap_err();
+        assert!(error.to_string().contains("leads into /proc"), "{error}");
     }
 
     #[test]

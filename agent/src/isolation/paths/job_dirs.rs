@@ -13,6 +13,9 @@
 //! Root only ever creates one name in a directory that the user has opened. It does so where the user could do the same, or with the
 //! fixed names of the segment: at the top of an export or host path, in a root-owned directory on a volume, and in a tree that an agent
 //! started. The sticky bit marks such a tree. If the server squashes root, the shared directories are sticky and world-writable instead.
+//!
+//! Any directory may have been renamed to an expected name. Root therefore changes the owner of a directory only if its contents show that
+//! an agent created it, and a job accepts an existing directory only by its [`identity`].
 
 use std::ffi::OsStr;
 use std::io;
@@ -22,23 +25,13 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, openat};
 use nix::sys::stat::{FileStat, Mode, fchmod, fstat, mkdirat, umask};
-use nix::sys::statfs::fstatfs;
-use nix::unistd::{AccessFlags, Gid, Uid, UnlinkatFlags, faccessat, fchown, unlinkat};
+use nix::unistd::{AccessFlags, Gid, Uid, faccessat, fchown};
 use serde::{Deserialize, Serialize};
 
+use super::identity::{self, STICKY, creates_files_as, has_only, is_local, others_can_write};
 use super::{AsUser, UserPath, beneath, open_following_links};
 
-const STICKY: u32 = 0o1000;
 const SET_GROUP: u32 = 0o2000;
-/// File systems on which root is never squashed and owners are real: ext4, XFS, Btrfs, tmpfs, ZFS, overlayfs.
-const LOCAL: [u32; 6] = [
-    0xEF53,
-    0x5846_5342,
-    0x9123_683E,
-    0x0102_1994,
-    0x2FC1_2FC1,
-    0x794C_7630,
-];
 
 /// A directory of a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,6 +48,8 @@ pub struct JobDirectory {
     pub segment: PathBuf,
     /// The path below the segment.
     pub rest: UserPath,
+    /// Whether the last directory of the segment gets the marker of its [`identity`], as a job's does outside its scratch directory.
+    pub is_marked: bool,
     /// Who owns the directories.
     pub sharing: Sharing,
 }
@@ -134,6 +129,7 @@ pub fn create_in(
         is_volume_top: is_top_trusted,
         root_may_create: false,
         reclaims: true,
+        marks: false,
     };
     let walked = walk.segment(segment);
     walked.map(drop).map_err(|error| walk.path.error(error))
@@ -168,8 +164,10 @@ struct Walk<'a> {
     is_volume_top: bool,
     /// Whether root creates names of the segment also where the user may not write.
     root_may_create: bool,
-    /// Whether the last directory of the segment goes to the user even if another account owns it.
+    /// Whether the last directory of the segment has the user's contexts, which follow the user to a new account.
     reclaims: bool,
+    /// See [`JobDirectory::is_marked`].
+    marks: bool,
 }
 
 impl<'a> Walk<'a> {
@@ -197,6 +195,7 @@ impl<'a> Walk<'a> {
                 is_volume_top: below == Some(0) && wanted.is_top_trusted,
                 root_may_create: false,
                 reclaims: false,
+                marks: wanted.is_marked,
             };
             let missing = prefix.strip_prefix(existing).unwrap_or(prefix);
             return Ok((walk, missing.to_owned()));
@@ -317,9 +316,20 @@ impl<'a> Walk<'a> {
         // In a directory of a user, only a tree that this workspace has used: anything else may just have the same name.
         let is_in_use = |next: &&OsStr| beneath::open_without_links(found, next.as_ref()).is_ok();
         let is_agents = self.on_volume || self.sharing.shared_uid == Some(status.st_uid);
-        if is_agents && (self.root_may_create || below.first().is_some_and(is_in_use)) {
+        let is_file = |name: &OsStr| {
+            let opened = beneath::open_without_links(found, name.as_ref());
+            opened.is_err_and(|error| error.kind() == io::ErrorKind::NotADirectory)
+        };
+        let is_expected = |name: &OsStr| is_archive(name) || !is_file(name);
+        let is_tree = below.first().is_some_and(is_in_use)
+            || self.root_may_create && has_only(found, is_expected).unwrap_or(false);
+        if is_agents && is_tree {
             self.root_may_create = true;
-            if self.pass == Pass::Create {
+            // A group's project directory stays its owner's.
+            let is_project = others_can_write(&status)
+                && status.st_mode & STICKY == 0
+                && self.sharing.shared_uid != Some(status.st_uid);
+            if self.pass == Pass::Create && !is_project {
                 // A server that squashes root refuses. The directory then stays as it is.
                 let _ = self.user.as_root(|| {
                     let directory = reopen(found)?;
@@ -360,11 +370,12 @@ impl<'a> Walk<'a> {
             }
         }
         let found = beneath::open_without_links(&self.directory, name.as_ref())?;
-        let owner = fstat(&found)?.st_uid;
-        // Root has just created it, on this node or on another one of the job.
-        let is_new = !exists || fstat(&self.directory)?.st_uid == 0;
-        let is_due = owner == 0 || self.reclaims && owner != self.user.credentials.uid;
-        if is_due && is_new && self.root_may_create && !self.user.credentials.is_root() {
+        let is_below_root = !exists || fstat(&self.directory)?.st_uid == 0;
+        let is_due = is_below_root && self.root_may_create && self.may_hand_over(&found)?;
+        // Only now, because another node of the job may have handed it over meanwhile.
+        let status = fstat(&found)?;
+        let owner = status.st_uid;
+        if is_due {
             if self.pass == Pass::Check {
                 return Ok(false);
             }
@@ -375,8 +386,29 @@ impl<'a> Walk<'a> {
                 self.user.credentials.uid
             )));
         }
-        self.directory = found;
+        if self.marks && self.pass == Pass::Create {
+            if !exists || !others_can_write(&status) {
+                // Most directories pass the next check without it.
+                let _ = identity::mark(&found, name);
+            }
+            self.directory = self.user.open_job(&self.directory, name, None)?.0;
+        } else {
+            self.directory = found;
+        }
         Ok(true)
+    }
+
+    /// Whether root has just created a directory for the user, on this node or on another one of the job, so that it is empty. A directory
+    /// of contexts may also have archives, unless it is closed and belongs to a personal account.
+    fn may_hand_over(&self, directory: &OwnedFd) -> io::Result<bool> {
+        let (status, user) = (fstat(directory)?, self.user.credentials);
+        let is_reclaimed = self.reclaims
+            && (self.sharing.shared_uid == Some(status.st_uid) || identity::is_public(&status));
+        if user.is_root() || status.st_uid == user.uid || !(status.st_uid == 0 || is_reclaimed) {
+            return Ok(false);
+        }
+        let is_unused = || has_only(directory, |name| self.reclaims && is_archive(name));
+        Ok(matches!(self.user.as_root(is_unused), Ok(Some(true))))
     }
 
     fn hand_to_user(&self, directory: &OwnedFd) -> io::Result<()> {
@@ -504,21 +536,12 @@ fn depth_below(volume: &Path, path: &Path, directory: &OwnedFd) -> Option<usize>
     is_same.then(|| inside.iter().count())
 }
 
-/// Whether the file system shows `owner` as the owner of a file that this process creates, as SMB or NFS with `all_squash` do for everyone.
-fn creates_files_as(directory: &OwnedFd, owner: u32) -> bool {
-    let name = format!(".trainyard-owner-{:016x}", fastrand::u64(..));
-    let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
-    let Ok(file) = openat(directory, name.as_str(), flags, bits(0o600)) else {
-        return false;
-    };
-    let is_same = fstat(file).is_ok_and(|status| status.st_uid == owner);
-    let _ = unlinkat(directory, name.as_str(), UnlinkatFlags::NoRemoveDir);
-    is_same
-}
-
-fn is_local(directory: &OwnedFd) -> bool {
-    #[allow(clippy::unnecessary_cast)] // The type differs between architectures.
-    fstatfs(directory).is_ok_and(|found| LOCAL.contains(&(found.filesystem_type().0 as u32)))
+/// Whether a name is that of a context's archive, or of a file that an agent has left while it wrote or removed one.
+fn is_archive(name: &OsStr) -> bool {
+    let name = name.to_string_lossy();
+    let is_hash =
+        |hash: &str| hash.len() == 64 && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
+    name.strip_suffix(".tar").is_some_and(is_hash) || name.starts_with(".trainyard-")
 }
 
 /// A descriptor of the same directory that `fchown` and `fchmod` accept.

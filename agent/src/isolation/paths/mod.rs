@@ -9,6 +9,7 @@
 
 pub(crate) mod attach;
 pub mod beneath;
+pub(crate) mod identity;
 pub mod job_dirs;
 pub(crate) mod targets;
 
@@ -91,6 +92,14 @@ impl UserPath {
         io::Error::new(error.kind(), format!("{self}: {error}"))
     }
 
+    /// The process must have the user's rights.
+    fn open_directory(&self) -> io::Result<OwnedFd> {
+        let Some((prefix, segment)) = self.at_segment() else {
+            return open_following_links(&self.0);
+        };
+        beneath::open_without_links(&open_following_links(&prefix)?, &segment.join("."))
+    }
+
     /// Splits the path of a job's directory before `workspaces/W/experiments/E/jobs`, and that of a cluster's before `workspaces/W/clusters`.
     fn at_segment(&self) -> Option<(PathBuf, PathBuf)> {
         let parts: Vec<&OsStr> = self.0.iter().collect();
@@ -101,6 +110,15 @@ impl UserPath {
         })?;
         let (prefix, segment) = parts.split_at(start);
         Some((prefix.iter().collect(), segment.iter().collect()))
+    }
+
+    /// Splits a path in a job's own directory into the directory above, the job's UUID, and the rest.
+    pub(crate) fn at_job(&self) -> Option<(UserPath, &OsStr, UserPath)> {
+        let (prefix, segment) = self.at_segment()?;
+        segment.iter().nth(2).filter(|kind| *kind != "clusters")?;
+        let mut parts = self.0.iter();
+        let above: PathBuf = parts.by_ref().take(prefix.iter().count() + 6).collect();
+        Some((above.into(), parts.next()?, parts.as_path().into()))
     }
 }
 
@@ -172,23 +190,20 @@ impl<'a> AsUser<'a> {
     }
 
     /// Opens a directory that the user may enter. From a job's path segment on no link is followed, since other users may have
-    /// replaced a directory there.
+    /// replaced a directory there. `/proc` is refused, because this process may see more of it than the job does.
     ///
     /// # Errors
     /// Those of the file system.
     pub fn open_directory(&self, path: &UserPath) -> io::Result<OwnedFd> {
-        let Some((prefix, segment)) = path.at_segment() else {
-            return open_following_links(&path.0);
-        };
-        beneath::open_without_links(&open_following_links(&prefix)?, &segment.join("."))
+        beneath::refuse_proc(path.open_directory()?)
     }
 
-    /// Opens a directory as [`Self::open_directory`] does, or any other file that the user can reach, to mount it.
+    /// Opens a directory or any other file that the user can reach, to mount it. The process must be in the job's sandbox.
     pub(crate) fn open_source(&self, path: &UserPath) -> io::Result<OwnedFd> {
         let how = OpenHow::new()
             .flags(OFlag::O_PATH | OFlag::O_CLOEXEC)
             .resolve(ResolveFlag::RESOLVE_NO_MAGICLINKS);
-        match self.open_directory(path) {
+        match path.open_directory() {
             Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
                 Ok(openat2(AT_FDCWD, &path.0, how)?)
             }
@@ -196,7 +211,7 @@ impl<'a> AsUser<'a> {
         }
     }
 
-    /// Opens or creates a file wherever the user may, relative to `directory`.
+    /// Opens or creates a file wherever the user may, relative to `directory`. The process must be in the job's sandbox.
     ///
     /// # Errors
     /// Those of the file system.
@@ -265,5 +280,15 @@ mod tests {
             Some("/logs workspaces/w/clusters/c/u")
         );
         assert_eq!(split("/workspaces/project/src"), None);
+        let path = UserPath::from(format!("/x/{job}/a"));
+        let above = "/x/workspaces/w/experiments/e/jobs/j".into();
+        assert_eq!(
+            path.at_job(),
+            Some((above, "u".as_ref(), "outputs/a".into()))
+        );
+        assert_eq!(
+            UserPath::from("/workspaces/w/clusters/c/u/a/b/c").at_job(),
+            None
+        );
     }
 }

@@ -106,6 +106,7 @@ impl Plan {
             field: field.to_owned(),
             volume: targets.find(|target| prefix.starts_with(target)).cloned(),
             is_top_trusted: true,
+            is_marked: false,
             prefix,
             segment: layout::relative("pathSegment", &order.path_segment)?,
             rest: UserPath::default(),

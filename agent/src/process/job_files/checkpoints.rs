@@ -44,7 +44,7 @@ pub struct Search {
 pub(super) fn find(user: &AsUser<'_>, search: &Search) -> Option<SystemTime> {
     let own = search.own.iter().map(|root| (root, true));
     let roots = own.chain(search.shared.iter().map(|root| (root, false)));
-    let found = roots.map(|(root, is_own)| newest(&user.open_directory(root).ok()?, is_own));
+    let found = roots.map(|(root, is_own)| newest(&user.open_own_directory(root).ok()?, is_own));
     found.max().flatten()
 }
 

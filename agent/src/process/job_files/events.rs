@@ -68,7 +68,8 @@ pub struct NewScalars {
 pub(super) fn read(user: &AsUser<'_>, search: &Search) -> Vec<NewScalars> {
     let own = search.own.iter().map(|root| (root, true));
     let roots = own.chain(search.shared.iter().map(|root| (root, false)));
-    let roots = roots.filter_map(|(root, is_own)| Some((user.open_directory(root).ok()?, is_own)));
+    let roots =
+        roots.filter_map(|(root, is_own)| Some((user.open_own_directory(root).ok()?, is_own)));
     let roots: Vec<(OwnedFd, bool)> = roots.collect();
     let host = nix::unistd::gethostname().unwrap_or_default();
     let mut files = BTreeMap::new();

@@ -18,11 +18,12 @@ use serde::{Deserialize, Serialize};
 use trainyard_shared::text::file_name;
 
 use super::events::{self, NewScalars, Search};
-use super::listing::{PAGE_ENTRIES, Page, list_at};
+use super::listing::Page;
+use super::served::Root;
 use super::{checkpoints, tails};
 use super::{follow, set_log_aside};
 use crate::isolation::paths::job_dirs::{self, JobDirectory};
-use crate::isolation::paths::{AsUser, UserPath, beneath};
+use crate::isolation::paths::{AsUser, UserPath};
 use crate::os::user::Credentials;
 use crate::process::log_gaps::read_after_gap;
 use crate::process::program::write_line;
@@ -74,12 +75,7 @@ pub enum Operation {
     /// List a directory, not recursively.
     List {
         /// The output directory.
-        root: UserPath,
-        /// The path by which the job knows it.
-        known_as: UserPath,
-        /// See [`super::Root::export`].
-        #[serde(default)]
-        export: Option<PathBuf>,
+        root: Root,
         /// Below it, encoded by [`file_name::encode`].
         directory: String,
         /// The name after which the page starts.
@@ -97,12 +93,7 @@ pub enum Operation {
     /// Send a file: after the answer its bytes follow on stdout, and the process ends.
     Read {
         /// The output directory.
-        root: UserPath,
-        /// The path by which the job knows it.
-        known_as: UserPath,
-        /// See [`super::Root::export`].
-        #[serde(default)]
-        export: Option<PathBuf>,
+        root: Root,
         /// Below it, encoded by [`file_name::encode`].
         path: String,
         /// First byte.
@@ -183,24 +174,12 @@ fn serve(input: &mut impl BufRead, output: &mut impl Write) -> io::Result<()> {
             }
             Operation::List {
                 root,
-                known_as,
-                export,
                 directory,
                 after,
             } => {
-                let export = open_export(export);
                 let directory = file_name::decode(&directory);
-                let listed = AsUser::during(credentials, |user| {
-                    let names = [user.path(&root), user.path(&known_as)];
-                    list_at(
-                        &open(user, &root, export)?,
-                        &names,
-                        &directory,
-                        &after,
-                        PAGE_ENTRIES,
-                    )
-                });
-                answer(listed.map_err(|error| root.join(&directory).error(error)))
+                let listed = root.list(credentials, &directory, &after);
+                answer(listed.map_err(|error| root.path.join(&directory).error(error)))
             }
             Operation::Checkpoint(search) => {
                 let found =
@@ -217,51 +196,16 @@ fn serve(input: &mut impl BufRead, output: &mut impl Write) -> io::Result<()> {
             }
             Operation::Read {
                 root,
-                known_as,
-                export,
                 path,
                 offset,
                 follow,
             } => {
-                let export = open_export(export);
-                // Nothing after this request needs the agent's rights.
-                let user = AsUser::permanently(credentials)?;
                 let path = file_name::decode(&path);
-                let opened = open(&user, &root, export);
-                return send(
-                    &user,
-                    opened,
-                    [&root, &known_as],
-                    &path,
-                    offset,
-                    follow,
-                    output,
-                );
+                return send(credentials, &root, &path, offset, follow, output);
             }
         };
         write_line(output, &answer)?;
     }
-}
-
-/// An export of this node, opened with the agent's rights.
-type Export = Option<(PathBuf, io::Result<OwnedFd>)>;
-
-fn open_export(export: Option<PathBuf>) -> Export {
-    export.map(|path| {
-        let opened = beneath::open_root(&path);
-        (path, opened)
-    })
-}
-
-/// Opens a job's directory as its user. Below an export, no link is followed.
-fn open(user: &AsUser<'_>, root: &UserPath, export: Export) -> io::Result<OwnedFd> {
-    let Some((path, opened)) = export else {
-        return user.open_directory(root);
-    };
-    let below = root
-        .strip_prefix(&path)
-        .ok_or(io::ErrorKind::InvalidInput)?;
-    beneath::open_without_links(&opened?, &user.path(&below).join("."))
 }
 
 fn answer(result: io::Result<Page>) -> Answer {
@@ -277,20 +221,20 @@ fn answer(result: io::Result<Page>) -> Answer {
 }
 
 fn send(
-    user: &AsUser<'_>,
-    directory: io::Result<OwnedFd>,
-    names @ [root, _]: [&UserPath; 2],
+    account: &Credentials,
+    root: &Root,
     path: &Path,
     offset: u64,
     follow: bool,
     output: &mut impl Write,
 ) -> io::Result<()> {
-    let opened = directory
-        .and_then(|directory| {
-            let inside = beneath::inside(&directory, &names.map(|name| user.path(name)), path);
-            follow::Follower::open(directory, &inside, follow)
-        })
-        .map_err(|error| root.join(path).error(error));
+    let opened = root.open(account).and_then(|(directory, reader)| {
+        // Nothing after this request needs the agent's rights.
+        let user = AsUser::permanently(&reader)?;
+        let inside = root.resolve(&user, &directory, path)?;
+        follow::Follower::open(directory, &inside, follow)
+    });
+    let opened = opened.map_err(|error| root.path.join(path).error(error));
     let mut follower = match opened {
         Ok(follower) => follower,
         Err(error) => return write_line(output, &answer(Err(error))),
@@ -323,7 +267,7 @@ fn send(
 
 fn copy(user: &AsUser<'_>, from: &File, to: &UserPath, set_aside: Option<u32>) -> io::Result<()> {
     let (directory, name) = to.split().ok_or(io::ErrorKind::InvalidInput)?;
-    let directory = user.open_directory(&directory)?;
+    let directory = user.open_own_directory(&directory)?;
     if let Some(attempt) = set_aside
         && !is_begun(from, &directory, name).unwrap_or(false)
     {

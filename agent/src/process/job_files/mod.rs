@@ -11,6 +11,7 @@ pub mod events;
 mod follow;
 pub mod helper;
 pub mod listing;
+mod served;
 pub mod tails;
 
 use std::ffi::OsStr;
@@ -32,6 +33,7 @@ use crate::process::program::{ChildGuard, HelperProcess, Program, Role};
 pub use helper::main;
 use helper::{Answer, Operation, Request};
 use listing::Page;
+pub use served::{Access, Root};
 
 /// Helpers that are kept for later calls. To start one costs more than most calls do.
 const IDLE_MAX: usize = 2;
@@ -56,17 +58,6 @@ pub enum JobFilesError {
     /// The helper itself failed.
     #[error("cannot run the helper process: {0}")]
     Helper(#[from] std::io::Error),
-}
-
-/// A directory of a job.
-#[derive(Debug, Clone, Copy)]
-pub struct Root<'a> {
-    /// Where it lies now.
-    pub path: &'a UserPath,
-    /// The path by which the job knew it, and which its links may name.
-    pub known_as: &'a UserPath,
-    /// The export of this node that it is in. Root opens that, since the directories above may be closed to users.
-    pub export: Option<&'a Path>,
 }
 
 /// Starts helpers.
@@ -208,14 +199,12 @@ impl JobFilesHelper {
     pub async fn list(
         &self,
         credentials: &Credentials,
-        root: Root<'_>,
+        root: &Root,
         directory: &Path,
         after: &str,
     ) -> Result<Page, JobFilesError> {
         let operation = Operation::List {
-            root: root.path.to_owned(),
-            known_as: root.known_as.to_owned(),
-            export: root.export.map(Path::to_owned),
+            root: root.clone(),
             directory: file_name::encode(directory),
             after: after.to_owned(),
         };
@@ -286,15 +275,13 @@ impl JobFilesHelper {
     pub async fn read(
         &self,
         credentials: &Credentials,
-        root: Root<'_>,
+        root: &Root,
         path: &Path,
         offset: u64,
         follow: bool,
     ) -> Result<FileStream, JobFilesError> {
         let operation = Operation::Read {
-            root: root.path.to_owned(),
-            known_as: root.known_as.to_owned(),
-            export: root.export.map(Path::to_owned),
+            root: root.clone(),
             path: file_name::encode(path),
             offset,
             follow,

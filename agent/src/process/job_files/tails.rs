@@ -38,7 +38,8 @@ pub struct Tail {
 /// Directories and files that cannot be read are left out.
 pub(super) fn read(user: &AsUser<'_>, roots: &[UserPath]) -> Vec<Tail> {
     let roots = roots.iter().take(ROOTS_MAX).enumerate();
-    let found = roots.filter_map(|(at, root)| Some(newest(&user.open_directory(root).ok()?, at)));
+    let found =
+        roots.filter_map(|(at, root)| Some(newest(&user.open_own_directory(root).ok()?, at)));
     found.flatten().collect()
 }
 

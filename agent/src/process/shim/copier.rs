@@ -12,14 +12,18 @@ use std::time::{Duration, Instant};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::unistd::{Pid, Uid};
 
+use super::job_groups;
 use super::protocol::TaskSpec;
 use crate::isolation::paths::{AsUser, UserPath};
+use crate::isolation::sandbox::Sandbox;
 use crate::os::sys;
 use crate::process::job_files::set_log_aside;
 use crate::process::log_gaps::{self, KEPT, Room, free};
 
+/// Longest wait for the exit of a process that has sent its report.
+const EXIT_WAIT_MS: u16 = 500;
 /// Most bytes moved by one write.
 const CHUNK_BYTES: usize = 256 * 1024;
 /// Bytes between two checks of the node's disk.
@@ -75,7 +79,7 @@ impl Copier {
         if streams.is_empty() {
             return Ok(None);
         }
-        let copier = Self::fork(spec, closed, |user, control, report| {
+        let copier = Self::fork(spec, closed, None, |user, control, report| {
             let user = user?;
             let open = |path: &UserPath| open_target(&user, path, spec.attempt);
             follow(&mut streams, inotify.as_ref(), control, report, &open)
@@ -83,11 +87,12 @@ impl Copier {
         copier.map(Some)
     }
 
-    /// Runs `work` in a new process, as the job's user. It gets the pipe that is closed when the task has ended, and the one for its
-    /// report.
+    /// Runs `work` in a new process, as the job's user, in the job's cgroups and in `sandbox`. It gets the pipe that is closed when the
+    /// task has ended, and the one for its report.
     pub(super) fn fork(
         spec: &TaskSpec,
         closed: Option<RawFd>,
+        sandbox: Option<&Sandbox>,
         work: impl FnOnce(Result<AsUser<'_>, String>, &OwnedFd, &File) -> Result<(), String>,
     ) -> io::Result<Self> {
         let (control_read, control) = nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC)?;
@@ -104,8 +109,11 @@ impl Copier {
             drop(control);
             drop(report);
             let mut report = File::from(report_write);
-            let user = AsUser::permanently(&spec.copy_as)
-                .map_err(|error| format!("cannot switch to the job's user: {error}"));
+            let sandbox = sandbox.filter(|_| Uid::effective().is_root());
+            let user = job_groups::join(spec)
+                .and_then(|()| sandbox.map_or(Ok(()), |sandbox| sandbox.enter(&spec.user)))
+                .and_then(|()| AsUser::permanently(&spec.copy_as))
+                .map_err(|error| format!("cannot write the output as part of the job: {error}"));
             let _ = match work(user, &control_read, &report) {
                 Ok(()) => report.write_all(&[DONE]),
                 Err(message) => report.write_all(&[&[FAILED], message.as_bytes()].concat()),
@@ -131,7 +139,20 @@ impl Copier {
 
     /// Lets it bring the last bytes; what the share lacks afterwards is the error. The deadline is for each piece, so
     /// that a slow share gets everything and one that hangs delays nothing for long.
-    pub(super) fn finish(mut self, deadline: Duration) -> Result<(), String> {
+    pub(super) fn finish(self, deadline: Duration) -> Result<(), String> {
+        let process = sys::pidfd_open(self.pid);
+        let result = self.read_report(deadline);
+        if let Ok(process) = process {
+            // The job's cgroups can be removed only after it has left them.
+            let _ = poll(
+                &mut [PollFd::new(process.as_fd(), PollFlags::POLLIN)],
+                EXIT_WAIT_MS,
+            );
+        }
+        result
+    }
+
+    fn read_report(mut self, deadline: Duration) -> Result<(), String> {
         drop(self.control);
         let last = Instant::now() + deadline * SLOW_FACTOR;
         let mut buffer = [0; 4096];
@@ -317,7 +338,7 @@ fn limit_local_copy(spool: &File, copy: &File, length: u64, most: u64) {
 /// Makes the file on the share. From the second attempt on, an older file is kept under another name.
 fn open_target(user: &AsUser<'_>, path: &UserPath, attempt: u32) -> io::Result<File> {
     let (directory, name) = path.split().ok_or(io::ErrorKind::InvalidInput)?;
-    let directory = user.open_directory(&directory)?;
+    let directory = user.open_own_directory(&directory)?;
     if attempt > 1 {
         set_log_aside(&directory, name, attempt - 1)?;
     }

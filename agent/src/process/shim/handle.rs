@@ -308,9 +308,10 @@ fn remove_group(group: &Path) {
             Err(error) if error.raw_os_error() == Some(libc::EBUSY) => {
                 std::thread::sleep(Duration::from_millis(10));
             }
-            _ => return,
+            _ => break,
         }
     }
+    super::job_groups::remove(group);
 }
 
 /// Removes the groups of a job and of its tasks, which have ended, by the records in a directory of tasks: a process that hung in the kernel may
@@ -321,7 +322,7 @@ pub(crate) fn remove_groups(tasks: &Path) {
     let mut jobs = BTreeSet::new();
     for record in records {
         if let Some(group) = record.group {
-            let _ = std::fs::remove_dir(group);
+            super::job_groups::remove(&group);
         }
         jobs.extend(record.bounds);
     }

@@ -23,6 +23,7 @@ mod exit;
 mod graceful;
 mod guard;
 mod handle;
+mod job_groups;
 mod lease;
 mod limits;
 mod log_limit;

@@ -1,7 +1,8 @@
 //! Copies the output of a Slurm task or of a command of `trainyard-run` from pipes to its spool and to the files that the user named.
 //!
-//! The relay is a process of the job's user, so a hung file system blocks only the task that writes. It always appends, which lets several
-//! tasks share a file. The task gets pipes instead of the spool itself, because scripts open `/dev/stderr`, which would truncate a file.
+//! The relay is a process of the job's user, so a hung file system blocks only the task that writes. It opens files in the job's sandbox,
+//! and always appends, which lets several tasks share a file.
+//! The task gets pipes instead of the spool itself, because scripts open `/dev/stderr`, which would truncate a file.
 //!
 //! The spool of a script is a log: what a full disk refuses is dropped. Any other spool is the only way to `srun` or `trainyard-run`, so the
 //! task blocks while the disk is full, and fails if its output cannot be stored in the end.
@@ -141,14 +142,18 @@ pub(super) fn start(
     };
     let reply = command.as_ref().map(|_| pipe(OFlag::O_NONBLOCK));
     let (flushed, reply) = reply.transpose()?.unzip();
-    let process = Copier::fork(spec, closed, move |user, control, report| {
+    let sandbox = has_files.then_some(&spec.sandbox);
+    let process = Copier::fork(spec, closed, sandbox, move |user, control, report| {
         let _ = leave_pipes();
         umask(Mode::from_bits_truncate(task.umask));
-        let user = user?;
         if let Some(mut answer) = answer {
-            let result = open_files(&user, files, truncated, &mut channels).err();
+            let opened = user.as_ref().map_err(String::clone);
+            let result = opened
+                .and_then(|user| open_files(user, files, truncated, &mut channels))
+                .err();
             let _ = answer.write_all(result.as_deref().unwrap_or(OPENED).as_bytes());
         }
+        user?;
         follow(&mut channels, control, report, reply);
         channels.iter_mut().try_for_each(Channel::finish)
     })?;

@@ -31,7 +31,6 @@ pub(super) fn run(
     enter: impl FnOnce() -> Result<(), String>,
 ) -> i32 {
     let ready = opened.map_or(Ok(()), wait_for_files);
-    let ready = ready.and_then(|()| open_stdin(spec, &task.files));
     let (code, message) = match ready.and_then(|()| enter()) {
         Ok(()) => {
             let mut environment = environment(spec, task);
@@ -72,7 +71,8 @@ fn wait_for_files(mut opened: &File) -> Result<(), String> {
     }
 }
 
-fn open_stdin(spec: &TaskSpec, files: &StreamFiles) -> Result<(), String> {
+/// The process must be in the job's sandbox.
+pub(super) fn open_stdin(spec: &TaskSpec, files: &StreamFiles) -> Result<(), String> {
     let Some(path) = &files.stdin else {
         return Ok(());
     };

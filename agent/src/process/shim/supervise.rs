@@ -25,7 +25,7 @@ use super::ranks::{LOOK_AGAIN, Ranks, children};
 use super::run_error::RunError;
 use super::signals::{Delivery, take_signals};
 use super::slurm_signals::StepSignals;
-use super::{limits, relay, slurm_exec, stop, task};
+use super::{job_groups, limits, relay, slurm_exec, stop, task};
 use crate::os::controllers::LimitGroup;
 use crate::os::processes::{self, Process, descendants, signal_all};
 use crate::os::{clock, sys};
@@ -83,8 +83,8 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
     limits::raise();
     let delivery = Delivery::new(spec);
     let killed_before = killed_for_memory(spec);
-    let started = relay::start(spec, guard.pipe()).and_then(|relayed| {
-        let (relay, pipes) = relayed.unzip();
+    let started = task::make_bounds(spec).and_then(|()| {
+        let (relay, pipes) = relay::start(spec, guard.pipe())?.unzip();
         Ok((task::start(spec, pipes)?, relay))
     });
     let (
@@ -152,7 +152,7 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
     record.share_error = share_error;
     supervisor.logs.finish();
     if let Some(group) = &spec.group {
-        let _ = std::fs::remove_dir(group);
+        job_groups::remove(group);
     }
     exit.write(&record).map_err(RunError::Record)
 }
@@ -182,7 +182,7 @@ fn not_started(spec: &TaskSpec, exit: &ExitFile, error: RunError) -> RunError {
         ..ExitRecord::new(reason, -1, clock::unix_ms())
     };
     if let Some(group) = &spec.group {
-        let _ = std::fs::remove_dir(group);
+        job_groups::remove(group);
     }
     match exit.write(&record) {
         Ok(()) => error,

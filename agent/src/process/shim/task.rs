@@ -75,6 +75,12 @@ pub(super) struct Started {
     pub(super) late: Option<File>,
 }
 
+/// Creates the groups that limit the job, before any process enters them.
+pub(super) fn make_bounds(spec: &TaskSpec) -> Result<(), StartError> {
+    let mut bounds = spec.bounds.iter();
+    bounds.try_for_each(|bound| bound.make().map_err(StartError::Bound))
+}
+
 /// Starts the task in a process group of its own, as its user, in its group, to die with the shim.
 pub(super) fn start(spec: &TaskSpec, pipes: Option<Pipes>) -> Result<Started, StartError> {
     let program = spec.argv.first().ok_or(StartError::NoProgram)?;
@@ -86,9 +92,6 @@ pub(super) fn start(spec: &TaskSpec, pipes: Option<Pipes>) -> Result<Started, St
             None,
         ),
     };
-    for bound in &spec.bounds {
-        bound.make().map_err(StartError::Bound)?;
-    }
     let group = match &spec.group {
         Some(group) => Some(make_group(group)?),
         None => None,
@@ -290,23 +293,31 @@ fn join(image: &Image<'_>, procs: Option<&CString>) -> Result<(), StartError> {
     Ok(())
 }
 
-/// In the child, before exec: enters container or sandbox, drops to the user, asks to die with the shim.
+/// In the child, before exec: enters sandbox and container, opens its input, drops to the user, asks to die with the shim.
 fn enter(image: &Image<'_>) -> Result<(), StartError> {
     let spec = image.spec;
     let is_root = Credentials::own().is_root();
+    let files = spec.slurm.as_ref().map(|task| &task.files);
+    let input = files.filter(|files| files.stdin.is_some());
+    let mounts = spec.sandbox.container_mounts.as_ref();
+    // A task in a container needs the sandbox only to open paths of the host.
+    if is_root && (image.container.is_none() || mounts.is_some() || input.is_some()) {
+        spec.sandbox
+            .enter(&spec.user)
+            .map_err(StartError::Sandbox)?;
+    }
+    if let Some(files) = input {
+        slurm_exec::open_stdin(spec, files).map_err(StartError::Child)?;
+    }
+    match (&image.container, mounts) {
+        (Some(container), Some(mounts)) => {
+            task_mounts::enter(container, mounts, &spec.user).map_err(StartError::ContainerMount)?
+        }
+        (Some(container), None) => container.enter()?,
+        (None, _) => {}
+    }
     // SAFETY: plain system calls without pointers.
     unsafe {
-        if let Some(container) = &image.container {
-            match &spec.sandbox.container_mounts {
-                Some(mounts) => task_mounts::enter(container, mounts, &spec.sandbox, &spec.user)
-                    .map_err(StartError::ContainerMount)?,
-                None => container.enter()?,
-            }
-        } else if is_root {
-            spec.sandbox
-                .enter(&spec.user)
-                .map_err(StartError::Sandbox)?;
-        }
         mount_paths::enter(&spec.sandbox.mount_paths, &spec.user).map_err(StartError::MountPath)?;
         if image.has_terminal {
             check(libc::setsid())?;

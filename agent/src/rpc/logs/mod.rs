@@ -23,15 +23,15 @@ use trainyard_proto::v1::{
     FileChunk, ListNodeFilesRequest, ListNodeFilesResponse, ReadNodeFileRequest, SharedDirectory,
 };
 use trainyard_shared::daemon::spawn;
-use trainyard_shared::job::files::REMOVED;
+use trainyard_shared::job::files::{NAMED_WORKDIR, REMOVED, WORKDIR};
 use trainyard_shared::text::file_name::decode;
 
 use self::zeros::{HeldZeros, ZEROS, Zeros};
-use crate::isolation::paths::beneath;
+use crate::isolation::paths::{UserPath, beneath};
 use crate::layout::{Dirs, NodeFacts};
 use crate::process::helper::Helper;
 use crate::process::job_files::listing::{Entry, PAGE_ENTRIES, Page, list_at};
-use crate::process::job_files::{FileStream, JobFilesError, JobFilesHelper, Root};
+use crate::process::job_files::{Access, FileStream, JobFilesError, JobFilesHelper, Root};
 use crate::rpc::callers::admit_member;
 use crate::rpc::permits::{Permit, Permits};
 use crate::session::observed::{AttemptFiles, ObservedState};
@@ -105,9 +105,13 @@ impl Files {
         let (files, _) = self.files(&key, &id, asked.shared.as_ref()).await?;
         let files = files.borrow().clone();
         let directory = below(&asked.directory)?;
+        let wanted = Wanted {
+            id: &id,
+            include_private: asked.include_private,
+        };
         if id != STDOUTERR || !directory.as_os_str().is_empty() {
             return self
-                .list_share(&key, &files, &id, &directory, &asked.after)
+                .list_share(&key, &files, wanted, &directory, &asked.after)
                 .await;
         }
         let (spool, after) = (files.spool.clone(), asked.after.clone());
@@ -125,7 +129,7 @@ impl Files {
         // The spool's files are private to the agent. A download gets the mode of the copies on the share.
         page.set_mode(0o644);
         // What the job wrote there by itself. A share that does not answer hides only that.
-        let listing = self.list_share(&key, &files, STDOUTERR, &directory, &asked.after);
+        let listing = self.list_share(&key, &files, wanted, &directory, &asked.after);
         if let Ok(Ok(others)) = tokio::time::timeout(OTHER_FILES_MAX, listing).await {
             page.extend(others);
         }
@@ -139,15 +143,15 @@ impl Files {
         &self,
         key: &AttemptKey,
         files: &AttemptFiles,
-        id: &str,
+        wanted: Wanted<'_>,
         directory: &Path,
         after: &str,
     ) -> Result<Page, Status> {
-        let root = root(files, id)?;
-        let credentials = files.credentials.as_ref().ok_or_else(|| no_directory(id))?;
+        let root = wanted.root(files)?;
+        let credentials = (files.credentials.as_ref()).ok_or_else(|| no_directory(wanted.id))?;
         let _permit = self.helpers.take(&key.to_string())?;
         self.share
-            .list(credentials, root, directory, after)
+            .list(credentials, &root, directory, after)
             .await
             .map_err(status)
     }
@@ -188,11 +192,15 @@ impl Files {
             spawn::spawn(reading.run(out));
         } else {
             let helper = self.helpers.take(&key.to_string())?;
+            let wanted = Wanted {
+                id: &id,
+                include_private: asked.include_private,
+            };
             let mut path = directory.join(decode(&name));
             if !(was_here && alive) && id == STDOUTERR {
                 let now = files.borrow().clone();
                 let [kept, _] = shared_storage::names(key.attempt, &directory, &name);
-                let known = self.open_share(&now, &id, &kept, &false, asked.offset);
+                let known = self.open_share(&now, wanted, &kept, &false, asked.offset);
                 if known.await.is_ok() {
                     path = kept;
                 }
@@ -202,7 +210,7 @@ impl Files {
                 let now = files.borrow_and_update().clone();
                 // An id that the job does not have is told at once; a directory that is not there yet is awaited.
                 let opened = self
-                    .open_share(&now, &id, &path, &asked.follow, asked.offset)
+                    .open_share(&now, wanted, &path, &asked.follow, asked.offset)
                     .await;
                 match opened {
                     Ok(sending) => break sending,
@@ -223,16 +231,16 @@ impl Files {
     async fn open_share(
         &self,
         files: &AttemptFiles,
-        id: &str,
+        wanted: Wanted<'_>,
         path: &Path,
         follow: &bool,
         offset: u64,
     ) -> Result<FileStream, Status> {
-        let root = root(files, id)?;
-        let credentials = files.credentials.as_ref().ok_or_else(|| no_directory(id))?;
+        let root = wanted.root(files)?;
+        let credentials = (files.credentials.as_ref()).ok_or_else(|| no_directory(wanted.id))?;
         let follow = *follow && files.alive;
         self.share
-            .read(credentials, root, path, offset, follow)
+            .read(credentials, &root, path, offset, follow)
             .await
             .map_err(status)
     }
@@ -258,7 +266,7 @@ impl Files {
             return Ok((files, false));
         };
         let known = own.borrow().clone();
-        if known.alive || root(&known, id).is_ok() {
+        if known.alive || reachable(&known, id).is_some() {
             return Ok((own, true));
         }
         // The job's volume is unmounted, but this node may reach the same storage in another way.
@@ -476,23 +484,44 @@ fn file_name(name: &str) -> Result<String, Status> {
     Ok(name.to_owned())
 }
 
-fn root<'a>(files: &'a AttemptFiles, id: &str) -> Result<Root<'a>, Status> {
-    let known = files.directories.iter().find(|d| d.id == id);
-    let directory = known.ok_or_else(|| no_directory(id))?;
+/// The directory that a request names.
+#[derive(Clone, Copy)]
+struct Wanted<'a> {
+    id: &'a str,
+    /// Whether the client may enter the job.
+    include_private: bool,
+}
+
+impl Wanted<'_> {
+    fn root(self, files: &AttemptFiles) -> Result<Root, Status> {
+        let (path, known_as) = reachable(files, self.id).ok_or_else(|| no_directory(self.id))?;
+        // An output directory can have the same ID.
+        let is_scratch = self.id == WORKDIR && path.at_job().is_none();
+        let access = if self.id == NAMED_WORKDIR {
+            Access::Any
+        } else if is_scratch && !self.include_private {
+            Access::Results
+        } else {
+            Access::Own
+        };
+        Ok(Root {
+            path: path.clone(),
+            known_as: known_as.clone(),
+            export: files.export.clone(),
+            earlier_uid: files.earlier_uid,
+            access,
+        })
+    }
+}
+
+/// Where a directory lies now, and the path by which the job knew it.
+fn reachable<'a>(files: &'a AttemptFiles, id: &str) -> Option<(&'a UserPath, &'a UserPath)> {
+    let directory = files.directories.iter().find(|known| known.id == id)?;
     let mounted = || {
-        let mount = directory.mount.as_ref();
-        mount.is_some_and(|mount| volumes::is_mounted(mount))
+        let mount = directory.mount.as_ref()?;
+        volumes::is_mounted(mount).then_some(&directory.path)
     };
-    let path = match files.directory(id) {
-        Some(path) => path,
-        None if mounted() => &directory.path,
-        None => return Err(no_directory(id)),
-    };
-    Ok(Root {
-        path,
-        known_as: &directory.path,
-        export: files.export.as_deref(),
-    })
+    Some((files.directory(id).or_else(mounted)?, &directory.path))
 }
 
 fn no_directory(id: &str) -> Status {

@@ -61,6 +61,7 @@ impl SharedStorage {
             }],
             credentials: Some(user.map_err(refuse)?.credentials),
             export,
+            earlier_uid: Some(self.facts.task_user.credentials.uid),
             ..AttemptFiles::default()
         })
     }

@@ -131,8 +131,12 @@ fn node_line(node: &AttemptNode, known: &[&BatchAiError]) -> String {
         0 => String::new(),
         kills => format!(", {kills} killed for lack of memory"),
     };
+    let account = match status.account.as_str() {
+        "" => String::new(),
+        name => format!(", account {}", escape::line(name)),
+    };
     format!(
-        "{}: {phase}{gpus}{code}{memory}{kills}{errors}",
+        "{}: {phase}{gpus}{code}{memory}{kills}{account}{errors}",
         last_segment(&node.node)
     )
 }

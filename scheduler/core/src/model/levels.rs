@@ -128,6 +128,8 @@ impl Level {
     pub const LIMITS: Self = Self(11);
     /// Failures are blamed by evidence from other nodes, and a quarantine ends automatically.
     pub const QUARANTINE: Self = Self(11);
+    /// Nodes report the account that runs an attempt. `has_subtasks` covers it, because the levels are equal.
+    pub const JOB_ACCOUNTS: Self = Self::SUBTASKS;
     /// Nodes report the failures of steps and commands, and a node without a task of its own is shown as running.
     pub const SUBTASKS: Self = Self(14);
     /// Failures in a row of unrelated jobs are evidence against a node or a single GPU.
@@ -418,7 +420,7 @@ fn concerns_idle_gpus(kind: &Kind) -> bool {
 
 fn has_subtasks(attempt: &ObservedAttempt) -> bool {
     let status = attempt.status.as_ref();
-    status.is_some_and(|it| it.standby || it.subtasks.is_some())
+    status.is_some_and(|it| it.standby || it.subtasks.is_some() || !it.account.is_empty())
 }
 
 fn reports_subtasks(hello: Option<&Hello>) -> bool {

@@ -233,7 +233,10 @@ fn fill(args: &InitArgs, site: Option<&Site>, out: &Path) -> Result<String, Init
     for node in &args.nodes {
         let dir = create_private_dir(&out.join("nodes").join(node))?;
         save_identity(&authority, &Role::Node(node.clone()), &dir)?;
-        write(&dir.join("agent.toml"), &agent_toml(node, &addresses))?;
+        write(
+            &dir.join("agent.toml"),
+            &agent_toml(node, &addresses, &args.clients),
+        )?;
     }
     for client in &args.clients {
         let dir = create_private_dir(&out.join("clients").join(client))?;
@@ -269,7 +272,7 @@ pub fn issue(args: &IssueArgs) -> Result<(), InitError> {
         }
         (None, Some(node), _) => {
             check_node(node)?;
-            let file = ("agent.toml", agent_toml(node, &args.schedulers));
+            let file = ("agent.toml", agent_toml(node, &args.schedulers, &[]));
             (Role::Node(node.clone()), Some(file))
         }
         (None, None, Some(client)) => {
@@ -525,7 +528,7 @@ mod tests {
 
     #[test]
     fn jobs_can_reach_the_data_of_an_agent_on_a_host_of_its_own() {
-        let file = |scheduler: &str| agent_toml("gpu01", &[scheduler.to_owned()]);
+        let file = |scheduler: &str| agent_toml("gpu01", &[scheduler.to_owned()], &[]);
         let real = file("s1:7400");
         assert!(
             real.contains("data_dir = \"/var/lib/trainyard-agent\"\n"),

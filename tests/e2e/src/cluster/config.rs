@@ -191,7 +191,9 @@ impl Layout {
         } = settings;
         let mut text = format!("node = {node:?}\ntls_dir = \"tls\"\n");
         if *isolate_jobs {
-            text.push_str("isolate_jobs = true\n");
+            text.push_str(
+                "isolate_jobs = true\nshared_account_users = [\"*\"]\nprivate_home = true\n",
+            );
         }
         if let Some(gpus) = gpus {
             let _ = writeln!(text, "gpus = {gpus}");

@@ -93,7 +93,11 @@ fn a_failed_preparation_on_one_node_keeps_the_job_from_starting_anywhere() {
     let marker = open.join("the-job-ran");
     let job = JobFile::custom(&format!("touch {}", marker.display()))
         .nodes(2)
-        .preparation("echo preparing $(hostname); [ $(hostname) = node-1 ] || exit 5");
+        .preparation(&format!(
+            "echo preparing $(hostname); cd {}; touch $(hostname); \
+             [ $(hostname) = node-1 ] || {{ until [ -e node-1 ]; do sleep 0.05; done; exit 5; }}",
+            open.display()
+        ));
     cluster.submit("prepared", &job).unwrap();
     assert_eq!(cluster.wait("prepared").unwrap(), 5);
 

@@ -499,6 +499,10 @@ pub fn leave_out_news(observed: &mut Observed, group: Level) {
         }
         steps::bound(status);
         crate::model::subtasks::prepare_report(status, group);
+        // Linux limits the name of an account to 256 bytes.
+        if group < Level::JOB_ACCOUNTS || status.account.len() > 256 {
+            status.account.clear();
+        }
         if group < Level::SLURM {
             (status.steps, status.exit_signal) = (Vec::new(), 0);
         }

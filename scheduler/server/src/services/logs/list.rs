@@ -61,6 +61,7 @@ pub async fn list(
         output_directory_id: wanted.id_on_node(),
         directory: wanted.directory.clone(),
         shared,
+        include_private: wanted.include_private,
         after: request.after.clone(),
     };
     let ask = |nodes| {

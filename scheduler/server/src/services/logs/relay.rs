@@ -228,6 +228,7 @@ impl Relay {
             attempt: found.attempt,
             output_directory_id: self.wanted.id_on_node(),
             directory: self.wanted.directory.clone(),
+            include_private: self.wanted.include_private,
             file: found.file.clone(),
             offset: self.offset,
             follow: self.follow,

@@ -25,6 +25,8 @@ pub struct RequestedFile {
     pub file: String,
     /// Whether it is in a `workingDirectory` outside the job's own directories.
     pub(super) is_named_workdir: bool,
+    /// Whether the caller may read the home and temporary files in the scratch directory.
+    pub(super) include_private: bool,
 }
 
 impl RequestedFile {
@@ -71,6 +73,7 @@ impl RequestedFile {
             directory: directory.trim_end_matches('/').to_owned(),
             file: file.to_owned(),
             is_named_workdir: false,
+            include_private: false,
         })
     }
 

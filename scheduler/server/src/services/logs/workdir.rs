@@ -13,7 +13,8 @@ use crate::context::Context;
 /// Makes a request for `workdir` name the working directory of the job `name`.
 ///
 /// Outside the job's scratch directory that can be any directory of the job's user, such as a home directory with keys. Only users who
-/// may enter the job may read it. The same applies to the scratch directory of a Slurm job, which has the copy of its script.
+/// may enter the job may read it. The same applies to the scratch directory of a Slurm job, which has the copy of its script, and to
+/// the home and temporary files in any scratch directory. Agents withhold those, because only they can follow links.
 pub(super) fn resolve(
     context: &Context,
     name: &str,
@@ -24,10 +25,15 @@ pub(super) fn resolve(
         has_script = spec.slurm_settings.is_some() && wanted.output_directory_id == WORKDIR;
         redirect(&spec, wanted);
     }
-    match wanted.is_named_workdir || has_script {
-        true => open_streams::require(context, Need::EnterJob, name),
-        false => Ok(()),
+    if wanted.output_directory_id != WORKDIR {
+        return Ok(());
     }
+    let may_enter = open_streams::require(context, Need::EnterJob, name);
+    wanted.include_private = may_enter.is_ok();
+    if wanted.is_named_workdir || has_script {
+        return may_enter;
+    }
+    Ok(())
 }
 
 fn redirect(spec: &JobSpec, wanted: &mut RequestedFile) {

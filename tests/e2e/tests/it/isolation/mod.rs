@@ -2,6 +2,7 @@
 
 mod nfs;
 mod paths;
+mod private;
 mod processes;
 mod shares;
 mod teams;
@@ -51,28 +52,35 @@ impl Site {
 
     fn with_users(cluster: Cluster) -> Site {
         set_mode(&cluster.logs(), 0o1777);
+        let site = Site { cluster };
+        for user in ["ann", "bob", "carl"] {
+            site.add_user(user);
+        }
+        site
+    }
+
+    /// Creates a contributor with a token.
+    fn add_user(&self, user: &str) {
+        let cluster = &self.cluster;
         let (grant, server) = (format!("contributor:{WORKSPACE}"), cluster.members()[0].1);
         let authority = cluster.client_config().with_file_name("tls/ca.pem");
-        for user in ["ann", "bob", "carl"] {
-            let create = ["user", "create", "-n", user, "--grant", &grant];
-            cluster.command(create).unwrap();
-            let said = cluster
-                .command(["token", "create", "--user", user])
-                .unwrap();
-            let mut words = said.split_whitespace();
-            let token = words.find(|word| word.starts_with("ty_")).unwrap();
-            let directory = cluster.folder().join(user);
-            fs::create_dir(&directory).unwrap();
-            fs::copy(&authority, directory.join("ca.pem")).unwrap();
-            let config = directory.join("config.toml");
-            fs::write(
-                &config,
-                format!("servers = [\"{server}\"]\ntoken = \"{token}\"\n"),
-            )
+        let create = ["user", "create", "-n", user, "--grant", &grant];
+        cluster.command(create).unwrap();
+        let said = cluster
+            .command(["token", "create", "--user", user])
             .unwrap();
-            set_mode(&config, 0o600);
-        }
-        Site { cluster }
+        let mut words = said.split_whitespace();
+        let token = words.find(|word| word.starts_with("ty_")).unwrap();
+        let directory = cluster.folder().join(user);
+        fs::create_dir(&directory).unwrap();
+        fs::copy(&authority, directory.join("ca.pem")).unwrap();
+        let config = directory.join("config.toml");
+        fs::write(
+            &config,
+            format!("servers = [\"{server}\"]\ntoken = \"{token}\"\n"),
+        )
+        .unwrap();
+        set_mode(&config, 0o600);
     }
 
     /// Runs `trainyard` as a user.

@@ -11,9 +11,10 @@ use std::thread::{self, JoinHandle};
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use prost_reflect::{DescriptorPool, Kind};
 use serde_json::{Map, Value, json};
-use trainyard_e2e::cluster::{EXPERIMENT, JobFile, WORKSPACE};
+use trainyard_e2e::cluster::{EXPERIMENT, JobFile, WORKSPACE, in_experiment};
+use trainyard_e2e::output;
 
-use super::{SHARE, Site, create_directory, set_mode, snapshot};
+use super::{ANN, BOB, SHARE, Site, create_directory, set_mode, snapshot};
 use crate::containers::{Image, TOOLS};
 
 /// The messages in which users send paths and names.
@@ -31,6 +32,9 @@ const ROOTS: [&str; 8] = [
 const SECRET: &str = "secret-marker";
 /// A job whose output directory has a link to the share.
 const LINKER: &str = "linker";
+
+/// Components of a job's path segment, the last of which is its UUID.
+const JOB_DEPTH: usize = 7;
 
 /// How a field is tried. In its text `@` is the directory under test, `%` the same relative to the share, and `^` the share.
 #[derive(Clone, Copy)]
@@ -269,6 +273,96 @@ fn no_path_of_a_user_reaches_a_closed_directory() {
     }
     trial.finish();
     trap.check();
+}
+
+/// Anyone who can write to a prefix can rename a closed directory to any name on a job's path, before the job starts or after it.
+#[test]
+fn nightly_a_renamed_directory_is_neither_handed_over_nor_served_at_any_component() {
+    let site = Site::start("");
+    let share = site.cluster.logs();
+    site.submit("bob", "gate", &JobFile::custom("sleep 600"));
+    let after = json!([{"job": {"id": "gate"}, "condition": "end"}]);
+    let (mut trial, mut planted) = (Trial::new(&site), Vec::new());
+    let rows = TABLE.iter().filter_map(|(field, how)| match how {
+        Refused(text) if !text.contains("@/new") => Some((*field, *text)),
+        _ => None,
+    });
+    for (field, text) in rows {
+        for (depth, owner) in (1..=JOB_DEPTH + 1).flat_map(|depth| [(depth, ANN), (depth, 0)]) {
+            let prefix = format!("prefix-{}", planted.len());
+            let mut keys = keys(text, &format!("{SHARE}/{prefix}"), "");
+            keys.insert("dependsOn".to_owned(), after.clone());
+            trial.submit(field, keys, None);
+            let (job, ..) = trial.jobs.last().unwrap();
+            let below = if text.contains("outputDirectories") {
+                "outputs"
+            } else {
+                "stdouterr"
+            };
+            let path = site.directory(Path::new(""), job).join(below);
+            let closed = plant(&share.join(prefix), &path, depth, BOB, owner);
+            planted.push((snapshot(&closed), closed));
+        }
+    }
+    site.terminate("gate");
+    trial.finish();
+    for (before, closed) in planted {
+        assert_eq!(snapshot(&closed), before);
+    }
+
+    let outputs =
+        json!([{"id": "OUT", "pathPrefix": format!("{SHARE}/results"), "pathSuffix": "x"}]);
+    let job = JobFile::custom("echo result >$AZ_BATCHAI_OUTPUT_OUT/marker");
+    site.succeed("ann", LINKER, &job.set("outputDirectories", outputs));
+    let (prefix, aside) = (share.join("results"), share.join("aside"));
+    let path = site.directory(Path::new(""), LINKER).join("outputs/x");
+    fs::rename(&prefix, &aside).unwrap();
+    // The directories above are bob's own, project directories of ann, or ones that root has taken over.
+    for (depth, above) in
+        (1..=JOB_DEPTH + 2).flat_map(|depth| [BOB, ANN, 0].map(|above| (depth, above)))
+    {
+        plant(&prefix, &path, depth, above, ANN);
+        let trial = Trial::new(&site);
+        for line in [
+            "job file list -d OUT",
+            "job file stream -d OUT -f marker",
+            "job file get -d OUT --to fetched marker",
+        ] {
+            trial.command(&format!("component {depth} below user {above}"), line);
+        }
+        fs::remove_dir_all(&prefix).unwrap();
+    }
+    // A copy of the real directory is the job's too, as after a move to another file server.
+    output(
+        std::process::Command::new("cp")
+            .arg("-a")
+            .args([&aside, &prefix]),
+    )
+    .unwrap();
+    set_mode(site.directory(&prefix, LINKER).parent().unwrap(), 0o775);
+    let stream = ["-n", LINKER, "-d", "OUT", "-f", "marker"];
+    let read = site.run("bob", &in_experiment(&["job", "file", "stream"], &stream));
+    assert_eq!(read.success().unwrap(), "result\n");
+}
+
+/// Builds `path` below `prefix` as renaming can: its component number `depth` is a closed directory of `owner`, which is returned, and those
+/// above belong to `above`. The closed one has a marker, also at the rest of the path if that does not take knowing the job's UUID.
+fn plant(prefix: &Path, path: &Path, depth: usize, above: u32, owner: u32) -> PathBuf {
+    create_directory(prefix, 0, 0o777);
+    let mut closed = prefix.to_owned();
+    for name in path.iter().take(depth) {
+        closed.push(name);
+        create_directory(&closed, above, if above == 0 { 0o1755 } else { 0o777 });
+    }
+    create_directory(&closed, owner, 0o700);
+    let inner = if depth < JOB_DEPTH {
+        closed.clone()
+    } else {
+        prefix.join(path)
+    };
+    fs::create_dir_all(&inner).unwrap();
+    fs::write(inner.join("marker"), SECRET).unwrap();
+    closed
 }
 
 /// Tries the rows that need a file server. `export` is its directory.

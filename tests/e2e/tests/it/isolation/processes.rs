@@ -13,7 +13,7 @@ use crate::containers::{Image, TOOLS, podman};
 const SLEEP: &str = "sleep 600";
 
 /// Runs a shell command on the node, as root.
-fn on_node(site: &mut Site, command: &str) -> String {
+pub(super) fn on_node(site: &mut Site, command: &str) -> String {
     let mut shell = site.cluster.node("node-1").host.command("bash");
     output(shell.args(["-c", command])).unwrap()
 }
@@ -118,7 +118,7 @@ fn an_existing_site_keeps_what_jobs_share_and_status_names_it() {
         .lines()
         .filter_map(|line| line.trim().strip_prefix("set this in agent.toml: "));
     let lines: Vec<&str> = lines.collect();
-    assert_eq!(lines.len(), 2, "{status}");
+    assert_eq!(lines.len(), 4, "{status}");
     let file = site.cluster.install().join("nodes/node-1/agent.toml");
     fs::write(
         &file,

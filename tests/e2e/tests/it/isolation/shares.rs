@@ -205,4 +205,17 @@ fn each_user_has_contexts_of_their_own() {
         assert_eq!(owner_and_mode(&own), (uid, 0o700));
     }
     assert_eq!(owner_and_mode(&share.join(".trainyard/contexts")).0, 0);
+
+    // A directory that was renamed to bob's stays its owner's.
+    let own = share.join(".trainyard/contexts/bob");
+    fs::write(own.join("notes"), "").unwrap();
+    for owner in [ANN, 0] {
+        create_directory(&own, owner, 0o700);
+        let rest = ["-c", CLUSTER, "--context", "project", "--", "true"];
+        let refused = site.run("bob", &in_experiment(&["run"], &rest));
+        refused
+            .refused(1, &[&format!("belongs to user {owner}")])
+            .unwrap();
+        assert_eq!(owner_and_mode(&own), (owner, 0o700));
+    }
 }

@@ -1,0 +1,113 @@
+//! Opens a directory of a job for a client. Runs in the helper process.
+//!
+//! The client reads with the rights of the job's account. It must therefore never get a directory that was put in the place of the job's
+//! ([`crate::isolation::paths::identity`]), and a client that may not enter the job must never get its home or temporary files.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use trainyard_shared::job::files::is_private;
+
+use super::listing::{PAGE_ENTRIES, Page, list_at};
+use crate::isolation::paths::{AsUser, UserPath, beneath};
+use crate::os::user::Credentials;
+
+/// A directory of a job.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Root {
+    /// Where it lies now.
+    pub path: UserPath,
+    /// The path by which the job knew it, and which its links may name.
+    pub known_as: UserPath,
+    /// The export of this node that it is in. Root opens that, since the directories above may be closed to users.
+    pub export: Option<PathBuf>,
+    /// The node's shared account, if the job may have run under it before its user got an account.
+    pub earlier_uid: Option<u32>,
+    /// What the client gets of it.
+    pub access: Access,
+}
+
+/// What a client gets of a directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Access {
+    /// Everything, if it is the job's own directory.
+    Own,
+    /// The results in a scratch directory: see [`is_private`].
+    Results,
+    /// Whatever is at the path, because the client may enter the job.
+    Any,
+}
+
+impl Root {
+    /// Opens the directory. Also returns whose rights apply in it. The process must have the agent's rights.
+    pub(super) fn open(&self, account: &Credentials) -> io::Result<(OwnedFd, Credentials)> {
+        let export = self.export.as_deref().map(beneath::open_root).transpose()?;
+        // Below an export, no link is followed.
+        let open =
+            |user: &AsUser<'_>, path: &UserPath| match export.as_ref().zip(self.export.as_ref()) {
+                Some((export, top)) => {
+                    let below = path.strip_prefix(top).ok_or(io::ErrorKind::InvalidInput)?;
+                    beneath::open_without_links(export, &user.path(&below).join("."))
+                }
+                None => user.open_directory(path),
+            };
+        let job = self.path.at_job().filter(|_| self.access != Access::Any);
+        let Some((parent, uuid, rest)) = job else {
+            let directory = AsUser::during(account, |user| open(user, &self.path))?;
+            return Ok((directory, account.clone()));
+        };
+        let (job, trust) = AsUser::during(account, |user| {
+            user.open_job(&open(user, &parent)?, uuid, self.earlier_uid)
+        })?;
+        let reader = trust.reader(account);
+        let directory = AsUser::during(&reader, |user| {
+            beneath::open_without_links(&job, &user.path(&rest).join("."))
+        })?;
+        Ok((directory, reader))
+    }
+
+    /// Where `path` leads in the open directory, if the client may read there.
+    pub(super) fn resolve(
+        &self,
+        user: &AsUser<'_>,
+        opened: &OwnedFd,
+        path: &Path,
+    ) -> io::Result<PathBuf> {
+        let inside = beneath::inside(opened, &self.names(user), path);
+        match inside.iter().next().map(|top| top.to_string_lossy()) {
+            Some(top) if self.hides(&top) => Err(io::Error::new(
+                io::ErrorKind::PermissionDenied,
+                "only users who may run commands in the job can read its home, temporary and hidden files",
+            )),
+            _ => Ok(inside),
+        }
+    }
+
+    /// Lists the page of `directory` that starts after the name `after`.
+    pub(super) fn list(
+        &self,
+        account: &Credentials,
+        directory: &Path,
+        after: &str,
+    ) -> io::Result<Page> {
+        let (opened, reader) = self.open(account)?;
+        AsUser::during(&reader, |user| {
+            let directory = self.resolve(user, &opened, directory)?;
+            let mut page = list_at(&opened, &self.names(user), &directory, after, PAGE_ENTRIES)?;
+            if directory.as_os_str().is_empty() {
+                page.entries.retain(|entry| !self.hides(&entry.name));
+            }
+            Ok(page)
+        })
+    }
+
+    fn names<'a>(&'a self, user: &'a AsUser<'_>) -> [&'a Path; 2] {
+        [user.path(&self.path), user.path(&self.known_as)]
+    }
+
+    fn hides(&self, top: &str) -> bool {
+        self.access == Access::Results && is_private(top)
+    }
+}

@@ -117,7 +117,8 @@ impl Layout {
         for (_, address) in &self.members {
             command.args(["--scheduler", address]);
         }
-        finish(&mut command)
+        finish(&mut command)?;
+        share_account(&self.data, node)
     }
 
     /// Creates the directory that the first `trainyard run` binds as a storage. Under root, tasks run as other users, so every
@@ -197,11 +198,22 @@ fn create(data: &Path, wanted: LayoutOptions, scheduler: &Path) -> Result<(), Er
             .arg("--member")
             .arg(format!("{id}=127.0.0.1:{port}"));
     }
-    for number in 1..=wanted.nodes.unwrap_or(DEFAULT_NODES) {
+    let mut numbers = 1..=wanted.nodes.unwrap_or(DEFAULT_NODES);
+    for number in numbers.clone() {
         command.args(["--node", &node_name(number)]);
     }
     command.args(["--client", CLIENT]);
-    finish(&mut command)
+    finish(&mut command)?;
+    numbers.try_for_each(|number| share_account(data, &node_name(number)))
+}
+
+/// Lets all users run jobs on a new node. The users of a trial are one person, and have no accounts on the host.
+fn share_account(data: &Path, node: &str) -> Result<(), Error> {
+    let path = data.join("nodes").join(node).join("agent.toml");
+    let line = |user: &str| format!("shared_account_users = [\"{user}\"]");
+    fs::read_to_string(&path)
+        .and_then(|text| fs::write(&path, text.replace(&line(CLIENT), &line("*"))))
+        .map_err(|error| Error::failure(format!("cannot change {}: {error}", path.display())))
 }
 
 /// Runs a program to its end; its output is shown only if it fails.

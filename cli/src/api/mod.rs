@@ -235,6 +235,8 @@ impl Api {
         JobServiceClient: change_jobs(ChangeJobsRequest) -> ChangeJobsResponse;
         UsageServiceClient: update_quota(UpdateQuotaRequest) -> Quota;
         AccessServiceClient: update_user(UpdateUserRequest) -> User;
+        AccessServiceClient: suspend_user(SuspendUserRequest) -> User;
+        AccessServiceClient: resume_user(ResumeUserRequest) -> User;
         CertificateServiceClient: replace_authority(ReplaceAuthorityRequest) -> Authority;
         CertificateServiceClient: remove_authority(RemoveAuthorityRequest) -> RemoveAuthorityResponse;
         MemberServiceClient: add_member(AddMemberRequest) -> Member;

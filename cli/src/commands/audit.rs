@@ -13,7 +13,7 @@ use crate::output::{stream_item, write};
 /// See the head of this file.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Each line shows the time, user, client address, action, resource and result. Read requests are recorded only when they are \
+    after_help = "Each line shows the time, user, client address, action, resource, result and credential. Read requests are recorded only when they are \
         refused. Identical refused requests are combined into one line, which appears a few seconds later. Older records are in the \
         files audit-DATE.jsonl under the export_dir of the scheduler that was the leader at the time."
 )]
@@ -71,6 +71,9 @@ fn line(record: &AuditRecord) -> String {
         or(&record.resource, "-"),
         or(&record.result, "-"),
     );
+    if !record.credential.is_empty() {
+        line.push_str(&format!("  with {}", record.credential));
+    }
     if record.count > 1 {
         line.push_str(&format!("  {} times", record.count));
     }
@@ -94,12 +97,13 @@ mod tests {
             result: "ROLE_MISSING".into(),
             message: "no\u{1b}".into(),
             count: 3,
+            credential: "token/k3".into(),
             time: Some(prost_types::Timestamp::default()),
             ..AuditRecord::default()
         };
         assert_eq!(
             line(&record),
-            "1970-01-01T00:00:00Z  ann  10.0.0.4  DeleteJob  workspaces/w/experiments/e/jobs/j  ROLE_MISSING  3 times  no \n"
+            "1970-01-01T00:00:00Z  ann  10.0.0.4  DeleteJob  workspaces/w/experiments/e/jobs/j  ROLE_MISSING  with token/k3  3 times  no \n"
         );
     }
 }

@@ -7,7 +7,7 @@ use trainyard_proto::v1::{
     CreateTokenRequest, CreateTokenResponse, DeleteTokenRequest, ListTokensRequest, Token,
 };
 use trainyard_shared::client::new_request_id;
-use trainyard_shared::names::{TokenName, UserName};
+use trainyard_shared::names::{TokenName, UserName, WorkspaceName};
 use trainyard_shared::text::duration;
 
 use crate::api::Api;
@@ -25,7 +25,7 @@ use crate::output::{Output, write};
 pub(crate) enum Command {
     /// Create an API token and print its value, which is shown only once
     Create(CreateArgs),
-    /// List your API tokens and when they expire
+    /// List your API tokens: their limits, who created them, and when they were last used and expire
     List {
         #[command(flatten)]
         user: UserArg,
@@ -58,6 +58,12 @@ pub(crate) struct CreateArgs {
     /// Time until the token expires, such as 12h or 30d [default: 90d, or the site's limit]
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     expires_after: Option<Duration>,
+    /// Limit the token to this workspace [default: all that its user may do]
+    #[arg(long, value_name = "WORKSPACE", value_parser = parse_workspace)]
+    only_workspace: Option<WorkspaceName>,
+    /// Limit the token to reading
+    #[arg(long)]
+    read_only: bool,
 }
 
 #[derive(Debug, Args)]
@@ -86,6 +92,11 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
                 token: Some(Token {
                     description: args.description.unwrap_or_default(),
                     expire_time: args.expires_after.map(end),
+                    workspace: args
+                        .only_workspace
+                        .map(|name| name.to_string())
+                        .unwrap_or_default(),
+                    read_only: args.read_only,
                     ..Token::default()
                 }),
                 request_id: new_request_id(),
@@ -125,6 +136,11 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
     Ok(0)
 }
 
+fn parse_workspace(text: &str) -> Result<WorkspaceName, String> {
+    let id = text.strip_prefix("workspaces/").unwrap_or(text);
+    WorkspaceName::new(id).map_err(|error| error.to_string())
+}
+
 /// The resource name of the user that is meant.
 async fn whose(api: &Api, user: UserArg) -> Result<String, Error> {
     Ok(match user.user {
@@ -153,7 +169,16 @@ fn print_new(output: Output, new: &CreateTokenResponse) -> Result<(), Error> {
 }
 
 fn table(tokens: &[Token], now: &Timestamp) -> String {
-    let mut table = Table::new(&["TOKEN", "USER", "DESCRIPTION", "EXPIRES", "AGE"]);
+    let mut table = Table::new(&[
+        "TOKEN",
+        "USER",
+        "DESCRIPTION",
+        "EXPIRES",
+        "AGE",
+        "LAST USED",
+        "LIMIT",
+        "CREATED BY",
+    ]);
     for token in tokens {
         table.row([
             last_segment(&token.name).to_owned(),
@@ -161,9 +186,36 @@ fn table(tokens: &[Token], now: &Timestamp) -> String {
             token.description.clone(),
             time(token.expire_time.as_ref()),
             age(token.creation_time.as_ref(), now),
+            time(token.last_use_time.as_ref()),
+            limit(token),
+            creator(token),
         ]);
     }
     table.render()
+}
+
+fn limit(token: &Token) -> String {
+    match (token.read_only, last_segment(&token.workspace)) {
+        (true, "") => "read-only".to_owned(),
+        (true, workspace) => format!("read-only:{workspace}"),
+        (false, "") => "none".to_owned(),
+        (false, workspace) => format!("workspace:{workspace}"),
+    }
+}
+
+/// Who created the token with which credential, and the other administrators on whom it depends.
+fn creator(token: &Token) -> String {
+    let Some(origin) = &token.origin else {
+        return "unknown".to_owned();
+    };
+    let mut text = origin.user.clone();
+    if !origin.credential.is_empty() {
+        text.push_str(&format!(" with {}", origin.credential));
+    }
+    for issuer in origin.issuers.iter().filter(|name| **name != origin.user) {
+        text.push_str(&format!(", issued by {issuer}"));
+    }
+    text
 }
 
 #[cfg(test)]
@@ -178,12 +230,20 @@ mod tests {
             description: "laptop".into(),
             creation_time: at(0),
             expire_time: at(60),
+            last_use_time: at(30),
+            workspace: "workspaces/w".into(),
+            read_only: true,
+            origin: Some(trainyard_proto::v1::Origin {
+                user: "ann".into(),
+                credential: "token/k2".into(),
+                issuers: vec!["bob".into()],
+            }),
             ..Token::default()
         };
         assert_eq!(
             table(&[token], &Timestamp::default()),
-            "TOKEN  USER  DESCRIPTION  EXPIRES               AGE\n\
-             k3     ann   laptop       1970-01-01T00:01:00Z  0s\n"
+            "TOKEN  USER  DESCRIPTION  EXPIRES               AGE  LAST USED             LIMIT        CREATED BY\n\
+             k3     ann   laptop       1970-01-01T00:01:00Z  0s   1970-01-01T00:00:30Z  read-only:w  ann with token/k2, issued by bob\n"
         );
     }
 }

@@ -1,12 +1,12 @@
-//! `trainyard user`: create, invite, link, list, show, update, enforce, delete. A user is a person or a program that sends requests to the schedulers.
+//! `trainyard user`: create, invite, link, list, show, update, enforce, suspend, resume, delete. A user is a person or a program that sends requests to the schedulers.
 
 use clap::{Args, Subcommand};
 use prost_types::{FieldMask, Timestamp};
 use tonic::metadata::MetadataMap;
 use trainyard_proto::v1::{
     CreateUserRequest, DeleteUserRequest, EnforceRolesRequest, GetUserRequest, GrantRoleRequest,
-    ListUsersRequest, Membership, RevokeRoleRequest, Role, RoleGrant, UpdateUserRequest, User,
-    WhoAmIRequest,
+    ListUsersRequest, Membership, ResumeUserRequest, RevokeRoleRequest, Role, RoleGrant,
+    SuspendUserRequest, UpdateUserRequest, User, WhoAmIRequest,
 };
 use trainyard_shared::client::{CANCELLED_JOBS, RUNNING_JOB, RUNNING_JOBS, new_request_id};
 use trainyard_shared::names::{GroupName, UserName, WorkspaceName};
@@ -42,8 +42,15 @@ pub(crate) enum Command {
     Update(UpdateArgs),
     /// Enforce roles: from then on, users without a role have no access
     Enforce(EnforceArgs),
+    /// Suspend a user: refuse all their credentials, stop their running jobs and hold their jobs, until `user resume`
+    #[command(
+        after_help = "Running jobs return to the queue and start again after `user resume`. Jobs that do not allow a requeue are cancelled."
+    )]
+    Suspend(ConfirmedArgs),
+    /// End the suspension of a user: their credentials work again, and their jobs are released
+    Resume(NameArg),
     /// Delete a user: revoke their tokens and certificates, and cancel their queued jobs
-    Delete(DeleteArgs),
+    Delete(ConfirmedArgs),
 }
 
 #[derive(Debug, Args)]
@@ -101,7 +108,7 @@ pub(crate) struct EnforceArgs {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct DeleteArgs {
+pub(crate) struct ConfirmedArgs {
     #[command(flatten)]
     name: NameArg,
     #[command(flatten)]
@@ -209,6 +216,20 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
                     names.join(", ")
                 ),
             });
+        }
+        Command::Suspend(args) => {
+            let name = args.name.name.to_string();
+            let question = format!("Suspend {name} and stop their running jobs?");
+            if !confirm(args.yes.yes, &question)? {
+                return Err(Error::failure("nothing was changed"));
+            }
+            let user = api.suspend_user(SuspendUserRequest { name }).await?;
+            output.done("suspended", &user)?;
+        }
+        Command::Resume(args) => {
+            let name = args.name.to_string();
+            let user = api.resume_user(ResumeUserRequest { name }).await?;
+            output.done("resumed", &user)?;
         }
         Command::Delete(args) => {
             let name = args.name.name.to_string();
@@ -325,7 +346,10 @@ fn table(users: &[User], now: &Timestamp) -> String {
     for user in users {
         table.row([
             last_segment(&user.name).to_owned(),
-            roles(user),
+            match user.suspend_time {
+                Some(_) => format!("{} (suspended)", roles(user)),
+                None => roles(user),
+            },
             user.description.clone(),
             age(user.creation_time.as_ref(), now),
         ]);
@@ -340,6 +364,9 @@ fn details(user: &User) -> String {
         .add("Roles", roles(user))
         .add("Description", &user.description)
         .add("Created", time(user.creation_time.as_ref()));
+    if user.suspend_time.is_some() {
+        details.add("Suspended", time(user.suspend_time.as_ref()));
+    }
     if user.unix_uid > 0 {
         details.add("Unix uid", user.unix_uid.to_string());
     }

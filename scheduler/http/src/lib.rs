@@ -52,6 +52,19 @@ pub trait SignIn: Send + Sync + 'static {
         token: &'a str,
     ) -> Pin<Box<dyn Future<Output = Result<String, Status>> + Send + 'a>>;
 
+    /// As [`SignIn::user`], for the dashboard's cookie: also accepts a session.
+    fn visitor<'a>(
+        &'a self,
+        cookie: &'a str,
+    ) -> Pin<Box<dyn Future<Output = Result<String, Status>> + Send + 'a>> {
+        self.user(cookie)
+    }
+
+    /// The value of a new dashboard session for this API token. `None`: no session can be made.
+    fn session(&self, _token: &str) -> Option<String> {
+        None
+    }
+
     /// Adds a refusal to the audit trail, if there is one. `user` is empty if the caller is unknown.
     fn refused(&self, _user: &str, _action: &str, _status: &Status) {}
 }
@@ -140,7 +153,28 @@ impl Site {
     /// # Errors
     /// UNAUTHENTICATED with the reason.
     pub async fn sign_in(&self, token: &str) -> Result<User, Status> {
-        let name = self.sign_in.user(token).await?;
+        self.user(self.sign_in.user(token).await?, token)
+    }
+
+    /// Exchanges an API token for a short session, which only [`Site::visitor`] accepts.
+    ///
+    /// # Errors
+    /// UNAUTHENTICATED with the reason.
+    pub async fn start_session(&self, token: &str) -> Result<String, Status> {
+        self.sign_in.user(token).await?;
+        let session = self.sign_in.session(token);
+        session.ok_or_else(|| Status::internal("this scheduler has no key for sessions"))
+    }
+
+    /// The user of the dashboard's cookie.
+    ///
+    /// # Errors
+    /// UNAUTHENTICATED with the reason.
+    pub async fn visitor(&self, cookie: &str) -> Result<User, Status> {
+        self.user(self.sign_in.visitor(cookie).await?, cookie)
+    }
+
+    fn user(&self, name: String, token: &str) -> Result<User, Status> {
         let header = name
             .parse()
             .map_err(|_| Status::internal("the user name is not a valid header value (a bug)"))?;
@@ -203,7 +237,7 @@ impl Interceptor for FromAddress {
 #[derive(Debug, Clone)]
 pub struct OnBehalfOf {
     user: MetadataValue<Ascii>,
-    /// Their API token, so that a stream ends when the token is deleted or expires.
+    /// Their API token or session, so that its limits apply and a stream ends with it.
     bearer: MetadataValue<Ascii>,
     address: Option<MetadataValue<Ascii>>,
 }

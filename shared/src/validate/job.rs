@@ -3,8 +3,9 @@
 use prost_types::Duration;
 use trainyard_proto::v1::{
     ContainerSettings, DependencyCondition, EnvironmentVariable,
-    EnvironmentVariableWithSecretValue, ImageSourceRegistry, JobConstraints, JobSpec,
-    ParameterSweep, ResourceId, ResourcesPerNode, RetryCause, SchedulingPriority, SignalAudience,
+    EnvironmentVariableWithSecretValue, ImageSourceRegistry, JobConstraints, JobCredential,
+    JobSpec, ParameterSweep, ResourceId, ResourcesPerNode, RetryCause, SchedulingPriority,
+    SignalAudience,
 };
 
 use super::checks::Checker;
@@ -133,6 +134,10 @@ pub fn sealed_job(spec: &JobSpec) -> Vec<FieldViolation> {
         c.rooted_path("workingDirectory", &spec.working_directory);
     }
     priority(&mut c, spec);
+    if JobCredential::try_from(spec.credential).is_err() {
+        let text = "unknown value; write contributor, reader or none";
+        c.wrong("credential", text);
+    }
     limits(&mut c, spec);
     dependencies(&mut c, spec);
     c.finish()

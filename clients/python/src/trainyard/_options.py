@@ -54,6 +54,7 @@ class CommonOptions(TypedDict, total=False):
     warning_signal: str | Signals | None
     depends_on: Any
     singleton: str | None
+    credential: str | None
     notify: Names | None
     notify_to: Names | None
     image: str | None
@@ -100,6 +101,7 @@ KEYS = {
     "cpus": "resources_per_node.cpus",
     "memory": "resources_per_node.memory_gb",
     "priority": "scheduling_priority",
+    "credential": "credential",
     "time": "constraints.max_wall_clock_time",
     "time_limit": "constraints.max_wall_clock_time",
     "max_retries": "constraints.max_retry_count",

@@ -132,6 +132,8 @@ impl State {
             Kind::CreateUser(c) => self.create_user(context, c),
             Kind::UpdateUser(c) => self.update_user(context, c),
             Kind::DeleteUser(c) => self.delete_user(context, c),
+            Kind::SuspendUser(c) => self.suspend_user(context, &c.name),
+            Kind::ResumeUser(c) => self.resume_user(context, &c.name),
             Kind::CreateToken(c) => self.create_token(context, c),
             Kind::DeleteToken(c) => self.delete_token(c),
             Kind::CreateInvitation(c) => self.create_invitation(context, c),
@@ -145,6 +147,7 @@ impl State {
             Kind::EnforceRoles(c) => self.enforce_roles(context, c),
             Kind::TakeAudit(c) => {
                 self.take_audit(context.index, &context.now, &c.records);
+                self.access.record_uses(&c.used_tokens);
                 Ok(Reply::None)
             }
             Kind::DropAudit(c) => {

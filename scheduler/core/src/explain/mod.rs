@@ -151,6 +151,10 @@ impl State {
                 Some(cluster) => format!(
                     "{cluster} is not shared with the job's workspace; move the job with `trainyard job update -c CLUSTER`, then release it"
                 ),
+                None if self.is_user_suspended(&job.user) => format!(
+                    "the user {0} is suspended; an administrator can run `trainyard user resume -n {0}`",
+                    job.user
+                ),
                 None => "run `trainyard job release` to let it start".to_owned(),
             };
             blockers.push(blocker(Reason::Held(JobHeld {}), remedy));

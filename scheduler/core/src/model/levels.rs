@@ -8,6 +8,7 @@
 //! To add a kind of command, a field that changes what a command does, or new behaviour for an existing command: raise [`Level::NEWEST`]
 //! (once per release), and assign that level to the addition in [`level_of`]. The meaning of a level must never change.
 
+mod credentials;
 mod members;
 mod slurm;
 mod stalls;
@@ -162,6 +163,8 @@ impl Level {
     pub const NODE_TESTS: Self = Self(13);
     /// Users sign in with invitations and with OpenID Connect.
     pub const LOGIN: Self = Self(13);
+    /// Credentials record their origin and can be limited, the audit trail names them, and users can be suspended.
+    pub const CREDENTIALS: Self = Self(14);
     /// A cluster can warn about jobs whose GPUs are idle, and stop them.
     pub const IDLE_GPUS: Self = Self(13);
     /// The state knows which GPUs a node withholds, single GPUs can be drained, and a node's hardware can be accepted.
@@ -243,6 +246,8 @@ pub(crate) const SHARING: [&str; 2] = ["weight", "guaranteed_nodes"];
 /// The level that a member must know to apply this command: that of its kind, or of the newest field in it that changes what it does.
 pub fn level_of(kind: &Kind) -> Level {
     match kind {
+        Kind::SuspendUser(_) | Kind::ResumeUser(_) => Level::CREDENTIALS,
+        _ if credentials::has_fields(kind) => Level::CREDENTIALS,
         Kind::ReportAttempts(it) if it.attempts.iter().any(has_subtasks) => Level::SUBTASKS,
         Kind::RegisterNode(it) if reports_subtasks(it.hello.as_ref()) => Level::SUBTASKS,
         Kind::CreateSubscription(_)

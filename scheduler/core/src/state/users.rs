@@ -96,6 +96,19 @@ impl Access {
         self.tokens.insert(name, kept);
     }
 
+    /// Stores when these tokens were last used.
+    pub(crate) fn record_uses(&mut self, used: &[Token]) {
+        for report in used {
+            let kept = self.tokens.get_mut(&report.name);
+            let seconds = |token: &Token| token.last_use_time.map(|time| time.seconds);
+            if let Some(token) = kept.and_then(|kept| kept.token.as_mut())
+                && seconds(token) < seconds(report)
+            {
+                token.last_use_time = report.last_use_time;
+            }
+        }
+    }
+
     /// Takes a token away. Says whether there was one.
     pub(crate) fn revoke(&mut self, name: &str) -> bool {
         let was_there = self.tokens.remove(name).is_some();

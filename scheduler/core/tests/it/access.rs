@@ -142,7 +142,7 @@ fn ask(w: &mut World, user: &str, kind: Kind) -> Result<Reply, Refusal> {
     let caller = store::Caller {
         user: user.into(),
         address: "10.0.0.4".into(),
-        job: String::new(),
+        ..Default::default()
     };
     let command = levels::asked_by(caller, levels::command(kind, w.time()));
     w.log.push(command.clone());
@@ -214,7 +214,10 @@ fn the_trail_is_bounded_and_what_was_exported_goes() {
     let mut w = World::new(1, 4);
     let seen = |count| {
         let records = vec![AuditRecord::default(); count];
-        Kind::TakeAudit(store::TakeAudit { records })
+        Kind::TakeAudit(store::TakeAudit {
+            records,
+            used_tokens: Vec::new(),
+        })
     };
     for _ in 0..12 {
         w.ok(seen(1_000));

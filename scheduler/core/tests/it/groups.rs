@@ -1,7 +1,7 @@
 //! Roles of groups, sign-in by uid on trusted hosts, and the credentials of jobs.
 
 use prost_types::Timestamp;
-use trainyard_core::access::{Need, Report, Rights};
+use trainyard_core::access::{Need, Present, Report, Rights};
 use trainyard_proto::store::v1::{self as store, Ticket, command::Kind};
 use trainyard_proto::v1::*;
 
@@ -288,7 +288,16 @@ fn a_jobs_credential_is_limited_to_its_workspace_and_ends_with_the_attempt() {
     );
 
     let own = w.state.rights("ann", true);
-    let of_job = w.state.rights_of_job(own, &ticket.job);
+    let caller = store::Caller {
+        user: ticket.user.clone(),
+        job: ticket.job.clone(),
+        ..store::Caller::default()
+    };
+    let present = Present {
+        administrators: &[],
+        now: w.time(),
+    };
+    let of_job = w.state.rights_of(&caller, &present);
     for (need, resource, is_allowed) in [
         (Need::Role(Role::Contributor), W, true),
         (Need::EndJob, &job("runs"), true),

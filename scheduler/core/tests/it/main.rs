@@ -14,6 +14,7 @@ mod census;
 mod certificates;
 mod chaos;
 mod clusters;
+mod credentials;
 mod deletion;
 mod dependencies;
 mod elastic;

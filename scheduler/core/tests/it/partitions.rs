@@ -38,7 +38,7 @@ fn equal_nodes_share_a_shape_and_only_readers_see_them() {
     };
     let site = w
         .state
-        .partitions(Rights::Job(Role::Reader, W), Some(with_nodes));
+        .partitions(Rights::Workspace(Role::Reader, W), Some(with_nodes));
     assert!(!site.accounts[0].can_submit);
     let (empty, full): (Vec<_>, Vec<_>) =
         site.partitions.iter().partition(|it| it.nodes.is_empty());
@@ -51,8 +51,9 @@ fn equal_nodes_share_a_shape_and_only_readers_see_them() {
     assert_eq!(nodes.iter().map(|it| it.allocated_gpus).sum::<u32>(), 1);
     assert_eq!(nodes[2].availability(), NodeAvailability::Down);
     assert!(nodes[0].reason.is_empty() && !nodes[2].reason.is_empty());
-    let foreign = w
-        .state
-        .partitions(Rights::Job(Role::Contributor, "workspaces/other"), None);
+    let foreign = w.state.partitions(
+        Rights::Workspace(Role::Contributor, "workspaces/other"),
+        None,
+    );
     assert!(foreign.accounts.is_empty() && foreign.partitions.is_empty());
 }

@@ -51,7 +51,7 @@ fn ask(w: &mut World, user: &str, kind: Kind) -> Result<Reply, Refusal> {
     let caller = store::Caller {
         user: user.into(),
         address: String::new(),
-        job: String::new(),
+        ..Default::default()
     };
     let command = levels::asked_by(caller, levels::command(kind, w.time()));
     w.log.push(command.clone());

@@ -29,6 +29,17 @@ impl SignIn for Tokens {
             .ok_or_else(|| Status::unauthenticated("no such API token"));
         Box::pin(async { user })
     }
+
+    fn visitor<'a>(
+        &'a self,
+        cookie: &'a str,
+    ) -> Pin<Box<dyn Future<Output = Result<String, Status>> + Send + 'a>> {
+        self.user(cookie.strip_prefix("session-").unwrap_or(cookie))
+    }
+
+    fn session(&self, token: &str) -> Option<String> {
+        Some(format!("session-{token}"))
+    }
 }
 
 /// The site as the dashboard sees it.

@@ -1,8 +1,8 @@
 //! Sign-in with an API token, sign-out, and protection of forms against cross-site requests.
 //!
-//! The cookie contains the token itself. An encrypted cookie would give a thief the same access, and every scheduler would need the key.
-//! The cookie is instead hidden from scripts (`HttpOnly`), from other sites (`SameSite=Strict`) and from unencrypted connections
-//! (`Secure`). Revoking the token ends the session. Schedulers store no sessions.
+//! The cookie contains a short session that the API refuses, and never the token: browsers send cookies to every port of a host. It is
+//! also hidden from scripts (`HttpOnly`), from other sites (`SameSite=Strict`) and from unencrypted connections (`Secure`). Revoking the
+//! token ends the session. Schedulers store no sessions.
 
 use std::collections::BTreeMap;
 
@@ -111,7 +111,7 @@ pub(crate) async fn form(
 ) -> Response {
     let why = query.contains_key("why").then_some(match offered {
         Some(_) => "Your session is no longer valid. Sign in again.",
-        None => "Your token is no longer valid. Sign in with another token.",
+        None => "Your session has ended, or your token is no longer valid. Sign in again.",
     });
     let next = query.get("next").map_or("", String::as_str);
     page(StatusCode::OK, next, why, offered)
@@ -134,22 +134,23 @@ pub(crate) async fn sign_in(
         denied(&site, "", "the sign-in form came from another site");
         return page(StatusCode::FORBIDDEN, next, Some(why), offered);
     }
-    let refused = if fits(token) {
-        site.sign_in(token).await.err()
+    let started = if fits(token) {
+        site.start_session(token).await
     } else {
         let status = Status::unauthenticated("the sign-in form has no API token");
         site.refused("", "SignIn", &status);
-        Some(status)
+        Err(status)
     };
-    if let Some(status) = refused {
-        if status.code() != Code::Unauthenticated {
-            return Failure::from(status).into_response();
+    let session = match started {
+        Ok(session) => session,
+        Err(status) if status.code() == Code::Unauthenticated => {
+            let why = "This token is not valid. API tokens begin with ty_. Create one with `trainyard token create`.";
+            return page(StatusCode::UNAUTHORIZED, next, Some(why), offered);
         }
-        let why = "This token is not valid. API tokens begin with ty_. Create one with `trainyard token create`.";
-        return page(StatusCode::UNAUTHORIZED, next, Some(why), offered);
-    }
+        Err(status) => return Failure::from(status).into_response(),
+    };
     let mut response = Redirect::to(inside(next)).into_response();
-    set_cookie(&mut response, &headers, token, "");
+    set_cookie(&mut response, &headers, &session, "");
     response
 }
 

@@ -122,7 +122,7 @@ pub(crate) async fn callback(
     response
 }
 
-/// The value of the session's token.
+/// The value of the new session.
 async fn finish(site: &Site, request: FinishSingleSignOnRequest) -> Result<String, Status> {
     let mut client = LoginServiceClient::new(site.anonymous_calls());
     let finished = client.finish_single_sign_on(request).await?;
@@ -134,7 +134,7 @@ async fn finish(site: &Site, request: FinishSingleSignOnRequest) -> Result<Strin
     let mut tries = 1;
     loop {
         let status = match client.login(request.clone()).await {
-            Ok(response) => return Ok(response.into_inner().value),
+            Ok(response) => return site.start_session(&response.into_inner().value).await,
             Err(status) => status,
         };
         let is_passing = matches!(
@@ -152,7 +152,7 @@ async fn finish(site: &Site, request: FinishSingleSignOnRequest) -> Result<Strin
 /// Revokes the token if it is a single sign-on session. A token that the user pasted may be in use elsewhere.
 pub(crate) async fn end_session(site: &Site, token: &str) {
     let end = async {
-        let user = site.sign_in(token).await?;
+        let user = site.visitor(token).await?;
         let mut client = AccessServiceClient::new(user.calls());
         let parent = format!("users/{}", user.name());
         let id = token.split('_').nth(1).unwrap_or_default();

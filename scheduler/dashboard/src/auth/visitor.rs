@@ -1,4 +1,4 @@
-//! The signed-in user of a request: the token in the session cookie, the user's rights, and the secret that protects forms against
+//! The signed-in user of a request: the session in the cookie, the user's rights, and the secret that protects forms against
 //! cross-site requests.
 
 use http::HeaderMap;
@@ -35,7 +35,7 @@ pub(crate) struct Visitor {
 impl Visitor {
     /// Whose token it is.
     pub(crate) async fn of(site: &Site, token: &str) -> Result<Self, Status> {
-        let user = site.sign_in(token).await?;
+        let user = site.visitor(token).await?;
         Ok(Self {
             rights: Rights::of(&user).await,
             schedulers: site.schedulers().await,
@@ -70,7 +70,7 @@ impl Visitor {
     }
 }
 
-/// The token in the cookie.
+/// The session in the cookie. Cookies of earlier releases hold an API token.
 pub(crate) fn token(headers: &HeaderMap) -> Option<&str> {
     cookies(headers, NAME).find(|token| fits(token))
 }

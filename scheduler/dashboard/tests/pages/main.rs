@@ -261,7 +261,7 @@ async fn nobody_without_a_token_sees_anything() {
         right.headers[SET_COOKIE]
             .to_str()
             .unwrap()
-            .contains("trainyard=ty_alice; Path=/ui; HttpOnly; SameSite=Strict; Secure")
+            .contains("trainyard=session-ty_alice; Path=/ui; HttpOnly; SameSite=Strict; Secure")
     );
 }
 

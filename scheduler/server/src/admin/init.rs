@@ -364,6 +364,7 @@ fn scheduler_toml(id: u64, members: &[(u64, String)], clients: &[String]) -> Str
     }
     text.push_str(crate::config::housekeeping::NEW_SITE);
     text.push_str(crate::config::lease::NEW_SITE);
+    text.push_str(crate::config::login::NEW_SITE);
     if !clients.is_empty() {
         // Nobody else may do anything until one of them says so.
         let _ = writeln!(text, "administrators = {}", list(clients));

@@ -165,9 +165,10 @@ pub fn init_host(place: &HostArgs, site: Option<&Site>) -> Result<(), InitError>
         std::slice::from_ref(&address),
     )?;
     let settings = format!(
-        "{}{NEW_SITE}{}restrict_local_metrics = true\nadministrators = [\"{ADMINISTRATOR}\"]\n\n[[members]]\nid = 1\naddress = \"{address}\"\n",
+        "{}{NEW_SITE}{}{}restrict_local_metrics = true\nadministrators = [\"{ADMINISTRATOR}\"]\n\n[[members]]\nid = 1\naddress = \"{address}\"\n",
         place.settings(1, &address),
-        crate::config::lease::NEW_SITE
+        crate::config::lease::NEW_SITE,
+        crate::config::login::NEW_SITE
     );
     // The last one: a scheduler that is half made does not start.
     write(&place.dir.join("scheduler.toml"), &settings)?;

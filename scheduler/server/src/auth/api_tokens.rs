@@ -10,10 +10,14 @@ use http::header::AUTHORIZATION;
 use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use tonic::Status;
-use trainyard_core::access::TokenRefusal;
+use trainyard_core::State;
+use trainyard_core::access::{Credential, TokenRefusal};
+use trainyard_core::levels::Level;
 use trainyard_proto::store::v1::Caller;
+use trainyard_proto::v1::Token;
 use trainyard_shared::client::TOKEN_EXPIRY;
 
+use super::sessions::{self, Session};
 use super::token_lifetime;
 use crate::context::Context;
 use crate::replica::peers;
@@ -79,50 +83,110 @@ fn id_of(value: &str) -> Option<&str> {
     (is_one && is_plain(id) && is_plain(secret)).then_some(id)
 }
 
-/// The API token behind a call that lasts, without its value.
+/// The API token or dashboard session behind a request, without its value.
 #[derive(Debug)]
 pub struct PresentedToken {
     id: String,
-    hash: Vec<u8>,
+    proof: Proof,
+}
+
+#[derive(Debug)]
+enum Proof {
+    /// The hash of a token's value.
+    Hash(Vec<u8>),
+    Session(Session),
 }
 
 impl PresentedToken {
     /// Keeps what is needed to check this value again.
     pub fn new(value: &str) -> Self {
-        Self {
-            id: id_of(value).unwrap_or_default().to_owned(),
-            hash: hash(value),
+        match Session::parse(value) {
+            Some(session) => Self {
+                id: session.token_id.clone(),
+                proof: Proof::Session(session),
+            },
+            None => Self {
+                id: id_of(value).unwrap_or_default().to_owned(),
+                proof: Proof::Hash(hash(value)),
+            },
         }
     }
 
-    /// UNAUTHENTICATED if the token was deleted or has expired.
+    /// Its name in the audit trail.
+    pub fn credential(&self) -> Credential<'_> {
+        match self.proof {
+            Proof::Hash(_) => Credential::Token(&self.id),
+            Proof::Session(_) => Credential::Session(&self.id),
+        }
+    }
+
+    /// UNAUTHENTICATED if it does not work any more.
     pub fn check(&self, context: &Context) -> Result<(), Status> {
-        let found = holder(context, &self.id, &self.hash).map(drop);
+        let found = self.token(context, &context.state()).map(drop);
         found.map_err(|why| status::unauthenticated(why.to_string()))
     }
 
     /// Adds a warning to the headers of a response if the token expires soon.
     pub fn warn(&self, context: &Context, headers: &mut HeaderMap) {
         let (now, state) = (context.clock.now(), context.state());
-        let token = state.token(&self.id, &self.hash);
+        let hash = self.hash(context, &state);
+        let token = hash.and_then(|hash| state.token(&self.id, hash));
         let end = token.and_then(|it| token_lifetime::warning(&context.config.login, it, now));
         if let Some(end) = end {
             headers.insert(TOKEN_EXPIRY, end.seconds.into());
         }
     }
-}
 
-/// The name of the token's user, unless the token has expired or has outlived `max_token_lifetime`.
-fn holder(context: &Context, id: &str, hash: &[u8]) -> Result<String, TokenRefusal> {
-    let (now, state) = (context.clock.now(), context.state());
-    let user = state.token_holder(id, hash, &now)?;
-    match state.token(id, hash) {
-        Some(token)
-            if token_lifetime::end_of(&context.config.login, token).seconds <= now.seconds =>
-        {
-            Err(TokenRefusal::Expired(token.name.clone()))
+    /// The value of a new dashboard session. `None`: this is a session itself, or there is no key.
+    pub fn start_session(&self, context: &Context) -> Option<String> {
+        let Proof::Hash(hash) = &self.proof else {
+            return None;
+        };
+        let (keys, now_s) = (sessions::keys(context), context.clock.now().seconds);
+        Some(sessions::start(keys.first()?, &self.id, hash, now_s))
+    }
+
+    /// The hash of the token's value. A valid session stands for it.
+    fn hash<'a>(&'a self, context: &Context, state: &'a State) -> Option<&'a [u8]> {
+        match &self.proof {
+            Proof::Hash(hash) => Some(hash),
+            Proof::Session(session) => state.token_hash(&self.id).filter(|hash| {
+                session.is_valid(&sessions::keys(context), hash, context.clock.now().seconds)
+            }),
         }
-        _ => Ok(user.to_owned()),
+    }
+
+    /// The token, unless it has expired, has outlived `max_token_lifetime` or has lost its source.
+    fn token<'a>(&self, context: &Context, state: &'a State) -> Result<&'a Token, TokenRefusal> {
+        let present = super::present(context);
+        let Some(hash) = self.hash(context, state) else {
+            let is_known = state.token_hash(&self.id).is_some();
+            return Err(if is_known {
+                TokenRefusal::SessionEnded
+            } else {
+                TokenRefusal::Unknown
+            });
+        };
+        state.token_holder(&self.id, hash, &present.now)?;
+        let token = state.token(&self.id, hash).ok_or(TokenRefusal::Unknown)?;
+        if token_lifetime::end_of(&context.config.login, token).seconds <= present.now.seconds {
+            return Err(TokenRefusal::Expired(token.name.clone()));
+        }
+        let checked = state.check_token_source(token, &present);
+        checked.map_err(|lapsed| TokenRefusal::Lapsed(token.name.clone(), lapsed))?;
+        Ok(token)
+    }
+
+    /// The name of the token's user, for a new request.
+    fn use_now(&self, context: &Context) -> Result<String, TokenRefusal> {
+        let (now_s, state) = (context.clock.now().seconds, context.state());
+        let token = self.token(context, &state)?;
+        if state.feature_level() >= Level::CREDENTIALS
+            && context.audit.token_uses.note(token, now_s)
+        {
+            context.audit.some.notify_one();
+        }
+        Ok(user_of(&token.name).to_owned())
     }
 }
 
@@ -143,24 +207,50 @@ pub async fn sign_in(
     value: &str,
     from: Option<IpAddr>,
 ) -> Result<String, Status> {
+    authenticate(context, value, from, false).await
+}
+
+/// As [`sign_in`], but also accepts a dashboard session.
+///
+/// # Errors
+/// UNAUTHENTICATED with the reason.
+pub async fn sign_in_to_dashboard(
+    context: &Context,
+    value: &str,
+    from: Option<IpAddr>,
+) -> Result<String, Status> {
+    authenticate(context, value, from, true).await
+}
+
+async fn authenticate(
+    context: &Context,
+    value: &str,
+    from: Option<IpAddr>,
+    accepts_sessions: bool,
+) -> Result<String, Status> {
     let from = from.map_or_else(String::new, |address| address.to_string());
+    let presented = PresentedToken::new(value);
     let refused = |token: Option<&str>, status: Status| {
         let caller = Caller {
             user: token.map_or("", user_of).to_owned(),
             address: from.clone(),
-            job: String::new(),
+            credential: token.map_or_else(String::new, |_| presented.credential().to_string()),
+            ..Caller::default()
         };
         let what = ("SignIn", token.unwrap_or_default());
         let now = context.clock.now();
         context.audit.note(now, &caller, what, Err(&status));
         status
     };
-    let Some(id) = id_of(value) else {
+    if sessions::is_session(value) && !accepts_sessions {
+        let why = "this is a session of the dashboard, which the API does not accept; create an API token with `trainyard token create`";
+        return Err(refused(None, status::unauthenticated(why)));
+    }
+    if presented.id.is_empty() {
         let why = "this is not an API token: a token has the form ty_ID_SECRET and 48 characters; copy the whole value";
         return Err(refused(None, status::unauthenticated(why)));
-    };
-    let hash = hash(value);
-    let look = || holder(context, id, &hash);
+    }
+    let look = || presented.use_now(context);
     let mut found = look();
     if found == Err(TokenRefusal::Unknown) {
         // It is made up, or too new to be known here. Those who guess have the places of one caller.

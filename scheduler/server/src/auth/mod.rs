@@ -9,40 +9,36 @@ mod api_tokens;
 pub mod audit;
 pub(crate) mod current_user;
 pub mod open_streams;
+pub mod sessions;
 pub mod tickets;
 pub mod token_lifetime;
+pub mod token_uses;
 
 use std::sync::Arc;
 
 use tonic::Status;
 use trainyard_core::State;
-use trainyard_core::access::{Need, Rights};
+use trainyard_core::access::{AccessRefusal, Need, Present, Rights};
 use trainyard_proto::store::v1::Caller;
-use trainyard_proto::v1::Role;
+use trainyard_proto::v1::{Origin, Role};
 
 use crate::context::Context;
 use crate::rpc::status;
 
-pub use api_tokens::{NewToken, PresentedToken, bearer, sign_in};
+pub use api_tokens::{NewToken, PresentedToken, bearer, sign_in, sign_in_to_dashboard};
 pub use current_user::{answer, caller};
 
-/// What the user may do. Names in the configuration are administrators whatever the log says.
-fn rights<'a>(context: &Context, state: &'a State, user: &str) -> Rights<'a> {
-    let administrators = &context.config.administrators;
-    if administrators.iter().any(|name| name == user) {
-        return Rights::All;
+/// What a decision about a credential needs besides the state.
+pub fn present(context: &Context) -> Present<'_> {
+    Present {
+        administrators: &context.config.administrators,
+        now: context.clock.now(),
     }
-    // Until the leader has brought the setting into the log, it counts here.
-    state.rights_at(user, !administrators.is_empty(), &context.clock.now())
 }
 
-/// What a request may do: a job's credential allows less than its user may.
-fn rights_of<'a>(context: &Context, state: &'a State, caller: &Caller) -> Rights<'a> {
-    let rights = rights(context, state, &caller.user);
-    match caller.job.as_str() {
-        "" => rights,
-        job => state.rights_of_job(rights, job),
-    }
+/// What the user may do with a credential that has no limit.
+fn rights<'a>(context: &Context, state: &'a State, user: &str) -> Rights<'a> {
+    state.present_rights(user, &present(context))
 }
 
 /// Refuses a request of this caller that needs this for the resource.
@@ -52,23 +48,56 @@ pub fn authorize_caller(
     need: Need,
     resource: &str,
 ) -> Result<(), Status> {
-    if caller.job.is_empty() {
-        return authorize(context, &caller.user, need, resource);
+    let decided = (context.state()).authorize_caller(caller, &present(context), need, resource);
+    decided.map_err(|refusal| match refusal {
+        AccessRefusal::Lapsed(lapsed) => status::unauthenticated(lapsed.0),
+        AccessRefusal::Denied(denied) => status::denied(&denied),
+        AccessRefusal::Limited(reason, text) => status::forbidden(reason, text),
+    })
+}
+
+/// UNAUTHENTICATED if the user is suspended.
+pub fn check_active(context: &Context, user: &str) -> Result<(), Status> {
+    let checked = context.state().check_active(user);
+    checked.map_err(|lapsed| status::unauthenticated(lapsed.0))
+}
+
+/// The origin of a credential that the current request creates. `holder`: the user of a new API token.
+pub fn origin(context: &Context, holder: Option<&str>) -> Option<Origin> {
+    context.state().origin_of(&*caller()?, holder)
+}
+
+/// Whether the current request is of this user, who may grant roles in the workspace only through groups.
+pub fn is_group_grant_to_self(context: &Context, user: &str, workspace: &str) -> bool {
+    caller().is_some_and(|caller| caller.user == user)
+        && (context.state()).grants_through_groups(user, workspace, &present(context))
+}
+
+/// Refuses a grant that would turn the caller's role from a group into one of their own.
+pub fn check_grant(context: &Context, user: &str, workspace: &str) -> Result<(), Status> {
+    if is_group_grant_to_self(context, user, workspace) {
+        let text = "you cannot grant a role to yourself while your right to grant comes from a group, because you would keep the role \
+            after leaving the group; ask another owner or an administrator";
+        return Err(status::forbidden("GRANT_TO_SELF", text));
     }
-    let state = context.state();
-    let rights = rights_of(context, &state, caller);
-    let Err(denied) = state.authorize(&caller.user, rights, need, resource) else {
-        return Ok(());
+    Ok(())
+}
+
+/// Refuses to demote, suspend or delete an administrator on whom the API token of the current request depends: the site could be left
+/// without a working administrator.
+pub fn check_independent_of(context: &Context, user: &str) -> Result<(), Status> {
+    let depends = |caller: Arc<Caller>| {
+        let state = context.state();
+        state.issuers_of(&caller).iter().any(|name| name == user)
     };
-    let workspace = state.workspace_for(&caller.job);
-    if denied.in_any_workspace || denied.workspace == workspace && denied.role <= Role::Contributor
-    {
-        return Err(status::denied(&denied));
+    if caller().is_some_and(depends) {
+        let text = format!(
+            "your API token was issued by {user} and would stop working; use a client certificate, or sign in with an invitation \
+             (`trainyard user invite`) and try again"
+        );
+        return Err(status::precondition("TOKEN_DEPENDS_ON_USER", "", text, []));
     }
-    let text = format!(
-        "the credential of a job can only act as a contributor in {workspace}; send this request from a login node, or with an API token"
-    );
-    Err(status::forbidden("JOB_CREDENTIAL", text))
+    Ok(())
 }
 
 /// Whether somebody may do everything.
@@ -112,7 +141,9 @@ impl Reader {
     /// What they may do now.
     pub fn rights<'a>(&self, context: &Context, state: &'a State) -> Rights<'a> {
         let caller = self.0.as_ref();
-        caller.map_or(Rights::All, |caller| rights_of(context, state, caller))
+        caller.map_or(Rights::All, |caller| {
+            state.rights_of(caller, &present(context))
+        })
     }
 
     /// Whether he may see this resource now.

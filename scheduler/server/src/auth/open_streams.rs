@@ -1,4 +1,4 @@
-//! Ends open streams when the role, API token or certificate behind them is no longer valid.
+//! Ends open streams when the role, API token or certificate behind them is no longer valid, or their user is suspended.
 //!
 //! The request and response bodies of long-lived requests are stored where one task, which checks all of them every second, can drop
 //! them. A stream therefore ends in both directions even if its client reads nothing, and a service only has to stop when its response is
@@ -69,6 +69,8 @@ struct Call {
     token: Option<PresentedToken>,
     /// The credential of a job, or of a user of a login node.
     ticket: Option<Ticket>,
+    /// The user of a client certificate.
+    certified: Option<String>,
     needs: Mutex<Vec<(Arc<Caller>, Need, String)>>,
     /// Why it was ended.
     refusal: OnceLock<Status>,
@@ -93,6 +95,9 @@ impl Call {
     }
 
     fn check_token(&self) -> Result<(), Status> {
+        if let Some(user) = &self.certified {
+            return auth::check_active(&self.context, user);
+        }
         if let Some(ticket) = &self.ticket {
             let checked = self.context.state().check_ticket(ticket, None);
             return checked.map_err(|refusal| status::unauthenticated(refusal.message));
@@ -291,6 +296,7 @@ where
                 Some(RequestClass::Inside | RequestClass::Steps)
             ),
             token: token_of(&request),
+            certified: certified_user(&request),
             ticket: auth::bearer(request.headers())
                 .and_then(|value| tickets::open(&self.layer.context, value)),
             needs: Mutex::default(),
@@ -310,6 +316,14 @@ where
             call.watch();
             Ok(answer.map(|body| call.hold(Direction::Response, body)))
         })
+    }
+}
+
+fn certified_user(request: &Request<Body>) -> Option<String> {
+    let connection = request.extensions().get::<TlsConnectInfo<Arc<Owner>>>()?;
+    match peer_role(&connection.peer_certs()?) {
+        Ok((_, Role::Client(user))) => Some(user),
+        _ => None,
     }
 }
 

@@ -7,6 +7,7 @@ use std::net::IpAddr;
 
 use prost::Message as _;
 use tonic::Status;
+use trainyard_core::access::Credential;
 use trainyard_proto::store::v1::{Caller, Ticket};
 use trainyard_shared::text::hex;
 
@@ -21,6 +22,15 @@ const PURPOSE: &str = "ticket";
 /// Whether a bearer value is meant as a ticket.
 pub fn is_ticket(value: &str) -> bool {
     value.starts_with(PREFIX)
+}
+
+/// The name of a ticket in the audit trail. Empty for one that could not be read.
+pub fn credential(ticket: &Ticket) -> String {
+    match (ticket.job.as_str(), ticket.host.as_str()) {
+        ("", "") => String::new(),
+        ("", host) => Credential::Host(host).to_string(),
+        (job, _) => Credential::Job(job).to_string(),
+    }
 }
 
 /// The value of a ticket.
@@ -56,6 +66,7 @@ pub async fn sign_in(
         let caller = Caller {
             user: ticket.user.clone(),
             address: from.map_or_else(String::new, |address| address.to_string()),
+            credential: credential(ticket),
             ..Caller::default()
         };
         let now = context.clock.now();

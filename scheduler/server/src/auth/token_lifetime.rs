@@ -8,6 +8,7 @@ use trainyard_proto::v1::Token;
 use trainyard_shared::text::duration;
 
 use crate::config::login::{LoginConfig, MAX_TOKEN_LIFETIME_S};
+use crate::context::Context;
 use crate::rpc::status;
 
 const HOUR_S: i64 = 3_600;
@@ -71,6 +72,16 @@ pub fn warning(config: &LoginConfig, token: &Token, now: Timestamp) -> Option<Ti
         false => (config.max_token_lifetime_s).map_or(WARNING_S, |most| WARNING_S.min(most / 4)),
     };
     Some(end_of(config, token)).filter(|end| end.seconds <= after(now, period).seconds)
+}
+
+/// The leader's advice for a site without a limit.
+pub fn notice(context: &Context) -> Option<String> {
+    let leads = context.leadership.borrow().is_some();
+    (leads && context.config.login.max_token_lifetime_s.is_none()).then(|| {
+        "users can create API tokens that last ten years: add `max_token_lifetime = \"365d\"` at the top of each scheduler.toml, \
+         and restart the schedulers one at a time; this also ends older tokens"
+            .to_owned()
+    })
 }
 
 #[cfg(test)]

@@ -13,6 +13,12 @@ const DAY_S: i64 = 24 * 3_600;
 /// The longest lifetime of an API token on any site: ten years.
 pub const MAX_TOKEN_LIFETIME_S: i64 = 3_653 * DAY_S;
 
+/// The lines that `init` writes.
+pub(crate) const NEW_SITE: &str = "\
+# No API token lasts longer.
+max_token_lifetime = \"365d\"
+";
+
 /// How users get and keep API tokens.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LoginConfig {

@@ -22,11 +22,26 @@ impl SignIn for Tokens {
         Box::pin(auth::sign_in(&self.0, token, caller_address()))
     }
 
+    fn visitor<'a>(
+        &'a self,
+        cookie: &'a str,
+    ) -> Pin<Box<dyn Future<Output = Result<String, Status>> + Send + 'a>> {
+        Box::pin(auth::sign_in_to_dashboard(
+            &self.0,
+            cookie,
+            caller_address(),
+        ))
+    }
+
+    fn session(&self, token: &str) -> Option<String> {
+        auth::PresentedToken::new(token).start_session(&self.0)
+    }
+
     fn refused(&self, user: &str, action: &str, status: &Status) {
         let caller = Caller {
             user: user.to_owned(),
             address: caller_address().map_or_else(String::new, |address| address.to_string()),
-            job: String::new(),
+            ..Caller::default()
         };
         let now = self.0.clock.now();
         self.0.audit.note(now, &caller, (action, ""), Err(status));

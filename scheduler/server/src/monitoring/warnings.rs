@@ -12,6 +12,7 @@ use trainyard_core::witnesses;
 use trainyard_shared::names::last_segment;
 use trainyard_shared::text::time;
 
+use crate::auth::token_lifetime;
 use crate::context::Context;
 use crate::leader::loops::recovery;
 use crate::pki::authority;
@@ -41,8 +42,15 @@ pub fn current(context: &Context) -> Vec<String> {
     all.chain(history_warnings(context)).collect()
 }
 
-/// The leader's advice on what would not survive an outage of the schedulers.
+/// The leader's advice on settings that new sites have.
 pub fn notices(context: &Context) -> Vec<String> {
+    let mut notices = of_outages(context);
+    notices.extend(token_lifetime::notice(context));
+    notices
+}
+
+/// The leader's advice on what would not survive an outage of the schedulers.
+fn of_outages(context: &Context) -> Vec<String> {
     let Some(leadership) = context.leadership.borrow().clone() else {
         return Vec::new();
     };

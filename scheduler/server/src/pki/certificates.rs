@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use prost_types::Timestamp;
 use tonic::Status;
+use trainyard_core::access::Credential;
 use trainyard_proto::store::v1::Caller;
 use trainyard_proto::v1::Certificate;
 use trainyard_shared::client::renewal::take_new;
@@ -89,7 +90,8 @@ pub fn admit(context: &Context, shown: &Certified, from: Option<IpAddr>) -> Resu
     let caller = Caller {
         user: name,
         address: from.map_or_else(String::new, |from| from.to_string()),
-        job: String::new(),
+        credential: Credential::Certificate(&shown.serial).to_string(),
+        ..Caller::default()
     };
     let what = ("SignIn", &*format!("serial/{}", shown.serial));
     context.audit.note(now, &caller, what, Err(&refused));

@@ -188,6 +188,11 @@ pub struct Owner {
 }
 
 impl Owner {
+    /// The serial number of the connection's certificate, once a request has shown it.
+    pub fn serial(&self) -> Option<&str> {
+        self.certified.get().map(|shown| shown.serial.as_str())
+    }
+
     /// Where the other end is.
     pub fn address(&self) -> Option<IpAddr> {
         self.address

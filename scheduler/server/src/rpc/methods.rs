@@ -156,6 +156,8 @@ const SERVICES: &[(&str, &[(&str, Method)])] = &[
             ("RevokeRole", CHANGE.needs(Need::GiveRole, "workspace")),
             ("EnforceRoles", CHANGE),
             ("DeleteUser", CHANGE),
+            ("SuspendUser", CHANGE),
+            ("ResumeUser", CHANGE),
             ("CreateToken", CHANGE.needs(Need::BeUser, "parent")),
             ("ListTokens", LIST.needs(Need::BeUser, "parent")),
             ("DeleteToken", CHANGE.needs(Need::BeUser, "name")),

@@ -7,6 +7,7 @@ pub mod agent_fanout;
 pub mod backpressure;
 pub mod channels;
 pub mod connections;
+mod credential;
 pub mod methods;
 pub mod paging;
 pub mod request;

@@ -12,12 +12,12 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use http::header::AUTHORIZATION;
 use http::{Extensions, HeaderValue, Request, Response};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::transport::server::TlsConnectInfo;
 use tower::{Layer, Service, ServiceExt as _};
+use trainyard_core::access::Credential;
 use trainyard_proto::store::v1::Caller as Asker;
 use trainyard_replication::VotingStatus;
 use trainyard_replication::transport::CallerMember;
@@ -30,6 +30,7 @@ use crate::context::{CONSISTENCY_METADATA, Context};
 use crate::pki::certificates;
 use crate::rpc::backpressure::Permit;
 use crate::rpc::connections::{Caller, Owner};
+use crate::rpc::credential::{CREDENTIAL, JOB, Shown, name_credential};
 use crate::rpc::methods::{AnsweredBy, Callers, Method};
 use crate::rpc::{request, status};
 
@@ -41,8 +42,6 @@ const USER: &str = "trainyard-user";
 const ADDRESS: &str = "trainyard-address";
 /// Header of a request that another member passed on: the role in the certificate of who sent it.
 const CERTIFIED: &str = "trainyard-certified";
-/// Header of a request with a job's credential: the resource name of the job. Like [`USER`], it is trusted only from schedulers.
-const JOB: &str = "trainyard-job";
 /// Refusal of a call without credentials.
 const NO_CREDENTIALS: &str =
     "this request has neither a client certificate nor an API token (authorization: Bearer ty_...)";
@@ -67,6 +66,7 @@ fn asker(request: &Request<Body>) -> Asker {
         user: name_of(request.extensions(), header(USER)),
         address: header(ADDRESS).unwrap_or_default().to_owned(),
         job: header(JOB).unwrap_or_default().to_owned(),
+        credential: header(CREDENTIAL).unwrap_or_default().to_owned(),
     }
 }
 
@@ -93,10 +93,6 @@ fn is_vouching(request: &Request<Body>) -> bool {
     let path = request.uri().path();
     path.starts_with("/trainyard.v1.VouchService/")
 }
-
-/// The job whose credential a request carries.
-#[derive(Debug, Clone)]
-struct CallerJob(HeaderValue);
 
 fn name_of(extensions: &Extensions, passed_on: Option<&str>) -> String {
     match extensions.get::<Caller>().map(|caller| &*caller.0) {
@@ -277,8 +273,7 @@ impl Router {
             Ok((caller, address)) => (Some(caller), address),
         };
         let role = caller.as_ref().map(|caller| &*caller.0);
-        // It has done its work, and is nobody else's business.
-        request.headers_mut().remove(AUTHORIZATION);
+        name_credential(request, role)?;
         if let Some(role) = role.filter(|role| !method.callers.include(role)) {
             let status = Status::permission_denied(format!(
                 "{} is for {}, but the certificate of this connection is for {}",
@@ -305,10 +300,6 @@ impl Router {
         } else {
             request.headers_mut().remove(USER);
             request.headers_mut().remove(ADDRESS);
-            request.headers_mut().remove(JOB);
-            if let Some(CallerJob(job)) = request.extensions_mut().remove() {
-                request.headers_mut().insert(JOB, job);
-            }
             let address = address.and_then(|address| address.to_string().parse().ok());
             if let Some(address) = address {
                 request.headers_mut().insert(ADDRESS, address);
@@ -482,20 +473,19 @@ impl Router {
         let Some(certificates) = connection.peer_certs() else {
             let token = auth::bearer(request.headers()).ok_or_else(unknown)?;
             let address = owner.address();
-            let (user, job) = if auth::tickets::is_ticket(token) {
+            let (user, shown) = if auth::tickets::is_ticket(token) {
                 let ticket = auth::tickets::sign_in(&self.context, token, address).await?;
-                (ticket.user, ticket.job)
+                let credential = auth::tickets::credential(&ticket);
+                let job = ticket.job;
+                (ticket.user, Shown { credential, job })
             } else {
                 let user = auth::sign_in(&self.context, token, address).await?;
-                (user, String::new())
+                (user, Shown::token(token))
             };
             let caller = Caller(Arc::new(Role::Client(user)));
             // Each call says anew whose it is; the connection counts as that of the first.
             owner.caller(|| Ok(caller.clone()))?;
-            if !job.is_empty() {
-                let job = HeaderValue::try_from(job).map_err(|_| unknown())?;
-                request.extensions_mut().insert(CallerJob(job));
-            }
+            request.extensions_mut().insert(shown);
             return Ok((caller, address));
         };
         let caller = owner.caller(|| {
@@ -512,7 +502,16 @@ impl Router {
             certificates::admit(&self.context, &shown, owner.address())?;
             Ok(Caller(Arc::new(shown.role)))
         })?;
-        Ok((caller, owner.address()))
+        let address = owner.address();
+        if let Role::Client(user) = &*caller.0 {
+            let serial = owner.serial().unwrap_or_default();
+            let credential = Credential::Certificate(serial).to_string();
+            let job = String::new();
+            request.extensions_mut().insert(Shown { credential, job });
+            auth::check_active(&self.context, user)
+                .inspect_err(|status| self.refused(request, user.clone(), "SignIn", status))?;
+        }
+        Ok((caller, address))
     }
 }
 

@@ -12,8 +12,8 @@ use trainyard_proto::v1::{
     AuditRecord, CreateTokenRequest, CreateTokenResponse, CreateUserRequest, DeleteTokenRequest,
     DeleteUserRequest, EnforceRolesRequest, EnforceRolesResponse, GetUserRequest, GrantRoleRequest,
     ListAuditRecordsRequest, ListAuditRecordsResponse, ListTokensRequest, ListTokensResponse,
-    ListUsersRequest, ListUsersResponse, ReportCallsRequest, RevokeRoleRequest, Role, RoleGrant,
-    UpdateUserRequest, User, WhoAmIRequest, WhoAmIResponse,
+    ListUsersRequest, ListUsersResponse, ReportCallsRequest, ResumeUserRequest, RevokeRoleRequest,
+    Role, RoleGrant, SuspendUserRequest, UpdateUserRequest, User, WhoAmIRequest, WhoAmIResponse,
 };
 use trainyard_shared::client::{CANCELLED_JOBS, RUNNING_JOB, RUNNING_JOBS};
 use trainyard_shared::names::{TokenName, UserName, WorkspaceName};
@@ -129,7 +129,8 @@ impl AccessService for Accesses {
                 [],
             ));
         }
-        let administrators = match off || caller.is_empty() {
+        let is_through_group = auth::is_group_grant_to_self(&self.0, &caller, "");
+        let administrators = match off || caller.is_empty() || is_through_group {
             true => Vec::new(),
             false => vec![format!("users/{caller}")],
         };
@@ -148,6 +149,7 @@ impl AccessService for Accesses {
     ) -> Result<Response<()>, Status> {
         let request = request.into_inner();
         let user: UserName = name("name", &request.name)?;
+        auth::check_independent_of(&self.0, user.id())?;
         let command = resource::deletion(request.name, request.etag);
         let cancelled =
             match resource::delete::<UserName>(&self.0, command, Kind::DeleteUser).await? {
@@ -169,6 +171,42 @@ impl AccessService for Accesses {
             metadata.append(RUNNING_JOB, job);
         }
         Ok(response)
+    }
+
+    async fn suspend_user(
+        &self,
+        request: Request<SuspendUserRequest>,
+    ) -> Result<Response<User>, Status> {
+        let request = request.into_inner();
+        let user: UserName = name("name", &request.name)?;
+        if self
+            .0
+            .config
+            .administrators
+            .iter()
+            .any(|name| name == user.id())
+        {
+            let text = format!(
+                "{user} is an administrator by the schedulers' configuration; remove the name from `administrators` in each scheduler.toml first"
+            );
+            return Err(status::precondition(
+                "ADMINISTRATORS_CONFIGURED",
+                user.as_str(),
+                text,
+                [],
+            ));
+        }
+        auth::check_independent_of(&self.0, user.id())?;
+        self.user(Kind::SuspendUser(request)).await
+    }
+
+    async fn resume_user(
+        &self,
+        request: Request<ResumeUserRequest>,
+    ) -> Result<Response<User>, Status> {
+        let request = request.into_inner();
+        let _: UserName = name("name", &request.name)?;
+        self.user(Kind::ResumeUser(request)).await
     }
 
     async fn create_token(
@@ -193,6 +231,11 @@ impl AccessService for Accesses {
             now,
         )?);
         token.single_sign_on = false;
+        token.last_use_time = None;
+        token.origin = auth::origin(&self.0, Some(user.id()));
+        if !token.workspace.is_empty() {
+            let _: WorkspaceName = name("token.workspace", &token.workspace)?;
+        }
         let new = NewToken::make(user.as_str(), &request.request_id)?;
         token.name = child("parent", TokenName::new(&user, &new.id))?.to_string();
         let command = Kind::CreateToken(store::CreateToken {
@@ -282,8 +325,14 @@ impl AccessService for Accesses {
         &self,
         request: Request<ReportCallsRequest>,
     ) -> Result<Response<()>, Status> {
-        let records = request.into_inner().records;
-        let command = store::TakeAudit { records };
+        let ReportCallsRequest {
+            records,
+            used_tokens,
+        } = request.into_inner();
+        let command = store::TakeAudit {
+            records,
+            used_tokens,
+        };
         self.0.propose(Kind::TakeAudit(command)).await?;
         Ok(Response::new(()))
     }
@@ -300,28 +349,13 @@ impl AccessService for Accesses {
             name,
             ..User::default()
         });
-        let is_job = match Reader::current().rights(&self.0, &self.0.state()) {
-            Rights::All => false,
-            Rights::Job(role, workspace) => {
-                let grant = RoleGrant {
-                    role: role.into(),
-                    workspace: workspace.to_owned(),
-                };
-                user.grants = Vec::from_iter((role != Role::Unspecified).then_some(grant));
-                true
-            }
-            rights => {
-                user.grants.clear();
-                for grant in rights.grants() {
-                    if !user.grants.contains(grant) {
-                        user.grants.push(grant.clone());
-                    }
-                }
-                false
-            }
-        };
+        let state = self.0.state();
+        let rights = Reader::current().rights(&self.0, &state);
+        if rights != Rights::All {
+            user.grants = rights.roles();
+        }
         Ok(Response::new(WhoAmIResponse {
-            unrestricted: !is_job && auth::is_unrestricted(&self.0, &caller),
+            unrestricted: rights.include(Role::Administrator, ""),
             user: Some(user),
         }))
     }
@@ -334,9 +368,20 @@ impl Accesses {
         (role, workspace): (i32, String),
         revoke: bool,
     ) -> Result<Response<User>, Status> {
-        let _: UserName = name("name", user)?;
+        let parsed: UserName = name("name", user)?;
         if !workspace.is_empty() {
             let _: WorkspaceName = name("workspace", &workspace)?;
+        }
+        let is_configured = self
+            .0
+            .config
+            .administrators
+            .iter()
+            .any(|name| name == parsed.id());
+        if !revoke {
+            auth::check_grant(&self.0, parsed.id(), &workspace)?;
+        } else if role == i32::from(Role::Administrator) && !is_configured {
+            auth::check_independent_of(&self.0, parsed.id())?;
         }
         let command = store::ChangeRole {
             user: user.to_owned(),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use prost_types::Timestamp;
 use tonic::{Request, Response, Status};
 use trainyard_core::Reply;
-use trainyard_core::access::Need;
+use trainyard_core::access::{Credential, Need};
 use trainyard_proto::store::v1::{self as store, command::Kind};
 use trainyard_proto::v1::certificate_service_server::CertificateService;
 use trainyard_proto::v1::member_service_server::MemberService as _;
@@ -21,6 +21,7 @@ use trainyard_proto::v1::{
     RenewCertificateResponse, ReplaceAuthorityRequest, RevokeCertificateRequest,
     Role as AccessRole,
 };
+use trainyard_shared::names::last_segment;
 use trainyard_shared::tls::{Authority, JoinToken, NoJoinToken, Role, read_key};
 
 use super::fields::required;
@@ -114,6 +115,7 @@ impl CertificateService for Certificates {
         let now = self.0.clock.now();
         token.name = value.name();
         token.user = user;
+        token.origin = auth::origin(&self.0, None);
         token.joined.clear();
         token.expire_time = Some(Timestamp {
             seconds: now.seconds.saturating_add(life_s),
@@ -275,6 +277,9 @@ impl Certificates {
             );
             return Err(status::precondition("NO_JOIN_TOKEN", "", text, []));
         }
+        let present = auth::present(&self.0);
+        let checked = (self.0.state()).check_join_token_source(&token.name(), &present);
+        checked.map_err(|lapsed| status::precondition("NO_JOIN_TOKEN", "", lapsed.0, []))?;
         let authority = certificates::authority(&self.0)?;
         let mut answer = JoinGroupResponse {
             authority: self.0.identity.identity().authority().to_owned(),
@@ -402,7 +407,10 @@ impl Certificates {
                 let caller = store::Caller {
                     user: name,
                     address: from.to_owned(),
-                    job: String::new(),
+                    credential: token.map_or_else(String::new, |token| {
+                        Credential::JoinToken(last_segment(&token.name())).to_string()
+                    }),
+                    ..store::Caller::default()
                 };
                 auth::answer(caller, issued).await?
             }

@@ -114,6 +114,10 @@ impl Groups {
         if !workspace.is_empty() {
             let _: WorkspaceName = name("workspace", &workspace)?;
         }
+        if !revoke {
+            // On most systems each account has a group of its own name.
+            auth::check_grant(&self.0, group.parts().1, &workspace)?;
+        }
         let command = store::ChangeGroupRole {
             group: group.to_string(),
             grant: Some(RoleGrant { role, workspace }),

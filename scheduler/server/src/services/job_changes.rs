@@ -38,6 +38,9 @@ pub(super) async fn run(
     context: &Context,
     request: ChangeJobsRequest,
 ) -> Result<ChangeJobsResponse, Status> {
+    if let Some(first) = request.names.first() {
+        auth::audit::set_resource(first, "");
+    }
     let change = required("change", request.change.clone())?;
     check(&"change", &validate::job_change(&change))?;
     // Before anything is skipped, so that a client can fall back to the calls for single jobs.
@@ -281,7 +284,10 @@ struct Skipped {
 impl Skipped {
     fn refuse(&mut self, job: &str, status: Status) {
         self.count(job, status.message(), true);
-        self.first_refusal.get_or_insert(status);
+        if self.first_refusal.is_none() {
+            auth::audit::set_resource(job, "");
+            self.first_refusal = Some(status);
+        }
     }
 
     fn count(&mut self, job: &str, reason: &str, refused: bool) {

@@ -9,6 +9,7 @@ use std::time::Instant;
 use prost::Message;
 use tonic::{Request, Response, Status};
 use trainyard_core::Reply;
+use trainyard_core::access::Credential;
 use trainyard_proto::store::v1::{self as store, command::Kind};
 use trainyard_proto::v1::login_service_server::LoginService;
 use trainyard_proto::v1::{
@@ -56,6 +57,9 @@ impl LoginService for Logins {
             let text = "must be between a second and 90 days";
             return Err(status::invalid_field("lifetime", text));
         }
+        for grant in &request.grants {
+            auth::check_grant(&self.0, invited.id(), &grant.workspace)?;
+        }
         let invitation = Invitation::generate(self.fingerprint()?);
         let invitation = invitation.map_err(|error| status::internal(error.to_string()))?;
         let expire_time = Some(after(self.0.clock.now(), lifetime_s));
@@ -65,6 +69,7 @@ impl LoginService for Logins {
                 user: invited.to_string(),
                 hash: invitation.hash(),
                 expire_time,
+                origin: auth::origin(&self.0, None),
                 ..store::LoginPermit::default()
             }),
             description: request.description,
@@ -189,6 +194,26 @@ impl LoginService for Logins {
             audit::set_resource(&refusal.resource, "");
             status::precondition(status::SIGN_IN_REFUSED, "", refusal.message, [])
         })?;
+        let (checked, credential) = match &command.account {
+            Some(_) => (
+                self.0.state().check_active(last_segment(&user)),
+                Credential::SingleSignOn,
+            ),
+            None => (
+                (self.0.state()).check_invitation_source(&command.id, &auth::present(&self.0)),
+                Credential::Invitation(&command.id),
+            ),
+        };
+        checked.map_err(|lapsed| {
+            audit::set_resource(&user, "");
+            status::precondition(status::SIGN_IN_REFUSED, "", lapsed.0, [])
+        })?;
+        let caller = store::Caller {
+            user: last_segment(&user).to_owned(),
+            address,
+            credential: credential.to_string(),
+            ..store::Caller::default()
+        };
         let config = &self.0.config.login;
         let session = config.oidc.as_ref().filter(|_| command.account.is_some());
         let lifetime_s = session.map(|oidc| oidc.session_lifetime_s);
@@ -198,13 +223,9 @@ impl LoginService for Logins {
             description: escape::bounded(&request.description, 200),
             expire_time: Some(end_of_login(config, lifetime_s, now)),
             single_sign_on: session.is_some(),
+            origin: self.0.state().origin_of(&caller, None),
             ..Token::default()
         });
-        let caller = store::Caller {
-            user: last_segment(&user).to_owned(),
-            address,
-            ..store::Caller::default()
-        };
         match auth::answer(caller, self.0.propose(Kind::Login(command))).await? {
             Reply::Token(token) => Ok(Response::new(LoginResponse {
                 token: Some(token),

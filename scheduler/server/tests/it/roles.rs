@@ -42,7 +42,9 @@ AccessService/GrantRole oOA
 AccessService/ListAuditRecords ROA
 AccessService/ListTokens A
 AccessService/ListUsers rcoROA
+AccessService/ResumeUser A
 AccessService/RevokeRole oOA
+AccessService/SuspendUser A
 AccessService/UpdateUser A
 AccessService/WhoAmI -rcoROA
 BackupService/StreamBackup A

@@ -108,7 +108,7 @@ impl Builder {
         self
     }
 
-    /// Turns `lease_witnesses` on, as on a new site. Otherwise the setting is absent, so that older releases can read the file.
+    /// Sets `lease_witnesses` and `max_token_lifetime`, as on a new site. Otherwise both are absent, so that older releases can read the file.
     pub fn lease_witnesses(mut self) -> Self {
         self.lease_witnesses = true;
         self

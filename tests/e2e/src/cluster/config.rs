@@ -152,6 +152,7 @@ impl Layout {
         );
         if lease_witnesses {
             text.push_str("lease_witnesses = true\n");
+            text.push_str("max_token_lifetime = \"365d\"\n");
         }
         if let Some((_, address)) = members.iter().find(|(member, _)| *member == id) {
             let _ = writeln!(text, "listen = \"{address}\"");

@@ -4,8 +4,8 @@ use clap::{Args, ValueEnum};
 use prost_types::Duration;
 use trainyard_proto::v1::{
     AzureBlobFileSystemReference, AzureFileShareReference, DependencyCondition,
-    FileServerReference, JobConstraints, JobDependency, JobSpec, MountVolumes, ResourceId,
-    RetryCause,
+    FileServerReference, JobConstraints, JobCredential, JobDependency, JobSpec, MountVolumes,
+    ResourceId, RetryCause,
 };
 use trainyard_shared::text::duration;
 
@@ -28,6 +28,9 @@ pub(crate) struct OptionArgs {
     /// Give the job this display name, and start it only after all of your earlier jobs with that name have finished
     #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     singleton: Option<String>,
+    /// What the job's own credential allows in its workspace [default: the value in the job file, or contributor]
+    #[arg(long, value_enum, value_name = "ROLE")]
+    credential: Option<Credential>,
     /// Maximum number of retries after a failure [default: the value in the job file, or 0]
     #[arg(long, value_name = "COUNT")]
     max_retries: Option<u32>,
@@ -86,6 +89,13 @@ pub(crate) struct OptionArgs {
         requires = "bfs_name"
     )]
     bfs_mount_path: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Credential {
+    Contributor,
+    Reader,
+    None,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -160,6 +170,13 @@ impl OptionArgs {
         if let Some(name) = &self.singleton {
             (spec.display_name, spec.singleton) = (name.clone(), true);
             given.push(("displayName".into(), "--singleton".into()));
+        }
+        if let Some(credential) = self.credential {
+            spec.set_credential(match credential {
+                Credential::Contributor => JobCredential::Contributor,
+                Credential::Reader => JobCredential::Reader,
+                Credential::None => JobCredential::None,
+            });
         }
         self.hardware.add_to(spec, &mut given);
         self.constrain(spec, &mut given);

@@ -5,6 +5,7 @@ use prost_types::Timestamp;
 use trainyard_proto::store::v1::{CreateJoinToken, Delete, IssueCertificate, RevokeCertificate};
 use trainyard_proto::v1::{Certificate, JoinTokenKind};
 
+use crate::apply::access::revocation::is_issuer;
 use crate::apply::context::{Applied, Context, incomplete};
 use crate::model::levels::Level;
 use crate::model::outcome::{Change, Refusal, RefusalKind, Reply};
@@ -144,7 +145,9 @@ impl State {
 
     pub(in crate::apply) fn delete_join_tokens_of(&mut self, user: &str) {
         forget(&mut self.certificates.tokens, |kept| {
-            kept.token.as_ref().is_some_and(|token| token.user == user)
+            kept.token
+                .as_ref()
+                .is_some_and(|token| token.user == user || is_issuer(user, token.origin.as_ref()))
         });
     }
 

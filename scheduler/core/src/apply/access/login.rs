@@ -8,6 +8,7 @@ use trainyard_proto::store::v1::{
 use trainyard_proto::v1::{GroupKind, Membership, Token, User};
 use trainyard_shared::names::{TokenName, UserName, last_segment};
 
+use crate::apply::access::revocation::is_issuer;
 use crate::apply::access::roles::MAX_GRANTS;
 use crate::apply::context::{Applied, Context, incomplete, parse};
 use crate::model::outcome::{Refusal, Reply};
@@ -83,7 +84,10 @@ impl State {
 
     /// Revokes the invitations for and by a user who is being deleted.
     pub(in crate::apply) fn drop_permits_of(&mut self, name: &str) {
-        self.drop_permits(|it| it.user == name || it.inviter == last_segment(name));
+        let id = last_segment(name);
+        self.drop_permits(|it| {
+            it.user == name || it.inviter == id || is_issuer(id, it.origin.as_ref())
+        });
     }
 
     pub(in crate::apply) fn login(&mut self, context: &mut Context, command: &Login) -> Applied {

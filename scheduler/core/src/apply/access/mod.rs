@@ -6,4 +6,5 @@ mod groups;
 pub(crate) mod login;
 pub(crate) mod revocation;
 pub(crate) mod roles;
+mod user_suspension;
 pub(crate) mod users;

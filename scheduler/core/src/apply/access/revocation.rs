@@ -7,19 +7,26 @@ use std::cmp::Reverse;
 
 use trainyard_proto::store::v1::TerminateCause;
 use trainyard_proto::store::v1::command::Kind;
-use trainyard_proto::v1::{BatchAiError, ExecutionState, Job, Role};
+use trainyard_proto::v1::{BatchAiError, ExecutionState, Job, Origin, Role};
 use trainyard_shared::job::accessors::detail;
 
 use crate::apply::context::Context;
 use crate::model::job::{clusters_of, workspace_of};
 use crate::model::levels::Level;
 use crate::model::outcome::Refusal;
+use crate::rules::access::Lapsed;
+use crate::rules::access::credentials::issuers;
 use crate::state::State;
 
 impl State {
     /// Refuses a command that was authorized before its caller was deleted: it could create a job or a credential that outlives the user.
     /// An administrator by configuration, with a new certificate, can still create the user again.
+    /// The same holds for a caller who was suspended.
     pub(in crate::apply) fn check_caller(&self, user: &str, kind: &Kind) -> Result<(), Refusal> {
+        if !user.is_empty() {
+            let refuse = |lapsed: Lapsed| Refusal::precondition(&format!("users/{user}"), lapsed.0);
+            self.check_active(user).map_err(refuse)?;
+        }
         if !self.access.deleted.contains_key(user) || matches!(kind, Kind::CreateUser(_)) {
             return Ok(());
         }
@@ -33,11 +40,16 @@ impl State {
         Err(Refusal::precondition(&name, text))
     }
 
-    /// Revokes the certificates and join tokens of a user who was just deleted, and cancels their queued jobs. Returns how many jobs.
+    /// Revokes the certificates of a user who was just deleted and the tokens that depend on them, and cancels their queued jobs. Returns how many jobs.
     pub(in crate::apply) fn revoke_user(&mut self, context: &mut Context, user: &str) -> u64 {
         self.access.deleted.insert(user.to_owned(), context.index);
         self.revoke(context, &format!("client/{user}"));
         self.delete_join_tokens_of(user);
+        let tokens = self.access.tokens().filter_map(|kept| kept.token.as_ref());
+        let issued = tokens.filter(|token| is_issuer(user, token.origin.as_ref()));
+        for token in issued.map(|token| token.name.clone()).collect::<Vec<_>>() {
+            self.access.revoke(&token);
+        }
         let queued = self.queued_jobs(|job| job.user == user);
         let cancel = |name: &&String| self.cancel_orphan(context, name, user);
         queued.iter().filter(cancel).count() as u64
@@ -88,13 +100,15 @@ impl State {
         if self.is_orphan(job) {
             let user = job.user.clone();
             self.cancel_orphan(context, name, &user);
+        } else if self.is_user_suspended(&job.user) {
+            self.hold_for_suspension(context, name);
         } else if self.lacks_role(job) {
             self.hold(context, name);
         }
     }
 
     /// The newest first, so that a job is cancelled for its own cause and not because a job that it depends on was.
-    fn queued_jobs(&self, wanted: impl Fn(&Job) -> bool) -> Vec<String> {
+    pub(super) fn queued_jobs(&self, wanted: impl Fn(&Job) -> bool) -> Vec<String> {
         let jobs = self.jobs.all_models();
         let mut jobs: Vec<_> = jobs
             .filter(|(_, job)| is_queued(job) && wanted(job))
@@ -104,7 +118,7 @@ impl State {
     }
 
     /// Users that the log does not know have lost nothing.
-    fn lacks_role(&self, job: &Job) -> bool {
+    pub(super) fn lacks_role(&self, job: &Job) -> bool {
         let rights = self.rights(&job.user, false);
         let workspace = workspace_of(&job.name);
         self.user(&format!("users/{}", job.user)).is_some()
@@ -129,6 +143,11 @@ impl State {
         };
         self.end_job_with(context, name, TerminateCause::Requested, error)
     }
+}
+
+/// Whether a credential with this origin depends on this administrator.
+pub(super) fn is_issuer(user: &str, origin: Option<&Origin>) -> bool {
+    issuers(origin).iter().any(|issuer| issuer == user)
 }
 
 pub(in crate::apply) fn is_queued(job: &Job) -> bool {

@@ -59,8 +59,13 @@ impl State {
         }
     }
 
-    fn is_last_administrator(&self, user: &str) -> bool {
-        let mut administrators = self.access.users.values().filter(|u| is_administrator(u));
+    pub(super) fn is_last_administrator(&self, user: &str) -> bool {
+        let active = self
+            .access
+            .users
+            .values()
+            .filter(|u| u.suspend_time.is_none());
+        let mut administrators = active.filter(|u| is_administrator(u));
         let first = administrators.next();
         first.is_some_and(|first| first.name == user) && administrators.next().is_none()
     }

@@ -51,6 +51,7 @@ impl State {
             creation_time: Some(context.now),
             etag: context.etag(),
             oidc_identity: None,
+            suspend_time: None,
         };
         self.requests
             .remember(&command.request_id, &name, &context.now.to_string());
@@ -145,6 +146,9 @@ impl State {
         }
         let is_new = known.is_none();
         check_text(&name, &wanted.description)?;
+        if !wanted.workspace.is_empty() && !self.workspaces.contains_key(&wanted.workspace) {
+            return Err(Refusal::not_found(&wanted.workspace));
+        }
         let has_expired = |end: Option<&prost_types::Timestamp>| {
             end.is_none_or(|end| time::passed(end, &context.now))
         };

@@ -95,6 +95,9 @@ impl State {
             ),
             false => None,
         };
+        if has(HELD) && !wanted.held {
+            self.check_may_start(&job)?;
+        }
         if has(HELD) && job.held && !wanted.held && clusters.is_none() {
             self.check_release(context, &job)?;
         }
@@ -126,7 +129,7 @@ impl State {
                 self.indexes.namesakes.remove(job, order_key(job));
             }
             if has(HELD) {
-                job.held = wanted.held;
+                (job.held, job.held_by_suspension) = (wanted.held, false);
             }
             let stored = job.spec.get_or_insert_default();
             if is_renamed {
@@ -201,6 +204,7 @@ impl State {
                 "{name} is still stopping on its nodes; retry it after it has stopped"
             ));
         }
+        self.check_may_start(&job)?;
         if self.is_orphan(&job) {
             return refuse(format!(
                 "{name} belongs to the deleted user {}; create it again as another user",

@@ -46,9 +46,18 @@ impl State {
             self.access.audit.push(AuditRecord {
                 revision: index,
                 time: record.time.or(Some(*now)),
+                credential: self.stored_credential(&record.credential),
                 ..record.clone()
             });
         }
+    }
+
+    /// Older releases do not know the field.
+    fn stored_credential(&self, credential: &str) -> String {
+        if self.level < Level::CREDENTIALS {
+            return String::new();
+        }
+        credential.to_owned()
     }
 
     /// Notes what came of a command that somebody asked for.
@@ -79,6 +88,7 @@ impl State {
             result: result.to_owned(),
             message,
             count: 1,
+            credential: self.stored_credential(&caller.credential),
         };
         if let Some(Kind::ChangeJobs(change)) = &command.kind
             && let [only] = change.job_ids.as_slice()
@@ -144,6 +154,7 @@ pub fn escape_record(record: &mut AuditRecord) {
         &mut record.resource,
         &mut record.result,
         &mut record.message,
+        &mut record.credential,
     ] {
         *text = escape::bounded(text, MAX_TEXT);
     }
@@ -229,6 +240,8 @@ fn asked(kind: &Kind) -> Option<(&'static str, &str)> {
         Kind::CreateUser(c) => ("CreateUser", name!(c, user)),
         Kind::UpdateUser(c) => ("UpdateUser", name!(c, user)),
         Kind::DeleteUser(c) => ("DeleteUser", &c.name),
+        Kind::SuspendUser(c) => ("SuspendUser", &c.name),
+        Kind::ResumeUser(c) => ("ResumeUser", &c.name),
         Kind::ChangeRole(c) if c.revoke => ("RevokeRole", &c.user),
         Kind::ChangeRole(c) => ("GrantRole", &c.user),
         Kind::ChangeGroupRole(c) if c.revoke => ("RevokeGroupRole", &c.group),

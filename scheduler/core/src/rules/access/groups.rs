@@ -3,10 +3,9 @@
 use std::ops::Bound;
 
 use prost_types::Timestamp;
-use trainyard_proto::v1::{Group, GroupKind, Membership, Role, RoleGrant, TrustedHost, User};
+use trainyard_proto::v1::{Group, GroupKind, Membership, RoleGrant, TrustedHost, User};
 use trainyard_shared::names::{GroupName, last_segment};
 
-use crate::model::job::workspace_of;
 use crate::rules::access::roles::Rights;
 use crate::state::State;
 
@@ -99,14 +98,5 @@ impl State {
             Rights::Member(own, memberships, _) => Rights::Member(own, memberships, Some(*now)),
             other => other,
         }
-    }
-
-    /// What the credential of a job allows if its user has these rights.
-    pub fn rights_of_job(&self, rights: Rights<'_>, job: &str) -> Rights<'_> {
-        let workspace = self.workspaces.get(workspace_of(job));
-        let name = workspace.map_or("", |workspace| workspace.name.as_str());
-        let mut roles = [Role::Contributor, Role::Reader].into_iter();
-        let role = roles.find(|role| !name.is_empty() && rights.include(*role, name));
-        Rights::Job(role.unwrap_or_default(), name)
     }
 }

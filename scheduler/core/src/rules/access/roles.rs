@@ -47,17 +47,57 @@ pub enum Rights<'a> {
     Roles(&'a [RoleGrant]),
     /// What a user's own roles and those of their groups allow. With a time, memberships that have expired by then do not count.
     Member(&'a [RoleGrant], &'a [Membership], Option<Timestamp>),
-    /// The credential of a job: this role in this workspace, and nothing that concerns the user.
-    Job(Role, &'a str),
+    /// The credential of a job, or a token for one workspace: this role in this workspace, and nothing that concerns the user.
+    Workspace(Role, &'a str),
+    /// A token for reading: as `Member`, but no role counts for more than a reader's, and nothing that concerns the user.
+    ReadOnly(&'a [RoleGrant], &'a [Membership], Option<Timestamp>),
 }
 
+static SITE_READER: [RoleGrant; 1] = [RoleGrant {
+    role: Role::Reader as i32,
+    workspace: String::new(),
+}];
+
 impl<'a> Rights<'a> {
-    /// The roles of a user and of their groups. Empty for [`Rights::All`] and [`Rights::Job`].
-    pub fn grants(self) -> impl Iterator<Item = &'a RoleGrant> {
+    /// The roles that count, each once. Empty for [`Rights::All`].
+    pub fn roles(self) -> Vec<RoleGrant> {
+        let mut roles = Vec::new();
+        if let Self::Workspace(role, workspace) = self
+            && role != Role::Unspecified
+        {
+            let (role, workspace) = (role.into(), workspace.to_owned());
+            roles.push(RoleGrant { role, workspace });
+        }
+        for mut grant in self.grants().cloned() {
+            if matches!(self, Self::ReadOnly(..)) {
+                grant.set_role(Role::Reader);
+            }
+            if !roles.contains(&grant) {
+                roles.push(grant);
+            }
+        }
+        roles
+    }
+
+    /// These rights, reduced to reading.
+    pub(crate) fn read_only(self) -> Self {
+        match self {
+            Self::All => Self::ReadOnly(&SITE_READER, &[], None),
+            Self::Roles(own) => Self::ReadOnly(own, &[], None),
+            Self::Member(own, memberships, now) => Self::ReadOnly(own, memberships, now),
+            Self::Workspace(role, workspace) => Self::Workspace(role.min(Role::Reader), workspace),
+            Self::ReadOnly(..) => self,
+        }
+    }
+
+    /// The roles of a user and of their groups. Empty for [`Rights::All`] and [`Rights::Workspace`].
+    fn grants(self) -> impl Iterator<Item = &'a RoleGrant> {
         let (own, memberships, now): (&[RoleGrant], &[Membership], _) = match self {
-            Self::All | Self::Job(..) => (&[], &[], None),
+            Self::All | Self::Workspace(..) => (&[], &[], None),
             Self::Roles(own) => (own, &[], None),
-            Self::Member(own, memberships, now) => (own, memberships, now),
+            Self::Member(own, memberships, now) | Self::ReadOnly(own, memberships, now) => {
+                (own, memberships, now)
+            }
         };
         let is_current = move |it: &&Membership| {
             now.is_none_or(|now| it.expire_time.is_some_and(|end| !time::passed(&end, &now)))
@@ -70,8 +110,9 @@ impl<'a> Rights<'a> {
     pub fn include(self, role: Role, workspace: &str) -> bool {
         match self {
             Self::All => true,
-            Self::Job(own, within) => own >= role && within == workspace,
-            Self::Roles(_) | Self::Member(..) => self.grants().any(|grant| {
+            Self::Workspace(own, within) => own >= role && within == workspace,
+            Self::ReadOnly(..) if role > Role::Reader => false,
+            Self::Roles(_) | Self::Member(..) | Self::ReadOnly(..) => self.grants().any(|grant| {
                 let counts = grant.workspace.is_empty() || grant.workspace == workspace;
                 counts && grant.role() >= role
             }),
@@ -86,8 +127,10 @@ impl<'a> Rights<'a> {
     fn is_any(self) -> bool {
         match self {
             Self::All => true,
-            Self::Job(role, _) => role != Role::Unspecified,
-            Self::Roles(_) | Self::Member(..) => self.grants().next().is_some(),
+            Self::Workspace(role, _) => role != Role::Unspecified,
+            Self::Roles(_) | Self::Member(..) | Self::ReadOnly(..) => {
+                self.grants().next().is_some()
+            }
         }
     }
 }
@@ -307,7 +350,8 @@ impl State {
             },
             Need::BeUser => {
                 let owner = resource.split('/').nth(1).unwrap_or_default();
-                let is_user = owner == user && !matches!(rights, Rights::Job(..));
+                let is_user = owner == user
+                    && !matches!(rights, Rights::Workspace(..) | Rights::ReadOnly(..));
                 if is_user || rights.include(Role::Administrator, "") {
                     return Ok(());
                 }

@@ -6,6 +6,7 @@ use prost_types::Timestamp;
 use trainyard_proto::v1::{ExecutionState, Job, Token, User};
 
 use crate::model::time;
+use crate::rules::access::credentials::Lapsed;
 use crate::state::State;
 
 /// Why an API token is not taken.
@@ -28,14 +29,25 @@ pub enum TokenRefusal {
         /// Resource name of the token.
         String,
     ),
+    /// The dashboard session that stands for it has expired, or was not started here.
+    #[error("this dashboard session has ended; sign in again")]
+    SessionEnded,
+    /// Its user is suspended, or an issuer has lost their role.
+    #[error("{1}")]
+    Lapsed(
+        /// Resource name of the token.
+        String,
+        /// The reason.
+        Lapsed,
+    ),
 }
 
 impl TokenRefusal {
     /// Resource name of the token, for those who run the schedulers: it names the user.
     pub fn token(&self) -> Option<&str> {
         match self {
-            Self::Unknown => None,
-            Self::Wrong(name) | Self::Expired(name) => Some(name),
+            Self::Unknown | Self::SessionEnded => None,
+            Self::Wrong(name) | Self::Expired(name) | Self::Lapsed(name, _) => Some(name),
         }
     }
 }
@@ -68,6 +80,11 @@ impl State {
     pub fn token(&self, id: &str, hash: &[u8]) -> Option<&Token> {
         let (_, kept) = self.access.token_by_id(id)?;
         kept.token.as_ref().filter(|_| kept.hash == hash)
+    }
+
+    /// The hash of the value of the API token with this ID, to which a dashboard session is bound.
+    pub fn token_hash(&self, id: &str) -> Option<&[u8]> {
+        Some(&self.access.token_by_id(id)?.1.hash)
     }
 
     /// Whether the user who created this job was deleted since.

@@ -6,8 +6,8 @@
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::{MembershipUpdate, Ticket};
 use trainyard_proto::v1::{
-    Attempt, AttemptPhase, ExecutionState, GroupKind, HostAccount, Job, Membership, Role, User,
-    VouchForJobRequest,
+    Attempt, AttemptPhase, ExecutionState, GroupKind, HostAccount, Job, JobCredential, Membership,
+    Role, User, VouchForJobRequest,
 };
 use trainyard_shared::names::{UserName, last_segment};
 use trainyard_shared::text::escape;
@@ -327,9 +327,20 @@ impl State {
     ) -> Result<(), VouchRefusal> {
         let Ticket { user, host, .. } = ticket;
         let deleted = || refuse("USER_DELETED", format!("users/{user} was deleted"));
+        self.check_active(user)
+            .or_else(|lapsed| refuse("USER_SUSPENDED", lapsed.0))?;
         if !ticket.job.is_empty() {
             return match self.live_attempt(&ticket.job, &ticket.job_uid, ticket.attempt) {
                 Some((job, _)) if self.is_orphan(job) => deleted(),
+                Some((job, _))
+                    if job
+                        .spec
+                        .iter()
+                        .any(|spec| spec.credential() == JobCredential::None) =>
+                {
+                    let text = "this job was submitted with `credential: none`; submit it with another value, or pass an API token as a secret";
+                    refuse("NO_JOB_CREDENTIAL", text.to_owned())
+                }
                 Some(_) => Ok(()),
                 None => {
                     let text = format!("this credential ended with its job {}", ticket.job);

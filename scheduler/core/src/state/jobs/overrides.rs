@@ -115,6 +115,7 @@ pub(crate) fn is_rest_equal(one: &JobSpec, other: &JobSpec) -> bool {
         constraints,
         resources_per_node,
         depends_on,
+        credential,
         node_selector,
         notifications,
         clusters,
@@ -148,6 +149,7 @@ pub(crate) fn is_rest_equal(one: &JobSpec, other: &JobSpec) -> bool {
         && *constraints == other.constraints
         && *resources_per_node == other.resources_per_node
         && *depends_on == other.depends_on
+        && *credential == other.credential
         && *node_selector == other.node_selector
         && *notifications == other.notifications
         && *clusters == other.clusters

@@ -278,6 +278,7 @@ fn is_rest_equal(one: &Job, other: &Job) -> bool {
         avoided_nodes,
         ended_by,
         held,
+        held_by_suspension,
         awaits_recovery,
         // Never stored.
         warnings: _,
@@ -315,5 +316,6 @@ fn is_rest_equal(one: &Job, other: &Job) -> bool {
         && *avoided_nodes == other.avoided_nodes
         && *ended_by == other.ended_by
         && *held == other.held
+        && *held_by_suspension == other.held_by_suspension
         && *awaits_recovery == other.awaits_recovery
 }

@@ -154,6 +154,7 @@ impl Chaos {
         let kind = self.kind(step)?;
         let caller = (step.d % 5 == 1 && !self.is_fresh_plan).then(|| store::Caller {
             job: String::new(),
+            credential: "certificate/1".into(),
             user: format!("u{}", step.b % 3),
             address: "10.0.0.1".to_owned(),
         });

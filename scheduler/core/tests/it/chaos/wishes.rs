@@ -288,6 +288,8 @@ pub(super) fn people(s: &Step, now: Timestamp, request_id: String) -> Kind {
             }),
             update_mask: mask(&["description"]),
         }),
+        4 if s.d % 4 == 1 => Kind::SuspendUser(SuspendUserRequest { name }),
+        4 if s.d % 4 == 3 => Kind::ResumeUser(ResumeUserRequest { name }),
         4 => Kind::DeleteUser(delete(name)),
         5 | 6 => Kind::CreateToken(store::CreateToken {
             token: Some(store::ApiToken {
@@ -316,6 +318,7 @@ pub(super) fn people(s: &Step, now: Timestamp, request_id: String) -> Kind {
             off: s.c.is_multiple_of(4),
         }),
         13 => Kind::TakeAudit(store::TakeAudit {
+            used_tokens: Vec::new(),
             records: vec![AuditRecord::default(); usize::from(s.c % 3)],
         }),
         14 => Kind::DropAudit(store::DropAudit {

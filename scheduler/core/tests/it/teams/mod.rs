@@ -275,7 +275,7 @@ fn after_unsharing_running_jobs_keep_their_storage_and_queued_ones_are_held() {
         let caller = store::Caller {
             user: "a".into(),
             address: String::new(),
-            job: String::new(),
+            ..Default::default()
         };
         w.log.push(levels::asked_by(caller, command));
         w.state

@@ -16,6 +16,7 @@ use trainyard_core::access::{OK, escape_record};
 use trainyard_proto::store::v1::Caller;
 use trainyard_proto::v1::AuditRecord;
 
+use crate::auth::token_uses::TokenUses;
 use crate::rpc::status::SIGN_IN_REFUSED;
 
 /// Different refusals that a report tells apart. Further ones are counted in one record.
@@ -25,8 +26,8 @@ pub(crate) const BATCH: usize = 200;
 /// Different successful calls that are kept while no leader takes them. Refusals do not count, so strangers cannot displace changes.
 const MAX_CHANGES: usize = 10_000;
 
-/// User, address, action and result; for a successful call also its resource and operation.
-type RecordKey = [String; 6];
+/// User, credential, address, action and result; for a successful call also its resource and operation.
+type RecordKey = [String; 7];
 
 /// Records that are not in the log yet, in order of arrival.
 #[derive(Debug, Default)]
@@ -40,6 +41,8 @@ struct Pending {
 #[derive(Debug, Default)]
 pub struct AuditBuffer {
     pending: Mutex<Pending>,
+    /// Reported together with the records.
+    pub(crate) token_uses: TokenUses,
     pub(crate) some: Notify,
     pub(crate) batch: Notify,
 }
@@ -89,6 +92,7 @@ impl AuditBuffer {
         };
         let mut alike = [
             record.user.clone(),
+            record.credential.clone(),
             record.address.clone(),
             record.action.clone(),
             record.result.clone(),
@@ -152,6 +156,7 @@ fn record(
         result: result.to_owned(),
         message: message.to_owned(),
         count: 1,
+        credential: caller.credential.clone(),
     };
     escape_record(&mut record);
     record
@@ -179,7 +184,7 @@ mod tests {
             let caller = Caller {
                 user,
                 address: "10.0.0.1".into(),
-                job: String::new(),
+                ..Default::default()
             };
             let now = Timestamp::default();
             notes.note(now, &caller, ("GetJob", resource), Err(&refusal));
@@ -206,7 +211,7 @@ mod tests {
             let stranger = Caller {
                 user: String::new(),
                 address: format!("a{n}"),
-                job: String::new(),
+                ..Default::default()
             };
             notes.note(now, &stranger, ("SignIn", ""), Err(&refusal));
             for operation in ["write", "delete"] {

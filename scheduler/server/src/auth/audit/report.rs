@@ -7,7 +7,7 @@ use tonic::Status;
 use trainyard_core::levels::Level;
 use trainyard_proto::store::v1::{TakeAudit, command::Kind};
 use trainyard_proto::v1::access_service_client::AccessServiceClient;
-use trainyard_proto::v1::{AuditRecord, ReportCallsRequest};
+use trainyard_proto::v1::{AuditRecord, ReportCallsRequest, Token};
 
 use crate::auth::audit::buffer::BATCH;
 use crate::context::Context;
@@ -37,7 +37,7 @@ pub(crate) async fn run(context: Arc<Context>) {
         let records = context.audit.take();
         has_failed = false;
         for batch in records.chunks(BATCH) {
-            if !has_failed && let Err(error) = send(&context, batch.to_vec()).await {
+            if !has_failed && let Err(error) = send(&context, batch.to_vec(), Vec::new()).await {
                 tracing::debug!(%error, "some requests are not in the audit trail yet");
                 has_failed = true;
             }
@@ -47,18 +47,35 @@ pub(crate) async fn run(context: Arc<Context>) {
                 }
             }
         }
+        // After a failure, a token is reported at its next use.
+        let used = context.audit.token_uses.take();
+        if !used.is_empty()
+            && let Err(error) = send(&context, Vec::new(), used).await
+        {
+            tracing::debug!(%error, "the last use of some API tokens was not recorded");
+        }
     }
 }
 
-async fn send(context: &Context, records: Vec<AuditRecord>) -> Result<(), Status> {
+async fn send(
+    context: &Context,
+    records: Vec<AuditRecord>,
+    used_tokens: Vec<Token>,
+) -> Result<(), Status> {
     match context.leader() {
         None => {
-            let command = Kind::TakeAudit(TakeAudit { records });
+            let command = Kind::TakeAudit(TakeAudit {
+                records,
+                used_tokens,
+            });
             context.propose(command).await.map(drop)
         }
         Some((id, address)) => {
             let mut leader = AccessServiceClient::new(context.channels.member(id, &address)?);
-            let request = ReportCallsRequest { records };
+            let request = ReportCallsRequest {
+                records,
+                used_tokens,
+            };
             leader.report_calls(request).await.map(drop)
         }
     }

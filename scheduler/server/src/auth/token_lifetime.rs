@@ -115,6 +115,8 @@ mod tests {
         assert_eq!(new(Token::default()).unwrap(), day(30));
         assert_eq!(new(token(30)).unwrap(), day(30));
         assert!(new(token(31)).unwrap_err().message().contains("P30D"));
+        let too_late = end_of_new(&LoginConfig::default(), &token(4_000), day(0));
+        assert!(too_late.unwrap_err().message().contains("ten years"));
     }
 
     #[test]

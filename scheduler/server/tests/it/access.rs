@@ -204,6 +204,9 @@ async fn whoever_shows_nothing_or_a_wrong_token_is_refused_with_the_reason() {
         ..CreateTokenRequest::default()
     };
     let refused = access.create_token(too_late).await.unwrap_err();
-    assert!(refused.message().contains("ten years"), "{refused}");
+    assert!(
+        refused.message().contains("max_token_lifetime of P365D"),
+        "{refused}"
+    );
     group.stop().await;
 }

@@ -10,6 +10,7 @@ mod authority;
 mod backup;
 mod borders;
 mod common;
+mod credentials;
 mod files;
 mod formats;
 mod group;

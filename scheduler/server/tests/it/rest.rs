@@ -17,13 +17,14 @@ use trainyard_proto::v1::{
 use trainyard_rest::{Settings, router};
 use trainyard_scheduler::config::Config;
 
+use crate::access::{at_newest_level, new_token};
 use crate::common::{FakeAgent, Group, create_job, furnish, within};
 
 const BASE: &str = "/subscriptions/s/resourceGroups/g/providers/Microsoft.BatchAI";
 const VERSION: &str = "api-version=2018-05-01";
 
 /// Knows one token.
-struct Alice;
+struct Alice(String);
 
 impl SignIn for Alice {
     fn user<'a>(
@@ -32,7 +33,7 @@ impl SignIn for Alice {
     ) -> Pin<Box<dyn Future<Output = Result<String, Status>> + Send + 'a>> {
         Box::pin(async move {
             match token {
-                "ty_1" => Ok("admin".to_owned()),
+                _ if token == self.0 => Ok("admin".to_owned()),
                 _ => Err(Status::unauthenticated("no such API token")),
             }
         })
@@ -64,24 +65,33 @@ impl Answer {
     }
 }
 
-struct Front(Router);
+/// With the API token that it accepts.
+struct Front(Router, String);
 
 impl Front {
-    fn of(group: &Group) -> Self {
-        let site = Site::new(group.channel(0, "members/1"), Arc::new(Alice));
+    async fn of(group: &Group) -> Self {
+        at_newest_level(group).await;
+        let token = new_token(group, 0, "admin").await.value;
+        let site = Site::new(
+            group.channel(0, "members/1"),
+            Arc::new(Alice(token.clone())),
+        );
         let share = StorageBinding {
             share: "share".to_owned(),
             target: Some(storage_binding::Target::HostPath("/srv/share".to_owned())),
         };
-        Self(router(
-            site,
-            Settings {
-                resource_group: "trainyard".to_owned(),
-                shares: vec![share],
-                sizes: [("*".to_owned(), String::new())].into(),
-                ..Settings::default()
-            },
-        ))
+        Self(
+            router(
+                site,
+                Settings {
+                    resource_group: "trainyard".to_owned(),
+                    shares: vec![share],
+                    sizes: [("*".to_owned(), String::new())].into(),
+                    ..Settings::default()
+                },
+            ),
+            token,
+        )
     }
 
     /// Sends a request as it is.
@@ -113,7 +123,7 @@ impl Front {
             body.to_string()
         };
         let address = format!("{BASE}/{path}{query}{VERSION}");
-        self.send(method, &address, "ty_1", body).await
+        self.send(method, &address, &self.1, body).await
     }
 
     async fn get(&self, path: &str) -> Answer {
@@ -123,7 +133,7 @@ impl Front {
     /// A request for something of the subscription.
     async fn subscription(&self, method: &str, path: &str, body: Json) -> Json {
         let address = format!("/subscriptions/s/{path}?{VERSION}");
-        self.send(method, &address, "ty_1", body.to_string())
+        self.send(method, &address, &self.1, body.to_string())
             .await
             .made()
     }
@@ -178,7 +188,7 @@ fn job(command: &str) -> Json {
 async fn programs_of_batch_ai_run_through_from_their_own_workspace_to_its_end() {
     let group = Group::start(1).await;
     group.leader().await;
-    let front = Front::of(&group);
+    let front = Front::of(&group).await;
     front.furnish().await;
     let shown = front.get("workspaces/w/clusters/c").await.made();
     let properties = &shown["properties"];
@@ -228,7 +238,7 @@ async fn programs_of_batch_ai_run_through_from_their_own_workspace_to_its_end() 
     // A resource group goes with its workspaces, once they are empty.
     let delete_group = async || {
         let address = "/subscriptions/s/resourcegroups/g?api-version=2018-05-01";
-        front.send("DELETE", address, "ty_1", String::new()).await
+        front.send("DELETE", address, &front.1, String::new()).await
     };
     assert_eq!(
         delete_group().await.refused(409),
@@ -256,7 +266,7 @@ async fn programs_of_batch_ai_run_through_from_their_own_workspace_to_its_end() 
 async fn lists_have_pages_and_each_group_its_own_workspaces() {
     let group = Group::start(1).await;
     group.leader().await;
-    let front = Front::of(&group);
+    let front = Front::of(&group).await;
     // Made by the command: of the group of the configuration.
     furnish(&group.admin(0), 0).await;
     create_job(&group.admin(0), "j").await;
@@ -267,7 +277,10 @@ async fn lists_have_pages_and_each_group_its_own_workspaces() {
     let mut names = Vec::new();
     let mut next = format!("{BASE}/workspaces?{VERSION}&maxresults=1");
     loop {
-        let page = front.send("GET", &next, "ty_1", String::new()).await.made();
+        let page = front
+            .send("GET", &next, &front.1, String::new())
+            .await
+            .made();
         let found = page["value"].as_array().unwrap();
         assert!(found.len() <= 1, "{page}");
         names.extend(found.iter().map(|workspace| workspace["name"].clone()));
@@ -290,7 +303,7 @@ async fn lists_have_pages_and_each_group_its_own_workspaces() {
     let there = format!(
         "/subscriptions/s/resourcegroups/Trainyard/providers/microsoft.batchai/workspaces/w?{VERSION}"
     );
-    let there = front.send("GET", &there, "ty_1", String::new()).await;
+    let there = front.send("GET", &there, &front.1, String::new()).await;
     assert_eq!(there.made()["location"], "local");
     let taken = front.call("PUT", "workspaces/w", json!({})).await;
     assert_eq!(taken.refused(409), "PropertyChangeNotAllowed");
@@ -301,7 +314,7 @@ async fn lists_have_pages_and_each_group_its_own_workspaces() {
 async fn bad_requests_get_a_reason_and_no_5xx() {
     let group = Group::start(1).await;
     group.leader().await;
-    let front = Front::of(&group);
+    let front = Front::of(&group).await;
     front.furnish().await;
     let address = format!("{BASE}/workspaces?{VERSION}");
     let unknown = front.send("GET", &address, "ty_2", String::new()).await;
@@ -309,7 +322,7 @@ async fn bad_requests_get_a_reason_and_no_5xx() {
     assert_eq!(unknown.headers["www-authenticate"], "Bearer");
     let large = " ".repeat(10 << 20);
     let address = format!("{BASE}/workspaces/w/experiments/e/jobs/j?{VERSION}");
-    let large = front.send("PUT", &address, "ty_1", large).await;
+    let large = front.send("PUT", &address, &front.1, large).await;
     assert_eq!(large.refused(413), "RequestEntityTooLarge");
     let jobs = "workspaces/w/experiments/e/jobs";
     let mut elsewhere = job("true");
@@ -349,7 +362,7 @@ async fn bad_requests_get_a_reason_and_no_5xx() {
         assert!(answer.body.is_ascii(), "{}", answer.body);
     }
     let older = format!("{BASE}/workspaces?api-version=2018-03-01");
-    let older = front.send("GET", &older, "ty_1", String::new()).await;
+    let older = front.send("GET", &older, &front.1, String::new()).await;
     assert_eq!(older.refused(400), "InvalidApiVersionParameter");
     group.stop().await;
 }
@@ -363,7 +376,7 @@ async fn what_takes_time_says_how_long_to_wait() {
     };
     let group = Group::start_with(1, patient).await;
     group.leader().await;
-    let front = Front::of(&group);
+    let front = Front::of(&group).await;
     front.furnish().await;
     let hello = FakeAgent::hello("node-1", "127.0.0.1:1");
     let mut agent = FakeAgent::open(group.channel(0, "nodes/node-1"), hello)
@@ -393,18 +406,18 @@ async fn what_takes_time_says_how_long_to_wait() {
     };
     let operation = link(&accepted, "azure-asyncoperation");
     let location = link(&accepted, "location");
-    let goes = front.send("GET", &operation, "ty_1", String::new()).await;
+    let goes = front.send("GET", &operation, &front.1, String::new()).await;
     assert_eq!(goes.made()["status"], "InProgress");
     assert_eq!(goes.headers["retry-after"], "1");
-    let goes = front.send("GET", &location, "ty_1", String::new()).await;
+    let goes = front.send("GET", &location, &front.1, String::new()).await;
     assert_eq!(goes.status, StatusCode::ACCEPTED);
     agent.drive(&desired.assignments[0], 143).await;
-    let done = front.send("GET", &operation, "ty_1", String::new()).await;
+    let done = front.send("GET", &operation, &front.1, String::new()).await;
     let done = done.made();
     assert_eq!(done["status"], "Succeeded");
     let id = format!("{BASE}/{path}");
     assert_eq!(done["properties"]["resourceId"], json!(id));
-    let done = front.send("GET", &location, "ty_1", String::new()).await;
+    let done = front.send("GET", &location, &front.1, String::new()).await;
     assert_eq!(done.status, StatusCode::OK);
     group.stop().await;
 }
@@ -413,10 +426,10 @@ async fn what_takes_time_says_how_long_to_wait() {
 async fn storage_accounts_stay_listed_after_their_job_is_deleted() {
     let group = Group::start(1).await;
     group.leader().await;
-    let front = Front::of(&group);
+    let front = Front::of(&group).await;
     front.furnish().await;
     // A new front has an empty cache, like another scheduler.
-    assert_eq!(Front::of(&group).accounts().await, ["a"]);
+    assert_eq!(Front::of(&group).await.accounts().await, ["a"]);
     let mut body = job("true");
     body["properties"]["mountVolumes"] = json!({
         "azureFileShares": [{"azureFileUrl": "https://files.file.core.windows.net/share", "relativeMountPath": "afs"}],
@@ -434,17 +447,17 @@ async fn storage_accounts_stay_listed_after_their_job_is_deleted() {
         "trainyard"
     );
     let all = ["a", "blobs", "files", "trainyard"];
-    assert_eq!(Front::of(&group).accounts().await, all);
+    assert_eq!(Front::of(&group).await.accounts().await, all);
 
     front.call("DELETE", path, Json::Null).await.made();
     let tags = json!({"tags": {"team": "blue"}});
     let patched = front.call("PATCH", "workspaces/w", tags.clone()).await;
     assert_eq!(patched.made()["tags"], tags["tags"]);
-    assert_eq!(Front::of(&group).accounts().await, all);
+    assert_eq!(Front::of(&group).await.accounts().await, all);
     front.call("PUT", path, shown).await.made();
 
     // Without the workspace's tag, only a scheduler that has shown the job knows its accounts.
-    let reader = Front::of(&group);
+    let reader = Front::of(&group).await;
     reader.get("workspaces/w/experiments/e/jobs").await.made();
     front
         .call("DELETE", "workspaces/w", Json::Null)
@@ -452,7 +465,7 @@ async fn storage_accounts_stay_listed_after_their_job_is_deleted() {
         .made();
     assert_eq!(reader.accounts().await, all[1..]);
     assert_eq!(front.accounts().await, all[1..]);
-    assert!(Front::of(&group).accounts().await.is_empty());
+    assert!(Front::of(&group).await.accounts().await.is_empty());
     group.stop().await;
 }
 
@@ -460,7 +473,7 @@ async fn storage_accounts_stay_listed_after_their_job_is_deleted() {
 async fn a_resource_group_keeps_its_location() {
     let group = Group::start(1).await;
     group.leader().await;
-    let front = Front::of(&group);
+    let front = Front::of(&group).await;
     let at = |location: &str| json!({ "location": location });
     let location = async |front: &Front, method: &str| {
         front
@@ -477,7 +490,7 @@ async fn a_resource_group_keeps_its_location() {
     assert_eq!(list["value"][0]["location"], "eastus");
 
     // Another scheduler takes it from the workspaces. What it answered before that does not conflict later.
-    let other = Front::of(&group);
+    let other = Front::of(&group).await;
     assert_eq!(location(&other, "GET").await, "local");
     other.call("PUT", "workspaces/a", at("local")).await.made();
     other.call("PUT", "workspaces/a", at("eastus")).await.made();
@@ -508,7 +521,7 @@ async fn a_failed_file_server_reports_the_cause() {
     };
     let group = Group::start_with(1, patient).await;
     group.leader().await;
-    let front = Front::of(&group);
+    let front = Front::of(&group).await;
     front.furnish().await;
     let mut hello = FakeAgent::hello("node-1", "127.0.0.1:1");
     hello.inventory.as_mut().unwrap().can_export = true;
@@ -539,7 +552,7 @@ async fn a_failed_file_server_reports_the_cause() {
     let poll = async |header: &str| {
         let link = accepted.headers[header].to_str().unwrap();
         let link = link.strip_prefix("http://front:8443").unwrap();
-        front.send("GET", link, "ty_1", String::new()).await
+        front.send("GET", link, &front.1, String::new()).await
     };
     within("the failure", async {
         while poll("location").await.status == StatusCode::ACCEPTED {

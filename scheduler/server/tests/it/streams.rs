@@ -161,7 +161,7 @@ impl Site {
     }
 }
 
-fn without_certificate(group: &Group, member: usize) -> Channel {
+pub(crate) fn without_certificate(group: &Group, member: usize) -> Channel {
     let authority = group.identity("clients/admin").authority().to_owned();
     let tls = ClientTlsConfig::new()
         .ca_certificate(Certificate::from_pem(authority))
@@ -170,7 +170,7 @@ fn without_certificate(group: &Group, member: usize) -> Channel {
     endpoint.unwrap().tls_config(tls).unwrap().connect_lazy()
 }
 
-fn bearing<T>(token: &str, message: T) -> Request<T> {
+pub(crate) fn bearing<T>(token: &str, message: T) -> Request<T> {
     let mut request = Request::new(message);
     let value = format!("Bearer {token}").parse().unwrap();
     request.metadata_mut().insert("authorization", value);
@@ -200,7 +200,7 @@ async fn exec(
 }
 
 /// Reads what was on its way, up to the error.
-async fn refusal<T>(mut stream: Streaming<T>) -> Status {
+pub(crate) async fn refusal<T>(mut stream: Streaming<T>) -> Status {
     let end = async {
         loop {
             match stream.message().await {

@@ -280,6 +280,8 @@ pub(super) fn people(s: &Step, now: Timestamp, request_id: String) -> Kind {
             }),
             request_id,
         }),
+        3 if s.d % 4 == 1 => Kind::SuspendUser(SuspendUserRequest { name }),
+        3 if s.d % 4 == 3 => Kind::ResumeUser(ResumeUserRequest { name }),
         3 => Kind::UpdateUser(store::UpdateUser {
             user: Some(User {
                 name,
@@ -288,8 +290,6 @@ pub(super) fn people(s: &Step, now: Timestamp, request_id: String) -> Kind {
             }),
             update_mask: mask(&["description"]),
         }),
-        4 if s.d % 4 == 1 => Kind::SuspendUser(SuspendUserRequest { name }),
-        4 if s.d % 4 == 3 => Kind::ResumeUser(ResumeUserRequest { name }),
         4 => Kind::DeleteUser(delete(name)),
         5 | 6 => Kind::CreateToken(store::CreateToken {
             token: Some(store::ApiToken {

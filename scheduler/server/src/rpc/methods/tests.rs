@@ -78,6 +78,8 @@ fn only_reads_may_be_stale() {
             "Share",
             "Enforce",
             "Link",
+            "SuspendUser",
+            "ResumeUser",
             "TestSubscription",
             "TestNodes",
         ]

@@ -1,6 +1,6 @@
 //! Looks up accounts and their groups in a helper process, because a directory service can hang.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::CString;
 
 use nix::unistd::{Gid, Group, Uid, User, getgrouplist};
@@ -43,8 +43,10 @@ pub(crate) enum Wanted {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct AccountsRequest {
     pub(super) wanted: Wanted,
-    /// Names of the groups that have a role.
+    /// Groups with a role that are looked up by name, because an account may have left them.
     pub(super) role_groups: Vec<String>,
+    /// The last known gids of the groups with a role. Only those that an account has are looked up.
+    pub(super) known_gids: BTreeMap<String, u32>,
 }
 
 /// One entry for each wanted account.
@@ -52,6 +54,8 @@ pub(crate) struct AccountsRequest {
 pub(crate) struct Accounts {
     accounts: Vec<Account>,
     unresolved_groups: Vec<String>,
+    /// The groups that were found by name.
+    pub(super) gids: BTreeMap<String, u32>,
 }
 
 /// See [`HostAccount`].
@@ -111,7 +115,12 @@ impl Request for AccountsRequest {
         }
         // After the accounts: if the directory service failed meanwhile, their missing groups count as unresolved.
         let (mut resolved, mut unresolved_groups) = (BTreeMap::new(), Vec::new());
-        for name in self.role_groups {
+        let held: BTreeSet<u32> = (found.iter())
+            .flat_map(|(_, gids)| gids.iter().map(|gid| gid.as_raw()))
+            .collect();
+        let known = self.known_gids.into_iter();
+        let own = known.filter_map(|(name, gid)| held.contains(&gid).then_some(name));
+        for name in own.chain(self.role_groups).collect::<BTreeSet<_>>() {
             match Group::from_name(&name) {
                 Ok(Some(group)) => drop(resolved.insert(name, group.gid)),
                 Ok(None) | Err(_) => unresolved_groups.push(name),
@@ -130,6 +139,9 @@ impl Request for AccountsRequest {
         Ok(Accounts {
             accounts: accounts.collect(),
             unresolved_groups,
+            gids: (resolved.into_iter())
+                .map(|(name, gid)| (name, gid.as_raw()))
+                .collect(),
         })
     }
 }
@@ -158,4 +170,29 @@ fn with_gids(user: Option<User>, missing: Account) -> Result<(Account, Vec<Gid>)
         groups: Vec::new(),
     };
     Ok((account, gids))
+}
+
+#[cfg(test)]
+mod group_tests {
+    use super::*;
+
+    #[test]
+    fn a_sign_in_looks_up_only_the_groups_that_the_account_has_or_had() {
+        let own = Group::from_gid(Gid::from_raw(0)).unwrap().unwrap().name;
+        let known = [
+            (own.as_str(), 0),
+            ("stale-gid", 0),
+            ("of-others", 4_242_424),
+        ];
+        let request = AccountsRequest {
+            wanted: Wanted::Uid(0),
+            role_groups: vec!["had-before".to_owned()],
+            known_gids: known.map(|(name, gid)| (name.to_owned(), gid)).into(),
+        };
+        let found = request.perform().unwrap();
+        assert_eq!(found.unresolved_groups, ["had-before", "stale-gid"]);
+        assert_eq!(found.gids, [(own.clone(), 0)].into());
+        let groups = &found.accounts[0].groups;
+        assert!(groups.contains(&own) && !groups.contains(&"stale-gid".to_owned()));
+    }
 }

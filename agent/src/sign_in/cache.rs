@@ -118,6 +118,7 @@ mod tests {
         let get = async |after_s: u64, result: Result<&str, Refusal>| {
             tokio::time::sleep(Duration::from_secs(after_s)).await;
             let result = result.map(|token| VouchResponse {
+                lost_groups: Vec::new(),
                 token: token.to_owned(),
                 lifetime_seconds: 300,
                 groups: Vec::new(),

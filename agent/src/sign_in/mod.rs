@@ -11,19 +11,23 @@
 pub(crate) mod accounts;
 mod cache;
 mod peers;
+mod role_groups;
 mod socket;
 mod sync;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::{Notify, Semaphore};
 use tonic::{Code, Response, Status};
 use tracing::warn;
 use trainyard_proto::v1::vouch_service_client::VouchServiceClient;
-use trainyard_proto::v1::{HostAccount, VouchForJobRequest, VouchForUserRequest, VouchResponse};
+use trainyard_proto::v1::{
+    HostAccount, SyncAccountsResponse, VouchForJobRequest, VouchForUserRequest, VouchResponse,
+};
 use trainyard_shared::client::local::Answer;
 use trainyard_shared::client::{Calls, Client, ClientConfig, site_file};
 use trainyard_shared::daemon::spawn;
@@ -37,6 +41,7 @@ use crate::session::trust::TrustState;
 use crate::supervisor::reconcile::AttemptKey;
 use accounts::{AccountsRequest, Wanted};
 use cache::{Cache, Refusal};
+use role_groups::RoleGroups;
 use socket::Peer;
 
 /// Longest wait for the directory service, and for the schedulers.
@@ -64,7 +69,7 @@ struct SignIn {
     /// Names of the accounts that run the jobs of other users.
     shared_accounts: Vec<String>,
     /// The Unix groups that have a role, as last reported.
-    role_groups: Mutex<Vec<String>>,
+    role_groups: Mutex<RoleGroups>,
     cache: Cache,
     lookups: Semaphore,
     searches: Semaphore,
@@ -180,38 +185,68 @@ impl SignIn {
     }
 
     async fn vouch_for_user(&self, uid: u32) -> Result<VouchResponse, Refusal> {
-        let account = self.look_up(Wanted::Uid(uid)).await?.pop();
-        let request = VouchForUserRequest { account };
-        let response = self.call(|mut stub| {
-            let request = request.clone();
-            async move { stub.vouch_for_user(request).await }
-        });
-        let response = response.await?;
-        self.set_role_groups(&response.groups);
+        let mut response = self.report_account(uid, Vec::new()).await?;
+        // A directory service that is down looks like a user who has left a group.
+        if !response.lost_groups.is_empty() {
+            response = self.report_account(uid, response.lost_groups).await?;
+        }
         self.vouched.notify_one();
         Ok(response)
     }
 
-    fn set_role_groups(&self, groups: &[String]) {
-        let known = self.role_groups.lock();
-        groups.clone_into(&mut known.unwrap_or_else(PoisonError::into_inner));
+    async fn report_account(
+        &self,
+        uid: u32,
+        lost_groups: Vec<String>,
+    ) -> Result<VouchResponse, Refusal> {
+        let request = VouchForUserRequest {
+            confirms_lost_groups: lost_groups.is_empty(),
+            account: self.look_up(Wanted::Uid(uid), lost_groups).await?.pop(),
+        };
+        self.call(|mut stub| {
+            let request = request.clone();
+            async move { stub.vouch_for_user(request).await }
+        })
+        .await
     }
 
-    async fn look_up(&self, wanted: Wanted) -> Result<Vec<HostAccount>, Refusal> {
-        let role_groups = {
-            let known = self.role_groups.lock();
-            known.unwrap_or_else(PoisonError::into_inner).clone()
-        };
+    fn role_groups(&self) -> MutexGuard<'_, RoleGroups> {
+        let known = self.role_groups.lock();
+        known.unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Learns the gids of some of the groups that have a role. Returns the groups that users can lose.
+    async fn refresh_role_groups(&self, site: &SyncAccountsResponse) -> Vec<String> {
+        let due = self.role_groups().refresh(&site.groups);
+        if !due.is_empty() {
+            // The lookup of the accounts reports a directory service that does not work.
+            let _ = self.look_up(Wanted::Names(Vec::new()), due).await;
+        }
+        let empty: BTreeSet<&String> = site.empty_groups.iter().collect();
+        let with_members = site.groups.iter().filter(|name| !empty.contains(name));
+        with_members.cloned().collect()
+    }
+
+    /// `role_groups`: see [`AccountsRequest`].
+    async fn look_up(
+        &self,
+        wanted: Wanted,
+        role_groups: Vec<String>,
+    ) -> Result<Vec<HostAccount>, Refusal> {
         let request = AccountsRequest {
             wanted,
             role_groups,
+            known_gids: self.role_groups().gids(),
         };
         let ask = async {
             let _permit = self.lookups.acquire().await;
             self.parts.helper.ask_within(request, DEADLINE * 2).await
         };
         let why = match tokio::time::timeout(DEADLINE, ask).await {
-            Ok(Ok(found)) => return Ok(found.into_messages(&self.shared_accounts)),
+            Ok(Ok(found)) => {
+                self.role_groups().record(&found.gids);
+                return Ok(found.into_messages(&self.shared_accounts));
+            }
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("no response within {} s", DEADLINE.as_secs()),
         };

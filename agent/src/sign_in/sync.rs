@@ -47,9 +47,11 @@ async fn sync(sign_in: &SignIn) -> Result<bool, Refusal> {
     if let Some(trust) = wanted.trust.as_ref().filter(|_| !sign_in.has_session) {
         drop(sign_in.parts.trusted.take(trust));
     }
-    sign_in.set_role_groups(&wanted.groups);
+    let groups = sign_in.refresh_role_groups(&wanted).await;
     for names in wanted.users.chunks(BATCH) {
-        let accounts = sign_in.look_up(Wanted::Names(names.to_vec())).await?;
+        let accounts = sign_in
+            .look_up(Wanted::Names(names.to_vec()), groups.clone())
+            .await?;
         report(sign_in, accounts).await?;
     }
     Ok(wanted.trusted)

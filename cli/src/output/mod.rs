@@ -93,7 +93,7 @@ impl Output {
                 let names = items
                     .iter()
                     .map(|item| format!("{}\n", item.resource_name()));
-                write(&names.collect::<String>())
+                write_exact(&names.collect::<String>())
             }
             Format::Json | Format::Yaml => self.value(&serde_json::Value::Array(
                 items
@@ -112,7 +112,7 @@ impl Output {
     ) -> Result<(), Error> {
         match self.format {
             Format::Table => write(&details(item)),
-            Format::Name => write(&format!("{}\n", item.resource_name())),
+            Format::Name => write_exact(&format!("{}\n", item.resource_name())),
             Format::Json | Format::Yaml => self.value(&trainyard_shared::text::json::to_json(item)),
         }
     }
@@ -138,7 +138,7 @@ impl Output {
         } else {
             escaped(&format!("{value:#}\n"))
         };
-        write(&text)
+        write_exact(&text)
     }
 }
 
@@ -173,14 +173,21 @@ fn escaped(json: &str) -> String {
     out
 }
 
-/// Writes to stdout at once. Programs get the text as it is, a terminal what does not drive it.
+/// Writes to stdout at once, without terminal codes: a pipe or a file often ends at a terminal too, and other users choose parts of the text.
 pub(crate) fn write(text: &str) -> Result<(), Error> {
+    write_unfiltered(&terminal_safe(text))
+}
+
+/// As [`write()`], but a pipe or a file gets the text unchanged. Only for YAML and file names, which programs need exactly.
+fn write_exact(text: &str) -> Result<(), Error> {
+    if io::stdout().is_terminal() {
+        return write(text);
+    }
+    write_unfiltered(text)
+}
+
+fn write_unfiltered(text: &str) -> Result<(), Error> {
     let mut stdout = io::stdout().lock();
-    let text = if stdout.is_terminal() {
-        terminal_safe(text)
-    } else {
-        text.into()
-    };
     stdout.write_all(text.as_bytes())?;
     stdout.flush()?;
     Ok(())

@@ -29,7 +29,7 @@ pub(crate) fn terminal_safe(text: &str) -> Cow<'_, str> {
 
 /// The ids of a resource name without the collection names: `workspaces/w/clusters/c` gives `w/c`.
 pub(crate) fn ids(name: &str) -> String {
-    if name == redact::JOB {
+    if name.starts_with(redact::JOB) {
         return redact::JOB_TEXT.to_owned();
     }
     trainyard_shared::names::ids(name)
@@ -110,6 +110,7 @@ mod tests {
     fn names() {
         assert_eq!(last_segment("workspaces/w/clusters/c"), "c");
         assert_eq!(ids("workspaces/w/experiments/e/jobs/j"), "w/e/j");
+        assert_eq!(ids(&format!("{}:singleton", redact::JOB)), redact::JOB_TEXT);
         assert_eq!(
             short("EXECUTION_STATE_RUNNING", "EXECUTION_STATE_"),
             "running"

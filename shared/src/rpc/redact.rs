@@ -5,6 +5,7 @@
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, Value};
 
+use crate::job::accessors::SINGLETON_SUFFIX;
 use crate::text::reflect;
 
 /// Replaces a hidden job in a field that holds a resource name.
@@ -60,7 +61,9 @@ fn in_text(text: &str, is_visible: &dyn Fn(&str) -> bool) -> Option<String> {
         };
         let end = start + job.len();
         // Nodes list their attempts as `JOB#NUMBER`.
-        let is_name = start == 0 && text.get(end..)?.chars().next().is_none_or(|c| c == '#');
+        let rest = text.get(end..)?;
+        let is_name =
+            start == 0 && (matches!(rest, "" | SINGLETON_SUFFIX) || rest.starts_with('#'));
         result.push_str(text.get(copied..start)?);
         result.push_str(if is_name { JOB } else { JOB_TEXT });
         copied = end;
@@ -97,6 +100,10 @@ mod tests {
             (format!("{OURS} on workspaces/ab/clusters/c"), None),
             (THEIRS.to_owned(), Some(JOB.to_owned())),
             (format!("{THEIRS}#2"), Some(format!("{JOB}#2"))),
+            (
+                format!("{THEIRS}:singleton"),
+                Some(format!("{JOB}:singleton")),
+            ),
             (
                 format!("{THEIRS} and {OURS} wait for {THEIRS}."),
                 Some(format!("{JOB_TEXT} and {OURS} wait for {JOB_TEXT}.")),

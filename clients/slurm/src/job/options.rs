@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use trainyard_proto::v1::{JobNotifications, NotificationEvent as Event};
+use trainyard_proto::v1::{JobCredential, JobNotifications, NotificationEvent as Event};
 use trainyard_shared::job::array_indexes::{ArrayIndexes, ArrayIndexesError};
 use trainyard_shared::names::host_list;
 
@@ -89,6 +89,7 @@ pub(crate) struct JobOptions {
     pub(crate) hold: bool,
     pub(crate) warning: Option<Warning>,
     pub(crate) mail: Option<JobNotifications>,
+    pub(crate) credential: JobCredential,
     pub(crate) quiet: bool,
     pub(crate) output: Option<String>,
     pub(crate) error: Option<String>,
@@ -162,6 +163,7 @@ impl JobOptions {
             hold: all.has("hold"),
             warning: parse(get("signal"), warning)?,
             mail: mail(&all, list("mail-user")?)?,
+            credential: parse(get("credential"), credential)?.unwrap_or_default(),
             quiet: all.has("quiet"),
             output: text("output")?,
             error: text("error")?,
@@ -218,6 +220,16 @@ fn parse<T>(
     parse: impl FnOnce(&str) -> Result<T, String>,
 ) -> Result<Option<T>, Error> {
     given.map(|given| given.parse(parse)).transpose()
+}
+
+fn credential(text: &str) -> Result<JobCredential, String> {
+    match text.to_ascii_lowercase().as_str() {
+        // The default, which needs no feature level.
+        "contributor" => Ok(JobCredential::Unspecified),
+        "reader" => Ok(JobCredential::Reader),
+        "none" => Ok(JobCredential::None),
+        _ => Err("expected contributor, reader or none".to_owned()),
+    }
 }
 
 fn split(list: &str) -> Vec<String> {
@@ -424,6 +436,19 @@ mod tests {
             (array.indexes.to_string(), array.max_running),
             ("1-9:2".to_owned(), 3)
         );
+        let credentials = [
+            "-N1",
+            "--credential=reader",
+            "--credential=reader / --credential NONE",
+        ];
+        assert_eq!(
+            credentials.map(|line| read(line).credential),
+            [
+                JobCredential::Unspecified,
+                JobCredential::Reader,
+                JobCredential::None
+            ]
+        );
         assert!(read("--open-mode=a -m cyclic:block").append && read("-m cyclic:block").cyclic);
     }
 
@@ -450,7 +475,7 @@ mod tests {
     #[test]
     fn bad_values_and_unsupported_ones_differ() {
         let bad = "-N0 -N3-2 -n0 -cx --gres=gpu:a:b --signal=X:USR1 --signal=KILL --signal=USR1@-1 --array=3-1 --array=1%x --mail-type=SOON \
-                   --open-mode=x --exclusive=1 -wn[1-";
+                   --open-mode=x --credential=owner --exclusive=1 -wn[1-";
         for line in bad.split_whitespace() {
             assert_eq!(
                 JobOptions::from_line(line).unwrap_err().exit_status,

@@ -140,6 +140,7 @@ pub(super) fn build(
         notifications: options.mail.clone().map(Box::new),
         display_name: options.name.as_deref().unwrap_or(default_name).to_owned(),
         comment: options.comment.clone().unwrap_or_default(),
+        credential: options.credential.into(),
         singleton: options.dependencies.singleton,
         ..JobSpec::default()
     };

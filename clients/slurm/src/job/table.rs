@@ -50,6 +50,7 @@ pub(crate) const OPTIONS: &[Opt] = &[
     Opt::value("signal", "[B:]SIGNAL[@SECONDS]").env(&["SIGNAL"]).works("Signal the tasks, or with B: the script, before the time limit"),
     Opt::value("mail-type", "TYPE,...").works("Events to report: BEGIN, END, FAIL, REQUEUE, ALL, TIME_LIMIT_90, ..."),
     Opt::value("mail-user", "ADDRESS,...").works("Recipients of those reports"),
+    Opt::value("credential", "contributor|reader|none").env(&["CREDENTIAL"]).works("What the job's own credential allows; Slurm has no such option"),
     Opt::flag("quiet").short('Q').works("Print no informational messages"),
 
     Opt::value("acctg-freq", "").no_effect(),

@@ -58,6 +58,11 @@ async fn run_in_job(parsed: &Parsed, number: u32, is_current: bool) -> Result<u8
     if let Some(given) = parsed.last("test-only") {
         return Err(given.unsupported("it checks a new job, so use it outside a job"));
     }
+    if let Some(given) = parsed.last("credential") {
+        return Err(given.unsupported(
+            "a step has the credential of its job; pass the option to sbatch or salloc",
+        ));
+    }
     let variables = options::task_variables(|name| std::env::var_os(name).filter(|_| is_current))?;
     let inherited = JobOptions::from_layers(&[&variables])?;
     let mut typed = JobOptions::from_layers(&[parsed])?;

@@ -179,6 +179,10 @@ impl State {
             Kind::CreateSubscription(c) => self.create_subscription(context, c),
             Kind::DeleteSubscription(c) => self.delete_subscription(context, c),
             Kind::SettleNotification(c) => self.settle_notification(context, c),
+            Kind::SummarizeNotifications(c) => {
+                self.notifications.summarize_from(&c.queue, c.sequence);
+                Ok(Reply::None)
+            }
             Kind::WarnOfTimeLimits(c) => self.warn_of_time_limits(context, c),
             Kind::EndRecovery(_) => self.end_recovery(context),
             Kind::ReportProgress(c) => self.report_progress(context, c),

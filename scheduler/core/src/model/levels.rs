@@ -135,6 +135,8 @@ impl Level {
     pub const FAILURE_SERIES: Self = Self(14);
     /// A full queue of notifications makes room with a summary.
     pub const NOTIFICATION_SUMMARIES: Self = Self(14);
+    /// Owners can give roles to a limited number of groups.
+    pub const GROUP_LIMITS: Self = Self(14);
     /// A failed reboot is notified, and the absence of a node during a planned reboot is not.
     pub const REBOOT_ALERTS: Self = Self(14);
     /// A cluster can be shared with other workspaces.
@@ -254,6 +256,7 @@ pub fn level_of(kind: &Kind) -> Level {
         | Kind::DeleteSubscription(_)
         | Kind::SettleNotification(_)
         | Kind::WarnOfTimeLimits(_) => Level::NOTIFICATIONS,
+        Kind::SummarizeNotifications(_) => Level::NOTIFICATION_SUMMARIES,
         _ if asks_for_notifications(kind) => Level::NOTIFICATIONS,
         Kind::ReportProgress(_) => Level::STALLS,
         Kind::PauseSite(_) | Kind::ResumeSite(_) => Level::PAUSES,

@@ -2,6 +2,7 @@
 
 use prost_types::Timestamp;
 use trainyard_core::access::{Need, Present, Report, Rights};
+use trainyard_core::levels;
 use trainyard_proto::store::v1::{self as store, Ticket, command::Kind};
 use trainyard_proto::v1::*;
 
@@ -351,4 +352,77 @@ fn no_second_host_joins_under_the_name_of_a_trusted_host() {
     assert!(joins("of-admin", 2));
     assert!(joins("of-admin", 2), "a repeat");
     assert!(!joins("of-admin", 3));
+}
+
+#[test]
+fn an_agent_is_told_which_groups_it_must_look_up_by_name() {
+    let mut w = site();
+    w.ok(role_of("unix:invented", Role::Reader, false));
+    assert_eq!(w.state.empty_unix_groups(), ["invented", "vision"]);
+    sign_in(&mut w, HOST, &ann()).unwrap();
+    assert_eq!(w.state.empty_unix_groups(), ["invented"]);
+    assert_eq!(w.state.lost_unix_groups(&ann()), [""; 0]);
+    let left = account("ann", 2001, &["users"]);
+    assert_eq!(w.state.lost_unix_groups(&left), ["vision"]);
+    w.ok(role_of("unix:vision", Role::Contributor, true));
+    assert_eq!(w.state.lost_unix_groups(&left), [""; 0]);
+}
+
+#[test]
+fn an_owner_cannot_fill_the_table_of_groups() {
+    let mut w = site();
+    let grant = |role: Role, workspace: usize| RoleGrant {
+        role: role.into(),
+        workspace: format!("workspaces/t{workspace}"),
+    };
+    for number in 0..7 {
+        let workspace = Some(Workspace {
+            name: grant(Role::Owner, number).workspace,
+            uid: format!("uid-t{number}"),
+            ..Workspace::default()
+        });
+        let request_id = String::new();
+        w.ok(Kind::CreateWorkspace(store::CreateWorkspace {
+            workspace,
+            request_id,
+        }));
+    }
+    for (name, owned) in [("olga", 0..6), ("bob", 6..7)] {
+        w.ok(Kind::CreateUser(store::CreateUser {
+            user: Some(User {
+                name: format!("users/{name}"),
+                grants: owned.map(|number| grant(Role::Owner, number)).collect(),
+                ..User::default()
+            }),
+            ..store::CreateUser::default()
+        }));
+    }
+    let mut ask = |user: &str, group: usize, grant: RoleGrant| {
+        let caller = store::Caller {
+            user: user.into(),
+            ..store::Caller::default()
+        };
+        let kind = Kind::ChangeGroupRole(store::ChangeGroupRole {
+            group: format!("groups/unix:g{group}"),
+            grant: Some(grant),
+            revoke: false,
+        });
+        let command = levels::asked_by(caller, levels::command(kind, w.time()));
+        w.log.push(command.clone());
+        let reply = w.state.apply(w.log.len() as u64, &command).reply;
+        reply.map(drop).map_err(|refusal| refusal.message)
+    };
+    for group in 0..500 {
+        ask("olga", group, grant(Role::Reader, group / 100)).unwrap();
+    }
+    let refused = ask("olga", 500, grant(Role::Reader, 0)).unwrap_err();
+    assert!(refused.contains("100 groups in workspaces/t0"), "{refused}");
+    let refused = ask("olga", 500, grant(Role::Reader, 5)).unwrap_err();
+    assert!(
+        refused.contains("500 groups in the workspaces that olga owns"),
+        "{refused}"
+    );
+    ask("olga", 0, grant(Role::Contributor, 0)).unwrap();
+    ask("bob", 500, grant(Role::Reader, 6)).unwrap();
+    ask("admin", 501, grant(Role::Reader, 0)).unwrap();
 }

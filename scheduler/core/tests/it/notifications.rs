@@ -360,3 +360,36 @@ fn a_burst_becomes_a_summary_and_nothing_is_dropped() {
     let (totals, _) = w.state.notification_totals();
     assert_eq!((totals.delivered, totals.dropped), (1_400, 0));
 }
+
+#[test]
+fn the_leader_turns_the_rest_of_a_queue_into_one_summary() {
+    let mut w = world(0);
+    let queue = subscribe(&mut w, "ann", "", &[Ended]);
+    let each = asking(JobNotifications {
+        each_job: true,
+        ..Default::default()
+    });
+    submit_array(&mut w, "a", 6, each);
+    (0..5).for_each(|index| w.terminate(&format!("a-{index}")));
+    let summarize = |w: &mut World, place| {
+        let message = w.state.notifications_from(&queue, 0).nth(place);
+        let sequence = message.map_or(u64::MAX, |message| message.sequence);
+        let queue = queue.clone();
+        w.ok(Kind::SummarizeNotifications(
+            store::SummarizeNotifications { queue, sequence },
+        ));
+    };
+    summarize(&mut w, 1);
+    w.terminate("a-5");
+    // A single message stays as it is, and an unknown one changes nothing.
+    summarize(&mut w, 2);
+    summarize(&mut w, 3);
+    assert_eq!(w.state.notification_totals().1, 3);
+    let taken = take(&mut w, &queue);
+    assert_eq!(
+        Vec::from_iter(taken.iter().map(summarized_count)),
+        [0, 4, 0]
+    );
+    let (totals, pending) = w.state.notification_totals();
+    assert_eq!((totals.delivered, totals.dropped, pending), (6, 0, 0));
+}

@@ -20,7 +20,7 @@ use tonic::Status;
 use trainyard_core::State;
 use trainyard_core::access::{AccessRefusal, Need, Present, Rights};
 use trainyard_proto::store::v1::Caller;
-use trainyard_proto::v1::{Origin, Role};
+use trainyard_proto::v1::{Job, Origin, Role};
 
 use crate::context::Context;
 use crate::rpc::status;
@@ -144,6 +144,12 @@ impl Reader {
         caller.map_or(Rights::All, |caller| {
             state.rights_of(caller, &present(context))
         })
+    }
+
+    /// A job without the names of jobs that they may not read. Every job in a response passes through here.
+    pub fn view_of(&self, context: &Context, mut job: Job) -> Job {
+        self.rights(context, &context.state()).limit_job(&mut job);
+        job
     }
 
     /// Whether he may see this resource now.

@@ -1,9 +1,11 @@
 //! The table `[notifications]`: which destinations users may choose, and the mail server. Nothing is allowed by default.
 
+use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 use toml::Spanned;
+use trainyard_proto::v1::NotificationChannel;
 use trainyard_shared::job::notifications::{email_domain, is_domain};
 use url::Url;
 
@@ -12,6 +14,9 @@ use super::error::{ConfigError, ErrorAt};
 
 /// Longest URL of a webhook.
 const MAX_URL: usize = 2_048;
+/// The defaults of the hourly limits. People read email and Slack, and programs read webhooks.
+const MESSAGES_PER_HOUR: u32 = 100;
+const WEBHOOKS_PER_HOUR: u32 = 10_000;
 
 /// What `[notifications]` says.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
@@ -35,6 +40,10 @@ pub struct NotificationsConfig {
     pub smtp_password_file: Option<PathBuf>,
     /// Certificate authorities that are trusted in addition to those of the system.
     pub ca: Option<PathBuf>,
+    /// Most emails, and most Slack messages, of one user in an hour.
+    pub messages_per_hour: Option<NonZeroU32>,
+    /// Most webhook requests of one user in an hour.
+    pub webhooks_per_hour: Option<NonZeroU32>,
 }
 
 /// How the connection to the mail server is encrypted.
@@ -115,6 +124,15 @@ impl NotificationsConfig {
         ];
         let broken = rules.into_iter().find(|(holds, _)| !holds);
         broken.map_or(Ok(()), |(_, problem)| Err(problem.to_owned()))
+    }
+
+    /// Most messages of one user on this channel in an hour.
+    pub fn hourly_limit(&self, channel: NotificationChannel) -> u32 {
+        let (setting, default) = match channel {
+            NotificationChannel::Webhook => (self.webhooks_per_hour, WEBHOOKS_PER_HOUR),
+            _ => (self.messages_per_hour, MESSAGES_PER_HOUR),
+        };
+        setting.map_or(default, NonZeroU32::get)
     }
 
     fn allows_domain(&self, domain: &str) -> bool {

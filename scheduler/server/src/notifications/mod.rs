@@ -6,6 +6,7 @@
 pub(crate) mod content;
 mod email;
 pub(crate) mod failure;
+pub(crate) mod rate;
 pub(crate) mod retries;
 mod summary;
 mod webhook;
@@ -27,6 +28,7 @@ use crate::pki::secrets::Keyring;
 use content::Content;
 use email::Mailer;
 use failure::Failure;
+use rate::Rates;
 
 /// How long one attempt to deliver a message may take.
 const DEADLINE: Duration = Duration::from_secs(10);
@@ -74,6 +76,7 @@ pub struct Notifier {
     failing: Mutex<BTreeMap<String, String>>,
     /// The users whose test message is on its way.
     testing: Mutex<BTreeSet<String>>,
+    rates: Mutex<Rates>,
     /// A test message was delivered, so a destination that was down works again.
     recovered: Notify,
 }
@@ -132,6 +135,11 @@ impl Notifier {
         let http = self.http.as_ref();
         let http = http.ok_or_else(|| Failure::new("no webhooks are allowed"))?;
         webhook::send(http, &url, key, content, now).await
+    }
+
+    /// The messages that each user has caused in the last hour.
+    pub(crate) fn rates(&self) -> MutexGuard<'_, Rates> {
+        lock(&self.rates)
     }
 
     /// Reserves the user's one test at a time, until the result is dropped. `None` if another test is running.

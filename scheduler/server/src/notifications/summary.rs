@@ -1,4 +1,4 @@
-//! Formats the summary that stands for the messages for which a queue had no room. Pure.
+//! Formats the summary that stands for the messages beyond the size of a queue or an hourly limit. Pure.
 
 use serde_json::{Value, json};
 use trainyard_proto::store::v1::SummarizedMessages;

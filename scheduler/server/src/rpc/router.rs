@@ -367,9 +367,11 @@ impl Router {
     /// Records a call that is refused before it is routed.
     fn refused(&self, request: &Request<Body>, user: String, action: &str, status: &Status) {
         let address = address_of(request).map_or_else(String::new, |address| address.to_string());
+        let shown = request.extensions().get::<Shown>();
         let caller = Asker {
             user,
             address,
+            credential: shown.map_or_else(String::new, |shown| shown.credential.clone()),
             ..Asker::default()
         };
         let now = self.context.clock.now();

@@ -71,7 +71,11 @@ impl Jobs {
         if job.execution_state() == ExecutionState::Queued {
             job.warnings = self.0.state().warnings(&job);
         }
-        Response::new(job)
+        Response::new(self.visible(job))
+    }
+
+    fn visible(&self, job: Job) -> Job {
+        auth::Reader::current().view_of(&self.0, job)
     }
 }
 
@@ -157,10 +161,11 @@ impl JobService for Jobs {
 
     async fn get_job(&self, request: Request<GetJobRequest>) -> Result<Response<Job>, Status> {
         let (metadata, _, request) = request.into_parts();
-        resource::get::<JobName, _>(&self.0, &metadata, &request.name, |state, name| {
-            state.job(name).map(std::borrow::Cow::into_owned)
-        })
-        .await
+        let found =
+            resource::get::<JobName, _>(&self.0, &metadata, &request.name, |state, name| {
+                state.job(name).map(std::borrow::Cow::into_owned)
+            });
+        Ok(found.await?.map(|job| self.visible(job)))
     }
 
     async fn list_jobs(
@@ -187,7 +192,9 @@ impl JobService for Jobs {
         })
         .await?;
         Ok(Response::new(ListJobsResponse {
-            jobs: page.items,
+            jobs: (page.items.into_iter())
+                .map(|job| self.visible(job))
+                .collect(),
             next_page_token: page.next_page_token,
             revision: page.revision,
         }))

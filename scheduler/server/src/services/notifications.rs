@@ -1,6 +1,7 @@
 //! `NotificationService`, and the check of the recipients that a new job names.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use ring::rand::{SecureRandom as _, SystemRandom};
 use tonic::{Request, Response, Status};
@@ -15,13 +16,14 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::job::notifications::{DEFAULT_EVENTS, subscriber, subscription_name};
 use trainyard_shared::names::{UserName, WorkspaceName, last_segment};
-use trainyard_shared::text::hex;
+use trainyard_shared::text::{hex, plural};
 
 use super::fields::{check_request_id, child, name, required};
 use crate::auth;
 use crate::context::{Context, new_uid};
 use crate::notifications::Destination;
 use crate::notifications::content::Content;
+use crate::notifications::rate::{Counter, TESTS_PER_HOUR};
 use crate::rpc::status;
 
 /// See the module.
@@ -115,6 +117,15 @@ impl NotificationService for Subscriptions {
             let text = "another test message of this user is being sent; wait for its result";
             return Err(status::precondition("TEST_RUNNING", &name, text, []));
         };
+        let user = subscriber(&name);
+        let taken = (notifier.rates()).take(user, Counter::Tests, TESTS_PER_HOUR, Instant::now());
+        taken.map_err(|wait| {
+            let text = format!(
+                "{user} has sent {TESTS_PER_HOUR} test messages in the last hour, which is the maximum; try again in {}",
+                plural::count(wait.as_secs() / 60 + 1, "minute")
+            );
+            status::precondition("TOO_MANY_TESTS", &name, text, [])
+        })?;
         let now = context.clock.now();
         let message = Notification {
             time: Some(now),

@@ -52,7 +52,8 @@ impl VouchService for Vouching {
         request: Request<VouchForUserRequest>,
     ) -> Result<Response<VouchResponse>, Status> {
         let (host, caller) = host_of(&request)?;
-        let account = required("account", request.into_inner().account)?;
+        let request = request.into_inner();
+        let account = required("account", request.account)?;
         match account.name.as_str() {
             "" => audit::set_resource(&format!("uid/{}", account.uid), ""),
             name => audit::set_resource(&format!("users/{name}"), ""),
@@ -62,13 +63,22 @@ impl VouchService for Vouching {
         let links_by_name = oidc.is_some_and(|oidc| oidc.link_existing_users);
         let settings = (context.config.administrators.as_slice(), links_by_name);
         let report = (context.state()).vouch_for_user(&host, &account, settings, &now);
-        self.record(&caller, vec![report.map_err(denied)?]).await?;
+        let report = report.map_err(denied)?;
+        let lost_groups = context.state().lost_unix_groups(&account);
+        if request.confirms_lost_groups && !lost_groups.is_empty() {
+            return Ok(Response::new(VouchResponse {
+                lost_groups,
+                ..VouchResponse::default()
+            }));
+        }
+        self.record(&caller, vec![report]).await?;
         let ticket = context.state().user_ticket(&host, &account, &now);
         let token = tickets::seal(context, &ticket.map_err(denied)?)?;
         Ok(Response::new(VouchResponse {
             token,
             lifetime_seconds: TICKET_LIFETIME_S,
             groups: context.state().unix_groups(),
+            lost_groups: Vec::new(),
         }))
     }
 
@@ -108,6 +118,7 @@ impl VouchService for Vouching {
             if response.trusted && accounts.is_empty() {
                 response.users = state.accounts_to_review(&host, &now);
                 response.groups = state.unix_groups();
+                response.empty_groups = state.empty_unix_groups();
             }
             let review = |account| state.review_account(&host, account, &now);
             accounts.iter().map(review).collect()

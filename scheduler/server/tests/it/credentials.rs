@@ -116,10 +116,7 @@ async fn a_token_for_reading_changes_nothing_and_its_uses_are_recorded() {
 
     let channel = without_certificate(&group, follower);
     let mut jobs = JobServiceClient::new(channel.clone());
-    let read = GetJobRequest {
-        name: JOB.into(),
-        ..Default::default()
-    };
+    let read = GetJobRequest { name: JOB.into() };
     jobs.get_job(bearing(&value, read)).await.unwrap();
     let cancel = ChangeJobsRequest {
         names: vec![JOB.into()],

@@ -14,6 +14,7 @@ mod credentials;
 mod files;
 mod formats;
 mod group;
+mod hidden_names;
 mod http;
 mod idle_gpus;
 mod joining;

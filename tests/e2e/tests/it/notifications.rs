@@ -328,3 +328,44 @@ fn a_message_outlives_its_leader_and_a_hanging_destination_delays_no_other() {
     assert_eq!(body(&site.wait("slow", "200", 1)[0]), first);
     site.wait_for_empty_queues();
 }
+
+#[test]
+fn nightly_messages_beyond_the_hourly_limit_become_a_summary() {
+    let site = Site::start(1, 2465, "smtp_tls = 'tls'\nmessages_per_hour = 3\n");
+    let create = format!(
+        "notification create ci --webhook {}/ci --on ended",
+        site.hooks
+    );
+    wait_until("subscriptions can be created", TIMEOUT, || {
+        Ok(site.attempt(None, &create, &[]).success().ok())
+    })
+    .unwrap();
+    site.command("notification create mail --email ada@lab.example --on ended");
+    let cancel = |number: u32| {
+        let flags = format!("-n j{number} --hold");
+        site.submit(&flags, "true").success().unwrap();
+        site.command(&format!(
+            "job terminate -w {WORKSPACE} -e {EXPERIMENT} -n j{number} --yes"
+        ));
+    };
+    (0..10).for_each(cancel);
+    site.wait("ci", "200", 10);
+    site.wait_for_empty_queues();
+    let mails = site.received("ada@lab.example", "200");
+    let counts = mails[3..].iter().map(|mail| {
+        let subject = text(mail, "/headers/Subject")
+            .strip_prefix("[Trainyard] ")
+            .unwrap();
+        let count = subject.strip_suffix(" notifications in one summary");
+        count.map_or(1, |count| count.parse::<u32>().unwrap())
+    });
+    assert!(mails.len() <= 6 && counts.sum::<u32>() == 7, "{mails:?}");
+
+    for _ in 0..30 {
+        site.command("notification test ci");
+    }
+    let refused = site.attempt(None, "notification test mail", &[]);
+    refused
+        .refused(1, &["30 test messages", "try again in"])
+        .unwrap();
+}

@@ -3,11 +3,12 @@
 //! Each membership stores the roles of its groups, so that a request needs no lookup. Every change here keeps them up to date.
 
 use trainyard_proto::store::v1::{ChangeGroupRole, MembershipUpdate, RecordMemberships, TrustHost};
-use trainyard_proto::v1::{Group, GroupKind, Membership, RoleGrant, TrustedHost, User};
+use trainyard_proto::v1::{Group, GroupKind, Membership, Role, RoleGrant, TrustedHost, User};
 use trainyard_shared::names::{GroupName, TrustedHostName, UserName, last_segment};
 
 use crate::apply::access::roles::{MAX_GRANTS, sort_grants};
 use crate::apply::context::{Applied, Context, incomplete, parse};
+use crate::model::levels::Level;
 use crate::model::outcome::{Refusal, Reply};
 use crate::rules::access::groups::membership;
 use crate::rules::access::name_of;
@@ -16,6 +17,10 @@ use crate::state::State;
 
 /// Most groups with a role, and most trusted hosts.
 const MAX_ENTRIES: usize = 10_000;
+/// An owner gives no role to a further group once this many have one in the workspace, in all of the owner's workspaces, or in the site.
+const MAX_IN_WORKSPACE: usize = 100;
+const MAX_OF_OWNER: usize = 500;
+const MAX_OF_ALL_OWNERS: usize = 9_000;
 
 impl State {
     pub(in crate::apply) fn change_group_role(
@@ -39,6 +44,9 @@ impl State {
             (false, true) => return Ok(Reply::None),
             (false, false) => {
                 self.check_grant(name, wanted)?;
+                if grants.iter().all(|own| own.workspace != wanted.workspace) {
+                    self.check_owner_limits(&context.user, name, &wanted.workspace)?;
+                }
                 let is_full = grants.is_empty() && self.access.groups.len() >= MAX_ENTRIES;
                 if is_full || grants.len() >= MAX_GRANTS {
                     let text = format!(
@@ -56,6 +64,32 @@ impl State {
             self.hold_jobs_of_users_without_role(context, &members);
         }
         Ok(Reply::None)
+    }
+
+    /// Keeps owners from filling the site's table of groups. Operators and administrators can use all of it.
+    fn check_owner_limits(&self, user: &str, group: &str, workspace: &str) -> Result<(), Refusal> {
+        let rights = self.rights(user, false);
+        if self.level < Level::GROUP_LIMITS || user.is_empty() || rights.include(Role::Operator, "")
+        {
+            return Ok(());
+        }
+        let count = |counts: &dyn Fn(&str) -> bool| {
+            let has_role = |group: &&Group| group.grants.iter().any(|own| counts(&own.workspace));
+            self.access.groups.values().filter(has_role).count()
+        };
+        let (limit, place) = if count(&|other| other == workspace) >= MAX_IN_WORKSPACE {
+            (MAX_IN_WORKSPACE, workspace.to_owned())
+        } else if count(&|other| rights.include(Role::Owner, other)) >= MAX_OF_OWNER {
+            (MAX_OF_OWNER, format!("the workspaces that {user} owns"))
+        } else if self.access.groups.len() >= MAX_OF_ALL_OWNERS {
+            (MAX_OF_ALL_OWNERS, "the site".to_owned())
+        } else {
+            return Ok(());
+        };
+        let text = format!(
+            "an owner can give roles to at most {limit} groups in {place}; revoke the roles of some groups, or ask an administrator to grant this one"
+        );
+        Err(Refusal::precondition(group, text))
     }
 
     /// Returns the resource names of the group's members.

@@ -305,6 +305,7 @@ fn asked(kind: &Kind) -> Option<(&'static str, &str)> {
         | Kind::StartRecovery(_)
         | Kind::EndRecovery(_)
         | Kind::SettleNotification(_)
+        | Kind::SummarizeNotifications(_)
         | Kind::WarnOfTimeLimits(_)
         | Kind::ReportProgress(_)
         | Kind::TakeAudit(_)

@@ -1,9 +1,12 @@
 //! Looks up groups and trusted hosts, and finds the roles that a user has through groups.
 
+use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use prost_types::Timestamp;
-use trainyard_proto::v1::{Group, GroupKind, Membership, RoleGrant, TrustedHost, User};
+use trainyard_proto::v1::{
+    Group, GroupKind, HostAccount, Membership, RoleGrant, TrustedHost, User,
+};
 use trainyard_shared::names::{GroupName, last_segment};
 
 use crate::rules::access::roles::Rights;
@@ -76,6 +79,27 @@ impl State {
         let names = self.access.groups.keys();
         let names = names.filter_map(|name| name.strip_prefix("groups/unix:"));
         names.map(str::to_owned).collect()
+    }
+
+    /// Those of [`State::unix_groups`] in which no user is recorded.
+    pub fn empty_unix_groups(&self) -> Vec<String> {
+        let users = self.access.users.values();
+        let memberships = users.filter_map(|user| membership(user, GroupKind::Unix));
+        let used: BTreeSet<&String> = memberships.flat_map(|known| &known.groups).collect();
+        let mut names = self.unix_groups();
+        names.retain(|name| !used.contains(name));
+        names
+    }
+
+    /// The Unix groups with a role in which the user is recorded, and which this report of their account lacks.
+    pub fn lost_unix_groups(&self, account: &HostAccount) -> Vec<String> {
+        let user = self.user(&format!("users/{}", account.name));
+        let known = user.and_then(|user| membership(user, GroupKind::Unix));
+        let earlier = known.into_iter().flat_map(|known| &known.groups);
+        let is_lost = |group: &&String| {
+            !account.groups.contains(group) && self.group_has_role(GroupKind::Unix, group)
+        };
+        earlier.filter(is_lost).cloned().collect()
     }
 
     /// At most `limit` trusted hosts after the resource name `after`.

@@ -3,7 +3,8 @@
 //! Readers of a workspace may view the clusters that are shared with it, and their nodes. They see neither the cluster's setup nor its
 //! errors, which can contain credentials. No one sees the name of a job that they may not read.
 
-use trainyard_proto::v1::{Cluster, JobExplanation, Node, Role};
+use trainyard_proto::v1::watch_event::Resource;
+use trainyard_proto::v1::{Cluster, Job, JobExplanation, Node, Role, WatchEvent};
 use trainyard_shared::rpc::redact;
 
 use crate::model::job::workspace_of;
@@ -42,6 +43,25 @@ impl Rights<'_> {
             cluster.annotations.clear();
             cluster.errors.clear();
         }
+    }
+
+    /// Hides the jobs that the state of a job names, such as the one that it waits for. The specification stays as its user wrote it.
+    pub fn limit_job(self, job: &mut Job) {
+        let spec = job.spec.take();
+        self.hide_jobs(job);
+        job.spec = spec;
+    }
+
+    /// Hides the jobs that an event about a job or a node names.
+    pub fn limit_event(self, event: &mut WatchEvent) {
+        let mut resource = event.resource.take();
+        self.hide_jobs(event);
+        match &mut resource {
+            Some(Resource::Job(job)) => self.limit_job(job),
+            Some(Resource::Node(node)) => self.hide_jobs(node),
+            _ => {}
+        }
+        event.resource = resource;
     }
 
     /// Reduces a node to what these rights allow to see.

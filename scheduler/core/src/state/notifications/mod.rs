@@ -156,6 +156,25 @@ impl Notifications {
         true
     }
 
+    /// Merges the later messages of a queue into this one. Those about nodes stay as they are.
+    pub(crate) fn summarize_from(&mut self, name: &str, sequence: u64) {
+        let Some(queue) = self.queues.get_mut(name) else {
+            return;
+        };
+        let Some(mut merged) = queue.get(&sequence).cloned() else {
+            return;
+        };
+        let later = queue.range((Bound::Excluded(sequence), Bound::Unbounded));
+        let later = later.filter(|(_, message)| message.event() != NotificationEvent::Node);
+        let later: Vec<_> = later.map(|(_, message)| Arc::clone(message)).collect();
+        for message in &later {
+            queue.remove(&message.sequence);
+            merged = Arc::new(summary::merge(&merged, message));
+        }
+        queue.insert(sequence, merged);
+        self.count(name, 0, later.len());
+    }
+
     /// A message that is still queued.
     pub(crate) fn message(&self, queue: &str, sequence: u64) -> Option<&Notification> {
         Some(self.queues.get(queue)?.get(&sequence)?)

@@ -14,6 +14,13 @@ pub fn command(state: &State, s: &Step, uid: String, request_id: String) -> Kind
             name,
             ..store::Delete::default()
         }),
+        2 if s.d.is_multiple_of(2) => {
+            let queue = state.notification_queues().next().unwrap_or(&name);
+            Kind::SummarizeNotifications(store::SummarizeNotifications {
+                queue: queue.to_owned(),
+                sequence: state.next_notification(queue).map_or(1, |it| it.sequence),
+            })
+        }
         1 | 2 => {
             let queue = state.notification_queues().next().unwrap_or(&name);
             Kind::SettleNotification(store::SettleNotification {

@@ -1,21 +1,22 @@
 //! Delivers the queued notifications, and reports the attempts that are near their time limits.
 //!
 //! Each queue has its own task, so a slow destination delays no other. A message leaves its queue only after its destination has accepted
-//! it, so the next leader may send it again, with the same ID.
+//! it, so the next leader may send it again, with the same ID. Messages beyond their user's hourly limit wait, and are sent as one summary.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::task::{AbortHandle, JoinSet};
 use trainyard_core::access::Need;
+use trainyard_core::levels::Level;
 use trainyard_core::summarized_count;
 use trainyard_proto::store::v1::command::Kind;
 use trainyard_proto::store::v1::{
-    DeliveryResult, Notification, SettleNotification, WarnOfTimeLimits,
+    DeliveryResult, Notification, SettleNotification, SummarizeNotifications, WarnOfTimeLimits,
 };
-use trainyard_proto::v1::{NotificationEvent, Role};
+use trainyard_proto::v1::{NotificationChannel as Channel, NotificationEvent, Role};
 use trainyard_shared::daemon::spawn::boxed;
 use trainyard_shared::job::notifications::subscriber;
 use trainyard_shared::rpc::redact;
@@ -25,6 +26,7 @@ use crate::auth;
 use crate::context::Context;
 use crate::notifications::content::Content;
 use crate::notifications::failure::{Failure, Scope};
+use crate::notifications::rate::Counter;
 use crate::notifications::retries::Retries;
 use crate::notifications::{Destination, OnDrop};
 use crate::services::logs;
@@ -36,6 +38,8 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(300);
 const MAX_AGE_S: i64 = 3 * 86_400;
 /// How often a queue whose messages were refused is checked for a new one.
 const NEW_MESSAGE_POLL: Duration = Duration::from_millis(250);
+/// How often a queue beyond its user's limit is checked for a due summary.
+const SUMMARY_POLL: Duration = Duration::from_secs(1);
 /// How long a message waits for the job's last lines.
 const OUTPUT_DEADLINE: Duration = Duration::from_secs(3);
 /// Changes that come closer together than this are handled together. Also the pause after a failed proposal.
@@ -79,9 +83,13 @@ pub(super) async fn run(context: Arc<Context>) {
 async fn drain(context: Arc<Context>, queue: String) {
     let notifier = &context.notifier;
     let _clear = OnDrop(|| notifier.set_error(&queue, None));
+    let subscription = context.state().subscription(&queue);
     let mut delivery = Delivery {
         context: &context,
         queue: &queue,
+        channel: subscription.map_or(Channel::Email, |known| known.channel()),
+        counted: BTreeSet::new(),
+        limited_since: None,
         retries: Retries::default(),
         pause: FIRST_PAUSE,
     };
@@ -89,6 +97,9 @@ async fn drain(context: Arc<Context>, queue: String) {
         match delivery.round().await {
             ControlFlow::Break(()) => return,
             ControlFlow::Continue(Some(failure)) => delivery.wait_after(&failure).await,
+            ControlFlow::Continue(None) if delivery.limited_since.is_some() => {
+                tokio::time::sleep(SUMMARY_POLL).await;
+            }
             ControlFlow::Continue(None) => {}
         }
     }
@@ -98,6 +109,11 @@ async fn drain(context: Arc<Context>, queue: String) {
 struct Delivery<'a> {
     context: &'a Arc<Context>,
     queue: &'a str,
+    channel: Channel,
+    /// The queued messages that count against the user's limit already, so that a retry does not count again.
+    counted: BTreeSet<u64>,
+    /// Since when messages wait for a summary.
+    limited_since: Option<Instant>,
     retries: Retries,
     /// The next pause between two rounds.
     pause: Duration,
@@ -108,13 +124,19 @@ impl Delivery<'_> {
     /// lost.
     async fn round(&mut self) -> ControlFlow<(), Option<Failure>> {
         let (context, queue) = (self.context, self.queue);
-        let queued = (context.state().notifications_from(queue, 0))
+        self.summarize_if_due().await?;
+        let queued: BTreeSet<u64> = (context.state().notifications_from(queue, 0))
             .map(|message| message.sequence)
             .collect();
+        self.counted.retain(|sequence| queued.contains(sequence));
         self.retries.start_round(&queued);
         let (mut from, mut last_failure) = (0, None);
         while let Some(message) = self.next_due(from) {
             from = message.sequence + 1;
+            let is_new = self.needs_count(&message);
+            if is_new && !self.count(&message) {
+                continue;
+            }
             let result = match send(context, queue, &message).await {
                 Ok(result) => result,
                 Err(failure) if self.gives_up(&message, &failure) => DeliveryResult::Dropped,
@@ -130,6 +152,11 @@ impl Delivery<'_> {
                 self.retries.accept(message.sequence);
                 self.pause = FIRST_PAUSE;
             }
+            if is_new && result == DeliveryResult::Withheld {
+                let counter = Counter::Messages(self.channel);
+                (context.notifier.rates()).give_back(subscriber(queue), counter);
+            }
+            self.counted.remove(&message.sequence);
             if last_failure.is_none() {
                 context.notifier.set_error(queue, None);
             }
@@ -138,11 +165,59 @@ impl Delivery<'_> {
         ControlFlow::Continue(last_failure)
     }
 
+    /// Alerts about nodes are never limited: only operators get them, and they must not wait behind messages about jobs.
+    fn needs_count(&self, message: &Notification) -> bool {
+        message.event() != NotificationEvent::Node && !self.counted.contains(&message.sequence)
+    }
+
+    fn waits_for_summary(&self, message: &Notification) -> bool {
+        self.limited_since.is_some() && self.needs_count(message)
+    }
+
+    /// Counts a message against its user's limit. Returns whether it may be sent.
+    fn count(&mut self, message: &Notification) -> bool {
+        let (context, now) = (self.context, Instant::now());
+        let limit = context.config.notifications.hourly_limit(self.channel);
+        let counter = Counter::Messages(self.channel);
+        let taken = (context.notifier.rates()).take(subscriber(self.queue), counter, limit, now);
+        if taken.is_err() && context.state().feature_level() >= Level::NOTIFICATION_SUMMARIES {
+            self.limited_since = Some(now);
+            return false;
+        }
+        self.counted.insert(message.sequence);
+        true
+    }
+
+    /// Merges the messages that wait for a summary, once it is due. Breaks when the leadership is lost.
+    async fn summarize_if_due(&mut self) -> ControlFlow<()> {
+        let (context, queue) = (self.context, self.queue);
+        let is_due = |since| {
+            let mut rates = context.notifier.rates();
+            rates.take_summary(subscriber(queue), self.channel, since, Instant::now())
+        };
+        if !self.limited_since.is_some_and(is_due) {
+            return ControlFlow::Continue(());
+        }
+        self.limited_since = None;
+        let first = (context.state().notifications_from(queue, 0))
+            .find(|message| self.needs_count(message))
+            .map(|message| message.sequence);
+        let Some(sequence) = first else {
+            return ControlFlow::Continue(());
+        };
+        self.counted.insert(sequence);
+        let queue = queue.to_owned();
+        let command = SummarizeNotifications { queue, sequence };
+        commit(context, Kind::SummarizeNotifications(command)).await
+    }
+
     fn next_due(&self, from: u64) -> Option<Arc<Notification>> {
         let state = self.context.state();
         let mut messages = state.notifications_from(self.queue, from);
         messages
-            .find(|message| self.retries.is_due(message.sequence))
+            .find(|message| {
+                self.retries.is_due(message.sequence) && !self.waits_for_summary(message)
+            })
             .cloned()
     }
 
@@ -168,7 +243,9 @@ impl Delivery<'_> {
         let has_new = || {
             let state = self.context.state();
             let mut messages = state.notifications_from(self.queue, 0);
-            messages.any(|message| !self.retries.is_refused(message.sequence))
+            messages.any(|message| {
+                !self.retries.is_refused(message.sequence) && !self.waits_for_summary(message)
+            })
         };
         let new_message = async {
             while !has_new() {
@@ -196,6 +273,11 @@ async fn settle(
         result: result.into(),
         summarized: summarized_count(message),
     });
+    commit(context, command).await
+}
+
+/// Proposes a command until it is applied. Breaks when the leadership is lost.
+async fn commit(context: &Context, command: Kind) -> ControlFlow<()> {
     while let Err(error) = context.decide(command.clone()).await {
         if after("notification", &error) == NextStep::End {
             return ControlFlow::Break(());

@@ -13,7 +13,7 @@ use trainyard_proto::v1::{Job, Role};
 use trainyard_shared::daemon::spawn;
 use trainyard_shared::job::accessors::has_ended;
 
-use crate::auth::open_streams;
+use crate::auth::{Reader, open_streams};
 use crate::context::Context;
 use crate::leader::term::Leadership;
 use crate::replica::changes::Subscription;
@@ -40,7 +40,7 @@ pub fn start(
         .map(|job| job.uid.clone())
         .ok_or_else(|| status::not_found(name))?;
     let (sender, receiver) = mpsc::channel(1);
-    let name = name.to_owned();
+    let (name, reader) = (name.to_owned(), Reader::current());
     spawn::spawn(async move {
         let term_over = async {
             match &leadership {
@@ -49,7 +49,7 @@ pub fn start(
             }
         };
         let end = tokio::select! {
-            end = watch(&context, subscription, (&name, &uid), &sender) => end,
+            end = watch(&context, &reader, subscription, (&name, &uid), &sender) => end,
             () = sender.closed() => None,
             () = term_over => {
                 let leader = context.leader();
@@ -68,6 +68,7 @@ pub fn start(
 /// Sends states until the job has ended (`None`) or is gone.
 async fn watch(
     context: &Context,
+    reader: &Reader,
     mut subscription: Subscription,
     (name, uid): (&str, &str),
     sender: &mpsc::Sender<Result<Job, Status>>,
@@ -86,7 +87,7 @@ async fn watch(
             Some(job) => {
                 shown.clone_from(&job.etag);
                 let ended = has_ended(&job);
-                permit.send(Ok(job));
+                permit.send(Ok(reader.view_of(context, job)));
                 if ended {
                     return None;
                 }

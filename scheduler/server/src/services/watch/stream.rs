@@ -192,10 +192,10 @@ impl Watch {
                         event.revision
                     };
                     let mut message = message(&context, event, self.done + 1);
-                    if message.name.starts_with("nodes/") {
+                    if !sees_all {
                         self.reader
                             .rights(&context, &context.state())
-                            .hide_jobs(&mut message);
+                            .limit_event(&mut message);
                     }
                     permit.send(Ok(message));
                     sent_at = Instant::now();

@@ -66,7 +66,13 @@ fn in_text(text: &str, is_visible: &dyn Fn(&str) -> bool) -> Option<String> {
             start == 0 && (matches!(rest, "" | SINGLETON_SUFFIX) || rest.starts_with('#'));
         result.push_str(text.get(copied..start)?);
         result.push_str(if is_name { JOB } else { JOB_TEXT });
-        copied = end;
+        let drops_suffix = !is_name && rest.starts_with(SINGLETON_SUFFIX);
+        copied = end
+            + if drops_suffix {
+                SINGLETON_SUFFIX.len()
+            } else {
+                0
+            };
     }
     (copied > 0).then(|| result + text.get(copied..).unwrap_or_default())
 }
@@ -105,7 +111,7 @@ mod tests {
                 Some(format!("{JOB}:singleton")),
             ),
             (
-                format!("{THEIRS} and {OURS} wait for {THEIRS}."),
+                format!("{THEIRS} and {OURS} wait for {THEIRS}:singleton."),
                 Some(format!("{JOB_TEXT} and {OURS} wait for {JOB_TEXT}.")),
             ),
         ] {

@@ -39,7 +39,7 @@ pub(super) async fn run(context: &Context, args: &NameArg) -> Result<u8, Error> 
     match context.output().format() {
         Format::Table if is_final(explanation.execution_state()) => {
             let job = api.get_job(GetJobRequest { name }).await?;
-            let lines = reasons(&job).into_iter().map(|line| one_line(&line) + "\n");
+            let lines = reasons(&job).into_iter().map(|line| line + "\n");
             output::write(&lines.collect::<String>())?;
         }
         Format::Table => output::write(&text(&explanation, &now()))?,

@@ -85,7 +85,8 @@ pub(super) fn error_text(error: &BatchAiError) -> String {
     } else {
         format!(" ({})", details.join(", "))
     };
-    format!("{}: {}{details}", error.code, error.message)
+    // The job's user chooses parts of the message, which must not look like further lines of the command.
+    format!("{}: {}{details}", error.code, error.message).replace('\n', "\n    ")
 }
 
 /// How a job that has ended did: the first cause first, and below it the way to its log.

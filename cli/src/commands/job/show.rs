@@ -6,7 +6,7 @@ use clap::Args;
 use prost_types::Timestamp;
 use trainyard_proto::v1::{
     DependencyCondition, ExecutionState, ExplainJobRequest, GetJobRequest, GetJobUsageRequest, Job,
-    JobExplanation, StreamLogsRequest,
+    JobCredential, JobExplanation, StreamLogsRequest,
 };
 use trainyard_shared::job::accessors::clusters;
 use trainyard_shared::job::hardware::{Requirement, Requirements};
@@ -204,6 +204,15 @@ fn array_details(name: &str, jobs: &[Job]) -> String {
     )
 }
 
+/// Empty for the default.
+fn credential(job: &Job) -> &'static str {
+    match job.spec.as_ref().map(|spec| spec.credential()) {
+        Some(JobCredential::Reader) => "reader",
+        Some(JobCredential::None) => "none",
+        _ => "",
+    }
+}
+
 fn waits_for(job: &Job) -> String {
     if job.waiting_for.is_empty() {
         String::new()
@@ -293,6 +302,7 @@ fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Times
             "Display name",
             escape::line(spec.map_or("", |it| &it.display_name)),
         )
+        .add("Credential", credential(job))
         .add("Comment", escape::line(spec.map_or("", |it| &it.comment)))
         .add("State", state)
         .add("Waiting", waits)

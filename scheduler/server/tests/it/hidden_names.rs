@@ -1,5 +1,6 @@
 //! A job that waits for a job of another workspace does not show its name to those who may not read it.
 
+use trainyard_proto::v1::access_service_client::AccessServiceClient;
 use trainyard_proto::v1::experiment_service_client::ExperimentServiceClient;
 use trainyard_proto::v1::job_service_client::JobServiceClient;
 use trainyard_proto::v1::watch_service_client::WatchServiceClient;
@@ -35,9 +36,21 @@ async fn a_singleton_names_the_job_ahead_only_to_its_readers() {
     };
     let mut experiments = ExperimentServiceClient::new(admin.clone());
     experiments.create_experiment(experiment).await.unwrap();
-    let own = (Role::Owner, "workspaces/w");
-    user(&group, "rita", &[own]).await;
-    user(&group, "bob", &[own, (Role::Reader, OTHER)]).await;
+    let roles = ["workspaces/w", OTHER].map(|workspace| (Role::Contributor, workspace));
+    user(&group, "bob", &roles).await;
+    let full = new_token(&group, 0, "bob").await.value;
+    let limited = CreateTokenRequest {
+        parent: "users/bob".into(),
+        token: Some(Token {
+            workspace: "workspaces/w".into(),
+            ..Token::default()
+        }),
+        ..Default::default()
+    };
+    let limited = AccessServiceClient::new(admin).create_token(limited).await;
+    let limited = limited.unwrap().into_inner().value;
+    let channel = without_certificate(&group, 0);
+    let mut jobs = JobServiceClient::new(channel.clone());
     for (parent, id) in [
         ("workspaces/other/experiments/e", "secret"),
         (EXPERIMENT, "second"),
@@ -46,16 +59,10 @@ async fn a_singleton_names_the_job_ahead_only_to_its_readers() {
         request.parent = parent.into();
         let spec = request.job.as_mut().unwrap().spec.as_mut().unwrap();
         (spec.singleton, spec.display_name, spec.comment) = (true, "train".into(), COMMENT.into());
-        JobServiceClient::new(admin.clone())
-            .create_job(request)
-            .await
-            .unwrap();
+        jobs.create_job(bearing(&full, request)).await.unwrap();
     }
 
-    for (user, may_read) in [("rita", false), ("bob", true)] {
-        let token = new_token(&group, 0, user).await.value;
-        let channel = without_certificate(&group, 0);
-        let mut jobs = JobServiceClient::new(channel.clone());
+    for (token, may_read) in [(limited, false), (full, true)] {
         let get = GetJobRequest { name: JOB.into() };
         let job = jobs
             .get_job(bearing(&token, get))
@@ -72,9 +79,12 @@ async fn a_singleton_names_the_job_ahead_only_to_its_readers() {
             ..Default::default()
         };
         let update = UpdateJobRequest {
-            job: Some(job),
+            job: Some(Job {
+                held: !job.held,
+                ..job
+            }),
             update_mask: Some(prost_types::FieldMask {
-                paths: vec!["spec.comment".into()],
+                paths: vec!["held".into()],
             }),
         };
         let explain = ExplainJobRequest { name: JOB.into() };
@@ -84,7 +94,7 @@ async fn a_singleton_names_the_job_ahead_only_to_its_readers() {
             prefixes: vec![JOB.into()],
             ..Default::default()
         };
-        let mut watches = WatchServiceClient::new(channel);
+        let mut watches = WatchServiceClient::new(channel.clone());
         let mut events = watches
             .watch(bearing(&token, watch))
             .await
@@ -112,7 +122,7 @@ async fn a_singleton_names_the_job_ahead_only_to_its_readers() {
                 jobs.explain_job(bearing(&token, explain)).await.unwrap()
             ),
         ] {
-            assert_eq!(shown.contains("jobs/secret"), may_read, "{user}: {shown}");
+            assert_eq!(shown.contains("jobs/secret"), may_read, "{shown}");
         }
     }
     group.stop().await;

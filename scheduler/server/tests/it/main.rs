@@ -37,4 +37,5 @@ mod slurm;
 mod streams;
 mod summaries;
 mod usage_history;
+mod vouching;
 mod watch;

@@ -284,3 +284,27 @@ fn a_workspace_goes_with_everything_in_it() {
         "back in the pool: {nodes:?}"
     );
 }
+
+#[test]
+fn terminal_codes_in_a_job_reach_no_pipe() {
+    let cluster = Cluster::builder().start().unwrap();
+    cluster.open_workspace(1).unwrap();
+    let directory = json!("/missing/\u{1b}]0;title\u{7}\u{9b}2J\nforged");
+    let job = JobFile::custom("true").set("workingDirectory", directory);
+    cluster.submit("codes", &job).unwrap();
+    assert_ne!(cluster.wait("codes").unwrap(), 0);
+    for verb in ["explain", "show", "wait"] {
+        for format in ["table", "json", "yaml"] {
+            let command = in_experiment(&["job", verb], &["-n", "codes", "-o", format]);
+            let done = cluster.attempt(command).unwrap();
+            let shown = done.stdout + &done.stderr;
+            let has_codes =
+                shown.contains(['\u{1b}', '\u{7}', '\u{9b}']) || shown.contains("\nforged");
+            assert!(!has_codes, "{verb} {format}: {shown:?}");
+            assert!(
+                shown.contains("title") || format != "table",
+                "{verb}: {shown:?}"
+            );
+        }
+    }
+}

@@ -341,14 +341,13 @@ fn nightly_messages_beyond_the_hourly_limit_become_a_summary() {
     })
     .unwrap();
     site.command("notification create mail --email ada@lab.example --on ended");
-    let cancel = |number: u32| {
-        let flags = format!("-n j{number} --hold");
-        site.submit(&flags, "true").success().unwrap();
-        site.command(&format!(
-            "job terminate -w {WORKSPACE} -e {EXPERIMENT} -n j{number} --yes"
-        ));
-    };
-    (0..10).for_each(cancel);
+    for number in 0..10 {
+        let submitted = site.submit(&format!("-n j{number}"), "sleep 600");
+        submitted.success().unwrap();
+    }
+    site.command(&format!(
+        "experiment terminate -w {WORKSPACE} -n {EXPERIMENT}"
+    ));
     site.wait("ci", "200", 10);
     site.wait_for_empty_queues();
     let mails = site.received("ada@lab.example", "200");

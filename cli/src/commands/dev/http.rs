@@ -6,9 +6,9 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Args;
-use prost_types::Timestamp;
 use toml::{Table, Value};
 use trainyard_proto::v1::{CreateTokenRequest, Token};
 use trainyard_shared::client::new_request_id;
@@ -18,12 +18,11 @@ use super::layout::{CLIENT, Layout};
 use super::ports;
 use crate::api::Api;
 use crate::error::Error;
-use crate::output::text::now;
 
 /// Name of the configuration with the port.
 const CONFIG: &str = "scheduler-http.toml";
-/// Life of the API token: nearly the longest that there is.
-const TOKEN_DAYS: i64 = 3_600;
+/// A start replaces an API token of this age, which leaves a third of the default lifetime.
+const TOKEN_REUSE: Duration = Duration::from_secs(60 * 86_400);
 
 /// See the head of this file.
 #[derive(Debug, Args)]
@@ -93,34 +92,33 @@ impl Http {
         }))
     }
 
-    /// Makes an API token of the administrator, unless an earlier run has, and says how to use all this.
+    /// Makes an API token of the administrator, unless a recent run has, and says how to use all this.
     pub(super) async fn introduce(&self, api: &Api) -> Result<String, Error> {
         let file = self.client.join("token");
+        let keep = |path: &Path, text: String| {
+            write_key(path, &text).map_err(|error| Error::failure(error.to_string()))
+        };
+        let written = fs::metadata(&file).and_then(|file| file.modified());
+        let is_old = written.is_ok_and(|time| time.elapsed().is_ok_and(|age| age > TOKEN_REUSE));
         let token = match fs::read_to_string(&file) {
-            Ok(token) => trainyard_shared::text::token::trim(&token).to_owned(),
-            Err(_) => {
+            Ok(token) if !is_old => trainyard_shared::text::token::trim(&token).to_owned(),
+            _ => {
                 let request = CreateTokenRequest {
                     parent: format!("users/{CLIENT}"),
                     token: Some(Token {
                         description: "trainyard dev".to_owned(),
-                        expire_time: Some(Timestamp {
-                            seconds: now().seconds + TOKEN_DAYS * 86_400,
-                            nanos: 0,
-                        }),
                         ..Token::default()
                     }),
                     request_id: new_request_id(),
                     lifetime: None,
                 };
-                api.create_token(request).await?.value
+                let token = api.create_token(request).await?.value;
+                keep(&file, format!("{token}\n"))?;
+                token
             }
         };
         let principal = self.client.join("principal");
-        let keep = |path: &Path, text: String| {
-            write_key(path, &text).map_err(|error| Error::failure(error.to_string()))
-        };
         keep(&principal, format!("{CLIENT} {token}\n"))?;
-        keep(&file, format!("{token}\n"))?;
         let (port, plain) = (self.port, self.port + 1);
         let client = self.client.display();
         Ok(format!(

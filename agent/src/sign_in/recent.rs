@@ -25,6 +25,13 @@ struct Entry {
 pub(super) struct RecentAccounts(Mutex<BTreeMap<u32, Entry>>);
 
 impl RecentAccounts {
+    /// The groups that the account had at its last lookup.
+    pub(super) fn groups(&self, uid: u32) -> Vec<String> {
+        let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let entry = entries.get(&uid);
+        entry.map_or_else(Vec::new, |entry| entry.account.groups.clone())
+    }
+
     /// The account to report for `uid`, given the result of its lookup.
     pub(super) fn resolve(
         &self,

@@ -8,6 +8,7 @@ use trainyard_proto::v1::Token;
 use trainyard_shared::text::duration;
 
 use crate::config::login::{LoginConfig, MAX_TOKEN_LIFETIME_S};
+use crate::context::Context;
 use crate::rpc::status;
 
 const HOUR_S: i64 = 3_600;
@@ -73,6 +74,16 @@ pub fn warning(config: &LoginConfig, token: &Token, now: Timestamp) -> Option<Ti
     Some(end_of(config, token)).filter(|end| end.seconds <= after(now, period).seconds)
 }
 
+/// The leader's advice for a site without a limit.
+pub fn notice(context: &Context) -> Option<String> {
+    let leads = context.leadership.borrow().is_some();
+    (leads && context.config.login.max_token_lifetime_s.is_none()).then(|| {
+        "users can create API tokens that last ten years: add `max_token_lifetime = \"365d\"` at the top of each scheduler.toml, \
+         and restart the schedulers one at a time; this also ends older tokens"
+            .to_owned()
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -104,6 +115,8 @@ mod tests {
         assert_eq!(new(Token::default()).unwrap(), day(30));
         assert_eq!(new(token(30)).unwrap(), day(30));
         assert!(new(token(31)).unwrap_err().message().contains("P30D"));
+        let too_late = end_of_new(&LoginConfig::default(), &token(4_000), day(0));
+        assert!(too_late.unwrap_err().message().contains("ten years"));
     }
 
     #[test]

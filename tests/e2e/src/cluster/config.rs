@@ -155,6 +155,7 @@ impl Layout {
             text.push_str(
                 "user_queued_jobs = 100000\nuser_stored_mib = 128\nrestrict_bindings = true\n",
             );
+            text.push_str("max_token_lifetime = \"365d\"\n");
         }
         if let Some((_, address)) = members.iter().find(|(member, _)| *member == id) {
             let _ = writeln!(text, "listen = \"{address}\"");

@@ -280,6 +280,8 @@ pub(super) fn people(s: &Step, now: Timestamp, request_id: String) -> Kind {
             }),
             request_id,
         }),
+        3 if s.d % 4 == 1 => Kind::SuspendUser(SuspendUserRequest { name }),
+        3 if s.d % 4 == 3 => Kind::ResumeUser(ResumeUserRequest { name }),
         3 => Kind::UpdateUser(store::UpdateUser {
             user: Some(User {
                 name,
@@ -316,6 +318,7 @@ pub(super) fn people(s: &Step, now: Timestamp, request_id: String) -> Kind {
             off: s.c.is_multiple_of(4),
         }),
         13 => Kind::TakeAudit(store::TakeAudit {
+            used_tokens: Vec::new(),
             records: vec![AuditRecord::default(); usize::from(s.c % 3)],
         }),
         14 => Kind::DropAudit(store::DropAudit {

@@ -101,7 +101,8 @@ impl Host {
         let (assignment, status) = (&record.assignment, &mut record.status);
         if !is_step_task(assignment) {
             status.steps = vec![Step {
-                end_time: Some(time),
+                // A script exits after its step has ended, never at the same instant.
+                end_time: Some(self.clock.wall(env.now.saturating_sub(MS))),
                 exit_code: status_of(end),
                 ..Step::default()
             }];

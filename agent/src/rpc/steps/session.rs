@@ -73,7 +73,7 @@ pub(super) async fn open(
         let is_done = matches!(result, Ok(true)) && !shared.parts.is_stopping();
         attendance.send_modify(|it| {
             it.is_connected &= it.client != own;
-            it.is_closed |= is_done;
+            it.is_closed |= is_done && it.client == own;
         });
         if let Err(status) = result {
             let _ = shared.events.send(Err(status)).await;

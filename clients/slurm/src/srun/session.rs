@@ -31,6 +31,9 @@ const LAST_PAUSE: Duration = Duration::from_millis(500);
 const REPORT_AFTER: Duration = Duration::from_secs(15);
 /// How long `srun` tries to start a step. It tries to resume one for as long as the job may be running.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
+/// While its reader takes no output, `srun` cannot see the end of its stream. It opens a new one this often, because the agent kills a step
+/// that has had no client for a minute.
+const RENEW_AFTER: Duration = Duration::from_secs(20);
 /// How long it tries to reach tasks that it only has to kill.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -58,6 +61,9 @@ struct Break {
 struct Session {
     target: Target,
     link: Link,
+    /// The link that is being renewed. Closing it before the new one has begun would kill the step.
+    old_link: Option<Link>,
+    last_event: Instant,
     resume: Resume,
     policy: Policy,
     sinks: Sinks,
@@ -78,6 +84,8 @@ pub(super) async fn run(target: Target, step: Step, signals: &mut Signals) -> Re
     let (sender, mut chunks) = mpsc::channel(1);
     let mut session = Session {
         link: Link::open(target.route.clone(), step.start.clone(), Duration::ZERO),
+        old_link: None,
+        last_event: Instant::now(),
         target,
         has_terminal: step.start.terminal.is_some(),
         resume: Resume::new(step.start),
@@ -141,6 +149,7 @@ impl Session {
                 .into_iter()
                 .flatten()
                 .min();
+            let is_blocked = self.sinks.is_full() && self.link.is_open() && self.old_link.is_none();
             let actions = tokio::select! {
                 biased;
                 signal = signals.next() => self.signal(signal),
@@ -156,7 +165,12 @@ impl Session {
                     self.link.send(self.resume.input(chunk.unwrap_or_default()));
                     Vec::new()
                 }
-                event = self.link.next(), if !self.sinks.is_full() || !self.link.is_open() => match event {
+                () = tokio::time::sleep_until((self.last_event + RENEW_AFTER).into()), if is_blocked => {
+                    let link = Link::open(self.target.route.clone(), self.resume.start(), Duration::ZERO);
+                    self.old_link = Some(std::mem::replace(&mut self.link, link));
+                    Vec::new()
+                }
+                event = self.link.next(), if !is_blocked => match event {
                     Ok(Some(Kind::End(step))) => {
                         self.policy.count_status(step.exit_code);
                         return Ok(End::Exited);
@@ -195,6 +209,10 @@ impl Session {
 
     fn event(&mut self, event: Kind) -> Result<Vec<Action>, Error> {
         self.backoff.reset();
+        self.last_event = Instant::now();
+        if matches!(event, Kind::Begin(_)) {
+            self.old_link = None;
+        }
         if self.broken.take().is_some_and(|broken| broken.is_reported) {
             self.note("connected again");
         }

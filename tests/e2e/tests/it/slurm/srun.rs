@@ -146,3 +146,34 @@ fn nightly_allocations_start_steps_and_finish_after_an_outage_of_the_scheduler()
         assert_eq!(site.wait(site.read(name).trim()), "COMPLETED|0:0");
     }
 }
+
+/// The reader pauses for longer than an agent keeps a step without a client.
+#[test]
+fn nightly_a_step_whose_reader_pauses_survives_a_restart_of_the_agents() {
+    let mut site = Site::start(2);
+    site.write(
+        "slow.sh",
+        "set -o pipefail; name=$1; shift
+        srun -n1 -N1 \"$@\" sh -c \"touch $name.started; seq 3000000\" | (until [ -e read ]; do sleep 0.2; done; wc -l >$name)",
+    );
+    let job = site.submit(
+        "-N2 -n2",
+        "bash slow.sh first & srun -N1 -n1 -r1 --overlap bash slow.sh second --overlap && wait $!",
+    );
+    let outside = site.background("bash slow.sh outside");
+    site.until("the tasks run", || {
+        site.run("ls").matches(".started").count() == 3
+    });
+    std::thread::sleep(std::time::Duration::from_secs(5));
+    for node in site.cluster.nodes() {
+        node.daemon.kill().unwrap();
+        node.daemon.start().unwrap();
+    }
+    std::thread::sleep(std::time::Duration::from_secs(75));
+    site.write("read", "");
+    outside.finish(TIMEOUT).unwrap().success().unwrap();
+    assert_eq!(site.wait(&job), "COMPLETED|0:0");
+    for name in ["first", "second", "outside"] {
+        assert_eq!(site.read(name), "3000000\n", "{name}");
+    }
+}

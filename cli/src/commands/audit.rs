@@ -71,14 +71,14 @@ fn line(record: &AuditRecord) -> String {
         or(&record.resource, "-"),
         or(&record.result, "-"),
     );
-    if !record.credential.is_empty() {
-        line.push_str(&format!("  with {}", record.credential));
-    }
     if record.count > 1 {
         line.push_str(&format!("  {} times", record.count));
     }
     if !record.message.is_empty() {
         line.push_str(&format!("  {}", record.message));
+    }
+    if !record.credential.is_empty() {
+        line.push_str(&format!("  with {}", record.credential));
     }
     format!("{}\n", one_line(&line))
 }
@@ -103,7 +103,7 @@ mod tests {
         };
         assert_eq!(
             line(&record),
-            "1970-01-01T00:00:00Z  ann  10.0.0.4  DeleteJob  workspaces/w/experiments/e/jobs/j  ROLE_MISSING  with token/k3  3 times  no \n"
+            "1970-01-01T00:00:00Z  ann  10.0.0.4  DeleteJob  workspaces/w/experiments/e/jobs/j  ROLE_MISSING  3 times  no   with token/k3\n"
         );
     }
 }
